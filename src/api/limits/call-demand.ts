@@ -39,6 +39,9 @@ export type DemandOf = (request: Buffer) => Demand;
 
 type Store = StateReader["store"];
 
+/** `etcdctl endpoint health` reads the missing key "health", and Kubernetes reads "/registry/health". A delay would fail these checks. */
+const HEALTH_KEY = /(?:^|\/)health$/;
+
 /** Returns how much of a rate a call takes; null: the size of its answer. `within` is null for the limit of a user. */
 export function amountOf({ branches }: Demand, rate: Rate, within: KeyRange | null): number | null {
   const isOfWrites = rate === "writesPerSecond" || rate === "writeBytesPerSecond";
@@ -136,6 +139,7 @@ function accessesOf(operation: Operation, store: Store): Access[] {
   if (operation.kind === "delete") return [{ isWrite: true, range, bytes: range.start.length }];
   const key = onlyKeyOf(range);
   if (key === null || operation.revision > 0) return [listing(range)];
+  if (HEALTH_KEY.test(key) && sizeOf(key, store) === key.length) return [];
   const bytes = operation.keysOnly || operation.countOnly ? key.length : sizeOf(key, store);
   return [{ isWrite: false, range, bytes }];
 }
