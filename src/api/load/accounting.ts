@@ -4,6 +4,7 @@ import { COST, figuresOf, prefixOf, shares } from "./call-cost.ts";
 import { Figures } from "./figures.ts";
 import { watchOf, type FinishedCall, type FinishedCalls } from "./finished-calls.ts";
 import { LoadTables } from "./load-tables.ts";
+import { LIST_LIMITS } from "../../net/wire/limit-codec.ts";
 import { MAX_SECONDS, TOP } from "../../net/wire/load-wire.ts";
 
 /** So many calls of a second are all counted, and as many failures. Of further ones, a random sample is. */
@@ -18,6 +19,9 @@ const OLD_ROWS = 64;
 
 /** Of more watches, a sample is looked at. */
 const EXACT_WATCHES = 4000;
+
+/** A member passes these calls on to all others, where it would appear as a client. */
+const UNCOUNTED: ReadonlySet<string> = new Set([TOP, LIST_LIMITS.path, "/raft.Backup/ReportArchived"]);
 
 export interface AccountingParts {
   readonly calls: FinishedCalls;
@@ -85,7 +89,7 @@ export class Accounting {
   #count(finished: FinishedCall, times: number): void {
     const tables = this.#current ?? this.#beginSecond();
     const { path } = finished;
-    if (path === TOP) return;
+    if (UNCOUNTED.has(path)) return;
     const uses = finished.uses();
     const load = figuresOf(finished, uses);
     const example = { method: path.slice(path.lastIndexOf("/") + 1), key: uses[0]?.key ?? "" };

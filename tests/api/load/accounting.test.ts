@@ -26,7 +26,8 @@ function member() {
       steps: 0,
       replyError: null,
     };
-    calls.ended(`/etcdserverpb.KV/${method}`, fake as unknown as ServerCall, 0, elapsedMs);
+    const path = method.startsWith("/") ? method : `/etcdserverpb.KV/${method}`;
+    calls.ended(path, fake as unknown as ServerCall, 0, elapsedMs);
   };
   const pass = (seconds: number): void => {
     time.nowMs += 1000 * seconds;
@@ -53,3 +54,12 @@ test("light load is exact, and leaves the window", () => {
   pass(1);
   expect(top().clients).toEqual([]);
 });
+
+test.each(["/raft.Load/Top", "/raft.Limits/ListLimits", "/raft.Backup/ReportArchived"])(
+  "a member that passes %s on does not appear as a client",
+  (path) => {
+    const { call, top } = member();
+    call(path, 1, "", 30, 2);
+    expect(top().clients).toEqual([]);
+  },
+);
