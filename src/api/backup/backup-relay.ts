@@ -1,12 +1,10 @@
 /** Passes calls of the service Backup on to members, which check the rights of the original caller. */
-import { defined } from "../../base/assert.ts";
 import { deadlineIn } from "../../base/deadline.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { CurrentCluster } from "../../client/current-cluster.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
-import { callUnary } from "../../net/grpc/server/unary-call.ts";
 import type { BackupRpcs, BackupTarget, ReportArgs } from "../../net/wire/backup-wire.ts";
-import { services } from "../../net/wire/definition.ts";
+import { passOn } from "../pass-on.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 
 /** For a call without a deadline. */
@@ -60,15 +58,5 @@ async function relay(
   if (to === undefined) throw new RaftKvError("unavailable", "the cluster has no leader");
   const client = connection.client(to);
   if (client === null) throw new RaftKvError("unavailable", `server ${to} is no member`);
-  const { path, frameRequest, responseDeserialize } = defined(
-    services.Backup[method],
-    `no RPC Backup.${method}`,
-  );
-  const options = { timeoutMs, metadata: trust.credentialsOf(call)(client.address) };
-  const answer = await new Promise<Buffer>((resolve, reject) => {
-    callUnary(client.grpc, path, frameRequest(args), options, (bytes, { error }) =>
-      bytes === null ? reject(error) : resolve(bytes),
-    );
-  });
-  return responseDeserialize(answer);
+  return passOn({ trust, call, timeoutMs }, client, ["Backup", method], args);
 }

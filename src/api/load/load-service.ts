@@ -1,12 +1,9 @@
 /** The service Load of raft.proto. A member or a frontend asks all members for their tables, in the caller's name, and adds them up. */
-import { defined } from "../../base/assert.ts";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { CurrentCluster } from "../../client/current-cluster.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Identity } from "../../engine/storage/storage.ts";
-import { callUnary } from "../../net/grpc/server/unary-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
-import { services } from "../../net/wire/definition.ts";
 import {
   MAX_ROWS,
   MAX_SECONDS,
@@ -14,6 +11,7 @@ import {
   type TopArgs,
   type TopReply,
 } from "../../net/wire/load-wire.ts";
+import { passOn } from "../pass-on.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import type { Accounting } from "./accounting.ts";
 import { LoadTables } from "./load-tables.ts";
@@ -107,16 +105,8 @@ function ask({ connection, trust }: CurrentCluster, args: TopArgs, call: CallCon
   const client = connection?.client(args.to ?? -1) ?? null;
   if (client === null)
     return Promise.reject(new RaftKvError("invalidArgument", `there is no member ${args.to}`));
-  const { path, frameRequest, responseDeserialize } = defined(services.Load["Top"], "no RPC Load.Top");
-  const options = {
-    timeoutMs: Math.max(1, Math.min(MEMBER_TIMEOUT_MS, 0.8 * (call.remainingMs ?? Infinity))),
-    metadata: trust.credentialsOf(call)(client.address),
-  };
-  return new Promise<Buffer>((resolve, reject) => {
-    callUnary(client.grpc, path, frameRequest(args), options, (bytes, { error }) =>
-      bytes === null ? reject(error) : resolve(bytes),
-    );
-  }).then((bytes) => responseDeserialize(bytes) as TopReply);
+  const timeoutMs = Math.max(1, Math.min(MEMBER_TIMEOUT_MS, 0.8 * (call.remainingMs ?? Infinity)));
+  return passOn({ trust, call, timeoutMs }, client, ["Load", "Top"], args) as Promise<TopReply>;
 }
 
 function isRefusal(error: Error | undefined): boolean {
