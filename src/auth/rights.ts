@@ -15,7 +15,7 @@ import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { CommandContent } from "../engine/kv/commands/command.ts";
 import { authorOfClient } from "../engine/kv/history/author.ts";
 import { FULL_SIGHT, type Sight } from "../engine/kv/history/changes-page.ts";
-import { isEmptyRange, singleKey, type KeyRange } from "../engine/kv/key-range.ts";
+import { intersection, isEmptyRange, singleKey, type KeyRange } from "../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId } from "../engine/kv/key-version.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
 import type { Operation } from "../engine/kv/txn/transaction.ts";
@@ -146,7 +146,7 @@ export class Rights {
     if (auth.permits(user, "read", range)) return { ranges: null, hasAddresses: false };
     const ranges = [...(auth.users.get(user)?.roles ?? [])]
       .flatMap((role) => auth.roles.get(role) ?? [])
-      .filter((each) => each.access !== "write" && overlap(each.range, range))
+      .filter((each) => each.access !== "write" && !isEmptyRange(intersection(each.range, range)))
       .map((each) => each.range);
     if (ranges.length === 0) throw this.refused(call, refusal(call, identity));
     return { ranges, hasAddresses: false };
@@ -209,11 +209,6 @@ export class Rights {
     if (identity.kind !== "user") return null;
     return this.#users.auth.users.get(identity.name)?.passwordRevision ?? null;
   }
-}
-
-function overlap(a: KeyRange, b: KeyRange): boolean {
-  const start = a.start > b.start ? a.start : b.start;
-  return !isEmptyRange({ start, end: a.end }) && !isEmptyRange({ start, end: b.end });
 }
 
 function isOfClient(call: Caller): call is CallOrigin {

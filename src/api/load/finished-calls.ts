@@ -2,7 +2,7 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import type { Guard } from "../../auth/guard.ts";
 import { identityOf, type CallOrigin } from "../../auth/identity.ts";
-import type { KeyRange } from "../../engine/kv/key-range.ts";
+import { onlyKeyOf, type KeyRange } from "../../engine/kv/key-range.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { STATUS } from "../../net/grpc/status.ts";
 import { keyUsesOf, MAX_KEY_BYTES, type KeyUse } from "./request-keys.ts";
@@ -159,8 +159,8 @@ class Description implements FinishedCall {
   }
 }
 
-export function watchOf({ start, end }: KeyRange): KeyUse {
-  const isSingle = end?.length === start.length + 1 && end.endsWith("\0") && end.startsWith(start);
-  const rangeEnd = isSingle ? "" : (end ?? "\0").slice(0, MAX_KEY_BYTES);
+export function watchOf(range: KeyRange): KeyUse {
+  const { start, end } = range;
+  const rangeEnd = onlyKeyOf(range) === null ? (end ?? "\0").slice(0, MAX_KEY_BYTES) : "";
   return { kind: "watch", key: start.slice(0, MAX_KEY_BYTES), rangeEnd, bytes: 0 };
 }
