@@ -15,6 +15,7 @@ import { socketProblem } from "../net/grpc/socket-problem.ts";
 import { REASON_TRAILER } from "../net/grpc/status.ts";
 import { codeOfStatus, reasonOf } from "../net/wire/error-codes.ts";
 import { explanationOf } from "../net/wire/etcd-errors.ts";
+import type { RpcCodec } from "../net/wire/rpc-codec.ts";
 import { pathsWhere } from "../net/methods.ts";
 import { MAX_MESSAGE_BYTES } from "../net/wire/definition.ts";
 import { channelCredentials } from "./channel-credentials.ts";
@@ -69,6 +70,22 @@ export class FrontendConnection implements Disposable {
         done,
       );
     });
+  }
+
+  /** Makes a call that earlier releases lack. `purpose` continues the error "the cluster is too old". Rejects with RaftKvError. */
+  async callIfKnown<Request extends object, Answer extends object>(
+    { path, encodeRequest, decodeAnswer }: RpcCodec<Request, Answer>,
+    request: Request,
+    purpose: string,
+  ): Promise<Answer> {
+    try {
+      const definition = { path, requestSerialize: encodeRequest, responseDeserialize: decodeAnswer };
+      return (await this.call(definition, request)) as Answer;
+    } catch (error) {
+      if (!isUnknownCall(error)) throw error;
+      const why = `the cluster at ${this.#address} is too old ${purpose}: upgrade its members and frontends`;
+      throw new RaftKvError("failedPrecondition", why, { cause: (error as Error).cause });
+    }
   }
 
   /**

@@ -102,7 +102,7 @@ export function demands(
     ["/v3electionpb.Election/Campaign", queued],
     ["/v3electionpb.Election/Proclaim", proclaim],
     ["/v3electionpb.Election/Leader", single((request) => listing(queueIn(requestCursor(request, limits))))],
-    [CHANGES.path, single((request) => listing(CHANGES.decodeQuery(request).range))],
+    [CHANGES.path, single((request) => listing(CHANGES.decodeRequest(request).range))],
     ...["FrontEnd", "KeyValueStore"].flatMap((service): [string, DemandOf][] => [
       [`/raft.${service}/Get`, get],
       [`/raft.${service}/Put`, put],

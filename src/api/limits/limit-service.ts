@@ -15,21 +15,19 @@ import type { Node } from "../../engine/node/node.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { callUnary } from "../../net/grpc/server/unary-call.ts";
-import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
-import { ERRORS } from "../../net/wire/error-codes.ts";
 import {
   LIST_LIMITS,
   REMOVE_LIMIT,
   SET_LIMIT,
   type LimitChange,
   type LimitList,
-  type LimitRpc,
   type LimitStatus,
   type MeasureUse,
 } from "../../net/wire/limit-codec.ts";
-import { method, type EtcdContext, type EtcdMethod } from "../etcd/method.ts";
+import type { EtcdContext, EtcdMethod } from "../etcd/method.ts";
 import type { Members } from "../members.ts";
+import { codecMethod } from "../native/codec-method.ts";
 import type { LimitTally } from "./limit-tally.ts";
 import type { QuotaUsage } from "./quota-usage.ts";
 
@@ -48,9 +46,9 @@ export interface LimitContext extends EtcdContext {
 
 export function limitService(context: LimitContext): readonly EtcdMethod[] {
   return [
-    served(context, SET_LIMIT, (limit, call) => setLimit(context, limit, call)),
-    served(context, REMOVE_LIMIT, (limit, call) => removeLimit(context, limit, call)),
-    served(context, LIST_LIMITS, async ({ local }, call) => {
+    codecMethod(context, SET_LIMIT, (limit, call) => setLimit(context, limit, call)),
+    codecMethod(context, REMOVE_LIMIT, (limit, call) => removeLimit(context, limit, call)),
+    codecMethod(context, LIST_LIMITS, async ({ local }, call) => {
       await (local ? context.access.local(call, ROOT) : context.access.ready(call, ROOT));
       return local ? { limits: ownStatuses(context), silentMembers: [] } : listOfCluster(context);
     }),
@@ -145,20 +143,4 @@ async function statusesAt(trust: Trust, address: string): Promise<readonly Limit
   });
   client.close();
   return answer === null ? null : LIST_LIMITS.decodeAnswer(answer).limits;
-}
-
-function served<Request, Answer>(
-  context: EtcdContext,
-  rpc: LimitRpc<Request, Answer>,
-  answer: (request: Request, call: ServerCall) => Promise<Answer>,
-): EtcdMethod {
-  const serve = async (_: EtcdContext, request: Buffer, call: ServerCall): Promise<Buffer> => {
-    try {
-      return rpc.encodeAnswer(await answer(rpc.decodeRequest(request), call));
-    } catch (error) {
-      if (!(error instanceof RaftKvError) || error.code === "corruption") throw error;
-      throw new GrpcError(STATUS[ERRORS[error.code].status], error.message);
-    }
-  };
-  return [rpc.path, method(context, serve)];
 }

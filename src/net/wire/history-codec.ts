@@ -14,15 +14,7 @@ import { NO_LEASE, type LeaseId } from "../../engine/kv/key-version.ts";
 import { rangeOf } from "../../engine/kv/txn/transaction-codec.ts";
 import { schema } from "./definition.ts";
 import { MessageCodec } from "./message-codec.ts";
-
-/** The decoders throw RaftKvError "invalidArgument". */
-export interface HistoryRpc<Query, Answer> {
-  readonly path: string;
-  readonly encodeQuery: (query: Query) => Buffer;
-  readonly decodeQuery: (bytes: Buffer) => Query;
-  readonly encodeAnswer: (answer: Answer) => Buffer;
-  readonly decodeAnswer: (bytes: Buffer) => Answer;
-}
+import type { RpcCodec } from "./rpc-codec.ts";
 
 interface ChangesArgs extends Required<Omit<ChangesQuery, "range">> {
   readonly key: Buffer;
@@ -61,10 +53,10 @@ function codec(message: string): MessageCodec {
   return found;
 }
 
-export const CHANGES: HistoryRpc<ChangesQuery, ChangesPage> = {
+export const CHANGES: RpcCodec<ChangesQuery, ChangesPage> = {
   path: "/raft.History/Changes",
-  encodeQuery: ({ range, ...rest }) => codec("ChangesArgs").encode({ ...rest, ...wireRange(range) }),
-  decodeQuery: (bytes) => {
+  encodeRequest: ({ range, ...rest }) => codec("ChangesArgs").encode({ ...rest, ...wireRange(range) }),
+  decodeRequest: (bytes) => {
     const { key, rangeEnd, ...rest } = codec("ChangesArgs").decode(bytes) as ChangesArgs;
     for (const name of ["firstRevision", "lastRevision", "limit"] as const)
       if (rest[name] < 0) throw invalid(`${name} must not be negative`);
@@ -80,10 +72,10 @@ export const CHANGES: HistoryRpc<ChangesQuery, ChangesPage> = {
   },
 };
 
-export const MOMENT: HistoryRpc<MomentQuery, Moment> = {
+export const MOMENT: RpcCodec<MomentQuery, Moment> = {
   path: "/raft.History/Moment",
-  encodeQuery: (query) => codec("MomentArgs").encode(query),
-  decodeQuery: (bytes) => {
+  encodeRequest: (query) => codec("MomentArgs").encode(query),
+  decodeRequest: (bytes) => {
     const { revision, timeMs } = codec("MomentArgs").decode(bytes) as Omit<Moment, "outcome">;
     if (revision < 0) throw invalid("revision must not be negative");
     if (revision > 0 && timeMs !== 0) throw invalid("give either revision or timeMs");

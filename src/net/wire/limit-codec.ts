@@ -4,15 +4,7 @@ import { invalid } from "../../base/received.ts";
 import { MEASURES, type Limit, type Measure } from "../../engine/kv/limits.ts";
 import { schema } from "./definition.ts";
 import { MessageCodec } from "./message-codec.ts";
-
-/** The decoders throw RaftKvError "invalidArgument". */
-export interface LimitRpc<Request, Answer> {
-  readonly path: string;
-  readonly encodeRequest: (request: Request) => Buffer;
-  readonly decodeRequest: (bytes: Buffer) => Request;
-  readonly encodeAnswer: (answer: Answer) => Buffer;
-  readonly decodeAnswer: (bytes: Buffer) => Answer;
-}
+import type { RpcCodec } from "./rpc-codec.ts";
 
 export interface LimitChange {
   readonly former: Limit | null;
@@ -45,7 +37,7 @@ function codec(message: string): MessageCodec {
   return new MessageCodec(schema.lookupType(`raft.${message}`));
 }
 
-function changeRpc(method: string): LimitRpc<Limit, LimitChange> {
+function changeRpc(method: string): RpcCodec<Limit, LimitChange> {
   return {
     path: `/raft.Limits/${method}`,
     encodeRequest: (limit) => codec("Limit").encode(messageOf(limit)),
@@ -58,10 +50,10 @@ function changeRpc(method: string): LimitRpc<Limit, LimitChange> {
   };
 }
 
-export const SET_LIMIT: LimitRpc<Limit, LimitChange> = changeRpc("SetLimit");
-export const REMOVE_LIMIT: LimitRpc<Limit, LimitChange> = changeRpc("RemoveLimit");
+export const SET_LIMIT: RpcCodec<Limit, LimitChange> = changeRpc("SetLimit");
+export const REMOVE_LIMIT: RpcCodec<Limit, LimitChange> = changeRpc("RemoveLimit");
 
-export const LIST_LIMITS: LimitRpc<{ readonly local: boolean }, LimitList> = {
+export const LIST_LIMITS: RpcCodec<{ readonly local: boolean }, LimitList> = {
   path: "/raft.Limits/ListLimits",
   encodeRequest: (request) => codec("ListLimitsArgs").encode(request),
   decodeRequest: (bytes) => codec("ListLimitsArgs").decode(bytes) as { readonly local: boolean },

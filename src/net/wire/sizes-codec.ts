@@ -7,8 +7,8 @@ import {
   type SizesQuery,
 } from "../../engine/kv/sizes/size-types.ts";
 import { schema } from "./definition.ts";
-import type { HistoryRpc } from "./history-codec.ts";
 import { MessageCodec } from "./message-codec.ts";
+import type { RpcCodec } from "./rpc-codec.ts";
 
 type ChildrenArgs = Pick<SizesQuery, "limit" | "byName" | "withoutDeleted"> &
   Readonly<Record<"prefix" | "containing" | "separator" | "start" | "end", Buffer>>;
@@ -19,10 +19,10 @@ const MAX_SEARCHED_BYTES = 1024;
 const ARGS = new MessageCodec(schema.lookupType("raft.ChildrenArgs"));
 const REPLY = new MessageCodec(schema.lookupType("raft.ChildrenReply"));
 
-export const CHILDREN: HistoryRpc<SizesQuery, Sizes> = {
+export const CHILDREN: RpcCodec<SizesQuery, Sizes> = {
   path: "/raft.Sizes/Children",
-  encodeQuery: ({ range, ...rest }) => ARGS.encode({ ...rest, start: range.start, end: range.end ?? "" }),
-  decodeQuery: (bytes) => {
+  encodeRequest: ({ range, ...rest }) => ARGS.encode({ ...rest, start: range.start, end: range.end ?? "" }),
+  decodeRequest: (bytes) => {
     const args = ARGS.decode(bytes) as ChildrenArgs;
     const { limit, byName, withoutDeleted } = args;
     if (limit < 0 || limit > MAX_CHILDREN) throw invalid(`limit must be from 0 to ${MAX_CHILDREN}`);

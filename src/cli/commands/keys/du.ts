@@ -1,9 +1,8 @@
 import { formatSize } from "../../../base/config/amounts.ts";
 import { integer } from "../../../base/config/value-reader.ts";
-import { RaftKvError } from "../../../base/errors.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
-import { FrontendConnection, isUnknownCall } from "../../../client/frontend-connection.ts";
-import { MAX_CHILDREN, type Size, type Sizes, type SizesQuery } from "../../../engine/kv/sizes/size-types.ts";
+import { FrontendConnection } from "../../../client/frontend-connection.ts";
+import { MAX_CHILDREN, type Size, type Sizes } from "../../../engine/kv/sizes/size-types.ts";
 import { CHILDREN } from "../../../net/wire/sizes-codec.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option, optionalArgument } from "../../shared/command.ts";
@@ -29,7 +28,7 @@ export const duCommand = clientCommand({
   async run({ PREFIX, limit, separator, base64, address, timeout, dialer }) {
     const prefix = argumentBytes(PREFIX ?? "", base64).toString("latin1");
     using connection = new FrontendConnection(address, timeout, dialer);
-    const sizes = await fetchSizes(connection, address, {
+    const query = {
       prefix,
       range: { start: "", end: null },
       containing: "",
@@ -37,7 +36,8 @@ export const duCommand = clientCommand({
       limit,
       byName: false,
       withoutDeleted: false,
-    });
+    };
+    const sizes = await connection.callIfKnown(CHILDREN, query, "to show sizes");
     const stderr = sizes.partial ? "keys that you may not read are left out" : null;
     return {
       kind: "done",
@@ -46,22 +46,6 @@ export const duCommand = clientCommand({
     };
   },
 });
-
-async function fetchSizes(
-  connection: FrontendConnection,
-  address: string,
-  query: SizesQuery,
-): Promise<Sizes> {
-  const { path, encodeQuery, decodeAnswer } = CHILDREN;
-  try {
-    const definition = { path, requestSerialize: encodeQuery, responseDeserialize: decodeAnswer };
-    return (await connection.call(definition, query)) as Sizes;
-  } catch (error) {
-    if (!isUnknownCall(error)) throw error;
-    const why = `the cluster at ${address} is too old to show sizes: upgrade its members and frontends`;
-    throw new RaftKvError("failedPrecondition", why, { cause: (error as Error).cause });
-  }
-}
 
 function tableOf({ children, others, otherChildren, total }: Sizes): string {
   return renderTable(
