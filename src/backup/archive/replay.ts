@@ -10,7 +10,7 @@ import type { KvState } from "../../engine/kv/state/kv-state.ts";
 import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { Entry, Term } from "../../engine/raft/entry.ts";
-import { ADVICE, unusable } from "../../engine/storage/refusal.ts";
+import { unusable, withoutAdvice } from "../../engine/storage/refusal.ts";
 import type { SnapshotHeader } from "../../engine/storage/snapshot/snapshot-file.ts";
 import type { SnapshotContent } from "../../engine/storage/storage.ts";
 import type { ReadableStore } from "./archive-objects.ts";
@@ -86,7 +86,7 @@ export class Replay implements AsyncDisposable {
       return new Replay(reading, base, content, shared, files.move());
     } catch (error) {
       if (!isDamage(error)) throw error;
-      damaged.set(base.name, error.message.replace(`. ${ADVICE}`, ""));
+      damaged.set(base.name, withoutAdvice(error.message));
       return null;
     }
   }
