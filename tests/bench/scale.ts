@@ -8,7 +8,7 @@
  *   -only lost,stamps,agent-cpu   [-load 5s]; stamps needs -earlier EXECUTABLE, such as dist/raftkv-c2b57a4, which make builds
  *   -only restore,agent-memory    [-keys 250000] [-later 100000]
  *   -only quiet                   [-quiet 15s]
- *   -only accounting,limited      [-load 5s]
+ *   -only accounting,limited,du   [-load 5s]
  *   -only top,accounting-memory
  *
  * ETCD_TOOLS=DIR names etcd and etcdutl for these steps. The members keep their files in TMPDIR. docs/performance.md describes the steps.

@@ -10,6 +10,8 @@ import { MAX_SECONDS, TOP } from "../../net/wire/load-wire.ts";
 /** So many calls of a second are all counted, and as many failures. Of further ones, a random sample is. */
 const EXACT_CALLS = 1000;
 const SAMPLE_ONE_IN = 16;
+/** After a second with more calls, the next one is sampled from its start, so that about so many are counted. */
+const SAMPLES = 200;
 /** A larger call is always counted: that takes little time beside serving it. */
 const LARGE_BYTES = 32 * 1024;
 
@@ -46,6 +48,8 @@ export class Accounting {
   #timer: Timer | null = null;
   #exactCalls = EXACT_CALLS;
   #exactFailures = EXACT_CALLS;
+  #calls = 0;
+  #oneIn = SAMPLE_ONE_IN;
   #untilSample = 1;
 
   constructor(parts: AccountingParts) {
@@ -74,14 +78,15 @@ export class Accounting {
   }
 
   #sample(finished: FinishedCall): void {
+    this.#calls += 1;
     if (this.#exactCalls > 0) this.#exactCalls -= 1;
     else if (finished.hasFailed && this.#exactFailures > 0) this.#exactFailures -= 1;
     else if (finished.bytesIn + finished.bytesOut < LARGE_BYTES && finished.call.steps === 0) {
       this.#untilSample -= 1;
       if (this.#untilSample > 0) return;
       // Clients that take turns would fool a fixed distance.
-      this.#untilSample = this.#parts.randomInt(1, 2 * SAMPLE_ONE_IN - 1);
-      return this.#count(finished, SAMPLE_ONE_IN);
+      this.#untilSample = this.#parts.randomInt(1, 2 * this.#oneIn - 1);
+      return this.#count(finished, this.#oneIn);
     }
     this.#count(finished, 1);
   }
@@ -109,12 +114,19 @@ export class Accounting {
     const tables = second?.tables ?? new LoadTables();
     this.#seconds = [...past, { number, tables }];
     this.#current = tables;
-    this.#timer = this.#parts.clock.setTimer(1000 - (nowMs % 1000), () => {
-      this.#current = null;
-      this.#exactCalls = EXACT_CALLS;
-      this.#exactFailures = EXACT_CALLS;
-    });
+    this.#timer = this.#parts.clock.setTimer(1000 - (nowMs % 1000), () => this.#endSecond());
     return tables;
+  }
+
+  #endSecond(): void {
+    const isBusy = this.#calls > EXACT_CALLS;
+    this.#oneIn = isBusy ? Math.ceil(this.#calls / SAMPLES) : SAMPLE_ONE_IN;
+    this.#exactCalls = isBusy ? 0 : EXACT_CALLS;
+    this.#exactFailures = EXACT_CALLS;
+    this.#calls = 0;
+    this.#current = null;
+    // Its timer ends the sampling, also if no call comes.
+    if (isBusy) this.#beginSecond();
   }
 
   #addWatches(tables: LoadTables, windowMs: number): void {

@@ -46,6 +46,19 @@ test("a few large lists rank above many clients that wait long, and a sample is 
   expect(total.isEstimate).toBe(true);
 });
 
+test("a lasting flood is sampled from the start of each second, and counting is exact again after it", () => {
+  const { call, pass, top } = member();
+  for (let second = 0; second < 3; second++) {
+    for (let at = 0; at < 9000; at++) call("Put", at % 3 === 0 ? 7 : 100 + (at % 199), "/a/b", 30, 2);
+    pass(1);
+  }
+  expect(top().total.calls).toBeWithin(25_000, 29_000);
+  expect(top().clients[0]?.port).toBe(7);
+  pass(6);
+  call("Put", 1, "/a/b", 30, 2);
+  expect(top().total).toMatchObject({ calls: 1, isEstimate: false });
+});
+
 test("light load is exact, and leaves the window", () => {
   const { call, pass, top } = member();
   call("Put", 1, "/a/b", 30, 2);

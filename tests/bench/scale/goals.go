@@ -38,6 +38,7 @@ var goalSteps = []goalStep{
 	{"quiet", quietUploads},
 	{"accounting", accountingCost},
 	{"top", topFinds},
+	{"du", sizesOfMany},
 	{"limited", limitedFlood},
 	{"accounting-memory", accountingMemory},
 }

@@ -171,6 +171,37 @@ func (t *trial) firstInTop() string {
 	return top.Clients[0].Address
 }
 
+// sizesOfMany runs `raftkv du` over a million keys, beside a light client.
+func sizesOfMany(program, directory string) []goal {
+	const count, batch = 1_000_000, 100
+	t := launch(&cluster{program: program, size: members}, directory)
+	defer t.end()
+	t.each(count/batch, func(ctx context.Context, i int) error {
+		var puts []etcd.Op
+		for n := i * batch; n < (i+1)*batch; n++ {
+			puts = append(puts, etcd.OpPut(fmt.Sprint("/registry/kind-", n%50, "/", n), "x"))
+		}
+		_, err := t.client.Txn(ctx).Then(puts...).Commit()
+		return err
+	})
+	alone := t.lightLatencies(*loadFor)
+	var longest time.Duration
+	stop := t.repeat(1, func(context.Context, int, int) error {
+		began := time.Now()
+		t.raftkv("du", "/registry/")
+		longest = max(longest, time.Since(began))
+		return nil
+	})
+	beside := t.lightLatencies(*loadFor)
+	stop()
+	t.insistOnSuccess()
+	waits := fmt.Sprintf("%.0f ms (99th percentile %.1f ms; alone %.0f and %.1f ms)", slices.Max(beside), p99(beside), slices.Max(alone), p99(alone))
+	return []goal{
+		{"du of a million keys, the slowest run", "≤ 2 s", fmt.Sprintf("%.2f s", longest.Seconds()), longest <= 2*time.Second},
+		{"longest call of a light client beside du without a pause", "≤ 100 ms", waits, slices.Max(beside) <= 100},
+	}
+}
+
 // limitedFlood compares the latency of a light client, alone and beside 64 callers that a limit holds back. It measures in turns, so
 // that a change in the speed of the machine meets both. Each has -load in all.
 func limitedFlood(program, directory string) (goals []goal) {
