@@ -24,34 +24,52 @@ export interface ProgramResults {
   readonly steps: readonly StepResult[];
 }
 
-const COLUMNS: Readonly<Record<string, (step: StepResult) => string | number>> = {
+const COLUMNS: Readonly<Record<string, (step: StepResult) => number>> = {
   failed: (step) => step.Failed,
   elections: (step) => step.Elections,
-  "longest wait, s": (step) => (step.LongestWait === 0 ? "-" : step.LongestWait.toFixed(2)),
+  "longest wait, s": (step) => step.LongestWait,
   "anonymous MB": (step) => step.AnonymousMB,
   "resident MB": (step) => step.ResidentMB,
   "disk MB": (step) => step.OnDiskMB,
 };
 
-/** Returns a table of the results, and one of their costs. With two programs, a ratio above 1 favours the first. */
+/**
+ * Returns a table of the results, and one of their costs. Of several runs of a program, it has the medians. With two programs, a ratio
+ * above 1 favours the first.
+ */
 export function scaleTable(results: readonly ProgramResults[]): string {
-  const programs = results.map(({ program }) => program);
-  const ratioTitle = programs.length === 2 ? ["ratio"] : [];
-  const figureRows = [["step", ...programs, ...ratioTitle, ""]];
+  const runsOf = Map.groupBy(results, ({ program }) => program);
+  const programs = [...runsOf.keys()];
+  const isPair = programs.length === 2;
+  const figureRows = [["step", ...programs, ...(isPair ? ["ratio", "in single runs"] : []), ""]];
   const costRows = [[programs.join(" / "), ...Object.keys(COLUMNS)]];
   for (const [at, first] of (results[0]?.steps ?? []).entries()) {
-    const steps = results.flatMap((result) => result.steps[at] ?? []);
+    const steps = [...runsOf.values()].map((runs) => runs.flatMap((run) => run.steps[at] ?? []));
     for (const { Unit, IsMoreBetter } of figuresOf(first)) {
-      const values = steps.map((step) => figuresOf(step).find((other) => other.Unit === Unit)?.Value ?? NaN);
-      const [one = NaN, other = NaN] = values;
-      const ratio = IsMoreBetter ? one / other : other / one;
-      const ratios = ratioTitle.map(() => (ratio > 0 && ratio < Infinity ? ratio.toFixed(2) : "-"));
-      figureRows.push([first.Step, ...values.map(rounded), ...ratios, Unit]);
+      const valueOf = (step: StepResult): number =>
+        figuresOf(step).find((other) => other.Unit === Unit)?.Value ?? NaN;
+      const values = steps.map((runs) => runs.map(valueOf));
+      const ratios = isPair ? ratioCells(values[0] ?? [], values[1] ?? [], IsMoreBetter) : [];
+      figureRows.push([first.Step, ...values.map(median).map(rounded), ...ratios, Unit]);
     }
-    costRows.push([first.Step, ...Object.values(COLUMNS).map((cell) => steps.map(cell).join(" / "))]);
+    const costs = Object.values(COLUMNS).map((cell) => steps.map((runs) => rounded(median(runs.map(cell)))));
+    costRows.push([first.Step, ...costs.map((cells) => cells.join(" / "))]);
   }
-  const legend = programs.length === 2 ? `A ratio above 1 means that ${programs[0]} is better.\n` : "";
+  const legend = isPair ? `A ratio above 1 means that ${programs[0]} is better.\n` : "";
   return `${aligned(figureRows)}${legend}\n${aligned(costRows)}`;
+}
+
+/** Returns the ratio of the medians, and the range of the ratios of single runs. */
+function ratioCells(ones: readonly number[], others: readonly number[], isMoreBetter: boolean): string[] {
+  const ratio = (one: number, other: number): number => (isMoreBetter ? one / other : other / one);
+  const text = (value: number): string => (value > 0 && value < Infinity ? value.toFixed(2) : "-");
+  const singles = ones.map((one, run) => ratio(one, others[run] ?? NaN));
+  const range = singles.length > 1 ? `${text(Math.min(...singles))} to ${text(Math.max(...singles))}` : "";
+  return [text(ratio(median(ones), median(others))), range];
+}
+
+function median(values: readonly number[]): number {
+  return values.toSorted((a, b) => a - b)[values.length >> 1] ?? NaN;
 }
 
 function figuresOf({ Figures, Seconds }: StepResult): readonly Figure[] {

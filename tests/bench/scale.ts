@@ -1,7 +1,9 @@
 /**
  * Runs the steps of scale/ for etcd and then for RaftKV, and prints both results with their ratios. It needs Go and Linux.
  *
- *   make scale ARGS="[-keys 250000] [-value 4096] [-only fill,update | -all] [-program etcd|raftkv] [-json]"
+ *   make scale ARGS="[-keys 250000] [-value 4096] [-only fill,update | -all] [-tls] [-runs 3] [-program etcd|raftkv] [-json]"
+ *
+ * With -runs, the programs take turns, and each figure is the median.
  *
  * RaftKV then runs the steps that have a bound, and the exit code is 1 if it misses one:
  *
@@ -11,7 +13,7 @@
  *   -only accounting,limited,du   [-load 5s]
  *   -only top,accounting-memory
  *
- * ETCD_TOOLS=DIR names etcd and etcdutl for these steps. The members keep their files in TMPDIR. docs/performance.md describes the steps.
+ * ETCD_TOOLS=DIR names etcd and etcdutl. The members keep their files in TMPDIR. docs/performance.md describes the steps.
  */
 import { $ } from "bun";
 import { mkdtemp, rm, symlink } from "node:fs/promises";
@@ -33,6 +35,8 @@ const flags = process.argv.slice(2).flatMap((flag) => {
 });
 const isJson = takeFlag("-json", 0) !== null;
 const chosen = takeFlag("-program", 1);
+const runs = Number(takeFlag("-runs", 1)?.[0] ?? 1);
+if (!Number.isInteger(runs) || runs < 1) fail("-runs must be a whole number of at least 1");
 const programs = PROGRAMS.filter((program) => chosen === null || chosen[0] === program);
 if (programs.length === 0) fail("-program must be etcd or raftkv");
 if (Bun.which("go") === null) fail("make scale needs Go: https://go.dev/dl/");
@@ -40,7 +44,8 @@ if (Bun.which("go") === null) fail("make scale needs Go: https://go.dev/dl/");
 const scale = await build("scale", "scale");
 const results: ProgramResults[] = [];
 const goals: NumberRow[] = [];
-for (const program of programs) results.unshift({ program, steps: await measure(program) });
+for (let run = 0; run < runs; run++)
+  for (const program of programs) results.unshift({ program, steps: await measure(program) });
 if (!isJson) {
   if (results.some(({ steps }) => steps.length > 0)) process.stdout.write(`\n${scaleTable(results)}\n`);
   const table = new NumberTable();
@@ -72,8 +77,13 @@ async function etcdTools(): Promise<string> {
   return TOOLS;
 }
 
+async function etcdServer(): Promise<string> {
+  const given = process.env["ETCD_TOOLS"];
+  return given === undefined ? build("etcd", "compare/etcd") : resolve(given, "etcd");
+}
+
 async function measure(program: Program): Promise<readonly StepResult[]> {
-  const executable = program === "etcd" ? await build("etcd", "compare/etcd") : resolve(EXECUTABLE);
+  const executable = program === "etcd" ? await etcdServer() : resolve(EXECUTABLE);
   const tools =
     program === "etcd"
       ? []

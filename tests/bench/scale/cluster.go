@@ -46,15 +46,22 @@ var ports = func() (free []int) {
 	return free
 }()
 
-func clientURL(member int) string { return fmt.Sprint("http://127.0.0.1:", ports[2*member]) }
-func peerURL(member int) string   { return fmt.Sprint("http://127.0.0.1:", ports[2*member+1]) }
+func clientURL(member int) string { return urlOf(ports[2*member]) }
+func peerURL(member int) string   { return urlOf(ports[2*member+1]) }
+
+func urlOf(port int) string {
+	if *withTLS {
+		return fmt.Sprint("https://127.0.0.1:", port)
+	}
+	return fmt.Sprint("http://127.0.0.1:", port)
+}
 
 func connect(to ...int) *etcd.Client {
 	var urls []string
 	for _, member := range to {
 		urls = append(urls, clientURL(member))
 	}
-	return must(etcd.New(etcd.Config{Endpoints: urls, Logger: zap.NewNop()}))
+	return must(etcd.New(etcd.Config{Endpoints: urls, Logger: zap.NewNop(), TLS: clientTLS}))
 }
 
 // launch starts a new cluster in a new directory within parent.

@@ -1,6 +1,6 @@
 // Command scale puts three members through the work of a large installation, with etcd's Go client.
 //
-//	scale [-keys 250000] [-value 4096] [-only fill,list | -all] PROGRAM
+//	scale [-keys 250000] [-value 4096] [-only fill,list | -all] [-tls] PROGRAM
 //
 // PROGRAM is etcd, or a link named etcd to raftkv. Values are random bytes, like encrypted or compressed objects.
 // Each step prints a line of JSON, from which ../scale.ts makes a table: its time, failed calls, elections, the longest wait of a bystander that writes every 20 ms,
@@ -28,6 +28,7 @@ var (
 	all       = flag.Bool("all", false, "run the slow steps, too")
 	growth    = flag.Int("grow", 1, "the step grow multiplies the keys by this")
 	settle    = flag.Duration("settle", time.Minute, "how long the step reclaim waits for disk space")
+	withTLS   = flag.Bool("tls", false, "client certificates on both ports, as kubeadm sets them up; leaves out the steps with goals")
 	verbose   = flag.Bool("v", false, "show the errors that members log")
 
 	tools       = flag.String("tools", "", "the directory of etcd and etcdutl; without it, the steps with goals are left out")
@@ -116,7 +117,10 @@ func chosenSteps() (chosen []step, goals []goalStep) {
 	}
 	for _, s := range goalSteps {
 		names = append(names, s.name)
-		if *tools == "" || len(wanted) > 0 && !slices.Contains(wanted, s.name) {
+		if *withTLS && slices.Contains(wanted, s.name) {
+			refuse("the step %s does not run with -tls", s.name)
+		}
+		if *tools == "" || *withTLS || len(wanted) > 0 && !slices.Contains(wanted, s.name) {
 			continue
 		}
 		if _, err := os.Stat(*earlier); s.name != "stamps" || err == nil {
@@ -156,7 +160,11 @@ func main() {
 	directory := must(os.MkdirTemp("", "scale"))
 	defer os.RemoveAll(directory)
 	if len(chosen) > 0 {
-		t := launch(&cluster{program: flag.Arg(0), size: members}, directory)
+		c := &cluster{program: flag.Arg(0), size: members}
+		if *withTLS {
+			c.flags = makeCertificates(directory)
+		}
+		t := launch(c, directory)
 		for _, s := range chosen {
 			fmt.Println(string(must(json.Marshal(measure(t, s)))))
 		}
