@@ -21,6 +21,7 @@ const KINDS = {
   certificateExpired: { severity: "error", title: "Certificate expired" },
   diverged: { severity: "warning", title: "Alarm CORRUPT" },
   damagedValues: { severity: "warning", title: "Damaged values" },
+  limitRefuses: { severity: "warning", title: "Limit refuses writes" },
   diskFailing: { severity: "warning", title: "Disk failing" },
   diskLow: { severity: "warning", title: "Disk almost full" },
   quotaLow: { severity: "warning", title: "Quota almost reached" },
@@ -118,10 +119,23 @@ export function clusterProblems(members: readonly MemberStatus[]): readonly Prob
   return sorted([
     ...(leaderId === null ? [withoutLeader(spareVoters(members))] : []),
     ...(latest === undefined ? [] : alarmProblems(latest, named)),
+    ...(servers.some(({ vitals }) => vitals?.hasRefusingQuota)
+      ? [problem("limitRefuses", null, LIMIT_REFUSES)]
+      : []),
     ...backupProblems(backupLagOf(members)),
     ...versionProblems(servers),
     ...members.flatMap(memberProblems),
   ]);
+}
+
+const LIMIT_REFUSES =
+  'The quota of a limit has refused writes within the last minute. "raftkv limit list" shows which. Delete keys under its prefix, or raise it with "raftkv limit set".';
+const RATE_DELAYS =
+  'The rate of a limit has delayed calls within the last minute. "raftkv limit list" shows which, and "raftkv top" shows the clients. If they need more, raise it with "raftkv limit set".';
+
+/** Returns what explains slow calls, but is no problem: a rate is set to delay calls, and may do so all day. */
+export function clusterNotes(members: readonly MemberStatus[]): readonly string[] {
+  return members.some(({ server }) => server?.vitals?.hasDelayingRate) ? [RATE_DELAYS] : [];
 }
 
 /**

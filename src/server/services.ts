@@ -189,7 +189,7 @@ function nativeContext(
     readFile: readFileHandler(fs, serverFiles(stateDirectory, id), identity.clusterId),
     health: () => serverHealth(node, machine, capacity, metrics.repairs),
     usage: usageMeter(serverFiles(stateDirectory, id).directory, systemClock),
-    vitals: () => vitalsOf(server, { machine, capacity }),
+    vitals: () => vitalsOf(server, { machine, capacity }, etcd.limitTally),
     valueLength: (key) => machine.store.get(key)?.valueLength ?? 0,
     rightsOf: (call) => callerRights(call, guard, users.auth),
     onTooOld: (call, why) => onServerRefused(trust.clientAddressOf(call), why),

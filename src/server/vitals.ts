@@ -1,4 +1,6 @@
 /** Reports how near a member is to its limits. Nothing here waits for the disk: frontends find the leader with the same call. */
+import type { LimitTally } from "../api/limits/limit-tally.ts";
+import { QUOTAS, RATES } from "../engine/kv/limits.ts";
 import { processConnectionLimit } from "../net/grpc/server/connection-limit.ts";
 import type { Vitals } from "../net/wire/vitals.ts";
 import type { Engine } from "./engine.ts";
@@ -8,6 +10,7 @@ import type { ServerProcess } from "./options.ts";
 export function vitalsOf(
   { options, metrics, syncs, certificates }: ServerProcess,
   { machine, capacity }: Pick<Engine, "machine" | "capacity">,
+  tally: LimitTally,
 ): Vitals | null {
   const { resources } = capacity;
   if (resources === null) return null;
@@ -28,5 +31,7 @@ export function vitalsOf(
     ...(slowMs === null ? {} : { slowSyncMs: slowMs }),
     ...(first === null ? {} : { certificateFile: first.file, certificateSecondsLeft: first.secondsLeft }),
     hasRecentRepair: metrics.repairs.areRecent,
+    hasRefusingQuota: tally.isEnforcing(QUOTAS),
+    hasDelayingRate: tally.isEnforcing(RATES),
   };
 }

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { probes } from "../../src/api/http/probes.ts";
-import { clusterProblems, hangs, serverProblems } from "../../src/client/problems.ts";
+import { clusterNotes, clusterProblems, hangs, serverProblems } from "../../src/client/problems.ts";
 import type { MemberStatus, ServerStatus } from "../../src/net/wire/wire.ts";
 import { serverStatus } from "../cli/fake-server.ts";
 import { members, vitals } from "./health/fake-members.ts";
@@ -32,6 +32,7 @@ test.each<[string, readonly MemberStatus[]]>([
     "certificateExpired 1, certificateExpires 0",
     members(vitals({ certificateSecondsLeft: 9 }), vitals({ certificateSecondsLeft: -9 })),
   ],
+  ["limitRefuses", members(vitals({ hasRefusingQuota: true }), vitals({ hasRefusingQuota: true }))],
   ["behind 2", members({ lastApplied: 20_000 }, { lastApplied: 19_000 }, {})],
   ["mixedVersions", members({}, { version: "0.2.0" }, {})],
   ["mixedVersions", members({}, { supportedVersion: 3 }, {})],
@@ -43,6 +44,13 @@ test.each<[string, readonly MemberStatus[]]>([
       .map(({ kind, serverId }) => `${kind} ${serverId ?? ""}`.trim())
       .join(", "),
   ).toBe(expected);
+});
+
+test("a rate that delays calls at any member is a note, and no problem", () => {
+  const delaying = members(vitals({}), vitals({ hasDelayingRate: true }), {});
+  expect(clusterProblems(delaying)).toEqual([]);
+  expect(clusterNotes(delaying)).toEqual([expect.stringContaining("raftkv limit list")]);
+  expect(clusterNotes(members(vitals({}), {}, null))).toEqual([]);
 });
 
 const PROBES = ["/health", "/health?serializable=true", "/health?exclude=NOSPACE", "/readyz", "/livez"];

@@ -15,9 +15,12 @@ import type { Clock } from "../../engine/node/clock.ts";
 
 /** Each quota and each rate is logged at most once in this time. */
 const LOG_INTERVAL_MS = 10_000;
+/** A limit counts as reached for this long, which bridges the pauses of a client that retries. */
+const RECENT_MS = 60_000;
 
 interface Count {
   reached: number;
+  reachedAtMs: number;
   logged: number;
   nextLogMs: number;
 }
@@ -44,9 +47,15 @@ export class LimitTally {
 
   /** Counts a call that was refused or delayed, or would have been if the limit were no dry run. */
   reached(limit: Limit, measure: Measure): void {
-    const count = (this.#countsOf(limit)[measure] ??= { reached: 0, logged: 0, nextLogMs: -Infinity });
-    count.reached += 1;
     const nowMs = this.#clock.nowMs();
+    const count = (this.#countsOf(limit)[measure] ??= {
+      reached: 0,
+      reachedAtMs: nowMs,
+      logged: 0,
+      nextLogMs: -Infinity,
+    });
+    count.reached += 1;
+    count.reachedAtMs = nowMs;
     if (nowMs < count.nextLogMs) return;
     const effect = isQuota(measure) ? "writes are refused" : "calls are delayed";
     this.#log.warn(limit.isDryRun ? "a limit is reached in a dry run" : `a limit is reached: ${effect}`, {
@@ -62,6 +71,15 @@ export class LimitTally {
   /** Returns the count since this member has started, or since the limit was changed. */
   countOf(limit: Limit, measure: Measure): number {
     return this.#countsOf(limit)[measure]?.reached ?? 0;
+  }
+
+  /** Returns whether one of these measures has recently refused or delayed a call. A change of its limit ends that. */
+  isEnforcing(measures: readonly Measure[]): boolean {
+    const sinceMs = this.#clock.nowMs() - RECENT_MS;
+    return this.#limits().some((limit) => {
+      const counts = this.#countsOf(limit);
+      return !limit.isDryRun && measures.some((each) => (counts[each]?.reachedAtMs ?? -Infinity) > sinceMs);
+    });
   }
 
   metrics(): readonly Metric[] {

@@ -13,6 +13,8 @@ export interface Vitals {
   readonly certificateFile?: string;
   readonly certificateSecondsLeft?: number;
   readonly hasRecentRepair: boolean;
+  readonly hasRefusingQuota: boolean;
+  readonly hasDelayingRate: boolean;
 }
 
 export const CERTIFICATE_WARNING_SECONDS: number = 30 * 86_400;

@@ -1,4 +1,4 @@
-import { backupLagOf, clusterProblems, nameSuffix } from "../../client/problems.ts";
+import { backupLagOf, clusterNotes, clusterProblems, nameSuffix } from "../../client/problems.ts";
 import type { ClusterEvent } from "../../net/wire/wire.ts";
 import { Chart, type Series } from "./chart.tsx";
 import { formatMoment } from "./format.ts";
@@ -36,6 +36,7 @@ export function ClusterView({ isStale, samples, ...cluster }: ClusterViewProps) 
   const { members, events, clusterId, version, memberId } = cluster.status;
   const source = memberId === undefined ? "this frontend" : `server ${memberId}`;
   const problems = isStale ? [] : clusterProblems(members);
+  const notes = isStale ? [] : clusterNotes(members);
   const backupLagMs = isStale ? null : backupLagOf(members);
   const [tone, label, detail] = isStale
     ? ["muted", "Unknown", "This is the last known state."]
@@ -69,6 +70,11 @@ export function ClusterView({ isStale, samples, ...cluster }: ClusterViewProps) 
           ))}
         </section>
       )}
+      {notes.map((note) => (
+        <p key={note}>
+          <strong>Note:</strong> {note}
+        </p>
+      ))}
       {memberId !== undefined && (
         <p class="muted small">
           Server {memberId} serves this page. It cannot start or stop servers, and notes events only while a

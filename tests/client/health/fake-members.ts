@@ -14,7 +14,15 @@ export function members(...servers: readonly (Partial<ServerStatus> | null)[]): 
 /** Returns the vitals of an idle member whose limits are all 100, changed by `parts`. */
 export function vitals(parts: Partial<Vitals>): Partial<ServerStatus> {
   const used = { memoryBytes: 1, indexBytes: 1, storeBytes: 1, connections: 1, hasRecentRepair: false };
+  const reached = { hasRefusingQuota: false, hasDelayingRate: false };
   return {
-    vitals: { ...used, memoryLimitBytes: 100, indexLimitBytes: 100, connectionsLimit: 100, ...parts },
+    vitals: {
+      ...used,
+      ...reached,
+      memoryLimitBytes: 100,
+      indexLimitBytes: 100,
+      connectionsLimit: 100,
+      ...parts,
+    },
   };
 }

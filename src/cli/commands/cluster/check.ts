@@ -1,7 +1,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { RaftKvError } from "../../../base/errors.ts";
 import { committedIndexOf, stopVerdict } from "../../../client/health/stopping.ts";
-import { backupLagOf, clusterProblems, nameSuffix } from "../../../client/problems.ts";
+import { backupLagOf, clusterNotes, clusterProblems, nameSuffix } from "../../../client/problems.ts";
 import type { FrontendClient } from "../../../client/frontend-client.ts";
 import type { MemberStatus } from "../../../net/wire/wire.ts";
 import { clientCommand } from "../../shared/client-command.ts";
@@ -19,7 +19,8 @@ export const checkCommand = clientCommand({
   summary: "Say what needs attention, or whether a member can be stopped",
   details:
     "Exits with 1 if anything needs attention: alarms, members that are down or behind, slow disks, space, memory, connections, " +
-    "certificates, mixed versions, repairs, or a backup that is behind. With --stop, exits with 1 if that member should keep running.",
+    "certificates, mixed versions, repairs, a limit that refuses writes, or a backup that is behind. A rate that delays calls is only " +
+    "a note. With --stop, exits with 1 if that member should keep running.",
   options: {
     stop: option(
       "MEMBER",
@@ -37,18 +38,20 @@ export const checkCommand = clientCommand({
 
 function attention(members: readonly MemberStatus[]): Done {
   const problems = clusterProblems(members);
+  const notes = clusterNotes(members);
   const backupLagMs = backupLagOf(members);
   const ok = problems.length === 0;
   const unchecked = members.flatMap(({ id, server }) => (server !== null && !server.vitals ? [id] : []));
   const lines = [
     ...(ok ? ["Nothing needs attention."] : problems.map(problemLine)),
+    ...notes.map((note) => `note: ${note}`),
     ...unchecked.map(
       (id) =>
         `note: The fsyncs, memory, connections and certificates of server ${id} are not checked: it, or the process at --address, is too old.`,
     ),
     backupLagMs === null ? "backup: no agent of a continuous backup has reported" : backupLine(backupLagMs),
   ];
-  return { ...done(lines.join("\n"), { ok, problems, backupLagMs, unchecked }), exitCode: ok ? 0 : 1 };
+  return { ...done(lines.join("\n"), { ok, problems, notes, backupLagMs, unchecked }), exitCode: ok ? 0 : 1 };
 }
 
 async function stopAnswer(

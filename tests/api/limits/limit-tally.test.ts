@@ -1,0 +1,33 @@
+import { expect, test } from "bun:test";
+import { LimitTally } from "../../../src/api/limits/limit-tally.ts";
+import { createLogger } from "../../../src/base/observability/logger.ts";
+import { QUOTAS, RATES, type Limit } from "../../../src/engine/kv/limits.ts";
+
+const LIMIT: Limit = { scope: "prefix", name: "/a/", keys: 1, writesPerSecond: 1, isDryRun: false };
+
+function reached(limit: Limit) {
+  const now = { ms: 0, limits: [limit] };
+  const tally = new LimitTally(() => now.limits, createLogger("test"), { nowMs: () => now.ms });
+  tally.reached(limit, "keys");
+  return { now, tally };
+}
+
+test("a quota counts as refusing for a minute after its last refusal", () => {
+  const { now, tally } = reached(LIMIT);
+  expect([tally.isEnforcing(QUOTAS), tally.isEnforcing(RATES)]).toEqual([true, false]);
+  now.ms = 1000;
+  tally.reached(LIMIT, "keys");
+  now.ms = 60_999;
+  expect(tally.isEnforcing(QUOTAS)).toBe(true);
+  now.ms = 61_000;
+  expect(tally.isEnforcing(QUOTAS)).toBe(false);
+});
+
+test("a dry run, a raised quota and a removed one refuse nothing", () => {
+  expect(reached({ ...LIMIT, isDryRun: true }).tally.isEnforcing(QUOTAS)).toBe(false);
+  for (const limits of [[{ ...LIMIT, keys: 2 }], []]) {
+    const { now, tally } = reached(LIMIT);
+    now.limits = limits;
+    expect(tally.isEnforcing(QUOTAS)).toBe(false);
+  }
+});
