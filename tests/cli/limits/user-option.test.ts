@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { withUserAsSubject } from "../../../src/cli/commands/limits/user-option.ts";
 import { limitSetCommand } from "../../../src/cli/commands/limits/limit.ts";
-import { done } from "../../../src/cli/shared/result.ts";
+import { done, UsageError } from "../../../src/cli/shared/result.ts";
 
 const echo = withUserAsSubject({ ...limitSetCommand, run: async (args) => done(args.join(" "), {}) });
 
@@ -20,7 +20,21 @@ test.each([
   ["--user root:pw --dry-run", "--user root:pw --dry-run"],
   ["--user root --dry-run", "--for-user root --dry-run"],
   ["--user root:pw --user root", "--user root:pw --for-user root"],
-  ["--user system:node", "--for-user system:node"],
+  ["--user ann:pw --user batch", "--user ann:pw --for-user batch"],
+  ["--for-user system:node", "--for-user system:node"],
 ])("the login of root does not become the name of a limit: %s", async (typed, meant) => {
   expect(await echo.run(typed.split(" "))).toEqual(done(meant, {}));
+});
+
+test.each([
+  "--user alice:secret --writes-per-second 1",
+  "--user=alice:secret",
+  "--user root --user alice:secret",
+  "--user batch --user alice:secret",
+  "--user alice:secret --user root:pw",
+])("a --user that may have a password is refused, and not repeated: %s", async (typed) => {
+  const error: unknown = await echo.run(typed.split(" ")).catch((thrown: unknown) => thrown);
+  expect(error).toBeInstanceOf(UsageError);
+  expect(String(error)).toContain("--for-user");
+  expect(String(error)).not.toContain("secret");
 });

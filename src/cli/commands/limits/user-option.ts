@@ -1,5 +1,6 @@
 /** In other commands, --user names the login. In `limit set` and `limit remove` without a PREFIX, one --user names the subject. */
 import type { CliCommand } from "../../shared/command.ts";
+import { UsageError } from "../../shared/result.ts";
 
 interface UserOption {
   readonly at: number;
@@ -7,9 +8,10 @@ interface UserOption {
 }
 
 export function withUserAsSubject(command: CliCommand): CliCommand {
-  return { ...command, run: (args) => command.run(respelled(command, args)) };
+  return { ...command, run: async (args) => command.run(respelled(command, args)) };
 }
 
+/** Throws UsageError. */
 function respelled({ options }: CliCommand, args: readonly string[]): readonly string[] {
   const users: UserOption[] = [];
   for (let at = 0; at < args.length; at++) {
@@ -25,5 +27,9 @@ function respelled({ options }: CliCommand, args: readonly string[]): readonly s
   // A password must not become the name of a limit, which is stored and logged. Beside another user, root is the login.
   const names = users.filter(({ text }) => !text.startsWith("root:"));
   const subject = names.findLast(({ text }) => text !== "root") ?? names.at(-1);
+  if (subject?.text.includes(":") === true)
+    throw new UsageError(
+      "the --user to limit has a colon, so it may contain a password. Give only the name. If the name itself has a colon, use --for-user NAME",
+    );
   return args.map((arg, at) => (at === subject?.at ? arg.replace("--user", "--for-user") : arg));
 }
