@@ -236,6 +236,8 @@ export function enabledFaults(settings: SimulationSettings): readonly FaultKind[
     transferDone: transfer && many,
     transferFailed: transfer && many,
     transferOnStop: many,
+    refusedByQuota: hasCheckpoints,
+    refusedByRate: hasCheckpoints,
   };
   const enabled: Readonly<Partial<Record<FaultKind, boolean>>> = others;
   const random: ReadonlySet<FaultKind> = new Set(faults);

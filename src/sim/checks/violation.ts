@@ -32,6 +32,7 @@ export type Property =
   | "Locks"
   | "Users"
   | "Alarms"
+  | "Limits"
   | "Leader without a majority steps down"
   | "Follower without a leader starts an election"
   | "Pending requests are answered"

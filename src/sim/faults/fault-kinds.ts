@@ -87,6 +87,9 @@ export const FAULT_KINDS = [
   "transferFailed",
   /** A leader that was stopped transferred leadership first. */
   "transferOnStop",
+  /** A limit refused a write: by its quota, or because its rate had delayed the write until the deadline. */
+  "refusedByQuota",
+  "refusedByRate",
 ] as const;
 
 export type FaultKind = (typeof FAULT_KINDS)[number];

@@ -27,6 +27,7 @@
  *   a frontend repeats calls that the servers have forgotten    they do not take effect again (C1)
  *   clients wait for leases and locks                           see waiting-clients.ts
  *   keys are compacted while a server reads them slowly         see slow-readers.ts
+ *   clients reach quotas and rates                              see targeted/limits.ts
  *   nothing                                                     see idle-servers.ts
  */
 import { fillQuota } from "./full-quota.ts";
@@ -48,6 +49,7 @@ import {
   loseFollowersDisk,
 } from "./targeted/followers.ts";
 import { killLeader, loseTwoLeaders, pauseLeader, restartOnSlowDisk } from "./targeted/leaders.ts";
+import { reachLimits } from "./targeted/limits.ts";
 import { fillWithStore } from "./targeted/full-store.ts";
 import { fillLeadersDisk, takeSnapshotOnFullDisk } from "./targeted/full-disks.ts";
 import { repeatForgottenCalls } from "./targeted/forgotten-calls.ts";
@@ -64,6 +66,8 @@ const SLOW_READS = 0.15;
 const ROTTING_FILES = 0.2;
 /** The share of the runs in which clients fill the quota. */
 const FULL_QUOTAS = 0.3;
+/** The share of the runs in which clients reach the limits of a prefix. */
+const REACHED_LIMITS = 0.4;
 /** The share of the runs in which two leaders are lost. */
 const TWO_LOST_LEADERS = 0.5;
 /** The share of the runs in which the leader is paused and not killed. A pause takes longer. */
@@ -94,4 +98,5 @@ export function injectTargetedFaults(healed: HealedCluster): void {
   if (healed.cluster.random.chance(SLOW_READS)) slowDownReads(healed);
   if (healed.cluster.random.chance(DAMAGED_MAJORITIES)) damageMajority(healed);
   if (healed.cluster.random.chance(FULL_STORES)) fillWithStore(healed);
+  else if (healed.cluster.random.chance(REACHED_LIMITS)) reachLimits(healed);
 }

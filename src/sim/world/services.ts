@@ -2,6 +2,9 @@
 import type { AuthContext } from "../../api/etcd/auth/auth-service.ts";
 import { DEFAULT_REQUEST_LIMITS } from "../../api/etcd/request-limits.ts";
 import { EtcdServices } from "../../api/etcd/services.ts";
+import { demands } from "../../api/limits/call-demand.ts";
+import { RateGate } from "../../api/limits/rate-gate.ts";
+import { Rates } from "../../api/limits/rates.ts";
 import { Members } from "../../api/members.ts";
 import { Guard, NO_USERS } from "../../auth/guard.ts";
 import { NO_TRUST } from "../../auth/identity.ts";
@@ -99,6 +102,8 @@ export function startServices(
   clock.busyUs = () => (machine.isApplying ? random.int(0, settings.stepUs) : 0);
   observeWrites(routing.writes, { id, clock, linkTimeoutMs: LINK_TIMEOUT_MS, fail });
   const busyClock = new BusyClock(clock, random);
+  const rights = new Rights(GUARD, node, machine, NOBODY);
+  const queue = new TurnQueue(settings.rangeClients > 0 ? busyClock : clock);
   const etcd = new EtcdServices({
     ...engine,
     ...NO_LOGINS,
@@ -106,8 +111,8 @@ export function startServices(
     log: createLogger("server", String(id)),
     members: new Members(node, machine, ADDRESSES, {}, { clusterId: "simulated" }),
     trust: NO_TRUST,
-    rights: new Rights(GUARD, node, machine, NOBODY),
-    queue: new TurnQueue(settings.rangeClients > 0 ? busyClock : clock),
+    rights,
+    queue,
     watchSliceBytes: random.pick(SLICE_BYTES),
     leaseTime: faster(clock, settings.leaseSpeed),
     progressMs: PROGRESS_MS,
@@ -116,5 +121,12 @@ export function startServices(
     newSecret: () => `${random.int(0, 2 ** 30)}`,
   });
   if (settings.leaseholders + settings.contenders > 0) etcd.start();
-  return { routing, busyClock, methods: new Map(etcd.methods) };
+  // No reports about rates travel between the members, so each allows the whole rate.
+  const rates = new Rates({ clock, tally: etcd.limitTally, tell: () => {} });
+  const follow = (): void => rates.follow(machine.clusterInfo.limits);
+  follow();
+  engine.onApplied(follow);
+  const gate = new RateGate({ rates, demands: demands(machine, DEFAULT_REQUEST_LIMITS), rights, clock });
+  const methods = new Map(etcd.methods.map(([path, method]) => [path, gate.before(path, method, queue)]));
+  return { routing, busyClock, methods };
 }

@@ -232,6 +232,8 @@ export class MemoryCall {
   allowMore(): void {}
   keepArrival(): void {}
   hold(): void {}
+  stepAside(): void {}
+  sendHeaders(): void {}
   claim(): boolean {
     return true;
   }
