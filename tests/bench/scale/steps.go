@@ -56,6 +56,11 @@ var steps = []step{
 	{name: "crowd", run: crowd},
 	{name: "readers", run: readers},
 	{name: "reclaim", run: reclaim, isSlow: true, needsKeys: true, isQuiet: true},
+	{name: "sorts", run: sorts, isSlow: true},
+	{name: "resume", run: resume, isSlow: true},
+	{name: "versions", run: versions, isSlow: true, isQuiet: true},
+	{name: "expiry", run: expiry, isSlow: true},
+	{name: "million", run: million, isSlow: true, isQuiet: true},
 }
 
 func key(i int) string { return fmt.Sprintf("%sns-%03d/pod-%08d", prefix, i%1000, i) }
