@@ -122,14 +122,16 @@ export class LeaseClock {
       const isLeader = this.#leadingTerm() !== null;
       if (!isLeader) this.#forgetTimes();
       const hasMore = isLeader && this.#presentTimes().discover(STEP_LEASES);
-      if (isLeader && !this.#machine.clusterInfo.isCorrupt) this.#revokeEnded(this.#presentTimes());
+      this.#revokeEnded();
       const savesTimes = isLeader && this.#machine.clusterInfo.version > FIRST_VERSION;
       const isSaving = savesTimes && this.#savedTtls.saveDue(this.#presentTimes());
       this.#planCheck(hasMore || isSaving ? STEP_PAUSE_MS : CHECK_MS);
     });
   }
 
-  #revokeEnded(times: LeaseTimes): void {
+  #revokeEnded(): void {
+    if (this.#leadingTerm() === null || this.#machine.clusterInfo.isCorrupt) return;
+    const times = this.#presentTimes();
     let revoked: ReadonlySet<LeaseId> | null = null;
     const skipped: LeaseTime[] = [];
     while (this.#revoking < MAX_REVOKING) {
@@ -141,19 +143,21 @@ export class LeaseClock {
         skipped.push(time);
         continue;
       }
-      this.#revoking += 1;
-      void this.#node
-        .execute({ kind: "revokeLease", lease: time.lease.id, request: null, routed: null })
-        .then(
-          (outcome) =>
-            (this.counts.expired += Number(outcome.kind === "done" && outcome.result.kind === "applied")),
-        )
-        .finally(() => {
-          this.#revoking -= 1;
-          times.putBack(time);
-        });
+      void this.#revoke(times, time);
     }
     for (const each of skipped) times.putBack(each);
+  }
+
+  async #revoke(times: LeaseTimes, time: LeaseTime): Promise<void> {
+    const lease = time.lease.id;
+    this.#revoking += 1;
+    const outcome = await this.#node.execute({ kind: "revokeLease", lease, request: null, routed: null });
+    this.#revoking -= 1;
+    times.putBack(time);
+    if (outcome.kind !== "done") return;
+    this.counts.expired += Number(outcome.result.kind === "applied");
+    // More leases may have ended than are revoked at a time. They do not wait for the next check.
+    if (this.#revoking === MAX_REVOKING / 2) this.#revokeEnded();
   }
 
   /** Returns the time as leases count it. */

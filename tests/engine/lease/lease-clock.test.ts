@@ -137,7 +137,7 @@ test("W5: a stalled process reads the renewals in its sockets before it ends lea
   expect([7n, 8n].map((id) => leader.machine.store.leases.has(id))).toEqual([true, false]);
 });
 
-test("I3: leases that end together leave room for the writes of clients", async () => {
+test("I3: leases that end together are revoked without a pause, and leave room for the writes of clients", async () => {
   const clock = new VirtualClock();
   const machine = new KvStateMachine();
   const grant = { kind: "grantLease", lease: 0n, ttlSeconds: 2, ...NO_IDS } as const;
@@ -153,9 +153,11 @@ test("I3: leases that end together leave room for the writes of clients", async 
   new LeaseClock(node as unknown as Node, machine, clock).start();
   await clock.advance(3000);
   expect(waiting.length).toBeLessThanOrEqual(1000);
-  for (let checks = 0; checks < 10; checks += 1) {
+  // No check runs in between.
+  for (let turns = 0; turns < 10; turns += 1) {
     for (const apply of waiting.splice(0)) apply();
-    await clock.advance(500);
+    await clock.advance(1);
+    expect(waiting.length).toBeLessThanOrEqual(1000);
   }
   expect(machine.store.leases.size).toBe(0);
 });
