@@ -56,27 +56,36 @@ export class Pace {
 /** So many bytes of a value take as long to read as a key takes to handle. */
 export const BYTES_PER_KEY = 512;
 
-/** Sorts by merging, a part in each step. Equal items keep their order. `cost`: what a comparison counts, in keys. */
+/** So many items are merged between two looks at the pace, at most. Merging 8 takes as long as handling a key. */
+const MERGED_AT_ONCE = 256;
+
+/** Sorts by merging, a part in each step. Equal items keep their order. */
 export function* sortedInSteps<T>(
   items: readonly T[],
   order: (a: T, b: T) => number,
   pace: Pace,
-  cost: (item: T) => number = () => 1,
 ): Steps<T[]> {
-  let from = [...items];
-  let to = [...items];
-  for (let width = 1; width < items.length; width *= 2) {
-    for (let start = 0; start < items.length; start += 2 * width) {
-      const middle = Math.min(start + width, items.length);
-      const end = Math.min(middle + width, items.length);
-      for (let [at, left, right] = [start, start, middle]; at < end; at++) {
-        const isLeft = right === end || (left < middle && order(from[left] as T, from[right] as T) <= 0);
-        const item = from[isLeft ? left++ : right++] as T;
-        to[at] = item;
-        if (pace.spend(cost(item) / 8)) yield;
+  const { length } = items;
+  const atOnce = Math.min(MERGED_AT_ONCE, 8 * pace.stepKeys);
+  let from = items.slice();
+  let to = items.slice();
+  let merged = 0;
+  for (let width = 1; width < length; width *= 2) {
+    for (let start = 0; start < length; start += 2 * width) {
+      const middle = Math.min(start + width, length);
+      const end = Math.min(middle + width, length);
+      const isInOrder = middle === end || order(from[middle - 1] as T, from[middle] as T) <= 0;
+      for (let at = start, left = start, right = middle; at < end; at++) {
+        const isLeft =
+          right === end || (left < middle && (isInOrder || order(from[left] as T, from[right] as T) <= 0));
+        to[at] = from[isLeft ? left++ : right++] as T;
+        if (++merged < atOnce) continue;
+        merged = 0;
+        if (pace.spend(atOnce / 8)) yield;
       }
     }
     [from, to] = [to, from];
   }
+  if (merged > 0 && pace.spend(merged / 8)) yield;
   return from;
 }

@@ -1,4 +1,4 @@
-import { isInRange, type KeyRange } from "../kv/key-range.ts";
+import type { KeyRange } from "../kv/key-range.ts";
 import type { Revision } from "../kv/key-version.ts";
 import { Pace, type Steps } from "../kv/steps.ts";
 import { ChangeList } from "./change-list.ts";
@@ -18,9 +18,6 @@ export interface WatchReceiver {
   /** The watch has ended, because the changes that the client needs next were compacted. */
   compacted(compactedRevision: Revision): void;
 }
-
-/** How much a change of another range counts in a part of the history. So 10,000 of them end it. */
-const SKIPPED_BYTES = 50;
 
 /** Sends each change of a range once, in order, from a revision on. While it is behind, it reads the history. */
 export class RangeWatch implements Watch {
@@ -130,20 +127,24 @@ export class RangeWatch implements Watch {
   /** Sends the changes of whole revisions up to a limit. */
   *#sendPart(): Steps<void> {
     const { store } = this.#hub;
-    const { revision } = store;
+    const { revision, history } = store;
     const pace = new Pace(store.stepKeys);
     const changes = new ChangeList(store, this.#pin === null ? store.compactedRevision : 0);
     let [bytes, last, end] = [0, 0, revision];
-    for (const change of store.changesOf(this.range, this.#next)) {
-      if (bytes > this.#hub.maxSliceBytes && change.modRevision !== last) {
-        end = last;
+    for (const change of store.changesOf(this.range, this.#next, pace)) {
+      if (change === null) {
+        yield;
+        continue;
+      }
+      const modRevision = history.revisionOf(change);
+      if (bytes > this.#hub.maxSliceBytes && modRevision !== last) {
+        end = modRevision - 1;
         break;
       }
-      last = change.modRevision;
-      const isWanted = isInRange(change.key, this.range);
-      if (isWanted) changes.addVersion(change);
-      bytes += isWanted ? change.key.length + change.valueLength : SKIPPED_BYTES;
-      if (pace.spend(1)) yield;
+      last = modRevision;
+      changes.add(change);
+      const id = history.idOf(change);
+      bytes += store.numberOf(id, "keyLength") + store.numberOf(id, "valueLength");
     }
     this.#next = end + 1;
     if (changes.length > 0) this.#receiver.send(changes, revision);

@@ -1,4 +1,5 @@
 /** Reads a store at once, and makes versions without a log. */
+import type { KeyRange } from "../../../src/engine/kv/key-range.ts";
 import { NO_LEASE, type KeyVersion, type LiveVersion } from "../../../src/engine/kv/key-version.ts";
 import { readRange, revisionRefusal } from "../../../src/engine/kv/txn/range-read.ts";
 import { complete, Pace } from "../../../src/engine/kv/steps.ts";
@@ -47,6 +48,11 @@ export function outcomeIn(store: RevisionStore, transaction: Transaction): Trans
 
 export function changesFrom({ history, revision }: RevisionStore, first: number): readonly KeyVersion[] {
   return [...history.between(first, revision)];
+}
+
+export function changesIn(store: RevisionStore, range: KeyRange, since: number): readonly KeyVersion[] {
+  const changes = [...store.changesOf(range, since, paceOf(store))].filter((change) => change !== null);
+  return changes.map((change) => store.version(store.history.idOf(change)));
 }
 
 /** Frees and collects all that can be. */

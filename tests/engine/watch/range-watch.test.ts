@@ -84,7 +84,8 @@ test("a watch that starts in the future gets nothing before", () => {
 
 test("a long history is read in parts, so that it delays nothing else", () => {
   const fixture = new Fixture();
-  // So many keys that their versions are not looked at.
+  const { segments } = fixture.machine.store;
+  segments.tuning = { ...segments.tuning, stepKeys: 16 };
   const keys = Array.from({ length: 2000 }, (_, at) => `a${at}`);
   const others = Array.from({ length: 20_000 }, (_, at) => `b${at}`);
   fixture.put(...keys, ...others, "a2");

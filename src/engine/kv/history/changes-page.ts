@@ -135,16 +135,24 @@ function* candidatesOf(
   // What is older than the pin can be freed between two steps, so each chain ends before it.
   const isKept = (id: VersionId | null): id is VersionId =>
     id !== null && store.numberOf(id, "modRevision") >= oldest;
+  const starts = latest.filter((id) => isKept(id) && isVisible(store.keyOf(id)));
   let looked = 0;
-  for (const start of latest.filter((id) => isKept(id) && isVisible(store.keyOf(id)))) {
-    for (let id: VersionId | null = start, taken = 0; isKept(id); id = store.formerIdOf(id)) {
-      const change = history.changeOf(id);
-      if (change < span.from || (newestFirst && taken === count)) break;
-      if (change < span.end) taken += 1;
-      if (change < span.end && found.push(change) === 2 * count) found = trimmed();
-      // So many versions are dense in the history, and each page would pass them again.
-      if (++looked === MAX_SKIPPED && baseRevision >= oldest) return scan(store, span, newestFirst);
-      if (pace.spend(1 / 8)) yield;
+  // The oldest changes are looked for in growing parts of the span, so that a page does not pass all later versions.
+  let width = newestFirst ? Infinity : 4 * count;
+  for (let from = span.from; from < span.end && found.length < count; from += width, width *= 4) {
+    const end = Math.min(span.end, from + width);
+    for (const start of starts) {
+      let id = store.idUpTo(start, history.revisionOf(end - 1));
+      for (let taken = 0; isKept(id); id = store.formerIdOf(id)) {
+        const change = history.changeOf(id);
+        if (change < from || (newestFirst && taken === count)) break;
+        if (change < end) taken += 1;
+        if (change < end && found.push(change) === 2 * count) found = trimmed();
+        // So many versions are dense in the history, and each page would pass them again.
+        if (++looked === MAX_SKIPPED && baseRevision >= oldest) return scan(store, span, newestFirst);
+        if (pace.spend(1 / 8)) yield;
+      }
+      if (pace.isOverdue()) yield;
     }
   }
   const ids = trimmed().map((change) => history.idOf(change));

@@ -1,12 +1,13 @@
 /**
  * The keys in order, each with its latest version, which may be a deletion. It is a list of leaves of up to 128 keys. Each leaf
- * knows how many of its keys exist, so a range is counted without visiting it.
+ * knows how many of its keys exist, so a range is counted without visiting it, and when it was last changed, so a quiet one is skipped.
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
+import type { Revision } from "../key-version.ts";
 import { KeyTable, type KeyRef } from "./key-table.ts";
 import { hashOf, PlaceHints } from "./place-hints.ts";
-import { KEY, NO_VERSION, type VersionId, type VersionTable } from "./version-table.ts";
+import { KEY, MOD, NO_VERSION, type VersionId, type VersionTable } from "./version-table.ts";
 
 const LEAF_BITS = 7;
 const LEAF_KEYS = 1 << LEAF_BITS;
@@ -28,6 +29,8 @@ export class KeyIndex {
   readonly #bounds: KeyRef[] = [0];
   readonly #sizes: number[] = [0];
   readonly #liveCounts: number[] = [0];
+  /** No version in a leaf is newer. */
+  readonly #changedAt: Revision[] = [0];
   readonly #hints = new PlaceHints();
   /** Whether the last `seek` has found its key. */
   #isExact = false;
@@ -130,6 +133,7 @@ export class KeyIndex {
       Number(this.#versions.isLive(id)) - Number(this.#versions.isLive(leaf[at] as VersionId)),
     );
     leaf[at] = id;
+    this.#noteChange(number, id);
   }
 
   insert(place: Place, id: VersionId): void {
@@ -143,6 +147,7 @@ export class KeyIndex {
     leaf[at + 1] = id;
     this.#sizes[number] = size + 1;
     this.#count(number, Number(this.#versions.isLive(id)));
+    this.#noteChange(number, id);
     if (size + 1 >= this.leafKeys) this.#split(number, size + 1);
   }
 
@@ -156,18 +161,21 @@ export class KeyIndex {
     this.#sizes[number] = size - 1;
     if (size > 1 || number === 0) return;
     this.#boundKeys.free(this.#bounds[number] as KeyRef);
-    for (const list of [this.#leaves, this.#bounds, this.#sizes, this.#liveCounts]) list.splice(number, 1);
+    for (const list of [this.#leaves, this.#bounds, this.#sizes, this.#liveCounts, this.#changedAt])
+      list.splice(number, 1);
   }
 
   /**
    * Calls `visit` for the first `maxKeys` keys of the range, or for the last ones, backwards. `visit` may `replace`, and ends
-   * the visit by returning false. Returns the rest of the range; null if there is none.
+   * the visit by returning false. Returns the rest of the range; null if there is none. Keys that have not changed from
+   * the revision `since` on may be left out.
    */
   visit(
     range: KeyRange,
     maxKeys: number,
     isBackwards: boolean,
     visit: (latest: VersionId, place: Place) => boolean,
+    since: Revision = 0,
   ): KeyRange | null {
     const [start, end] = this.#placesOf(range);
     if (end <= start) return null;
@@ -176,7 +184,8 @@ export class KeyIndex {
     for (let number = leafOf(isBackwards ? end : start); ; number += step) {
       const leaf = this.#leaves[number] as Uint32Array;
       const first = number === leafOf(start) ? start & SLOT_MASK : 0;
-      const last = (number === leafOf(end) ? end & SLOT_MASK : (this.#sizes[number] as number)) - 1;
+      const size = number === leafOf(end) ? end & SLOT_MASK : (this.#sizes[number] as number);
+      const last = (this.#changedAt[number] as Revision) < since ? -1 : size - 1;
       for (let slot = isBackwards ? last : first; slot >= first && slot <= last; slot += step) {
         if (left-- === 0) {
           const key = this.#keys.text(leaf[2 * slot] as KeyRef);
@@ -220,6 +229,11 @@ export class KeyIndex {
     this.#liveCounts[number] = (this.#liveCounts[number] as number) + change;
   }
 
+  #noteChange(number: number, id: VersionId): void {
+    const revision = this.#versions.wide(id, MOD);
+    if (revision > (this.#changedAt[number] as Revision)) this.#changedAt[number] = revision;
+  }
+
   #split(number: number, size: number): void {
     const half = size >> 1;
     const next = new Uint32Array(2 * LEAF_KEYS);
@@ -229,6 +243,7 @@ export class KeyIndex {
     this.#bounds.splice(number + 1, 0, this.#boundKeys.add(this.#keys.text(next[0] as KeyRef)));
     this.#sizes.splice(number, 1, half, size - half);
     this.#liveCounts.splice(number, 1, live, (this.#liveCounts[number] as number) - live);
+    this.#changedAt.splice(number, 0, this.#changedAt[number] as Revision);
     this.#hints.fit(LEAF_KEYS * this.#leaves.length);
   }
 }

@@ -4,6 +4,7 @@
  */
 import { assert } from "../../../base/assert.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
+import type { KeyRange } from "../key-range.ts";
 
 /** The buffer's number, and the cell's offset in it in units of 8 bytes. Never 0. */
 export type KeyRef = number;
@@ -91,6 +92,10 @@ export class KeyTable {
     }
     if (length === key.length) return 0;
     return length < key.length ? ~shorter : shorter + 1;
+  }
+
+  isInRange(ref: KeyRef, { start, end }: KeyRange): boolean {
+    return this.compare(ref, start) >= 0 && (end === null || this.compare(ref, end) < 0);
   }
 
   #allocate(size: number): KeyRef {

@@ -19,9 +19,10 @@ import { onlyKeyOf, type KeyRange } from "../key-range.ts";
 import { NO_LEASE, type KeyVersion, type LeaseId, type LiveVersion, type Revision } from "../key-version.ts";
 import { Leases } from "../leases.ts";
 import { Pace, type Steps } from "../steps.ts";
-import { History } from "./history.ts";
+import { History, type ChangeNumber } from "./history.ts";
 import { KeyIndex, type Place } from "./key-index.ts";
 import { KeyTable } from "./key-table.ts";
+import { Landmarks } from "./landmarks.ts";
 import type { GiveWay } from "./pins.ts";
 import { DamagedValue, type ValueName } from "../damaged-values.ts";
 import { SegmentSet, type LostValue } from "./segment-set.ts";
@@ -57,6 +58,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
   readonly index = new KeyIndex(this.keys, this.versions);
   readonly history = new History(this);
   readonly stamps = new Stamps(this);
+  readonly #landmarks = new Landmarks(this.versions);
   counts = new StoreCounts();
   onResize: StoreReader["onResize"] = null;
   #revision: Revision = 1;
@@ -143,10 +145,14 @@ export class RevisionStore implements StoreReader, QueriedStore {
 
   /** Returns the live version that a key had at a readable revision, given its latest one; else NO_VERSION. */
   visible(latest: VersionId, revision: Revision): VersionId {
-    const { versions } = this;
-    let id = latest;
-    while (id !== NO_VERSION && versions.wide(id, MOD) > revision) id = versions.get(id, FORMER);
-    return versions.isLive(id) ? id : NO_VERSION;
+    const id = this.idUpTo(latest, revision) ?? NO_VERSION;
+    return this.versions.isLive(id) ? id : NO_VERSION;
+  }
+
+  idUpTo(latest: VersionId, revision: Revision): VersionId | null {
+    const isNewer = latest !== NO_VERSION && this.versions.wide(latest, MOD) > revision;
+    const id = isNewer ? this.#landmarks.find(latest, revision) : latest;
+    return id === NO_VERSION ? null : id;
   }
 
   version(id: VersionId): KeyVersion {
@@ -155,6 +161,10 @@ export class RevisionStore implements StoreReader, QueriedStore {
 
   live(id: VersionId, key?: ByteString): LiveVersion {
     return new StoredVersion(this, id, key) as LiveVersion;
+  }
+
+  readValue(id: VersionId, target: Buffer): void {
+    this.segments.readOneOfMany(id, target, 0);
   }
 
   checkKnown(id: VersionId): void {
@@ -232,8 +242,8 @@ export class RevisionStore implements StoreReader, QueriedStore {
     return this.index.count(range).live;
   }
 
-  changesOf(range: KeyRange, since: Revision): Iterable<KeyVersion> {
-    return changesOf(this, range, since);
+  changesOf(range: KeyRange, since: Revision, pace: Pace): Iterable<ChangeNumber | null> {
+    return changesOf(this, range, since, pace);
   }
 
   *versionsAt(range: KeyRange, revision: Revision): Generator<LiveVersion | null, void, undefined> {
@@ -314,6 +324,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
   /** Forgets what only reads before `revision` need. It must be after the compacted revision, and not in the future. */
   compact(revision: Revision): void {
     this.#compactedRevision = revision;
+    this.#landmarks.clear();
   }
 
   pin(revision: Revision, giveWay: GiveWay | null = null): () => void {

@@ -1,23 +1,23 @@
 /** Questions about a range that cost less than visiting it. */
 import { onlyKeyOf, type KeyRange } from "../key-range.ts";
-import type { KeyVersion, Revision } from "../key-version.ts";
+import type { Revision } from "../key-version.ts";
 import type { Pace, Steps } from "../steps.ts";
-import type { History } from "./history.ts";
+import type { ChangeNumber, History } from "./history.ts";
 import type { KeyIndex } from "./key-index.ts";
-import { StoredVersion, type Tables } from "./stored-version.ts";
-import { FORMER, KEY, MOD, NO_VERSION, ORDINAL, VERSION, type VersionId } from "./version-table.ts";
+import type { Tables } from "./stored-version.ts";
+import { FORMER, KEY, MOD, NO_VERSION, VERSION, type VersionId } from "./version-table.ts";
 
 export interface QueriedStore extends Tables {
   readonly index: KeyIndex;
   readonly history: History;
   readonly revision: Revision;
-  readonly historyStart: Revision;
   visible(latest: VersionId, revision: Revision): VersionId;
 }
 
-/** How many keys and versions `changesOf` looks at, at most and for each key of a step. */
-const MAX_LOOKED = 1000;
-const LOOKED_PER_STEP_KEY = 30;
+/** Looking at so many rows takes as long as handling a key. */
+const ROWS_PER_KEY = 8;
+/** The chains are given up when they have this many changes for each key of a step, because those are sorted at once. */
+const FOUND_PER_STEP_KEY = 16;
 
 /**
  * Returns how many keys the range had at a revision, which must be pinned. It corrects the present count by the changes since,
@@ -37,11 +37,7 @@ export function* countAt(
     for (let change = first; change < end; change++) {
       const id = history.idOf(change);
       const version = versions.wide(id, VERSION);
-      const key = versions.get(id, KEY);
-      const isInRange =
-        version <= 1 &&
-        keys.compare(key, range.start) >= 0 &&
-        (range.end === null || keys.compare(key, range.end) < 0);
+      const isInRange = version <= 1 && keys.isInRange(versions.get(id, KEY), range);
       if (isInRange) count += version === 0 ? 1 : -1;
       if (pace.spend(1 / 8)) yield;
     }
@@ -76,28 +72,70 @@ export function* visitAt(
 }
 
 /**
- * Returns the committed changes from a revision on, in their order: at least those of the range. If its keys have few versions,
- * it finds them without reading the history, which may have a million changes.
+ * Yields the committed changes of a range from a revision on, in their order, and null at the end of each step. Between steps, the
+ * revision before `since` must be pinned.
+ *
+ * Reading the history costs as much as all keys have changed. Following the chains of the range's keys costs as much as the range has
+ * changed, but finds the oldest change last. So the history is read first, and whenever it has had many changes of other keys, the
+ * chains are tried with as much work.
  */
-export function changesOf(store: QueriedStore, range: KeyRange, since: Revision): Iterable<KeyVersion> {
-  const { versions, history, revision } = store;
-  const first = Math.max(since, store.historyStart);
-  const maxLooked = Math.min(MAX_LOOKED, LOOKED_PER_STEP_KEY * store.segments.tuning.stepKeys);
-  const found: VersionId[] = [];
-  let looked = 0;
-  store.index.visit(range, Infinity, false, (latest) => {
-    for (let id = latest; id !== NO_VERSION && looked <= maxLooked; id = versions.get(id, FORMER)) {
-      const modRevision = versions.wide(id, MOD);
-      if (modRevision < first) break;
-      if (modRevision <= revision) found.push(id);
-      looked += 1;
+export function* changesOf(
+  store: QueriedStore,
+  range: KeyRange,
+  since: Revision,
+  pace: Pace,
+): Generator<ChangeNumber | null, void, undefined> {
+  const { history, versions, keys, revision } = store;
+  const end = history.firstFrom(revision + 1);
+  let [skipped, maxRows] = [0, Math.ceil(pace.stepKeys / 8)];
+  for (let change = history.firstFrom(since); change < end; change++) {
+    const isWanted = keys.isInRange(versions.get(history.idOf(change), KEY), range);
+    if (isWanted) yield change;
+    if ((isWanted || change % ROWS_PER_KEY === 0) && pace.spend(1)) yield null;
+    if (isWanted || ++skipped < maxRows || end - change < maxRows) continue;
+    const found = yield* alongChains(store, range, change, end, maxRows, pace);
+    maxRows *= 4;
+    if (found === null) continue;
+    for (const each of found) {
+      yield each;
+      if (pace.spend(1)) yield null;
     }
-    return ++looked <= maxLooked;
-  });
-  if (looked > maxLooked) return history.between(since, revision);
-  // Ordinals have 32 bits, and begin again at 0.
-  const order = (a: VersionId, b: VersionId): number =>
-    versions.wide(a, MOD) - versions.wide(b, MOD) ||
-    (versions.get(a, ORDINAL) - versions.get(b, ORDINAL)) | 0;
-  return found.toSorted(order).map((id) => new StoredVersion(store, id));
+    return;
+  }
+}
+
+/** Returns the changes of a range from `from` on and before `end`, in their order; null if that takes more than `maxRows`. */
+function* alongChains(
+  { history, versions, index }: QueriedStore,
+  range: KeyRange,
+  from: ChangeNumber,
+  end: ChangeNumber,
+  maxRows: number,
+  pace: Pace,
+): Generator<null, Float64Array | null, undefined> {
+  const first = history.revisionOf(from);
+  const maxFound = FOUND_PER_STEP_KEY * pace.stepKeys;
+  const found: ChangeNumber[] = [];
+  let rows = 0;
+  const isTooMuch = (): boolean => rows > maxRows || found.length > maxFound;
+  const visit = (latest: VersionId): boolean => {
+    rows += 1;
+    for (
+      let id = latest;
+      id !== NO_VERSION && versions.wide(id, MOD) >= first;
+      id = versions.get(id, FORMER)
+    ) {
+      const change = history.changeOf(id);
+      if (change >= from && change < end) found.push(change);
+      rows += 1;
+      if (isTooMuch()) break;
+    }
+    return !isTooMuch();
+  };
+  for (let rest: KeyRange | null = range; rest !== null;) {
+    const before = rows;
+    rest = index.visit(rest, ROWS_PER_KEY * pace.stepKeys, false, visit, first);
+    if (pace.spend((rows - before) / ROWS_PER_KEY)) yield null;
+  }
+  return isTooMuch() ? null : Float64Array.from(found).toSorted();
 }

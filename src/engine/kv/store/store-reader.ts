@@ -59,8 +59,8 @@ export interface StoreReader {
   countAt(range: KeyRange, revision: Revision, pace: Pace): Steps<number>;
   /** Returns at once how many keys a range has, with the changes of a running transaction. */
   count(range: KeyRange): number;
-  /** Returns the committed changes from a revision on, in their order: at least those of the range. */
-  changesOf(range: KeyRange, since: Revision): Iterable<KeyVersion>;
+  /** Yields the committed changes of a range from a revision on, in their order, and null at the end of each step. */
+  changesOf(range: KeyRange, since: Revision, pace: Pace): Iterable<ChangeNumber | null>;
 
   /** Returns the latest version of each key of a range, also of deleted ones; null if there are more than `maxKeys`. */
   latestOf(range: KeyRange, maxKeys: number): VersionId[] | null;
@@ -68,11 +68,15 @@ export interface StoreReader {
   visitLatest(range: KeyRange, visit: (latest: VersionId) => boolean): void;
   /** Returns the version of the same key before this one, which may be a deletion; null if there is none. */
   formerIdOf(id: VersionId): VersionId | null;
+  /** Returns the newest version of the same key up to a readable revision, which may be a deletion; null if there is none. */
+  idUpTo(latest: VersionId, revision: Revision): VersionId | null;
 
   /** `id` may be a deletion. */
   version(id: VersionId): KeyVersion;
   /** `id` is no deletion. */
   live(id: VersionId): LiveVersion;
+  /** Reads one of many values into the beginning of `target`. Throws DamagedValue. */
+  readValue(id: VersionId, target: Buffer): void;
   /** Throws DamagedValue if the value is known to be damaged. Reads nothing. */
   checkKnown(id: VersionId): void;
   /** Like `numberOf`, this reads one field without creating the version. */

@@ -1,11 +1,11 @@
 /** Answers a range as etcd does: count, bounds, order, limit. A page in the order of the keys costs only its own keys. */
 import { onlyKeyOf } from "../key-range.ts";
 import type { Revision } from "../key-version.ts";
-import { BYTES_PER_KEY, sortedInSteps, type Pace, type Steps } from "../steps.ts";
-import type { StoreReader, VersionId } from "../store/store-reader.ts";
-import { awaitable } from "../damaged-values.ts";
+import { sortedInSteps, type Pace, type Steps } from "../steps.ts";
+import type { StoreReader, VersionId, VersionNumber } from "../store/store-reader.ts";
 import { VersionList, type Shown } from "../store/version-list.ts";
-import type { RangeOperation, RangeResult, SortOrder, VersionField } from "./transaction.ts";
+import type { RangeOperation, RangeResult } from "./transaction.ts";
+import { sortByValue } from "./value-order.ts";
 
 /** Returns why a revision cannot be read; null if it can. 0 stands for the present one. */
 export function revisionRefusal(
@@ -54,7 +54,9 @@ export function* readRange(
   }
   const hasAll = !countOnly && ids.length < enough && !hasBounds(operation);
   const count = hasAll ? ids.length : yield* store.countAt(range, revision, pace);
-  if (sortBy !== "key") ids = yield* sorted(store, ids, order, sortBy, pace);
+  const direction = order === "descending" ? -1 : 1;
+  if (sortBy === "value") yield* sortByValue(store, ids, direction, limit > 0 ? limit : Infinity, pace);
+  else if (sortBy !== "key") ids = yield* sortedByNumber(store, ids, direction, sortBy, pace);
   const more = limit > 0 && ids.length > limit;
   if (more) ids.length = limit;
   return { kind: "range", revision: present, versions: listOf(store, ids, operation), more, count };
@@ -88,31 +90,24 @@ function isWithinBounds(store: StoreReader, id: VersionId, operation: RangeOpera
   );
 }
 
-function* sorted(
+function* sortedByNumber(
   store: StoreReader,
   ids: readonly VersionId[],
-  order: SortOrder,
-  sortBy: Exclude<VersionField, "key">,
+  direction: number,
+  field: VersionNumber,
   pace: Pace,
 ): Steps<VersionId[]> {
-  const direction = order === "descending" ? -1 : 1;
-  if (sortBy === "value") {
-    const byValue = (a: VersionId, b: VersionId): number => {
-      const [left, right] = [store.live(a).value, store.live(b).value];
-      return left === right ? 0 : left < right ? -direction : direction;
-    };
-    const cost = (id: VersionId): number => 64 + (16 * store.numberOf(id, "valueLength")) / BYTES_PER_KEY;
-    for (;;) {
-      try {
-        return yield* sortedInSteps(ids, byValue, pace, cost);
-      } catch (error) {
-        yield awaitable(error);
-      }
-    }
+  // Rows are scattered in memory, so each is read only once.
+  const numbers = new Float64Array(ids.length);
+  for (let at = 0; at < ids.length; at++) {
+    numbers[at] = direction * store.numberOf(ids[at] as VersionId, field);
+    if (at % 8 === 7 && pace.spend(1)) yield;
   }
-  return yield* sortedInSteps(
-    ids,
-    (a, b) => direction * (store.numberOf(a, sortBy) - store.numberOf(b, sortBy)),
+  const order = (a: number, b: number): number => (numbers[a] as number) - (numbers[b] as number);
+  const sorted = yield* sortedInSteps(
+    ids.map((_, at) => at),
+    order,
     pace,
   );
+  return sorted.map((at) => ids[at] as VersionId);
 }

@@ -5,9 +5,9 @@ import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { readRange } from "../../../../src/engine/kv/txn/range-read.ts";
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import { EVERY_KEY } from "../command-arbitrary.ts";
-import { changesFrom, paceOf, tidy } from "../stores.ts";
+import { changesIn, changesFrom, paceOf, tidy } from "../stores.ts";
 import { complete, Pace } from "../../../../src/engine/kv/steps.ts";
-import { changesOf } from "../../../../src/engine/kv/store/store-queries.ts";
+
 import { RECORD_HEAD_BYTES } from "../../../../src/engine/kv/store/value-segment.ts";
 import { FrozenStore } from "../../../../src/engine/kv/store/frozen-store.ts";
 import { Format4Keys, format4Sections } from "../../../../src/engine/kv/legacy/format4-keys.ts";
@@ -48,7 +48,7 @@ describe("revisions", () => {
     change(store, ["a1", null]);
     change(store, ["b", "2"]);
     const changes = (since: number): string => {
-      const found = [...changesOf(store, keysWithPrefix("a"), since)].filter(({ key }) => key !== "b");
+      const found = changesIn(store, keysWithPrefix("a"), since);
       return found.map(({ key, modRevision }) => `${key}@${modRevision}`).join(" ");
     };
     expect([2, 4, 5, 6, 7].map(changes)).toEqual(["a1@2 a2@4 a1@4 a1@5", "a2@4 a1@4 a1@5", "a1@5", "", ""]);
@@ -244,16 +244,6 @@ test("the history counts the bytes of the versions that it has replaced, until t
   store.compact(store.revision);
   tidy(store);
   expect(store.history.byteLength).toBe(0);
-});
-
-test("I4: the changes of a range are looked up by key, unless that takes more than 1,000 steps", () => {
-  const store = new RevisionStore();
-  change(store, ["other", ""]);
-  const readsAll = (key: string): boolean => [...changesOf(store, singleKey(key), 2)][0]?.key === "other";
-  for (let n = 0; n < 999; n += 1) change(store, ["a", ""]);
-  expect([readsAll("a"), readsAll("missing")]).toEqual([false, false]);
-  change(store, ["a", ""]);
-  expect(readsAll("a")).toBe(true);
 });
 
 test("S6: the history is encoded in parts of 48 KiB", () => {

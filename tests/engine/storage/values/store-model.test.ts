@@ -7,7 +7,7 @@ import { readRange } from "../../../../src/engine/kv/txn/range-read.ts";
 import { encodeResult } from "../../../../src/engine/kv/txn/result-codec.ts";
 import type { CommandResult } from "../../../../src/engine/kv/state-machine.ts";
 import { ALL_KEYS, type RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
-import { changesOf } from "../../../../src/engine/kv/store/store-queries.ts";
+
 import type { StoreTuning } from "../../../../src/engine/kv/store/tuning.ts";
 import type {
   Operation,
@@ -23,7 +23,7 @@ import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { scan } from "../../kv/scan.ts";
 import { EVERY_KEY } from "../../kv/command-arbitrary.ts";
 import { pairs, StoreDouble } from "../../kv/store/store-double.ts";
-import { changesFrom, paceOf, pairOf, type Pair } from "../../kv/stores.ts";
+import { changesIn, changesFrom, paceOf, pairOf, type Pair } from "../../kv/stores.ts";
 import { IDENTITY } from "../sample-log.ts";
 import { Member, NO_IDS, RAISE, snapshotFiles, watchOpenFiles } from "../sample-member.ts";
 
@@ -225,7 +225,7 @@ class Run {
       later.map(({ modRevision, key }) => contents[modRevision - 1]?.get(key)?.value ?? null),
     );
     const range = this.#range();
-    const watched = [...changesOf(store, range, oldest)].filter(({ key }) => isIn(range, key));
+    const watched = changesIn(store, range, oldest);
     expect(watched.map(({ modRevision, key, value }) => [modRevision, key, value] as const)).toEqual(
       kept.filter(([, key]) => isIn(range, key)),
     );

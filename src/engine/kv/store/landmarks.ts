@@ -1,0 +1,56 @@
+/**
+ * Finds old versions of keys that have very many. A reader that walks far along a chain notes every 16th version, and later readers
+ * start at the nearest one. So a put pays nothing, and only chains that are read take memory: about a byte for each version.
+ */
+import { firstWhere } from "../../../base/bisect.ts";
+import type { Revision } from "../key-version.ts";
+import type { KeyRef } from "./key-table.ts";
+import { FORMER, KEY, MOD, NO_VERSION, type VersionId, type VersionTable } from "./version-table.ts";
+
+const SPACING = 16;
+/** A key gets its first landmarks when a walk has passed so many. */
+const MIN_LANDMARKS = 4;
+
+export class Landmarks {
+  readonly #versions: VersionTable;
+  /**
+   * Pairs of a revision and a version, the oldest first. A freed version can stay here: a reader uses only those after its revision,
+   * and they are not freed.
+   */
+  readonly #byKey = new Map<KeyRef, number[]>();
+
+  constructor(versions: VersionTable) {
+    this.#versions = versions;
+  }
+
+  clear(): void {
+    this.#byKey.clear();
+  }
+
+  /** Returns the newest version up to a readable revision, which may be a deletion; else NO_VERSION. `latest` is after the revision. */
+  find(latest: VersionId, revision: Revision): VersionId {
+    const versions = this.#versions;
+    const key = versions.get(latest, KEY);
+    const known = this.#byKey.get(key);
+    const at =
+      known === undefined
+        ? 0
+        : 2 * firstWhere(0, known.length >> 1, (n) => (known[2 * n] as number) > revision);
+    let id = known?.[at + 1] ?? latest;
+    let passed: VersionId[] | null = null;
+    for (let steps = 0; id !== NO_VERSION && versions.wide(id, MOD) > revision; steps++) {
+      if (steps > 0 && steps % SPACING === 0) (passed ??= []).push(id);
+      id = versions.get(id, FORMER);
+    }
+    if (passed !== null && (known !== undefined || passed.length >= MIN_LANDMARKS))
+      this.#insert(key, known ?? [], at, passed);
+    return id;
+  }
+
+  #insert(key: KeyRef, known: number[], at: number, newestFirst: readonly VersionId[]): void {
+    const later = known.splice(at);
+    for (const id of newestFirst.toReversed()) known.push(this.#versions.wide(id, MOD), id);
+    for (const number of later) known.push(number);
+    this.#byKey.set(key, known);
+  }
+}

@@ -1,0 +1,111 @@
+/**
+ * Sorts versions by their values, which are on disk and may not fit into memory. Each value is read and compared with one of them, the
+ * pivot. Memory keeps a summary: the side of the pivot that the value is on, how many first bytes they share, and its next 24 bytes.
+ * Summaries have the order of their values. Values with equal summaries are sorted again, with a pivot of their own. So most values
+ * are read once, however long their common beginning is.
+ */
+import { awaitable, patiently } from "../damaged-values.ts";
+import { BYTES_PER_KEY, sortedInSteps, type Pace, type Steps } from "../steps.ts";
+import type { StoreReader, VersionId } from "../store/store-reader.ts";
+
+/** A summary has a rank, the next bytes in words of 4, and how many of those the value has: one more if it goes on. */
+const WORDS = 8;
+const NEXT_BYTES = 4 * (WORDS - 2);
+const GOES_ON = NEXT_BYTES + 1;
+/** Longer than any value. */
+const FAR = 2 ** 30;
+/** Shorter parts are compared in a loop, longer ones by the runtime. */
+const LOOP_BYTES = 64;
+
+/**
+ * Puts the first `count` versions of the order at the beginning of `ids`. Equal values keep their order. `direction`: 1 or -1.
+ * Yields a damaged value that may still arrive, and throws any other.
+ */
+export function* sortByValue(
+  store: StoreReader,
+  ids: VersionId[],
+  direction: number,
+  count: number,
+  pace: Pace,
+): Steps<void> {
+  const unsorted = [{ start: 0, end: ids.length }];
+  for (let part = unsorted.pop(); part !== undefined; part = unsorted.pop()) {
+    const { start, end } = part;
+    if (end - start < 2) continue;
+    const group = ids.slice(start, end);
+    const summaries = yield* summariesOf(store, group, pace);
+    const order = (a: number, b: number): number => direction * compare(summaries, a, b);
+    const sorted = yield* sortedInSteps(
+      group.map((_, at) => at),
+      order,
+      pace,
+    );
+    for (let at = 0, first = 0; at < sorted.length && start + first < count; at++) {
+      const position = sorted[at] as number;
+      ids[start + at] = group[position] as VersionId;
+      if (at % 64 === 0 && pace.spend(4)) yield;
+      if (at + 1 < sorted.length && order(position, sorted[at + 1] as number) === 0) continue;
+      if (at > first && summaries[WORDS * position + WORDS - 1] === GOES_ON)
+        unsorted.push({ start: start + first, end: start + at + 1 });
+      first = at + 1;
+    }
+  }
+}
+
+function* summariesOf(store: StoreReader, ids: readonly VersionId[], pace: Pace): Steps<Int32Array> {
+  const summaries = new Int32Array(WORDS * ids.length);
+  const pivotId = ids[ids.length >> 1] as VersionId;
+  const pivot = Buffer.allocUnsafe(store.numberOf(pivotId, "valueLength"));
+  yield* patiently(() => store.readValue(pivotId, pivot));
+  let value = Buffer.allocUnsafe(pivot.length);
+  for (let at = 0; at < ids.length;) {
+    const id = ids[at] as VersionId;
+    const length = store.numberOf(id, "valueLength");
+    if (length > value.length) value = Buffer.allocUnsafe(Math.max(length, 2 * value.length));
+    try {
+      store.readValue(id, value);
+    } catch (error) {
+      yield awaitable(error);
+      continue;
+    }
+    summarize(value, length, pivot, summaries, WORDS * at++);
+    if (pace.spend(1 + length / BYTES_PER_KEY)) yield;
+  }
+  return summaries;
+}
+
+function summarize(value: Buffer, length: number, pivot: Buffer, summaries: Int32Array, at: number): void {
+  const shared = sharedBytes(value, pivot, Math.min(length, pivot.length));
+  const difference = (shared < length ? (value[shared] as number) : -1) - (pivot[shared] ?? -1);
+  // On both sides, a value is the nearer to the pivot the more they share.
+  summaries[at] = difference === 0 ? 0 : difference < 0 ? shared - FAR : FAR - shared;
+  for (let n = 0, word = 0; n < NEXT_BYTES; n++) {
+    word = (word << 8) | (shared + n < length ? (value[shared + n] as number) : 0);
+    // With the highest bit inverted, signed words have the order of their bytes.
+    if (n % 4 === 3) summaries[at + 1 + (n >> 2)] = word ^ (1 << 31);
+  }
+  summaries[at + WORDS - 1] = Math.min(length - shared, GOES_ON);
+}
+
+/** Returns how many of their first `length` bytes two buffers share. */
+function sharedBytes(a: Buffer, b: Buffer, length: number): number {
+  let shared = 0;
+  while (shared < length && shared < LOOP_BYTES && a[shared] === b[shared]) shared++;
+  if (shared < LOOP_BYTES) return shared;
+  for (let end = length; end - shared > LOOP_BYTES;) {
+    const middle = (shared + end) >> 1;
+    if (a.compare(b, shared, middle, shared, middle) === 0) shared = middle;
+    else end = middle;
+  }
+  while (shared < length && a[shared] === b[shared]) shared++;
+  return shared;
+}
+
+function compare(summaries: Int32Array, a: number, b: number): number {
+  for (let word = 0; word < WORDS; word++) {
+    const left = summaries[WORDS * a + word] as number;
+    const right = summaries[WORDS * b + word] as number;
+    if (left !== right) return left < right ? -1 : 1;
+  }
+  return 0;
+}
