@@ -7,7 +7,7 @@ import type { Dialer } from "../net/dialer.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { LinkObserver } from "../net/peer-transport.ts";
 import { RpcClient } from "../net/rpc-client.ts";
-import type { WireLeaderReply } from "../net/wire/wire.ts";
+import type { AskLeaderArgs, WireLeaderReply } from "../net/wire/wire.ts";
 import type {
   Forward,
   ForwardReply,
@@ -71,7 +71,10 @@ export class GrpcLink implements LeaderLink {
   ask(to: ServerId, request: Question, settle: (reply: QuestionReply | Silence) => void): void {
     const client = this.#clientsOf(to)?.questions;
     if (client === undefined) return void Promise.resolve("unseen" as const).then(settle);
-    client.send("AskLeader", { ...request, clusterId: this.#clusterId, to }, request.timeoutMs, (reply) => {
+    const { topic, body, checkedIndex, timeoutMs, asker } = request;
+    const [askerId, askerTerm] = [asker?.id ?? 0, asker?.term ?? 0];
+    const args = { topic, body, checkedIndex, timeoutMs, askerId, askerTerm, clusterId: this.#clusterId, to };
+    client.send("AskLeader", args, timeoutMs, (reply) => {
       settle(reply instanceof RaftKvError ? this.#silenceOf(client, reply) : fromWire(reply));
     });
   }
@@ -97,6 +100,11 @@ export class GrpcLink implements LeaderLink {
     if (code === "permissionDenied" && isCurrent) this.close();
     return ["unavailable", "permissionDenied", "failedPrecondition"].includes(code) ? "unseen" : "lost";
   }
+}
+
+export function questionFromWire(args: AskLeaderArgs): Question {
+  const { topic, body, checkedIndex, timeoutMs, askerId: id, askerTerm: term } = args;
+  return { topic, body, checkedIndex, timeoutMs, asker: term === 0 ? undefined : { id, term } };
 }
 
 export function leaderReplyToWire(reply: ForwardReply | QuestionReply): Partial<WireLeaderReply> {

@@ -1,7 +1,5 @@
 /** The leader's side of routing. It serves the other members, and this one, in the same way. */
 import { checkCommand } from "../engine/kv/commands/command-codec.ts";
-import { pause, type Clock } from "../engine/node/clock.ts";
-import type { Confirmation } from "../engine/node/linearizable-reads.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { ProposalRefusal } from "../engine/node/pending-proposals.ts";
 import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
@@ -43,13 +41,6 @@ export interface ProposalGate {
   admit(command: Buffer): Ticket | string;
 }
 
-/**
- * How long questions wait for others, so that one round of heartbeats confirms the leadership for all. A client that renews
- * one lease after the other would wait in vain.
- */
-const SHARED_CONFIRMATION_MS = 25;
-const SINGLE_CONFIRMATION_MS = 5;
-
 const NO_ANSWER = Buffer.alloc(0);
 
 const REFUSALS: Readonly<Record<ProposalRefusal["kind"], LeaderRefusal>> = {
@@ -64,17 +55,11 @@ const REFUSALS: Readonly<Record<ProposalRefusal["kind"], LeaderRefusal>> = {
 export class LeaderDesk {
   gate: ProposalGate | null = null;
   readonly #node: Node;
-  readonly #clock: Clock;
   readonly #answerers = new Map<string, Answerer>();
   readonly #urgencies = new Map<string, Urgency>();
-  /** How many questions wait for `#confirmation`, which has not begun yet. */
-  #unconfirmed = 0;
-  #confirmation: Promise<Confirmation> | null = null;
-  #nextConfirmationMs = 0;
 
-  constructor(node: Node, clock: Clock) {
+  constructor(node: Node) {
     this.#node = node;
-    this.#clock = clock;
   }
 
   serve(topic: string, answerer: Answerer, urgency: Urgency | null = null): void {
@@ -142,15 +127,15 @@ export class LeaderDesk {
     if (accepted === settled) finish();
   }
 
-  async answer({ topic, body, checkedIndex, timeoutMs }: Question): Promise<QuestionReply> {
+  async answer({ topic, body, checkedIndex, timeoutMs, asker }: Question): Promise<QuestionReply> {
     const node = this.#node;
     const urgency = this.#urgencies.get(topic);
     let leads = node.status().role === "leader";
     if (leads) {
       urgency?.arrived(body);
-      const { majority, applied } = await this.#confirmLeadership();
+      const { majority, applied } = node.confirmLeadership(asker);
       leads = await majority;
-      if (leads && (urgency?.needsApplied(body) ?? true)) leads = await applied;
+      if (leads && (urgency?.needsApplied(body) ?? true)) leads = await applied();
     }
     const refusal = leads ? this.#refusalOf(checkedIndex) : "notLeader";
     const answer = refusal === null ? await this.#run(topic, body, timeoutMs) : NO_ANSWER;
@@ -175,17 +160,5 @@ export class LeaderDesk {
   #refusalOf(checkedIndex: number): LeaderRefusal | null {
     if (this.#node.status().role !== "leader") return "notLeader";
     return checkedIndex < this.#node.rightsIndex ? "behind" : null;
-  }
-
-  #confirmLeadership(): Promise<Confirmation> {
-    this.#unconfirmed += 1;
-    this.#confirmation ??= pause(this.#clock, this.#nextConfirmationMs - this.#clock.nowMs()).then(() => {
-      const pauseMs = this.#unconfirmed > 1 ? SHARED_CONFIRMATION_MS : SINGLE_CONFIRMATION_MS;
-      this.#nextConfirmationMs = this.#clock.nowMs() + pauseMs;
-      this.#unconfirmed = 0;
-      this.#confirmation = null;
-      return this.#node.confirmLeadership();
-    });
-    return this.#confirmation;
   }
 }

@@ -1,5 +1,6 @@
 /** The messages from a member to the leader. The simulator has a link of its own. */
 import type { LogIndex, ServerId } from "../engine/raft/entry.ts";
+import type { Asker } from "../engine/raft/reads.ts";
 import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
 
@@ -55,6 +56,8 @@ export interface Question extends Checked {
   readonly topic: string;
   readonly body: Buffer;
   readonly timeoutMs: number;
+  /** The follower that asks, which thereby confirms the leadership (L6). */
+  readonly asker?: Asker | undefined;
 }
 
 export interface QuestionReply extends Refusable {

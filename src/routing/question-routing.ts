@@ -38,14 +38,14 @@ export class QuestionRouting {
   async ask(topic: string, body: Buffer, asker: Asker): Promise<QuestionOutcome> {
     const { node, clock } = this.#parts;
     for (; clock.nowMs() < asker.deadlineMs; await pause(clock, RETRY_MS)) {
-      const { id, leaderId } = node.status();
+      const { id, leaderId, currentTerm: term } = node.status();
       if (leaderId === null) continue;
       if (!asker.isAllowed()) return "denied";
       const timeoutMs = Math.ceil(asker.deadlineMs - clock.nowMs());
       const question = { topic, body, checkedIndex: node.appliedIndex, timeoutMs };
       const reply = await (leaderId === id
         ? this.#desk.answer(question)
-        : this.#send(leaderId, question, asker));
+        : this.#send(leaderId, { ...question, asker: { id, term } }, asker));
       const outcome = await this.#read(reply, asker);
       if (typeof outcome !== "string") return outcome;
       if (outcome === "lost" && asker.isChange) break;

@@ -10,6 +10,6 @@ export interface Routing {
 }
 
 export function createRouting(parts: RoutingParts): Routing {
-  const desk = new LeaderDesk(parts.node, parts.clock);
+  const desk = new LeaderDesk(parts.node);
   return { writes: new WriteRouting(parts, desk), questions: new QuestionRouting(parts, desk), desk };
 }

@@ -18,7 +18,8 @@ import { needsSpace, type Command } from "../engine/kv/commands/command.ts";
 import type { Clock, Timer } from "../engine/node/clock.ts";
 import type { NodeLimits } from "../engine/node/node-parts.ts";
 import type { Node } from "../engine/node/node.ts";
-import type { LogIndex, Term } from "../engine/raft/entry.ts";
+import { Pipeline } from "../engine/node/pipeline.ts";
+import type { LogIndex, ServerId, Term } from "../engine/raft/entry.ts";
 import { CallIds } from "./call-ids.ts";
 import type { LeaderDesk } from "./leader-desk.ts";
 import { LATER, type ForwardReply, type LeaderLink, type Silence, type Withheld } from "./leader-link.ts";
@@ -29,7 +30,7 @@ export const RETRY_MS = 20;
 
 const MAX_BATCH_WRITES = 256;
 const MAX_BATCH_BYTES = 256 * 1024;
-/** Messages to the leader without a reply. */
+/** Messages to a near leader without a reply. For a distant one, see Pipeline. */
 const MAX_IN_FLIGHT = 4;
 /** Fewer writes wait for the reply to the last message, unless they fill one: a message costs as much as several writes. */
 const MIN_PIPELINED_WRITES = 6;
@@ -51,6 +52,7 @@ export class WriteRouting {
   readonly #parts: RoutingParts;
   readonly #desk: LeaderDesk;
   readonly #ids: CallIds;
+  readonly #pipeline: Pipeline;
   readonly #writes = new PendingWrites();
   /** Writes to be sent, oldest first. */
   #queue: PendingWrite[] = [];
@@ -71,6 +73,7 @@ export class WriteRouting {
     this.#parts = parts;
     this.#desk = desk;
     this.#ids = new CallIds(parts.routerId);
+    this.#pipeline = new Pipeline(parts.clock, () => parts.node.wake(), 2);
     parts.node.observe({
       beforeTurn: () => this.#send(),
       applied: (ids, result) => this.#writes.applied(ids, result),
@@ -115,22 +118,31 @@ export class WriteRouting {
 
   #send(): void {
     if (this.#writes.count === 0) return;
-    const { node, link } = this.#parts;
+    const { node } = this.#parts;
     const { id, currentTerm, leaderId, diskFull } = node.status();
     if (currentTerm !== this.#term) this.#enterTerm(currentTerm);
     // This member could not store the entry, and so not answer.
     if (diskFull) for (const write of this.#queue.splice(0)) this.#writes.giveUp(write, { kind: "diskFull" });
     if (leaderId === null) return;
     while (this.#queue.length > 0 && !this.#isPaused && node.appliedIndex >= this.#rightsIndex) {
-      if (leaderId !== id && !this.#mayForward) return;
+      if (leaderId !== id && !this.#mayForward && !this.#pipeline.isDue()) return;
       const batch = this.#takeBatch();
       if (batch.length === 0) continue;
       this.#inFlight.push(batch);
-      const settle = (reply: ForwardReply | Silence): void => this.#replied(batch, reply);
-      const checkedIndex = node.appliedIndex;
-      if (leaderId === id) this.#desk.propose(batch, checkedIndex, settle);
-      else link.forward(leaderId, { commands: batch.map(({ bytes }) => bytes), checkedIndex }, settle);
+      if (leaderId === id)
+        this.#desk.propose(batch, node.appliedIndex, (reply) => this.#replied(batch, reply));
+      else this.#forward(leaderId, batch);
     }
+  }
+
+  #forward(leaderId: ServerId, batch: Batch): void {
+    const { node, link } = this.#parts;
+    const commands = batch.map(({ bytes }) => bytes);
+    const ended = this.#pipeline.sent(commands.reduce((sum, { length }) => sum + length, 0));
+    link.forward(leaderId, { commands, checkedIndex: node.appliedIndex }, (reply) => {
+      ended(typeof reply !== "string");
+      this.#replied(batch, reply);
+    });
   }
 
   get #mayForward(): boolean {

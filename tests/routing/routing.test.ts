@@ -13,7 +13,7 @@ type Fate = "delivered" | "replyLost" | "frozen";
 const put = (key: string): Command => ({ kind: "put", key, value: "v", request: null, routed: null });
 
 async function start(snapshots = {}) {
-  const cluster = new NodeCluster(3, snapshots);
+  const cluster = new NodeCluster(3, snapshots, { pipelinesOnlyFullBatches: true });
   const { clock } = cluster;
   const forwards: Forward[] = [];
   const net = { fate: (_to: number): Fate => "delivered" };
@@ -24,8 +24,10 @@ async function start(snapshots = {}) {
   ) => {
     const fate = net.fate(to);
     if (fate === "frozen") return;
-    clock.setTimer(1, () => {
-      handle((reply) => clock.setTimer(1, () => settle((fate === "replyLost" ? "lost" : reply) as never)));
+    clock.setTimer(cluster.latencyMs, () => {
+      handle((reply) =>
+        clock.setTimer(cluster.latencyMs, () => settle((fate === "replyLost" ? "lost" : reply) as never)),
+      );
     });
   };
   const link: LeaderLink = {
@@ -71,14 +73,83 @@ test("the writes of a turn reach the leader in one message, and are applied at t
 test.each([
   [5, [1]],
   [6, [1, 6]],
-])("%d writes behind a message without a reply make the messages %j", async (count, sizes) => {
-  const { clock, forwards, net, write } = await start();
+])("%d writes behind a message to a near leader make the messages %j", async (count, sizes) => {
+  const { cluster, clock, forwards, net, write } = await start();
+  await cluster.finish(write(1, put("quick")));
+  forwards.length = 0;
   net.fate = () => "frozen";
   void write(1, put("first"));
   await clock.advance(1);
   for (let n = 0; n < count; n++) void write(1, put(`${n}`));
   await clock.advance(1);
   expect(forwards.map(({ commands }) => commands.length)).toEqual(sizes);
+});
+
+const ROUND_TRIP_MS = 40;
+
+test.each([
+  ["write", 0, 1],
+  ["write", 1, 2],
+  ["read", 0, 1],
+  ["read", 1, 1],
+  ["question", 0, 1],
+  ["question", 1, 1],
+] as const)(
+  "between distant members, each concurrent %s at server %d takes %d round trips",
+  async (kind, id, trips) => {
+    const { cluster, clock, write, ask } = await start();
+    cluster.latencyMs = ROUND_TRIP_MS / 2;
+    await clock.advance(600);
+    const calls = {
+      write: () => write(id, put("k")),
+      read: () => cluster.node(id).read(),
+      question: () => ask(id, false),
+    };
+    const durations: number[] = [];
+    for (let n = 0; n < 30; n++) {
+      const sinceMs = clock.nowMs();
+      void calls[kind]().then(() => durations.push(clock.nowMs() - sinceMs));
+      await clock.advance(n % 3 === 0 ? 0.5 : 4);
+    }
+    await cluster.until(() => durations.length === 30);
+    expect(Math.min(...durations)).toBeGreaterThanOrEqual(trips * ROUND_TRIP_MS);
+    expect(Math.max(...durations)).toBeLessThan((trips + 0.15) * ROUND_TRIP_MS);
+  },
+);
+
+test("between near members, entries wait for the last reply", async () => {
+  const { cluster, clock, write } = await start();
+  await cluster.finish(write(0, put("first")));
+  await clock.advance(10);
+  const requests = cluster.record("appendEntries");
+  const writes = [];
+  for (let n = 0; n < 4; n++, await clock.advance(0.5)) writes.push(write(0, put("k")));
+  await cluster.finish(Promise.all(writes));
+  expect(requests.map(({ entries }) => entries.length).filter((count) => count > 0)).toEqual([1, 1, 3, 3]);
+});
+
+test("a follower with watches learns of each commit at once", async () => {
+  const { cluster, clock, write } = await start();
+  cluster.node(1).observe({ isWatched: () => true });
+  for (let n = 0; n < 5; n++) {
+    await cluster.finish(write(0, put("k")));
+    await clock.advance(1);
+    expect(cluster.node(1).appliedIndex).toBe(cluster.node(0).appliedIndex);
+  }
+});
+
+test("L6: the question of a follower in a later term confirms no leadership", async () => {
+  const { cluster, at } = await start();
+  const { currentTerm, commitIndex } = cluster.node(0).status();
+  cluster.isolate(0);
+  const question = { topic: "who", body: Buffer.alloc(0), checkedIndex: commitIndex, timeoutMs: 1000 };
+  const replies = [currentTerm, currentTerm + 1].map((term) =>
+    at(0).desk.answer({ ...question, asker: { id: 1, term } }),
+  );
+  expect((await cluster.finish(Promise.all(replies))).map(({ refusal }) => refusal)).toEqual([
+    null,
+    "notLeader",
+  ]);
 });
 
 test("C1: a write whose reply is lost takes effect once", async () => {

@@ -87,6 +87,7 @@ export class EtcdServices {
       longIds,
     );
     const hub = new WatchHub(machine, options.watchSliceBytes, queue);
+    node.observe({ isWatched: () => hub.counts.inStep > 0 });
     const leaseClock = new LeaseClock(node, machine, options.leaseTime ?? clock);
     this.limitTally = new LimitTally(() => machine.clusterInfo.limits, options.log, clock);
     const access = new StoreAccess(node, routing, headers, clock, rights, capacity);

@@ -15,7 +15,7 @@ import {
 } from "../../net/wire/codec.ts";
 import { chunkFromWire } from "../../net/wire/snapshot-codec.ts";
 import type { PeerCheck, Recipient } from "../../net/wire/wire.ts";
-import { leaderReplyToWire } from "../../routing/grpc-link.ts";
+import { leaderReplyToWire, questionFromWire } from "../../routing/grpc-link.ts";
 import type { LeaderDesk } from "../../routing/leader-desk.ts";
 import { isDescription, type Members } from "../members.ts";
 import { notLeader, otherLeader } from "../native/refusal.ts";
@@ -110,7 +110,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
 
     AskLeader: async (args) => {
       checkRecipient(identity, args);
-      return leaderReplyToWire(await context.desk.answer(args));
+      return leaderReplyToWire(await context.desk.answer(questionFromWire(args)));
     },
 
     Bootstrap: async () => {

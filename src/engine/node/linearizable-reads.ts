@@ -6,20 +6,23 @@
  *   3. When this server has applied the log up to there, the reads are ready (L4).
  *
  * The read index covers everything that was acknowledged before step 1. So a read never joins a group that has asked
- * already, and while a ReadIndex request is in flight, new reads wait for the next one.
+ * already. While a ReadIndex request to a near leader is in flight, new reads wait for the next one (pipeline.ts).
  *
  * When the leader is lost, the reads of its groups fail at once (C5). Only those whose read index is committed on this
  * server go on waiting, because the entries are about to be applied.
  */
 import { unreachable } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
+import { remove } from "../../base/remove.ts";
 import { SequenceMap } from "../../base/sequence-map.ts";
 import type { ReadId, ReadOutcome } from "../raft/batch.ts";
 import type { LogIndex, ServerId, Term } from "../raft/entry.ts";
 import type { Raft, RaftStatus } from "../raft/raft.ts";
+import type { Asker } from "../raft/reads.ts";
 import type { Clock } from "./clock.ts";
 import type { NodeMeter } from "./node-parts.ts";
 import type { PeerReply, ReadIndex, ReadIndexReply } from "./peer-message.ts";
+import { Pipeline } from "./pipeline.ts";
 import type { Transport } from "./transport.ts";
 
 /** Whether the state machine can be read now. In all cases but "ready", the caller may try again. */
@@ -38,22 +41,21 @@ export type Readiness =
 
 /** Both promises resolve to whether this server leads. */
 export interface Confirmation {
-  /** When a majority has followed it after the call. */
+  /** When a majority has followed it after the call, or after the asker has asked (L6). */
   readonly majority: Promise<boolean>;
   /** When it has also applied everything that was acknowledged before the call. */
-  readonly applied: Promise<boolean>;
+  readonly applied: () => Promise<boolean>;
 }
 
-const UNCONFIRMED: Confirmation = {
-  majority: Promise.resolve(false),
-  applied: Promise.resolve(false),
-};
+const YES = Promise.resolve(true);
+const NO = Promise.resolve(false);
+const UNCONFIRMED: Confirmation = { majority: NO, applied: () => NO };
 
 /** How long a read waits for the log to be applied, until its caller decides whether to go on. */
 export const MAX_BEHIND_MS = 2000;
 
 export interface ReadsParts {
-  readonly clock: Pick<Clock, "nowMs">;
+  readonly clock: Pick<Clock, "nowMs" | "setTimer">;
   readonly raft: Pick<Raft, "read" | "readIndexFor" | "status" | "learnCommitted" | "termAt">;
   readonly transport: Transport;
   readonly appliedIndex: () => LogIndex;
@@ -94,8 +96,9 @@ export class LinearizableReads {
   #next = emptyGroup();
   /** The groups that have asked the core of this server. */
   #asked = new SequenceMap<AskedGroup>();
-  /** The group that has asked the leader, one at a time. */
-  #inFlight: AskedGroup | null = null;
+  /** The groups that have asked the leader. */
+  #inFlight: AskedGroup[] = [];
+  readonly #pipeline: Pipeline;
   /** In the order in which they were confirmed. */
   #confirmed: ConfirmedGroup[] = [];
   #nextId: ReadId = 1;
@@ -105,6 +108,7 @@ export class LinearizableReads {
 
   constructor(parts: ReadsParts) {
     this.#parts = parts;
+    this.#pipeline = new Pipeline(parts.clock, parts.wake);
   }
 
   /** Of those that leaders have confirmed to this process; Infinity before the first. */
@@ -122,13 +126,20 @@ export class LinearizableReads {
   }
 
   /** Implements Node.confirmLeadership. */
-  confirmLeadership(): Confirmation {
-    const leads = (): boolean => this.#parts.raft.status().role === "leader";
+  confirmLeadership(asker?: Asker): Confirmation {
+    const { raft, appliedIndex } = this.#parts;
+    const leads = (): boolean => raft.status().role === "leader";
     if (this.#isStopped || !leads()) return UNCONFIRMED;
+    // A server that loses the leadership meanwhile is ready when it has asked the next leader.
+    const applied = (read: Promise<Readiness>): Promise<boolean> =>
+      read.then(({ kind }) => kind === "ready" && leads());
+    const readIndex = asker === undefined ? null : raft.readIndexFor(asker);
+    if (readIndex !== null)
+      return { majority: YES, applied: () => (readIndex <= appliedIndex() ? YES : applied(this.read())) };
+    const read = this.read();
     return {
       majority: new Promise((settle) => this.#join().remoteReaders.push((index) => settle(index !== null))),
-      // A server that loses the leadership meanwhile is ready when it has asked the next leader.
-      applied: this.read().then(({ kind }) => kind === "ready" && leads()),
+      applied: () => applied(read),
     };
   }
 
@@ -163,7 +174,8 @@ export class LinearizableReads {
       this.#fail(this.#takeNext(), read);
     } else {
       this.#answerRemote(remoteReaders, null);
-      if (this.#inFlight === null && readers > 0) this.#askLeader(id, read.leaderId, term);
+      if (readers > 0 && (this.#inFlight.length === 0 || this.#pipeline.isDue()))
+        this.#askLeader(id, read.leaderId, term);
     }
   }
 
@@ -184,9 +196,8 @@ export class LinearizableReads {
   /** Answers "stopping" to all readers. */
   stop(): void {
     this.#isStopped = true;
-    const inFlight = this.#inFlight === null ? [] : [this.#inFlight];
-    const all = [this.#takeNext(), ...inFlight, ...this.#asked.values(), ...this.#confirmed];
-    this.#inFlight = null;
+    const all = [this.#takeNext(), ...this.#inFlight, ...this.#asked.values(), ...this.#confirmed];
+    this.#inFlight = [];
     this.#asked = new SequenceMap();
     this.#confirmed = [];
     for (const group of all) this.#fail(group, { kind: "stopping" });
@@ -211,10 +222,11 @@ export class LinearizableReads {
   #askLeader(id: ServerId, leaderId: ServerId, term: Term): void {
     const { transport, wake, clock } = this.#parts;
     const group = { ...this.#takeNext(), leaderId, term, askedMs: clock.nowMs() };
-    this.#inFlight = group;
+    this.#inFlight.push(group);
+    const ended = this.#pipeline.sent();
     transport.send(leaderId, { kind: "readIndex", asker: { id, term } }, (reply) => {
-      if (this.#inFlight !== group) return;
-      this.#inFlight = null;
+      ended(reply !== null);
+      if (!remove(this.#inFlight, group)) return;
       this.#handleReply(group, reply);
       wake();
     });
@@ -247,15 +259,15 @@ export class LinearizableReads {
 
   /** Fails the groups whose leader does not lead any more, unless their read index is committed on this server. */
   #failWithoutLeader({ id, currentTerm, leaderId, commitIndex }: RaftStatus): void {
-    if (this.#confirmed.length === 0 && this.#inFlight === null) return;
+    if (this.#confirmed.length === 0 && this.#inFlight.length === 0) return;
     const hasLostLeader = (group: AskedGroup): boolean =>
       group.term !== currentTerm || group.leaderId !== leaderId;
     const isLost = (group: ConfirmedGroup): boolean => group.readIndex > commitIndex && hasLostLeader(group);
     const lost: AskedGroup[] = this.#confirmed.filter(isLost);
     if (lost.length > 0) this.#confirmed = this.#confirmed.filter((group) => !isLost(group));
-    if (this.#inFlight !== null && hasLostLeader(this.#inFlight)) {
-      lost.push(this.#inFlight);
-      this.#inFlight = null;
+    if (this.#inFlight.some(hasLostLeader)) {
+      lost.push(...this.#inFlight.filter(hasLostLeader));
+      this.#inFlight = this.#inFlight.filter((group) => !hasLostLeader(group));
       // The next group can ask now.
       this.#parts.wake();
     }

@@ -1,7 +1,7 @@
 /** Carries the core's requests and replies to the other servers, and theirs to the core. */
 import type { Batch } from "../raft/batch.ts";
 import type { Configuration } from "../raft/configuration.ts";
-import type { ServerId } from "../raft/entry.ts";
+import { entryByteLength, type ServerId } from "../raft/entry.ts";
 import type { Reply, Request } from "../raft/message.ts";
 import type { Raft, RaftStatus } from "../raft/raft.ts";
 import type { LeaderFitness } from "./checks/leader-fitness.ts";
@@ -9,6 +9,7 @@ import type { TimeOfDay } from "./checks/time-of-day.ts";
 import type { NodeContext } from "./node-parts.ts";
 import { asCoreReply, asPeerReply, type PeerReply } from "./peer-message.ts";
 import { PendingRpcs } from "./pending-rpcs.ts";
+import { Pipeline } from "./pipeline.ts";
 import { SnapshotSender } from "./snapshots/snapshot-sender.ts";
 import type { DiskAdmission } from "./upkeep/disk-admission.ts";
 
@@ -16,6 +17,8 @@ import type { DiskAdmission } from "./upkeep/disk-admission.ts";
 type Input = (feed: (raft: Raft) => void) => void;
 
 export class Messenger {
+  /** Returns whether clients of this server wait for events. */
+  isWatched: () => boolean = () => false;
   readonly #node: NodeContext;
   readonly #input: Input;
   readonly #fitness: LeaderFitness;
@@ -23,6 +26,8 @@ export class Messenger {
   readonly #time: TimeOfDay;
   readonly #rpcs: PendingRpcs;
   readonly #snapshotSender: SnapshotSender;
+  /** Of the AppendEntries to each peer. */
+  #pipelines = new Map<ServerId, Pipeline>();
   /** The configuration that the transport uses. */
   #configuration: Configuration | null = null;
 
@@ -58,18 +63,39 @@ export class Messenger {
   updatePeers({ id, configuration }: RaftStatus): void {
     if (configuration !== this.#configuration) {
       this.#configuration = configuration;
-      this.#node.transport.setPeers(configuration.filter((member) => member.id !== id));
+      const { transport, clock, wake } = this.#node;
+      const peers = configuration.filter((member) => member.id !== id);
+      transport.setPeers(peers);
+      this.#pipelines = new Map(
+        peers.map((peer) => [peer.id, this.#pipelines.get(peer.id) ?? new Pipeline(clock, wake)]),
+      );
     }
+  }
+
+  /** Returns the followers that should get another message before they have replied. */
+  due(): readonly ServerId[] {
+    const due: ServerId[] = [];
+    this.#pipelines.forEach((pipeline, id) => pipeline.isDue() && due.push(id));
+    return due;
   }
 
   send({ requests, replies }: Batch): void {
     for (const { to, request } of requests) {
-      const settle = (reply: PeerReply | Reply | null): void => this.#settled(to, request, reply);
+      const ended =
+        request.kind === "appendEntries"
+          ? this.#pipelines
+              .get(to)
+              ?.sent(request.entries.reduce((sum, each) => sum + entryByteLength(each), 0))
+          : undefined;
+      const settle = (reply: PeerReply | Reply | null): void => {
+        ended?.(reply !== null);
+        this.#settled(to, request, reply);
+      };
       if (request.kind === "installSnapshot") this.#snapshotSender.send(to, request, settle);
       else this.#node.transport.send(to, request, settle);
     }
     for (const { rpc, reply } of replies)
-      this.#rpcs.answer(rpc, this.#time.addTo(this.#withRoom(this.#fitness.withReport(reply))));
+      this.#rpcs.answer(rpc, this.#time.addTo(this.#withNeeds(this.#fitness.withReport(reply))));
   }
 
   /** Resolves when no snapshot is being sent any more. */
@@ -77,9 +103,11 @@ export class Messenger {
     return this.#snapshotSender.stop();
   }
 
-  #withRoom(reply: Reply): Reply {
+  #withNeeds(reply: Reply): Reply {
+    if (reply.kind !== "appendEntriesReply") return reply;
     const { isTight, roomBytes } = this.#node.diskSpace;
-    return isTight && reply.kind === "appendEntriesReply" ? { ...reply, roomBytes } : reply;
+    const withRoom = isTight ? { ...reply, roomBytes } : reply;
+    return this.isWatched() ? { ...withRoom, isWatched: true } : withRoom;
   }
 
   #settled(to: ServerId, request: Request, reply: PeerReply | Reply | null): void {

@@ -106,6 +106,8 @@ export interface NodeObserver {
   beforeTurn?(): void;
   applied?(ids: RoutedCall, result: CommandResult): void;
   afterTurn?(): void;
+  /** Returns whether clients wait for events. Then the leader reports each commit at once. Only one observer may have it. */
+  readonly isWatched?: () => boolean;
   /** There will be no more turns. */
   halted?(): void;
 }

@@ -18,6 +18,7 @@ import type { Command } from "../kv/commands/command.ts";
 import type { ConfigurationChange } from "../raft/configuration.ts";
 import type { Entry, LogIndex, ServerId, Term } from "../raft/entry.ts";
 import type { ProposeResult, Raft, RaftStatus } from "../raft/raft.ts";
+import type { Asker } from "../raft/reads.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
 import { CorruptStateError } from "../storage/recovery/corrupt-mark.ts";
 import type { SnapshotInfo, SnapshotSource } from "../storage/storage.ts";
@@ -244,8 +245,9 @@ export class Node {
     return this.#reads.read();
   }
 
-  confirmLeadership(): Confirmation {
-    return this.#reads.confirmLeadership();
+  /** `asker`: the follower on whose behalf this server asks. */
+  confirmLeadership(asker?: Asker): Confirmation {
+    return this.#reads.confirmLeadership(asker);
   }
 
   /** See PinLimit. */
@@ -283,6 +285,7 @@ export class Node {
 
   observe(observer: NodeObserver): void {
     this.#observers.push(observer);
+    if (observer.isWatched !== undefined) this.#messenger.isWatched = observer.isWatched;
   }
 
   /** Resolves when the change is committed, or when its outcome cannot be known any more. */
@@ -351,7 +354,7 @@ export class Node {
   #turn(): void {
     // First, so that the batch contains the requests that the reads need.
     this.#reads.ask();
-    const batch = this.#raft.takeBatch();
+    const batch = this.#raft.takeBatch(this.#messenger.due());
     const status = this.#raft.status();
     this.#messenger.updatePeers(status);
     if (batch.persist !== null) this.#persister.add(batch.persist);

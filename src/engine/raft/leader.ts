@@ -56,11 +56,16 @@ export function sendHeartbeats(state: RaftState, leader: Leader): void {
   }
 }
 
-/** Begins a read round: asks as many voters as a majority needs, this leader included, whether it still leads. */
-export function sendReadRound(state: RaftState, leader: Leader): void {
+/** Returns whom a read round asks: as many voters as a majority needs, this leader included. */
+export function readRoundVoters(state: RaftState, leader: Leader): ReturnType<typeof quickestVoters> {
   const { voters } = state.configurations;
   const count = majority(voters.length) - Number(voters.includes(state.id));
-  for (const [voter, progress] of quickestVoters(state, leader).slice(0, count)) {
+  return quickestVoters(state, leader).slice(0, count);
+}
+
+/** Begins a read round: asks voters whether this server still leads. */
+export function sendReadRound(state: RaftState, leader: Leader): void {
+  for (const [voter, progress] of readRoundVoters(state, leader)) {
     sendAppendEntries(state, voter, progress, heartbeat(state, leader, progress));
   }
 }
@@ -116,12 +121,13 @@ function lastIndexOf(request: AppendEntries): LogIndex {
  * Non-voters get committed entries only. If one held an entry that the voters lack, and the leader was lost, the non-voter
  * would deny them its vote. But a voter that knows it as a voter, from a promotion that is not committed, may need that.
  */
-export function replicate(state: RaftState, leader: Leader): void {
+export function replicate(state: RaftState, leader: Leader, due: readonly ServerId[]): void {
   const { maxBatchEntries, maxInflight, pipelinesOnlyFullBatches = false } = state.options;
   const { voters } = state.configurations;
   for (const [peer, progress] of leader.progress) {
     const lastIndex = voters.includes(peer) ? state.log.lastIndex : state.commitIndex;
-    while (progress.canSend(maxInflight)) {
+    let isDue = pipelinesOnlyFullBatches && due.includes(peer);
+    while (progress.canSend(isDue ? Infinity : maxInflight)) {
       if (needsSnapshot(state, progress)) {
         sendSnapshot(state, peer, progress);
         break;
@@ -131,14 +137,20 @@ export function replicate(state: RaftState, leader: Leader): void {
       const count = Math.max(0, Math.min(maxBatchEntries, lastIndex - progress.nextIndex + 1));
       const request = appendEntries(state, leader, progress.nextIndex - 1, count);
       const isFull = request.entries.length === maxBatchEntries || lastIndexOf(request) < lastIndex;
-      if (pipelinesOnlyFullBatches && progress.inflight > 0 && !isFull) break;
+      if (pipelinesOnlyFullBatches && progress.inflight > 0 && !isFull && !isDue) break;
       progress.sent(request);
       sendAppendEntries(state, peer, progress, request);
+      isDue = false;
     }
-    // An idle follower learns the new commitIndex at once, but only once per tick: while a client writes one value after
-    // the other, the next entries bring it, and a message after every write would be half of all messages.
-    const isIdle = !progress.paused && progress.inflight === 0 && progress.commitSentTick < state.nowTick;
-    if (isIdle && progress.sentCommit < Math.min(state.commitIndex, heartbeatIndex(state, progress))) {
+    // An idle follower learns the new commitIndex at once. Without watches, only once per tick: while a client writes one value
+    // after the other, the next entries bring it, and a message after every write would be half of all messages.
+    const isIdle = !progress.paused && (progress.inflight === 0 || isDue);
+    const isWanted = progress.isWatched || progress.commitSentTick < state.nowTick;
+    if (
+      isIdle &&
+      isWanted &&
+      progress.sentCommit < Math.min(state.commitIndex, heartbeatIndex(state, progress))
+    ) {
       progress.commitSentTick = state.nowTick;
       sendAppendEntries(state, peer, progress, heartbeat(state, leader, progress));
     }
@@ -174,6 +186,7 @@ export function handleAppendEntriesReply(
   progress.lastContactTick = state.nowTick;
   if (state.role.kind === "leader") state.role.reads.replied(progress, request.round);
   progress.hasDiskSpace = !reply.diskFull;
+  progress.isWatched = reply.isWatched === true;
   // A follower that cannot store anything, or refused a snapshot, is tried again only with the next heartbeat.
   if (progress.hasDiskSpace && !needsSnapshot(state, progress)) progress.paused = false;
   const firstLost = reply.success ? null : progress.firstLostEntry(request, reply);

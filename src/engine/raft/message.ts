@@ -49,6 +49,8 @@ export interface AppendEntriesReply {
   readonly conflict: Conflict | null;
   /** The follower has no free disk space, so it cannot become leader. */
   readonly diskFull: boolean;
+  /** Clients of the follower wait for events, so it wants to learn of each commit at once. Added by its driver. */
+  readonly isWatched?: boolean | undefined;
   /** Added and read by the drivers (node/checks/follower-report.ts). The core ignores both. */
   readonly cannotCallLeader?: boolean | undefined;
   readonly isWritingSlowly?: boolean | undefined;

@@ -48,6 +48,8 @@ export class Progress {
   readonly catchUp: CatchUp;
   /** Whether it had free disk space when it last replied; false before the first reply. */
   hasDiskSpace = false;
+  /** As in its last reply. */
+  isWatched = false;
 
   constructor(nextIndex: LogIndex, nowTick: number) {
     this.nextIndex = nextIndex;

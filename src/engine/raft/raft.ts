@@ -307,10 +307,13 @@ export class Raft {
     this.#state.releaseReplies();
   }
 
-  /** Returns the effects of all inputs since the last call. */
-  takeBatch(): Batch {
+  /**
+   * Returns the effects of all inputs since the last call. `due`: followers whose replies take too long to wait for. A leader sends
+   * them one more message with what it has, beyond its window.
+   */
+  takeBatch(due: readonly ServerId[] = []): Batch {
     const state = this.#state;
-    if (state.role.kind === "leader") lead(state, state.role);
+    if (state.role.kind === "leader") lead(state, state.role, due);
     const announced = this.#announced;
     this.#announced = null;
     if (announced !== null) this.learnCommitted(announced);
@@ -386,8 +389,8 @@ export class Raft {
 }
 
 /** Does what a leader does once per turn. */
-function lead(state: RaftState, leader: Leader): void {
-  serveReads(state, leader);
-  replicate(state, leader);
+function lead(state: RaftState, leader: Leader, due: readonly ServerId[]): void {
+  serveReads(state, leader, due);
+  replicate(state, leader, due);
   continueTransfer(state, leader);
 }

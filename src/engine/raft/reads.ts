@@ -8,16 +8,16 @@
  *      committed anything before the read arrived (L1).
  *   3. Any server that has applied the log up to readIndex may answer the read (L4).
  *
- * One round runs at a time, for all reads that wait when it begins. Asking only a majority instead of everyone raised
- * throughput by about 20 % with three servers. If a request was lost or a server has died, the read does not fail: every
- * regular heartbeat is a new round as well, and goes to all voters.
+ * A round serves all reads that wait when it begins. One runs at a time, unless its voters are distant. Asking only a majority instead
+ * of everyone raised throughput by about 20 % with three servers. If a request was lost or a server has died, the read does not fail:
+ * every regular heartbeat is a new round as well, and goes to all voters.
  *
  * A follower that asks for a read index names its term. That is as good as its reply to a heartbeat, because its readers came
  * before it asked. So with up to three voters, its reads need no round (L6).
  */
 import type { ReadId } from "./batch.ts";
 import type { LogIndex, ServerId, Term } from "./entry.ts";
-import { sendReadRound } from "./leader.ts";
+import { readRoundVoters, sendReadRound } from "./leader.ts";
 import { hasMajority, reachedByMajority } from "./quorum.ts";
 import type { Leader } from "./role.ts";
 import type { RaftState } from "./state.ts";
@@ -51,9 +51,11 @@ function readIndexOf(state: RaftState, leader: Leader): LogIndex {
 }
 
 /** Releases the confirmed reads, then begins a round if others wait. Called once per turn. */
-export function serveReads(state: RaftState, leader: Leader): void {
+export function serveReads(state: RaftState, leader: Leader, due: readonly ServerId[]): void {
   confirmReads(state, leader);
-  if (leader.reads.awaitReplies || !leader.reads.needNewRound) return;
+  if (!leader.reads.needNewRound) return;
+  const isDue = due.length > 0 && readRoundVoters(state, leader).some(([voter]) => due.includes(voter));
+  if (leader.reads.awaitReplies && !isDue) return;
   leader.reads.begin();
   sendReadRound(state, leader);
   // A leader that is the only voter has confirmed the round already.

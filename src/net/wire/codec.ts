@@ -75,9 +75,18 @@ export function appendEntriesFromWire(args: AppendEntriesArgs): AppendEntries {
 }
 
 export function appendEntriesReplyToWire(reply: AppendEntriesReply): Partial<WireAppendEntriesReply> {
-  const { term, success, conflict, diskFull, cannotCallLeader, isWritingSlowly, roomBytes, timeOfDayMs } =
-    reply;
-  const wire = { term, success, diskFull, cannotCallLeader, isWritingSlowly, roomBytes, timeOfDayMs };
+  const { term, success, conflict, diskFull, cannotCallLeader, isWritingSlowly } = reply;
+  const { isWatched, roomBytes, timeOfDayMs } = reply;
+  const wire = {
+    term,
+    success,
+    diskFull,
+    cannotCallLeader,
+    isWritingSlowly,
+    isWatched,
+    roomBytes,
+    timeOfDayMs,
+  };
   return conflict === null ? wire : { ...wire, conflictIndex: conflict.index, conflictTerm: conflict.term };
 }
 
@@ -91,6 +100,7 @@ export function appendEntriesReplyFromWire(reply: WireAppendEntriesReply): Appen
     diskFull: reply.diskFull,
     cannotCallLeader: reply.cannotCallLeader || undefined,
     isWritingSlowly: reply.isWritingSlowly || undefined,
+    isWatched: reply.isWatched || undefined,
     roomBytes: reply.roomBytes,
     timeOfDayMs: reply.timeOfDayMs,
   };

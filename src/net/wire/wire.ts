@@ -125,6 +125,7 @@ export interface WireAppendEntriesReply {
   readonly diskFull: boolean;
   readonly cannotCallLeader?: boolean | undefined;
   readonly isWritingSlowly?: boolean | undefined;
+  readonly isWatched?: boolean | undefined;
   readonly roomBytes?: number | undefined;
   readonly timeOfDayMs?: number | undefined;
 }
@@ -191,7 +192,9 @@ interface ForwardArgs extends Recipient {
   readonly checkedIndex: number;
 }
 
-interface AskLeaderArgs extends Recipient {
+export interface AskLeaderArgs extends Recipient {
+  readonly askerId: number;
+  readonly askerTerm: number;
   readonly topic: string;
   readonly checkedIndex: number;
   readonly body: Buffer;

@@ -1,8 +1,10 @@
 /** The limits on what one server sends to another: the size of a message, and the number of messages in flight (I4). */
 import type { PeerRequest } from "../../engine/node/peer-message.ts";
+import { MAX_PIPELINED_MESSAGES } from "../../engine/node/pipeline.ts";
 import { memberOf, type Configuration } from "../../engine/raft/configuration.ts";
 import type { ServerId, Term } from "../../engine/raft/entry.ts";
 import type { SimulationSettings } from "../settings.ts";
+import { pipelinesOnlyFullBatches } from "../world/node-options.ts";
 import { check } from "./violation.ts";
 
 interface Window {
@@ -70,8 +72,9 @@ export class BoundedQueues {
   #windowOf(to: ServerId, request: PeerRequest): Window | null {
     if (request.kind === "snapshotChunk") return { name: `snapshot chunks to ${this.#peer(to)}`, limit: 1 };
     if (request.kind !== "appendEntries" || request.entries.length === 0) return null;
+    const pipelined = pipelinesOnlyFullBatches(this.#settings) ? MAX_PIPELINED_MESSAGES : 0;
     // One more than the window: a probe.
-    return { name: this.#entriesTo(to, request.term), limit: this.#settings.maxInflight + 1 };
+    return { name: this.#entriesTo(to, request.term), limit: this.#settings.maxInflight + 1 + pipelined };
   }
 
   #entriesTo(to: ServerId, term: Term): string {

@@ -82,6 +82,6 @@ export function nodeOptions(
 }
 
 /** Real servers do. Some seeds do not, because a window of many small messages shows more faults. */
-export function pipelinesOnlyFullBatches({ maxInflight }: SimulationSettings): boolean {
+export function pipelinesOnlyFullBatches({ maxInflight }: Pick<SimulationSettings, "maxInflight">): boolean {
   return maxInflight === 2;
 }

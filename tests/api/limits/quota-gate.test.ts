@@ -35,7 +35,7 @@ async function limited(...limits: readonly (Partial<Limit> & Pick<Limit, "name">
     const machine = defined(cluster.machines.get(id), "a machine");
     const usage = new QuotaUsage(machine);
     const tally = new LimitTally(() => machine.clusterInfo.limits, createLogger("test"), clock);
-    const desk = new LeaderDesk(node, clock);
+    const desk = new LeaderDesk(node);
     desk.gate = new QuotaGate({ node, machine, usage, tally });
     node.observe({ afterTurn: () => usage.step() && node.wake() });
     const parts = {

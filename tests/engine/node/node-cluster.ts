@@ -12,10 +12,9 @@ import type { PeerReply, PeerRequest } from "../../../src/engine/node/peer-messa
 import type { Transport } from "../../../src/engine/node/transport.ts";
 import { initialConfiguration, type Configuration } from "../../../src/engine/raft/configuration.ts";
 import type { ServerId } from "../../../src/engine/raft/entry.ts";
+import type { RaftOptions } from "../../../src/engine/raft/options.ts";
 import { FakeStorage } from "./fake-storage.ts";
 import { VirtualClock } from "./virtual-clock.ts";
-
-const LATENCY_MS = 1;
 
 const LIMITS: NodeLimits = {
   maxPendingProposals: 200,
@@ -40,6 +39,8 @@ export class NodeCluster {
   readonly storages = new Map<ServerId, FakeStorage>();
   readonly events: { readonly id: ServerId; readonly event: NodeEvent }[] = [];
   readonly history = { revisions: 1_000_000, bytes: 1_000_000_000 };
+  /** Of a message, in one direction. */
+  latencyMs = 1;
   /** For servers that start from now on. */
   corruptCheckMs = 0;
   /** What the programs support, if not the first cluster version. */
@@ -55,7 +56,7 @@ export class NodeCluster {
     request,
   ) => request;
   /** Returns the latency of the reply to a request from `from`. */
-  replyLatencyMs: (from: ServerId, to: ServerId, request: PeerRequest) => number = () => LATENCY_MS;
+  replyLatencyMs: (from: ServerId, to: ServerId, request: PeerRequest) => number = () => this.latencyMs;
   /** What every transport reports about its transfers. */
   sinceProgressMs: number | null = null;
   readonly #isolated = new Set<ServerId>();
@@ -63,8 +64,14 @@ export class NodeCluster {
   /** The members that each server was created with. */
   readonly #created = new Map<ServerId, Configuration>();
   readonly #snapshots: SnapshotOptions;
+  readonly #raftOptions: Partial<RaftOptions>;
 
-  constructor(size: number, snapshots: Partial<SnapshotOptions> = {}) {
+  constructor(
+    size: number,
+    snapshots: Partial<SnapshotOptions> = {},
+    raftOptions: Partial<RaftOptions> = {},
+  ) {
+    this.#raftOptions = raftOptions;
     this.#snapshots = { ...SNAPSHOTS, ...snapshots };
     const ids = Array.from({ length: size }, (_, id) => id);
     for (const id of ids) this.#create(id, initialConfiguration(ids));
@@ -96,6 +103,7 @@ export class NodeCluster {
         maxCommittedPerBatch: 50,
         // Server 0 is always first, so tests know who leads.
         randomInt: (min, max) => Math.min(max, min + id * 5),
+        ...this.#raftOptions,
       },
       tickMs: 10,
       limits: LIMITS,
@@ -228,7 +236,7 @@ export class NodeCluster {
           settled = true;
         };
         this.clock.setTimer(200, () => once(null));
-        this.clock.setTimer(LATENCY_MS, () => {
+        this.clock.setTimer(this.latencyMs, () => {
           const arrives = reaches(to) ? this.intercept(from, to, request) : null;
           if (arrives === null) return;
           const receiver = this.#processes.get(to);

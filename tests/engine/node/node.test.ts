@@ -213,9 +213,12 @@ test("W1: watches learn of changes once per turn, and also before a compaction",
 
 test("W5: only the leader confirms its leadership, and a follower asks no other server", async () => {
   const cluster = await withLeader(3);
-  expect(await cluster.finish(cluster.node(0).confirmLeadership().applied)).toBe(true);
+  expect(await cluster.finish(cluster.node(0).confirmLeadership().applied())).toBe(true);
   const requests = cluster.record("readIndex");
-  expect([await cluster.finish(cluster.node(1).confirmLeadership().applied), requests]).toEqual([false, []]);
+  expect([await cluster.finish(cluster.node(1).confirmLeadership().applied()), requests]).toEqual([
+    false,
+    [],
+  ]);
 });
 
 test("C5: a put and a change that wait together both end when the leader steps down", async () => {

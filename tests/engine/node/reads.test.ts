@@ -402,7 +402,7 @@ test("W5: a server that loses the leadership while it confirms it does not lead"
   expect(former.status().role).toBe("leader");
   const latest = sent.findLast(({ leaderId }) => leaderId === leader);
   cluster.heal();
-  const confirmed = former.confirmLeadership().applied;
+  const confirmed = former.confirmLeadership().applied();
   if (latest !== undefined) void former.handleRequest(latest);
   expect(await cluster.finish(confirmed)).toBe(false);
   expect(former.status().leaderId).toBe(leader);

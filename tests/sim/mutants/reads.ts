@@ -127,7 +127,7 @@ export const readMutants: readonly Mutant[] = [
     rule: "I3",
     what: "Reads whose leader was lost are counted down twice, so that a server accepts more reads than its limit.",
     file: "src/engine/node/linearizable-reads.ts",
-    find: "      lost.push(this.#inFlight);\n      this.#inFlight = null;\n",
-    replace: "      lost.push(this.#inFlight);\n",
+    find: "      this.#inFlight = this.#inFlight.filter((group) => !hasLostLeader(group));\n",
+    replace: "",
   },
 ];

@@ -12,6 +12,7 @@ import { etcdError } from "../../../net/wire/etcd-errors.ts";
 import type { Answerer, Urgency } from "../../../routing/leader-desk.ts";
 import { lossOfLeader } from "../leader-requirement.ts";
 import { GRANT, grantLease } from "./lease-grant.ts";
+import { RenewalGathering } from "./renewal-gathering.ts";
 import { inSteps } from "../long-range.ts";
 import { PIECE_KEYS } from "../long-result.ts";
 import { answerInOrder, decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
@@ -150,8 +151,12 @@ function keepAlive(context: EtcdContext): Method {
     }
     throw etcdError("request timed out");
   };
+  const gathering = new RenewalGathering(context.clock);
   return streaming((stream) => {
-    const renewals = answerInOrder(stream, (request) => renew(request, stream.call));
+    const renewals = answerInOrder(
+      stream,
+      gathering.of((request) => renew(request, stream.call)),
+    );
     return Promise.race([renewals, lossOfLeader(context, stream.call)]);
   }, context.queue);
 }

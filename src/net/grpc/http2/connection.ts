@@ -136,6 +136,7 @@ export class Connection implements StreamOwner {
 
   /** Opens a stream; `canOpen` must be true. */
   open(listener: StreamListener): Stream {
+    if (this.#streams.isEmpty) this.outbox.pacer?.idle();
     const stream = this.#addStream(this.#streams.takeLocalId());
     stream.listener = listener;
     if (!this.#streams.hasUnusedIds) this.#startDraining();

@@ -9,6 +9,8 @@
  *
  * The answers give the rate of the link. The window limits the bytes in flight to what it carries in a round trip plus BURST_MS. The
  * round trip is measured by a probe: a PING while nothing is in flight.
+ *
+ * Small messages leave without PINGs, as long as few of them may be unread.
  */
 
 /** How long a burst should occupy the link. Heartbeats wait about as long. */
@@ -22,7 +24,7 @@ const IDLE_MS = 1000;
 /** How long a round trip that was measured counts while the link is the limit. */
 const PROBE_MS = 2000;
 
-/** A message of up to half the window, and up to this size, leaves without PINGs. */
+/** Messages leave without PINGs while those in flight have up to half the window, and up to this size. */
 const MAX_UNPACED_BYTES = 32 * 1024;
 
 /** A large burst has a PING after so many bytes, so that progress shows if the link has just become narrow. */
@@ -67,6 +69,9 @@ export class Pacer {
   /** How many of `sentBytes` have a PING after them, and how many the peer has read. */
   #markedBytes = 0;
   #takenBytes = 0;
+  /** Counts the bytes outside bursts, and those of them that the peer has read. */
+  #unpacedBytes = 0;
+  #unpacedTakenBytes = 0;
   #answeredAtMs = -Infinity;
   #judgedAtMs = -Infinity;
   #usedAtMs = -Infinity;
@@ -118,16 +123,27 @@ export class Pacer {
     return this.#takenBytes >= Math.min(sentBytes, this.#markedBytes);
   }
 
+  /** Called before a message when all earlier ones are answered. A probe delays nothing then. */
+  idle(): void {
+    this.#unpacedTakenBytes = this.#unpacedBytes;
+    const sentAtMs = this.#nowMs();
+    if (sentAtMs - this.#lastProbe.atMs <= PROBE_MS || this.sentBytes > this.#takenBytes) return;
+    this.#lastProbe.atMs = sentAtMs;
+    this.#link.ping(() => this.#probed(sentAtMs, this.#nowMs()));
+    this.#link.ping();
+  }
+
   /** Called before each DATA frame, with what its message still lacks. Returns how many bytes the frame may have. */
   admit(restBytes: number): number {
     if (this.#burst === null) {
-      if (restBytes <= MIN_BURST_BYTES / 2) return restBytes;
+      const unpacedBytes = this.#unpacedBytes - this.#unpacedTakenBytes + restBytes;
+      if (unpacedBytes <= MIN_BURST_BYTES / 2) return restBytes;
       const nowMs = this.#nowMs();
       if (nowMs - Math.max(this.#usedAtMs, this.#answeredAtMs) > IDLE_MS) {
         this.#windowBytes = Math.min(this.#windowBytes, FIRST_WINDOW_BYTES);
       }
       this.#usedAtMs = nowMs;
-      if (restBytes <= Math.min(this.#windowBytes / 2, MAX_UNPACED_BYTES)) return restBytes;
+      if (unpacedBytes <= Math.min(this.#windowBytes / 2, MAX_UNPACED_BYTES)) return restBytes;
       const maxBytes = Math.max(MIN_BURST_BYTES, Math.min(this.#fullBurstBytes, this.#roomBytes));
       this.#burst = { start: this.sentBytes, maxBytes, beganAtMs: nowMs };
     }
@@ -137,7 +153,7 @@ export class Pacer {
   /** Called after each DATA frame. `isComplete`: it ends its message. */
   sent(byteLength: number, isComplete: boolean): void {
     const burst = this.#burst;
-    if (burst === null) return;
+    if (burst === null) return void (this.#unpacedBytes += byteLength);
     this.sentBytes += byteLength;
     const bytes = this.sentBytes - burst.start;
     if (isComplete || bytes >= burst.maxBytes) {
@@ -156,20 +172,26 @@ export class Pacer {
     const sentAtMs = this.#nowMs();
     this.#probe = "sent";
     this.#markPromptly((atMs) => {
-      const ms = atMs - sentAtMs;
-      this.#roundTripMs = Math.min(ms, this.#lastProbe.ms);
-      this.#lastProbe = { ms, atMs };
+      this.#probed(sentAtMs, atMs);
       this.#probe = "none";
     });
   }
 
+  #probed(sentAtMs: number, atMs: number): void {
+    const ms = atMs - sentAtMs;
+    this.#roundTripMs = Math.min(ms, this.#lastProbe.ms);
+    this.#lastProbe = { ms, atMs };
+  }
+
   #mark(onAnswer: (nowMs: number) => void): void {
     const { sentBytes } = this;
+    const unpacedBytes = this.#unpacedBytes;
     this.#markedBytes = sentBytes;
     this.#link.ping(() => {
       this.#answeredAtMs = this.#nowMs();
       if (sentBytes > this.#takenBytes) this.#listener.progressed?.();
       this.#takenBytes = sentBytes;
+      this.#unpacedTakenBytes = Math.max(this.#unpacedTakenBytes, unpacedBytes);
       onAnswer(this.#answeredAtMs);
       if (this.#probe === "due" && this.#takenBytes === this.sentBytes) this.#sendProbe();
       this.#link.resume();
@@ -186,7 +208,8 @@ export class Pacer {
   #resize(bytes: number, ms: number): void {
     const queuedMs = ms - this.#roundTripMs;
     const gain = queuedMs < BURST_MS / 4 ? 2 : Math.min(2, (this.#roundTripMs + BURST_MS) / ms);
-    const fittingBytes = Math.floor(gain * bytes);
+    // A window that has room for one short burst only would never grow.
+    const fittingBytes = Math.floor(gain * Math.max(bytes, MIN_BURST_BYTES));
     if (gain >= 1) {
       this.#windowBytes = Math.max(this.#windowBytes, fittingBytes);
     } else {

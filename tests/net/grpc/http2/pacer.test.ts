@@ -22,9 +22,10 @@ class Link {
 
   /** Returns a function that begins to send a message over a new connection. */
   connect(): (bytes: number) => void {
+    const waiting: number[] = [];
     let restBytes = 0;
     const resume = (): void => {
-      while (restBytes > 0 && !pacer.isFull) {
+      while ((restBytes ||= waiting.shift() ?? 0) > 0 && !pacer.isFull) {
         const bytes = Math.min(restBytes, FRAME_BYTES, pacer.admit(restBytes));
         restBytes -= bytes;
         this.#queue(bytes);
@@ -39,7 +40,7 @@ class Link {
       () => this.nowMs,
     );
     return (bytes) => {
-      restBytes = bytes;
+      waiting.push(bytes);
       resume();
     };
   }
@@ -107,4 +108,12 @@ test("a small message needs no PING", () => {
   const link = new Link(1, 1);
   link.connect()(4000);
   expect(link.run()).toBe(0);
+});
+
+test("R12: many small messages without answers do not fill the queue of a narrow link", () => {
+  const link = new Link(1, 20);
+  const send = link.connect();
+  for (let n = 0; n < 100; n += 1) send(1000);
+  expect(link.run()).toBeWithin(800, 1300);
+  expect(link.maxWaitMs).toBeLessThan(150);
 });

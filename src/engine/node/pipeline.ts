@@ -1,0 +1,77 @@
+/**
+ * Decides whether a message to another member may leave while earlier ones have no reply.
+ *
+ * A message costs as much CPU time as several writes. So between near members, work waits for the last reply, and leaves in one
+ * message. Between distant members that wait would double the latency, so messages leave at even intervals:
+ *
+ *   near      |--request--reply--|--request--reply--|
+ *   distant   |-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|    at most MESSAGES_PER_ROUND_TRIP
+ *
+ * A member is near if it has replied quickly a moment ago. One quick reply is enough, because a busy machine delays many.
+ */
+import type { Clock } from "./clock.ts";
+
+/** A round trip of up to this length is quick. */
+const QUICK_MS = 5;
+/** How long a member counts as near after a quick reply. */
+const NEAR_MS = 500;
+
+const MESSAGES_PER_ROUND_TRIP = 100;
+const MIN_INTERVAL_MS = 1;
+
+/** No further message is due while so much is in flight. */
+export const MAX_PIPELINED_MESSAGES = 128;
+const MAX_PIPELINED_BYTES = 4 * 1024 * 1024;
+
+export class Pipeline {
+  readonly #clock: Pick<Clock, "nowMs" | "setTimer">;
+  readonly #wake: () => void;
+  readonly #quickMs: number;
+  #messages = 0;
+  #bytes = 0;
+  #nearUntilMs = -Infinity;
+  #intervalMs = MIN_INTERVAL_MS;
+  #sentAtMs = -Infinity;
+  #hasTimer = false;
+
+  /** `roundTrips`: how many a reply takes. */
+  constructor(clock: Pick<Clock, "nowMs" | "setTimer">, wake: () => void, roundTrips = 1) {
+    this.#clock = clock;
+    this.#wake = wake;
+    this.#quickMs = roundTrips * QUICK_MS;
+  }
+
+  /** Records a message. Returns the function to call, once, when it has an outcome. */
+  sent(bytes = 0): (isAnswered: boolean) => void {
+    const sentAtMs = this.#clock.nowMs();
+    this.#sentAtMs = sentAtMs;
+    this.#messages += 1;
+    this.#bytes += bytes;
+    return (isAnswered) => {
+      this.#messages -= 1;
+      this.#bytes -= bytes;
+      if (!isAnswered) return;
+      const nowMs = this.#clock.nowMs();
+      if (nowMs - sentAtMs <= this.#quickMs) this.#nearUntilMs = nowMs + NEAR_MS;
+      this.#intervalMs = Math.max(MIN_INTERVAL_MS, Math.floor((nowMs - sentAtMs) / MESSAGES_PER_ROUND_TRIP));
+    };
+  }
+
+  /** Returns whether a message should join those in flight now. If it is only too early for that, `wake` follows. */
+  isDue(): boolean {
+    if (this.#messages === 0) return false;
+    if (this.#messages >= MAX_PIPELINED_MESSAGES || this.#bytes >= MAX_PIPELINED_BYTES) return false;
+    const nowMs = this.#clock.nowMs();
+    if (nowMs < this.#nearUntilMs) return false;
+    const dueMs = this.#sentAtMs + this.#intervalMs;
+    if (nowMs >= dueMs) return true;
+    if (!this.#hasTimer) this.#clock.setTimer(dueMs - nowMs, this.#fire);
+    this.#hasTimer = true;
+    return false;
+  }
+
+  readonly #fire = (): void => {
+    this.#hasTimer = false;
+    this.#wake();
+  };
+}

@@ -1,0 +1,44 @@
+import { expect, mock, test } from "bun:test";
+import { MAX_PIPELINED_MESSAGES, Pipeline } from "../../../src/engine/node/pipeline.ts";
+import { VirtualClock } from "./virtual-clock.ts";
+
+/** Returns a pipeline whose last reply has just come. */
+async function after(roundTripMs: number) {
+  const clock = new VirtualClock();
+  const wake = mock();
+  const pipeline = new Pipeline(clock, wake);
+  const ended = pipeline.sent();
+  await clock.advance(roundTripMs);
+  ended(true);
+  return { clock, wake, pipeline };
+}
+
+test("a message to a near member is due only when no reply has been quick for half a second", async () => {
+  const { clock, pipeline } = await after(2);
+  pipeline.sent();
+  await clock.advance(499);
+  expect(pipeline.isDue()).toBe(false);
+  await clock.advance(1);
+  expect(pipeline.isDue()).toBe(true);
+});
+
+test("a message to a distant member is due after a hundredth of the round trip", async () => {
+  const { clock, wake, pipeline } = await after(300);
+  pipeline.sent();
+  await clock.advance(2);
+  expect([pipeline.isDue(), pipeline.isDue(), clock.timerCount]).toEqual([false, false, 1]);
+  await clock.advance(1);
+  expect([wake.mock.calls.length, pipeline.isDue()]).toEqual([1, true]);
+});
+
+test.each([
+  [MAX_PIPELINED_MESSAGES, 0],
+  [4, 1024 * 1024],
+])("I4: nothing is due while %d messages of %d bytes are in flight", async (count, bytes) => {
+  const { clock, pipeline } = await after(300);
+  const [ended] = Array.from({ length: count }, () => pipeline.sent(bytes));
+  await clock.advance(10);
+  expect(pipeline.isDue()).toBe(false);
+  ended?.(false);
+  expect(pipeline.isDue()).toBe(true);
+});
