@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io/fs"
@@ -30,6 +31,7 @@ type cluster struct {
 	program, directory string
 	first, size        int
 	flags              []string
+	proxies            map[int]string // The URLs at which members are reached, if not their own.
 	lock               sync.Mutex
 	processes          [2 * members]*exec.Cmd
 }
@@ -107,11 +109,11 @@ func (c *cluster) start(member int) {
 	}
 	var peers []string
 	for _, peer := range numbers {
-		peers = append(peers, fmt.Sprint("m", peer, "=", peerURL(peer)))
+		peers = append(peers, fmt.Sprint("m", peer, "=", cmp.Or(c.proxies[peer], peerURL(peer))))
 	}
 	process := exec.Command(c.program, "--name", name, "--data-dir", filepath.Join(c.directory, name),
 		"--listen-client-urls", clientURL(member), "--advertise-client-urls", clientURL(member),
-		"--listen-peer-urls", peerURL(member), "--initial-advertise-peer-urls", peerURL(member),
+		"--listen-peer-urls", peerURL(member), "--initial-advertise-peer-urls", cmp.Or(c.proxies[member], peerURL(member)),
 		"--initial-cluster", strings.Join(peers, ","), "--initial-cluster-state", state,
 		"--quota-backend-bytes", "68719476736", "--log-level", "error")
 	process.Args = append(process.Args, c.flags...)
@@ -138,7 +140,7 @@ func (c *cluster) await(member int) {
 			panic(fmt.Sprint("member ", member, " has ended: -v shows why"))
 		}
 		client := connect(member)
-		ctx, cancel := context.WithTimeout(context.Background(), 300*time.Millisecond)
+		ctx, cancel := context.WithTimeout(context.Background(), c.patience())
 		_, err := client.Get(ctx, "ready")
 		cancel()
 		client.Close()
@@ -147,6 +149,14 @@ func (c *cluster) await(member int) {
 		}
 	}
 	panic(fmt.Sprint("no answer from member ", member))
+}
+
+// patience is how long await waits for one answer.
+func (c *cluster) patience() time.Duration {
+	if c.proxies != nil {
+		return 3 * time.Second
+	}
+	return 300 * time.Millisecond
 }
 
 func leader(client *etcd.Client) (member int, term uint64) {

@@ -46,6 +46,7 @@ var steps = []step{
 	{name: "fanout", run: fanout},
 	{name: "connects", run: connects},
 	{name: "locks", run: locks},
+	{name: "distant", run: distant, isSlow: true, isQuiet: true},
 	{name: "backup", run: backup},
 	{name: "restart", run: restart},
 	{name: "failover", run: failover},
