@@ -39,25 +39,35 @@ func (t *trial) writeList() {
 	})
 }
 
-// accountingCost compares the calls of 64 callers with those at members that keep no accounts.
+// accountingCost compares the calls of 64 callers with those at members that keep no accounts. Two clusters of one program differ by
+// several percent, so the result is the median of several pairs.
 func accountingCost(program, directory string) (goals []goal) {
-	with := launch(&cluster{program: program, size: members}, directory)
-	defer with.end()
-	without := launch(&cluster{program: program, first: members, size: members, flags: []string{"--no-accounting"}}, directory)
-	defer without.end()
-	for _, calls := range []string{"puts", "gets"} {
-		ratio, text := compare(with, without, func(t *trial, span time.Duration) float64 {
-			stop := t.repeat(64, func(ctx context.Context, _, i int) error {
-				if calls == "puts" {
-					return t.putSmall(ctx, i)
-				}
-				_, err := t.client.Get(ctx, key(i%*keys))
-				return err
+	const pairs = 5
+	kinds, ratios := []string{"puts", "gets"}, map[string][]float64{}
+	for range pairs {
+		with := launch(&cluster{program: program, size: members}, directory)
+		without := launch(&cluster{program: program, first: members, size: members, flags: []string{"--no-accounting"}}, directory)
+		for _, kind := range kinds {
+			ratio, _ := compare(with, without, func(t *trial, span time.Duration) float64 {
+				stop := t.repeat(64, func(ctx context.Context, _, i int) error {
+					if kind == "puts" {
+						return t.putSmall(ctx, i)
+					}
+					_, err := t.client.Get(ctx, key(i%*keys))
+					return err
+				})
+				time.Sleep(span)
+				return stop()
 			})
-			time.Sleep(span)
-			return stop()
-		})
-		goals = append(goals, goal{calls + "/s with the accounting, beside those without", "≥ 0.97", text, ratio >= 0.97})
+			ratios[kind] = append(ratios[kind], ratio)
+		}
+		with.end()
+		without.end()
+	}
+	for _, kind := range kinds {
+		sorted := slices.Sorted(slices.Values(ratios[kind]))
+		measured := fmt.Sprintf("%.2f (%d pairs of clusters, from %.2f to %.2f)", sorted[pairs/2], pairs, sorted[0], sorted[pairs-1])
+		goals = append(goals, goal{kind + "/s with the accounting, beside those without", "≥ 0.97", measured, sorted[pairs/2] >= 0.97})
 	}
 	return goals
 }
