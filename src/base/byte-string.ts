@@ -25,3 +25,8 @@ export interface ByteRange {
   readonly start: number;
   readonly length: number;
 }
+
+export function byteStringOf(value: ByteString | ByteRange): ByteString {
+  if (typeof value === "string") return value;
+  return value.bytes.toString("latin1", value.start, value.start + value.length);
+}

@@ -82,7 +82,7 @@ export class RpcClient<S extends ServiceName> {
     credentials: Metadata = [],
   ): void {
     const definition = defined(services[this.#service][method], `no RPC ${this.#service}.${method}`);
-    const message = definition.frameRequest(request);
+    const message = definition.shareRequest(request);
     this.#traffic.sentBytes += message.length;
     const options = { timeoutMs, hidesTimeout: HIDE_TIMEOUT.has(definition.path), metadata: credentials };
     callUnary(this.grpc, definition.path, message, options, (answer, end) => {

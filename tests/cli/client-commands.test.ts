@@ -2,10 +2,9 @@ import { expect, setDefaultTimeout, test } from "bun:test";
 import { encodeText } from "../../src/base/text.ts";
 import type { ClusterStatus } from "../../src/net/wire/wire.ts";
 import { etcdError } from "../../src/net/wire/etcd-errors.ts";
-import type { PutOperation } from "../../src/engine/kv/txn/transaction.ts";
 import { members, vitals } from "../client/health/fake-members.ts";
 import { failureLine, runCommand } from "./command-answer.ts";
-import { fakeFrontend, freePort } from "./fake-frontend.ts";
+import { fakeFrontend, freePort, type ReceivedPut } from "./fake-frontend.ts";
 import { serverStatus } from "./fake-server.ts";
 import { raftkv } from "./raftkv-process.ts";
 
@@ -64,7 +63,7 @@ async function succeed({ address }: { readonly address: string }, ...args: reado
 }
 
 test("put sends exactly the key and the value, also if they start with a dash", async () => {
-  const puts: PutOperation[] = [];
+  const puts: ReceivedPut[] = [];
   await using frontend = await fakeFrontend({}, (each) => {
     puts.push(...each);
   });

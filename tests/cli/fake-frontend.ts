@@ -1,6 +1,7 @@
 import { createServer } from "node:net";
 import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
 import { answer } from "../../src/api/etcd/method.ts";
+import { byteStringOf } from "../../src/base/byte-string.ts";
 import { MessageCursor } from "../../src/base/protobuf/message-cursor.ts";
 import { decodePut, decodeTransaction } from "../../src/engine/kv/txn/transaction-codec.ts";
 import type { PutOperation } from "../../src/engine/kv/txn/transaction.ts";
@@ -11,8 +12,14 @@ export interface FakeFrontend extends AsyncDisposable {
   readonly address: string;
 }
 
+export type ReceivedPut = PutOperation & { readonly value: string | null };
+
 /** Serves the puts of a Put or a Txn of etcd. May throw GrpcError. */
-type Write = (puts: readonly PutOperation[]) => Promise<void> | void;
+type Write = (puts: readonly ReceivedPut[]) => Promise<void> | void;
+
+function withString(put: PutOperation): ReceivedPut {
+  return { ...put, value: put.value === null ? null : byteStringOf(put.value) };
+}
 
 /** Serves a FrontEnd in this process, on a free port. An RPC without a handler fails. */
 export async function fakeFrontend(
@@ -40,7 +47,7 @@ export async function fakeFrontend(
   const serving = (putsOf: (request: MessageCursor) => readonly PutOperation[]): Method =>
     unary((request, call) => {
       const respond = async (): Promise<Buffer> => (
-        await write(putsOf(new MessageCursor(request))),
+        await write(putsOf(new MessageCursor(request)).map(withString)),
         Buffer.alloc(0)
       );
       void answer(call, respond());

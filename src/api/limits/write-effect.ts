@@ -25,7 +25,8 @@ export interface Effect {
 /** Returns the effect of all branches together. */
 export function possibleEffect(command: Command): Effect {
   const effect = effectOf(command.kind === "operation" ? [command.operation] : []);
-  for (const { key, value } of writesOf(command)) effect.puts.set(key, key.length + value.length);
+  for (const write of writesOf(command))
+    effect.puts.set(write.key, write.key.length + (write.valueBytes ?? write.value).length);
   return effect;
 }
 

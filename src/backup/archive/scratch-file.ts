@@ -76,7 +76,7 @@ export class ScratchFile implements ReadFile {
       const extents = this.#extents.get(spool) ?? [];
       this.#extents.set(spool, extents);
       spool.file ??= this.#spoolFileOf(extents);
-      for (let bytes = spool.unwritten(0); bytes !== null; bytes = spool.unwritten(0)) {
+      for (const bytes of spool.unwritten(0)) {
         extents.push({ offset: spool.writtenBytes, position: this.size });
         this.append(bytes);
         spool.wrote(spool.writtenBytes + bytes.length);

@@ -55,7 +55,7 @@ export class MessageWriter {
 
   /** Returns a copy of what was written, after `freeBytes` that the caller must fill. */
   toBuffer(freeBytes: number): Buffer {
-    const copy = Buffer.allocUnsafe(freeBytes + this.byteLength);
+    const copy = Buffer.allocUnsafe(freeBytes + this.#bytes.length - this.#start);
     this.#bytes.copy(copy, freeBytes, this.#start);
     return copy;
   }
@@ -92,6 +92,11 @@ export class MessageWriter {
   bytes(value: Uint8Array): void {
     const at = this.reserve(value.length);
     this.#bytes.set(value, at);
+  }
+
+  range({ bytes, start, length }: ByteRange): void {
+    const at = this.reserve(length);
+    bytes.copy(this.#bytes, at, start, start + length);
   }
 
   byteString(value: ByteString): void {
@@ -137,11 +142,10 @@ export class MessageWriter {
   }
 
   /** As `field`. */
-  rangeField(number: number, { bytes, start, length }: ByteRange): void {
-    if (length === 0) return;
-    const at = this.reserve(length);
-    bytes.copy(this.#bytes, at, start, start + length);
-    this.integer(length);
+  rangeField(number: number, range: ByteRange): void {
+    if (range.length === 0) return;
+    this.range(range);
+    this.integer(range.length);
     this.integer(bytesTag(number));
   }
 
@@ -157,8 +161,9 @@ export class MessageWriter {
   /** Makes room for bytes that the caller fills in. Returns where they begin in `buffer`. */
   reserve(byteLength: number): number {
     if (byteLength > this.#start) {
-      const larger = Buffer.allocUnsafe(2 * (this.byteLength + byteLength));
-      const start = larger.length - this.byteLength;
+      const usedBytes = this.#bytes.length - this.#start;
+      const larger = Buffer.allocUnsafe(2 * (usedBytes + byteLength));
+      const start = larger.length - usedBytes;
       this.#bytes.copy(larger, start, this.#start);
       this.#bytes = larger;
       this.#start = start;

@@ -4,6 +4,7 @@
  *   byte 0            1        5
  *        | compressed | length | message, `length` bytes |
  */
+import type { MessageWriter } from "../../base/protobuf/message-writer.ts";
 import { DEFAULT_MAX_FRAME_BYTES } from "./http2/frame.ts";
 import { RecordReader } from "./http2/record-reader.ts";
 import type { Stream } from "./http2/stream.ts";
@@ -45,6 +46,11 @@ export function fillPrefix(framed: Buffer): Buffer {
   return framed;
 }
 
+/** Writes the prefix before a complete message. */
+export function writePrefix(writer: MessageWriter): void {
+  writer.bytes(prefixOf(writer.byteLength));
+}
+
 export interface MessageReceiver {
   /** The message may be kept. */
   message(message: Buffer): void;
@@ -83,7 +89,7 @@ export class MessageReader extends RecordReader {
   }
 
   protected override get hasRoom(): boolean {
-    return this.#stream.arrival?.isGranted === true;
+    return this.#stream.arrival?.isGranted === true || this.#stream.memory.isUrgent;
   }
 
   protected recordBytes(bytes: Buffer, at: number): number {

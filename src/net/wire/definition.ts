@@ -1,5 +1,6 @@
 import protobuf from "protobufjs";
 import { defined } from "../../base/assert.ts";
+import type { ByteChain } from "../../base/byte-chain.ts";
 import { fillPrefix, PREFIX_BYTES } from "../grpc/message.ts";
 import protoText from "../../../proto/raft.proto" with { type: "text" };
 import { MAX_WRITES } from "./arguments.ts";
@@ -31,6 +32,8 @@ export interface RpcDefinition {
   /** Encodes a message together with its prefix (grpc/message.ts). */
   readonly frameRequest: (message: object) => Buffer;
   readonly frameResponse: (message: object) => Buffer;
+  /** As `frameRequest`, but the commands of entries are not copied. They never change. */
+  readonly shareRequest: (message: object) => Buffer | ByteChain;
 }
 
 type RpcDefinitions = Readonly<Record<string, RpcDefinition>>;
@@ -78,6 +81,7 @@ function definitionOf(method: protobuf.Method): RpcDefinition {
   const { name, parent, resolvedRequestType, resolvedResponseType } = method;
   const request = new MessageCodec(defined(resolvedRequestType, `${name} has no request`));
   const response = new MessageCodec(defined(resolvedResponseType, `${name} has no response`));
+  const sharesCommands = name === "AppendEntries" || name === "Forward";
   return {
     path: `/raft.${parent?.name}/${name}`,
     requestSerialize: (message) => request.encode(message),
@@ -85,6 +89,8 @@ function definitionOf(method: protobuf.Method): RpcDefinition {
     responseSerialize: (message) => response.encode(message),
     responseDeserialize: (bytes) => response.decode(bytes),
     frameRequest: (message) => fillPrefix(request.encode(message, PREFIX_BYTES)),
+    shareRequest: (message) =>
+      sharesCommands ? request.frameShared(message) : fillPrefix(request.encode(message, PREFIX_BYTES)),
     frameResponse: (message) => fillPrefix(response.encode(message, PREFIX_BYTES)),
   };
 }

@@ -6,10 +6,13 @@
  */
 import protobuf from "protobufjs";
 import { assert } from "../../base/assert.ts";
+import type { ByteChain } from "../../base/byte-chain.ts";
 import { RaftKvError } from "../../base/errors.ts";
+import { ChainWriter } from "../../base/protobuf/chain-writer.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
-import { MessageWriter } from "../../base/protobuf/message-writer.ts";
+import type { MessageWriter } from "../../base/protobuf/message-writer.ts";
 import { part } from "../../base/part.ts";
+import { writePrefix } from "../grpc/message.ts";
 
 /** The wire types in use: integers, and everything that begins with its length. */
 const INTEGER = 0;
@@ -65,7 +68,7 @@ interface Field {
 }
 
 /** Used for every message: encoding one never calls anything that encodes another one. */
-const writer = new MessageWriter();
+const writer = new ChainWriter();
 
 export class MessageCodec {
   /** In the order in which they are written: the highest number first. */
@@ -88,6 +91,14 @@ export class MessageCodec {
     writer.clear();
     this.#write(message as Message);
     return writer.toBuffer(freeBytes);
+  }
+
+  /** Returns the message with its prefix (grpc/message.ts). Long values of type bytes are not copied, and must stay as they are. */
+  frameShared(message: object): Buffer | ByteChain {
+    writer.clear();
+    this.#write(message as Message);
+    writePrefix(writer);
+    return writer.toChain();
   }
 
   /** Long values of type bytes are views of `bytes`. Throws if `bytes` is not a valid message. */

@@ -1,4 +1,5 @@
 /** What etcd answers to an operation, and what it changes. Written for plainness: every range is a sorted list of all its keys. */
+import { byteStringOf } from "../../base/byte-string.ts";
 import { unreachable } from "../../base/assert.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
@@ -138,7 +139,7 @@ class Evaluation {
     if (former === null && (value === null || lease === null)) this.refusal ??= "key not found";
     this.changes.push({
       key,
-      value: value ?? former?.value ?? "",
+      value: byteStringOf(value ?? former?.value ?? ""),
       createRevision: former?.createRevision ?? revision + 1,
       modRevision: revision + 1,
       version: (former?.version ?? 0) + 1,

@@ -1,4 +1,10 @@
-import type { AppendFile, FileSystem, Lock, ReadFile } from "../../engine/storage/fs/file-system.ts";
+import {
+  buffersOf,
+  type AppendFile,
+  type FileSystem,
+  type Lock,
+  type ReadFile,
+} from "../../engine/storage/fs/file-system.ts";
 import type { Environment } from "../environment.ts";
 import type { DiskSettings } from "../settings.ts";
 import { MemoryDisk, type FaultPlan, type FileOperation } from "./memory-file-system.ts";
@@ -184,6 +190,9 @@ function isNeeded(name: string): boolean {
   return !/^lock$|^commit-hint$|^segment-|\.tmp$|\.part$/.test(name);
 }
 
+/** A larger append takes time, as in os-file-system.ts. The limit is lower here, because simulated values are small. */
+const MAX_DIRECT_BYTES = 512;
+
 type Delay = <T>(operation: () => Promise<T>) => Promise<T>;
 /** Called when a file was opened. Returns the function to call when it is closed. */
 type OnOpen = () => () => void;
@@ -263,8 +272,10 @@ class DelayedFileSystem implements FileSystem {
       get size() {
         return file.size;
       },
-      // A write to the page cache takes no time worth simulating.
-      append: (data) => file.append(data),
+      append: (data) =>
+        buffersOf(data).reduce((sum, { length }) => sum + length, 0) <= MAX_DIRECT_BYTES
+          ? file.append(data)
+          : delayed(() => file.append(data)),
       pad: (byteLength) => file.pad(byteLength),
       sync: () => delayed(() => this.#sync(path, () => file.sync())),
       truncate: (size) => delayed(() => file.truncate(size)),

@@ -11,7 +11,13 @@
  */
 import { assert } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import type { AppendFile, FileSystem, Lock, ReadFile } from "../../engine/storage/fs/file-system.ts";
+import {
+  buffersOf,
+  type AppendFile,
+  type FileSystem,
+  type Lock,
+  type ReadFile,
+} from "../../engine/storage/fs/file-system.ts";
 import { MemoryDirectory, MemoryFile, type Keep, type MemoryNode } from "./memory-disk.ts";
 
 /** One call of a mount. Of a rename, `path` is the old name. */
@@ -254,7 +260,7 @@ export class MemoryFileSystem implements FileSystem {
         return file.size - paddingBytes;
       },
       async append(data) {
-        const bytes = typeof data === "string" ? Buffer.from(data) : data;
+        const bytes = data instanceof Uint8Array ? data : Buffer.concat(buffersOf(data));
         run(
           "append",
           () => write(bytes),

@@ -281,10 +281,10 @@ export const diskMutants: readonly Mutant[] = [
   {
     name: "escape-not-escaped",
     rule: "P1",
-    what: "A log record that contains the escape byte, but no other special one, is written as it is.",
+    what: "The escape byte itself is not escaped in a log record.",
     file: "src/engine/storage/log/log-record.ts",
-    find: "!record.includes(NUL) && !record.includes(ESCAPE) &&",
-    replace: "!record.includes(NUL) &&",
+    find: "byte === NUL || byte >= ESCAPE",
+    replace: "byte === NUL || byte > ESCAPE",
   },
   {
     name: "truncated-term-remembered",

@@ -92,7 +92,8 @@ export const segmentMutants: readonly Mutant[] = [
     what: "What a full disk has taken of a chunk is written once more.",
     file: "src/engine/storage/values/value-files.ts",
     find: "await file.append(bytes).finally(() => spool.wrote(file.size));",
-    replace: "await file.append(bytes);\n        spool.wrote(spool.writtenBytes + bytes.length);",
+    replace:
+      "await file.append(bytes).then(() => spool.wrote(spool.writtenBytes + Buffer.concat(bytes).length));",
     focus: FULL,
   },
   {

@@ -168,7 +168,8 @@ function plainPut({ bytes, at, end }: MessageCursor): CommandContent | null {
 function commandOf(operation: PutOperation): CommandContent {
   const { key, value, lease, wantsFormer } = operation;
   const isPlain = value !== null && lease === NO_LEASE && !wantsFormer;
-  return isPlain ? { kind: "put", key, value } : { kind: "operation", operation };
+  if (!isPlain) return { kind: "operation", operation };
+  return typeof value === "string" ? { kind: "put", key, value } : new ViewedPut(key, value, null, null);
 }
 
 /** A transaction that only reads is not written to the log. */

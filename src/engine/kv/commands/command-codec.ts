@@ -3,9 +3,10 @@
  * machine handles a command as these bytes: the consensus core, the log on disk and the messages between servers.
  */
 import { unreachable } from "../../../base/assert.ts";
-import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
+import { byteStringOf, type ByteRange, type ByteString } from "../../../base/byte-string.ts";
+import { ChainWriter } from "../../../base/protobuf/chain-writer.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
-import { encodeMessage, MessageWriter, type Field } from "../../../base/protobuf/message-writer.ts";
+import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
 import { invalid } from "../../../base/received.ts";
 import { decodeAuthChange, encodeAuthChange, type AuthChange } from "../auth/auth-change.ts";
 import { parseInfoChange, type InfoChange } from "../cluster-info.ts";
@@ -61,7 +62,7 @@ const BASE_WRITES = 15;
 const MAX_KEPT_BYTES = 16 * 1024;
 const MAX_KEPT_PARTS = 4;
 
-const writer = new MessageWriter();
+const writer = new ChainWriter();
 
 /** `routed` and `author` take the place of those that the command has. */
 export function encodeCommand(
@@ -255,8 +256,7 @@ export class ViewedPut implements PutCommand {
   }
 
   get value(): ByteString {
-    const { bytes, start, length } = this.valueBytes;
-    return bytes.toString("latin1", start, start + length);
+    return byteStringOf(this.valueBytes);
   }
 }
 

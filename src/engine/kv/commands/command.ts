@@ -146,7 +146,7 @@ export interface RoutedCall {
 }
 
 /** Returns the writes of a put or a batch, in the order in which they take effect. */
-export function writesOf(command: Command): readonly Write[] {
+export function writesOf(command: Command): readonly (Write & Pick<PutCommand, "valueBytes">)[] {
   if (command.kind === "put") return [command];
   return command.kind === "putMany" ? command.writes : [];
 }

@@ -38,6 +38,9 @@ const MAX_SMALL_SEGMENTS = 8;
  */
 const HISTORY_DEAD_SHARE = 1 / 16;
 
+/** A value that takes this share of a chunk is written to its file from the entry that has brought it. */
+const SHARED_VALUE_SHARE = 1 / 8;
+
 /** A collection that meets a damaged value looks this far for others, so that they are fetched together. */
 const LOOK_AHEAD_RECORDS = 512;
 const LOOK_AHEAD_BYTES = 2 * 1024 * 1024;
@@ -208,13 +211,17 @@ export class SegmentSet {
       this.readValue(id, target, at);
   }
 
-  /** Writes the record of a version whose key, revisions and lease are set. */
+  /** Writes the record of a version whose key, revisions and lease are set. The bytes of a range must never change. */
   append(id: VersionId, value: ByteString | ByteRange | LostValue, isBase: boolean): void {
     const segment = this.#headFor(isBase);
     const { values } = segment;
     const offset = values.size;
     let checksum = 0;
-    if (value.length > 0) {
+    if (typeof value !== "string" && value.length >= SHARED_VALUE_SHARE * this.tuning.chunkBytes) {
+      const bytes = value.bytes.subarray(value.start, value.start + value.length);
+      values.share(bytes);
+      checksum = crc32(bytes);
+    } else if (value.length > 0) {
       const at = values.reserve(value.length, this.tuning.chunkBytes);
       const { tail } = values;
       if (typeof value === "string") tail.write(value, at, "latin1");

@@ -13,8 +13,8 @@ interface Chunk {
   readonly bytes: Buffer;
   /** The offset of its first byte. */
   readonly offset: number;
-  /** The buffer that `bytes` begins. */
-  readonly whole: Buffer;
+  /** The buffer that `bytes` begins; null: they belong to a caller of `share`. */
+  readonly whole: Buffer | null;
 }
 
 /** Chunks that were written are filled again: they are still in the CPU's cache, and the garbage collector has less to do. */
@@ -36,6 +36,7 @@ export class Spool {
   /** How many bytes `#checksum` covers. */
   #summedBytes: number;
   #isOpen = false;
+  #isLastShared = false;
 
   /** `size` and `checksum`: of what the file has already. */
   constructor(size = 0, checksum = 0) {
@@ -79,8 +80,12 @@ export class Spool {
     let last = this.#chunks.at(-1);
     if (!this.#isOpen || last === undefined || this.#size + length > last.offset + last.bytes.length) {
       this.closeChunk();
-      // A small store takes little memory.
-      const size = Math.max(length, Math.min(chunkBytes, Math.max(4096, this.#size)));
+      // A small store takes little memory, and so does a small value between large ones.
+      const size = Math.max(
+        length,
+        Math.min(chunkBytes, Math.max(4096, this.#isLastShared ? 0 : this.#size)),
+      );
+      this.#isLastShared = false;
       const whole = spare.at(-1)?.length === size ? (spare.pop() as Buffer) : Buffer.allocUnsafeSlow(size);
       last = { bytes: whole, whole, offset: this.#size };
       this.#chunks.push(last);
@@ -90,23 +95,33 @@ export class Spool {
     return this.#size - length - last.offset;
   }
 
+  /** Appends bytes without copying them. They must never change. */
+  share(bytes: Buffer): void {
+    this.closeChunk();
+    this.#chunks.push({ bytes, whole: null, offset: this.#size });
+    this.#checksum = crc32(bytes, this.#checksum);
+    this.#size += bytes.length;
+    this.#summedBytes = this.#size;
+    this.#isLastShared = true;
+  }
+
   /** Lets the last chunk be written and dropped, although it is not full. */
   closeChunk(): void {
     if (!this.#isOpen) return;
     void this.checksum;
-    const { whole, offset } = this.#chunks.pop() as Chunk;
-    this.#chunks.push({ bytes: whole.subarray(0, this.#size - offset), whole, offset });
+    const { bytes, whole, offset } = this.#chunks.pop() as Chunk;
+    this.#chunks.push({ bytes: bytes.subarray(0, this.#size - offset), whole, offset });
     this.#isOpen = false;
     this.wrote(this.#writtenBytes);
   }
 
-  /** Returns the next bytes that the file lacks, of full chunks or before `end`; null if there are none. */
-  unwritten(end: number): Buffer | null {
-    const first = this.#chunks[0];
-    if (first === undefined) return null;
-    const until = this.hasFullChunk ? first.bytes.length : end - first.offset;
-    const from = this.#writtenBytes - first.offset;
-    return from < until ? first.bytes.subarray(from, until) : null;
+  /** Returns the bytes that the file lacks, of full chunks or before `end`. They stay as they are until `wrote` covers them. */
+  unwritten(end: number): readonly Buffer[] {
+    return this.#chunks.flatMap(({ bytes, offset }, number) => {
+      const isFull = number < this.#chunks.length - Number(this.#isOpen);
+      const [from, until] = [Math.max(0, this.#writtenBytes - offset), isFull ? bytes.length : end - offset];
+      return from < until ? [bytes.subarray(from, until)] : [];
+    });
   }
 
   /** Records that the file has so many bytes, and can be read. */
@@ -115,7 +130,8 @@ export class Spool {
     for (let first = this.#chunks[0]; this.hasFullChunk && first !== undefined; first = this.#chunks[0]) {
       if (first.offset + first.bytes.length > size) return;
       this.#chunks.shift();
-      if (first.whole.length <= MAX_SPARE_BYTES && spare.push(first.whole) > MAX_SPARE) spare.shift();
+      const { whole } = first;
+      if (whole !== null && whole.length <= MAX_SPARE_BYTES && spare.push(whole) > MAX_SPARE) spare.shift();
     }
   }
 

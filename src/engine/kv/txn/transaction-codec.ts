@@ -6,7 +6,7 @@
  * clients depend.
  */
 import { unreachable } from "../../../base/assert.ts";
-import type { ByteString } from "../../../base/byte-string.ts";
+import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import { bytesTag, integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import { invalid } from "../../../base/received.ts";
@@ -39,6 +39,9 @@ const OPERAND = COMPARE.version;
 
 /** As the end of a range: all keys from its start on. */
 const TO_THE_END = "\0";
+
+/** A longer value of a put is not copied into a string. */
+const MAX_STRING_BYTES = 512;
 
 const writer = new MessageWriter();
 
@@ -117,14 +120,14 @@ export function decodeRange(cursor: MessageCursor): RangeOperation {
 /** Decodes a PutRequest. */
 export function decodePut(cursor: MessageCursor): PutOperation {
   let key = "";
-  let value = "";
+  let value: ByteString | ByteRange = "";
   let lease = NO_LEASE;
   let wantsFormer = false;
   let keepsValue = false;
   let keepsLease = false;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === bytesTag(PUT_REQUEST.key)) key = cursor.byteString();
-    else if (tag === bytesTag(PUT_REQUEST.value)) value = cursor.byteString();
+    else if (tag === bytesTag(PUT_REQUEST.value)) value = readValue(cursor);
     else if (tag === integerTag(PUT_REQUEST.lease)) lease = cursor.bigInteger();
     else if (tag === integerTag(PUT_REQUEST.prev_kv)) wantsFormer = cursor.integer() !== 0;
     else if (tag === integerTag(PUT_REQUEST.ignore_value)) keepsValue = cursor.integer() !== 0;
@@ -141,6 +144,13 @@ export function decodePut(cursor: MessageCursor): PutOperation {
     lease: keepsLease ? null : lease,
     wantsFormer,
   };
+}
+
+function readValue(cursor: MessageCursor): ByteString | ByteRange {
+  const length = cursor.integer();
+  const { bytes, at: start } = cursor;
+  cursor.advance(length);
+  return length > MAX_STRING_BYTES ? { bytes, start, length } : bytes.toString("latin1", start, cursor.at);
 }
 
 /** Decodes a DeleteRangeRequest. */
@@ -244,7 +254,8 @@ function writeRequest(out: MessageWriter, operation: Operation): void {
       out.field(PUT_REQUEST.ignore_value, Number(value === null));
       out.field(PUT_REQUEST.prev_kv, Number(wantsFormer));
       out.field(PUT_REQUEST.lease, lease ?? NO_LEASE);
-      out.field(PUT_REQUEST.value, value ?? "");
+      if (typeof value === "string") out.field(PUT_REQUEST.value, value);
+      else if (value !== null) out.rangeField(PUT_REQUEST.value, value);
       return out.field(PUT_REQUEST.key, key);
     }
     case "delete":

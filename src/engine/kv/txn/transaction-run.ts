@@ -6,7 +6,7 @@
  *   3. Do them in their order. Ranges see the changes of the operations before them.
  */
 import { defined, unreachable } from "../../../base/assert.ts";
-import type { ByteString } from "../../../base/byte-string.ts";
+import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import { onlyKeyOf } from "../key-range.ts";
 import { NO_LEASE, type LiveVersion, type Revision } from "../key-version.ts";
 import { exceedsImpliedLimit } from "../legacy/result-size.ts";
@@ -256,7 +256,7 @@ function* keptValue(store: StoreReader, { key }: PutOperation): Steps<ByteString
 function put(
   store: RevisionStore,
   { key, lease, wantsFormer }: PutOperation,
-  value: ByteString | LostValue,
+  value: ByteString | ByteRange | LostValue,
 ): PutResult {
   const former = wantsFormer || lease === null ? store.at(key, Infinity) : null;
   store.put(key, value, lease ?? former?.lease ?? NO_LEASE);

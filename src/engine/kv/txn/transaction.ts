@@ -2,7 +2,7 @@
  * A transaction compares, and then does one of two lists of operations. It takes effect as a whole, in one revision. These
  * are the transactions of etcd, which proto/etcd/ describes.
  */
-import type { ByteString } from "../../../base/byte-string.ts";
+import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
 import type { LeaseId, Revision } from "../key-version.ts";
 import type { VersionList } from "../store/version-list.ts";
@@ -24,8 +24,8 @@ export function isTransaction({ kind }: Operation): boolean {
 export interface PutOperation {
   readonly kind: "put";
   readonly key: ByteString;
-  /** null: the key keeps its value. */
-  readonly value: ByteString | null;
+  /** null: the key keeps its value. A long one stays in the message that has brought it. */
+  readonly value: ByteString | ByteRange | null;
   /** null: the key keeps its lease. */
   readonly lease: LeaseId | null;
   /** Whether the result contains the version before. */

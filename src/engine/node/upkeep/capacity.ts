@@ -4,10 +4,10 @@
  */
 import type { Config } from "../../../base/config/config.ts";
 import { NO_SPACE } from "../../kv/cluster-info.ts";
-import { needsSpace, type Command } from "../../kv/commands/command.ts";
+import { needsSpace, type Command, type PutCommand } from "../../kv/commands/command.ts";
 import type { KvStateMachine } from "../../kv/state-machine.ts";
 import { MAX_KEY_BUFFERS } from "../../kv/store/key-table.ts";
-import type { Operation } from "../../kv/txn/transaction.ts";
+import type { Operation, PutOperation } from "../../kv/txn/transaction.ts";
 import type { ServerId } from "../../raft/entry.ts";
 import { alarmMemberOf } from "../checks/corruption-alarms.ts";
 
@@ -120,7 +120,10 @@ export class Capacity {
     if ((quotaBytes === null && shortage === null) || clusterInfo.isOutOfSpace || !needsSpace(command))
       return null;
     const puts = putsOf(command);
-    const bytes = puts.reduce((sum, { key, value }) => sum + key.length + (value?.length ?? 0), 0);
+    const bytes = puts.reduce(
+      (sum, put) => sum + put.key.length + ((put.valueBytes ?? put.value)?.length ?? 0),
+      0,
+    );
     if (store.byteLength + bytes > (quotaBytes ?? Infinity)) return "quota";
     return shortage !== null && puts.some(({ key }) => store.get(key) === null) ? shortage : null;
   }
@@ -169,7 +172,7 @@ export class Capacity {
 /** Both branches of a transaction count. */
 export function putsOf(
   command: Command | Operation,
-): readonly { readonly key: string; readonly value: string | null }[] {
+): readonly (Pick<PutOperation, "key" | "value"> & Pick<PutCommand, "valueBytes">)[] {
   if (command.kind === "operation") return putsOf(command.operation);
   if (command.kind === "transaction") return [...command.success, ...command.failure].flatMap(putsOf);
   if (command.kind === "putMany") return command.writes;

@@ -64,15 +64,23 @@ export interface ReadFile {
   close(): Promise<void>;
 }
 
+/** Bytes, a string as UTF-8, or several buffers in a row. */
+export type Appended = Uint8Array | string | readonly Uint8Array[];
+
+export function buffersOf(data: Appended): readonly Uint8Array[] {
+  if (typeof data === "string") return [Buffer.from(data)];
+  return data instanceof Uint8Array ? [data] : data;
+}
+
 /** A file that is open for appending. One call at a time. */
 export interface AppendFile {
   /** In bytes, without what `pad` has written. */
   readonly size: number;
   /**
-   * Appends the data, strings as UTF-8. It is in the page cache before this returns. After a rejection, a part of the data
+   * Appends the data. It must stay as it is until this resolves, and is then in the page cache. After a rejection, a part of the data
    * may be in the file.
    */
-  append(data: Uint8Array | string): Promise<void>;
+  append(data: Appended): Promise<void>;
   /**
    * Writes NULs after the end, which later appends overwrite. Readers see them, and `truncate` removes them. Writes fewer, or none, if
    * the disk is full.

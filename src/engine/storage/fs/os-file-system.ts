@@ -9,7 +9,9 @@ import { descriptorShares } from "../../../base/descriptors.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { restrictUmask } from "../../../base/umask.ts";
 import {
+  buffersOf,
   VanishedFileError,
+  type Appended,
   type AppendFile,
   type FileSystem,
   type Lock,
@@ -33,6 +35,11 @@ const TEMPORARY: ReadonlySet<string> = new Set(["ENOSPC", "EDQUOT", "EMFILE", "E
  * busy follower's CPU time.
  */
 const CHECK_PATH_MS = 5;
+
+/** Another thread copies a larger append to the page cache. For a smaller one, the call of that thread costs more than the copy. */
+const MAX_DIRECT_BYTES = 64 * 1024;
+/** IOV_MAX of Linux and macOS. */
+const MAX_WRITE_BUFFERS = 1024;
 
 /** Without O_NONBLOCK, opening a named pipe would wait until another process writes to it. */
 const READ = constants.O_RDONLY | constants.O_NONBLOCK;
@@ -166,17 +173,23 @@ class OsAppendFile implements AppendFile {
     return this.#size;
   }
 
-  async append(data: Uint8Array | string): Promise<void> {
-    const bytes = typeof data === "string" ? Buffer.from(data) : data;
+  async append(data: Appended): Promise<void> {
+    let buffers = buffersOf(data);
+    const byteLength = buffers.reduce((sum, { length }) => sum + length, 0);
+    const end = this.#size + byteLength;
     const startMs = performance.now();
     try {
       // The kernel may write only a part, for example when the disk is nearly full.
-      for (let written = 0; written < bytes.length;) {
-        const count = writeSync(this.#handle.fd, bytes, written, bytes.length - written, this.#size);
-        written += count;
+      while (this.#size < end) {
+        const first = buffers[0] as Uint8Array;
+        const count =
+          end - this.#size <= MAX_DIRECT_BYTES
+            ? writeSync(this.#handle.fd, first, 0, first.length, this.#size)
+            : (await this.#handle.writev(buffers.slice(0, MAX_WRITE_BUFFERS), this.#size)).bytesWritten;
         this.#size += count;
+        if (this.#size < end) buffers = restOf(buffers, count);
       }
-      this.#meter?.appended(bytes.length, performance.now() - startMs);
+      this.#meter?.appended(byteLength, performance.now() - startMs);
     } catch (error) {
       throw asRaftKvError(`cannot write ${this.#path}`, error);
     }
@@ -277,6 +290,16 @@ class ReopenedReadFile implements ReadFile {
   close(): Promise<void> {
     return attempt(`cannot close ${this.#file.path}`, async () => this.#file.close(), ioError);
   }
+}
+
+/** Returns the buffers without their first `byteLength` bytes. */
+function restOf(buffers: readonly Uint8Array[], byteLength: number): readonly Uint8Array[] {
+  let skipped = byteLength;
+  for (const [at, bytes] of buffers.entries()) {
+    if (skipped < bytes.length) return [bytes.subarray(skipped), ...buffers.slice(at + 1)];
+    skipped -= bytes.length;
+  }
+  return [];
 }
 
 /** See `ReadFile.readInto`. */

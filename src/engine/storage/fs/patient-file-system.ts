@@ -1,5 +1,5 @@
 import { isDiskFull, type RaftKvError } from "../../../base/errors.ts";
-import type { AppendFile, FileSystem } from "./file-system.ts";
+import type { Appended, AppendFile, FileSystem } from "./file-system.ts";
 
 /** Resolves when it is time to repeat a call that failed with `error`, a "diskFull". Rejects to give up. */
 export type WhenFull = (error: RaftKvError) => Promise<void>;
@@ -55,7 +55,7 @@ function patientFile(file: AppendFile, repeat: Repeat): AppendFile {
 /** Appends all of the data or, on a full disk, nothing. */
 async function appendOrUndo(
   file: AppendFile,
-  data: Uint8Array | string,
+  data: Appended,
   truncate: AppendFile["truncate"],
 ): Promise<void> {
   const { size } = file;

@@ -4,7 +4,7 @@
  * The state file names the log files that make up the log. Any other log file counts for nothing, and the next start
  * deletes it. So a change of the log files takes effect when the state file is replaced, all at once:
  *
- *   append     The entries go to the end of the last log file in one write. They are durable after the next sync.
+ *   append     The entries go to the end of the last log file, in one write for each MiB. They are durable after the next sync.
  *   pad        After a small append, NULs are written ahead. An fsync of bytes that replace them changes neither the size of the file
  *              nor its blocks, which halves its cost. The padding ends where the log file is full, so only the last one has any.
  *   roll       When the last log file is full or damaged: sync it, create the next one and make it durable, name it.
@@ -29,6 +29,8 @@ const DEFAULT_MAX_LOG_FILE_BYTES = 16 * 1024 * 1024;
 /** The padding is as long as the log file so far, up to this. It pays only if it lasts for several appends. */
 const MAX_PADDING_BYTES = 512 * 1024;
 const MIN_PADDED_APPENDS = 8;
+/** A write ends with the record that reaches this size, so that one buffer serves all writes. */
+const WRITE_BYTES = 1024 * 1024;
 
 export interface LogOptions {
   /** A log file of this size is full. At least 1. */
@@ -256,14 +258,15 @@ export class DiskLog {
     return (this.#file.size >= this.#maxLogFileBytes || this.#damaged.has(last)) && last.offsets.length !== 0;
   }
 
-  /** Appends the entries from position `at` on until the log file is full, in one write. Returns the next position. */
+  /** Appends the entries from position `at` on until the log file or the write is full. Returns the next position. */
   async #appendFrom(entries: readonly Entry[], at: number): Promise<number> {
     const file = defined(this.#file, "the last log file is open");
     const { offsets, terms } = defined(this.#logFiles.at(-1), "there is a log file");
     const start = file.size;
     let { lastIndex, lastTerm } = this;
     let next = at;
-    while (next < entries.length && (next === at || start + this.#records.size < this.#maxLogFileBytes)) {
+    const roomBytes = Math.min(WRITE_BYTES, this.#maxLogFileBytes - start);
+    while (next < entries.length && (next === at || this.#records.size < roomBytes)) {
       const entry = defined(entries[next], "the position is inside the array");
       const { index, term } = entry;
       assert(index === lastIndex + 1, () => `entry ${index} cannot follow ${lastIndex}`);

@@ -18,7 +18,8 @@ import { crc32 } from "node:zlib";
 import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import { decodeEntry, writeEntry } from "../../raft/entry-codec.ts";
-import type { Entry } from "../../raft/entry.ts";
+import type { Entry, Payload } from "../../raft/entry.ts";
+import { vectorEscape, type Escape } from "./vector-escape.ts";
 
 /** The last byte of a record. */
 export const END = 0xff;
@@ -35,10 +36,15 @@ const CRC_OF_NO_CHECKSUM = crc32(Buffer.alloc(CHECKSUM_BYTES));
 const ONLY_END = Buffer.of(END);
 
 const FIRST_BYTES = 16 * 1024;
-/** A larger buffer is not kept for the next records. */
-const KEPT_BYTES = 1024 * 1024;
+/** A larger buffer is not kept for the next records. A write of disk-log.ts fits, unless its last entry exceeds 1.5 MiB. */
+const KEPT_BYTES = 4 * 1024 * 1024;
 
-const SHORT_BYTES = 512;
+/** A longer command is escaped where it is. Members with only shorter ones are spared the 2 MB that WebAssembly takes. */
+const SHORT_BYTES = 768;
+const EMPTY_COMMAND: Payload = { kind: "command", command: Buffer.alloc(0) };
+
+/** undefined: no command was long yet. */
+let escapeLong: Escape | null | undefined;
 
 /** Keeps the view of a buffer until it is asked for another one. */
 class LastView {
@@ -83,26 +89,36 @@ export class LogRecords {
   }
 
   add({ entry, followsSync }: LogRecord): void {
+    const { payload } = entry;
+    // The command is the end of its entry.
+    const long = payload.kind === "command" && payload.command.length > SHORT_BYTES ? payload.command : null;
     writer.clear();
     const endAt = writer.reserve(1);
     writer.buffer[endAt] = END;
-    writeEntry(writer, entry);
+    writeEntry(writer, long === null ? entry : { ...entry, payload: EMPTY_COMMAND });
     writer.integer(2 * entry.index + (followsSync ? 1 : 0));
     const start = writer.reserve(CHECKSUM_BYTES);
     const { buffer } = writer;
     buffer.writeUInt32LE(0, start);
-    buffer.writeUInt32LE(crc32(buffer.subarray(start)), start);
-    this.#reserve(2 * writer.byteLength);
-    // Searching a short record takes longer than copying it in JavaScript does.
-    if (writer.byteLength > SHORT_BYTES && isPlain(buffer.subarray(start)))
-      this.#size += buffer.copy(this.#bytes, this.#size, start);
-    else this.#addEscaped(buffer, start);
+    const checksum =
+      long === null
+        ? crc32(buffer.subarray(start))
+        : crc32(ONLY_END, crc32(long, crc32(buffer.subarray(start, -1))));
+    buffer.writeUInt32LE(checksum, start);
+    this.#reserve(2 * (writer.byteLength + (long?.length ?? 0)));
+    this.#addEscaped(buffer, start, buffer.length - 1);
+    if (long !== null) this.#addLong(long);
+    this.#bytes[this.#size++] = END;
   }
 
-  /** The record ends with the buffer. */
-  #addEscaped(record: Buffer, start: number): void {
+  #addLong(command: Buffer): void {
+    if (escapeLong === undefined) escapeLong = vectorEscape();
+    if (escapeLong === null) this.#addEscaped(command, 0, command.length);
+    else this.#size = escapeLong(command, this.#bytes, this.#size);
+  }
+
+  #addEscaped(record: Buffer, start: number, end: number): void {
     const bytes = this.#bytes;
-    const end = record.length - 1;
     let size = this.#size;
     const from = sourceView.of(record);
     const to = this.#view.of(bytes);
@@ -122,21 +138,16 @@ export class LogRecords {
         bytes[size++] = isSpecial ? byte ^ CHANGED_BIT : byte;
       }
     }
-    bytes[size++] = END;
     this.#size = size;
   }
 
   #reserve(byteLength: number): void {
     const needed = this.#size + byteLength;
     if (needed <= this.#bytes.length) return;
-    const larger = Buffer.allocUnsafe(Math.max(needed, 2 * this.#bytes.length));
+    const larger = Buffer.allocUnsafe(2 ** Math.ceil(Math.log2(needed)));
     this.#bytes.copy(larger, 0, 0, this.#size);
     this.#bytes = larger;
   }
-}
-
-function isPlain(record: Buffer): boolean {
-  return !record.includes(NUL) && !record.includes(ESCAPE) && record.indexOf(END) === record.length - 1;
 }
 
 /** Returns the content of the record from `start` to its END at `end`; null if it is damaged. */

@@ -178,10 +178,9 @@ export class ValueFiles {
     for (const part of SEGMENT_PARTS) {
       const [spool, file, end] = [segment[part], filed.appenders[part], info?.[part].size ?? 0];
       if (file === undefined) continue;
-      for (let bytes = spool.unwritten(end); bytes !== null; bytes = spool.unwritten(end)) {
-        // What a full disk has taken of the bytes stays in the file.
-        await file.append(bytes).finally(() => spool.wrote(file.size));
-      }
+      const bytes = spool.unwritten(end);
+      // What a full disk has taken of the bytes stays in the file.
+      if (bytes.length > 0) await file.append(bytes).finally(() => spool.wrote(file.size));
     }
     return filed;
   }

@@ -5,7 +5,7 @@ import type { FixedFields } from "../http2/hpack/header-encoder.ts";
 import { HeaderField } from "../http2/hpack/header-table.ts";
 import type { Pacer } from "../http2/pacer.ts";
 import { valueOf } from "../http2/request-head.ts";
-import type { Content, Stream, StreamEnd, StreamListener } from "../http2/stream.ts";
+import type { SharedContent, Stream, StreamEnd, StreamListener } from "../http2/stream.ts";
 import { MessageReader, type MessageReceiver } from "../message.ts";
 import { metadataFields, metadataOf, type Metadata } from "../metadata.ts";
 import { decodeStatusMessage, GrpcError, REASON_TRAILER, STATUS } from "../status.ts";
@@ -59,7 +59,7 @@ export class ClientCall implements StreamListener {
   /** null: the server has sent no headers. */
   #reader: MessageReader | null = null;
   /** Messages that wait for a connection. */
-  #unsent: { readonly content: Content; readonly isLast: boolean }[] = [];
+  #unsent: { readonly content: SharedContent; readonly isLast: boolean }[] = [];
   #isOver = false;
 
   /** `onTimeout` is called when the deadline has passed, before the handler. */
@@ -103,7 +103,7 @@ export class ClientCall implements StreamListener {
   }
 
   /** Sends a framed message (message.ts). */
-  send(content: Content, isLast = false): void {
+  send(content: SharedContent, isLast = false): void {
     if (this.#isOver) return;
     if (this.#stream === null) this.#unsent.push({ content, isLast });
     else this.#stream.sendData(content, isLast);

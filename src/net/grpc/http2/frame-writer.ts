@@ -1,3 +1,4 @@
+import { ByteChain } from "../../../base/byte-chain.ts";
 import { part } from "../../../base/part.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import { FLAG, FRAME, FRAME_HEADER_BYTES } from "./frame.ts";
@@ -75,6 +76,13 @@ export class FrameWriter {
     const at = this.#header(FRAME.data, 0, streamId, head.length + rest.length);
     this.#copy(head, at);
     this.#copy(rest, at + head.length);
+  }
+
+  /** Writes a DATA frame with `content[start..end)`. */
+  dataOf(flags: number, streamId: number, content: Uint8Array | ByteChain, start: number, end: number): void {
+    const at = this.#header(FRAME.data, flags, streamId, end - start);
+    if (content instanceof ByteChain) content.copy(this.#bytes, at, start, end);
+    else this.#copy(end - start === content.length ? content : content.subarray(start, end), at);
   }
 
   /** Writes a HEADERS frame, and CONTINUATION frames for what exceeds `maxFrameBytes`. */

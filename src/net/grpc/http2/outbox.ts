@@ -334,13 +334,12 @@ export class Outbox implements Task {
     );
     const isComplete = end === content.length;
     const isLast = isComplete && next.isLast;
-    const part = sentBytes === 0 && isComplete ? content : content.subarray(sentBytes, end);
     if (!isComplete && this.frames.length < PROMPT_BYTES)
       this.#reserve(
         stream,
         Math.min(content.length - sentBytes, this.pacer === null ? Infinity : pacedBytes),
       );
-    this.frames.frame(FRAME.data, isLast ? FLAG.endStream : 0, stream.id, part);
+    this.frames.dataOf(isLast ? FLAG.endStream : 0, stream.id, content, sentBytes, end);
     const byteLength = end - sentBytes;
     next.sentBytes = end;
     this.pacer?.sent(byteLength, isComplete);

@@ -1,3 +1,4 @@
+import type { ByteChain } from "../../../base/byte-chain.ts";
 import type { HeaderField } from "./hpack/header-table.ts";
 import type { FixedFields } from "./hpack/header-encoder.ts";
 import type { Intake } from "./intake.ts";
@@ -35,9 +36,12 @@ export interface StreamListener {
 /** Bytes to send, or a function that makes them when the peer's window, the socket and the memory have room for them. */
 export type Content = Uint8Array | (() => Uint8Array);
 
+/** A request can also consist of several buffers, which are copied straight into its frames. */
+export type SharedContent = Content | ByteChain;
+
 export interface OutgoingData {
   readonly kind: "data";
-  content: Content;
+  content: SharedContent;
   sentBytes: number;
   readonly isLast: boolean;
   /** Makes the next piece of a message; null: `content` is everything. */
@@ -135,7 +139,7 @@ export class Stream {
     if (!this.isClosed) this.#owner.outbox.headers(this, fixed, others, isLast);
   }
 
-  sendData(content: Content, isLast = false): void {
+  sendData(content: SharedContent, isLast = false): void {
     if (this.isClosed) return;
     if (typeof content !== "function") this.holdUnsent(content.length);
     this.#queue({

@@ -1,6 +1,6 @@
 import type { CallEnd, CallOptions, ClientCall, ResponseHandler } from "../client/client-call.ts";
 import type { GrpcClient } from "../client/client.ts";
-import type { Content } from "../http2/stream.ts";
+import type { SharedContent } from "../http2/stream.ts";
 import { GrpcError, STATUS } from "../status.ts";
 
 /** Gets the answer, or null if the call failed: `end.error` says how. */
@@ -10,7 +10,7 @@ export type UnaryDone = (answer: Buffer | null, end: CallEnd) => void;
 export function callUnary(
   client: GrpcClient,
   path: string,
-  request: Content,
+  request: SharedContent,
   options: CallOptions,
   done: UnaryDone,
 ): ClientCall {

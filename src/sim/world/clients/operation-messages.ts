@@ -1,4 +1,5 @@
 /** Encodes operations as etcd's requests, and reads their responses (proto/etcd/rpc.proto). It shares no code with the servers' codec. */
+import { byteStringOf } from "../../../base/byte-string.ts";
 import { unreachable } from "../../../base/assert.ts";
 import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
 import type { Comparison, Operation } from "../../../engine/kv/txn/transaction.ts";
@@ -44,7 +45,7 @@ function fieldsOf(operation: Operation): readonly Field[] {
     case "put":
       return [
         [1, operation.key],
-        [2, operation.value ?? ""],
+        [2, byteStringOf(operation.value ?? "")],
         [3, operation.lease ?? 0],
         [4, Number(operation.wantsFormer)],
         [5, Number(operation.value === null)],

@@ -1,3 +1,4 @@
+import { byteStringOf } from "../../../../src/base/byte-string.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import type { KeyRange } from "../../../../src/engine/kv/key-range.ts";
 import type {
@@ -112,12 +113,13 @@ export class StoreDouble {
     switch (operation.kind) {
       case "put": {
         const former = this.#now.get(operation.key);
-        const { key, value = null, lease = null, wantsFormer } = operation;
-        this.events.push([this.revision + 1, key, value ?? former?.value ?? ""]);
+        const { key, lease = null, wantsFormer } = operation;
+        const value = byteStringOf(operation.value ?? former?.value ?? "");
+        this.events.push([this.revision + 1, key, value]);
         const modRevision = this.revision + 1;
         this.#now.set(key, {
           key,
-          value: value ?? former?.value ?? "",
+          value,
           lease: lease ?? former?.lease ?? 0n,
           modRevision,
           createRevision: former?.createRevision ?? modRevision,

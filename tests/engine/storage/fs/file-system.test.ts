@@ -6,6 +6,9 @@ import { refusal } from "../sample-log.ts";
 
 const text = (bytes: Uint8Array | null) => (bytes === null ? null : Buffer.from(bytes).toString());
 
+const buffersOf = (count: number, length: number): Buffer[] =>
+  Array.from({ length: count }, (_, n) => Buffer.alloc(n % 7 === 0 ? 0 : length, `${n},`));
+
 onBothFileSystems((fresh) => {
   test("reading a missing file or listing a missing directory gives null", async () => {
     const { fs, directory } = await fresh();
@@ -22,6 +25,17 @@ onBothFileSystems((fresh) => {
       await fs.syncFile(path);
       expect(text(await fs.readFile(path))).toBe(content);
     }
+  });
+
+  test("an append of many buffers, or of a large one, has them in their order", async () => {
+    const { fs, directory } = await fresh();
+    const appends = [buffersOf(9, 10), buffersOf(2500, 100), [Buffer.alloc(300_000, "abc")], []];
+    const file = await fs.openAppend(`${directory}/log`);
+    for (const buffers of appends) await file.append(buffers);
+    const all = Buffer.concat(appends.flat());
+    expect(file.size).toBe(all.length);
+    await file.close();
+    expect(text(await fs.readFile(`${directory}/log`)) === text(all)).toBe(true);
   });
 
   test("appends go to the end of the file, also after a truncation; strings are UTF-8", async () => {

@@ -3,6 +3,7 @@ import { crc32 } from "node:zlib";
 import * as fc from "fast-check";
 import type { Entry } from "../../../../src/engine/raft/entry.ts";
 import { decodeLogRecord, END, LogRecords } from "../../../../src/engine/storage/log/log-record.ts";
+import { vectorEscape } from "../../../../src/engine/storage/log/vector-escape.ts";
 import { configuration, encodeLogRecord, noop, put, putMany, SPREAD } from "../sample-log.ts";
 
 function entryOf(command: Uint8Array): Entry {
@@ -56,6 +57,30 @@ test("I1: every command is decoded as it was encoded", () => {
   }
 });
 
+test("I1: a long command has the record that escaping it byte by byte gives", () => {
+  expect(vectorEscape()).not.toBeNull();
+  const pattern = fc.uint8Array({ minLength: 1, maxLength: 40 });
+  const dense = fc
+    .array(fc.constantFrom(0, 1, 0xfd, 0xfe, 0xff), { minLength: 1 })
+    .map((bytes) => Uint8Array.from(bytes));
+  // Around the limit of short commands, and around the blocks of vector-escape.ts.
+  const size = fc.tuple(fc.constantFrom(768, 16_384, 32_768), fc.integer({ min: -20, max: 20 }));
+  fc.assert(
+    fc.property(fc.oneof(pattern, dense), size, (bytes, [near, more]) => {
+      const command = Buffer.alloc(near + more, bytes);
+      const plain = Buffer.concat([Buffer.of(0, 0, 0, 0, 2 * 9, 0x08, 4), command, Buffer.of(END)]);
+      plain.writeUInt32LE(crc32(plain));
+      const escaped: number[] = [];
+      for (const byte of plain.subarray(0, -1)) {
+        if (byte === 0 || byte >= 0xfe) escaped.push(0xfe, byte ^ 0x20);
+        else escaped.push(byte);
+      }
+      expect(encode(entryOf(command)).equals(Buffer.from([...escaped, END]))).toBe(true);
+    }),
+    { numRuns: 60 },
+  );
+});
+
 test("P4: one flipped bit anywhere in a record makes it unreadable", () => {
   for (const record of [encode(put(12, 3, "kéy", "value"), true), encode(put(12, 3, "k", "\0\0a\0"))]) {
     for (let at = 0; at < record.length - 1; at++) {
@@ -70,7 +95,7 @@ test("P4: one flipped bit anywhere in a record makes it unreadable", () => {
 
 test("records stay intact while their buffer grows, and a large buffer is not kept", () => {
   const records = new LogRecords();
-  const entries = [1, 2, 3, 4, 5].map((index) => put(index, 1, "k", "\0".padEnd(300_000, "v")));
+  const entries = [1, 2, 3, 4, 5].map((index) => put(index, 1, "k", "\0".padEnd(900_000, "v")));
   for (const entry of entries) records.add({ entry, followsSync: false });
   expect(records.bytes.equals(Buffer.concat(entries.map((entry) => encode(entry))))).toBe(true);
   records.clear();
