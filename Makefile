@@ -25,7 +25,7 @@ ARCHIVES := $(PLATFORMS:%=dist/release/raftkv-$(VERSION)-%.tar.gz)
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help install build release run verify lint fix test mutants soak torture chaos differ upgrade numbers compare scale ceiling conformance kubernetes npm clean
+.PHONY: help install build release run verify lint fix test mutants soak torture chaos differ upgrade numbers compare scale sweep ceiling conformance kubernetes npm clean
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -99,6 +99,9 @@ compare: build ## Measure RaftKV beside etcd, for ten minutes; needs Go, and roo
 
 scale: build ## Measure large stores beside etcd; needs Go
 	$(BUN) tests/bench/scale.ts $(ARGS)
+
+sweep: build ## Compare the CPU time of every call with etcd's; ARGS="-only range/"; needs Go
+	$(BUN) tests/bench/scale.ts -sweep $(ARGS)
 
 ceiling: build ## Measure how many cores etcd needs to keep up with a member's busiest thread; needs Go and h2load
 	$(PYTHON) tests/bench/ceiling/ceiling.py dist/raftkv $(ARGS)

@@ -13,6 +13,8 @@
  *   -only accounting,limited,du   [-load 5s]
  *   -only top,accounting-memory
  *
+ * `make sweep` passes -sweep, which runs scale/sweep.go instead of the steps.
+ *
  * ETCD_TOOLS=DIR names etcd and etcdutl. The members keep their files in TMPDIR. docs/performance.md describes the steps.
  */
 import { $ } from "bun";
@@ -42,6 +44,7 @@ if (programs.length === 0) fail("-program must be etcd or raftkv");
 if (Bun.which("go") === null) fail("make scale needs Go: https://go.dev/dl/");
 
 const scale = await build("scale", "scale");
+if (flags.includes("-sweep")) process.exit(await sweep());
 const results: ProgramResults[] = [];
 const goals: NumberRow[] = [];
 for (let run = 0; run < runs; run++)
@@ -82,24 +85,43 @@ async function etcdServer(): Promise<string> {
   return given === undefined ? build("etcd", "compare/etcd") : resolve(given, "etcd");
 }
 
-async function measure(program: Program): Promise<readonly StepResult[]> {
-  const executable = program === "etcd" ? await etcdServer() : resolve(EXECUTABLE);
-  const tools =
-    program === "etcd"
-      ? []
-      : ["-tools", await etcdTools(), "-bun", process.execPath, "-scripts", import.meta.dir];
+/** Starts scale/ with a link named etcd to `executable` as its last argument. `exited` resolves when its files are removed. */
+async function startScale(
+  parameters: readonly string[],
+  executable: string,
+): Promise<{ readonly output: ReadableStream<Uint8Array>; readonly exited: Promise<number> }> {
   const directory = await mkdtemp(join(tmpdir(), "raftkv-scale-"));
   const link = join(directory, "etcd");
   await symlink(executable, link);
-  const child = Bun.spawn([scale, ...tools, ...flags, link], {
+  const child = Bun.spawn([scale, ...parameters, link], {
     env: { ...process.env, TMPDIR: directory },
     stderr: "inherit",
   });
   // An interrupted run would leave gigabytes behind.
   const stop = (): void => child.kill();
   process.on("SIGINT", stop).on("SIGTERM", stop);
+  const exited = child.exited.finally(async () => {
+    await rm(directory, { recursive: true, force: true, maxRetries: 5 });
+    process.off("SIGINT", stop).off("SIGTERM", stop);
+  });
+  return { output: child.stdout, exited };
+}
+
+async function sweep(): Promise<number> {
+  const { output, exited } = await startScale([...flags, await etcdServer()], resolve(EXECUTABLE));
+  for await (const chunk of output) process.stdout.write(chunk);
+  return exited;
+}
+
+async function measure(program: Program): Promise<readonly StepResult[]> {
+  const executable = program === "etcd" ? await etcdServer() : resolve(EXECUTABLE);
+  const tools =
+    program === "etcd"
+      ? []
+      : ["-tools", await etcdTools(), "-bun", process.execPath, "-scripts", import.meta.dir];
+  const { output, exited } = await startScale([...tools, ...flags], executable);
   const steps: StepResult[] = [];
-  for await (const line of createInterface({ input: Readable.from(child.stdout) })) {
+  for await (const line of createInterface({ input: Readable.from(output) })) {
     const result = JSON.parse(line) as StepResult | NumberRow;
     if ("goal" in result) goals.push(result);
     else steps.push(result);
@@ -107,9 +129,7 @@ async function measure(program: Program): Promise<readonly StepResult[]> {
     else if ("goal" in result) process.stderr.write(`${program} ${result.what}: ${result.measured}\n`);
     else process.stderr.write(`${program} ${result.Step}: ${result.Seconds.toFixed(1)} s ${result.Note}\n`);
   }
-  const code = await child.exited;
-  await rm(directory, { recursive: true, force: true, maxRetries: 5 });
-  process.off("SIGINT", stop).off("SIGTERM", stop);
+  const code = await exited;
   if (code === 0) return steps;
   if (steps.length > 0 && !isJson) process.stdout.write(scaleTable([{ program, steps }, ...results]));
   return fail(`the steps for ${program} did not finish`);

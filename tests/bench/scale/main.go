@@ -156,6 +156,9 @@ func refuse(format string, values ...any) {
 func main() {
 	runtime.LockOSThread() // The members end with the thread that started them.
 	flag.Parse()
+	if *isSweep {
+		os.Exit(sweep())
+	}
 	chosen, goals := chosenSteps()
 	directory := must(os.MkdirTemp("", "scale"))
 	defer os.RemoveAll(directory)

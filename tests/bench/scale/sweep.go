@@ -1,0 +1,264 @@
+package main
+
+// The sweep compares the CPU time that one member of etcd and one of RaftKV need for each call of etcd's API.
+//
+//	scale -sweep [-only REGEXP] [-callers 8] [-cpu 15ms] [-jit] ETCD RAFTKV
+//
+// Each group of cases starts a member of each program, and runs all cases with a size, and then with ten times that size. The two members are
+// measured at the same time, so that a change in the speed of the machine meets both. The exit code is 1 if RaftKV loses a case.
+//
+// The time is that of the whole process, except for the threads of RaftKV's JIT compiler. They work during the first seconds of each
+// kind of call, which is longer than the warm-up. `-jit -cpu 1s` shows a few cases with them.
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+var (
+	isSweep      = flag.Bool("sweep", false, "compare the CPU time of all calls; -only is then a regular expression")
+	sweepCallers = flag.Int("callers", 8, "concurrent callers in the sweep")
+	sweepCPU     = flag.Duration("cpu", 15*time.Millisecond, "the sweep warms a member up for this much of its CPU time, and then measures as long")
+	withJIT      = flag.Bool("jit", false, "the sweep also counts the threads of RaftKV's JIT compiler")
+)
+
+// Two measurements of the same growth differ by up to this factor.
+const growthNoise = 1.5
+
+// While RaftKV needs more time, a case is measured again with the next of these multiples of -cpu. New code runs several times slower
+// for its first thousand calls, and in a short measurement one garbage collection can outweigh the calls.
+var looks = []time.Duration{1, 4, 16}
+
+// etcd writes its database every 100 ms. After this pause, that work is not charged to later calls.
+const backgroundWork = 120 * time.Millisecond
+
+type sweepGroup struct {
+	name, unit string
+	sizes      []int                            // Ascending. Each is also measured ten times as large.
+	grow       func(s *subject, from, size int) // Optional. It adds to the state that the cases share.
+	cases      []sweepCase
+}
+
+type sweepCase struct {
+	name    string
+	prepare func(s *subject) work
+}
+
+// work is what a case repeats. Its functions panic if a call fails. Each call has another i.
+type work struct {
+	before   func(i int) // Optional, and not measured.
+	call     func(i int)
+	isSerial bool // It has one caller.
+	isSingle bool // A round has one call.
+}
+
+// cost is in microseconds for a call, at the size and at ten times the size.
+type cost [2]float64
+
+func (c cost) growth() float64 { return c[1] / c[0] }
+
+// verdict is empty if RaftKV does not lose.
+func verdict(etcd, raftkv cost) string {
+	var losses []string
+	if raftkv[0] > etcd[0] || raftkv[1] > etcd[1] {
+		losses = append(losses, "MORE")
+	}
+	// A lower fixed cost alone raises the factor, so the added time must also be larger.
+	if raftkv.growth() > growthNoise*max(1, etcd.growth()) && raftkv[1]-raftkv[0] > etcd[1]-etcd[0] {
+		losses = append(losses, "GROWS")
+	}
+	return strings.Join(losses, " ")
+}
+
+func sweep() (exitCode int) {
+	wanted, err := regexp.Compile(*only)
+	if err != nil {
+		refuse("-only must be a regular expression: %v", err)
+	}
+	if flag.NArg() != 2 || *sweepCallers < 1 || *sweepCPU <= 0 || *withTLS {
+		refuse("the sweep needs two programs, -callers and -cpu above 0, and no -tls")
+	}
+	groups := chosenGroups(wanted)
+	directory := must(os.MkdirTemp("", "sweep"))
+	defer os.RemoveAll(directory)
+	fmt.Printf("%-67s%-27s%-27s%s\n", "CPU time of a call, in µs", "at the size", "at ten times the size", "growth")
+	fmt.Printf("%-44s%18s%9s%9s%9s%9s%9s%9s%8s%8s\n", "case", "size", "etcd", "RaftKV", "ratio", "etcd", "RaftKV", "ratio", "etcd", "RaftKV")
+	rows, lost := 0, 0
+	for _, group := range groups {
+		rows += len(group.sizes) * len(group.cases)
+		lost += group.run(directory)
+	}
+	fmt.Printf("\nRaftKV loses %d of %d rows. A ratio is etcd's time divided by RaftKV's. MORE: RaftKV needs more time. GROWS: its time grows faster.\n", lost, rows)
+	return min(lost, 1)
+}
+
+// chosenGroups ends the process if no case is wanted.
+func chosenGroups(wanted *regexp.Regexp) (chosen []sweepGroup) {
+	var names []string
+	for _, group := range slices.Concat(keyGroups, watchGroups, leaseGroups, adminGroups) {
+		names = append(names, group.name)
+		group.cases = slices.DeleteFunc(slices.Clone(group.cases), func(c sweepCase) bool { return !wanted.MatchString(group.name + "/" + c.name) })
+		if len(group.cases) > 0 {
+			chosen = append(chosen, group)
+		}
+	}
+	if len(chosen) == 0 {
+		refuse("-only %q matches no GROUP/CASE; the groups are %s", wanted, strings.Join(names, ", "))
+	}
+	return chosen
+}
+
+// run prints a row for each size and case, and returns how many are lost.
+func (g sweepGroup) run(directory string) (lost int) {
+	subjects := launchSubjects(directory)
+	for _, s := range subjects {
+		defer s.end()
+	}
+	for _, size := range g.sizes {
+		g.resize(subjects, size)
+		var small [][2]float64
+		var failures []error
+		for _, c := range g.cases {
+			times, err := c.compare(subjects)
+			small, failures = append(small, times), append(failures, err)
+		}
+		g.resize(subjects, 10*size)
+		for i, c := range g.cases {
+			large, err := c.compare(subjects)
+			e, r := cost{small[i][0], large[0]}, cost{small[i][1], large[1]}
+			fmt.Printf("%-44s%18s", g.name+"/"+c.name, fmt.Sprint(size, " ", g.unit))
+			if err = cmp.Or(failures[i], err); err != nil {
+				fmt.Println("  FAILED:", err)
+			} else {
+				fmt.Printf("%9.0f%9.0f%9.2f%9.0f%9.0f%9.2f%8.1f%8.1f  %s\n", e[0], r[0], e[0]/r[0], e[1], r[1], e[1]/r[1], e.growth(), r.growth(), verdict(e, r))
+			}
+			if err != nil || verdict(e, r) != "" {
+				lost++
+			}
+		}
+	}
+	return lost
+}
+
+func (g sweepGroup) resize(subjects [2]*subject, size int) {
+	must(0, atOnce(len(subjects), func(program int) {
+		s := subjects[program]
+		from := s.size
+		s.size, s.ctx = size, context.Background()
+		if g.grow != nil {
+			g.grow(s, from, size)
+			time.Sleep(backgroundWork)
+		}
+	}))
+}
+
+// compare returns the microseconds of a call at etcd and at RaftKV.
+func (c sweepCase) compare(subjects [2]*subject) (times [2]float64, err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute+1000**sweepCPU)
+	defer cancel() // It also ends the streams of the case.
+	var works [2]work
+	err = atOnce(len(subjects), func(program int) {
+		subjects[program].ctx = ctx
+		works[program] = c.prepare(subjects[program])
+	})
+	for look := 0; look < len(looks) && err == nil && times[1] >= times[0]; look++ {
+		err = atOnce(len(subjects), func(program int) {
+			// etcd needs no long warm-up.
+			if program == 1 || look < len(looks)-1 {
+				times[program] = subjects[program].measure(works[program], looks[look]**sweepCPU)
+			}
+		})
+	}
+	return times, err
+}
+
+// measure returns the microseconds of a call. The warm-up also finds how many calls fit into the budget.
+func (s *subject) measure(w work, budget time.Duration) float64 {
+	beganCPU := s.cpuTimes()[0]
+	count := 0
+	for count == 0 || !w.isSingle && s.cpuTimes()[0]-beganCPU < budget {
+		round := 1 + count/2
+		s.round(w, round, 0)
+		count += round
+	}
+	return float64(s.round(w, count, backgroundWork).Nanoseconds()) / 1000 / float64(count)
+}
+
+// round returns the CPU time of `count` calls.
+func (s *subject) round(w work, count int, pause time.Duration) (used time.Duration) {
+	callers, first := *sweepCallers, s.calls
+	if w.isSerial {
+		callers = 1
+	}
+	s.calls += count
+	if w.before != nil {
+		inParallel(callers, first, s.calls, w.before)
+		time.Sleep(pause)
+	}
+	// In this order, the compiler's time is subtracted only for the span that is measured.
+	began, compiled := s.cpuTimes()[0], s.compilerTimes()
+	inParallel(callers, first, s.calls, w.call)
+	compiledAfter := s.compilerTimes()
+	used = s.cpuTimes()[0] - began
+	for thread, after := range compiledAfter {
+		used -= after - compiled[thread]
+	}
+	return used
+}
+
+// compilerTimes returns the CPU time of each thread of the JIT compiler; nothing with -jit.
+func (s *subject) compilerTimes() map[string]time.Duration {
+	times := map[string]time.Duration{}
+	if *withJIT {
+		return times
+	}
+	for _, thread := range must(filepath.Glob(fmt.Sprintf("/proc/%d/task/*", s.processes[s.first].Process.Pid))) {
+		if name, _ := os.ReadFile(thread + "/comm"); string(name) == "JITWorker\n" {
+			var used time.Duration
+			statistics, _ := os.ReadFile(thread + "/schedstat")
+			if _, err := fmt.Sscan(string(statistics), &used); err == nil {
+				times[thread] = used
+			}
+		}
+	}
+	return times
+}
+
+// inParallel makes the calls from `first` to end-1.
+func inParallel(callers, first, end int, call func(i int)) {
+	var taken atomic.Int64
+	must(0, atOnce(min(callers, end-first), func(int) {
+		for i := first + int(taken.Add(1)) - 1; i < end; i = first + int(taken.Add(1)) - 1 {
+			call(i)
+		}
+	}))
+}
+
+// atOnce runs `count` goroutines, and returns the first of their panics.
+func atOnce(count int, run func(n int)) (err error) {
+	var running sync.WaitGroup
+	var first sync.Once
+	for n := range count {
+		running.Go(func() {
+			defer func() {
+				if problem := recover(); problem != nil {
+					first.Do(func() { err = errors.New(fmt.Sprint(problem)) })
+				}
+			}()
+			run(n)
+		})
+	}
+	running.Wait()
+	return err
+}
