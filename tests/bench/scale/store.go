@@ -13,7 +13,7 @@ import (
 
 // putAll makes the puts 0 to count-1 in transactions of `batch`. It returns the revision after them.
 func (t *trial) putAll(count, batch int, put func(i int) etcd.Op) int64 {
-	places := make(chan struct{}, max(8, 64/batch))
+	places := make(chan struct{}, max(8, 640/batch))
 	t.each((count+batch-1)/batch, func(ctx context.Context, i int) error {
 		places <- struct{}{}
 		defer func() { <-places }()
