@@ -56,8 +56,8 @@ export class Pace {
 /** So many bytes of a value take as long to read as a key takes to handle. */
 export const BYTES_PER_KEY = 512;
 
-/** So many items are merged between two looks at the pace, at most. Merging 8 takes as long as handling a key. */
-const MERGED_AT_ONCE = 256;
+/** A sort handles so many items between two looks at the pace, at most. 8 take as long as a key. */
+const ITEMS_AT_ONCE = 256;
 
 /** Sorts by merging, a part in each step. Equal items keep their order. */
 export function* sortedInSteps<T>(
@@ -66,7 +66,7 @@ export function* sortedInSteps<T>(
   pace: Pace,
 ): Steps<T[]> {
   const { length } = items;
-  const atOnce = Math.min(MERGED_AT_ONCE, 8 * pace.stepKeys);
+  const atOnce = Math.min(ITEMS_AT_ONCE, 8 * pace.stepKeys);
   let from = items.slice();
   let to = items.slice();
   let merged = 0;
@@ -88,4 +88,60 @@ export function* sortedInSteps<T>(
   }
   if (merged > 0 && pace.spend(merged / 8)) yield;
   return from;
+}
+
+/** Of the radix sort. */
+const MAX_DIGIT_BITS = 11;
+
+/**
+ * Returns the positions from 0 to `count` - 1 in the order of their numbers, which are integers up to 2^53 apart. Equal ones keep
+ * their order. It is a radix sort, and asks for each number once.
+ */
+export function* positionsByNumber(
+  count: number,
+  numberAt: (position: number) => number,
+  pace: Pace,
+): Steps<Uint32Array> {
+  const numbers = new Float64Array(count);
+  const digits = new Uint16Array(count);
+  let [from, to] = [new Uint32Array(count), new Uint32Array(count)];
+  let [lowest, highest] = [Infinity, -Infinity];
+  yield* inParts(count, pace, (start, end) => {
+    for (let at = start; at < end; at++) {
+      const number = (numbers[at] = numberAt(at));
+      if (number < lowest) lowest = number;
+      if (number > highest) highest = number;
+      from[at] = at;
+    }
+  });
+  const radix = 1 << Math.min(MAX_DIGIT_BITS, 32 - Math.clz32(count));
+  for (let unit = 1; unit <= highest - lowest; unit *= radix) {
+    const places = new Uint32Array(radix + 1);
+    yield* inParts(count, pace, (start, end) => {
+      for (let at = start; at < end; at++) {
+        const units = Math.floor(((numbers[at] as number) - lowest) / unit);
+        const digit = (digits[at] = units - radix * Math.floor(units / radix));
+        (places[digit + 1] as number)++;
+      }
+    });
+    for (let digit = 1; digit < radix; digit++) (places[digit] as number) += places[digit - 1] as number;
+    yield* inParts(count, pace, (start, end) => {
+      for (let at = start; at < end; at++) {
+        const position = from[at] as number;
+        to[(places[digits[position] as number] as number)++] = position;
+      }
+    });
+    [from, to] = [to, from];
+  }
+  return from;
+}
+
+/** Does light work on the items from 0 to `count` - 1, some at a time. */
+function* inParts(count: number, pace: Pace, work: (start: number, end: number) => void): Steps<void> {
+  const atOnce = Math.min(ITEMS_AT_ONCE, 8 * pace.stepKeys);
+  for (let start = 0; start < count; start += atOnce) {
+    const end = Math.min(count, start + atOnce);
+    work(start, end);
+    if (pace.spend((end - start) / 8)) yield;
+  }
 }

@@ -157,10 +157,16 @@ func expiry(t *trial) string {
 	return ""
 }
 
-// million writes a million keys of 256 bytes in scattered order, restarts a follower, and deletes them with one call.
+// million writes a million keys of 256 bytes in scattered order, restarts a follower, and deletes them with one call. The last keys
+// come in single puts, whose log takes longer to replay.
 func million(t *trial) string {
-	const count, under = 1_000_000, "/million"
-	t.putAll(count, 100, func(i int) etcd.Op { return etcd.OpPut(under+key(i), noise[i*61:][:256]) })
+	const count, single, under = 1_000_000, 80_000, "/million"
+	put := func(i int) etcd.Op { return etcd.OpPut(under+key(i), noise[i*61:][:256]) }
+	t.putAll(count-single, 100, put)
+	t.each(single, func(ctx context.Context, i int) error {
+		_, err := t.client.Do(ctx, put(count-single+i))
+		return err
+	})
 	t.timed("for a restart", 1, func() { restart(t) })
 	var longest time.Duration
 	stop := t.repeat(1, func(ctx context.Context, _, _ int) error {

@@ -71,6 +71,14 @@ export class KeyTable {
     return this.bufferOf(ref).readUInt32LE(cellOf(ref));
   }
 
+  /** Has the CPU fetch a short key. The result means nothing. */
+  touch(ref: KeyRef): number {
+    const buffer = this.bufferOf(ref);
+    return (
+      (buffer[cellOf(ref)] as number) ^ (buffer[Math.min(buffer.length - 1, cellOf(ref) + 47)] as number)
+    );
+  }
+
   text(ref: KeyRef): ByteString {
     const start = this.startOf(ref);
     return this.bufferOf(ref).toString("latin1", start, start + this.lengthOf(ref));

@@ -38,14 +38,19 @@ import {
   LENGTH,
   MOD,
   NO_VERSION,
+  OFFSET,
   ORDINAL,
   ROW_BYTES,
+  SEGMENT,
   VERSION,
   VersionTable,
   type VersionId,
 } from "./version-table.ts";
 
 export const ALL_KEYS: KeyRange = { start: "", end: null };
+
+/** With more versions at a time, the CPU has forgotten the first ones when they are used. */
+const PREFETCHED = 32;
 
 /** The numbers of a version. `version` is 0 for a deletion. */
 export type VersionNumbers = Pick<KeyVersion, "createRevision" | "modRevision" | "version" | "lease">;
@@ -161,6 +166,10 @@ export class RevisionStore implements StoreReader, QueriedStore {
 
   live(id: VersionId, key?: ByteString): LiveVersion {
     return new StoredVersion(this, id, key) as LiveVersion;
+  }
+
+  placeOf(id: VersionId): number {
+    return this.versions.get(id, SEGMENT) * 2 ** 16 + (this.versions.get(id, OFFSET) >>> 16);
   }
 
   readValue(id: VersionId, target: Buffer): void {
@@ -308,7 +317,13 @@ export class RevisionStore implements StoreReader, QueriedStore {
     }
     for (let rest: KeyRange | null = range; rest !== null;) {
       const before = this.#changes;
-      rest = this.index.visit(rest, pace.stepKeys, false, remove);
+      const ids: VersionId[] = [];
+      const places: Place[] = [];
+      rest = this.index.visit(rest, pace.stepKeys, false, (id, place) => ids.push(id) === places.push(place));
+      for (let at = 0; at < ids.length; at++) {
+        if (at % PREFETCHED === 0) this.index.prefetch(places, at, Math.min(at + PREFETCHED, ids.length));
+        remove(ids[at] as VersionId, places[at] as Place);
+      }
       if (pace.spend(rest === null ? this.#changes - before : pace.stepKeys)) yield;
     }
   }

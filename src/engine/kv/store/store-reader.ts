@@ -75,6 +75,8 @@ export interface StoreReader {
   version(id: VersionId): KeyVersion;
   /** `id` is no deletion. */
   live(id: VersionId): LiveVersion;
+  /** Returns a number by which values that lie near each other on disk come together. Other members have other numbers. */
+  placeOf(id: VersionId): number;
   /** Reads one of many values into the beginning of `target`. Throws DamagedValue. */
   readValue(id: VersionId, target: Buffer): void;
   /** Throws DamagedValue if the value is known to be damaged. Reads nothing. */

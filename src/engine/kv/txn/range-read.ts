@@ -1,8 +1,8 @@
 /** Answers a range as etcd does: count, bounds, order, limit. A page in the order of the keys costs only its own keys. */
 import { onlyKeyOf } from "../key-range.ts";
 import type { Revision } from "../key-version.ts";
-import { sortedInSteps, type Pace, type Steps } from "../steps.ts";
-import type { StoreReader, VersionId, VersionNumber } from "../store/store-reader.ts";
+import { positionsByNumber, type Pace, type Steps } from "../steps.ts";
+import type { StoreReader, VersionId } from "../store/store-reader.ts";
 import { VersionList, type Shown } from "../store/version-list.ts";
 import type { RangeOperation, RangeResult } from "./transaction.ts";
 import { sortByValue } from "./value-order.ts";
@@ -55,10 +55,16 @@ export function* readRange(
   const hasAll = !countOnly && ids.length < enough && !hasBounds(operation);
   const count = hasAll ? ids.length : yield* store.countAt(range, revision, pace);
   const direction = order === "descending" ? -1 : 1;
-  if (sortBy === "value") yield* sortByValue(store, ids, direction, limit > 0 ? limit : Infinity, pace);
-  else if (sortBy !== "key") ids = yield* sortedByNumber(store, ids, direction, sortBy, pace);
   const more = limit > 0 && ids.length > limit;
-  if (more) ids.length = limit;
+  const shown = more ? limit : ids.length;
+  if (sortBy === "value") yield* sortByValue(store, ids, direction, shown, pace);
+  else if (sortBy !== "key") {
+    const all = ids;
+    const numberAt = (at: number): number => direction * store.numberOf(all[at] as VersionId, sortBy);
+    const positions = yield* positionsByNumber(all.length, numberAt, pace);
+    ids = Array.from({ length: shown }, (_, at) => all[positions[at] as number] as VersionId);
+  }
+  ids.length = shown;
   return { kind: "range", revision: present, versions: listOf(store, ids, operation), more, count };
 }
 
@@ -88,26 +94,4 @@ function isWithinBounds(store: StoreReader, id: VersionId, operation: RangeOpera
     (maxModRevision === 0 || modRevision <= maxModRevision) &&
     (maxCreateRevision === 0 || createRevision <= maxCreateRevision)
   );
-}
-
-function* sortedByNumber(
-  store: StoreReader,
-  ids: readonly VersionId[],
-  direction: number,
-  field: VersionNumber,
-  pace: Pace,
-): Steps<VersionId[]> {
-  // Rows are scattered in memory, so each is read only once.
-  const numbers = new Float64Array(ids.length);
-  for (let at = 0; at < ids.length; at++) {
-    numbers[at] = direction * store.numberOf(ids[at] as VersionId, field);
-    if (at % 8 === 7 && pace.spend(1)) yield;
-  }
-  const order = (a: number, b: number): number => (numbers[a] as number) - (numbers[b] as number);
-  const sorted = yield* sortedInSteps(
-    ids.map((_, at) => at),
-    order,
-    pace,
-  );
-  return sorted.map((at) => ids[at] as VersionId);
 }

@@ -5,15 +5,15 @@
  * are read once, however long their common beginning is.
  */
 import { awaitable, patiently } from "../damaged-values.ts";
-import { BYTES_PER_KEY, sortedInSteps, type Pace, type Steps } from "../steps.ts";
+import { BYTES_PER_KEY, positionsByNumber, sortedInSteps, type Pace, type Steps } from "../steps.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
 
 /** A summary has a rank, the next bytes in words of 4, and how many of those the value has: one more if it goes on. */
 const WORDS = 8;
 const NEXT_BYTES = 4 * (WORDS - 2);
 const GOES_ON = NEXT_BYTES + 1;
-/** Longer than any value. */
-const FAR = 2 ** 30;
+/** Fewer values are read in any order, and merged at once. */
+const MANY = 64;
 /** Shorter parts are compared in a loop, longer ones by the runtime. */
 const LOOP_BYTES = 64;
 
@@ -35,11 +35,7 @@ export function* sortByValue(
     const group = ids.slice(start, end);
     const summaries = yield* summariesOf(store, group, pace);
     const order = (a: number, b: number): number => direction * compare(summaries, a, b);
-    const sorted = yield* sortedInSteps(
-      group.map((_, at) => at),
-      order,
-      pace,
-    );
+    const sorted = yield* positionsOf(summaries, direction, order, count - start, pace);
     for (let at = 0, first = 0; at < sorted.length && start + first < count; at++) {
       const position = sorted[at] as number;
       ids[start + at] = group[position] as VersionId;
@@ -52,13 +48,47 @@ export function* sortByValue(
   }
 }
 
+/** Returns the positions of summaries. At least the first `count` are in order, and all that equal one of those. */
+function* positionsOf(
+  summaries: Int32Array,
+  direction: number,
+  order: (a: number, b: number) => number,
+  count: number,
+  pace: Pace,
+): Steps<ArrayLike<number>> {
+  const length = summaries.length / WORDS;
+  if (length < MANY)
+    return yield* sortedInSteps(
+      Array.from({ length }, (_, at) => at),
+      order,
+      pace,
+    );
+  // The rank and 3 bytes tell most values apart, and fit into a number.
+  const headOf = (at: number): number =>
+    direction * ((summaries[WORDS * at] as number) * 2 ** 24 + ((summaries[WORDS * at + 1] as number) >> 8));
+  const positions = yield* positionsByNumber(length, headOf, pace);
+  for (let first = 0, end = 1; first < Math.min(length, count); end++) {
+    if (end % 64 === 0 && pace.spend(4)) yield;
+    if (end < length && headOf(positions[end] as number) === headOf(positions[first] as number)) continue;
+    if (end - first > 1) {
+      const same = Array.from({ length: end - first }, (_, at) => positions[first + at] as number);
+      positions.set(yield* sortedInSteps(same, order, pace), first);
+    }
+    first = end;
+  }
+  return positions;
+}
+
 function* summariesOf(store: StoreReader, ids: readonly VersionId[], pace: Pace): Steps<Int32Array> {
   const summaries = new Int32Array(WORDS * ids.length);
   const pivotId = ids[ids.length >> 1] as VersionId;
   const pivot = Buffer.allocUnsafe(store.numberOf(pivotId, "valueLength"));
   yield* patiently(() => store.readValue(pivotId, pivot));
   let value = Buffer.allocUnsafe(pivot.length);
-  for (let at = 0; at < ids.length;) {
+  const placeAt = (at: number): number => store.placeOf(ids[at] as VersionId);
+  const inFileOrder = ids.length < MANY ? null : yield* positionsByNumber(ids.length, placeAt, pace);
+  for (let done = 0; done < ids.length;) {
+    const at = inFileOrder?.[done] ?? done;
     const id = ids[at] as VersionId;
     const length = store.numberOf(id, "valueLength");
     if (length > value.length) value = Buffer.allocUnsafe(Math.max(length, 2 * value.length));
@@ -68,7 +98,8 @@ function* summariesOf(store: StoreReader, ids: readonly VersionId[], pace: Pace)
       yield awaitable(error);
       continue;
     }
-    summarize(value, length, pivot, summaries, WORDS * at++);
+    summarize(value, length, pivot, summaries, WORDS * at);
+    done += 1;
     if (pace.spend(1 + length / BYTES_PER_KEY)) yield;
   }
   return summaries;
@@ -78,7 +109,7 @@ function summarize(value: Buffer, length: number, pivot: Buffer, summaries: Int3
   const shared = sharedBytes(value, pivot, Math.min(length, pivot.length));
   const difference = (shared < length ? (value[shared] as number) : -1) - (pivot[shared] ?? -1);
   // On both sides, a value is the nearer to the pivot the more they share.
-  summaries[at] = difference === 0 ? 0 : difference < 0 ? shared - FAR : FAR - shared;
+  summaries[at] = Math.sign(difference) * (pivot.length + 1 - shared);
   for (let n = 0, word = 0; n < NEXT_BYTES; n++) {
     word = (word << 8) | (shared + n < length ? (value[shared + n] as number) : 0);
     // With the highest bit inverted, signed words have the order of their bytes.

@@ -31,9 +31,9 @@ test("D1: values are sorted by their bytes, and equal ones keep their order in b
   );
   const value = fc.array(part, { maxLength: 5 }).map((parts) => parts.join(""));
   const cases = [
-    fc.array(value, { maxLength: 60, size: "max" }),
+    fc.array(value, { maxLength: 150, size: "max" }),
     fc.constantFrom(1, -1),
-    fc.integer({ min: 1, max: 90 }),
+    fc.integer({ min: 1, max: 200 }),
   ] as const;
   const property = fc.property(...cases, (values, direction, count) => {
     const plain = [...values.entries()].toSorted(([, a], [, b]) =>
@@ -41,7 +41,7 @@ test("D1: values are sorted by their bytes, and equal ones keep their order in b
     );
     expect(sorted(values, direction, count)[0]).toEqual(plain.slice(0, count).map(([at]) => at));
   });
-  fc.assert(property, { numRuns: 150 });
+  fc.assert(property, { numRuns: 80 });
 });
 
 test("I4: values with a long common beginning are read once, and twice if there are several beginnings", () => {
