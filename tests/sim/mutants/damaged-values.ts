@@ -32,7 +32,7 @@ export const damagedValueMutants: readonly Mutant[] = [
     name: "damaged-segment-stays",
     rule: "G6",
     what: "Copies of damaged values stay in memory, and the file stays damaged.",
-    file: "src/engine/kv/store/segment-set.ts",
+    file: "src/engine/kv/store/victim-choice.ts",
     find: "damage !== null) ?? victim;",
     replace: "damage === undefined) ?? victim;",
     focus: ON_DISK,

@@ -49,7 +49,7 @@ export const operationMutants: readonly Mutant[] = [
     name: "split-leaf-miscounted",
     rule: "G9",
     what: "Both halves of a leaf are taken to have as many keys.",
-    file: "src/engine/kv/store/key-index.ts",
+    file: "src/engine/kv/store/index/key-index.ts",
     find: "live, (this.#liveCounts[number] as number) - live)",
     replace: "live, live)",
     focus: OPERATIONS,

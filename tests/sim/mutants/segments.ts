@@ -237,7 +237,7 @@ export const segmentMutants: readonly Mutant[] = [
     file: "src/engine/kv/store/revision-store.ts",
     find: "      if (pace.spend(rest === null",
     replace:
-      "      if (rest !== null && this.#changes > 0) this.#revision = deletion.modRevision;\n      if (pace.spend(rest === null",
+      "      if (rest !== null && this.#changes > 0) this.#revision += 1;\n      if (pace.spend(rest === null",
     focus: RANGES,
   },
   {

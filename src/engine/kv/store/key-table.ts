@@ -71,6 +71,11 @@ export class KeyTable {
     return this.bufferOf(ref).readUInt32LE(cellOf(ref));
   }
 
+  copy(ref: KeyRef, target: Buffer, at: number): void {
+    const source = this.bufferOf(ref);
+    copyKey(source, this.startOf(ref), source.readUInt32LE(cellOf(ref)), target, at);
+  }
+
   /** Has the CPU fetch a short key. The result means nothing. */
   touch(ref: KeyRef): number {
     const buffer = this.bufferOf(ref);
@@ -126,6 +131,14 @@ export class KeyTable {
     this.#buffers[number] = Buffer.allocUnsafeSlow(size);
     return number;
   }
+}
+
+/** For short keys, a loop is quicker than a call of `copy`. */
+function copyKey(source: Buffer, start: number, length: number, target: Buffer, at: number): void {
+  if (length > 256) return void source.copy(target, at, start, start + length);
+  let n = 0;
+  for (; n + 4 <= length; n += 4) target.writeInt32LE(source.readInt32LE(start + n), at + n);
+  for (; n < length; n++) target[at + n] = source[start + n] as number;
 }
 
 function cellOf(ref: KeyRef): number {

@@ -19,10 +19,11 @@ import { onlyKeyOf, type KeyRange } from "../key-range.ts";
 import { NO_LEASE, type KeyVersion, type LeaseId, type LiveVersion, type Revision } from "../key-version.ts";
 import { Leases } from "../leases.ts";
 import { Pace, type Steps } from "../steps.ts";
+import { deleteKeys } from "./deletions.ts";
 import { History, type ChangeNumber } from "./history.ts";
-import { KeyIndex, type Place } from "./key-index.ts";
+import { KeyIndex, type Place } from "./index/key-index.ts";
 import { KeyTable } from "./key-table.ts";
-import { Landmarks } from "./landmarks.ts";
+import { Landmarks } from "./index/landmarks.ts";
 import type { GiveWay } from "./pins.ts";
 import { DamagedValue, type ValueName } from "../damaged-values.ts";
 import { SegmentSet, type LostValue } from "./segment-set.ts";
@@ -48,9 +49,6 @@ import {
 } from "./version-table.ts";
 
 export const ALL_KEYS: KeyRange = { start: "", end: null };
-
-/** With more versions at a time, the CPU has forgotten the first ones when they are used. */
-const PREFETCHED = 32;
 
 /** The numbers of a version. `version` is 0 for a deletion. */
 export type VersionNumbers = Pick<KeyVersion, "createRevision" | "modRevision" | "version" | "lease">;
@@ -298,32 +296,23 @@ export class RevisionStore implements StoreReader, QueriedStore {
   /** Deletes the keys of a range in the next revision, as `put`. Calls `deleted` with the version that each one had. */
   *deleteRange(range: KeyRange, pace: Pace, deleted: (former: VersionId) => void): Steps<void> {
     this.counts.deletes += 1;
-    const deletion = { createRevision: 0, modRevision: this.#revision + 1, version: 0, lease: NO_LEASE };
-    const remove = (former: VersionId, place: Place): boolean => {
-      if (!this.versions.isLive(former)) return true;
-      const id = this.#newVersion(former, "", deletion);
-      this.segments.append(id, "", false);
-      this.#link(place, id, null, true);
-      this.#changes += 1;
-      deleted(former);
-      return true;
+    const remove = (places: readonly Place[]): void => {
+      const count = deleteKeys(this, places, this.#revision + 1, deleted);
+      this.#changes += count;
+      this.#reachedSize -= count;
     };
     const key = onlyKeyOf(range);
     if (key !== null) {
       const place = this.index.seek(key);
-      remove(this.index.found(place), place);
+      if (this.index.found(place) !== NO_VERSION) remove([place]);
       if (pace.spend(2)) yield;
       return;
     }
     for (let rest: KeyRange | null = range; rest !== null;) {
       const before = this.#changes;
-      const ids: VersionId[] = [];
       const places: Place[] = [];
-      rest = this.index.visit(rest, pace.stepKeys, false, (id, place) => ids.push(id) === places.push(place));
-      for (let at = 0; at < ids.length; at++) {
-        if (at % PREFETCHED === 0) this.index.prefetch(places, at, Math.min(at + PREFETCHED, ids.length));
-        remove(ids[at] as VersionId, places[at] as Place);
-      }
+      rest = this.index.visit(rest, pace.stepKeys, false, (_, place) => places.push(place) > 0);
+      remove(places);
       if (pace.spend(rest === null ? this.#changes - before : pace.stepKeys)) yield;
     }
   }
@@ -396,7 +385,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
   }
 
   /** Makes a version the latest one of its key. */
-  #link(place: Place, id: VersionId, key: ByteString | null, isChange: boolean): void {
+  #link(place: Place, id: VersionId, key: ByteString, isChange: boolean): void {
     const { versions, history, segments } = this;
     const former = versions.get(id, FORMER);
     const isLive = versions.isLive(id);
@@ -408,11 +397,8 @@ export class RevisionStore implements StoreReader, QueriedStore {
     this.#reachedSize += Number(isLive) - Number(wasLive);
     const from = wasLive ? versions.lease(former) : NO_LEASE;
     const to = versions.lease(id);
-    if (from !== to) this.leases.move(key ?? this.keyOf(id), from, to);
-    this.onResize?.(
-      key ?? this.keyOf(id),
-      (isLive ? this.#sizeOf(id) : 0) - (wasLive ? this.#sizeOf(former) : 0),
-    );
+    if (from !== to) this.leases.move(key, from, to);
+    this.onResize?.(key, (isLive ? this.#sizeOf(id) : 0) - (wasLive ? this.#sizeOf(former) : 0));
   }
 
   #sizeOf(id: VersionId): number {

@@ -10,7 +10,13 @@ import type { KeyTable } from "./key-table.ts";
 import { Pins } from "./pins.ts";
 import { ReadAhead } from "./read-ahead.ts";
 import { DEFAULT_TUNING, type StoreTuning } from "./tuning.ts";
-import { RECORD_HEAD_BYTES, ValueSegment, writeRecordHead, type SegmentDamage } from "./value-segment.ts";
+import {
+  RECORD_HEAD_BYTES,
+  ValueSegment,
+  writeDeletionHead,
+  writeRecordHead,
+  type SegmentDamage,
+} from "./value-segment.ts";
 import {
   CHECKSUM,
   CREATE,
@@ -25,18 +31,10 @@ import {
   type VersionId,
   type VersionTable,
 } from "./version-table.ts";
+import { chooseVictim } from "./victim-choice.ts";
 
-/** A segment is collected when this much of it is dead. So segments take at most 1.5 times their live bytes. */
-const DEAD_SHARE = 1 / 3;
 /** Offsets have 32 bits, and a follower gets a segment that has changed as a whole. */
 const MAX_SEGMENT_BYTES = 128 * 1024 * 1024;
-/** Each start begins new segments. When so many are small, they are merged. */
-const MAX_SMALL_SEGMENTS = 8;
-/**
- * The oldest changes of the history will die soon, too. So their segment is collected only if its dead records take this share of
- * all live bytes.
- */
-const HISTORY_DEAD_SHARE = 1 / 16;
 
 /** A value that takes this share of a chunk is written to its file from the entry that has brought it. */
 const SHARED_VALUE_SHARE = 1 / 8;
@@ -235,6 +233,26 @@ export class SegmentSet {
     this.#appendRecord(segment, isBase ? this.#baseHead : this.#changesHead, id, offset);
   }
 
+  /** Writes the records of deletions of one revision. */
+  appendDeletions(ids: readonly VersionId[], revision: Revision): void {
+    const segment = this.#headFor(false);
+    const { keys, values } = segment;
+    const before = keys.size;
+    for (let n = 0; n < ids.length; n++) {
+      const id = ids[n] as VersionId;
+      const key = this.#versions.get(id, KEY);
+      const keyLength = this.#keys.lengthOf(key);
+      const at = keys.reserve(RECORD_HEAD_BYTES + keyLength, this.tuning.chunkBytes);
+      const { tail } = keys;
+      writeDeletionHead(tail, at, revision, keyLength);
+      this.#keys.copy(key, tail, at + RECORD_HEAD_BYTES);
+      this.locate(id, segment, this.#changesHead, values.size);
+    }
+    segment.lastRevision = revision;
+    this.#size += keys.size - before;
+    this.#hasUnwritten ||= keys.hasFullChunk;
+  }
+
   /** Adds a segment whose files exist. Returns its handle. */
   adopt(segment: ValueSegment): number {
     segment.damaged = this.damaged;
@@ -334,21 +352,7 @@ export class SegmentSet {
     if (this.damaged.hasNewSegment) this.#tidyAt = null;
     this.damaged.hasNewSegment = false;
     if (this.#tidyAt === historyStart) return null;
-    const smallBytes = this.tuning.segmentBytes / 8;
-    const old = [...this.#segments].filter(([, { lastRevision }]) => lastRevision < historyStart);
-    const small = old.filter(([, { isSealed, size }]) => isSealed && size < smallBytes);
-    let victim = small.length > MAX_SMALL_SEGMENTS ? small[0] : undefined;
-    let mostDead = DEAD_SHARE;
-    for (const each of this.#segments) {
-      const [, { size, liveBytes, isSealed, lastRevision }] = each;
-      const hasHistory = lastRevision >= historyStart;
-      if (hasHistory && size - liveBytes < Math.max(smallBytes, HISTORY_DEAD_SHARE * this.#liveBytes))
-        continue;
-      const share = 1 - liveBytes / size;
-      if (share >= mostDead && (isSealed || size - liveBytes >= smallBytes))
-        [victim, mostDead] = [each, share];
-    }
-    victim = [...this.#segments].find(([, { damage }]) => damage !== null) ?? victim;
+    const victim = chooseVictim(this.#segments, this.#liveBytes, historyStart, this.tuning);
     if (victim === undefined) {
       this.#tidyAt = historyStart;
       return null;
@@ -462,10 +466,7 @@ export class SegmentSet {
       valueChecksum: versions.checksum(id),
       keyLength,
     });
-    // For short keys, a loop is quicker than a call of `copy`.
-    const source = this.#keys.bufferOf(key);
-    const start = this.#keys.startOf(key);
-    for (let n = 0; n < keyLength; n++) tail[at + RECORD_HEAD_BYTES + n] = source[start + n] as number;
+    this.#keys.copy(key, tail, at + RECORD_HEAD_BYTES);
     this.locate(id, segment, handle, offset);
     if (!segment.isBase) segment.lastRevision = Math.max(segment.lastRevision, modRevision);
     this.#size += RECORD_HEAD_BYTES + keyLength + valueLength;

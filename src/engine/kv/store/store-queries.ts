@@ -3,7 +3,7 @@ import { onlyKeyOf, type KeyRange } from "../key-range.ts";
 import type { Revision } from "../key-version.ts";
 import type { Pace, Steps } from "../steps.ts";
 import type { ChangeNumber, History } from "./history.ts";
-import type { KeyIndex } from "./key-index.ts";
+import type { KeyIndex } from "./index/key-index.ts";
 import type { Tables } from "./stored-version.ts";
 import { FORMER, KEY, MOD, NO_VERSION, VERSION, type VersionId } from "./version-table.ts";
 

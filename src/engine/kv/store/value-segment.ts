@@ -42,6 +42,12 @@ export function writeRecordHead(bytes: Buffer, at: number, head: RecordHead): vo
   bytes.writeUInt32LE(head.keyLength, at + 40);
 }
 
+export function writeDeletionHead(bytes: Buffer, at: number, modRevision: Revision, keyLength: number): void {
+  bytes.writeDoubleLE(modRevision, at);
+  for (let zeros = at + 8; zeros < at + 40; zeros += 8) bytes.writeDoubleLE(0, zeros);
+  bytes.writeUInt32LE(keyLength, at + 40);
+}
+
 export function readRecordHead(bytes: Buffer, at: number): RecordHead {
   const hasLease = bytes.readUInt32LE(at + 24) !== 0 || bytes.readUInt32LE(at + 28) !== 0;
   return {

@@ -60,6 +60,19 @@ export class VersionTable {
     return id;
   }
 
+  /** Adds the deletion that follows a version. The caller must set the place of its record. */
+  allocateDeletion(former: VersionId, revision: number, ordinal: number): VersionId {
+    const id = this.allocate();
+    const page = this.#narrow[id >>> PAGE_BITS] as Uint32Array;
+    const row = (id & PAGE_MASK) << 4;
+    for (let field = 0; field < ROW_BYTES / 4; field++) page[row | field] = 0;
+    page[row | KEY] = this.get(former, KEY);
+    page[row | FORMER] = former;
+    page[row | ORDINAL] = ordinal;
+    this.setWide(id, MOD, revision);
+    return id;
+  }
+
   free(id: VersionId): void {
     this.setWide(id, MOD, 0);
     this.set(id, FORMER, this.#free);

@@ -1,4 +1,4 @@
-import type { ByteString } from "../../../base/byte-string.ts";
+import type { ByteString } from "../../../../base/byte-string.ts";
 
 const MIN_SLOTS = 256;
 /** They take 512 KiB. */

@@ -2,10 +2,10 @@
  * Finds old versions of keys that have very many. A reader that walks far along a chain notes every 16th version, and later readers
  * start at the nearest one. So a put pays nothing, and only chains that are read take memory: about a byte for each version.
  */
-import { firstWhere } from "../../../base/bisect.ts";
-import type { Revision } from "../key-version.ts";
-import type { KeyRef } from "./key-table.ts";
-import { FORMER, KEY, MOD, NO_VERSION, type VersionId, type VersionTable } from "./version-table.ts";
+import { firstWhere } from "../../../../base/bisect.ts";
+import type { Revision } from "../../key-version.ts";
+import type { KeyRef } from "../key-table.ts";
+import { FORMER, KEY, MOD, NO_VERSION, type VersionId, type VersionTable } from "../version-table.ts";
 
 const SPACING = 16;
 /** A key gets its first landmarks when a walk has passed so many. */

@@ -2,12 +2,12 @@
  * The keys in order, each with its latest version, which may be a deletion. It is a list of leaves of up to 128 keys. Each leaf
  * knows how many of its keys exist, so a range is counted without visiting it, and when it was last changed, so a quiet one is skipped.
  */
-import type { ByteString } from "../../../base/byte-string.ts";
-import type { KeyRange } from "../key-range.ts";
-import type { Revision } from "../key-version.ts";
-import { KeyTable, type KeyRef } from "./key-table.ts";
+import type { ByteString } from "../../../../base/byte-string.ts";
+import type { KeyRange } from "../../key-range.ts";
+import type { Revision } from "../../key-version.ts";
+import { KeyTable, type KeyRef } from "../key-table.ts";
 import { hashOf, PlaceHints } from "./place-hints.ts";
-import { KEY, LENGTH, MOD, NO_VERSION, type VersionId, type VersionTable } from "./version-table.ts";
+import { KEY, LENGTH, MOD, NO_VERSION, type VersionId, type VersionTable } from "../version-table.ts";
 
 const LEAF_BITS = 7;
 const LEAF_KEYS = 1 << LEAF_BITS;
@@ -118,7 +118,11 @@ export class KeyIndex {
 
   /** Returns the latest version of the key of the last `seek`, which has returned `place`. */
   found(place: Place): VersionId {
-    if (!this.#isExact) return NO_VERSION;
+    return this.#isExact ? this.latestAt(place) : NO_VERSION;
+  }
+
+  /** A key must be at `place`. */
+  latestAt(place: Place): VersionId {
     return (this.#leaves[leafOf(place)] as Uint32Array)[2 * (place & SLOT_MASK) + 1] as VersionId;
   }
 
@@ -204,11 +208,11 @@ export class KeyIndex {
    * Has the CPU fetch some keys and their latest versions. They are scattered in memory, and a short loop waits for all of them at
    * once instead of for each in turn.
    */
-  prefetch(places: readonly Place[], start: number, end: number): void {
+  prefetch(places: readonly Place[]): void {
     let sum = 0;
-    for (let at = start; at < end; at++) {
+    for (let at = 0; at < places.length; at++) {
       const place = places[at] as Place;
-      const id = (this.#leaves[leafOf(place)] as Uint32Array)[2 * (place & SLOT_MASK) + 1] as VersionId;
+      const id = this.latestAt(place);
       sum ^=
         this.#keys.touch(this.#keyAt(place)) ^ this.#versions.wide(id, MOD) ^ this.#versions.get(id, LENGTH);
     }
