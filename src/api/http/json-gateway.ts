@@ -7,13 +7,11 @@
  * Each request becomes a call of this process to itself, so that it has the same rights and errors. Keys and values are in base64,
  * integers of 64 bits are texts, and default values are left out.
  */
-import protobuf from "protobufjs";
+import type protobuf from "protobufjs";
 import { defined } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { GrpcClient } from "../../net/grpc/client/client.ts";
 import type { HttpHandler, HttpRequest } from "../../net/grpc/http1/http1.ts";
 import { Room, Share, type Claim } from "../../net/grpc/http2/room.ts";
-import { memoryConnection } from "../../net/grpc/memory-socket.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
@@ -22,8 +20,8 @@ import { METHODS } from "../../net/methods.ts";
 import { schema } from "../../net/wire/definition.ts";
 import { etcdSchema } from "../../net/wire/etcd-schema.ts";
 import { encodeJson } from "./json-request.ts";
-import { JsonResponses, type JsonForm } from "./json-response.ts";
-import { MAX_DEPTH } from "./json-text.ts";
+import { JsonResponses } from "./json-response.ts";
+import { takeClient } from "./gateway-clients.ts";
 
 /** "package.Service/Method" by the path of a request. */
 const NAMES: ReadonlyMap<string, string> = new Map(
@@ -49,9 +47,6 @@ const HTTP_STATUS: ReadonlyMap<number, number> = new Map([
   [STATUS.unavailable, 503],
 ]);
 
-/** What the server may send of an answer before its client has taken the earlier parts. */
-const WINDOW_BYTES = 256 * 1024;
-
 /** A longer answer is sent in chunks. */
 const MAX_WHOLE_BYTES = 512 * 1024;
 
@@ -70,13 +65,8 @@ const answers = new Room({
 });
 const shares = new WeakMap<ByteStream, Share>();
 
-// Protobufjs throws at 100 levels, which the response to nested transactions can have.
-protobuf.util.recursionLimit = MAX_DEPTH;
-protobuf.Reader.recursionLimit = MAX_DEPTH;
-
-const JSON_FORM: JsonForm = { longs: String, enums: String, bytes: String };
-/** The messages of raft.proto look as in net/wire/wire.ts. */
-const RAFT_JSON_FORM: JsonForm = { ...JSON_FORM, longs: Number, defaults: true };
+/** By "package.Service/Method". */
+const definitions = new Map<string, protobuf.Method>();
 
 const NO_WEBSOCKETS = new GrpcError(
   STATUS.unimplemented,
@@ -119,37 +109,26 @@ async function call(
   serve: (connection: ByteStream) => void,
   onDelayed: () => void,
 ): Promise<Response> {
-  const method = methodOf(name);
+  const method = definitions.getOrInsertComputed(name, methodOf);
   const { requestStream, responseStream } = method;
-  const requests = await queue.run(() => encode(method, request.body), request.connection);
+  const requests = await inTurn(request, () => encode(method, request.body));
   checkWaiting(request);
-  const type = defined(method.resolvedResponseType, `${name} has no response`);
-  const form = name.startsWith("raft.") ? RAFT_JSON_FORM : JSON_FORM;
-  const client = new GrpcClient("", {
-    maxMessageBytes: Infinity,
-    streamWindowBytes: WINDOW_BYTES,
-    open: () => {
-      const connection = memoryConnection(request.connection);
-      serve(connection.server);
-      return connection.client;
-    },
-  });
+  const type = defined(method.resolvedResponseType, () => `${name} has no response`);
+  const form = name.startsWith("raft.") ? "raft" : "etcd";
+  const { client, release } = takeClient(request.connection, serve, queue.clock);
   const token = request.header("authorization");
   const metadata = token === null ? [] : ([["authorization", token]] as const);
   const responses = new JsonResponses(type, form, {
     open: (handler) => client.call(`/${name}`, { timeoutMs: Infinity, metadata }, handler),
     hold: request.hold,
     onDelayed,
-    inTurn: (work) =>
-      queue.run(() => {
-        checkWaiting(request);
-        return work();
-      }, request.connection),
+    inTurn: (work) => inTurn(request, work),
   });
   const close = (): void => {
     request.exchange.off("close", close);
-    responses.call.cancel();
-    client.close();
+    const { isOver } = responses.call;
+    if (!isOver) responses.call.cancel();
+    release(isOver);
   };
   request.exchange.once("close", close);
   responses.call.send(requests, true);
@@ -172,6 +151,14 @@ async function call(
   }
   close();
   return new Response(first, { headers });
+}
+
+async function inTurn<R>(request: HttpRequest, work: () => R): Promise<R> {
+  const checked = (): R => {
+    checkWaiting(request);
+    return work();
+  };
+  return queue.hasTime ? checked() : queue.run(checked, request.connection);
 }
 
 function checkWaiting({ exchange }: HttpRequest): void {

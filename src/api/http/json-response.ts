@@ -10,7 +10,15 @@ import { isDelayed } from "../limits/delay-notice.ts";
 import { PREFIX_BYTES } from "../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 
-export type JsonForm = protobuf.IConversionOptions;
+/** "etcd": integers of 64 bits are texts, and default values are left out. "raft": messages look as in net/wire/wire.ts. */
+export type JsonForm = "etcd" | "raft";
+
+const RAFT_FORM: protobuf.IConversionOptions = {
+  longs: Number,
+  enums: String,
+  bytes: String,
+  defaults: true,
+};
 
 /** How much is encoded at once. A multiple of 3, so that pieces of base64 can be joined. */
 const STEP_BYTES = 48 * 1024;
@@ -78,9 +86,13 @@ export class JsonResponses implements ResponseHandler {
     while (await this.#has(1)) {
       const byteLength = (await this.#take(PREFIX_BYTES)).readUInt32BE(1);
       // With default values, each part would have all fields.
-      if (byteLength <= STEP_BYTES || this.#form.defaults === true) {
+      if (byteLength <= STEP_BYTES || this.#form === "raft") {
         const bytes = await this.#take(byteLength);
-        yield await this.#encode(bytes, () => JSON.stringify(this.#objectOf(type, bytes)));
+        yield await this.#encode(bytes, () =>
+          this.#form === "raft"
+            ? JSON.stringify(type.toObject(type.decode(bytes), RAFT_FORM))
+            : objectText(type, new MessageCursor(bytes)),
+        );
         continue;
       }
       this.isWithinMessage = true;
@@ -107,7 +119,7 @@ export class JsonResponses implements ResponseHandler {
         rest -= end;
       } else {
         const bytes = await this.#take(Math.max(end, wholeFieldsEnd(ahead)));
-        yield await this.#encode(bytes, () => names.members(this.#objectOf(type, bytes)));
+        yield await this.#encode(bytes, () => membersText(type, new MessageCursor(bytes), names));
         rest -= bytes.length;
       }
     }
@@ -119,10 +131,6 @@ export class JsonResponses implements ResponseHandler {
       const bytes = await this.#take(Math.min(rest, STEP_BYTES));
       yield await this.#encode(bytes, () => bytes.toString("base64"));
     }
-  }
-
-  #objectOf(type: protobuf.Type, bytes: Buffer): Record<string, unknown> {
-    return type.toObject(type.decode(bytes), this.#form);
   }
 
   #encode({ length }: Buffer, work: () => string): Promise<string> {
@@ -170,22 +178,58 @@ class Names {
   before(name: string, isList: boolean): string {
     if (isList && name === this.#last) return ",";
     const text = `${this.end()}${this.#last === null ? "" : ","}"${name}":${isList ? "[" : ""}`;
-    [this.#last, this.#isList] = [name, isList];
-    return text;
-  }
-
-  members(object: Record<string, unknown>): string {
-    let text = "";
-    for (const [name, value] of Object.entries(object)) {
-      const [json, isList] = [JSON.stringify(value), Array.isArray(value)];
-      text += this.before(name, isList) + (isList ? json.slice(1, -1) : json);
-    }
+    this.#last = name;
+    this.#isList = isList;
     return text;
   }
 
   end(): string {
     return this.#isList ? "]" : "";
   }
+}
+
+/** Protobufjs would take several times as long, mostly for base64 and for integers of 64 bits. */
+function objectText(type: protobuf.Type, cursor: MessageCursor): string {
+  const names = new Names();
+  return `{${membersText(type, cursor, names)}${names.end()}}`;
+}
+
+/** Of a field that occurs twice and is no list, the last one counts. */
+function membersText(type: protobuf.Type, cursor: MessageCursor, names: Names): string {
+  const { fieldsById } = type;
+  const values: (string | undefined)[] = [];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    const field = fieldsById[tag >>> 3];
+    if (field === undefined) cursor.skip(tag & 7);
+    else {
+      const earlier = field.repeated ? values[field.id] : undefined;
+      const value = valueText(field, cursor);
+      values[field.id] = earlier === undefined ? value : `${earlier},${value}`;
+    }
+  }
+  let text = "";
+  for (let id = 1; id < values.length; id++) {
+    const field = fieldsById[id];
+    if (field !== undefined && values[id] !== undefined)
+      text += names.before(field.name, field.repeated) + values[id];
+  }
+  return text;
+}
+
+function valueText({ type, resolvedType }: protobuf.Field, cursor: MessageCursor): string {
+  if (resolvedType instanceof protobuf.Type) return objectText(resolvedType, cursor.message());
+  if (type === "bytes" || type === "string") {
+    const { bytes, at, end } = cursor.message();
+    return type === "bytes"
+      ? `"${bytes.toString("base64", at, end)}"`
+      : JSON.stringify(bytes.toString("utf8", at, end));
+  }
+  const value = cursor.exactInteger();
+  if (type === "int64") return `"${value}"`;
+  if (type === "uint64") return `"${value < 0 ? BigInt.asUintN(64, BigInt(value)) : value}"`;
+  if (type === "bool") return String(value !== 0);
+  const name = resolvedType?.valuesById[Number(value)];
+  return name === undefined ? String(value) : `"${name}"`;
 }
 
 /** Returns the tag of a field, and where its value begins and ends. The end may be after `bytes`. */

@@ -14,7 +14,7 @@ export type Json =
 const MAX_ELEMENTS = 10_000;
 
 /** Transactions can be 128 deep, and each takes three levels. */
-export const MAX_DEPTH = 500;
+const MAX_DEPTH = 500;
 
 const SPACE = /[ \t\r\n]*/y;
 const NUMBER = /-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?/y;

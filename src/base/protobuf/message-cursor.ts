@@ -14,6 +14,10 @@ const FOUR_BYTES = 5;
 /** The largest number below 2^63, which would be written as a negative one. */
 const MAX_INTEGER = 2 ** 63 - 1024;
 
+/** Converts between an integer of 64 bits and its halves, the low one first. Arithmetic with bigints would allocate at each step. */
+export const WHOLE = new BigInt64Array(1);
+export const HALVES = new Int32Array(WHOLE.buffer);
+
 /** Returns the tag of a field of type int64, bool or enum. */
 export function integerTag(field: number): number {
   return 8 * field + INTEGER;
@@ -111,11 +115,17 @@ export class MessageCursor {
 
   /** Reads a signed integer of up to 64 bits exactly. */
   bigInteger(): bigint {
-    let value = 0n;
-    for (let shift = 0n; shift < 70n; shift += 7n) {
+    let low = 0;
+    let high = 0;
+    for (let shift = 0; shift < 70; shift += 7) {
       const byte = this.#byte();
-      value |= BigInt(byte & 0x7f) << shift;
-      if (byte < 0x80) return BigInt.asIntN(64, value);
+      const group = byte & 0x7f;
+      if (shift < 32) low |= group << shift;
+      if (shift >= 28) high |= shift === 28 ? group >>> 4 : group << (shift - 32);
+      if (byte >= 0x80) continue;
+      HALVES[0] = low;
+      HALVES[1] = high;
+      return WHOLE[0] as bigint;
     }
     throw malformed("an integer has more than 64 bits");
   }

@@ -1,5 +1,5 @@
 import type { ByteRange, ByteString } from "../byte-string.ts";
-import { bytesTag, integerTag } from "./message-cursor.ts";
+import { bytesTag, HALVES, integerTag, WHOLE } from "./message-cursor.ts";
 
 /**
  * The number of a field, and its value. An integer is an int64, a bool or an enum, and a bigint if it can be 2^53 or more;
@@ -151,11 +151,18 @@ export class MessageWriter {
 
   /** As `integer`, but exact from 2^53 on. */
   bigInteger(value: bigint): void {
-    const bytes: number[] = [];
-    let rest = BigInt.asUintN(64, value);
-    for (; rest >= 0x80n; rest >>= 7n) bytes.push(Number(rest & 0x7fn) | 0x80);
-    bytes.push(Number(rest));
-    this.bytes(Buffer.from(bytes));
+    WHOLE[0] = value;
+    let low = HALVES[0] as number;
+    let high = HALVES[1] as number;
+    const bits = high === 0 ? 32 - Math.clz32(low | 1) : 64 - Math.clz32(high);
+    const groups = ((bits + 6) / 7) | 0;
+    let at = this.reserve(groups);
+    for (const last = at + groups - 1; at < last; at++) {
+      this.#bytes[at] = low | 0x80;
+      low = (low >>> 7) | (high << 25);
+      high >>>= 7;
+    }
+    this.#bytes[at] = low;
   }
 
   /** Makes room for bytes that the caller fills in. Returns where they begin in `buffer`. */

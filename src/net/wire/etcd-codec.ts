@@ -37,6 +37,7 @@ export type Decode<R> = (cursor: MessageCursor) => R;
 
 const writer = new MessageWriter();
 const types = new Map<string, protobuf.Type>();
+const tags = new Map<string, ReadonlyMap<number, protobuf.Field>>();
 
 /** `type` is the name of a message in proto/etcd. As in proto3, 0, false and "" are left out. */
 export function encodeFields(type: string, fields: Fields): Buffer {
@@ -51,12 +52,12 @@ export function fieldsIn<A extends Readonly<Record<string, Absent>>>(
   absent: A,
 ): Decode<{ readonly [K in keyof A]: Read<A[K]> }> {
   return (cursor) => {
-    const fields = Object.keys(absent).map((name) => fieldOf(typeOf(type), name));
-    const byTag = new Map(fields.map((field) => [tagOf(field), field]));
-    const message: Record<string, unknown> = structuredClone(absent);
+    const byTag = fieldsByTag(type);
+    const message: Record<string, unknown> = { ...absent };
+    for (const name in message) if (fieldOf(typeOf(type), name).repeated) message[name] = [];
     for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
       const field = byTag.get(tag);
-      if (field === undefined) cursor.skip(tag & 7);
+      if (field === undefined || !Object.hasOwn(absent, field.name)) cursor.skip(tag & 7);
       else if (field.repeated) (message[field.name] as ByteString[]).push(cursor.byteString());
       else message[field.name] = read(cursor, field, absent[field.name]);
     }
@@ -88,24 +89,36 @@ function read(cursor: MessageCursor, { type }: protobuf.Field, absent: Absent | 
 }
 
 function write(type: protobuf.Type, fields: Fields): void {
-  for (const [name, content] of Object.entries(fields).toReversed()) {
-    const { id, resolvedType } = fieldOf(type, name);
-    for (const value of (Array.isArray(content) ? content.toReversed() : [content]) as Value[]) {
-      if (typeof value === "boolean") writer.field(id, Number(value));
-      else if (typeof value !== "object" || value instanceof Uint8Array) writer.field(id, value);
-      else writer.messageField(id, () => write(resolvedType as protobuf.Type, value));
-    }
+  const names = Object.keys(fields);
+  for (let place = names.length - 1; place >= 0; place--) {
+    const field = fieldOf(type, names[place] as string);
+    const content = fields[field.name];
+    if (!Array.isArray(content)) writeValue(field, content as Value);
+    else for (let at = content.length - 1; at >= 0; at--) writeValue(field, content[at]);
   }
 }
 
+function writeValue({ id, resolvedType }: protobuf.Field, value: Value): void {
+  if (typeof value === "boolean") return writer.field(id, Number(value));
+  if (typeof value !== "object" || value instanceof Uint8Array) return writer.field(id, value);
+  const before = writer.byteLength;
+  write(resolvedType as protobuf.Type, value);
+  writer.beginField(id, before);
+}
+
 function typeOf(name: string): protobuf.Type {
-  const type = types.get(name) ?? etcdSchema().lookupType(name);
-  types.set(name, type);
-  return type;
+  return types.getOrInsertComputed(name, () => etcdSchema().lookupType(name));
+}
+
+function fieldsByTag(type: string): ReadonlyMap<number, protobuf.Field> {
+  return tags.getOrInsertComputed(
+    type,
+    () => new Map(typeOf(type).fieldsArray.map((field) => [tagOf(field), field])),
+  );
 }
 
 function fieldOf(type: protobuf.Type, name: string): protobuf.Field {
-  return defined(type.fields[name], `proto/etcd has no ${type.name}.${name}`);
+  return defined(type.fields[name], () => `proto/etcd has no ${type.name}.${name}`);
 }
 
 function tagOf({ id, type, resolvedType }: protobuf.Field): number {

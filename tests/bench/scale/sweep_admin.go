@@ -90,6 +90,7 @@ func (s *subject) expectRefusal(method string, request proto.Message, reason str
 	}
 }
 
+// The leases of these cases have a fifth as many keys as there are users. With more, etcd times out while it attaches them.
 var permitted = folderOf(2)
 
 var authCases = []sweepCase{
@@ -107,12 +108,12 @@ var authCases = []sweepCase{
 	}}),
 	asWide(sweepCase{"put-with-lease", func(s *subject) work {
 		lease := s.grant()
-		s.putKeys(permitted, 2, 2+s.size, lease)
+		s.putKeys(permitted, 2, 2+s.size/5, lease)
 		return s.same("KV/Put", &pb.PutRequest{Key: keyIn(permitted, 2), Lease: lease})
 	}}),
 	asWide(sweepCase{"keep-alive", func(s *subject) work {
 		lease := s.grant()
-		s.putKeys(permitted, 2, 2+s.size, lease)
+		s.putKeys(permitted, 2, 2+s.size/5, lease)
 		return work{call: func(int) { s.drain("Lease/LeaseKeepAlive", &pb.LeaseKeepAliveRequest{ID: lease}) }}
 	}}),
 	fixed("status", "Auth/AuthStatus", &pb.AuthStatusRequest{}),
@@ -157,9 +158,15 @@ func probe(path string) sweepCase {
 	return sweepCase{path[1:], func(s *subject) work { return s.sameHTTP(path, "") }}
 }
 
-// afterPut changes the store before each call, so that no earlier result can be reused.
+// afterPut changes the store before each call, so that no earlier result can be reused. It begins without history, of which the earlier cases
+// have left each program another amount.
 func afterPut(name string, call func(s *subject)) sweepCase {
-	return serially(name, func(s *subject) { s.put(oneKey, nil); call(s) })
+	return sweepCase{name, func(s *subject) work {
+		s.put(oneKey, nil)
+		s.send("KV/Compact", &pb.CompactionRequest{Revision: s.currentRevision(), Physical: true})
+		s.send("Maintenance/Defragment", &pb.DefragmentRequest{})
+		return work{isSerial: true, call: func(int) { s.put(oneKey, nil); call(s) }}
+	}}
 }
 
 var memberCases = []sweepCase{

@@ -1,3 +1,4 @@
+import { firstWhere } from "../../../base/bisect.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { isInRange, type KeyRange } from "../key-range.ts";
 
@@ -28,7 +29,9 @@ export class PermittedKeys {
 
   /** Returns whether every key of the range is covered. An empty range needs a right to its first key, too. */
   include({ start, end }: KeyRange): boolean {
-    return this.#ranges.some((range) => isInRange(start, range) && !isBefore(range.end, end));
+    const ranges = this.#ranges;
+    const range = ranges[firstWhere(0, ranges.length, (at) => (ranges[at] as KeyRange).start > start) - 1];
+    return range !== undefined && isInRange(start, range) && !isBefore(range.end, end);
   }
 }
 
