@@ -4,9 +4,15 @@
  */
 import { bytesTag } from "../../base/protobuf/message-cursor.ts";
 import { encodeMessage, MessageWriter } from "../../base/protobuf/message-writer.ts";
-import type { LiveVersion } from "../../engine/kv/key-version.ts";
 import { patiently, type DamagedValue } from "../../engine/kv/damaged-values.ts";
-import { encodeResult, listsOf, versionBytes, writeVersion } from "../../engine/kv/txn/result-codec.ts";
+import {
+  encodeResult,
+  listsOf,
+  responseOpBytes,
+  resultBytes,
+  versionBytes,
+  writeVersion,
+} from "../../engine/kv/txn/result-codec.ts";
 import type { Pace } from "../../engine/kv/steps.ts";
 import type { VersionList } from "../../engine/kv/store/version-list.ts";
 import { OPERATION } from "../../engine/kv/txn/transaction-codec.ts";
@@ -44,15 +50,14 @@ export function* responseInSteps(
   result: OperationResult,
   pace: Pace,
 ): Generator<number | DamagedValue, Buffer | LongMessage, void> {
-  const body = yield* measure(result, pace);
-  const isSmall = body.byteLength <= SMALL_BYTES;
   const count = versionCount(result);
   const encoded = (): Buffer => Buffer.concat([header, encodeResult(result)]);
-  if (isSmall && count <= FEW_KEYS) return yield* patiently(encoded);
+  if (count <= FEW_KEYS && resultBytes(result, SMALL_BYTES) <= SMALL_BYTES) return yield* patiently(encoded);
+  const body = yield* measure(result, pace);
   // A message that has begun cannot end with an explanation.
   for (const list of listsOf(result)) yield* patiently(() => list.checkKnown());
   const { byteLength, pieces } = joined([whole(header), body]);
-  if (!isSmall) return { byteLength, pieces: gathered(pieces) };
+  if (body.byteLength > SMALL_BYTES) return { byteLength, pieces: gathered(pieces) };
   const parts: Uint8Array[] = [];
   for (const piece of pieces) {
     if (piece === WAIT) return yield* patiently(encoded);
@@ -87,7 +92,15 @@ function* measure(result: OperationResult, pace: Pace): Generator<number, LongMe
     return joined([whole(rest), yield* measureList(field, result.former, pace)]);
   }
   const parts = [whole(encodeResult({ ...result, results: [] }))];
-  for (const each of result.results) {
+  const { results } = result;
+  for (let at = 0; at < results.length; at++) {
+    const { end, byteLength } = shortResults(results, at);
+    if (end > at) {
+      parts.push({ byteLength, pieces: pieceOfResults(results.slice(at, end), pace) });
+      at = end - 1;
+      continue;
+    }
+    const each = results[at] as OperationResult;
     const header = encodeMessage([
       [RESPONSE_HEADER.revision, each.kind === "transaction" ? 0 : each.revision],
     ]);
@@ -97,45 +110,91 @@ function* measure(result: OperationResult, pace: Pace): Generator<number, LongMe
   return joined(parts);
 }
 
+/** Returns where the results from `start` on end that can be encoded at once. Pieces for each would take ten times as long. */
+function shortResults(
+  results: readonly OperationResult[],
+  start: number,
+): { readonly end: number; readonly byteLength: number } {
+  let [end, byteLength] = [start, 0];
+  for (let count = 0; end < results.length; end++) {
+    const result = results[end] as OperationResult;
+    count += versionCount(result);
+    const bytes = count > FEW_KEYS ? Infinity : responseOpBytes(result, SMALL_BYTES);
+    if (bytes > SMALL_BYTES || byteLength > PIECE_BYTES) break;
+    byteLength += bytes;
+  }
+  return { end, byteLength };
+}
+
+function* pieceOfResults(results: readonly OperationResult[], pace: Pace): Generator<Uint8Array> {
+  let piece: Buffer | null = null;
+  while (piece === null) {
+    try {
+      piece = encodeResult({ kind: "transaction", succeeded: false, results });
+    } catch (error) {
+      yield waitOrThrow(error);
+    }
+  }
+  yield piece;
+  if (pace.isOverdue()) yield PAUSE;
+}
+
 function* measureList(
   field: number,
   versions: VersionList,
   pace: Pace,
 ): Generator<number, LongMessage, void> {
+  const pieces: PieceOfList[] = [];
   let byteLength = 0;
-  for (let at = 0; at < versions.length; at++) {
-    if (at > 0 && at % STEP_KEYS === 0) yield versions.length;
-    byteLength += versionBytes(versions.at(at), versions.shown);
+  while ((pieces.at(-1)?.end ?? 0) < versions.length) {
+    const start = pieces.at(-1)?.end ?? 0;
+    const piece = pieceFrom(versions, start);
+    pieces.push(piece);
+    byteLength += piece.bytes;
+    if (piece.end % STEP_KEYS < piece.end - start && piece.end < versions.length) yield versions.length;
   }
-  return { byteLength, pieces: piecesOf(field, versions, pace) };
+  return { byteLength, pieces: piecesOf(field, versions, pieces, pace) };
+}
+
+/** The versions from `start` on, up to `end`, which is not included. */
+interface PieceOfList {
+  readonly start: number;
+  readonly end: number;
+  readonly bytes: number;
+}
+
+function pieceFrom(versions: VersionList, start: number): PieceOfList {
+  const limit = Math.min(versions.length, start + PIECE_KEYS);
+  let end = start;
+  let bytes = 0;
+  while (end < limit && bytes < PIECE_BYTES) bytes += versionBytes(versions.view(end++), versions.shown);
+  return { start, end, bytes };
 }
 
 /** A piece that `gathered` does not keep is overwritten by the next one. New buffers would take a tenth of a busy server's time. */
-function* piecesOf(field: number, versions: VersionList, pace: Pace): Generator<Uint8Array> {
+function* piecesOf(
+  field: number,
+  versions: VersionList,
+  pieces: readonly PieceOfList[],
+  pace: Pace,
+): Generator<Uint8Array> {
   let reused: MessageWriter | null = null;
-  for (let at = 0; at < versions.length;) {
-    const run: LiveVersion[] = [];
-    let bytes = 0;
-    while (at < versions.length && run.length < PIECE_KEYS && bytes < PIECE_BYTES) {
-      const version = versions.at(at++);
-      run.push(version);
-      bytes += versionBytes(version, versions.shown);
-    }
+  for (const { start, end, bytes } of pieces) {
     const isReused = bytes >= LARGE_PIECE_BYTES && bytes <= 2 * PIECE_BYTES;
     // Pieces differ a little in size.
     if (isReused && bytes > (reused?.buffer.length ?? 0)) reused = new MessageWriter(bytes + (bytes >> 3));
     reused?.clear();
     const out = (isReused ? reused : null) ?? new MessageWriter(bytes);
-    for (let left = run.length; left > 0;) {
+    for (let left = end; left > start;) {
       const before = out.byteLength;
       try {
-        writeVersion(out, field, run[left - 1] as LiveVersion, versions.shown);
+        writeVersion(out, field, versions.view(left - 1), versions.shown);
         left -= 1;
       } catch (error) {
         out.cutTo(before);
         yield waitOrThrow(error);
       }
-      if (pace.isOverdue()) yield PAUSE;
+      if (versions.shown === "all" && pace.isOverdue()) yield PAUSE;
     }
     yield out.buffer.subarray(out.start);
   }

@@ -1,5 +1,5 @@
 import type { KeyVersion, Revision } from "../kv/key-version.ts";
-import type { ChangeNumber, StoreReader } from "../kv/store/store-reader.ts";
+import type { ChangeNumber, StoreReader, VersionId } from "../kv/store/store-reader.ts";
 
 /**
  * Changes in the history, in their order. Neighbours take two numbers together, so the deletion of a range takes next to no memory.
@@ -41,8 +41,19 @@ export class ChangeList {
   }
 
   /** Appends the change that has made a version. */
-  addVersion({ id }: KeyVersion): void {
+  addVersion(id: VersionId): void {
     this.add(this.store.history.changeOf(id));
+  }
+
+  /** Returns whether both lists show the same. */
+  equals(other: ChangeList): boolean {
+    if (this === other) return true;
+    const isAlike = this.store === other.store && this.#compactedRevision === other.#compactedRevision;
+    return (
+      isAlike &&
+      this.#length === other.#length &&
+      this.#runs.every((change, at) => change === other.#runs[at])
+    );
   }
 
   /** Returns an empty list for some of these changes. */
@@ -63,16 +74,20 @@ export class ChangeList {
   }
 
   /** Returns the version that a change has replaced; null if there was none, or if it is compacted. */
-  formerOf(change: KeyVersion): KeyVersion | null {
-    return change.modRevision > this.#compactedRevision ? this.store.history.formerOf(change) : null;
+  formerIdOf({ id, modRevision }: Pick<KeyVersion, "id" | "modRevision">): VersionId | null {
+    return modRevision > this.#compactedRevision ? this.store.formerIdOf(id) : null;
+  }
+
+  /** Yields the versions that the changes have made. */
+  *ids(): Generator<VersionId, void, undefined> {
+    const { history } = this.store;
+    for (let at = 0; at < this.#runs.length; at += 2) {
+      const end = this.#runs[at + 1] as ChangeNumber;
+      for (let change = this.#runs[at] as ChangeNumber; change < end; change++) yield history.idOf(change);
+    }
   }
 
   *[Symbol.iterator](): Generator<KeyVersion, void, undefined> {
-    const { store } = this;
-    for (let at = 0; at < this.#runs.length; at += 2) {
-      const end = this.#runs[at + 1] as ChangeNumber;
-      for (let change = this.#runs[at] as ChangeNumber; change < end; change++)
-        yield store.version(store.history.idOf(change));
-    }
+    for (const id of this.ids()) yield this.store.version(id);
   }
 }

@@ -5,7 +5,7 @@ import { NO_LEASE } from "../../../src/engine/kv/key-version.ts";
 import { Pace } from "../../../src/engine/kv/steps.ts";
 import { readRange } from "../../../src/engine/kv/txn/range-read.ts";
 import { RevisionStore } from "../../../src/engine/kv/store/revision-store.ts";
-import { encodeResult } from "../../../src/engine/kv/txn/result-codec.ts";
+import { encodeResult, encodeShortResult } from "../../../src/engine/kv/txn/result-codec.ts";
 import type { OperationResult, RangeResult } from "../../../src/engine/kv/txn/transaction.ts";
 import { inTurns } from "../../../src/api/etcd/long-range.ts";
 import { responseInSteps } from "../../../src/api/etcd/long-result.ts";
@@ -21,7 +21,10 @@ function resultOf(count: number, valueBytes: number): RangeResult {
     createRevision: 2,
     modRevision: 2 ** (n % 53),
     version: 2,
-    lease: [NO_LEASE, 127n, 128n, -5n, 2n ** 56n - 1n, 2n ** 56n, 2n ** 63n - 1n][n % 7] ?? NO_LEASE,
+    lease:
+      [NO_LEASE, 127n, 128n, -5n, 2n ** 56n - 1n, 2n ** 56n, 2n ** 63n - 1n, 2n ** 49n - 1n, 2n ** 49n][
+        n % 9
+      ] ?? NO_LEASE,
   }));
   return { kind: "range", revision: 3, versions: listOf(versions), more: true, count: count + 7 };
 }
@@ -30,7 +33,26 @@ function transactionOf(...results: readonly OperationResult[]): OperationResult 
   return { kind: "transaction", succeeded: results.length > 1, results };
 }
 
+/** A put, a delete, a range or a transaction with a few versions. */
+function shortResult(n: number): OperationResult {
+  const range = resultOf(n % 5, n % 50 === 49 ? 9000 : n);
+  if (n % 4 === 0) return { kind: "put", revision: 2 ** (n % 40), former: range.versions.slice(0, 1) };
+  if (n % 4 === 1) return { kind: "delete", revision: 3, count: n - 1, former: range.versions };
+  return n % 4 === 2 ? range : transactionOf(...Array.from({ length: n % 3 }, () => range));
+}
+
+const SHORT_RESULTS = Array.from({ length: 150 }, (_, n) => shortResult(n));
+
+test("a result is short up to exactly the size of its encoding", () => {
+  for (const result of SHORT_RESULTS) {
+    const encoded = encodeResult(result).toString("latin1");
+    expect(encodeShortResult(result, encoded.length)).toBe(encoded);
+    expect(encodeShortResult(result, encoded.length - 1)).toBeNull();
+  }
+});
+
 test.each([
+  ["many short results", transactionOf(...SHORT_RESULTS, resultOf(40, 10), ...SHORT_RESULTS)],
   ["no key", resultOf(0, 0)],
   ["few keys", resultOf(20, 10)],
   ["many keys", resultOf(40_000, 10)],

@@ -25,5 +25,23 @@ test("a list has the changes that were added, and can be cut at any revision", (
 
 test("a change of the compacted revision has no former version, even before that is freed", () => {
   const list = changesAt([4, 5], 4);
-  expect(Array.from(list, (change) => list.formerOf(change)?.value)).toEqual([undefined, "v4"]);
+  const formers = Array.from(list, (change) => list.formerIdOf(change));
+  expect(formers.map((id) => id && list.store.version(id).value)).toEqual([null, "v4"]);
+});
+
+test("lists are equal if they have the same changes, and show the same former versions", () => {
+  const list = changesAt([2, 3, 5]);
+  const listOf = (changes: readonly number[], compactedRevision = 0): ChangeList => {
+    const other = new ChangeList(list.store, compactedRevision);
+    for (const revision of changes) other.add(list.store.history.firstFrom(revision));
+    return other;
+  };
+  const others = [
+    listOf([2, 3, 5]),
+    listOf([2, 3]),
+    listOf([2, 3, 6]),
+    listOf([2, 3, 5], 2),
+    changesAt([2, 3, 5]),
+  ];
+  expect(others.map((other) => list.equals(other))).toEqual([true, false, false, false, false]);
 });

@@ -67,7 +67,10 @@ class Fixture {
       },
       whenDrained: (run) => this.tasks.push({ run }),
       send: (changes) => {
-        const formers = [...changes].filter((change) => changes.formerOf(change)?.value === "v");
+        const formers = [...changes].filter((change) => {
+          const id = changes.formerIdOf(change);
+          return id !== null && changes.store.version(id).value === "v";
+        });
         this.got.push(`${changes.length} with ${formers.length}`);
       },
       caughtUp: () => {},

@@ -17,8 +17,8 @@ export const storeMutants: readonly Mutant[] = [
     rule: "W1",
     what: "A watch that is in step gets the latest change first.",
     file: "src/api/etcd/watch/event-responses.ts",
-    find: "const rest = [...changes];",
-    replace: "const rest = [...changes].toReversed();",
+    find: "const rest = [...changes.ids()];",
+    replace: "const rest = [...changes.ids()].toReversed();",
     focus: WATCHES,
   },
   {

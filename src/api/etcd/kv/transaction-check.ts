@@ -22,7 +22,7 @@ export function checkChanges(
   if (countOf(success) + countOf(failure) > maxOperationsInAll(limits)) {
     throw etcdError("too many operations in txn request");
   }
-  if (countOf(success) <= 1 && countOf(failure) <= 1) return;
+  if (cannotConflict(success) && cannotConflict(failure)) return;
   const keys = [...success, ...failure].flatMap(putKeysOf).toSorted();
   const rankOf: RankOf = (key) => firstWhere(0, keys.length, (at) => (keys[at] ?? "") >= key);
   changesOf(success, rankOf);
@@ -65,6 +65,19 @@ export function comparesRanges(operation: Operation): boolean {
     success.some(comparesRanges) ||
     failure.some(comparesRanges)
   );
+}
+
+/** Recognises the usual branches, without sorting their keys: those that put no key, or put different keys and delete none. */
+function cannotConflict(operations: readonly Operation[]): boolean {
+  if (operations.some(isTransaction)) return false;
+  if (operations.length <= 1) return true;
+  const keys = new Set<ByteString>();
+  for (const operation of operations) {
+    if (operation.kind !== "put") continue;
+    if (keys.has(operation.key)) return false;
+    keys.add(operation.key);
+  }
+  return keys.size === 0 || operations.every(({ kind }) => kind !== "delete");
 }
 
 function countOf(operations: readonly Operation[]): number {

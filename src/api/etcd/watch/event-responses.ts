@@ -1,6 +1,7 @@
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
-import { isLive, type KeyVersion, type Revision } from "../../../engine/kv/key-version.ts";
+import type { Revision } from "../../../engine/kv/key-version.ts";
 import { Pace, type Steps } from "../../../engine/kv/steps.ts";
+import type { ShownVersion, VersionView } from "../../../engine/kv/store/store-reader.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
 import { PAUSE, type LongMessage } from "../../../net/grpc/server/server-call.ts";
 import { waitOrThrow } from "../damaged-value.ts";
@@ -28,14 +29,15 @@ interface Piece {
 /** The events that some watches want of a list of changes. */
 export class Selection {
   readonly pieces: Piece[] = [];
-  readonly wantsFormer: boolean;
   bytes = 0;
+  /** null: the versions that the changes have replaced are not wanted. */
+  readonly #former: VersionView | null;
   readonly #pieceBytes: number;
   #steps: Steps<void> | null;
 
   constructor(changes: ChangeList, creation: WatchCreation, pieceBytes: number, newNumber: () => number) {
     this.#pieceBytes = pieceBytes;
-    this.wantsFormer = creation.wantsFormer;
+    this.#former = creation.wantsFormer ? changes.store.newView() : null;
     this.#steps = this.#measure(changes, creation, newNumber);
   }
 
@@ -45,21 +47,25 @@ export class Selection {
     return this.#steps === null;
   }
 
-  formerOf(changes: ChangeList, change: KeyVersion): KeyVersion | null {
-    return this.wantsFormer ? changes.formerOf(change) : null;
+  /** The next call overwrites the result. */
+  formerOf(changes: ChangeList, change: ShownVersion): ShownVersion | null {
+    const id = this.#former === null ? null : changes.formerIdOf(change);
+    return id === null ? null : (this.#former?.show(id) ?? null);
   }
 
   *#measure(changes: ChangeList, creation: WatchCreation, newNumber: () => number): Steps<void> {
     const pace = new Pace(changes.store.stepKeys);
     let piece: Piece | null = null;
-    for (const change of changes) {
-      if (isLive(change) ? creation.wantsPuts : creation.wantsDeletions) {
+    const view = changes.store.newView();
+    for (const id of changes.ids()) {
+      const change = view.show(id);
+      if (change.version !== 0 ? creation.wantsPuts : creation.wantsDeletions) {
         const bytes = eventBytes(change, this.formerOf(changes, change));
         if (piece === null || piece.bytes + bytes > this.#pieceBytes || piece.changes.length === PIECE_KEYS) {
           piece = { number: newNumber(), changes: changes.empty(), bytes: 0 };
           this.pieces.push(piece);
         }
-        piece.changes.addVersion(change);
+        piece.changes.addVersion(id);
         piece.bytes += bytes;
         this.bytes += bytes;
       }
@@ -69,7 +75,7 @@ export class Selection {
 }
 
 /**
- * Encodes the events of all watches. Those with the same range get the same list of changes. Its values are read straight into
+ * Encodes the events of all watches. Many get the same changes, whose values are read straight into
  * pieces, which are shared by all watches that want the same events and take them at about the same time.
  */
 export class EventResponses {
@@ -91,7 +97,7 @@ export class EventResponses {
 
   /** Returns the events that a watch wants. `changes` must stay as it is. */
   select(creation: WatchCreation, changes: ChangeList): Selection {
-    if (changes !== this.#changes) this.#selections.clear();
+    if (this.#changes?.equals(changes) !== true) this.#selections.clear();
     this.#changes = changes;
     const selection =
       this.#selections.get(kindOf(creation)) ??
@@ -133,8 +139,10 @@ export class EventResponses {
   *#encode(selection: Selection, { number, changes, bytes }: Piece): Generator<Uint8Array, Buffer> {
     const pace = changes.store.newPace();
     const out = new MessageWriter(bytes);
-    const rest = [...changes];
-    for (let change = rest.at(-1); change !== undefined; change = rest.at(-1)) {
+    const view = changes.store.newView();
+    const rest = [...changes.ids()];
+    for (let id = rest.at(-1); id !== undefined; id = rest.at(-1)) {
+      const change = view.show(id);
       const before = out.byteLength;
       try {
         writeEvent(out, change, selection.formerOf(changes, change));

@@ -2,7 +2,8 @@
 import { bytesTag, integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage, type Field, type MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
-import { isLive, type KeyVersion, type LiveVersion, type Revision } from "../../../engine/kv/key-version.ts";
+import type { Revision } from "../../../engine/kv/key-version.ts";
+import type { ShownVersion } from "../../../engine/kv/store/store-reader.ts";
 import { versionBytes, writeVersion } from "../../../engine/kv/txn/result-codec.ts";
 import { rangeOf } from "../../../engine/kv/txn/transaction-codec.ts";
 import {
@@ -120,21 +121,21 @@ export function encodeEventsStart(header: Buffer, watchId: WatchId, isFragment: 
 const DELETE = 1;
 
 /** Writes the field `events` of a WatchResponse. `former`: the version before the change, if the client wants it. */
-export function writeEvent(out: MessageWriter, change: KeyVersion, former: KeyVersion | null): void {
-  out.messageField(WATCH_RESPONSE.events, () => {
-    if (isLive(former)) writeVersion(out, EVENT.prev_kv, former);
-    // A deletion has only its key and its revision: the other fields are 0, and are left out.
-    writeVersion(out, EVENT.kv, change as LiveVersion);
-    if (!isLive(change)) out.field(EVENT.type, DELETE);
-  });
+export function writeEvent(out: MessageWriter, change: ShownVersion, former: ShownVersion | null): void {
+  const before = out.byteLength;
+  if (former !== null && former.version !== 0) writeVersion(out, EVENT.prev_kv, former);
+  // A deletion has only its key and its revision: the other fields are 0, and are left out.
+  writeVersion(out, EVENT.kv, change);
+  if (change.version === 0) out.field(EVENT.type, DELETE);
+  out.beginField(WATCH_RESPONSE.events, before);
 }
 
 /** Returns how many bytes `writeEvent` writes. */
-export function eventBytes(change: KeyVersion, former: KeyVersion | null): number {
+export function eventBytes(change: ShownVersion, former: ShownVersion | null): number {
   const content =
-    versionBytes(change as LiveVersion) +
-    (isLive(change) ? 0 : 2) +
-    (isLive(former) ? versionBytes(former) : 0);
+    versionBytes(change) +
+    (change.version === 0 ? 2 : 0) +
+    (former !== null && former.version !== 0 ? versionBytes(former) : 0);
   // The tag, and the length in groups of 7 bits.
   return 1 + Math.ceil((32 - Math.clz32(content)) / 7) + content;
 }

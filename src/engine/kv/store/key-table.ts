@@ -18,6 +18,9 @@ const LENGTH_BYTES = 4;
 /** A longer key has a buffer of its own. */
 const MAX_CELL_BYTES = BUFFER_BYTES / 4;
 
+/** From this length on, making a string of stored bytes and comparing that is faster than a loop. */
+const RUN_BYTES = 128;
+
 const NO_BUFFER = Buffer.alloc(0);
 
 export class KeyTable {
@@ -98,8 +101,9 @@ export class KeyTable {
     const start = cellOf(ref) + LENGTH_BYTES;
     const length = buffer.readUInt32LE(start - LENGTH_BYTES);
     const shorter = Math.min(length, key.length);
+    const first = shorter - known < 2 * RUN_BYTES ? known : skipShared(buffer, start, key, known, shorter);
     // `~at` equals `-at - 1`, but avoids -0. That would make the compiler use doubles here, and a search twice as slow.
-    for (let at = known; at < shorter; at++) {
+    for (let at = first; at < shorter; at++) {
       const difference = (buffer[start + at] as number) - key.charCodeAt(at);
       if (difference !== 0) return difference < 0 ? ~at : at + 1;
     }
@@ -139,6 +143,18 @@ function copyKey(source: Buffer, start: number, length: number, target: Buffer, 
   let n = 0;
   for (; n + 4 <= length; n += 4) target.writeInt32LE(source.readInt32LE(start + n), at + n);
   for (; n < length; n++) target[at + n] = source[start + n] as number;
+}
+
+/** Returns about how many first bytes `key` shares with the key at `start`, never too many. They share `known`, and both have `length`. */
+function skipShared(buffer: Buffer, start: number, key: ByteString, known: number, length: number): number {
+  let at = known;
+  for (let run = RUN_BYTES; run >= RUN_BYTES && at < length;) {
+    const end = Math.min(length, at + run);
+    const isShared = buffer.toString("latin1", start + at, start + end) === key.slice(at, end);
+    run = isShared ? 2 * run : (end - at) >> 2;
+    if (isShared) at = end;
+  }
+  return at;
 }
 
 function cellOf(ref: KeyRef): number {

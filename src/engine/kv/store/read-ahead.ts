@@ -1,7 +1,8 @@
 /**
  * Reads values that lie near each other in a segment with one read. It keeps the last blocks that it has read, so the values may be
  * asked for in any order. A block is read only when a second value of it is asked for soon after the first: for values that are
- * scattered over a large store, the rest of each block would be read in vain.
+ * scattered over a large store, the rest of each block would be read in vain. A block that is in use gets a second chance: a list of
+ * somewhat more values than the blocks hold would otherwise read a block for every few values.
  */
 import { crc32 } from "node:zlib";
 import { isDamage } from "../../../base/errors.ts";
@@ -22,6 +23,8 @@ interface Block {
   readonly bytes: Buffer;
   /** Less than `bytes` has, if the file ended there. */
   readonly length: number;
+  /** Whether a value was taken from it since it last was the oldest block. */
+  isUsed: boolean;
 }
 
 export class ReadAhead {
@@ -55,7 +58,7 @@ export class ReadAhead {
       if (!this.#hasMissedBefore(number)) return false;
       block = this.#load(number, values, offset - start, blockBytes + maxValueBytes);
       if (block === null) return false;
-    }
+    } else block.isUsed = true;
     const value = block.bytes.subarray(start, start + length);
     if (crc32(value) !== checksum) {
       this.#blocks.delete(number);
@@ -72,13 +75,19 @@ export class ReadAhead {
     return false;
   }
 
-  /** Returns null if a part of the block is unreadable. The wanted value may still be intact. */
+  /** Returns null if the oldest block is still in use, or a part of the block is unreadable. The wanted value may still be intact. */
   #load(number: number, values: Spool, offset: number, maxBytes: number): Block | null {
     const length = Math.min(maxBytes, values.writtenBytes - offset);
     const isFull = this.#blocks.size === MAX_BLOCKS && !this.#blocks.has(number);
     const dropped = isFull ? (this.#blocks.keys().next().value as number) : number;
-    const spare = this.#blocks.get(dropped)?.bytes;
+    const oldest = this.#blocks.get(dropped);
     this.#blocks.delete(dropped);
+    if (isFull && oldest?.isUsed === true) {
+      oldest.isUsed = false;
+      this.#blocks.set(dropped, oldest);
+      return null;
+    }
+    const spare = oldest?.bytes;
     const bytes = spare !== undefined && spare.length >= length ? spare : Buffer.allocUnsafeSlow(length);
     try {
       values.readInto(bytes, 0, length, offset);
@@ -86,7 +95,7 @@ export class ReadAhead {
       if (isDamage(error)) return null;
       throw error;
     }
-    const block = { bytes, length };
+    const block = { bytes, length, isUsed: false };
     this.#blocks.set(number, block);
     return block;
   }

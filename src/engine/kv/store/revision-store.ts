@@ -47,6 +47,7 @@ import {
   VersionTable,
   type VersionId,
 } from "./version-table.ts";
+import { VersionView } from "./version-view.ts";
 
 export const ALL_KEYS: KeyRange = { start: "", end: null };
 
@@ -160,6 +161,10 @@ export class RevisionStore implements StoreReader, QueriedStore {
 
   version(id: VersionId): KeyVersion {
     return new StoredVersion(this, id);
+  }
+
+  newView(): VersionView {
+    return new VersionView(this);
   }
 
   live(id: VersionId, key?: ByteString): LiveVersion {

@@ -14,8 +14,9 @@ import type { GiveWay } from "./pins.ts";
 import type { Stamps } from "./stamps.ts";
 import type { StoreCounts } from "./store-counts.ts";
 import type { VersionId } from "./version-table.ts";
+import type { ShownVersion, VersionView } from "./version-view.ts";
 
-export type { ChangeNumber, GiveWay, VersionId };
+export type { ChangeNumber, GiveWay, ShownVersion, VersionId, VersionView };
 
 export type VersionNumber = "version" | "createRevision" | "modRevision" | "keyLength" | "valueLength";
 
@@ -75,6 +76,8 @@ export interface StoreReader {
   version(id: VersionId): KeyVersion;
   /** `id` is no deletion. */
   live(id: VersionId): LiveVersion;
+  /** For encoding many versions. */
+  newView(): VersionView;
   /** Returns a number by which values that lie near each other on disk come together. Other members have other numbers. */
   placeOf(id: VersionId): number;
   /** Reads one of many values into the beginning of `target`. Throws DamagedValue. */

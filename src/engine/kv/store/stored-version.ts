@@ -48,11 +48,21 @@ export class StoredVersion implements KeyVersion {
   }
 
   readValue(target: Buffer, at: number, isAlone = false): void {
-    const { versions, segments } = this.#tables;
-    assert(versions.wide(this.id, MOD) === this.modRevision, "a version is read before it is freed");
-    if (isAlone) segments.readValue(this.id, target, at);
-    else segments.readOneOfMany(this.id, target, at);
+    readValueOf(this.#tables, this, target, at, isAlone);
   }
+}
+
+/** See `KeyVersion.readValue`. */
+export function readValueOf(
+  { versions, segments }: Tables,
+  { id, modRevision }: Pick<KeyVersion, "id" | "modRevision">,
+  target: Buffer,
+  at: number,
+  isAlone: boolean,
+): void {
+  assert(versions.wide(id, MOD) === modRevision, "a version is read before it is freed");
+  if (isAlone) segments.readValue(id, target, at);
+  else segments.readOneOfMany(id, target, at);
 }
 
 /** Reads the value of a version that is no deletion. `isAlone`: as for `readValue`. */

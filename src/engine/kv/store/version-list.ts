@@ -1,5 +1,5 @@
 import type { LiveVersion } from "../key-version.ts";
-import type { StoreReader, VersionId } from "./store-reader.ts";
+import type { ShownVersion, StoreReader, VersionId, VersionView } from "./store-reader.ts";
 
 /** What a response shows of its versions. */
 export type Shown = "all" | "keysAndLeases" | "keys";
@@ -9,6 +9,7 @@ export class VersionList {
   readonly shown: Shown;
   readonly #store: StoreReader;
   readonly #ids: readonly VersionId[];
+  #view: VersionView | null = null;
 
   constructor(store: StoreReader, ids: readonly VersionId[], shown: Shown = "all") {
     this.shown = shown;
@@ -22,6 +23,11 @@ export class VersionList {
 
   at(position: number): LiveVersion {
     return this.#store.live(this.#ids[position] as VersionId);
+  }
+
+  /** As `at`, but the next call overwrites the result. */
+  view(position: number): ShownVersion {
+    return (this.#view ??= this.#store.newView()).show(this.#ids[position] as VersionId);
   }
 
   /** Returns whether no value is longer. */

@@ -3,7 +3,8 @@ import { unreachable } from "../../../base/assert.ts";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import { bytesTag } from "../../../base/protobuf/message-cursor.ts";
-import { NO_LEASE, type LiveVersion } from "../key-version.ts";
+import { NO_LEASE, type LeaseId, type LiveVersion } from "../key-version.ts";
+import type { ShownVersion } from "../store/store-reader.ts";
 import type { Shown, VersionList } from "../store/version-list.ts";
 import {
   DELETE_RANGE_RESPONSE,
@@ -58,24 +59,34 @@ function writeResponseOp(out: MessageWriter, result: OperationResult): void {
   out.beginField(TXN_RESPONSE.responses, before);
 }
 
-/** Returns what `encodeResult` does; null if that has more than `maxBytes`. Then it reads no long value. */
+/** Returns what `encodeResult` does; null if that has more than `maxBytes`. Then it reads no value. */
 export function encodeShortResult(result: OperationResult, maxBytes: number): ByteString | null {
-  if (roomAfterVersions(result, maxBytes) < 0) return null;
+  if (resultBytes(result, maxBytes) > maxBytes) return null;
   writer.clear();
   writeResult(writer, result);
-  return writer.byteLength <= maxBytes ? writer.buffer.toString("latin1", writer.start) : null;
+  return writer.buffer.toString("latin1", writer.start);
 }
 
-/** Returns what the versions of a result leave of `room`. It stops counting below 0. */
-function roomAfterVersions(result: OperationResult, room: number): number {
-  let left = room;
+/** Returns the size of what `encodeResult` returns, or else some number above `maxBytes`. It reads no value. */
+export function resultBytes(result: OperationResult, maxBytes: number): number {
   if (result.kind === "transaction") {
-    for (const each of result.results) left = roomAfterVersions(each, left);
-    return left;
+    let bytes = numberBytes(Number(result.succeeded));
+    for (let at = 0; at < result.results.length && bytes <= maxBytes; at++)
+      bytes += responseOpBytes(result.results[at] as OperationResult, maxBytes - bytes);
+    return bytes;
   }
+  let bytes = result.kind === "put" ? 0 : numberBytes(result.count);
+  if (result.kind === "range") bytes += numberBytes(Number(result.more));
   const list = result.kind === "range" ? result.versions : result.former;
-  for (let at = 0; at < list.length && left >= 0; at++) left -= versionBytes(list.at(at), list.shown);
-  return left;
+  for (let at = 0; at < list.length && bytes <= maxBytes; at++)
+    bytes += versionBytes(list.view(at), list.shown);
+  return bytes;
+}
+
+/** As `resultBytes`, for a result within that of a transaction. */
+export function responseOpBytes(result: OperationResult, maxBytes: number): number {
+  const header = fieldBytes(result.kind === "transaction" ? 0 : numberBytes(result.revision));
+  return fieldBytes(fieldBytes(header + resultBytes(result, maxBytes)));
 }
 
 /** Returns all versions of a result. */
@@ -88,7 +99,7 @@ export function listsOf(result: OperationResult): readonly VersionList[] {
 function writeVersions(out: MessageWriter, field: number, versions: VersionList): void {
   const isAlone = versions.length === 1;
   for (let at = versions.length - 1; at >= 0; at--)
-    writeVersion(out, field, versions.at(at), versions.shown, isAlone);
+    writeVersion(out, field, versions.view(at), versions.shown, isAlone);
 }
 
 /** Returns a field that is a KeyValue. */
@@ -102,12 +113,12 @@ export function encodeVersion(field: number, version: LiveVersion): Buffer {
 export function writeVersion(
   out: MessageWriter,
   field: number,
-  version: LiveVersion,
+  version: ShownVersion,
   shown: Shown = "all",
   isAlone = false,
 ): void {
   const before = out.byteLength;
-  if (shown !== "keys") out.field(KEY_VALUE.lease, version.lease);
+  if (shown !== "keys" && version.lease !== NO_LEASE) out.field(KEY_VALUE.lease, version.lease);
   if (shown === "all" && version.valueLength > 0) {
     const at = out.reserve(version.valueLength);
     version.readValue(out.buffer, at, isAlone);
@@ -117,23 +128,25 @@ export function writeVersion(
   out.field(KEY_VALUE.version, version.version);
   out.field(KEY_VALUE.mod_revision, version.modRevision);
   out.field(KEY_VALUE.create_revision, version.createRevision);
-  out.field(KEY_VALUE.key, version.key);
+  const { key } = version;
+  if (typeof key === "string") out.field(KEY_VALUE.key, key);
+  else out.rangeField(KEY_VALUE.key, key);
   out.beginField(field, before);
 }
 
 /** Returns how many bytes `writeVersion` writes, for a field up to 15. */
-export function versionBytes(version: LiveVersion, shown: Shown = "all"): number {
+export function versionBytes(version: ShownVersion, shown: Shown = "all"): number {
   return fieldBytes(keyValueBytes(version, shown));
 }
 
 /** Returns the size of a KeyValue. */
-export function keyValueBytes(version: LiveVersion, shown: Shown = "all"): number {
+export function keyValueBytes(version: ShownVersion, shown: Shown = "all"): number {
   const { key, valueLength, createRevision, modRevision, lease } = version;
   const texts =
-    (key === "" ? 0 : fieldBytes(key.length)) +
+    (key.length === 0 ? 0 : fieldBytes(key.length)) +
     (shown !== "all" || valueLength === 0 ? 0 : fieldBytes(valueLength));
   const numbers = numberBytes(createRevision) + numberBytes(modRevision) + numberBytes(version.version);
-  return texts + numbers + (shown === "keys" || lease === NO_LEASE ? 0 : numberBytes(lease));
+  return texts + numbers + (shown === "keys" || lease === NO_LEASE ? 0 : leaseBytes(lease));
 }
 
 /** The size of a field with content of this size. */
@@ -142,11 +155,16 @@ function fieldBytes(byteLength: number): number {
 }
 
 /** The size of a field with an integer. 0 is left out. */
-function numberBytes(value: number | bigint): number {
+function numberBytes(value: number): number {
   if (value === 0) return 0;
   if (value < 0) return 11;
   let bytes = 2;
-  // Numbers and bigints compare exactly.
   for (let limit = 0x80; value >= limit; limit *= 0x80) bytes += 1;
   return bytes;
+}
+
+function leaseBytes(lease: LeaseId): number {
+  // A conversion would round the ids just below a limit up to it.
+  if (lease >= 0x100_0000_0000_0000n) return 10;
+  return lease >= 0x2_0000_0000_0000n ? 9 : numberBytes(Number(lease));
 }

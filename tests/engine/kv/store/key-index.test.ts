@@ -115,3 +115,15 @@ test.each([
   expect(keys.add("b".repeat(after))).toBe(ref);
   expect(keys.text(ref)).toBe("b".repeat(after));
 });
+
+test("a comparison of long keys finds their first difference, wherever it is", () => {
+  const keys = new KeyTable();
+  const key = "\xe0".repeat(3000);
+  const ref = keys.add(key);
+  for (let at = 0; at < key.length; at += 7) {
+    const others = ["a", "\xff"].map((byte) => key.slice(0, at) + byte + key.slice(at + 1));
+    const orders = [...others, key.slice(0, at)].map((other) => keys.compare(ref, other, at >> 2));
+    expect(orders).toEqual([at + 1, ~at, at + 1]);
+  }
+  expect(keys.compare(ref, key)).toBe(0);
+});

@@ -112,6 +112,12 @@ test("values that are scattered over a large store are mostly read alone", () =>
   expect(disk.reads.reduce((sum, length) => sum + length)).toBeLessThan(1.5 * 4000 * 8000);
 });
 
+test("a range that is a little larger than the blocks does not read them over and over", () => {
+  const disk = new StoreOnDisk(new Random(1).shuffle(numbers(3000)), 1800);
+  disk.range(EVERY_KEY);
+  expect(disk.reads.reduce((sum, length) => sum + length)).toBeLessThan(3 * 3000 * 1800);
+});
+
 test("a damaged value is not served from a block, and is read again after its repair", () => {
   const disk = new StoreOnDisk(numbers(100), 100);
   const file = disk.files[0] as Buffer;

@@ -223,8 +223,9 @@ export class KeyIndex {
   count(range: KeyRange): { readonly live: number; readonly all: number } {
     const [start, end] = this.#placesOf(range);
     if (end <= start) return { live: 0, all: 0 };
-    let live = this.#liveBefore(end) - this.#liveBefore(start);
     let all = (end & SLOT_MASK) - (start & SLOT_MASK);
+    if (leafOf(start) === leafOf(end)) return { live: this.#liveBefore(end, start & SLOT_MASK), all };
+    let live = this.#liveBefore(end) - this.#liveBefore(start);
     for (let number = leafOf(start); number < leafOf(end); number++) {
       live += this.#liveCounts[number] as number;
       all += this.#sizes[number] as number;
@@ -237,11 +238,11 @@ export class KeyIndex {
     return [this.seek(start), end === null ? placeOf(last, this.#sizes[last] as number) : this.seek(end)];
   }
 
-  /** Counts only within the leaf. */
-  #liveBefore(place: Place): number {
+  /** Counts only within the leaf, from the slot `first` on. */
+  #liveBefore(place: Place, first = 0): number {
     const leaf = this.#leaves[leafOf(place)] as Uint32Array;
     let live = 0;
-    for (let slot = 0; slot < (place & SLOT_MASK); slot++) {
+    for (let slot = first; slot < (place & SLOT_MASK); slot++) {
       if (this.#versions.isLive(leaf[2 * slot + 1] as VersionId)) live += 1;
     }
     return live;

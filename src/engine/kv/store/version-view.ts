@@ -1,0 +1,46 @@
+import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
+import { NO_LEASE, type KeyVersion, type LeaseId, type Revision } from "../key-version.ts";
+import { readValueOf, type Tables } from "./stored-version.ts";
+import { CREATE, KEY, LENGTH, MOD, VERSION, type VersionId } from "./version-table.ts";
+
+const NO_BYTES = Buffer.alloc(0);
+
+/** What a response needs of a version. */
+export interface ShownVersion extends Omit<KeyVersion, "key" | "value" | "valueChecksum"> {
+  readonly key: ByteString | ByteRange;
+}
+
+/** Shows one version after the other. An object and a string for each would take a third of the time of a long response. */
+export class VersionView implements ShownVersion {
+  readonly key: { bytes: Buffer; start: number; length: number } = { bytes: NO_BYTES, start: 0, length: 0 };
+  createRevision: Revision = 0;
+  modRevision: Revision = 0;
+  version = 0;
+  lease: LeaseId = NO_LEASE;
+  valueLength = 0;
+  id: VersionId = 0;
+  readonly #tables: Tables;
+
+  constructor(tables: Tables) {
+    this.#tables = tables;
+  }
+
+  show(id: VersionId): this {
+    const { keys, versions } = this.#tables;
+    const key = versions.get(id, KEY);
+    this.key.bytes = keys.bufferOf(key);
+    this.key.start = keys.startOf(key);
+    this.key.length = keys.lengthOf(key);
+    this.createRevision = versions.wide(id, CREATE);
+    this.modRevision = versions.wide(id, MOD);
+    this.version = versions.wide(id, VERSION);
+    this.lease = versions.lease(id);
+    this.valueLength = versions.get(id, LENGTH);
+    this.id = id;
+    return this;
+  }
+
+  readValue(target: Buffer, at: number, isAlone = false): void {
+    readValueOf(this.#tables, this, target, at, isAlone);
+  }
+}
