@@ -1,58 +1,144 @@
 /**
  * Deletes keys, many at a time. Later writes wait for the deletion of a range, so it has short loops of its own: the code of a put is
  * compiled for values, and would have to be compiled again.
+ *
+ * A deletion that fills about a segment changes only the index while they wait. It reserves its place among the segments, and writes
+ * its records afterwards. That is safe because the log has the entry until the next checkpoint, which needs all records first.
+ * Between its commit and its last record, nothing is freed or collected.
  */
+import type { KeyRange } from "../key-range.ts";
 import { NO_LEASE, type Revision } from "../key-version.ts";
+import type { Pace, Steps } from "../steps.ts";
+import type { ChangeNumber } from "./history.ts";
 import type { Place } from "./index/key-index.ts";
 import type { RevisionStore } from "./revision-store.ts";
-import { RECORD_HEAD_BYTES } from "./value-segment.ts";
-import { KEY, LENGTH, type VersionId } from "./version-table.ts";
+import { RECORD_HEAD_BYTES, writeDeletionHead, type ValueSegment } from "./value-segment.ts";
+import { KEY, LENGTH, MOD, SEGMENT, type VersionId } from "./version-table.ts";
 
 /** With more at a time, the CPU has forgotten the first rows when they are used. */
 const BATCH_KEYS = 32;
 
-/** Deletes the keys at these places that exist, and calls `deleted` with the version that each one had. Returns their number. */
-export function deleteKeys(
-  store: RevisionStore,
-  places: readonly Place[],
-  revision: Revision,
-  deleted: (former: VersionId) => void,
-): number {
-  let count = 0;
-  for (let start = 0; start < places.length; start += BATCH_KEYS) {
-    const batch = places.slice(start, start + BATCH_KEYS);
-    store.index.prefetch(batch);
-    const ids = link(store, batch, revision, deleted);
-    if (ids.length > 0) store.segments.appendDeletions(ids, revision);
-    count += ids.length;
-  }
-  return count;
+/** Gets the version that a deleted key had. */
+type OnDeleted = (former: VersionId) => void;
+
+/** The changes from `next` up to `end` lack their records, which belong into the segment `handle`. */
+interface Unrecorded {
+  next: ChangeNumber;
+  end: ChangeNumber;
+  handle: number;
 }
 
-/** Returns the new versions, which lack their records. */
-function link(
-  store: RevisionStore,
-  places: readonly Place[],
-  revision: Revision,
-  deleted: (former: VersionId) => void,
-): VersionId[] {
-  const { index, versions, history, keys } = store;
-  const ids: VersionId[] = [];
-  for (let at = 0; at < places.length; at++) {
-    const place = places[at] as Place;
-    const former = index.latestAt(place);
-    if (!versions.isLive(former)) continue;
-    const id = versions.allocateDeletion(former, revision, history.end);
-    index.replace(place, id);
-    history.add(id);
-    const keyLength = keys.lengthOf(versions.get(id, KEY));
-    const size = keyLength + versions.get(former, LENGTH);
-    history.byteLength += 2 * RECORD_HEAD_BYTES + keyLength + size;
-    const lease = versions.lease(former);
-    if (lease !== NO_LEASE) store.leases.move(store.keyOf(id), lease, NO_LEASE);
-    store.onResize?.(store.keyOf(id), -size);
-    deleted(former);
-    ids.push(id);
+export class Deletions {
+  readonly #store: RevisionStore;
+  #unrecorded: Unrecorded | null = null;
+  /** Whether the running deletion adds to `#unrecorded`. */
+  #isPostponing = false;
+
+  constructor(store: RevisionStore) {
+    this.#store = store;
   }
-  return ids;
+
+  get lackRecords(): boolean {
+    return this.#unrecorded !== null;
+  }
+
+  /** Deletes the keys at these places that exist. Returns their number. */
+  remove(places: readonly Place[], revision: Revision, deleted: OnDeleted): number {
+    const { history } = this.#store;
+    const first = history.end;
+    const postponed = this.#isPostponing ? this.#unrecorded : null;
+    for (let start = 0; start < places.length; start += BATCH_KEYS)
+      this.#link(places.slice(start, start + BATCH_KEYS), revision, postponed?.handle ?? 0, deleted);
+    if (postponed !== null) postponed.end = history.end;
+    else this.#record(first, history.end, null);
+    return history.end - first;
+  }
+
+  /** Postpones the records of the running deletion until `endRange`, if it has many keys left. */
+  *beginRange(rest: KeyRange, pace: Pace): Steps<void> {
+    const { history, segments } = this.#store;
+    if (2 * RECORD_HEAD_BYTES * this.#store.count(rest) < segments.tuning.segmentBytes) return;
+    while (this.recordSome()) if (pace.spend(pace.stepKeys)) yield;
+    this.#unrecorded = { next: history.end, end: history.end, handle: segments.reserve() };
+    this.#isPostponing = true;
+  }
+
+  endRange(): void {
+    this.#isPostponing = false;
+  }
+
+  /** Writes a step of postponed records. Returns false if there are none, or their deletion is still running. */
+  recordSome(): boolean {
+    const unrecorded = this.#unrecorded;
+    if (unrecorded === null || this.#isPostponing) return false;
+    const end = Math.min(unrecorded.end, unrecorded.next + this.#store.stepKeys);
+    unrecorded.handle = this.#record(unrecorded.next, end, unrecorded.handle) ?? unrecorded.handle;
+    unrecorded.next = end;
+    if (end < unrecorded.end) return true;
+    this.#store.segments.seal(unrecorded.handle);
+    this.#unrecorded = null;
+    return true;
+  }
+
+  /** Adds the deletions to the index and the history. Until they have records, they name the segment `handle`. */
+  #link(places: readonly Place[], revision: Revision, handle: number, deleted: OnDeleted): void {
+    const store = this.#store;
+    const { index, versions, history } = store;
+    let fetched = 0;
+    // Rows are scattered in memory. A short loop waits for all of them at once.
+    for (let at = 0; at < places.length; at++) fetched ^= versions.touch(index.latestAt(places[at] as Place));
+    sink[0] = fetched;
+    for (let at = 0; at < places.length; at++) {
+      const place = places[at] as Place;
+      const former = index.latestAt(place);
+      if (!versions.isLive(former)) continue;
+      const id = versions.allocateDeletion(former, revision, history.end);
+      versions.set(id, SEGMENT, handle);
+      index.replace(place, id);
+      history.add(id);
+      const valueLength = versions.get(former, LENGTH);
+      history.byteLength += valueLength;
+      const lease = versions.lease(former);
+      if (lease !== NO_LEASE) store.leases.move(store.keyOf(id), lease, NO_LEASE);
+      store.onResize?.(store.keyOf(id), -store.numberOf(id, "keyLength") - valueLength);
+      deleted(former);
+    }
+  }
+
+  /** Returns the handle of the last segment that it has written to; `reserved` as for `appendRecords`. */
+  #record(first: ChangeNumber, end: ChangeNumber, reserved: number | null): number | null {
+    let handle = reserved;
+    for (let start = first; start < end; start += BATCH_KEYS) {
+      const used = this.#store.segments.appendRecords(handle, (segment, itsHandle) =>
+        this.#write(start, Math.min(end, start + BATCH_KEYS), segment, itsHandle),
+      );
+      if (reserved !== null) handle = used;
+    }
+    return handle;
+  }
+
+  #write(first: ChangeNumber, end: ChangeNumber, segment: ValueSegment, handle: number): void {
+    const { keys, versions, history, segments } = this.#store;
+    const revision = versions.wide(history.idOf(first), MOD);
+    let fetched = 0;
+    for (let change = first; change < end; change++)
+      fetched ^= keys.touch(versions.get(history.idOf(change), KEY));
+    sink[0] = fetched;
+    for (let change = first; change < end; change++) {
+      const id = history.idOf(change);
+      const key = versions.get(id, KEY);
+      const keyLength = keys.lengthOf(key);
+      const at = segment.keys.reserve(RECORD_HEAD_BYTES + keyLength, segments.tuning.chunkBytes);
+      const { tail } = segment.keys;
+      writeDeletionHead(tail, at, revision, keyLength);
+      keys.copy(key, tail, at + RECORD_HEAD_BYTES);
+      segments.locate(id, segment, handle, segment.values.size);
+      // The record of the deletion, and that of the deleted version.
+      history.byteLength += 2 * (RECORD_HEAD_BYTES + keyLength);
+    }
+    segment.lastRevision = revision;
+  }
 }
+
+/** The compiler would drop reads whose result is not used. */
+const sink = new Int32Array(1);

@@ -47,6 +47,7 @@ export class FrozenStore {
   /** `needs`: what will be read. For "segments", no transaction may be running. */
   constructor(store: RevisionStore, needs: "keys" | "history" | "segments", giveWay: GiveWay | null = null) {
     this.#store = store;
+    if (needs === "segments") while (store.deletions.recordSome());
     this.revision = store.revision;
     this.compactedRevision = store.compactedRevision;
     this.historyStart = store.historyStart;

@@ -19,7 +19,7 @@ import { onlyKeyOf, type KeyRange } from "../key-range.ts";
 import { NO_LEASE, type KeyVersion, type LeaseId, type LiveVersion, type Revision } from "../key-version.ts";
 import { Leases } from "../leases.ts";
 import { Pace, type Steps } from "../steps.ts";
-import { deleteKeys } from "./deletions.ts";
+import { Deletions } from "./deletions.ts";
 import { History, type ChangeNumber } from "./history.ts";
 import { KeyIndex, type Place } from "./index/key-index.ts";
 import { KeyTable } from "./key-table.ts";
@@ -62,6 +62,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
   readonly index = new KeyIndex(this.keys, this.versions);
   readonly history = new History(this);
   readonly stamps = new Stamps(this);
+  readonly deletions = new Deletions(this);
   readonly #landmarks = new Landmarks(this.versions);
   counts = new StoreCounts();
   onResize: StoreReader["onResize"] = null;
@@ -302,7 +303,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
   *deleteRange(range: KeyRange, pace: Pace, deleted: (former: VersionId) => void): Steps<void> {
     this.counts.deletes += 1;
     const remove = (places: readonly Place[]): void => {
-      const count = deleteKeys(this, places, this.#revision + 1, deleted);
+      const count = this.deletions.remove(places, this.#revision + 1, deleted);
       this.#changes += count;
       this.#reachedSize -= count;
     };
@@ -313,13 +314,15 @@ export class RevisionStore implements StoreReader, QueriedStore {
       if (pace.spend(2)) yield;
       return;
     }
-    for (let rest: KeyRange | null = range; rest !== null;) {
+    for (let rest: KeyRange | null = range, isFirst = true; rest !== null; isFirst = false) {
       const before = this.#changes;
       const places: Place[] = [];
       rest = this.index.visit(rest, pace.stepKeys, false, (_, place) => places.push(place) > 0);
       remove(places);
+      if (isFirst && rest !== null) yield* this.deletions.beginRange(rest, pace);
       if (pace.spend(rest === null ? this.#changes - before : pace.stepKeys)) yield;
     }
+    this.deletions.endRange();
   }
 
   /** Ends a transaction. The revision stays if it has changed nothing. Without an author, it gets no stamp. */
@@ -341,10 +344,11 @@ export class RevisionStore implements StoreReader, QueriedStore {
   }
 
   /**
-   * Does a step of freeing compacted versions, or else of collecting segments. Returns which; null if there is nothing to do.
-   * Throws DamagedValue only if this store is not repaired from other members.
+   * Does a step of recording deletions, or else of freeing compacted versions, or else of collecting segments.
+   * Returns which; null if there is nothing to do. Throws DamagedValue only if this store is not repaired from other members.
    */
-  tidy(mayCollect: boolean): "freed" | "collected" | null {
+  tidy(mayCollect: boolean): "recorded" | "freed" | "collected" | null {
+    if (this.deletions.recordSome()) return "recorded";
     if (this.segments.damaged.missing.size > 0) this.stamps.freeLost();
     if (this.#free()) return "freed";
     return mayCollect && this.segments.collect(this.historyStart) ? "collected" : null;

@@ -10,13 +10,7 @@ import type { KeyTable } from "./key-table.ts";
 import { Pins } from "./pins.ts";
 import { ReadAhead } from "./read-ahead.ts";
 import { DEFAULT_TUNING, type StoreTuning } from "./tuning.ts";
-import {
-  RECORD_HEAD_BYTES,
-  ValueSegment,
-  writeDeletionHead,
-  writeRecordHead,
-  type SegmentDamage,
-} from "./value-segment.ts";
+import { RECORD_HEAD_BYTES, ValueSegment, writeRecordHead, type SegmentDamage } from "./value-segment.ts";
 import {
   CHECKSUM,
   CREATE,
@@ -31,7 +25,7 @@ import {
   type VersionId,
   type VersionTable,
 } from "./version-table.ts";
-import { chooseVictim } from "./victim-choice.ts";
+import { chooseVictim, type Victim } from "./victim-choice.ts";
 
 /** Offsets have 32 bits, and a follower gets a segment that has changed as a whole. */
 const MAX_SEGMENT_BYTES = 128 * 1024 * 1024;
@@ -46,18 +40,6 @@ const LOOK_AHEAD_BYTES = 2 * 1024 * 1024;
 /** Takes the place of a value of which no member has a copy. The record keeps the checksum, so these bytes are never served. */
 export interface LostValue extends ByteRange {
   readonly lost: DamagedValue;
-}
-
-/** The segment that is being collected. */
-interface Victim {
-  readonly handle: number;
-  /** The next one to be moved. */
-  record: number;
-  /** The handle of the segment that gets its changes; -1 before the first. */
-  heir: number;
-  /** How many of its values were replaced by copies, and how many are lost. */
-  mended: number;
-  lost: number;
 }
 
 export class SegmentSet {
@@ -211,7 +193,8 @@ export class SegmentSet {
 
   /** Writes the record of a version whose key, revisions and lease are set. The bytes of a range must never change. */
   append(id: VersionId, value: ByteString | ByteRange | LostValue, isBase: boolean): void {
-    const segment = this.#headFor(isBase);
+    const handle = this.#headFor(isBase);
+    const segment = this.#segmentAt(handle);
     const { values } = segment;
     const offset = values.size;
     let checksum = 0;
@@ -230,27 +213,31 @@ export class SegmentSet {
     this.#versions.set(id, LENGTH, value.length);
     this.#versions.set(id, CHECKSUM, (lost === null ? checksum : lost.value.valueChecksum) | 0);
     if (lost !== null) this.damaged.note(id, this.#nameOf(id), lost.message);
-    this.#appendRecord(segment, isBase ? this.#baseHead : this.#changesHead, id, offset);
+    this.#appendRecord(segment, handle, id, offset);
   }
 
-  /** Writes the records of deletions of one revision. */
-  appendDeletions(ids: readonly VersionId[], revision: Revision): void {
-    const segment = this.#headFor(false);
-    const { keys, values } = segment;
-    const before = keys.size;
-    for (let n = 0; n < ids.length; n++) {
-      const id = ids[n] as VersionId;
-      const key = this.#versions.get(id, KEY);
-      const keyLength = this.#keys.lengthOf(key);
-      const at = keys.reserve(RECORD_HEAD_BYTES + keyLength, this.tuning.chunkBytes);
-      const { tail } = keys;
-      writeDeletionHead(tail, at, revision, keyLength);
-      this.#keys.copy(key, tail, at + RECORD_HEAD_BYTES);
-      this.locate(id, segment, this.#changesHead, values.size);
-    }
-    segment.lastRevision = revision;
-    this.#size += keys.size - before;
-    this.#hasUnwritten ||= keys.hasFullChunk;
+  /** Adds a segment for changes whose records are written after those of later ones. Returns its handle. */
+  reserve(): number {
+    this.seal(this.#changesHead);
+    return this.adopt(new ValueSegment(false));
+  }
+
+  /** Lets `write` append changes without values: to a reserved segment or its successor, or else as usual. Returns the handle. */
+  appendRecords(reserved: number | null, write: (segment: ValueSegment, handle: number) => void): number {
+    let handle = reserved ?? this.#headFor(false);
+    if (reserved !== null && this.#endsHere(reserved)) handle = this.#insertBeside(reserved, 1);
+    const segment = this.#segmentAt(handle);
+    const { size } = segment;
+    write(segment, handle);
+    this.#size += segment.size - size;
+    this.#hasUnwritten ||= segment.keys.hasFullChunk;
+    return handle;
+  }
+
+  seal(handle: number): void {
+    this.#segments.get(handle)?.seal();
+    this.#hasUnwritten = true;
+    this.#tidyAt = null;
   }
 
   /** Adds a segment whose files exist. Returns its handle. */
@@ -296,7 +283,7 @@ export class SegmentSet {
   collect(historyStart: Revision): boolean {
     const victim = (this.#victim ??= this.#chooseVictim(historyStart));
     if (victim === null) return false;
-    const segment = defined(this.#segments.get(victim.handle), "the victim is a segment");
+    const segment = this.#segmentAt(victim.handle);
     const { chunkBytes, stepKeys, nowMs } = this.tuning;
     const pace = new Pace(stepKeys, nowMs);
     const endBytes = segment.liveBytes - chunkBytes;
@@ -345,7 +332,11 @@ export class SegmentSet {
   }
 
   #segmentOf(id: VersionId): ValueSegment {
-    return defined(this.#segments.get(this.#versions.get(id, SEGMENT)), "a version has a segment");
+    return this.#segmentAt(this.#versions.get(id, SEGMENT));
+  }
+
+  #segmentAt(handle: number): ValueSegment {
+    return defined(this.#segments.get(handle), "a handle in use has a segment");
   }
 
   #chooseVictim(historyStart: Revision): Victim | null {
@@ -424,7 +415,8 @@ export class SegmentSet {
 
   /** Moves a version to the heir of `victim`, or without one to a base segment. */
   #move(id: VersionId, value: Buffer, victim: Victim | null): void {
-    const to = victim === null ? this.#headFor(true) : this.#heirOf(victim);
+    const handle = victim === null ? this.#headFor(true) : this.#heirOf(victim);
+    const to = this.#segmentAt(handle);
     const { length } = value;
     const offset = to.values.size;
     if (length > 0) {
@@ -432,20 +424,23 @@ export class SegmentSet {
       value.copy(to.values.tail, at);
     }
     this.#killRecord(id);
-    this.#appendRecord(to, victim?.heir ?? this.#baseHead, id, offset);
+    this.#appendRecord(to, handle, id, offset);
   }
 
   /** The heir comes right before the victim, so a checkpoint at any step has the changes in their order. */
-  #heirOf(victim: Victim): ValueSegment {
-    const known = this.#segments.get(victim.heir);
-    if (known !== undefined) return known;
-    const heir = new ValueSegment(false);
-    heir.damaged = this.damaged;
-    victim.heir = this.#nextHandle++;
+  #heirOf(victim: Victim): number {
+    if (victim.heir === -1) victim.heir = this.#insertBeside(victim.handle, 0);
+    return victim.heir;
+  }
+
+  /** Adds a segment of changes right before another one (0) or after it (1). Returns its handle. */
+  #insertBeside(neighbour: number, side: 0 | 1): number {
+    const segment = new ValueSegment(false);
+    segment.damaged = this.damaged;
     const segments = [...this.#segments];
-    const at = segments.findIndex(([handle]) => handle === victim.handle);
-    this.#segments = new Map(segments.toSpliced(at, 0, [victim.heir, heir]));
-    return heir;
+    const at = segments.findIndex(([handle]) => handle === neighbour) + side;
+    this.#segments = new Map(segments.toSpliced(at, 0, [this.#nextHandle, segment]));
+    return this.#nextHandle++;
   }
 
   #appendRecord(segment: ValueSegment, handle: number, id: VersionId, offset: number): void {
@@ -473,18 +468,22 @@ export class SegmentSet {
     this.#hasUnwritten ||= keys.hasFullChunk || values.hasFullChunk;
   }
 
-  #headFor(isBase: boolean): ValueSegment {
-    const head = this.#segments.get(isBase ? this.#baseHead : this.#changesHead);
-    if (head !== undefined && !head.isSealed) {
-      if (head.size < Math.min(MAX_SEGMENT_BYTES, Math.max(this.tuning.segmentBytes, this.#size / 64)))
-        return head;
-      head.seal();
-      this.#hasUnwritten = true;
-      this.#tidyAt = null;
-    }
-    const next = new ValueSegment(isBase);
-    if (isBase) this.#baseHead = this.adopt(next);
-    else this.#changesHead = this.adopt(next);
+  /** Returns the handle of the segment that gets the next version. */
+  #headFor(isBase: boolean): number {
+    const head = isBase ? this.#baseHead : this.#changesHead;
+    if (!this.#endsHere(head)) return head;
+    const next = this.adopt(new ValueSegment(isBase));
+    if (isBase) this.#baseHead = next;
+    else this.#changesHead = next;
     return next;
+  }
+
+  /** Returns whether a segment takes no more records. Seals it if it is full. */
+  #endsHere(handle: number): boolean {
+    const segment = this.#segments.get(handle);
+    if (segment === undefined || segment.isSealed) return true;
+    const maxBytes = Math.min(MAX_SEGMENT_BYTES, Math.max(this.tuning.segmentBytes, this.#size / 64));
+    if (segment.size >= maxBytes) this.seal(handle);
+    return segment.isSealed;
   }
 }

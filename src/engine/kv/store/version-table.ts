@@ -103,6 +103,11 @@ export class VersionTable {
     (this.#wide[id >>> PAGE_BITS] as Float64Array)[((id & PAGE_MASK) << 3) | field] = value;
   }
 
+  /** Has the CPU fetch a row. The result means nothing. */
+  touch(id: VersionId): number {
+    return this.get(id, LEASE_HIGH) ^ this.get(id, LENGTH);
+  }
+
   /** Returns whether there is such a version, and it is no deletion. */
   isLive(id: VersionId): boolean {
     return id !== NO_VERSION && this.wide(id, VERSION) !== 0;

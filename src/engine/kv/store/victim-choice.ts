@@ -12,6 +12,18 @@ const MAX_SMALL_SEGMENTS = 8;
  */
 const HISTORY_DEAD_SHARE = 1 / 16;
 
+/** The segment that is being collected. */
+export interface Victim {
+  readonly handle: number;
+  /** The next one to be moved. */
+  record: number;
+  /** The handle of the segment that gets its changes; -1 before the first. */
+  heir: number;
+  /** How many of its values were replaced by copies, and how many are lost. */
+  mended: number;
+  lost: number;
+}
+
 /** Returns the segment that is collected next, with its handle; undefined if none is worth it. A damaged one comes first. */
 export function chooseVictim(
   segments: ReadonlyMap<number, ValueSegment>,

@@ -119,6 +119,8 @@ export class SnapshotTaker {
     if (this.#node.storage.keepsLog) this.#keepLog();
     if (this.#waits.isCancelled || this.#running !== null || diskSpace.isFull) return;
     if (nowMs < this.#notBeforeMs || machine.isApplying || machine.appliedIndex === 0) return;
+    // Freezing would write them all in one turn.
+    if (machine.store.deletions.lackRecords) return;
     const share = nowMs - this.#busyMs < IDLE_MS ? SHARE : IDLE_SHARE;
     const dropsLog = this.#mayDropLog(status, nowMs) || this.#mustDropLog(status, nowMs);
     const isWanted = dropsLog || this.#callers.length > 0;

@@ -57,6 +57,7 @@ export class StoreUpkeep {
         meter?.freed(clock.nowMs() - startMs);
         wake();
       } else meter?.freedAll();
+      if (done === "recorded") wake();
       if (done === "collected") {
         this.#pause = clock.setTimer(COLLECT_PAUSE_MS, () => {
           this.#pause = null;

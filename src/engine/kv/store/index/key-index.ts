@@ -7,14 +7,11 @@ import type { KeyRange } from "../../key-range.ts";
 import type { Revision } from "../../key-version.ts";
 import { KeyTable, type KeyRef } from "../key-table.ts";
 import { hashOf, PlaceHints } from "./place-hints.ts";
-import { KEY, LENGTH, MOD, NO_VERSION, type VersionId, type VersionTable } from "../version-table.ts";
+import { KEY, MOD, NO_VERSION, type VersionId, type VersionTable } from "../version-table.ts";
 
 const LEAF_BITS = 7;
 const LEAF_KEYS = 1 << LEAF_BITS;
 const SLOT_MASK = 2 * LEAF_KEYS - 1;
-
-/** The compiler would drop reads whose result is not used. */
-const fetched = new Int32Array(1);
 
 /** The number of a leaf, and a slot in it or behind its last. Valid until a key is inserted or removed. */
 export type Place = number;
@@ -202,21 +199,6 @@ export class KeyIndex {
       }
       if (number === leafOf(isBackwards ? start : end)) return null;
     }
-  }
-
-  /**
-   * Has the CPU fetch some keys and their latest versions. They are scattered in memory, and a short loop waits for all of them at
-   * once instead of for each in turn.
-   */
-  prefetch(places: readonly Place[]): void {
-    let sum = 0;
-    for (let at = 0; at < places.length; at++) {
-      const place = places[at] as Place;
-      const id = this.latestAt(place);
-      sum ^=
-        this.#keys.touch(this.#keyAt(place)) ^ this.#versions.wide(id, MOD) ^ this.#versions.get(id, LENGTH);
-    }
-    fetched[0] = sum;
   }
 
   /** Returns how many keys of the range exist by their latest versions, and how many are in the index. */
