@@ -46,7 +46,10 @@ export class KeyTable {
     const ref = this.#allocate(cellBytes(key.length));
     const buffer = this.bufferOf(ref);
     buffer.writeUInt32LE(key.length, cellOf(ref));
-    buffer.write(key, this.startOf(ref), "latin1");
+    const start = this.startOf(ref);
+    // For short keys, a loop is quicker than a call of `write`.
+    if (key.length > 64) buffer.write(key, start, "latin1");
+    else for (let at = 0; at < key.length; at++) buffer[start + at] = key.charCodeAt(at);
     return ref;
   }
 

@@ -51,14 +51,20 @@ export function writeDeletionHead(bytes: Buffer, at: number, modRevision: Revisi
 export function readRecordHead(bytes: Buffer, at: number): RecordHead {
   const hasLease = bytes.readUInt32LE(at + 24) !== 0 || bytes.readUInt32LE(at + 28) !== 0;
   return {
-    modRevision: bytes.readDoubleLE(at),
-    createRevision: bytes.readDoubleLE(at + 8),
-    version: bytes.readDoubleLE(at + 16),
+    modRevision: readNumber(bytes, at),
+    createRevision: readNumber(bytes, at + 8),
+    version: readNumber(bytes, at + 16),
     lease: hasLease ? bytes.readBigInt64LE(at + 24) : NO_LEASE,
     valueLength: bytes.readUInt32LE(at + 32),
     valueChecksum: bytes.readUInt32LE(at + 36),
     keyLength: bytes.readUInt32LE(at + 40),
   };
+}
+
+/** Returns an integer where it is one: a double slows down everything that gets it. */
+function readNumber(bytes: Buffer, at: number): number {
+  const value = bytes.readDoubleLE(at);
+  return (value | 0) === value ? value | 0 : value;
 }
 
 export interface FileSum {

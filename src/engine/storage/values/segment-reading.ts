@@ -100,7 +100,7 @@ export async function loadSegment(
   const wrong = (): RaftKvError =>
     corrupted(keys.path, null, "the records of a segment do not fit its checkpoint");
   let rest: Buffer = Buffer.alloc(0);
-  for await (const piece of checkedPieces(keys, info.keys, KEYS_BYTES)) {
+  for await (const piece of oneAhead(checkedPieces(keys, info.keys, KEYS_BYTES))) {
     const bytes = rest.length === 0 ? piece : Buffer.concat([rest, piece]);
     const used = loader.add(bytes);
     if (used === null) throw wrong();
@@ -108,6 +108,20 @@ export async function loadSegment(
   }
   if (rest.length > 0 || !loader.isComplete) throw wrong();
   return loader.segment;
+}
+
+/** Yields the same pieces, and reads the next one while the caller works on the last. No read is in flight when it ends. */
+async function* oneAhead(pieces: AsyncGenerator<Buffer>): AsyncGenerator<Buffer> {
+  for (let step = await pieces.next(); step.done !== true;) {
+    const next = pieces.next();
+    const settled = next.catch(() => null);
+    try {
+      yield step.value;
+    } finally {
+      await settled;
+    }
+    step = await next;
+  }
 }
 
 export function spoolFileOf({ path, file, start }: FilePart): SpoolFile {

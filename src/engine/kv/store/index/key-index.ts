@@ -243,7 +243,7 @@ export class KeyIndex {
     const half = size >> 1;
     const next = new Uint32Array(2 * LEAF_KEYS);
     next.set((this.#leaves[number] as Uint32Array).subarray(2 * half));
-    const live = this.#liveBefore(placeOf(number, half));
+    const live = this.#liveCounts[number] === size ? half : this.#liveBefore(placeOf(number, half));
     this.#leaves.splice(number + 1, 0, next);
     this.#bounds.splice(number + 1, 0, this.#boundKeys.add(this.#keys.text(next[0] as KeyRef)));
     this.#sizes.splice(number, 1, half, size - half);
