@@ -5,6 +5,7 @@ import type { StateReader } from "../engine/kv/state-reader.ts";
 import { BYTES_PER_KEY, type Pace, type Steps } from "../engine/kv/steps.ts";
 import { patiently } from "../engine/kv/damaged-values.ts";
 import { ALL_KEYS } from "../engine/kv/store/revision-store.ts";
+import type { StoreReader, VersionId } from "../engine/kv/store/store-reader.ts";
 import { keyEntries } from "./key-entries.ts";
 import { BUCKETS } from "./schema.ts";
 
@@ -16,9 +17,9 @@ export function* keyHash(machine: StateReader, revision: Revision, pace: Pace): 
   const { store } = machine;
   const frozen = machine.freezeStore();
   try {
-    const hasKeys = (yield* store.countAt(ALL_KEYS, revision, pace)) > 0;
+    const present = frozen.compactedRevision > 0 ? yield* presentAt(store, revision, pace) : null;
     const isKept = (version: LiveVersion | null): boolean =>
-      version !== null && (!hasKeys || store.at(version.key, revision)?.id === version.id);
+      version !== null && (present?.(version.id) ?? true);
     let hash = crc32c(Buffer.from(BUCKETS.key));
     let bytes = Buffer.allocUnsafe(0);
     for (const entry of keyEntries(frozen, yield* frozen.baseVersions(pace))) {
@@ -37,4 +38,26 @@ export function* keyHash(machine: StateReader, revision: Revision, pace: Pace): 
   } finally {
     frozen.release();
   }
+}
+
+/**
+ * Returns a function that tells the versions that a revision has; null if it has no keys. One pass in the
+ * order of the keys costs a tenth of a search for each.
+ */
+function* presentAt(
+  store: StoreReader,
+  revision: Revision,
+  pace: Pace,
+): Steps<((id: VersionId) => boolean) | null> {
+  let bits = new Uint8Array(0);
+  yield* store.visitAt(ALL_KEYS, revision, false, pace, (id) => {
+    if (id >>> 3 >= bits.length) {
+      const larger = new Uint8Array(2 * (id >>> 3) + 1);
+      larger.set(bits);
+      bits = larger;
+    }
+    (bits[id >>> 3] as number) |= 1 << (id & 7);
+    return true;
+  });
+  return bits.length > 0 ? (id) => (((bits[id >>> 3] ?? 0) >> (id & 7)) & 1) === 1 : null;
 }

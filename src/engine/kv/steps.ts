@@ -33,8 +33,11 @@ export class Pace {
 
   /** Counts work on so many keys. Returns whether it is time to yield. */
   spend(keys: number): boolean {
+    const before = this.#spent;
     this.#spent += keys;
-    if (this.#spent < this.stepKeys && !this.#isLate()) return false;
+    // Reading the clock costs more than a fraction of a key does.
+    const isWithinKey = keys > 0 && Math.floor(before) === Math.floor(this.#spent);
+    if (this.#spent < this.stepKeys && (isWithinKey || !this.#isLate())) return false;
     this.#spent = 0;
     this.#endsAtMs = null;
     return true;

@@ -26,21 +26,27 @@ export class Deadlines<T extends Deadline> {
 
   #settle(item: T, from: number): void {
     const heap = this.#heap;
+    const { endsAtMs } = item;
     let at = from;
-    const timeAt = (position: number): number => heap[position]?.endsAtMs ?? Infinity;
-    const moveTo = (position: number): number => {
-      const other = heap[position] as T;
-      heap[at] = other;
-      other.position = at;
-      return position;
-    };
-    while (at > 0 && timeAt((at - 1) >> 1) > item.endsAtMs) at = moveTo((at - 1) >> 1);
-    for (;;) {
-      const child = 2 * at + (timeAt(2 * at + 2) < timeAt(2 * at + 1) ? 2 : 1);
-      if (timeAt(child) >= item.endsAtMs) break;
-      at = moveTo(child);
+    while (at > 0 && this.#timeAt((at - 1) >> 1) > endsAtMs) at = this.#move((at - 1) >> 1, at);
+    for (let left = 2 * at + 1; left < heap.length; left = 2 * at + 1) {
+      const child = left + 1 < heap.length && this.#timeAt(left + 1) < this.#timeAt(left) ? left + 1 : left;
+      if (this.#timeAt(child) >= endsAtMs) break;
+      at = this.#move(child, at);
     }
     heap[at] = item;
     item.position = at;
+  }
+
+  #timeAt(position: number): number {
+    return (this.#heap[position] as T).endsAtMs;
+  }
+
+  /** Returns the position that has become free. */
+  #move(from: number, to: number): number {
+    const item = this.#heap[from] as T;
+    this.#heap[to] = item;
+    item.position = to;
+    return from;
   }
 }

@@ -91,9 +91,11 @@ export class LeaseClock {
 
   #beginAgain(id: LeaseId): number {
     const lease = this.#machine.store.leases.get(id);
-    if (lease === null || this.#remainingMs(lease) <= 0) return 0;
+    if (lease === null) return 0;
     const times = this.#presentTimes();
-    times.begin(times.of(lease), lease.ttlSeconds);
+    const time = times.of(lease);
+    if (time.endsAtMs <= this.#nowMs()) return 0;
+    times.begin(time, lease.ttlSeconds);
     return lease.ttlSeconds;
   }
 

@@ -10,7 +10,9 @@ import type { LogIndex } from "../raft/entry.ts";
 export class PendingRevocations {
   readonly #node: Pick<Node, "status" | "entryAt">;
   /** The term and the entries for which `#ids` holds. */
-  #name = "";
+  #term = -1;
+  #appliedIndex: LogIndex = 0;
+  #lastLogIndex: LogIndex = 0;
   #ids = new Set<LeaseId>();
 
   constructor(node: Pick<Node, "status" | "entryAt">) {
@@ -19,9 +21,16 @@ export class PendingRevocations {
 
   after(appliedIndex: LogIndex): ReadonlySet<LeaseId> {
     const { currentTerm, lastLogIndex } = this.#node.status();
-    const name = `${currentTerm} ${appliedIndex} ${lastLogIndex}`;
-    if (name === this.#name) return this.#ids;
-    [this.#name, this.#ids] = [name, new Set()];
+    if (
+      currentTerm === this.#term &&
+      appliedIndex === this.#appliedIndex &&
+      lastLogIndex === this.#lastLogIndex
+    )
+      return this.#ids;
+    this.#term = currentTerm;
+    this.#appliedIndex = appliedIndex;
+    this.#lastLogIndex = lastLogIndex;
+    this.#ids = new Set();
     for (let index = appliedIndex + 1; index <= lastLogIndex; index++) {
       const { payload } = this.#node.entryAt(index);
       const id = payload.kind === "command" ? revokedLeaseOf(payload.command) : null;

@@ -133,8 +133,8 @@ export const storeMutants: readonly Mutant[] = [
     rule: "W6",
     what: "A lease can be renewed while it is revoked.",
     file: "src/engine/lease/lease-clock.ts",
-    find: "if (lease === null || this.#remainingMs(lease) <= 0) return 0;",
-    replace: "if (lease === null) return 0;",
+    find: "if (time.endsAtMs <= this.#nowMs()) return 0;",
+    replace: "",
     focus: LEASES,
   },
   {

@@ -81,12 +81,12 @@ export class FrozenStore {
     const end = Math.max(2, this.compactedRevision);
     let ids: Uint32Array = new Uint32Array(1024);
     let count = 0;
-    for (const version of this.versions(Math.max(1, this.compactedRevision))) {
-      if (pace.spend(1)) yield;
-      if (version === null || version.modRevision >= end) continue;
+    yield* store.visitAt(ALL_KEYS, Math.max(1, this.compactedRevision), false, pace, (id) => {
+      if (store.versions.wide(id, MOD) >= end) return true;
       if (count === ids.length) ids = doubled(ids);
-      ids[count++] = version.id;
-    }
+      ids[count++] = id;
+      return true;
+    });
     ids = ids.subarray(0, count);
     for (let unit = 1; unit < end; unit *= RADIX) {
       const digitOf = (id: VersionId): number => Math.floor(store.versions.wide(id, MOD) / unit) % RADIX;

@@ -243,9 +243,14 @@ function* sortedByValue(run: Run, operation: RangeOperation): Steps<OperationRes
 }
 
 /** Returns the value for a put that keeps it. A lost one stays lost. */
-function* keptValue(store: StoreReader, { key }: PutOperation): Steps<ByteString | LostValue> {
+function* keptValue(store: StoreReader, { key }: PutOperation): Steps<ByteRange | LostValue> {
   try {
-    return yield* patiently(() => store.at(key, Infinity)?.value ?? "");
+    return yield* patiently(() => {
+      const version = store.at(key, Infinity);
+      const bytes = Buffer.allocUnsafe(version?.valueLength ?? 0);
+      version?.readValue(bytes, 0, true);
+      return { bytes, start: 0, length: bytes.length };
+    });
   } catch (error) {
     if (!(error instanceof DamagedValue) || error.search !== "lost") throw error;
     const length = error.value.valueLength;
