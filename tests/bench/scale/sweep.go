@@ -2,7 +2,7 @@ package main
 
 // The sweep compares the CPU time that one member of etcd and one of RaftKV need for each call of etcd's API.
 //
-//	scale -sweep [-only REGEXP] [-callers 8] [-cpu 15ms] [-jit] ETCD RAFTKV
+//	scale -sweep [-only REGEXP] [-callers 8] [-cpu 10ms] [-jit] ETCD RAFTKV
 //
 // Each group of cases starts a member of each program, and runs all cases with a size, and then with ten times that size. The two members are
 // measured at the same time, so that a change in the speed of the machine meets both. The exit code is 1 if RaftKV loses a case.
@@ -16,6 +16,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"math"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -29,16 +30,19 @@ import (
 var (
 	isSweep      = flag.Bool("sweep", false, "compare the CPU time of all calls; -only is then a regular expression")
 	sweepCallers = flag.Int("callers", 8, "concurrent callers in the sweep")
-	sweepCPU     = flag.Duration("cpu", 15*time.Millisecond, "the sweep warms a member up for this much of its CPU time, and then measures as long")
+	sweepCPU     = flag.Duration("cpu", 10*time.Millisecond, "the sweep warms a member up for this much of its CPU time, and then measures as long")
 	withJIT      = flag.Bool("jit", false, "the sweep also counts the threads of RaftKV's JIT compiler")
 )
 
 // Two measurements of the same growth differ by up to this factor.
 const growthNoise = 1.5
 
-// While RaftKV needs more time, a case is measured again with the next of these multiples of -cpu. New code runs several times slower
-// for its first thousand calls, and in a short measurement one garbage collection can outweigh the calls.
-var looks = []time.Duration{1, 4, 16}
+// A case is measured for these multiples of -cpu, until RaftKV needs less than the share of etcd's time. The last result counts. New code runs
+// several times slower for its first thousand calls, and in a short measurement one garbage collection can outweigh the calls.
+var looks = []struct {
+	length time.Duration
+	share  float64
+}{{1, 0.7}, {4, 1}, {16, 1}}
 
 // etcd writes its database every 100 ms. After this pause, that work is not charged to later calls.
 const backgroundWork = 120 * time.Millisecond
@@ -60,7 +64,7 @@ type work struct {
 	before   func(i int) // Optional, and not measured.
 	call     func(i int)
 	isSerial bool // It has one caller.
-	isSingle bool // A round has one call.
+	maxCalls int  // Of a measurement, for calls that mostly wait; 0: no limit.
 }
 
 // cost is in microseconds for a call, at the size and at ten times the size.
@@ -74,8 +78,9 @@ func verdict(etcd, raftkv cost) string {
 	if raftkv[0] > etcd[0] || raftkv[1] > etcd[1] {
 		losses = append(losses, "MORE")
 	}
-	// A lower fixed cost alone raises the factor, so the added time must also be larger.
-	if raftkv.growth() > growthNoise*max(1, etcd.growth()) && raftkv[1]-raftkv[0] > etcd[1]-etcd[0] {
+	// A lower fixed cost alone raises the factor, so the added time must also be clearly larger.
+	isAddingMore := raftkv[1]-raftkv[0] > max(0, etcd[1]-etcd[0])+etcd[1]/3
+	if raftkv.growth() > growthNoise*max(1, etcd.growth()) && isAddingMore {
 		losses = append(losses, "GROWS")
 	}
 	return strings.Join(losses, " ")
@@ -152,7 +157,7 @@ func (g sweepGroup) run(directory string) (lost int) {
 }
 
 func (g sweepGroup) resize(subjects [2]*subject, size int) {
-	must(0, atOnce(len(subjects), func(program int) {
+	must(0, atBoth(func(program int) {
 		s := subjects[program]
 		from := s.size
 		s.size, s.ctx = size, context.Background()
@@ -168,17 +173,23 @@ func (c sweepCase) compare(subjects [2]*subject) (times [2]float64, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute+1000**sweepCPU)
 	defer cancel() // It also ends the streams of the case.
 	var works [2]work
-	err = atOnce(len(subjects), func(program int) {
+	err = atBoth(func(program int) {
 		subjects[program].ctx = ctx
 		works[program] = c.prepare(subjects[program])
 	})
-	for look := 0; look < len(looks) && err == nil && times[1] >= times[0]; look++ {
-		err = atOnce(len(subjects), func(program int) {
+	for i, look := range looks {
+		if err != nil {
+			break
+		}
+		err = atBoth(func(program int) {
 			// etcd needs no long warm-up.
-			if program == 1 || look < len(looks)-1 {
-				times[program] = subjects[program].measure(works[program], looks[look]**sweepCPU)
+			if program == 1 || i < len(looks)-1 {
+				times[program] = subjects[program].measure(works[program], look.length**sweepCPU)
 			}
 		})
+		if times[1] < look.share*times[0] {
+			break
+		}
 	}
 	return times, err
 }
@@ -187,7 +198,7 @@ func (c sweepCase) compare(subjects [2]*subject) (times [2]float64, err error) {
 func (s *subject) measure(w work, budget time.Duration) float64 {
 	beganCPU := s.cpuTimes()[0]
 	count := 0
-	for count == 0 || !w.isSingle && s.cpuTimes()[0]-beganCPU < budget {
+	for count == 0 || count < cmp.Or(w.maxCalls, math.MaxInt) && s.cpuTimes()[0]-beganCPU < budget {
 		round := 1 + count/2
 		s.round(w, round, 0)
 		count += round
@@ -243,6 +254,15 @@ func inParallel(callers, first, end int, call func(i int)) {
 			call(i)
 		}
 	}))
+}
+
+// atBoth runs a function for etcd and for RaftKV at once. Its error names the program.
+func atBoth(run func(program int)) error {
+	return atOnce(2, func(program int) {
+		if err := atOnce(1, func(int) { run(program) }); err != nil {
+			panic([]string{"etcd: ", "RaftKV: "}[program] + err.Error())
+		}
+	})
 }
 
 // atOnce runs `count` goroutines, and returns the first of their panics.

@@ -293,7 +293,7 @@ func overDeleted(name, method string, request proto.Message) sweepCase {
 // compacting includes the work that a member does after its answer.
 func compacting(name string, isPhysical bool) sweepCase {
 	return sweepCase{name, func(s *subject) work {
-		return work{isSingle: true, before: func(int) { s.putKeys("/compacted/", 0, s.size, 0) }, call: func(int) {
+		return work{maxCalls: 1, before: func(int) { s.putKeys("/compacted/", 0, s.size, 0) }, call: func(int) {
 			s.send("KV/Compact", &pb.CompactionRequest{Revision: s.currentRevision(), Physical: isPhysical})
 			time.Sleep(backgroundWork)
 		}}

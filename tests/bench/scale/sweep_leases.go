@@ -46,10 +46,19 @@ var leaseCases = []sweepCase{
 			s.drain("Lease/LeaseKeepAlive", &pb.LeaseKeepAliveRequest{ID: firstLease + int64(i%s.size)})
 		}}
 	}},
+	{"keep-alive", func(s *subject) work {
+		stream := s.open("Lease/LeaseKeepAlive", &pb.LeaseKeepAliveRequest{ID: firstLease})
+		must(0, stream.RecvMsg(nil))
+		return work{isSerial: true, call: func(i int) {
+			must(0, stream.SendMsg(&pb.LeaseKeepAliveRequest{ID: firstLease + int64(i%s.size)}))
+			must(0, stream.RecvMsg(nil))
+		}}
+	}},
 	{"keep-alive-all", func(s *subject) work {
 		stream := s.open("Lease/LeaseKeepAlive", &pb.LeaseKeepAliveRequest{ID: firstLease})
 		must(0, stream.RecvMsg(nil))
-		return work{isSerial: true, call: func(int) {
+		// RaftKV delays renewals that overlap for up to 25 ms.
+		return work{isSerial: true, maxCalls: 20, call: func(int) {
 			must(0, atOnce(2, func(side int) {
 				for i := range s.size {
 					if side == 0 {
@@ -125,14 +134,6 @@ var lockCases = []sweepCase{
 	contending("campaign-and-resign", func(s *subject, name []byte, _ int, lease int64) {
 		s.send(electionService+"Resign", fields(s.campaign(name, lease)))
 	}),
-	{"leader", func(s *subject) work {
-		name, _ := s.elected()
-		return work{call: func(int) { s.send(electionService+"Leader", fields(name)) }}
-	}},
-	{"proclaim", func(s *subject) work {
-		_, leader := s.elected()
-		return work{call: func(i int) { s.send(electionService+"Proclaim", fields(leader, randomBytes(i, smallValue))) }}
-	}},
 	{"proclaim-to-observers", func(s *subject) work {
 		name := s.newName()
 		leader := s.campaign(name, s.grant())
@@ -148,5 +149,14 @@ var lockCases = []sweepCase{
 				must(0, stream.RecvMsg(nil))
 			}
 		}}
+	}},
+	// These come last: etcd has stopped serving observers after 199 candidates gave up at once.
+	{"leader", func(s *subject) work {
+		name, _ := s.elected()
+		return work{call: func(int) { s.send(electionService+"Leader", fields(name)) }}
+	}},
+	{"proclaim", func(s *subject) work {
+		_, leader := s.elected()
+		return work{call: func(i int) { s.send(electionService+"Proclaim", fields(leader, randomBytes(i, smallValue))) }}
 	}},
 }

@@ -33,7 +33,7 @@ func launchSubjects(directory string) (subjects [2]*subject) {
 		subjects[program] = &subject{trial: launch(c, directory), ctx: context.Background()}
 	}
 	// A member in service has compiled the code that all calls share.
-	must(0, atOnce(len(subjects), func(program int) {
+	must(0, atBoth(func(program int) {
 		inParallel(16, 0, 2000, func(int) {
 			subjects[program].put([]byte("warm"), randomBytes(0, 10))
 			subjects[program].send("KV/Range", &pb.RangeRequest{Key: []byte("warm")})
@@ -87,7 +87,7 @@ func (s *subject) invoke(method string, request, answer any) error {
 
 func (s *subject) ask(method string, request, answer any) {
 	if err := s.invoke(method, request, answer); err != nil {
-		panic(fmt.Sprint(method, " at ", []string{"etcd", "RaftKV"}[s.first], ": ", err))
+		panic(fmt.Sprint(method, ": ", err))
 	}
 }
 
