@@ -1,9 +1,11 @@
 /** The entries of etcd's bucket "key": every version that a readable revision needs, in the order of their revisions. */
+import { assert } from "../base/assert.ts";
 import type { ByteString } from "../base/byte-string.ts";
 import { encodeMessage, MessageWriter } from "../base/protobuf/message-writer.ts";
-import { isLive, type KeyVersion, type LiveVersion, type Revision } from "../engine/kv/key-version.ts";
+import type { Revision } from "../engine/kv/key-version.ts";
 import { keyValueBytes, writeVersion } from "../engine/kv/txn/result-codec.ts";
 import type { FrozenStore } from "../engine/kv/store/frozen-store.ts";
+import type { ShownVersion, VersionId, VersionView } from "../engine/kv/store/store-reader.ts";
 import type { Entry } from "./bbolt/tree-layout.ts";
 import { REVISION_BYTES, REVISION_SEPARATOR, TOMBSTONE } from "./schema.ts";
 
@@ -12,19 +14,21 @@ const writer = new MessageWriter();
 export interface KeyEntry extends Entry {
   readonly revision: Revision;
   /** null: a deletion. */
-  readonly version: LiveVersion | null;
+  readonly id: VersionId | null;
 }
 
 /** `base`: what `store.baseVersions` has returned. */
-export function* keyEntries(store: FrozenStore, base: Iterable<KeyVersion>): Generator<KeyEntry, void, void> {
+export function* keyEntries(store: FrozenStore, base: Uint32Array): Generator<KeyEntry, void, void> {
+  const view = store.newView();
   let [revision, sub] = [0, 0];
-  for (const versions of [base, store.changes()]) {
-    for (const version of versions) {
-      sub = version.modRevision === revision ? sub + 1 : 0;
-      revision = version.modRevision;
-      yield isLive(version) ? new PutEntry(version, sub) : deletionEntry(version.key, revision, sub);
-    }
-  }
+  const nextEntry = (version: ShownVersion, key: ByteString): KeyEntry => {
+    sub = version.modRevision === revision ? sub + 1 : 0;
+    revision = version.modRevision;
+    return version.version === 0 ? deletionEntry(key, revision, sub) : new PutEntry(view, version, sub);
+  };
+  // The base has no deletions.
+  for (let at = 0; at < base.length; at++) yield nextEntry(view.show(base[at] as VersionId), "");
+  for (const version of store.changes()) yield nextEntry(version, version.key);
   // After a bump, no change has the present revision. But etcdutl reports and bumps the revision of the last entry. No client
   // can read or watch the empty key.
   if (store.revision > Math.max(1, revision)) yield deletionEntry("", store.revision, 0);
@@ -42,13 +46,15 @@ class PutEntry implements KeyEntry {
   readonly keyBytes = REVISION_BYTES;
   readonly valueBytes: number;
   readonly revision: Revision;
-  readonly version: LiveVersion;
+  readonly id: VersionId;
+  readonly #view: VersionView;
   readonly #sub: number;
 
-  constructor(version: LiveVersion, sub: number) {
+  constructor(view: VersionView, version: ShownVersion, sub: number) {
     this.valueBytes = keyValueBytes(version);
     this.revision = version.modRevision;
-    this.version = version;
+    this.id = version.id;
+    this.#view = view;
     this.#sub = sub;
   }
 
@@ -59,7 +65,9 @@ class PutEntry implements KeyEntry {
   /** Throws RaftKvError if the value is damaged. */
   writeValue(target: Buffer, at: number): void {
     writer.clear();
-    writeVersion(writer, 1, this.version);
+    const version = this.#view.show(this.id);
+    assert(version.modRevision === this.revision, "a version is read before it is freed");
+    writeVersion(writer, 1, version);
     // Without the tag and the length of the field.
     writer.buffer.copy(target, at, writer.buffer.length - this.valueBytes);
   }
@@ -69,7 +77,7 @@ function deletionEntry(key: ByteString, revision: Revision, sub: number): KeyEnt
   const value = encodeMessage([[1, key]]);
   return {
     revision,
-    version: null,
+    id: null,
     keyBytes: REVISION_BYTES + 1,
     valueBytes: value.length,
     writeKey(target, at) {

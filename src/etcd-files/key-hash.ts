@@ -1,6 +1,6 @@
 /** The number of etcd's HashKV: a CRC-32C of the bucket "key", as a snapshot of this store has it. */
 import { crc32c } from "../base/crc/crc32c.ts";
-import type { LiveVersion, Revision } from "../engine/kv/key-version.ts";
+import type { Revision } from "../engine/kv/key-version.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
 import { BYTES_PER_KEY, type Pace, type Steps } from "../engine/kv/steps.ts";
 import { patiently } from "../engine/kv/damaged-values.ts";
@@ -18,14 +18,13 @@ export function* keyHash(machine: StateReader, revision: Revision, pace: Pace): 
   const frozen = machine.freezeStore();
   try {
     const present = frozen.compactedRevision > 0 ? yield* presentAt(store, revision, pace) : null;
-    const isKept = (version: LiveVersion | null): boolean =>
-      version !== null && (present?.(version.id) ?? true);
+    const isKept = (id: VersionId | null): boolean => id !== null && (present?.(id) ?? true);
     let hash = crc32c(Buffer.from(BUCKETS.key));
     let bytes = Buffer.allocUnsafe(0);
     for (const entry of keyEntries(frozen, yield* frozen.baseVersions(pace))) {
       if (entry.revision > revision) break;
       const length = entry.keyBytes + entry.valueBytes;
-      if (entry.revision > frozen.compactedRevision || isKept(entry.version)) {
+      if (entry.revision > frozen.compactedRevision || isKept(entry.id)) {
         if (length > bytes.length) bytes = Buffer.allocUnsafe(2 * length);
         entry.writeKey(bytes, 0);
         const target = bytes;

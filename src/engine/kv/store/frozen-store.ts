@@ -8,6 +8,7 @@ import { blockStartOf, StampBlock } from "./stamp-block.ts";
 import type { StampState } from "./stamps.ts";
 import type { SegmentInfo, ValueSegment } from "./value-segment.ts";
 import { MOD, type VersionId } from "./version-table.ts";
+import type { VersionView } from "./version-view.ts";
 
 /** Of the radix sort by revision. */
 const RADIX = 4096;
@@ -72,10 +73,9 @@ export class FrozenStore {
   }
 
   /**
-   * Returns the versions that the oldest readable revision has from before `changes`, in the order of their revisions. They can be
-   * iterated repeatedly, and take 4 bytes each.
+   * Returns the versions that the oldest readable revision has from before `changes`, in the order of their revisions.
    */
-  *baseVersions(pace: Pace): Steps<Iterable<LiveVersion>> {
+  *baseVersions(pace: Pace): Steps<Uint32Array> {
     const store = this.#store;
     // Revision 1 is not in the history.
     const end = Math.max(2, this.compactedRevision);
@@ -92,21 +92,32 @@ export class FrozenStore {
       const digitOf = (id: VersionId): number => Math.floor(store.versions.wide(id, MOD) / unit) % RADIX;
       ids = yield* sortedByDigit(ids, digitOf, pace);
     }
-    return { [Symbol.iterator]: () => ids.values().map((id) => store.live(id)) };
+    return ids;
+  }
+
+  newView(): VersionView {
+    return this.#store.newView();
   }
 
   /**
    * Finds the blocks of stamps of `base` and of the changes, except the newest one. Returns a function that yields them in order, and
    * the same ones each time. That throws RaftKvError if one is damaged.
    */
-  *stampBlocks(base: Iterable<KeyVersion>, pace: Pace): Steps<() => Iterable<Buffer>> {
+  *stampBlocks(base: Uint32Array, pace: Pace): Steps<() => Iterable<Buffer>> {
     const { stamps } = this.#store;
     const found: Revision[] = [];
     const newest = this.stamps.newest.length === 0 ? 0 : StampBlock.decode(this.stamps.newest).start;
-    for (const versions of this.#stampStarts === null && newest > 0 ? [base, this.changes()] : []) {
-      for (const { modRevision } of versions) {
-        const start = blockStartOf(modRevision);
-        if (start < newest && start !== found.at(-1) && stamps.recordOf(start) !== null) found.push(start);
+    const note = (revision: Revision): void => {
+      const start = blockStartOf(revision);
+      if (start < newest && start !== found.at(-1) && stamps.recordOf(start) !== null) found.push(start);
+    };
+    if (this.#stampStarts === null && newest > 0) {
+      for (let at = 0; at < base.length; at++) {
+        note(this.#store.versions.wide(base[at] as VersionId, MOD));
+        if (pace.spend(1)) yield;
+      }
+      for (const { modRevision } of this.changes()) {
+        note(modRevision);
         if (pace.spend(1)) yield;
       }
     }

@@ -278,7 +278,8 @@ test("B8: the versions from before the compacted revision come in the order of t
   const store = new RevisionStore();
   for (const key of "dbeac") change(store, [key, "1"]);
   store.compact(store.revision);
-  const versions = complete(new FrozenStore(store, "history").baseVersions(paceOf(store)));
+  const ids = complete(new FrozenStore(store, "history").baseVersions(paceOf(store)));
+  const versions = Array.from(ids, (id) => store.live(id));
   expect(Array.from(versions, ({ key, modRevision }) => `${key}@${modRevision}`)).toEqual([
     "d@2",
     "b@3",
