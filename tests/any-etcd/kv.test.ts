@@ -52,6 +52,25 @@ test("a request of more than 1.5 MiB is refused, and nothing changes", async () 
   await client.delete("large");
 });
 
+test("concurrent puts and transactions keep their own values, whatever their sizes", async () => {
+  const sizes = [513, 1000, 4096, 20_000, 40_000, 100_000];
+  const writer = async (name: string, first: number): Promise<void> => {
+    for (const [round] of sizes.entries()) {
+      const key = bytes(`sizes/${name}/${round}`);
+      const put = { key, value: Buffer.alloc(sizes[(first + round) % sizes.length] ?? 0, key) };
+      if (round % 2 === 0) await client.call("KV/Put", put);
+      else await client.call("KV/Txn", { success: [{ request_put: put }] });
+    }
+  };
+  await Promise.all(sizes.map((_, at) => writer(`${at}\0`, at)));
+  const { kvs } = await client.call("KV/Range", prefix("sizes/"));
+  expect(kvs.map(({ value }) => value.length)).toEqual(
+    sizes.flatMap((_, at) => sizes.slice(at).concat(sizes.slice(0, at))),
+  );
+  expect(kvs.every(({ key, value }) => value.equals(Buffer.alloc(value.length, key)))).toBe(true);
+  await client.call("KV/DeleteRange", prefix("sizes/"));
+});
+
 test("10,000 operations in one transaction are refused", async () => {
   const success = Array.from({ length: 10_000 }, (_, at) => putOf(`many/${at}`));
   expect(await failure(client.call("KV/Txn", { success }))).toBe(

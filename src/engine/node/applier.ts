@@ -17,6 +17,9 @@ type OnApplied = (entry: Entry, applied: AppliedCommand | null) => boolean;
 /** Fewer entries are applied sooner than another turn would come. */
 const MIN_POSTPONED_ENTRIES = 4;
 
+/** Operations read values, which is slow on a slow disk. The others can have thousands of writes. */
+const SLOW_KINDS: ReadonlySet<Command["kind"]> = new Set(["operation", "putMany", "baseWrites"]);
+
 /** Applies committed entries in their order. One that concerns many keys takes a step in each turn, and the later ones wait. */
 export class Applier {
   readonly #node: Pick<NodeContext, "machine" | "onApplied" | "fail" | "meter">;
@@ -80,8 +83,7 @@ export class Applier {
       if (!this.#onApplied(entry, applied)) return;
       // Reads get their turn between two long entries.
       if (wasRunning && this.#done < batch.length) return;
-      // Only operations read values, which is slow on a slow disk.
-      if (applied?.command.kind !== "operation" || this.#done === batch.length) continue;
+      if (applied === null || !SLOW_KINDS.has(applied.command.kind) || this.#done === batch.length) continue;
       pace ??= this.#node.machine.store.newPace();
       if (pace.isOverdue()) return;
     }

@@ -4,7 +4,7 @@
  * appended, and back if a leader replaces the entry.
  */
 import { FIRST_VERSION, SUPPORTED_VERSION } from "../kv/cluster-version.ts";
-import { decodeCommand } from "../kv/commands/command-codec.ts";
+import { decodeCommand, mayChangeClusterInfo } from "../kv/commands/command-codec.ts";
 import type { Entry, LogIndex } from "../raft/entry.ts";
 import { FORMAT } from "./server-files.ts";
 
@@ -13,6 +13,13 @@ export type RaisedAt = readonly LogIndex[];
 
 /** Spares the decoding of nearly all other commands. */
 const HINT = Buffer.from('"kind":"version"');
+
+/** In a longer command, skipping from field to field is quicker than searching. */
+const MAX_SEARCHED_BYTES = 1024;
+
+function mayRaise(command: Buffer): boolean {
+  return command.length > MAX_SEARCHED_BYTES ? mayChangeClusterInfo(command) : command.includes(HINT);
+}
 
 export function formatOf(version: number): number {
   return FORMAT + version - FIRST_VERSION;
@@ -43,7 +50,7 @@ export function raisedAtAfter(
     after = kept.length === 0 ? undefined : kept;
   }
   for (const { index, payload } of entries) {
-    if (payload.kind !== "command" || !payload.command.includes(HINT)) continue;
+    if (payload.kind !== "command" || !mayRaise(payload.command)) continue;
     const command = decodeCommand(payload.command);
     if (command.kind === "clusterInfo" && command.change.kind === "version")
       after = raisedTo(command.change.version, index, after);

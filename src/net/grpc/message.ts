@@ -8,6 +8,7 @@ import type { MessageWriter } from "../../base/protobuf/message-writer.ts";
 import { DEFAULT_MAX_FRAME_BYTES } from "./http2/frame.ts";
 import { RecordReader } from "./http2/record-reader.ts";
 import type { Stream } from "./http2/stream.ts";
+import { borrowBuffer, returnBuffer } from "./spare-buffers.ts";
 import { GrpcError, STATUS } from "./status.ts";
 
 export const PREFIX_BYTES = 5;
@@ -65,9 +66,14 @@ export class MessageReader extends RecordReader {
   readonly #stream: Stream;
   readonly #maxMessageBytes: number;
   readonly #receiver: MessageReceiver;
+  readonly #borrows: boolean;
+  /** The last buffer that was borrowed. */
+  #borrowed: Buffer | null = null;
 
-  constructor(stream: Stream, maxMessageBytes: number, receiver: MessageReceiver) {
+  /** `borrows`: messages are valid only until `giveBack`. */
+  constructor(stream: Stream, maxMessageBytes: number, receiver: MessageReceiver, borrows = false) {
     super(PREFIX_BYTES);
+    this.#borrows = borrows;
     this.#stream = stream;
     this.#maxMessageBytes = maxMessageBytes;
     this.#receiver = receiver;
@@ -88,6 +94,18 @@ export class MessageReader extends RecordReader {
       this.#stream.allowRest(missingBytes);
   }
 
+  /** Lets another call use the buffer of the last message. */
+  giveBack(): void {
+    if (this.#borrowed !== null && this.partialBytes === 0) returnBuffer(this.#borrowed);
+    this.#borrowed = null;
+  }
+
+  protected override allocate(byteLength: number): Buffer {
+    // A borrowed buffer can be twice as large, so a large one needs a claim.
+    const isBorrowed = this.#borrows && (this.hasRoom || byteLength <= 2 * DEFAULT_MAX_FRAME_BYTES);
+    return isBorrowed ? (this.#borrowed = borrowBuffer(byteLength)) : super.allocate(byteLength);
+  }
+
   protected override get hasRoom(): boolean {
     return this.#stream.arrival?.isGranted === true || this.#stream.memory.isUrgent;
   }
@@ -106,20 +124,21 @@ export class MessageReader extends RecordReader {
     // An earlier message of the same bytes may have ended the call.
     if (this.#stream.isClosed) return;
     if (this.#stream.messages !== null) this.#stream.messages.received += 1;
-    const message = ownMessage(bytes, at + PREFIX_BYTES, end);
+    const message = this.#own(bytes, at + PREFIX_BYTES, end);
     if (bytes[at] === 0) this.#receiver.message(message);
     else if (bytes[at] === 1 && this.#receiver.compressed !== undefined) this.#receiver.compressed(message);
     else throw new GrpcError(STATUS.internal, "compressed message without grpc-encoding");
   }
-}
 
-/**
- * Returns a message that can be kept. One that fits into a frame is copied: it is part of what the socket delivered,
- * which may be a thousand times as large. A larger message already has a buffer of its own.
- */
-function ownMessage(bytes: Buffer, start: number, end: number): Buffer {
-  if (end - start >= DEFAULT_MAX_FRAME_BYTES) return bytes.subarray(start, end);
-  const message = Buffer.allocUnsafe(end - start);
-  bytes.copy(message, 0, start, end);
-  return message;
+  /**
+   * Returns a message that can be kept. One that fits into a frame is copied: it is part of what the socket delivered,
+   * which may be a thousand times as large. A larger message already has a buffer of its own.
+   */
+  #own(bytes: Buffer, start: number, end: number): Buffer {
+    const byteLength = end - start;
+    if (byteLength >= DEFAULT_MAX_FRAME_BYTES) return bytes.subarray(start, end);
+    const message = this.allocate(byteLength);
+    bytes.copy(message, 0, start, end);
+    return message.length === byteLength ? message : message.subarray(0, byteLength);
+  }
 }

@@ -62,13 +62,15 @@ test("the meter times a long entry once, from its first step to its last", () =>
   ]);
 });
 
-test("operations that are slow to apply take several turns", () => {
+test.each([
+  { kind: "operation", operation: { kind: "transaction", compare: [], success: [], failure: [] } },
+  { kind: "putMany", writes: [{ key: "a", value: "1" }] },
+] as const)("commands of the kind $kind that are slow to apply take several turns", (content) => {
   const node = new FakeContext();
   const { segments } = node.machine.store;
   let nowMs = 0;
   segments.tuning = { ...segments.tuning, nowMs: () => nowMs };
-  const operation = { kind: "transaction", compare: [], success: [], failure: [] } as const;
-  const command = encodeCommand({ kind: "operation", operation, request: null, routed: null });
+  const command = encodeCommand({ ...content, request: null, routed: null });
   const payload = { kind: "command", command } as const;
   const entries = [1, 2, 3, 4, 5].map((index): Entry => ({ index, term: 1, payload }));
   const applier = new Applier(node.context, () => (nowMs += 2) > 0);

@@ -69,6 +69,15 @@ test("V3: the state file has format 5 just while the log has an entry that raise
   expect(formats).toEqual([4, 5, 5, 4]);
 });
 
+test("V3: a long entry raises the format by its change, and not by its value", async () => {
+  const { storage, format } = await newServer();
+  await storage.persist(group(null, append(put(1, 1, "a", '{"kind":"version","version":2}'.repeat(100)))));
+  expect(await format()).toBe(4);
+  const command = encodeCommand({ ...raising(2), author: "a".repeat(2000) });
+  await storage.persist(group(null, append({ index: 2, term: 1, payload: { kind: "command", command } })));
+  expect(await format()).toBe(5);
+});
+
 test("V3: the format follows the version up and down, in one step or in two", async () => {
   const { storage, format } = await newServer();
   const formats: number[] = [];

@@ -41,6 +41,30 @@ test("a unary call returns the answer, whatever its size", async () => {
   }
 });
 
+test("a borrowed request stays as it is until its call has ended, and then its buffer is used again", async () => {
+  const path = "/test.Service/Hold";
+  const held: { readonly buffer: ArrayBufferLike; readonly answer: () => void }[] = [];
+  const hold = unary((request, served) => {
+    held.push({ buffer: request.buffer, answer: () => served.reply(Buffer.from(request)) });
+  });
+  const { port } = await startServer({ [path]: (served) => ((served.borrowsRequest = true), hold(served)) });
+  const client = await connectedClient(port);
+  const buffers = new Set<ArrayBufferLike>();
+  const sizes = [1024, 4096, 4096, 16_380, 20_000, 100_000, 100_000];
+  const rounds = 5;
+  for (let round = 0; round < rounds; round++) {
+    const requests = sizes.map((size, at) => "".padEnd(size, `${round}.${at} `));
+    const answers = Promise.all(requests.map((request) => call(client, path, request)));
+    await waitFor("all requests are held", () => held.length === sizes.length);
+    for (const { buffer, answer } of held.splice(0)) {
+      buffers.add(buffer);
+      answer();
+    }
+    expect((await answers).every(({ message }, at) => message === requests[at])).toBe(true);
+  }
+  expect(buffers.size).toBeLessThan(rounds * sizes.length);
+});
+
 test("many calls share a connection", async () => {
   const { port } = await startServer();
   const client = newClient(port);

@@ -26,7 +26,7 @@ import { needsOfOperation, type Need } from "../../../auth/rights.ts";
 import { PUT_REQUEST } from "../../../engine/kv/txn/etcd-fields.ts";
 import { fieldIn } from "../../../net/wire/etcd-codec.ts";
 import { errorWith, etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
-import type { LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
+import type { LongMessage, Method, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { checkComparisons, hasLowerLimits } from "../../legacy/first-version-limits.ts";
 import { answerSizeOfWrite } from "./answer-size.ts";
@@ -48,7 +48,7 @@ export function kvService(context: EtcdContext): readonly EtcdMethod[] {
     [RANGE_STREAM, rangeStream(context)],
     write(context, "Put", (request) => plainPut(request) ?? commandOf(decodePut(request))),
     write(context, "DeleteRange", (request) => ({ kind: "operation", operation: decodeDelete(request) })),
-    [TXN, method(context, transaction, answerSizeOfWrite(TXN))],
+    [TXN, borrowing(method(context, transaction, answerSizeOfWrite(TXN)))],
     write(context, "Compact", (request) => ({ kind: "compact", revision: revisionIn(request) })),
   ];
 }
@@ -64,7 +64,15 @@ function write(
     if (hasLowerLimits(context)) decoded(request, parse);
     return change(context, call, content);
   };
-  return [path, method(context, serve, answerSizeOfWrite(path))];
+  return [path, borrowing(method(context, serve, answerSizeOfWrite(path)))];
+}
+
+/** The entry of a write has a copy of its values, and no answer repeats them. */
+function borrowing(served: Method): Method {
+  return (call) => {
+    call.borrowsRequest = true;
+    return served(call);
+  };
 }
 
 function change(

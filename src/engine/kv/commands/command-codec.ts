@@ -276,6 +276,11 @@ export function revokedLeaseOf(bytes: Buffer): LeaseId | null {
   return command.kind === "revokeLease" ? command.lease : null;
 }
 
+/** Returns whether a valid command has a change of the cluster info, without decoding any field. */
+export function mayChangeClusterInfo(bytes: Buffer): boolean {
+  return new MessageCursor(bytes).find(bytesTag(INFO_CHANGE));
+}
+
 function isSimple(operation: Operation): boolean {
   if (operation.kind !== "transaction") return true;
   const { compare, success, failure } = operation;

@@ -50,6 +50,11 @@ export abstract class RecordReader {
     return false;
   }
 
+  /** Returns a buffer of at least this size for the partial record. */
+  protected allocate(byteLength: number): Buffer {
+    return Buffer.allocUnsafe(byteLength);
+  }
+
   /** Returns the size of the record whose header is at `at`, header included. Throws to refuse the record. */
   protected abstract recordBytes(bytes: Buffer, at: number): number;
 
@@ -80,8 +85,7 @@ export abstract class RecordReader {
     const partialBytes = this.#partialBytes + byteLength;
     if (this.#partial === null || this.#partial.length < partialBytes) {
       const wantedBytes = this.hasRoom ? this.#neededBytes : Math.min(2 * partialBytes, this.#neededBytes);
-      const capacity = Math.max(MIN_CAPACITY_BYTES, wantedBytes);
-      const larger = Buffer.allocUnsafe(capacity);
+      const larger = this.allocate(Math.max(MIN_CAPACITY_BYTES, wantedBytes));
       this.#partial?.copy(larger, 0, 0, this.#partialBytes);
       this.#partial = larger;
     }

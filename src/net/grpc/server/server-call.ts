@@ -75,6 +75,8 @@ export class ServerCall implements StreamListener {
   onAnswer: ((bytes: number) => void) | null = null;
   /** The one request of a call that has no others, from its arrival until `onEnded` has returned. */
   request: Buffer | null = null;
+  /** A method that takes one request sets this if it uses no view of it after `end`. Another call then gets its buffer. */
+  borrowsRequest = false;
   /** For `onEnded`: the code of a failure that the reply reports, and not the status. */
   replyError: string | null = null;
   /** Of messages with their prefixes. What is sent counts when it is handed over, however slowly the client reads. */
@@ -167,7 +169,12 @@ export class ServerCall implements StreamListener {
       this.#gzip = new GzipRequests(this.#stream, maxMessageBytes, this.#handler, (error) =>
         this.#refuse(error),
       );
-    this.#reader = new MessageReader(this.#stream, maxMessageBytes, this.#gzip ?? this.#handler);
+    this.#reader = new MessageReader(
+      this.#stream,
+      maxMessageBytes,
+      this.#gzip ?? this.#handler,
+      this.borrowsRequest && !this.#isCompressed,
+    );
   }
 
   /** Adds the bytes of this call to `traffic`, and its messages to `messages`, as they pass. */
@@ -337,6 +344,7 @@ export class ServerCall implements StreamListener {
       this.#over(STATUS.ok);
       this.#stream.sendTrailers(SUCCESS, metadataFields(trailers));
     }
+    this.#reader?.giveBack();
     this.#finishWork();
   }
 

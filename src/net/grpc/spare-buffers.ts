@@ -1,0 +1,42 @@
+/**
+ * Buffers for requests, which are used again after their calls. A request lives until its write is committed, and so outlives a
+ * minor garbage collection. New buffers would double the number of full collections of a leader that gets large values.
+ */
+
+/** JavaScriptCore allocates smaller buffers quickly. */
+const MIN_BYTES = 1024;
+const MAX_SPARE_BYTES = 8 * 1024 * 1024;
+/** All spare buffers are dropped after this time, so that an idle server has none, and sizes that are no longer in use take no room. */
+const KEPT_MS = 1000;
+
+/** By the logarithm of their size. */
+const spare = new Map<number, Buffer[]>();
+let spareBytes = 0;
+
+/** Returns a buffer of at least `byteLength` bytes, and less than twice as many. */
+export function borrowBuffer(byteLength: number): Buffer {
+  if (byteLength < MIN_BYTES) return Buffer.allocUnsafe(byteLength);
+  const bits = bitsOf(byteLength);
+  const bytes = spare.get(bits)?.pop();
+  if (bytes === undefined) return Buffer.allocUnsafeSlow(2 ** bits);
+  spareBytes -= bytes.length;
+  return bytes;
+}
+
+/** Takes back a buffer of `borrowBuffer`. Nothing may use it afterwards, nor a view of it. */
+export function returnBuffer(bytes: Buffer): void {
+  if (bytes.length < MIN_BYTES || spareBytes + bytes.length > MAX_SPARE_BYTES) return;
+  if (spare.size === 0) setTimeout(dropAll, KEPT_MS).unref();
+  const bits = bitsOf(bytes.length);
+  if (spare.get(bits)?.push(bytes) === undefined) spare.set(bits, [bytes]);
+  spareBytes += bytes.length;
+}
+
+function bitsOf(byteLength: number): number {
+  return 32 - Math.clz32(byteLength - 1);
+}
+
+function dropAll(): void {
+  spare.clear();
+  spareBytes = 0;
+}
