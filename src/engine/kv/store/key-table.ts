@@ -53,6 +53,14 @@ export class KeyTable {
     return ref;
   }
 
+  addBytes(source: Buffer, start: number, length: number): KeyRef {
+    const ref = this.#allocate(cellBytes(length));
+    const buffer = this.bufferOf(ref);
+    buffer.writeUInt32LE(length, cellOf(ref));
+    copyKey(source, start, length, buffer, this.startOf(ref));
+    return ref;
+  }
+
   free(ref: KeyRef): void {
     const size = cellBytes(this.lengthOf(ref));
     this.#usedBytes -= size;

@@ -22,7 +22,7 @@ import { Pace, type Steps } from "../steps.ts";
 import { Deletions } from "./deletions.ts";
 import { History, type ChangeNumber } from "./history.ts";
 import { KeyIndex, type Place } from "./index/key-index.ts";
-import { KeyTable } from "./key-table.ts";
+import { KeyTable, type KeyRef } from "./key-table.ts";
 import { Landmarks } from "./index/landmarks.ts";
 import type { GiveWay } from "./pins.ts";
 import { DamagedValue, type ValueName } from "../damaged-values.ts";
@@ -373,6 +373,21 @@ export class RevisionStore implements StoreReader, QueriedStore {
     return id;
   }
 
+  /** As `restore`, for a caller that knows the former version, and fills the index itself. */
+  restoreUnindexed(
+    former: VersionId,
+    key: KeyRef,
+    numbers: VersionNumbers,
+    locate: (id: VersionId) => void,
+    isChange: boolean,
+  ): VersionId {
+    const id = this.#newVersion(former, key, numbers);
+    locate(id);
+    this.#account(id, null, isChange);
+    this.stamps.count(numbers.modRevision, 1);
+    return id;
+  }
+
   /** Completes a store that is being built. */
   restoreRevisions(revision: Revision, compactedRevision: Revision): void {
     this.#revision = revision;
@@ -380,14 +395,15 @@ export class RevisionStore implements StoreReader, QueriedStore {
     this.#size = this.#reachedSize;
   }
 
-  #newVersion(former: VersionId, key: ByteString, numbers: VersionNumbers): VersionId {
+  #newVersion(former: VersionId, key: ByteString | KeyRef, numbers: VersionNumbers): VersionId {
     const { versions } = this;
     const id = versions.allocate();
     versions.setWide(id, MOD, numbers.modRevision);
     versions.setWide(id, CREATE, numbers.createRevision);
     versions.setWide(id, VERSION, numbers.version);
     versions.setLease(id, numbers.lease);
-    versions.set(id, KEY, former === NO_VERSION ? this.keys.add(key) : versions.get(former, KEY));
+    if (typeof key === "number") versions.set(id, KEY, key);
+    else versions.set(id, KEY, former === NO_VERSION ? this.keys.add(key) : versions.get(former, KEY));
     versions.set(id, FORMER, former);
     versions.set(id, ORDINAL, this.history.end);
     return id;
@@ -395,19 +411,26 @@ export class RevisionStore implements StoreReader, QueriedStore {
 
   /** Makes a version the latest one of its key. */
   #link(place: Place, id: VersionId, key: ByteString, isChange: boolean): void {
+    if (this.versions.get(id, FORMER) === NO_VERSION) this.index.insert(place, id);
+    else this.index.replace(place, id);
+    this.#account(id, key, isChange);
+  }
+
+  #account(id: VersionId, key: ByteString | null, isChange: boolean): void {
     const { versions, history, segments } = this;
     const former = versions.get(id, FORMER);
     const isLive = versions.isLive(id);
     const wasLive = versions.isLive(former);
-    if (former === NO_VERSION) this.index.insert(place, id);
-    else this.index.replace(place, id);
     if (isChange) history.add(id);
     history.byteLength += (isLive ? 0 : segments.bytesOf(id)) + (wasLive ? segments.bytesOf(former) : 0);
     this.#reachedSize += Number(isLive) - Number(wasLive);
     const from = wasLive ? versions.lease(former) : NO_LEASE;
     const to = versions.lease(id);
-    if (from !== to) this.leases.move(key, from, to);
-    this.onResize?.(key, (isLive ? this.#sizeOf(id) : 0) - (wasLive ? this.#sizeOf(former) : 0));
+    if (from !== to) this.leases.move(key ?? this.keyOf(id), from, to);
+    this.onResize?.(
+      key ?? this.keyOf(id),
+      (isLive ? this.#sizeOf(id) : 0) - (wasLive ? this.#sizeOf(former) : 0),
+    );
   }
 
   #sizeOf(id: VersionId): number {

@@ -1,4 +1,5 @@
 import type { Revision } from "../key-version.ts";
+import type { UnsortedKeys } from "./index/unsorted-keys.ts";
 import type { RevisionStore } from "./revision-store.ts";
 import { isStampRecord } from "./stamps.ts";
 import {
@@ -28,9 +29,17 @@ export class SegmentLoader {
   readonly #info: SegmentInfo;
   readonly #historyStart: Revision;
   readonly #handle: number;
+  readonly #unsorted: UnsortedKeys | null;
   #valueOffset = 0;
 
-  constructor(store: RevisionStore, info: SegmentInfo, historyStart: Revision) {
+  /** `unsorted` gets the keys in place of the index. */
+  constructor(
+    store: RevisionStore,
+    info: SegmentInfo,
+    historyStart: Revision,
+    unsorted: UnsortedKeys | null = null,
+  ) {
+    this.#unsorted = unsorted;
     this.#store = store;
     this.#info = info;
     this.#historyStart = historyStart;
@@ -55,7 +64,7 @@ export class SegmentLoader {
       if (record === records) return null;
       if (((dead[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0)
         segment.kill(segment.add(NO_VERSION, 0), 0);
-      else if (!this.#restore(bytes.toString("latin1", end - head.keyLength, end), head)) return null;
+      else if (!this.#restore(bytes, end, head)) return null;
       if (!segment.isBase) segment.lastRevision = Math.max(segment.lastRevision, head.modRevision);
       this.#valueOffset += head.valueLength;
       at = end;
@@ -63,13 +72,14 @@ export class SegmentLoader {
     return at;
   }
 
-  #restore(key: string, head: RecordHead): boolean {
+  /** The key ends at `end`. */
+  #restore(bytes: Buffer, end: number, head: RecordHead): boolean {
     const store = this.#store;
     const { versions, history } = store;
     const { modRevision, createRevision, version } = head;
     if (!isCount(modRevision) || !isCount(createRevision) || !isCount(version)) return false;
     if (modRevision === 0 || modRevision > store.revision) return false;
-    if (key === "" && isStampRecord(head)) {
+    if (head.keyLength === 0 && isStampRecord(head)) {
       const id = store.stamps.restoreRecord(modRevision);
       if (id !== null) this.#locate(id, head);
       return id !== null;
@@ -77,9 +87,25 @@ export class SegmentLoader {
     const isChange = modRevision >= this.#historyStart;
     if (isChange ? this.segment.isBase : history.length > 0) return false;
     if (history.length > 0 && modRevision < history.revisionOf(history.end - 1)) return false;
-    const locate = (id: VersionId): void => this.#locate(id, head);
-    const former = versions.get(store.restore(key, head, locate, isChange), FORMER);
+    const former = versions.get(this.#addVersion(bytes, end, head, isChange), FORMER);
     return former === NO_VERSION || (isChange && versions.wide(former, MOD) <= modRevision);
+  }
+
+  #addVersion(bytes: Buffer, end: number, head: RecordHead, isChange: boolean): VersionId {
+    const unsorted = this.#unsorted;
+    const start = end - head.keyLength;
+    const locate = (id: VersionId): void => this.#locate(id, head);
+    if (unsorted === null)
+      return this.#store.restore(bytes.toString("latin1", start, end), head, locate, isChange);
+    const { latest, refs } = unsorted;
+    const key = unsorted.numberOf(bytes, start, end);
+    return (latest[key] = this.#store.restoreUnindexed(
+      latest[key] as VersionId,
+      refs[key] as number,
+      head,
+      locate,
+      isChange,
+    ));
   }
 
   #locate(id: VersionId, head: RecordHead): void {

@@ -73,7 +73,7 @@ export async function readServer(
   const segments =
     snapshot === null
       ? []
-      : await loadCheckpoint(fs, files.directory, snapshot, numbers, verifiedBytes, repairsValues);
+      : await loadCheckpoint(fs, files.directory, snapshot, numbers, verifiedBytes, repairsValues, true);
   return { state, snapshot, segments, log, leftOvers, repairs };
 }
 

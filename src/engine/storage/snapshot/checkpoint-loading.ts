@@ -1,3 +1,4 @@
+import { UnsortedKeys } from "../../kv/store/index/unsorted-keys.ts";
 import { SEGMENT_PARTS } from "../../kv/store/value-segment.ts";
 import type { FileSystem, ReadFile } from "../fs/file-system.ts";
 import { corrupted } from "../refusal.ts";
@@ -16,6 +17,7 @@ const NO_FILE: ReadFile = {
 /**
  * Completes the store of a snapshot with the segments that have these numbers in a server's directory. The values of the newest
  * segments are checked, up to `verifiedBytes`. With `repairsValues`, a damaged values file only marks its segment.
+ * `mayBlock`: the process has nothing else to do, so the keys are sorted in one turn, which is quicker.
  * The caller must close the result. Rejects with RaftKvError "corruption" or "io".
  */
 export async function loadCheckpoint(
@@ -25,11 +27,15 @@ export async function loadCheckpoint(
   numbers: readonly number[],
   verifiedBytes: number,
   repairsValues = false,
+  mayBlock = false,
 ): Promise<readonly OpenSegment[]> {
   const { segments = [], historyStart = 0 } = segmentList ?? {};
   if (numbers.length !== segments.length) {
     throw corrupted(directory, null, "the state file and its checkpoint name different numbers of segments");
   }
+  const records = segments.reduce((sum, info) => sum + info.records, 0);
+  const seed = segments.reduce((sum, { keys }) => sum ^ keys.checksum, 0);
+  const unsorted = mayBlock ? new UnsortedKeys(store.keys, records, seed) : null;
   const opened: OpenSegment[] = [];
   let laterBytes = segments.reduce((sum, { values }) => sum + values.size, 0);
   try {
@@ -39,7 +45,9 @@ export async function loadCheckpoint(
         (part) => `${directory}/${valueFileName(number, part)}`,
       );
       const keys = await openPart(fs, keysPath, info.keys.size);
-      const segment = await loadSegment(store, info, historyStart, keys).finally(() => keys.file.close());
+      const segment = await loadSegment(store, info, historyStart, keys, unsorted).finally(() =>
+        keys.file.close(),
+      );
       const mark = (error: unknown): void => {
         if (!repairsValues || !isUnreadable(error)) throw error;
         segment.markDamaged(error.message);
@@ -58,6 +66,7 @@ export async function loadCheckpoint(
     await closeSegments(opened);
     throw error;
   }
+  unsorted?.sortInto(store.index);
   store.restoreRevisions(store.revision, store.compactedRevision);
   return opened;
 }

@@ -1,6 +1,7 @@
 /** Reads the files of value segments (kv/store/value-segment.ts), or the parts of a backup that have the same bytes. */
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../../base/errors.ts";
+import type { UnsortedKeys } from "../../kv/store/index/unsorted-keys.ts";
 import type { RevisionStore } from "../../kv/store/revision-store.ts";
 import { SegmentLoader } from "../../kv/store/segment-loader.ts";
 import type { SpoolFile } from "../../kv/store/spool.ts";
@@ -95,8 +96,9 @@ export async function loadSegment(
   info: SegmentInfo,
   historyStart: Revision,
   keys: FilePart,
+  unsorted: UnsortedKeys | null = null,
 ): Promise<ValueSegment> {
-  const loader = new SegmentLoader(store, info, historyStart);
+  const loader = new SegmentLoader(store, info, historyStart, unsorted);
   const wrong = (): RaftKvError =>
     corrupted(keys.path, null, "the records of a segment do not fit its checkpoint");
   let rest: Buffer = Buffer.alloc(0);

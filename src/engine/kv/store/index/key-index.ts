@@ -155,6 +155,22 @@ export class KeyIndex {
     if (size + 1 >= this.leafKeys) this.#split(number, size + 1);
   }
 
+  /** Fills an empty index with pairs of a key and its latest version, in the order of the keys. Each leaf keeps room for more. */
+  fill(pairs: Uint32Array): void {
+    const leafKeys = Math.floor((3 / 4) * this.leafKeys);
+    this.#soughtKey = null;
+    for (let first = 0, number = 0; first < pairs.length; first += 2 * leafKeys, number++) {
+      const leaf = (this.#leaves[number] = new Uint32Array(2 * LEAF_KEYS));
+      const size = (this.#sizes[number] = Math.min(leafKeys, (pairs.length - first) >> 1));
+      leaf.set(pairs.subarray(first, first + 2 * size));
+      this.#bounds[number] = number === 0 ? 0 : this.#boundKeys.add(this.#keys.text(leaf[0] as KeyRef));
+      this.#liveCounts[number] = this.#liveBefore(placeOf(number, size));
+      this.#changedAt[number] = 0;
+      for (let slot = 0; slot < size; slot++) this.#noteChange(number, leaf[2 * slot + 1] as VersionId);
+      this.#hints.fit(LEAF_KEYS * this.#leaves.length);
+    }
+  }
+
   /** Removes a key whose latest version is a deletion. */
   remove(place: Place): void {
     const number = leafOf(place);

@@ -1,0 +1,134 @@
+/**
+ * Collects the keys of a checkpoint in a hash table, and sorts them once at the end. That waits for memory far less often than a search
+ * of the index for each record. But the sort cannot pause, so this is only for a member that is not serving yet.
+ */
+import type { KeyRef, KeyTable } from "../key-table.ts";
+import type { VersionId } from "../version-table.ts";
+import type { KeyIndex } from "./key-index.ts";
+
+/** Counts the keys in the order of their first records, from 1. */
+export type KeyNumber = number;
+
+const SLOTS_PER_RECORD = 1.5;
+
+export class UnsortedKeys {
+  /** By KeyNumber. The caller keeps `latest` up to date, which is NO_VERSION for a new key. */
+  readonly refs: Uint32Array;
+  readonly latest: Uint32Array;
+  readonly #keys: KeyTable;
+  readonly #seed: number;
+  /** 0, or a KeyNumber, with some bits of the key's hash above it. */
+  readonly #slots: Int32Array;
+  readonly #numberMask: number;
+  #count = 0;
+
+  /** There are at most `records` keys. `seed` varies the hash, so that clients cannot choose keys that collide. */
+  constructor(keys: KeyTable, records: number, seed: number) {
+    this.refs = new Uint32Array(records + 1);
+    this.latest = new Uint32Array(records + 1);
+    this.#keys = keys;
+    this.#seed = seed | 0;
+    this.#slots = new Int32Array(Math.ceil(SLOTS_PER_RECORD * records) + 1);
+    this.#numberMask = -1 >>> Math.clz32(records | 1);
+  }
+
+  /** Returns the number of the key in `bytes[start..end)`. A new one is added to the table of keys. */
+  numberOf(bytes: Buffer, start: number, end: number): KeyNumber {
+    const slots = this.#slots;
+    const mask = this.#numberMask;
+    let hash = this.#seed;
+    for (let at = start; at < end; at++) hash = Math.imul(hash ^ (bytes[at] as number), 0x01000193);
+    hash = Math.imul(hash ^ (hash >>> 15), 0x2c1b3c6d);
+    const tag = Math.imul(hash, 0x297a2d39) & ~mask;
+    let slot = (((hash >>> 1) / 2 ** 31) * slots.length) | 0;
+    for (; slots[slot] !== 0; slot = slot + 1 === slots.length ? 0 : slot + 1) {
+      const found = slots[slot] as number;
+      if ((found & ~mask) === tag && this.#isKey(found & mask, bytes, start, end)) return found & mask;
+    }
+    const number = ++this.#count;
+    slots[slot] = tag | number;
+    this.refs[number] = this.#keys.addBytes(bytes, start, end - start);
+    return number;
+  }
+
+  /** Fills an empty index. */
+  sortInto(index: KeyIndex): void {
+    const pairs = this.#sorted();
+    for (let at = 0; at < pairs.length; at += 2) {
+      const number = pairs[at] as KeyNumber;
+      pairs[at] = this.refs[number] as KeyRef;
+      pairs[at + 1] = this.latest[number] as VersionId;
+    }
+    index.fill(pairs);
+  }
+
+  #isKey(number: KeyNumber, bytes: Buffer, start: number, end: number): boolean {
+    const ref = this.refs[number] as KeyRef;
+    if (this.#keys.lengthOf(ref) !== end - start) return false;
+    const stored = this.#keys.bufferOf(ref);
+    const shift = this.#keys.startOf(ref) - start;
+    for (let at = start; at < end; at++) if (bytes[at] !== stored[at + shift]) return false;
+    return true;
+  }
+
+  /**
+   * Returns pairs that begin with the numbers of the keys, in their order. It sorts by the first 4 bytes in which keys differ, and then
+   * each run of equal ones by the next.
+   */
+  #sorted(): Uint32Array {
+    const count = this.#count;
+    // The runtime sorts numbers of 64 bits. Their low half is a KeyNumber, and their high half has the 4 bytes.
+    const pairs = new BigUint64Array(count);
+    const halves = new Uint32Array(pairs.buffer);
+    for (let at = 0; at < count; at++) halves[2 * at] = at + 1;
+    const runs = count < 2 ? [] : [{ first: 0, end: count, depth: 0 }];
+    for (let run = runs.pop(); run !== undefined; run = runs.pop()) {
+      const { end } = run;
+      const depth = this.#sharedBytes(halves, run.first, end, run.depth);
+      this.#readWords(halves, run.first, end, depth);
+      pairs.subarray(run.first, end).sort();
+      for (let first = run.first, at = first + 1; at <= end; at++) {
+        if (at < end && halves[2 * at + 1] === halves[2 * first + 1]) continue;
+        if (at - first > 1) runs.push({ first, end: at, depth: depth + 4 });
+        first = at;
+      }
+    }
+    return halves;
+  }
+
+  /** Returns how many first bytes the keys of a run share: at least `known`. */
+  #sharedBytes(halves: Uint32Array, first: number, end: number, known: number): number {
+    const keys = this.#keys;
+    const one = this.refs[halves[2 * first] as KeyNumber] as KeyRef;
+    const [bytes, start] = [keys.bufferOf(one), keys.startOf(one)];
+    let shared = keys.lengthOf(one);
+    for (let at = first + 1; at < end && shared > known; at++) {
+      const ref = this.refs[halves[2 * at] as KeyNumber] as KeyRef;
+      const other = keys.bufferOf(ref);
+      const otherStart = keys.startOf(ref);
+      const most = Math.min(shared, keys.lengthOf(ref));
+      for (shared = known; shared < most && bytes[start + shared] === other[otherStart + shared];) shared++;
+    }
+    return Math.max(shared, known);
+  }
+
+  /** Keys go on with zeros after their end. When all have ended, they differ only in their lengths. */
+  #readWords(halves: Uint32Array, first: number, end: number, depth: number): void {
+    const keys = this.#keys;
+    let longest = 0;
+    for (let at = first; at < end; at++) {
+      const ref = this.refs[halves[2 * at] as KeyNumber] as KeyRef;
+      const bytes = keys.bufferOf(ref);
+      const start = keys.startOf(ref);
+      const length = keys.lengthOf(ref);
+      let word = 0;
+      for (let n = depth; n < depth + 4; n++)
+        word = (word << 8) | (n < length ? (bytes[start + n] as number) : 0);
+      halves[2 * at + 1] = word;
+      if (length > longest) longest = length;
+    }
+    if (longest > depth) return;
+    for (let at = first; at < end; at++)
+      halves[2 * at + 1] = keys.lengthOf(this.refs[halves[2 * at] as KeyNumber] as KeyRef);
+  }
+}

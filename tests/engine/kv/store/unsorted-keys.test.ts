@@ -1,0 +1,64 @@
+import { expect, test } from "bun:test";
+import * as fc from "fast-check";
+import { singleKey } from "../../../../src/engine/kv/key-range.ts";
+import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
+import { complete } from "../../../../src/engine/kv/steps.ts";
+import { UnsortedKeys } from "../../../../src/engine/kv/store/index/unsorted-keys.ts";
+import { ALL_KEYS, RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
+import { SegmentLoader } from "../../../../src/engine/kv/store/segment-loader.ts";
+import { paceOf } from "../stores.ts";
+
+function reloaded(store: RevisionStore, seed: number): RevisionStore {
+  const copy = new RevisionStore();
+  copy.index.leafKeys = 4;
+  copy.leases.grant(7n, 1);
+  copy.restoreRevisions(store.revision, 0);
+  const unsorted = new UnsortedKeys(copy.keys, store.history.length, seed);
+  for (const segment of store.segments.all()) {
+    const bytes = Buffer.alloc(segment.keys.size);
+    segment.keys.readInto(bytes, 0, bytes.length, 0);
+    expect(new SegmentLoader(copy, segment.info(), 2, unsorted).add(bytes)).toBe(bytes.length);
+  }
+  unsorted.sortInto(copy.index);
+  copy.restoreRevisions(store.revision, 0);
+  return copy;
+}
+
+function contentOf(store: RevisionStore, keys: readonly string[]): unknown {
+  const { revision, size, history, leases } = store;
+  const half = Math.ceil(revision / 2);
+  const changed: string[] = [];
+  store.index.visit(
+    ALL_KEYS,
+    Infinity,
+    false,
+    (id) => store.numberOf(id, "modRevision") < half || changed.push(store.keyOf(id)) > 0,
+    half,
+  );
+  return {
+    listed: [...store.versionsAt(ALL_KEYS, revision)].map((version) => version?.key),
+    found: keys.map((key) => [store.at(key, half)?.modRevision, store.count({ start: key, end: null })]),
+    sums: [size, history.byteLength, leases.get(7n)?.keys],
+    changed,
+  };
+}
+
+test("keys that are sorted after the last record give the same store as keys that are inserted one by one", () => {
+  const part = fc.constantFrom("\0", "\0\0\0\0", "a", "abcde", "\xff", "\x80");
+  const changes = fc.array(
+    fc.array(part, { maxLength: 4 }).map((parts) => parts.join("")),
+    { maxLength: 120, size: "max" },
+  );
+  const property = fc.property(changes, fc.integer(), (keys, seed) => {
+    const store = new RevisionStore();
+    store.leases.grant(7n, 1);
+    for (const [at, key] of keys.entries()) {
+      store.put(key, "", at % 3 === 0 ? 7n : NO_LEASE);
+      store.commit();
+      if (at % 4 === 0) complete(store.deleteRange(singleKey(key), paceOf(store), () => {}));
+      store.commit();
+    }
+    expect(contentOf(reloaded(store, seed), keys)).toEqual(contentOf(store, keys));
+  });
+  fc.assert(property, { numRuns: 25 });
+});
