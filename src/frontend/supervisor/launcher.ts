@@ -56,8 +56,15 @@ const LATE_OPTIMISING: Readonly<Record<string, string>> = {
   BUN_JSC_thresholdForOptimizeSoon: "30000",
 };
 
+/**
+ * With a whole core, it begins eight times as early as usual. The path of a call has hundreds of functions, and is more than twice as slow
+ * until they are optimised.
+ */
+const EARLY_OPTIMISING: Readonly<Record<string, string>> = { BUN_JSC_thresholdForOptimizeAfterWarmUp: "120" };
+
 /** Returns the environment variables of a server with a CPU quota of so many cores. */
 export function serverEnvironment(cores: number = cgroupCores()): Readonly<Record<string, string>> {
+  if (cores >= 1) return { ...SERVER_ENVIRONMENT, ...EARLY_OPTIMISING };
   return cores <= STARVED_CORES ? { ...SERVER_ENVIRONMENT, ...LATE_OPTIMISING } : SERVER_ENVIRONMENT;
 }
 
