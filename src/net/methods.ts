@@ -88,7 +88,7 @@ const SERVICES: Readonly<Record<string, Readonly<Record<string, MethodRow>>>> = 
     HashState: { rights: "raft", peer: "urgent" },
     FetchValues: { rights: "raft", peer: "commands" },
     Forward: { rights: "raft", peer: "commands", hidesTimeout: true },
-    AskLeader: { rights: "raft", peer: "urgent" },
+    AskLeader: { rights: "raft", peer: "urgent", hidesTimeout: true },
     Bootstrap: { rights: "raft", peer: "queued" },
     ReadFile: { rights: "raft", peer: "queued" },
     Publish: { rights: "raft", peer: "queued" },

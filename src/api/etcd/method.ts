@@ -2,10 +2,8 @@
 import { followed } from "../load/long-answers.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { MessageCursor } from "../../base/protobuf/message-cursor.ts";
-import { frameMessage } from "../../net/grpc/message.ts";
 import type { LongMessage, Method, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { callErrorOf, GrpcError, STATUS } from "../../net/grpc/status.ts";
-import type { ServerStream } from "../../net/grpc/server/streaming-method.ts";
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import { unary, type AnswerSize } from "../../net/grpc/server/unary-method.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
@@ -93,31 +91,6 @@ function succeed(call: ServerCall, message: Buffer | LongMessage): void {
 
 function* piecesOf(message: Buffer): Generator<Buffer> {
   for (let at = 0; at < message.length; at += PIECE_BYTES) yield message.subarray(at, at + PIECE_BYTES);
-}
-
-/** How many messages of one stream are served at a time. */
-const MAX_IN_FLIGHT = 1000;
-
-/** Serves each message of a stream as if it were a call of its own, and answers in order. Rejects with GrpcError. */
-export function answerInOrder(
-  stream: ServerStream,
-  serve: (request: Buffer) => Promise<Buffer>,
-): Promise<void> {
-  const failed = Promise.withResolvers<never>();
-  const answerAll = async (): Promise<void> => {
-    let answered = Promise.resolve();
-    let count = 0;
-    for await (const request of stream) {
-      answered = Promise.all([serve(request), answered]).then(([response]) => {
-        return stream.send(frameMessage(response));
-      });
-      answered.catch(failed.reject);
-      count += 1;
-      if (count % MAX_IN_FLIGHT === 0) await answered;
-    }
-    await answered;
-  };
-  return Promise.race([answerAll(), failed.promise]);
 }
 
 /** Throws GrpcError if the request is malformed or contradicts itself. */

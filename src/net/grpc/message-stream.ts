@@ -2,7 +2,7 @@ import type { Content } from "./http2/stream.ts";
 import type { GrpcError } from "./status.ts";
 
 /** What a received message takes in memory beside its bytes. */
-const MESSAGE_BYTES = 128;
+export const MESSAGE_BYTES = 128;
 
 /** What ServerCall and ClientCall have in common. */
 export interface StreamingCall {

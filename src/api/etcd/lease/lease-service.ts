@@ -2,7 +2,7 @@
 import { integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import type { Method, ServerCall } from "../../../net/grpc/server/server-call.ts";
-import { streaming } from "../../../net/grpc/server/streaming-method.ts";
+import { answering } from "../../../net/grpc/server/answering-method.ts";
 import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
 import { Pace, sortedInSteps, type Steps } from "../../../engine/kv/steps.ts";
 import { LEASE_KEEP_ALIVE_REQUEST, LEASE_KEEP_ALIVE_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
@@ -15,7 +15,7 @@ import { GRANT, grantLease } from "./lease-grant.ts";
 import { RenewalGathering } from "./renewal-gathering.ts";
 import { inSteps } from "../long-range.ts";
 import { PIECE_KEYS } from "../long-result.ts";
-import { answerInOrder, decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
+import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
 
 const REVOKE = "/etcdserverpb.Lease/LeaseRevoke";
 const KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive";
@@ -152,12 +152,9 @@ function keepAlive(context: EtcdContext): Method {
     throw etcdError("request timed out");
   };
   const gathering = new RenewalGathering(context.clock);
-  return streaming((stream) => {
-    const renewals = answerInOrder(
-      stream,
-      gathering.of((request) => renew(request, stream.call)),
-    );
-    return Promise.race([renewals, lossOfLeader(context, stream.call)]);
+  return answering((call, fail) => {
+    lossOfLeader(context, call).catch(fail);
+    return gathering.of((request) => renew(request, call));
   }, context.queue);
 }
 

@@ -1,0 +1,132 @@
+/**
+ * Streams in which each message gets one answer. Many of them carry a single message, and `streaming` would cost more than serving
+ * that.
+ */
+import { frameMessage } from "../message.ts";
+import { MESSAGE_BYTES } from "../message-stream.ts";
+import { CALL_BYTES, type CallHandler, type Method, type ServerCall } from "./server-call.ts";
+import { callErrorOf, GrpcError, STATUS } from "../status.ts";
+import type { Task, TurnQueue } from "./turn-queue.ts";
+
+/** How many messages of one stream are served at a time. */
+const MAX_IN_FLIGHT = 1000;
+
+const CANCELLED = new GrpcError(STATUS.cancelled, "the call was cancelled");
+
+/** Resolves to the answer. A rejection with GrpcError ends the call; any other one is a bug, and ends the process. */
+export type ServeMessage = (request: Buffer) => Promise<Buffer>;
+
+/**
+ * Returns a method that serves each message as if it were a call of its own, and answers in order. `begin` is called for each
+ * stream. It may end the stream later with `fail`, which takes what ServeMessage rejects with.
+ */
+export function answering(
+  begin: (call: ServerCall, fail: (error: unknown) => void) => ServeMessage,
+  turns: TurnQueue,
+): Method {
+  return (call) => new AnsweredStream(call, begin, turns);
+}
+
+class AnsweredStream implements CallHandler, Task {
+  readonly #call: ServerCall;
+  readonly #serve: ServeMessage;
+  readonly #turns: TurnQueue;
+  readonly #deadline: { cancel(): void } | null;
+  /** Messages, and how many of them are served or answered. */
+  #requests: Buffer[] = [];
+  #begun = 0;
+  /** For the messages that are served, in their order. */
+  readonly #answers: { response: Buffer | null }[] = [];
+  #isQueued = false;
+  #hasEnded = false;
+
+  constructor(call: ServerCall, begin: Parameters<typeof answering>[0], turns: TurnQueue) {
+    this.#call = call;
+    this.#turns = turns;
+    const { remainingMs } = call;
+    this.#deadline = remainingMs === null ? null : turns.clock.setTimer(remainingMs, () => this.#expire());
+    call.beginWork();
+    this.#serve = begin(call, this.#fail);
+  }
+
+  message(message: Buffer): void {
+    const call = this.#call;
+    if (call.isOver) return;
+    if (message.length <= CALL_BYTES) call.request ??= message;
+    call.hold(message.length + MESSAGE_BYTES);
+    this.#requests.push(message);
+    this.#advance(false);
+  }
+
+  ended(): void {
+    this.#hasEnded = true;
+    this.#advance(false);
+  }
+
+  drained(): void {
+    this.#advance(false);
+  }
+
+  cancelled(): void {
+    this.#fail(CANCELLED);
+  }
+
+  run(): void {
+    this.#isQueued = false;
+    this.#advance(true);
+  }
+
+  /** The client may send more only when all its messages are being served, and they are served only while it reads. */
+  #advance(isOwnTurn: boolean): void {
+    const call = this.#call;
+    for (let hasTime = isOwnTurn; !call.isOver && !this.#isQueued; hasTime = false) {
+      const request = this.#requests[this.#begun];
+      if (request === undefined) return this.#awaitMore();
+      if (this.#answers.length >= MAX_IN_FLIGHT || !call.isDrained) return;
+      this.#isQueued = !hasTime && !this.#turns.hasTime;
+      if (this.#isQueued) this.#turns.add(this, call.connection);
+      else this.#begin(request);
+    }
+  }
+
+  #awaitMore(): void {
+    if (this.#begun > 0) this.#requests = [];
+    this.#begun = 0;
+    if (!this.#hasEnded) return this.#call.allowMore();
+    if (this.#answers.length > 0) return;
+    this.#deadline?.cancel();
+    this.#call.end();
+  }
+
+  #begin(request: Buffer): void {
+    const answer: { response: Buffer | null } = { response: null };
+    this.#begun += 1;
+    this.#answers.push(answer);
+    this.#serve(request).then((response) => {
+      answer.response = response;
+      return this.#send(request.length);
+    }, this.#fail);
+  }
+
+  #send(requestBytes: number): void {
+    if (this.#call.isOver) return;
+    this.#call.hold(-requestBytes - MESSAGE_BYTES);
+    for (let next = this.#answers[0]?.response; next; next = this.#answers[0]?.response) {
+      this.#answers.shift();
+      this.#call.send(frameMessage(next));
+    }
+    this.#advance(false);
+  }
+
+  #expire(): void {
+    this.#call.expire();
+    this.cancelled();
+  }
+
+  readonly #fail = (error: unknown): void => {
+    const known = callErrorOf(error);
+    if (known === null) throw error;
+    this.#deadline?.cancel();
+    this.#call.fail(known);
+  };
+}

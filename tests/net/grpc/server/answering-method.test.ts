@@ -1,0 +1,52 @@
+import { afterEach, expect, test } from "bun:test";
+import { ClientStream } from "../../../../src/net/grpc/client/client-stream.ts";
+import { frameMessage } from "../../../../src/net/grpc/message.ts";
+import { answering, type ServeMessage } from "../../../../src/net/grpc/server/answering-method.ts";
+import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
+import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
+import { newClient, closeAll, startServer } from "../serving.ts";
+
+const PATH = "/test.Service/Answer";
+
+afterEach(closeAll);
+
+/** Sends the texts on one stream, ends it, and resolves to the answers. */
+async function answersTo(texts: readonly string[], serve: ServeMessage): Promise<string[]> {
+  const { port } = await startServer({ [PATH]: answering(() => serve, new TurnQueue()) });
+  const stream = new ClientStream(newClient(port), PATH, { timeoutMs: 60_000 });
+  for (const text of texts) stream.call.send(frameMessage(Buffer.from(text)));
+  stream.call.finish();
+  return Array.fromAsync(stream, String);
+}
+
+test("answers keep the order of the messages, and at most 1,000 are served at a time", async () => {
+  const texts = Array.from({ length: 2500 }, (_, n) => `${n}`);
+  const waiting: (() => void)[] = [];
+  let [served, most] = [0, 0];
+  const answers = await answersTo(texts, (request) => {
+    const { promise, resolve } = Promise.withResolvers<Buffer>();
+    most = Math.max(
+      most,
+      waiting.push(() => resolve(request)),
+    );
+    served += 1;
+    if (waiting.length === 1000 || served === texts.length)
+      setImmediate(() =>
+        waiting
+          .splice(0)
+          .toReversed()
+          .map((answer) => answer()),
+      );
+    return promise;
+  });
+  expect([answers, most]).toEqual([texts, 1000]);
+});
+
+test("a stream without messages succeeds", async () => {
+  expect(await answersTo([], async (request) => request)).toEqual([]);
+});
+
+test("an error ends the stream with its status", async () => {
+  const answers = answersTo(["a"], () => Promise.reject(new GrpcError(STATUS.notFound, "no such thing")));
+  await expect(answers).rejects.toMatchObject({ status: STATUS.notFound });
+});
