@@ -4,12 +4,17 @@ import type { ShownVersion, StoreReader, VersionId, VersionView } from "./store-
 /** What a response shows of its versions. */
 export type Shown = "all" | "keysAndLeases" | "keys";
 
+/** The rows of a longer list have left the CPU's cache when they are shown. They are fetched so many at a time: a power of 2. */
+const MAX_CACHED = 4096;
+const PREFETCHED = 32;
+
 /** Live versions in a result. They take a number each, and can be read until the turn ends, or under a pin. */
 export class VersionList {
   readonly shown: Shown;
   readonly #store: StoreReader;
   readonly #ids: readonly VersionId[];
   #view: VersionView | null = null;
+  #prefetchedFrom = -1;
 
   constructor(store: StoreReader, ids: readonly VersionId[], shown: Shown = "all") {
     this.shown = shown;
@@ -27,7 +32,13 @@ export class VersionList {
 
   /** As `at`, but the next call overwrites the result. */
   view(position: number): ShownVersion {
-    return (this.#view ??= this.#store.newView()).show(this.#ids[position] as VersionId);
+    const view = (this.#view ??= this.#store.newView());
+    const start = position & -PREFETCHED;
+    if (start !== this.#prefetchedFrom && this.length > MAX_CACHED) {
+      view.prefetch(this.#ids, start, Math.min(start + PREFETCHED, this.length));
+      this.#prefetchedFrom = start;
+    }
+    return view.show(this.#ids[position] as VersionId);
   }
 
   /** Returns whether no value is longer. */

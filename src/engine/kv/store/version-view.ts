@@ -4,6 +4,8 @@ import { readValueOf, type Tables } from "./stored-version.ts";
 import { CREATE, KEY, LENGTH, MOD, VERSION, type VersionId } from "./version-table.ts";
 
 const NO_BYTES = Buffer.alloc(0);
+/** The compiler would drop reads whose result is not used. */
+const sink = new Int32Array(1);
 
 /** What a response needs of a version. */
 export interface ShownVersion extends Omit<KeyVersion, "key" | "value" | "valueChecksum"> {
@@ -38,6 +40,15 @@ export class VersionView implements ShownVersion {
     this.valueLength = versions.get(id, LENGTH);
     this.id = id;
     return this;
+  }
+
+  /** Has the CPU fetch the rows and keys of some versions. If they are scattered, short loops wait for all of them at once. */
+  prefetch(ids: readonly VersionId[], start: number, end: number): void {
+    const { keys, versions } = this.#tables;
+    let fetched = 0;
+    for (let at = start; at < end; at++) fetched ^= versions.touch(ids[at] as VersionId);
+    for (let at = start; at < end; at++) fetched ^= keys.touch(versions.get(ids[at] as VersionId, KEY));
+    sink[0] = fetched;
   }
 
   readValue(target: Buffer, at: number, isAlone = false): void {
