@@ -62,10 +62,14 @@ export function scaleTable(results: readonly ProgramResults[]): string {
 /** Returns the ratio of the medians, and the range of the ratios of single runs. */
 function ratioCells(ones: readonly number[], others: readonly number[], isMoreBetter: boolean): string[] {
   const ratio = (one: number, other: number): number => (isMoreBetter ? one / other : other / one);
-  const text = (value: number): string => (value > 0 && value < Infinity ? value.toFixed(2) : "-");
   const singles = ones.map((one, run) => ratio(one, others[run] ?? NaN));
-  const range = singles.length > 1 ? `${text(Math.min(...singles))} to ${text(Math.max(...singles))}` : "";
-  return [text(ratio(median(ones), median(others))), range];
+  const range =
+    singles.length > 1 ? [Math.min(...singles), Math.max(...singles)].map(ratioText).join(" to ") : "";
+  return [ratioText(ratio(median(ones), median(others))), range];
+}
+
+function ratioText(ratio: number): string {
+  return ratio > 0 && ratio < Infinity ? ratio.toFixed(2) : "-";
 }
 
 function median(values: readonly number[]): number {
