@@ -65,6 +65,8 @@ export class WriteRouting {
   #term: Term = 0;
   /** Nothing is sent before this entry is applied. */
   #rightsIndex: LogIndex = 0;
+  /** No write is late before this time. */
+  #checkAtMs = Infinity;
   #isPaused = false;
   #isStopped = false;
   #timer: Timer | null = null;
@@ -111,6 +113,7 @@ export class WriteRouting {
       };
       this.#writes.add(write);
       this.#queue.push(write);
+      this.#planCheck(writer);
       this.#setTimer();
       node.wake();
     });
@@ -260,12 +263,20 @@ export class WriteRouting {
     this.#timer = null;
     this.#isPaused = false;
     this.#requeue(this.#postponed.splice(0));
-    for (const write of this.#writes.all()) this.#endsIfLate(write, nowMs);
+    if (nowMs >= this.#checkAtMs) {
+      this.#checkAtMs = Infinity;
+      for (const write of this.#writes.all())
+        if (!this.#endsIfLate(write, nowMs)) this.#planCheck(write.writer);
+    }
     this.#queue = this.#queue.filter(({ isOver }) => !isOver);
     // A member that is far behind, or whose disk hangs, would keep every write that it has forwarded meanwhile.
     this.#committed = this.#committed.filter(([, batch]) => batch.some(({ isOver }) => !isOver));
     if (this.#writes.count > 0) this.#setTimer();
     if (this.#queue.length > 0) node.wake();
+  }
+
+  #planCheck({ deadlineMs, needsLeadership }: Writer): void {
+    this.#checkAtMs = needsLeadership === true ? -Infinity : Math.min(this.#checkAtMs, deadlineMs);
   }
 
   #endsIfLate(write: PendingWrite, nowMs: number): boolean {

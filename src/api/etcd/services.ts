@@ -80,12 +80,7 @@ export class EtcdServices {
   constructor(options: EtcdServicesOptions) {
     const { node, machine, capacity, members, routing, clock, queue, rights } = options;
     const { clusterId, longIds } = members.cluster;
-    const headers = new ResponseHeaders(
-      clusterId,
-      node.status().id,
-      () => node.status().currentTerm,
-      longIds,
-    );
+    const headers = new ResponseHeaders(clusterId, node.status().id, () => node.currentTerm, longIds);
     const hub = new WatchHub(machine, options.watchSliceBytes, queue);
     node.observe({ isWatched: () => hub.counts.inStep > 0 });
     const leaseClock = new LeaseClock(node, machine, options.leaseTime ?? clock);

@@ -195,6 +195,11 @@ export class Node {
     return this.#context.machine.get(key);
   }
 
+  /** Quicker than `status`. */
+  get currentTerm(): Term {
+    return this.#raft.currentTerm;
+  }
+
   get appliedIndex(): LogIndex {
     return this.#context.machine.appliedIndex;
   }

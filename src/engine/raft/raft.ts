@@ -362,6 +362,10 @@ export class Raft {
     return this.#state.configurations.at(index);
   }
 
+  get currentTerm(): Term {
+    return this.#state.currentTerm;
+  }
+
   status(): RaftStatus {
     const { id, role, currentTerm, votedFor, leaderId, commitIndex, log, durability } = this.#state;
     const { snapshot, abstains, configurations } = this.#state;
