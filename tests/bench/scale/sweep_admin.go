@@ -198,13 +198,18 @@ var memberCases = []sweepCase{
 		w.isSerial = true
 		return w
 	}},
-	// The learner never answers, so its promotion is refused. Each has another port, because etcd derives an id from the URL and the
+	// The learner closes each connection, so its promotion is refused. Each has another port, because etcd derives an id from the URL and the
 	// current second, and accepts no id twice.
 	{"add-promote-and-remove", func(s *subject) work {
-		return work{isSerial: true, call: func(int) {
+		return work{isSerial: true, maxCalls: 10, call: func(int) {
 			var added pb.MemberAddResponse
 			learner := must(net.Listen("tcp", "127.0.0.1:0"))
 			context.AfterFunc(s.ctx, func() { learner.Close() })
+			go func() {
+				for connection, err := learner.Accept(); err == nil; connection, err = learner.Accept() {
+					connection.Close()
+				}
+			}()
 			url := "http://" + learner.Addr().String()
 			s.ask("Cluster/MemberAdd", &pb.MemberAddRequest{PeerURLs: []string{url}, IsLearner: true}, &added)
 			s.expectRefusal("Cluster/MemberPromote", &pb.MemberPromoteRequest{ID: added.Member.ID}, "in sync with leader")
