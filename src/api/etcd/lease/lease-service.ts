@@ -30,6 +30,9 @@ const MAX_TTL_SECONDS = 9_000_000_000;
 const ASK_AGAIN = Buffer.alloc(0);
 const MAX_RENEWAL_ATTEMPTS = 3;
 
+/** The runtime sorts so many in a few milliseconds, three times as fast as the steps do. */
+const MAX_KEYS_SORTED_AT_ONCE = 20_000;
+
 const revokedId = fieldIn("LeaseRevokeRequest", "ID", NO_LEASE);
 const askedId = fieldIn("LeaseTimeToLiveRequest", "ID", NO_LEASE);
 const wantsKeys = fieldIn("LeaseTimeToLiveRequest", "keys", false);
@@ -69,11 +72,7 @@ function timeToLive({ machine, headers, access, leaseClock, queue }: EtcdContext
       grantedTTL: lease?.ttlSeconds ?? 0,
     });
     if (keys.length === 0) return times;
-    const sorted = await inSteps(
-      queue,
-      null,
-      sortedInSteps(keys, (a, b) => (a < b ? -1 : 1), new Pace(PIECE_KEYS)),
-    );
+    const sorted = await inSteps(queue, null, sortedKeys(keys));
     const pieces = await inSteps(
       queue,
       null,
@@ -88,6 +87,11 @@ function timeToLive({ machine, headers, access, leaseClock, queue }: EtcdContext
     const fields = await ask(call, request, needs);
     return Buffer.concat([headers.field(machine.revision), fields]);
   };
+}
+
+function* sortedKeys(keys: readonly string[]): Steps<string[]> {
+  if (keys.length <= MAX_KEYS_SORTED_AT_ONCE) return keys.toSorted();
+  return yield* sortedInSteps(keys, (a, b) => (a < b ? -1 : 1), new Pace(PIECE_KEYS));
 }
 
 /** Needs no quorum, as in etcd. */
