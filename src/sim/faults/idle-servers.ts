@@ -182,19 +182,31 @@ function checkCapacity(healed: HealedCluster): void {
 
 /**
  * Calls `find` again after a while if it finds anything, and returns what is still there in the end. The leader itself may have
- * written something just now, for example to end a lease, and a snapshot may be due.
+ * written something just now, for example to end a lease, and a snapshot may be due. A wait in which the stores shrink does not count:
+ * on a tight disk, each collection waits for the checkpoint of the last one.
  */
 function repeatWhileAny(
   healed: HealedCluster,
   find: (attempt: number) => readonly string[],
 ): readonly string[] {
   let found: readonly string[] = [];
-  for (let attempt = 0; attempt < MAX_ATTEMPTS; attempt += 1) {
+  let leastBytes = storedBytes(healed);
+  for (let attempt = 0, left = MAX_ATTEMPTS; left > 0; attempt += 1) {
     found = find(attempt);
     if (found.length === 0) break;
     healed.run(WAIT_US);
+    const bytes = storedBytes(healed);
+    if (bytes < leastBytes) leastBytes = bytes;
+    else left -= 1;
   }
   return found;
+}
+
+function storedBytes({ members }: HealedCluster): number {
+  const sizes = members.map(({ server: { state } }) =>
+    state.kind === "running" ? state.machine.store.segments.size : 0,
+  );
+  return sizes.reduce((sum, size) => sum + size, 0);
 }
 
 function refusedReads(healed: HealedCluster): readonly string[] {
