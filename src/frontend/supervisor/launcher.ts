@@ -40,7 +40,7 @@ export const SERVER_ENVIRONMENT: Readonly<Record<string, string>> = {
   BUN_JSC_smallHeapGrowthFactor: "1.4",
   BUN_JSC_heapGrowthMaxIncrease: "0.4",
   BUN_JSC_minEdenToOldGenerationRatio: "0.24",
-  BUN_JSC_largeHeapSize: "83886080",
+  BUN_JSC_largeHeapSize: "46137344",
   BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "800000",
   MIMALLOC_PURGE_DELAY: "3000",
   MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "3000",
