@@ -29,7 +29,7 @@ import { PendingWrites, type PendingWrite, type WriteOutcome, type Writer } from
 export const RETRY_MS = 20;
 
 const MAX_BATCH_WRITES = 256;
-const MAX_BATCH_BYTES = 1024 * 1024;
+const MAX_BATCH_BYTES = 256 * 1024;
 /** Messages to a near leader without a reply. For a distant one, see Pipeline. */
 const MAX_IN_FLIGHT = 4;
 /** Fewer writes wait for the reply to the last message, unless they fill one: a message costs as much as several writes. */

@@ -1,6 +1,6 @@
 /**
  * Three members share a narrow link. A large put and a snapshot must take at most 1.5 times what the link needs for their bytes, and
- * must not cost the leader its term. Needs `unshare`, `ip` and `tc`: the link is the loopback device of a new network namespace.
+ * must not cost the leader its term. Of more puts than the link can carry in time, the first ones must succeed. Needs `unshare`, `ip` and `tc`: the link is the loopback device of a new network namespace.
  * Clients use Unix sockets, so only the members' traffic crosses it.
  *
  *   bun tests/chaos/narrow-links.ts [CASE...]       RAFTKV_EXECUTABLE names another build, or etcd
@@ -25,11 +25,12 @@ interface Case {
   readonly electionMs: number;
 }
 
-const CASES: Readonly<Record<string, Case>> = {
-  put: { kind: "put", bytes: 1_400_000, mbits: 4, electionMs: 1000 },
-  forward: { kind: "forwarded put", bytes: 1_400_000, mbits: 4, electionMs: 1000 },
-  narrowest: { kind: "forwarded put", bytes: 500_000, mbits: 1, electionMs: 250 },
-  snapshot: { kind: "snapshot", bytes: 6_000_000, mbits: 2, electionMs: 1000 },
+const CASES: Readonly<Record<string, () => Promise<boolean>>> = {
+  put: () => run({ kind: "put", bytes: 1_400_000, mbits: 4, electionMs: 1000 }),
+  forward: () => run({ kind: "forwarded put", bytes: 1_400_000, mbits: 4, electionMs: 1000 }),
+  narrowest: () => run({ kind: "forwarded put", bytes: 500_000, mbits: 1, electionMs: 250 }),
+  snapshot: () => run({ kind: "snapshot", bytes: 6_000_000, mbits: 2, electionMs: 1000 }),
+  crowd,
 };
 
 interface Status {
@@ -54,6 +55,12 @@ class Cluster {
 
   async status(n: number): Promise<Status> {
     return (await this.#post(n, "maintenance/status", {})).json() as Promise<Status>;
+  }
+
+  async firstLeader(): Promise<number> {
+    await waitFor("a first put", () => this.put(0, "first", 10));
+    const statuses = await Promise.all(ALL.map((n) => this.status(n)));
+    return statuses.findIndex(({ header, leader }) => header.member_id === leader);
   }
 
   /** Resolves to whether the put was acknowledged. */
@@ -82,9 +89,7 @@ async function run({ kind, bytes, mbits, electionMs }: Case): Promise<boolean> {
   await using members = await EtcdMembers.create();
   const cluster = new Cluster(members, electionMs);
   const processes = await Promise.all(ALL.map((n) => cluster.start(n)));
-  await waitFor("a first put", () => cluster.put(0, "first", 10));
-  const statuses = await Promise.all(ALL.map((n) => cluster.status(n)));
-  const leader = statuses.findIndex(({ header, leader: id }) => header.member_id === id);
+  const leader = await cluster.firstLeader();
   const follower = (leader + 1) % ALL.length;
   if (kind === "snapshot") await leaveBehind(cluster, leader, processes[follower], bytes);
   const before = (await cluster.status(leader)).header;
@@ -128,6 +133,25 @@ async function run({ kind, bytes, mbits, electionMs }: Case): Promise<boolean> {
   return hasPassed;
 }
 
+/** Twelve puts at once need 10 s at 2 Mbit/s, and a call may wait for 7 s. If they leave in one batch, only the first one succeeds. */
+async function crowd(): Promise<boolean> {
+  await using members = await EtcdMembers.create();
+  const cluster = new Cluster(members, 1000);
+  await Promise.all(ALL.map((n) => cluster.start(n)));
+  const leader = await cluster.firstLeader();
+  await $`tc qdisc add dev lo root ${narrowQueue(2)}`;
+  const puts = await Promise.all(
+    Array.from({ length: 12 }, (_, n) => cluster.put(leader, `key${n}`, 100_000)),
+  );
+  await $`tc qdisc del dev lo root`;
+  const succeeded = puts.filter(Boolean).length;
+  const hasPassed = succeeded >= 5;
+  process.stdout.write(
+    `${hasPassed ? "ok" : "FAILED"}: ${succeeded} of 12 puts of 0.1 MB over 2 Mbit/s succeeded in time\n`,
+  );
+  return hasPassed;
+}
+
 /** Kills a follower, writes `bytes`, and waits until the leader has dropped its log. */
 async function leaveBehind(
   cluster: Cluster,
@@ -148,6 +172,6 @@ for (const name of process.argv.length > 2 ? process.argv.slice(2) : Object.keys
   const chosen = CASES[name];
   if (chosen === undefined)
     throw new Error(`there is no case "${name}": choose from ${Object.keys(CASES).join(", ")}`);
-  failures += Number(!(await run(chosen)));
+  failures += Number(!(await chosen()));
 }
 process.exit(failures === 0 ? 0 : 1);
