@@ -23,14 +23,8 @@ export interface HeaderList {
 
 const NO_BYTES: Buffer = Buffer.alloc(0);
 
-/** The index of ":path" in the static table. */
-const PATH_INDEX = 4;
-const MAX_KEPT_PATH_BYTES = 64;
-
 export class HeaderDecoder {
   readonly #table = new HeaderTable();
-  /** The last path that was not added to the table, and its bytes. Clients on nghttp2 repeat it in each call. */
-  #path: { readonly field: HeaderField; readonly bytes: Uint8Array } | null = null;
   readonly #maxListBytes: number;
   /** The block that is being decoded ends at `#end`. */
   #bytes = NO_BYTES;
@@ -75,30 +69,10 @@ export class HeaderDecoder {
     if (first >= 0x80) return this.#indexed(this.#integer(7));
     const isAdded = first >= 0x40;
     const nameIndex = this.#integer(isAdded ? 6 : 4);
-    if (nameIndex === PATH_INDEX && !isAdded) return this.#literalPath();
     const known = nameIndex === 0 ? null : this.#indexed(nameIndex);
     const field = new HeaderField(known?.name ?? this.#text(), this.#text(), known);
     if (isAdded) this.#table.add(field);
     return field;
-  }
-
-  #literalPath(): HeaderField {
-    const start = this.#at;
-    if (this.#path !== null && this.#skips(this.#path.bytes)) return this.#path.field;
-    const known = this.#indexed(PATH_INDEX);
-    const field = new HeaderField(known.name, this.#text(), known);
-    if (this.#at - start <= MAX_KEPT_PATH_BYTES)
-      this.#path = { field, bytes: new Uint8Array(this.#bytes.subarray(start, this.#at)) };
-    return field;
-  }
-
-  /** Goes past `expected` if the block continues with it. */
-  #skips(expected: Uint8Array): boolean {
-    const start = this.#at;
-    if (start + expected.length > this.#end) return false;
-    for (let at = 0; at < expected.length; at++) if (this.#bytes[start + at] !== expected[at]) return false;
-    this.#at = start + expected.length;
-    return true;
   }
 
   #indexed(index: number): HeaderField {

@@ -186,10 +186,3 @@ test("a header bomb is decoded without being kept", () => {
   expect(byteLength).toBeGreaterThan(40_000_000);
   expect(fields.length).toBeLessThan(5);
 });
-
-test("a path that is spelled out again is decoded anew as soon as it differs", () => {
-  const decoder = new HeaderDecoder(MAX_LIST_BYTES);
-  const paths = ["04 02 2f61", "04 02 2f61", "04 02 2f62", "04 03 2f6263", "14 02 2f62"];
-  expect(paths.map((hex) => decode(decoder, hex)[0]?.[1])).toEqual(["/a", "/a", "/b", "/bc", "/b"]);
-  expect(() => decoder.decode(Buffer.from("04022f62", "hex"), 0, 3)).toThrow(ConnectionError);
-});
