@@ -172,7 +172,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
     return new StoredVersion(this, id, key) as LiveVersion;
   }
 
-  placeOf(id: VersionId): number {
+  fileOrderOf(id: VersionId): number {
     return this.versions.get(id, SEGMENT) * 2 ** 16 + (this.versions.get(id, OFFSET) >>> 16);
   }
 

@@ -79,7 +79,7 @@ export interface StoreReader {
   /** For encoding many versions. */
   newView(): VersionView;
   /** Returns a number by which values that lie near each other on disk come together. Other members have other numbers. */
-  placeOf(id: VersionId): number;
+  fileOrderOf(id: VersionId): number;
   /** Reads one of many values into the beginning of `target`. Throws DamagedValue. */
   readValue(id: VersionId, target: Buffer): void;
   /** Throws DamagedValue if the value is known to be damaged. Reads nothing. */

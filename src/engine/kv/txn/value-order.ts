@@ -85,8 +85,8 @@ function* summariesOf(store: StoreReader, ids: readonly VersionId[], pace: Pace)
   const pivot = Buffer.allocUnsafe(store.numberOf(pivotId, "valueLength"));
   yield* patiently(() => store.readValue(pivotId, pivot));
   let value = Buffer.allocUnsafe(pivot.length);
-  const placeAt = (at: number): number => store.placeOf(ids[at] as VersionId);
-  const inFileOrder = ids.length < MANY ? null : yield* positionsByNumber(ids.length, placeAt, pace);
+  const fileOrderAt = (at: number): number => store.fileOrderOf(ids[at] as VersionId);
+  const inFileOrder = ids.length < MANY ? null : yield* positionsByNumber(ids.length, fileOrderAt, pace);
   for (let done = 0; done < ids.length;) {
     const at = inFileOrder?.[done] ?? done;
     const id = ids[at] as VersionId;
