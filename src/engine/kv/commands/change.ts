@@ -15,7 +15,8 @@ import type {
 import type { LeaseId } from "../key-version.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
 import { singleKey } from "../key-range.ts";
-import { sortedInSteps, type Steps } from "../steps.ts";
+import { sortedInSteps } from "../sorting.ts";
+import type { Steps } from "../steps.ts";
 import type { OperationResult } from "../txn/transaction.ts";
 import { runTransaction } from "../txn/transaction-run.ts";
 

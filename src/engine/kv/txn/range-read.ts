@@ -1,7 +1,8 @@
 /** Answers a range as etcd does: count, bounds, order, limit. A page in the order of the keys costs only its own keys. */
 import { onlyKeyOf } from "../key-range.ts";
 import type { Revision } from "../key-version.ts";
-import { positionsByNumber, type Pace, type Steps } from "../steps.ts";
+import { positionsByNumber } from "../sorting.ts";
+import type { Pace, Steps } from "../steps.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
 import { VersionList, type Shown } from "../store/version-list.ts";
 import type { RangeOperation, RangeResult } from "./transaction.ts";

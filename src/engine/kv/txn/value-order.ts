@@ -5,7 +5,8 @@
  * are read once, however long their common beginning is.
  */
 import { awaitable, patiently } from "../damaged-values.ts";
-import { BYTES_PER_KEY, positionsByNumber, sortedInSteps, type Pace, type Steps } from "../steps.ts";
+import { positionsByNumber, sortedInSteps } from "../sorting.ts";
+import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
 
 /** A summary has a rank, the next bytes in words of 4, and how many of those the value has: one more if it goes on. */

@@ -1,0 +1,92 @@
+/** Sorts that work in steps. */
+import type { Pace, Steps } from "./steps.ts";
+
+/** A sort handles so many items between two looks at the pace, at most. 8 take as long as a key. */
+const ITEMS_AT_ONCE = 256;
+
+/** Sorts by merging, a part in each step. Equal items keep their order. */
+export function* sortedInSteps<T>(
+  items: readonly T[],
+  order: (a: T, b: T) => number,
+  pace: Pace,
+): Steps<T[]> {
+  const { length } = items;
+  const atOnce = Math.min(ITEMS_AT_ONCE, 8 * pace.stepKeys);
+  let from = items.slice();
+  let to = items.slice();
+  let merged = 0;
+  for (let width = 1; width < length; width *= 2) {
+    for (let start = 0; start < length; start += 2 * width) {
+      const middle = Math.min(start + width, length);
+      const end = Math.min(middle + width, length);
+      const isInOrder = middle === end || order(from[middle - 1] as T, from[middle] as T) <= 0;
+      for (let at = start, left = start, right = middle; at < end; at++) {
+        const isLeft =
+          right === end || (left < middle && (isInOrder || order(from[left] as T, from[right] as T) <= 0));
+        to[at] = from[isLeft ? left++ : right++] as T;
+        if (++merged < atOnce) continue;
+        merged = 0;
+        if (pace.spend(atOnce / 8)) yield;
+      }
+    }
+    [from, to] = [to, from];
+  }
+  if (merged > 0 && pace.spend(merged / 8)) yield;
+  return from;
+}
+
+/** Of the radix sort. */
+const MAX_DIGIT_BITS = 11;
+
+/**
+ * Returns the positions from 0 to `count` - 1 in the order of their numbers, which are integers up to 2^53 apart. Equal ones keep
+ * their order. It is a radix sort, and asks for each number once.
+ */
+export function* positionsByNumber(
+  count: number,
+  numberAt: (position: number) => number,
+  pace: Pace,
+): Steps<Uint32Array> {
+  const numbers = new Float64Array(count);
+  const digits = new Uint16Array(count);
+  let [from, to] = [new Uint32Array(count), new Uint32Array(count)];
+  let [lowest, highest] = [Infinity, -Infinity];
+  yield* inParts(count, pace, (start, end) => {
+    for (let at = start; at < end; at++) {
+      const number = (numbers[at] = numberAt(at));
+      if (number < lowest) lowest = number;
+      if (number > highest) highest = number;
+      from[at] = at;
+    }
+  });
+  const radix = 1 << Math.min(MAX_DIGIT_BITS, 32 - Math.clz32(count));
+  for (let unit = 1; unit <= highest - lowest; unit *= radix) {
+    const places = new Uint32Array(radix + 1);
+    yield* inParts(count, pace, (start, end) => {
+      for (let at = start; at < end; at++) {
+        const units = Math.floor(((numbers[at] as number) - lowest) / unit);
+        const digit = (digits[at] = units - radix * Math.floor(units / radix));
+        (places[digit + 1] as number)++;
+      }
+    });
+    for (let digit = 1; digit < radix; digit++) (places[digit] as number) += places[digit - 1] as number;
+    yield* inParts(count, pace, (start, end) => {
+      for (let at = start; at < end; at++) {
+        const position = from[at] as number;
+        to[(places[digits[position] as number] as number)++] = position;
+      }
+    });
+    [from, to] = [to, from];
+  }
+  return from;
+}
+
+/** Does light work on the items from 0 to `count` - 1, some at a time. */
+function* inParts(count: number, pace: Pace, work: (start: number, end: number) => void): Steps<void> {
+  const atOnce = Math.min(ITEMS_AT_ONCE, 8 * pace.stepKeys);
+  for (let start = 0; start < count; start += atOnce) {
+    const end = Math.min(count, start + atOnce);
+    work(start, end);
+    if (pace.spend((end - start) / 8)) yield;
+  }
+}
