@@ -11,16 +11,6 @@ import { FORMAT } from "./server-files.ts";
 /** For each cluster version above the first, the first entry or the snapshot that has reached it. */
 export type RaisedAt = readonly LogIndex[];
 
-/** Spares the decoding of nearly all other commands. */
-const HINT = Buffer.from('"kind":"version"');
-
-/** In a longer command, skipping from field to field is quicker than searching. */
-const MAX_SEARCHED_BYTES = 1024;
-
-function mayRaise(command: Buffer): boolean {
-  return command.length > MAX_SEARCHED_BYTES ? mayChangeClusterInfo(command) : command.includes(HINT);
-}
-
 export function formatOf(version: number): number {
   return FORMAT + version - FIRST_VERSION;
 }
@@ -50,7 +40,7 @@ export function raisedAtAfter(
     after = kept.length === 0 ? undefined : kept;
   }
   for (const { index, payload } of entries) {
-    if (payload.kind !== "command" || !mayRaise(payload.command)) continue;
+    if (payload.kind !== "command" || !mayChangeClusterInfo(payload.command)) continue;
     const command = decodeCommand(payload.command);
     if (command.kind === "clusterInfo" && command.change.kind === "version")
       after = raisedTo(command.change.version, index, after);
