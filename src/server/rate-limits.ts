@@ -27,7 +27,7 @@ export function rateLimits(
   const others = (): readonly string[] =>
     node.status().configuration.flatMap((member) => (member.id === id ? [] : [addresses.reached(member)]));
   const reports = new RateReports({ clusterId, id, dialer: trust.asServer, others });
-  const rates = new Rates({ clock: systemClock, tally, tell: (uses) => reports.tell(uses) });
+  const rates = new Rates({ id, clock: systemClock, tally, tell: (uses) => reports.tell(uses) });
   const gate = new RateGate({ rates, demands: demands(machine, requestLimits), rights, clock: systemClock });
   const follow = (): void => rates.follow(machine.clusterInfo.limits);
   tally.rateUse = (limit, rate) => rates.useOf(limit, rate);

@@ -16,6 +16,10 @@ const OVERTAKING_MS = 150;
 /** A call that takes more of the allowance overtakes none. Otherwise each member would let one pass at the same moment. */
 const LARGE_CALL_MS = 100;
 
+/** Calls of so many bytes keep a distance, also in a burst: together they would hold up other clients. It is half their share of the rate. */
+const SPACED_BYTES = 256 * 1024;
+const MAX_SPACE_MS = 25;
+
 /** What a member has said of its waiting calls counts for so long. */
 const REPORT_LIFE_MS = 300;
 
@@ -42,13 +46,20 @@ export interface RateUse {
   readonly waitedMs?: number | undefined;
 }
 
+export interface QueueMember {
+  readonly id: number;
+  readonly clock: Clock;
+}
+
 export class RateQueue {
   readonly rate: Rate;
   #limit: Limit;
+  readonly #id: number;
   readonly #clock: Clock;
   readonly #onNews: () => void;
   #allowance: number;
   #grownAtMs: number;
+  #spacedUntilMs = 0;
   readonly #waiters = new Set<Waiter>();
   /** The first waiting call of each other member. */
   readonly #elsewhere = new Map<number, { readonly sinceMs: number; readonly untilMs: number }>();
@@ -63,9 +74,10 @@ export class RateQueue {
   #isRemoved = false;
 
   /** `onNews` is called when `report` has something to say. */
-  constructor(limit: Limit, rate: Rate, clock: Clock, onNews: () => void) {
+  constructor(limit: Limit, rate: Rate, { id, clock }: QueueMember, onNews: () => void) {
     this.#limit = limit;
     this.rate = rate;
+    this.#id = id;
     this.#clock = clock;
     this.#onNews = onNews;
     this.#allowance = BURST_MS * this.#perMs;
@@ -123,6 +135,8 @@ export class RateQueue {
   spend(amount: number): void {
     this.#subtract(amount);
     this.count(amount);
+    if (amount >= SPACED_BYTES)
+      this.#spacedUntilMs = this.#grownAtMs + Math.min(MAX_SPACE_MS, this.durationOf(amount) / 2);
     this.#unreported += amount;
     this.#onNews();
     if (amount < 0) this.#wakeIn(0);
@@ -179,8 +193,10 @@ export class RateQueue {
   #delayOf({ amount, sinceMs }: Waiter): number {
     const nowMs = this.#clock.nowMs();
     this.#subtract(0);
-    if (this.#allowance <= 0) return Math.max(1, -this.#allowance / this.#perMs);
+    const lackMs = this.#leftToOthersMs(nowMs) - this.#allowance / this.#perMs;
+    if (lackMs >= 0) return Math.max(1, lackMs);
     if (this.#limit.isDryRun) return 0;
+    if (nowMs < this.#spacedUntilMs) return this.#spacedUntilMs - nowMs;
     const slackMs = this.durationOf(amount) > LARGE_CALL_MS ? 0 : OVERTAKING_MS;
     for (const other of this.#elsewhere.values())
       if (other.untilMs > nowMs && other.sinceMs + slackMs < sinceMs) return other.untilMs - nowMs;
@@ -190,6 +206,20 @@ export class RateQueue {
     return this.#unmeasured.size < (this.#lastAnswerBytes === null ? 1 : MAX_UNMEASURED)
       ? 0
       : untilMs - nowMs;
+  }
+
+  /**
+   * Returns how much of the allowance is left to members with lower ids at which calls wait. Without it, all would spend the same
+   * allowance at the same moment, and their calls would pass in waves.
+   */
+  #leftToOthersMs(nowMs: number): number {
+    let [waiting, lower] = [1, 0];
+    for (const [id, { untilMs }] of this.#elsewhere) {
+      if (untilMs <= nowMs) continue;
+      waiting += 1;
+      if (id < this.#id) lower += 1;
+    }
+    return (BURST_MS * lower) / waiting;
   }
 
   /** Calls pass only from a timer, and so never in the middle of other work. */

@@ -2,11 +2,10 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import { keysWithPrefix, type KeyRange } from "../../engine/kv/key-range.ts";
 import { RATES, subjectId, type Limit, type Rate } from "../../engine/kv/limits.ts";
-import type { Clock } from "../../engine/node/clock.ts";
 import { amountOf, type Demand } from "./call-demand.ts";
 import type { LimitTally } from "./limit-tally.ts";
 import { Passage, type Charge } from "./passage.ts";
-import { RateQueue, type RateUse } from "./rate-queue.ts";
+import { RateQueue, type QueueMember, type RateUse } from "./rate-queue.ts";
 
 /** The least time between two reports. A member whose rates have no calls sends none. */
 const REPORT_MS = 50;
@@ -16,8 +15,7 @@ export interface NamedUse extends RateUse {
   readonly name: ByteString;
 }
 
-export interface RatesParts {
-  readonly clock: Clock;
+export interface RatesParts extends QueueMember {
   readonly tally: Pick<LimitTally, "reached">;
   /** Sends a report to the other members. It may be lost. */
   readonly tell: (uses: readonly NamedUse[]) => void;
@@ -57,7 +55,7 @@ export class Rates {
       for (const rate of RATES.filter((each) => limit[each] !== undefined)) {
         const name = nameOf(limit, rate);
         const queue =
-          former.get(name)?.queue ?? new RateQueue(limit, rate, this.#parts.clock, () => this.#reportSoon());
+          former.get(name)?.queue ?? new RateQueue(limit, rate, this.#parts, () => this.#reportSoon());
         queue.change(limit);
         this.#byName.set(name, { queue, range });
       }

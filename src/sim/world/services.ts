@@ -122,7 +122,7 @@ export function startServices(
   });
   if (settings.leaseholders + settings.contenders > 0) etcd.start();
   // No reports about rates travel between the members, so each allows the whole rate.
-  const rates = new Rates({ clock, tally: etcd.limitTally, tell: () => {} });
+  const rates = new Rates({ id, clock, tally: etcd.limitTally, tell: () => {} });
   const follow = (): void => rates.follow(machine.clusterInfo.limits);
   follow();
   engine.onApplied(follow);

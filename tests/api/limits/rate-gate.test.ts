@@ -28,7 +28,7 @@ function putOf(key: string, valueBytes = 1): Buffer {
 
 async function gated() {
   const clock = new VirtualClock();
-  const rates = new Rates({ clock, tally: { reached: () => {} }, tell: () => {} });
+  const rates = new Rates({ id: 0, clock, tally: { reached: () => {} }, tell: () => {} });
   rates.follow([{ scope: "prefix", name: "/a/", writesPerSecond: 1, isDryRun: false }]);
   const gate = new RateGate({
     rates,

@@ -17,6 +17,7 @@ function clusterWith(numbers: Partial<Limit>) {
   const members: Rates[] = [0, 1, 2].map(
     (id) =>
       new Rates({
+        id,
         clock,
         tally,
         tell: (uses) => {
@@ -70,6 +71,14 @@ test.each([
   flood(ids, access, 1_000_000);
   expect(Math.abs((await servedIn(seconds * 1000)) / expected - 1)).toBeLessThan(0.1);
   for (const id of ids) expect(state.served[id]).toBeGreaterThan(expected / ids.length / 2);
+});
+
+test("Q3: floods of large lists at all members pass evenly, and not in waves", async () => {
+  const { flood, servedIn } = clusterWith({ readBytesPerSecond: 20_000_000 });
+  flood([0, 1, 2], LIST, 1_000_000);
+  expect(await servedIn(20)).toBe(3);
+  await servedIn(1000);
+  for (let span = 0; span < 200; span++) expect(await servedIn(20)).toBeLessThan(3);
 });
 
 test("Q3: the others get the whole rate when a member is down", async () => {
