@@ -1,15 +1,17 @@
 /** The entries of etcd's bucket "key": every version that a readable revision needs, in the order of their revisions. */
 import { assert } from "../base/assert.ts";
-import type { ByteString } from "../base/byte-string.ts";
+import { byteStringOf, type ByteString } from "../base/byte-string.ts";
 import { encodeMessage, MessageWriter } from "../base/protobuf/message-writer.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
-import { keyValueBytes, writeVersion } from "../engine/kv/txn/result-codec.ts";
+import { keyValueBytes, writeKeyValue } from "../engine/kv/txn/result-codec.ts";
 import type { FrozenStore } from "../engine/kv/store/frozen-store.ts";
-import type { ShownVersion, VersionId, VersionView } from "../engine/kv/store/store-reader.ts";
+import type { VersionId, VersionView } from "../engine/kv/store/store-reader.ts";
 import type { Entry } from "./bbolt/tree-layout.ts";
 import { REVISION_BYTES, REVISION_SEPARATOR, TOMBSTONE } from "./schema.ts";
 
-const writer = new MessageWriter();
+const PREFETCHED = 32;
+
+const writer = new MessageWriter(0);
 
 export interface KeyEntry extends Entry {
   readonly revision: Revision;
@@ -21,14 +23,19 @@ export interface KeyEntry extends Entry {
 export function* keyEntries(store: FrozenStore, base: Uint32Array): Generator<KeyEntry, void, void> {
   const view = store.newView();
   let [revision, sub] = [0, 0];
-  const nextEntry = (version: ShownVersion, key: ByteString): KeyEntry => {
+  const nextEntry = (id: VersionId): KeyEntry => {
+    const version = view.show(id);
     sub = version.modRevision === revision ? sub + 1 : 0;
     revision = version.modRevision;
-    return version.version === 0 ? deletionEntry(key, revision, sub) : new PutEntry(view, version, sub);
+    return version.version === 0
+      ? deletionEntry(byteStringOf(version.key), revision, sub)
+      : new PutEntry(view, sub);
   };
-  // The base has no deletions.
-  for (let at = 0; at < base.length; at++) yield nextEntry(view.show(base[at] as VersionId), "");
-  for (const version of store.changes()) yield nextEntry(version, version.key);
+  for (let at = 0; at < base.length; at++) {
+    if (at % PREFETCHED === 0) view.prefetch(base, at, Math.min(at + PREFETCHED, base.length));
+    yield nextEntry(base[at] as VersionId);
+  }
+  for (const id of store.changeIds()) yield nextEntry(id);
   // After a bump, no change has the present revision. But etcdutl reports and bumps the revision of the last entry. No client
   // can read or watch the empty key.
   if (store.revision > Math.max(1, revision)) yield deletionEntry("", store.revision, 0);
@@ -50,10 +57,11 @@ class PutEntry implements KeyEntry {
   readonly #view: VersionView;
   readonly #sub: number;
 
-  constructor(view: VersionView, version: ShownVersion, sub: number) {
-    this.valueBytes = keyValueBytes(version);
-    this.revision = version.modRevision;
-    this.id = version.id;
+  /** `view` shows the version now, and others later. */
+  constructor(view: VersionView, sub: number) {
+    this.valueBytes = keyValueBytes(view);
+    this.revision = view.modRevision;
+    this.id = view.id;
     this.#view = view;
     this.#sub = sub;
   }
@@ -64,12 +72,10 @@ class PutEntry implements KeyEntry {
 
   /** Throws RaftKvError if the value is damaged. */
   writeValue(target: Buffer, at: number): void {
-    writer.clear();
     const version = this.#view.show(this.id);
     assert(version.modRevision === this.revision, "a version is read before it is freed");
-    writeVersion(writer, 1, version);
-    // Without the tag and the length of the field.
-    writer.buffer.copy(target, at, writer.buffer.length - this.valueBytes);
+    writer.moveTo(target, at + this.valueBytes);
+    writeKeyValue(writer, version, "all", false);
   }
 }
 

@@ -1,13 +1,18 @@
 /** The number of etcd's HashKV: a CRC-32C of the bucket "key", as a snapshot of this store has it. */
-import { crc32c } from "../base/crc/crc32c.ts";
+import { crc32c, crc32cInPlace } from "../base/crc/crc32c.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
 import { BYTES_PER_KEY, type Pace, type Steps } from "../engine/kv/steps.ts";
-import { patiently } from "../engine/kv/damaged-values.ts";
+import { awaitable } from "../engine/kv/damaged-values.ts";
 import { ALL_KEYS } from "../engine/kv/store/revision-store.ts";
 import type { StoreReader, VersionId } from "../engine/kv/store/store-reader.ts";
+import type { FrozenStore } from "../engine/kv/store/frozen-store.ts";
+import type { Entry } from "./bbolt/tree-layout.ts";
 import { keyEntries } from "./key-entries.ts";
 import { BUCKETS } from "./schema.ts";
+
+const FIRST_RUN_BYTES = 8 * 1024;
+const MAX_RUN_BYTES = 512 * 1024;
 
 /**
  * Hashes the changes up to a revision, which must be readable in the first step. Of those up to the compacted revision, etcd takes
@@ -17,46 +22,74 @@ export function* keyHash(machine: StateReader, revision: Revision, pace: Pace): 
   const { store } = machine;
   const frozen = machine.freezeStore();
   try {
-    const present = frozen.compactedRevision > 0 ? yield* presentAt(store, revision, pace) : null;
-    const isKept = (id: VersionId | null): boolean => id !== null && (present?.(id) ?? true);
-    let hash = crc32c(Buffer.from(BUCKETS.key));
-    let bytes = Buffer.allocUnsafe(0);
-    for (const entry of keyEntries(frozen, yield* frozen.baseVersions(pace))) {
+    const { compactedRevision } = frozen;
+    const hasKeys = compactedRevision > 0 && (yield* store.countAt(ALL_KEYS, revision, pace)) > 0;
+    const isReplaced = yield* replacedUpTo(store, frozen, hasKeys ? revision : 0, pace);
+    const entries = keyEntries(frozen, yield* frozen.baseVersions(pace));
+    const hash = new EntryHash();
+    for (const entry of entries) {
       if (entry.revision > revision) break;
-      const length = entry.keyBytes + entry.valueBytes;
-      if (entry.revision > frozen.compactedRevision || isKept(entry.id)) {
-        if (length > bytes.length) bytes = Buffer.allocUnsafe(2 * length);
-        entry.writeKey(bytes, 0);
-        const target = bytes;
-        yield* patiently(() => entry.writeValue(target, entry.keyBytes));
-        hash = crc32c(bytes.subarray(0, length), hash);
+      const isKept = entry.revision > compactedRevision || (entry.id !== null && !isReplaced(entry.id));
+      for (let isAdded = !isKept; !isAdded;) {
+        try {
+          hash.add(entry);
+          isAdded = true;
+        } catch (error) {
+          yield awaitable(error);
+        }
       }
-      if (pace.spend(2 + (2 * length) / BYTES_PER_KEY)) yield;
+      if (pace.spend((1 + entry.valueBytes / BYTES_PER_KEY) / 8)) yield;
     }
-    return hash;
+    return hash.sum();
   } finally {
     frozen.release();
   }
 }
 
-/**
- * Returns a function that tells the versions that a revision has; null if it has no keys. One pass in the
- * order of the keys costs a tenth of a search for each.
- */
-function* presentAt(
+/** Gathers entries, because long runs of bytes are hashed much faster. */
+class EntryHash {
+  #hash = crc32c(Buffer.from(BUCKETS.key));
+  #bytes = Buffer.allocUnsafeSlow(FIRST_RUN_BYTES);
+  #used = 0;
+
+  /** Throws DamagedValue, and then adds nothing. */
+  add(entry: Entry): void {
+    const length = entry.keyBytes + entry.valueBytes;
+    if (this.#used + length > this.#bytes.length) {
+      this.sum();
+      const wanted = Math.max(length, Math.min(MAX_RUN_BYTES, 8 * this.#bytes.length));
+      if (wanted > this.#bytes.length) this.#bytes = Buffer.allocUnsafeSlow(wanted);
+    }
+    entry.writeKey(this.#bytes, this.#used);
+    entry.writeValue(this.#bytes, this.#used + entry.keyBytes);
+    this.#used += length;
+  }
+
+  sum(): number {
+    this.#hash = crc32cInPlace(this.#bytes.subarray(0, this.#used), this.#hash);
+    this.#used = 0;
+    return this.#hash;
+  }
+}
+
+/** Returns a function that tells the versions that the changes up to a revision have replaced. */
+function* replacedUpTo(
   store: StoreReader,
+  frozen: FrozenStore,
   revision: Revision,
   pace: Pace,
-): Steps<((id: VersionId) => boolean) | null> {
-  let bits = new Uint8Array(0);
-  yield* store.visitAt(ALL_KEYS, revision, false, pace, (id) => {
+): Steps<(id: VersionId) => boolean> {
+  let bits = new Uint8Array(1024);
+  for (const change of frozen.changeIds()) {
+    if (store.numberOf(change, "modRevision") > revision) break;
+    const id = store.formerIdOf(change) ?? 0;
     if (id >>> 3 >= bits.length) {
-      const larger = new Uint8Array(2 * (id >>> 3) + 1);
+      const larger = new Uint8Array(2 * (id >>> 3));
       larger.set(bits);
       bits = larger;
     }
     (bits[id >>> 3] as number) |= 1 << (id & 7);
-    return true;
-  });
-  return bits.length > 0 ? (id) => (((bits[id >>> 3] ?? 0) >> (id & 7)) & 1) === 1 : null;
+    if (pace.spend(1 / 8)) yield;
+  }
+  return (id) => id >>> 3 < bits.length && (((bits[id >>> 3] as number) >> (id & 7)) & 1) === 1;
 }

@@ -19,6 +19,28 @@ export function crc32c(bytes: Uint8Array, before: number = 0): number {
   return ~rest >>> 0;
 }
 
+/**
+ * x^5275 + x^4508 + x^2751 + 1 is a multiple of the polynomial, and so is its 32nd power. So a word can be cleared, and added to the
+ * words at these distances instead, without a change of the checksum.
+ */
+const [NEAR, MIDDLE, FAR] = [767, 2524, 5275];
+
+/** As `crc32c`, but overwrites the bytes, which must begin at a multiple of 4. For long ones, it takes a third of the time. */
+export function crc32cInPlace(bytes: Uint8Array, before: number): number {
+  const words = new Int32Array(bytes.buffer, bytes.byteOffset, bytes.length >>> 2);
+  const cleared = words.length - FAR;
+  if (cleared <= 0) return crc32c(bytes, before);
+  const view = new DataView(bytes.buffer, bytes.byteOffset, 4);
+  view.setInt32(0, view.getInt32(0, true) ^ ~before, true);
+  for (let at = 0; at < cleared; at++) {
+    const word = words[at] as number;
+    (words[at + NEAR] as number) ^= word;
+    (words[at + MIDDLE] as number) ^= word;
+    (words[at + FAR] as number) ^= word;
+  }
+  return crc32c(bytes.subarray(4 * cleared), ~0);
+}
+
 function effectOf(word: number, table: number): number {
   return (
     (TABLES[table + 768 + (word & 0xff)] as number) ^

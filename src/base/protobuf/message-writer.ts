@@ -53,6 +53,12 @@ export class MessageWriter {
     this.#start = this.#bytes.length;
   }
 
+  /** Writes into `target` from now on, before `end`. The caller knows that it has enough room. */
+  moveTo(target: Buffer, end: number): void {
+    this.#bytes = target;
+    this.#start = end;
+  }
+
   /** Returns a copy of what was written, after `freeBytes` that the caller must fill. */
   toBuffer(freeBytes: number): Buffer {
     const copy = Buffer.allocUnsafe(freeBytes + this.#bytes.length - this.#start);

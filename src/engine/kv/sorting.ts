@@ -82,7 +82,7 @@ export function* positionsByNumber(
 }
 
 /** Does light work on the items from 0 to `count` - 1, some at a time. */
-function* inParts(count: number, pace: Pace, work: (start: number, end: number) => void): Steps<void> {
+export function* inParts(count: number, pace: Pace, work: (start: number, end: number) => void): Steps<void> {
   const atOnce = Math.min(ITEMS_AT_ONCE, 8 * pace.stepKeys);
   for (let start = 0; start < count; start += atOnce) {
     const end = Math.min(count, start + atOnce);

@@ -60,7 +60,7 @@ export class TreeLayout {
     let leaf: Entry[] = [];
     let bytes = PAGE_HEADER_BYTES;
     for (const entry of entries) {
-      if (entry === null || this.#pace.spend(1)) yield null;
+      if (entry === null || this.#pace.spend(1 / 4)) yield null;
       if (entry === null) continue;
       const added = ELEMENT_BYTES + entry.keyBytes + entry.valueBytes;
       const empty = pagesFor(bytes) * PAGE_BYTES - bytes;

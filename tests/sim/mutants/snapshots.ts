@@ -124,8 +124,8 @@ export const snapshotMutants: readonly Mutant[] = [
     rule: "S4",
     what: "A snapshot contains values that were written while it was taken.",
     file: "src/engine/kv/store/frozen-store.ts",
-    find: "this.#store.history.between(this.compactedRevision, this.revision)",
-    replace: "this.#store.history.between(this.compactedRevision, Infinity)",
+    find: "this.#store.history.idsBetween(this.compactedRevision, this.revision)",
+    replace: "this.#store.history.idsBetween(this.compactedRevision, Infinity)",
     focus: { upgradeAtUs: NEVER_US },
   },
   {

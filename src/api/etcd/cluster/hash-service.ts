@@ -10,6 +10,7 @@ import { etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
 import { Pace } from "../../../engine/kv/steps.ts";
 import { ETCD_HASH_VERSION } from "../../../engine/kv/cluster-version.ts";
 import { earlierKeyHash } from "../../../engine/kv/legacy/key-hash.ts";
+import { indexHash } from "../../../engine/kv/state/index-hash.ts";
 import { keyHash } from "../../../etcd-files/key-hash.ts";
 
 /** How many keys are hashed in one step. */
@@ -26,7 +27,9 @@ const hash: Serve = async (context, _, call) => {
   const { access, machine, headers } = context;
   await access.local(call, NO_NEEDS);
   const { revision } = machine;
-  return headers.message(revision, "HashResponse", { hash: await hashAt(context, revision, call) });
+  return headers.message(revision, "HashResponse", {
+    hash: await hashAt(context, revision, call, indexHash),
+  });
 };
 
 const hashKv: Serve = async (context, request, call) => {
@@ -36,7 +39,7 @@ const hashKv: Serve = async (context, request, call) => {
   const revision = wanted > 0 ? wanted : machine.revision;
   const { compactedRevision } = machine.store;
   const fields = {
-    hash: await hashAt(context, revision, call),
+    hash: await hashAt(context, revision, call, keyHash),
     // Before the first compaction it is -1.
     compact_revision: compactedRevision || -1,
     hash_revision: revision,
@@ -48,9 +51,14 @@ const hashKv: Serve = async (context, request, call) => {
  * Resolves to the same number at all members that have the same compacted revision. The first step pins the store, and is taken
  * at once: a snapshot may replace the store in any later turn.
  */
-function hashAt({ machine, queue }: EtcdContext, revision: Revision, call: ServerCall): Promise<number> {
+function hashAt(
+  { machine, queue }: EtcdContext,
+  revision: Revision,
+  call: ServerCall,
+  hashOf: typeof keyHash,
+): Promise<number> {
   const refusal = revisionRefusal(machine.store, revision);
   if (refusal !== null) throw etcdError(REFUSALS[refusal]);
-  const hashOf = machine.clusterInfo.version >= ETCD_HASH_VERSION ? keyHash : earlierKeyHash;
-  return inSteps(queue, call, hashOf(machine, revision, new Pace(STEP, () => queue.clock.nowMs())));
+  const agreed = machine.clusterInfo.version >= ETCD_HASH_VERSION ? hashOf : earlierKeyHash;
+  return inSteps(queue, call, agreed(machine, revision, new Pace(STEP, () => queue.clock.nowMs())));
 }

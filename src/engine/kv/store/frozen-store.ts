@@ -1,13 +1,14 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import type { KeyVersion, LiveVersion, Revision } from "../key-version.ts";
 import type { Lease } from "../leases.ts";
+import { inParts } from "../sorting.ts";
 import type { Pace, Steps } from "../steps.ts";
 import type { GiveWay } from "./pins.ts";
 import { ALL_KEYS, type RevisionStore } from "./revision-store.ts";
 import { blockStartOf, StampBlock } from "./stamp-block.ts";
 import type { StampState } from "./stamps.ts";
 import type { SegmentInfo, ValueSegment } from "./value-segment.ts";
-import { MOD, type VersionId } from "./version-table.ts";
+import { MOD, type VersionId, type VersionTable } from "./version-table.ts";
 import type { VersionView } from "./version-view.ts";
 
 /** Of the radix sort by revision. */
@@ -89,8 +90,7 @@ export class FrozenStore {
     });
     ids = ids.subarray(0, count);
     for (let unit = 1; unit < end; unit *= RADIX) {
-      const digitOf = (id: VersionId): number => Math.floor(store.versions.wide(id, MOD) / unit) % RADIX;
-      ids = yield* sortedByDigit(ids, digitOf, pace);
+      ids = yield* sortedByDigit(store.versions, ids, unit, pace);
     }
     return ids;
   }
@@ -116,8 +116,8 @@ export class FrozenStore {
         note(this.#store.versions.wide(base[at] as VersionId, MOD));
         if (pace.spend(1)) yield;
       }
-      for (const { modRevision } of this.changes()) {
-        note(modRevision);
+      for (const id of this.changeIds()) {
+        note(this.#store.versions.wide(id, MOD));
         if (pace.spend(1)) yield;
       }
     }
@@ -132,7 +132,12 @@ export class FrozenStore {
 
   /** Returns all changes from the compacted revision on. */
   changes(): Iterable<KeyVersion> {
-    return this.#store.history.between(this.compactedRevision, this.revision);
+    return this.changeIds().map((id) => this.#store.version(id));
+  }
+
+  /** As `changes`, without creating the versions. */
+  changeIds(): Generator<VersionId, void, undefined> {
+    return this.#store.history.idsBetween(this.compactedRevision, this.revision);
   }
 
   /** Returns what a change has replaced. For the compacted revision only its own versions, whether the others are freed yet or not. */
@@ -149,22 +154,25 @@ function doubled(ids: Uint32Array): Uint32Array {
   return larger;
 }
 
-/** Ids with the same digit keep their order. */
+/** Sorts by the digit of the revisions that has the value `unit`. Ids with the same digit keep their order. */
 function* sortedByDigit(
+  versions: VersionTable,
   ids: Uint32Array,
-  digitOf: (id: VersionId) => number,
+  unit: number,
   pace: Pace,
 ): Steps<Uint32Array> {
+  const digits = new Uint16Array(ids.length);
   const places = new Uint32Array(RADIX + 1);
-  for (const id of ids) {
-    (places[digitOf(id) + 1] as number)++;
-    if (pace.spend(1 / 4)) yield;
-  }
+  yield* inParts(ids.length, pace, (start, end) => {
+    for (let at = start; at < end; at++)
+      digits[at] = (versions.wide(ids[at] as VersionId, MOD) / unit) & (RADIX - 1);
+    for (let at = start; at < end; at++) (places[(digits[at] as number) + 1] as number)++;
+  });
   for (let digit = 1; digit < RADIX; digit++) (places[digit] as number) += places[digit - 1] as number;
   const sorted = new Uint32Array(ids.length);
-  for (const id of ids) {
-    sorted[(places[digitOf(id)] as number)++] = id;
-    if (pace.spend(1 / 4)) yield;
-  }
+  yield* inParts(ids.length, pace, (start, end) => {
+    for (let at = start; at < end; at++)
+      sorted[(places[digits[at] as number] as number)++] = ids[at] as VersionId;
+  });
   return sorted;
 }

@@ -78,11 +78,16 @@ export class History {
   }
 
   /** Yields the changes of the revisions `first` to `last`. Those that are freed before they are read are left out. */
-  *between(first: Revision, last: Revision): Generator<KeyVersion, void, undefined> {
+  between(first: Revision, last: Revision): IteratorObject<KeyVersion> {
+    return this.idsBetween(first, last).map((id) => new StoredVersion(this.#tables, id));
+  }
+
+  /** As `between`, without creating the versions. */
+  *idsBetween(first: Revision, last: Revision): Generator<VersionId, void, undefined> {
     for (let change = this.firstFrom(first); ; change++) {
       change = Math.max(change, this.#start);
       if (change >= this.#end || this.revisionOf(change) > last) return;
-      yield new StoredVersion(this.#tables, this.idOf(change));
+      yield this.idOf(change);
     }
   }
 

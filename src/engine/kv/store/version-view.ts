@@ -43,12 +43,16 @@ export class VersionView implements ShownVersion {
   }
 
   /** Has the CPU fetch the rows and keys of some versions. If they are scattered, short loops wait for all of them at once. */
-  prefetch(ids: readonly VersionId[], start: number, end: number): void {
+  prefetch(ids: ArrayLike<VersionId>, start: number, end: number): void {
     const { keys, versions } = this.#tables;
     let fetched = 0;
     for (let at = start; at < end; at++) fetched ^= versions.touch(ids[at] as VersionId);
     for (let at = start; at < end; at++) fetched ^= keys.touch(versions.get(ids[at] as VersionId, KEY));
     sink[0] = fetched;
+  }
+
+  valueChecksum(): number {
+    return this.#tables.versions.checksum(this.id);
   }
 
   readValue(target: Buffer, at: number, isAlone = false): void {

@@ -109,7 +109,7 @@ export function encodeVersion(field: number, version: LiveVersion): Buffer {
   return writer.toBuffer(0);
 }
 
-/** Writes a KeyValue. Its value is read straight into the message. */
+/** Writes a field that is a KeyValue. */
 export function writeVersion(
   out: MessageWriter,
   field: number,
@@ -118,6 +118,17 @@ export function writeVersion(
   isAlone = false,
 ): void {
   const before = out.byteLength;
+  writeKeyValue(out, version, shown, isAlone);
+  out.beginField(field, before);
+}
+
+/** Writes the fields of a KeyValue. Its value is read straight into the message. */
+export function writeKeyValue(
+  out: MessageWriter,
+  version: ShownVersion,
+  shown: Shown,
+  isAlone: boolean,
+): void {
   if (shown !== "keys" && version.lease !== NO_LEASE) out.field(KEY_VALUE.lease, version.lease);
   if (shown === "all" && version.valueLength > 0) {
     const at = out.reserve(version.valueLength);
@@ -131,7 +142,6 @@ export function writeVersion(
   const { key } = version;
   if (typeof key === "string") out.field(KEY_VALUE.key, key);
   else out.rangeField(KEY_VALUE.key, key);
-  out.beginField(field, before);
 }
 
 /** Returns how many bytes `writeVersion` writes, for a field up to 15. */

@@ -1,0 +1,42 @@
+/** The number of the call Hash. That of etcd depends on the pages of its file, so only members of one program can compare it. */
+import { crc32 } from "node:zlib";
+import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
+import type { Revision } from "../key-version.ts";
+import type { StateReader } from "../state-reader.ts";
+import type { Pace, Steps } from "../steps.ts";
+import { ALL_KEYS } from "../store/revision-store.ts";
+import type { VersionId } from "../store/store-reader.ts";
+import { writeKeyValue } from "../txn/result-codec.ts";
+
+/** The rows of so many keys are fetched and hashed together. */
+const RUN_KEYS = 64;
+
+const writer = new MessageWriter();
+
+/** Hashes the keys of a revision, which must be readable in the first step. A value counts by its checksum, so none is read. */
+export function* indexHash({ store }: StateReader, revision: Revision, pace: Pace): Steps<number> {
+  const view = store.newView();
+  const run: VersionId[] = [];
+  let hash = crc32(String(revision));
+  const hashRun = (): boolean => {
+    writer.clear();
+    view.prefetch(run, 0, run.length);
+    for (const id of run) {
+      writeKeyValue(writer, view.show(id), "keysAndLeases", false);
+      const at = writer.reserve(4);
+      writer.buffer.writeUInt32LE(view.valueChecksum(), at);
+    }
+    hash = crc32(writer.buffer.subarray(writer.start), hash);
+    run.length = 0;
+    return true;
+  };
+  const release = store.pin(revision);
+  try {
+    yield* store.visitAt(ALL_KEYS, revision, false, pace, (id) => run.push(id) < RUN_KEYS || hashRun());
+    hashRun();
+  } finally {
+    release();
+  }
+  // Some clients take 0 for "no hash".
+  return hash || 1;
+}
