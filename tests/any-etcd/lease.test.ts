@@ -70,6 +70,16 @@ test("a short time is raised, and one that is too long refused", async () => {
 test("an unknown lease is no error when it is renewed or looked at, but when it is revoked or used", async () => {
   const id = await grant(60);
   expect(await keepAlive("404", id, "-404")).toEqual(["0", "60", "0"]);
+  const other = await grant(70);
+  expect(await keepAlive(id, other, "404", id, "0", other, id)).toEqual([
+    "60",
+    "70",
+    "0",
+    "60",
+    "0",
+    "70",
+    "60",
+  ]);
   expect(await timeToLive("404")).toEqual([-1, "0", []]);
   const unknown = "5 etcdserver: requested lease not found";
   expect(await failure(client.call("Lease/LeaseRevoke", { ID: 404 }))).toContain(unknown);

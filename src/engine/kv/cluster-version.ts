@@ -28,6 +28,9 @@ export const STAMPS_VERSION = 3;
 /** From here on, entries can set limits (limits.ts). */
 export const LIMITS_VERSION = 3;
 
+/** From here on, one question to the leader can renew several leases. */
+export const SHARED_RENEWALS_VERSION = 3;
+
 /** The highest cluster version that this program understands. */
 export const SUPPORTED_VERSION = 3;
 

@@ -76,7 +76,8 @@ export class LeaseClock {
 
   /** Keeps a lease from ending while its renewal waits for an answer. This promises nothing, so any leader may do it. */
   extend(id: LeaseId): void {
-    if (this.#leadingTerm() !== null) this.#beginAgain(id);
+    const term = this.#leadingTerm();
+    if (term !== null) this.#beginAgain(id, this.#presentTimes(term));
   }
 
   /**
@@ -84,15 +85,14 @@ export class LeaseClock {
    * server that has just confirmed its leadership may call this, and it must wait for `undoSavedTtl` before it answers.
    */
   renew(id: LeaseId): number {
-    const seconds = this.#beginAgain(id);
+    const seconds = this.#beginAgain(id, this.#presentTimes());
     this.counts.renewed += Number(seconds > 0);
     return seconds;
   }
 
-  #beginAgain(id: LeaseId): number {
+  #beginAgain(id: LeaseId, times: LeaseTimes): number {
     const lease = this.#machine.store.leases.get(id);
     if (lease === null) return 0;
-    const times = this.#presentTimes();
     const time = times.of(lease);
     if (time.endsAtMs <= this.#nowMs()) return 0;
     times.begin(time, lease.ttlSeconds);
@@ -104,9 +104,10 @@ export class LeaseClock {
    * already, because the lease has no saved TTL.
    */
   undoSavedTtl(id: LeaseId): Promise<boolean> | null {
-    if (this.#leadingTerm() === null) return Promise.resolve(false);
+    const term = this.#leadingTerm();
+    if (term === null) return Promise.resolve(false);
     const lease = this.#machine.store.leases.get(id);
-    const saving = lease === null ? null : this.#presentTimes().of(lease).saving;
+    const saving = lease === null ? null : this.#presentTimes(term).of(lease).saving;
     return saving === null ? null : this.#savedTtls.undo(saving);
   }
 
@@ -177,8 +178,7 @@ export class LeaseClock {
     return role === "leader" && this.#machine.appliedIndex >= (noopIndex ?? 0) ? currentTerm : null;
   }
 
-  #presentTimes(): LeaseTimes {
-    const currentTerm = this.#leadingTerm();
+  #presentTimes(currentTerm: number | null = this.#leadingTerm()): LeaseTimes {
     const { leases } = this.#machine.store;
     if (currentTerm !== this.#term || leases !== this.#times?.leases) this.#forgetTimes();
     this.#term = currentTerm;

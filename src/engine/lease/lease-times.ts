@@ -77,9 +77,10 @@ export class LeaseTimes implements LeaseListener {
 
   /** Gives a lease so many seconds from now on. */
   begin(time: LeaseTime, seconds: number): void {
-    time.endsAtMs = this.#clock.nowMs() + 1000 * seconds;
+    const nowMs = this.#clock.nowMs();
+    time.endsAtMs = nowMs + 1000 * seconds;
     this.#deadlines.set(time);
-    if (time.saving !== null) this.#plan(time.saving);
+    if (time.saving !== null) this.#plan(time.saving, nowMs);
   }
 
   /** Returns up to `count` saved TTLs that are due. They must be proposed in this turn, or never. */
@@ -96,13 +97,13 @@ export class LeaseTimes implements LeaseListener {
       );
       due.push({ id, grantIndex, remainingSeconds });
       next.proposed += 1;
-      this.#plan(next);
+      this.#plan(next, nowMs);
     }
     return due;
   }
 
-  #plan(saving: SavingTime): void {
-    saving.endsAtMs = this.#clock.nowMs() + savingIntervalMs(saving.lease);
+  #plan(saving: SavingTime, nowMs: number): void {
+    saving.endsAtMs = nowMs + savingIntervalMs(saving.lease);
     this.#savedTtls.set(saving);
   }
 

@@ -1,13 +1,14 @@
 /** The service Lease of etcd. Only the leader counts the time of leases, so other members ask it. */
-import { integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
-import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
+import { integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
+import { encodeMessage, MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import type { Method, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { answering } from "../../../net/grpc/server/answering-method.ts";
+import { SHARED_RENEWALS_VERSION } from "../../../engine/kv/cluster-version.ts";
 import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
 import { sortedInSteps } from "../../../engine/kv/sorting.ts";
 import { Pace, type Steps } from "../../../engine/kv/steps.ts";
 import { LEASE_KEEP_ALIVE_REQUEST, LEASE_KEEP_ALIVE_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
-import { NO_NEEDS, reading, writingKeysOf, type Need } from "../../../auth/rights.ts";
+import { NO_NEEDS, reading, writingKeysOf, type Need, type Needs } from "../../../auth/rights.ts";
 import { encodeFields, fieldIn, fieldsIn } from "../../../net/wire/etcd-codec.ts";
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
 import type { Answerer, Urgency } from "../../../routing/leader-desk.ts";
@@ -33,6 +34,8 @@ const MAX_RENEWAL_ATTEMPTS = 3;
 
 /** The runtime sorts so many in a few milliseconds, three times as fast as the steps do. */
 const MAX_KEYS_SORTED_AT_ONCE = 20_000;
+
+const writer = new MessageWriter();
 
 const revokedId = fieldIn("LeaseRevokeRequest", "ID", NO_LEASE);
 const askedId = fieldIn("LeaseTimeToLiveRequest", "ID", NO_LEASE);
@@ -126,41 +129,78 @@ function* fieldsInSteps<T>(
   return [...pieces, encode(some)];
 }
 
+/** The question to the leader is a LeaseKeepAliveRequest for each lease, one after the other. Its answer has their responses. */
 function keepAlive(context: EtcdContext): Method {
-  const { access, machine, headers, leaseClock } = context;
-  const answer: Answerer = (request) => {
-    const id = decoded(request, decodeId);
-    const seconds = leaseClock.renew(id);
-    const fields = encodeMessage([
-      [LEASE_KEEP_ALIVE_RESPONSE.ID, id],
-      [LEASE_KEEP_ALIVE_RESPONSE.TTL, seconds],
-    ]);
-    const undoing = seconds > 0 ? leaseClock.undoSavedTtl(id) : null;
-    return undoing?.then((isDone) => (isDone ? fields : ASK_AGAIN)) ?? fields;
+  const { access, machine, headers, leaseClock, rights } = context;
+  const answer: Answerer = (question) => {
+    const ids = decoded(question, decodeIds);
+    const times = ids.map((id) => leaseClock.renew(id));
+    const undoings = ids.flatMap((id, at) => (times[at] === 0 ? null : leaseClock.undoSavedTtl(id)) ?? []);
+    writer.clear();
+    for (let at = ids.length - 1; at >= 0; at--)
+      writeRenewal(writer, ids[at] as LeaseId, times[at] as number);
+    const fields = writer.toBuffer(0);
+    if (undoings.length === 0) return fields;
+    return Promise.all(undoings).then((areDone) => (areDone.includes(false) ? ASK_AGAIN : fields));
   };
   // The time of a lease runs on while a long write is applied, so its renewals must not wait for that (W5).
   const urgency: Urgency = {
-    arrived: (request) => leaseClock.extend(renewedId(request)),
-    needsApplied: (request) => !leaseClock.isSettled(renewedId(request)),
+    arrived: (question) => renewedIds(question).forEach((id) => leaseClock.extend(id)),
+    needsApplied: (question) => renewedIds(question).some((id) => !leaseClock.isSettled(id)),
   };
   const ask = access.atLeader(KEEP_ALIVE, answer, { urgency });
-  const renew = async (request: Buffer, call: ServerCall): Promise<Buffer> => {
-    const id = decoded(request, decodeId);
+  const needsOf = (ids: readonly LeaseId[]): Needs =>
+    function* () {
+      for (const id of ids) yield* writingKeysOf(id, machine.store);
+    };
+  const renew = async (call: ServerCall, ids: readonly LeaseId[]): Promise<readonly number[]> => {
+    const question = encodeMessage(ids.map((id) => [LEASE_KEEP_ALIVE_REQUEST.ID, id]));
     for (let attempts = 0; attempts < MAX_RENEWAL_ATTEMPTS; attempts++) {
-      const fields = await ask(call, request, () => writingKeysOf(id, machine.store));
+      const fields = await ask(call, question, needsOf(ids));
       // The lease 0 does not exist, and its answer has no fields either.
-      if (fields.length === 0 && id !== NO_LEASE) continue;
-      const response = Buffer.concat([headers.field(machine.revision), fields]);
-      context.finished?.step("request", call, request.length, response.length, null);
-      return response;
+      if (fields.length > 0 || question.length === 0) return timesIn(new MessageCursor(fields));
     }
     throw etcdError("request timed out");
   };
   const gathering = new RenewalGathering(context.clock);
   return answering((call, fail) => {
     lossOfLeader(context, call).catch(fail);
-    return gathering.of((request) => renew(request, call));
+    const renewOne = gathering.of({
+      renew: (ids) => renew(call, ids),
+      mayShare: (id) =>
+        machine.clusterInfo.version >= SHARED_RENEWALS_VERSION &&
+        machine.store.leases.has(id) &&
+        (!rights.isEnabled || rights.allows(call, needsOf([id]))),
+    });
+    return (request) => {
+      let id = NO_LEASE;
+      try {
+        id = decoded(request, decodeId);
+      } catch (error) {
+        return Promise.reject(error as Error);
+      }
+      return renewOne(id, (seconds) => {
+        const response = headers.response(machine.revision, (out) => writeRenewal(out, id, seconds));
+        context.finished?.step("request", call, request.length, response.length, null);
+        return response;
+      });
+    };
   }, context.queue);
+}
+
+function writeRenewal(out: MessageWriter, id: LeaseId, seconds: number): void {
+  out.field(LEASE_KEEP_ALIVE_RESPONSE.TTL, seconds);
+  out.field(LEASE_KEEP_ALIVE_RESPONSE.ID, id);
+}
+
+function timesIn(answer: MessageCursor): number[] {
+  const times: number[] = [];
+  for (let tag = answer.nextTag(); tag !== null; tag = answer.nextTag()) {
+    if (tag === integerTag(LEASE_KEEP_ALIVE_RESPONSE.ID)) times.push(0);
+    if (tag === integerTag(LEASE_KEEP_ALIVE_RESPONSE.TTL)) times[times.length - 1] = answer.integer();
+    else answer.skip(tag & 7);
+  }
+  return times;
 }
 
 /** Decodes a LeaseKeepAliveRequest. */
@@ -168,11 +208,17 @@ function decodeId(cursor: MessageCursor): LeaseId {
   return cursor.find(integerTag(LEASE_KEEP_ALIVE_REQUEST.ID)) ? cursor.bigInteger() : NO_LEASE;
 }
 
-/** A malformed request of another member names no lease here, and gets its error with the answer. */
-function renewedId(request: Buffer): LeaseId {
+function decodeIds(cursor: MessageCursor): LeaseId[] {
+  const ids: LeaseId[] = [];
+  while (cursor.find(integerTag(LEASE_KEEP_ALIVE_REQUEST.ID))) ids.push(cursor.bigInteger());
+  return ids;
+}
+
+/** A malformed question of another member names no lease here, and gets its error with the answer. */
+function renewedIds(question: Buffer): readonly LeaseId[] {
   try {
-    return decoded(request, decodeId);
+    return decoded(question, decodeIds);
   } catch {
-    return NO_LEASE;
+    return [];
   }
 }
