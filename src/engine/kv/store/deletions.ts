@@ -13,7 +13,7 @@ import type { ChangeNumber } from "./history.ts";
 import type { Place } from "./index/key-index.ts";
 import type { RevisionStore } from "./revision-store.ts";
 import { RECORD_HEAD_BYTES, writeDeletionHead, type ValueSegment } from "./value-segment.ts";
-import { KEY, LENGTH, MOD, SEGMENT, type VersionId } from "./version-table.ts";
+import { KEY, LENGTH, MOD, SEGMENT, sink, type VersionId } from "./version-table.ts";
 
 /** With more at a time, the CPU has forgotten the first rows when they are used. */
 const BATCH_KEYS = 32;
@@ -139,6 +139,3 @@ export class Deletions {
     segment.lastRevision = revision;
   }
 }
-
-/** The compiler would drop reads whose result is not used. */
-const sink = new Int32Array(1);

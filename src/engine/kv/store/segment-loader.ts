@@ -3,6 +3,7 @@ import type { UnsortedKeys } from "./index/unsorted-keys.ts";
 import type { RevisionStore } from "./revision-store.ts";
 import { isStampRecord } from "./stamps.ts";
 import {
+  readKeyLength,
   readRecordHead,
   RECORD_HEAD_BYTES,
   ValueSegment,
@@ -55,8 +56,9 @@ export class SegmentLoader {
   add(bytes: Buffer): number | null {
     const { segment } = this;
     const { dead, records } = this.#info;
+    const hashes = this.#hashesOf(bytes);
     let at = 0;
-    while (at + RECORD_HEAD_BYTES <= bytes.length) {
+    for (let count = 0; at + RECORD_HEAD_BYTES <= bytes.length; count++) {
       const head = readRecordHead(bytes, at);
       const end = at + RECORD_HEAD_BYTES + head.keyLength;
       if (end > bytes.length) break;
@@ -64,7 +66,7 @@ export class SegmentLoader {
       if (record === records) return null;
       if (((dead[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0)
         segment.kill(segment.add(NO_VERSION, 0), 0);
-      else if (!this.#restore(bytes, end, head)) return null;
+      else if (!this.#restore(bytes, end, head, hashes[count] ?? 0)) return null;
       if (!segment.isBase) segment.lastRevision = Math.max(segment.lastRevision, head.modRevision);
       this.#valueOffset += head.valueLength;
       at = end;
@@ -72,8 +74,22 @@ export class SegmentLoader {
     return at;
   }
 
+  /** Returns the hashes of the keys of the whole records, if `unsorted` needs them, and prefetches their slots. */
+  #hashesOf(bytes: Buffer): readonly number[] {
+    const unsorted = this.#unsorted;
+    const hashes: number[] = [];
+    if (unsorted === null) return hashes;
+    for (let at = 0; at + RECORD_HEAD_BYTES <= bytes.length;) {
+      const start = at + RECORD_HEAD_BYTES;
+      at = start + readKeyLength(bytes, at);
+      if (at <= bytes.length) hashes.push(unsorted.hashOf(bytes, start, at));
+    }
+    unsorted.prefetch(hashes);
+    return hashes;
+  }
+
   /** The key ends at `end`. */
-  #restore(bytes: Buffer, end: number, head: RecordHead): boolean {
+  #restore(bytes: Buffer, end: number, head: RecordHead, hash: number): boolean {
     const store = this.#store;
     const { versions, history } = store;
     const { modRevision, createRevision, version } = head;
@@ -87,18 +103,18 @@ export class SegmentLoader {
     const isChange = modRevision >= this.#historyStart;
     if (isChange ? this.segment.isBase : history.length > 0) return false;
     if (history.length > 0 && modRevision < history.revisionOf(history.end - 1)) return false;
-    const former = versions.get(this.#addVersion(bytes, end, head, isChange), FORMER);
+    const former = versions.get(this.#addVersion(bytes, end, head, hash, isChange), FORMER);
     return former === NO_VERSION || (isChange && versions.wide(former, MOD) <= modRevision);
   }
 
-  #addVersion(bytes: Buffer, end: number, head: RecordHead, isChange: boolean): VersionId {
+  #addVersion(bytes: Buffer, end: number, head: RecordHead, hash: number, isChange: boolean): VersionId {
     const unsorted = this.#unsorted;
     const start = end - head.keyLength;
     const locate = (id: VersionId): void => this.#locate(id, head);
     if (unsorted === null)
       return this.#store.restore(bytes.toString("latin1", start, end), head, locate, isChange);
     const { latest, refs } = unsorted;
-    const key = unsorted.numberOf(bytes, start, end);
+    const key = unsorted.numberOf(bytes, start, end, hash);
     return (latest[key] = this.#store.restoreUnindexed(
       latest[key] as VersionId,
       refs[key] as number,

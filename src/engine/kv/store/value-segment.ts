@@ -57,8 +57,13 @@ export function readRecordHead(bytes: Buffer, at: number): RecordHead {
     lease: hasLease ? bytes.readBigInt64LE(at + 24) : NO_LEASE,
     valueLength: bytes.readUInt32LE(at + 32),
     valueChecksum: bytes.readUInt32LE(at + 36),
-    keyLength: bytes.readUInt32LE(at + 40),
+    keyLength: readKeyLength(bytes, at),
   };
+}
+
+/** Returns the field of the record at `at`. */
+export function readKeyLength(bytes: Buffer, at: number): number {
+  return bytes.readUInt32LE(at + 40);
 }
 
 /** Returns an integer where it is one: a double slows down everything that gets it. */

@@ -35,6 +35,9 @@ export const ROW_BYTES = 64;
 const PAGE_BITS = 10;
 const PAGE_MASK = (1 << PAGE_BITS) - 1;
 
+/** Takes the results of `touch`. The compiler would drop reads whose result is not used. */
+export const sink: Int32Array = new Int32Array(1);
+
 export class VersionTable {
   /** Two views of the same pages. */
   readonly #wide: Float64Array[] = [];

@@ -1,11 +1,9 @@
 import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import { NO_LEASE, type KeyVersion, type LeaseId, type Revision } from "../key-version.ts";
 import { readValueOf, type Tables } from "./stored-version.ts";
-import { CREATE, KEY, LENGTH, MOD, VERSION, type VersionId } from "./version-table.ts";
+import { CREATE, KEY, LENGTH, MOD, VERSION, sink, type VersionId } from "./version-table.ts";
 
 const NO_BYTES = Buffer.alloc(0);
-/** The compiler would drop reads whose result is not used. */
-const sink = new Int32Array(1);
 
 /** What a response needs of a version. */
 export interface ShownVersion extends Omit<KeyVersion, "key" | "value" | "valueChecksum"> {

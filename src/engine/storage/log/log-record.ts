@@ -61,6 +61,11 @@ class LastView {
 const writer = new MessageWriter();
 const sourceView = new LastView();
 
+const SHARED_BYTES = 16 * 1024;
+/** Short records are decoded into this buffer, from `sharedSize` on. */
+let shared = Buffer.alloc(0);
+let sharedSize = 0;
+
 export interface LogRecord {
   readonly entry: Entry;
   /** Whether everything before the record was durable when it was written. */
@@ -152,8 +157,8 @@ export class LogRecords {
 
 /** Returns the content of the record from `start` to its END at `end`; null if it is damaged. */
 export function decodeLogRecord(bytes: Buffer, start: number, end: number): LogRecord | null {
-  const stored = bytes.subarray(start, end);
-  const content = stored.includes(ESCAPE) ? unescaped(stored) : stored;
+  const content =
+    end - start <= SHORT_BYTES ? unescapedShort(bytes, start, end) : unescaped(bytes.subarray(start, end));
   if (content.length <= CHECKSUM_BYTES) return null;
   const checksum = crc32(ONLY_END, crc32(content.subarray(CHECKSUM_BYTES), CRC_OF_NO_CHECKSUM));
   if (content.readUInt32LE() !== checksum) return null;
@@ -163,7 +168,23 @@ export function decodeLogRecord(bytes: Buffer, start: number, end: number): LogR
   return { entry, followsSync: position % 2 === 1 };
 }
 
+/** Short records share buffers, because a buffer of its own costs more than decoding one. */
+function unescapedShort(bytes: Buffer, start: number, end: number): Buffer {
+  if (sharedSize + end - start > shared.length)
+    [shared, sharedSize] = [Buffer.allocUnsafeSlow(SHARED_BYTES), 0];
+  const target = shared;
+  const first = sharedSize;
+  let size = first;
+  for (let at = start; at < end; at++) {
+    const byte = bytes[at] as number;
+    target[size++] = byte === ESCAPE ? (++at < end ? (bytes[at] as number) : 0) ^ CHANGED_BIT : byte;
+  }
+  sharedSize = size;
+  return target.subarray(first, size);
+}
+
 function unescaped(stored: Buffer): Buffer {
+  if (!stored.includes(ESCAPE)) return stored;
   const bytes = Buffer.allocUnsafe(stored.length);
   let size = 0;
   for (let at = 0; at < stored.length;) {

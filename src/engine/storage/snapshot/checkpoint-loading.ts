@@ -1,8 +1,22 @@
 import { UnsortedKeys } from "../../kv/store/index/unsorted-keys.ts";
-import { SEGMENT_PARTS } from "../../kv/store/value-segment.ts";
+import { SegmentLoader } from "../../kv/store/segment-loader.ts";
+import {
+  SEGMENT_PARTS,
+  type FileSum,
+  type SegmentInfo,
+  type ValueSegment,
+} from "../../kv/store/value-segment.ts";
 import type { FileSystem, ReadFile } from "../fs/file-system.ts";
 import { corrupted } from "../refusal.ts";
-import { isUnreadable, loadSegment, openPart, spoolFileOf, verifyPart } from "../values/segment-reading.ts";
+import {
+  BlockingReader,
+  type FilePart,
+  isUnreadable,
+  loadSegment,
+  openPart,
+  spoolFileOf,
+  verifyPart,
+} from "../values/segment-reading.ts";
 import { valueFileName } from "../server-files.ts";
 import type { SnapshotContent } from "../storage.ts";
 import type { OpenSegment } from "../values/value-files.ts";
@@ -17,7 +31,7 @@ const NO_FILE: ReadFile = {
 /**
  * Completes the store of a snapshot with the segments that have these numbers in a server's directory. The values of the newest
  * segments are checked, up to `verifiedBytes`. With `repairsValues`, a damaged values file only marks its segment.
- * `mayBlock`: the process has nothing else to do, so the keys are sorted in one turn, which is quicker.
+ * `mayBlock`: the process has nothing else to do, so each file is read and the keys are sorted in one turn, which is quicker.
  * The caller must close the result. Rejects with RaftKvError "corruption" or "io".
  */
 export async function loadCheckpoint(
@@ -36,6 +50,12 @@ export async function loadCheckpoint(
   const records = segments.reduce((sum, info) => sum + info.records, 0);
   const seed = segments.reduce((sum, { keys }) => sum ^ keys.checksum, 0);
   const unsorted = mayBlock ? new UnsortedKeys(store.keys, records, seed) : null;
+  const reader = mayBlock ? new BlockingReader() : null;
+  const load = async (info: SegmentInfo, keys: FilePart): Promise<ValueSegment> =>
+    reader?.load(new SegmentLoader(store, info, historyStart, unsorted), keys, info.keys) ??
+    loadSegment(store, info, historyStart, keys);
+  const verify = async (part: FilePart, sum: FileSum): Promise<void> =>
+    reader === null ? verifyPart(part, sum) : reader.verify(part, sum);
   const opened: OpenSegment[] = [];
   let laterBytes = segments.reduce((sum, { values }) => sum + values.size, 0);
   try {
@@ -45,9 +65,7 @@ export async function loadCheckpoint(
         (part) => `${directory}/${valueFileName(number, part)}`,
       );
       const keys = await openPart(fs, keysPath, info.keys.size);
-      const segment = await loadSegment(store, info, historyStart, keys, unsorted).finally(() =>
-        keys.file.close(),
-      );
+      const segment = await load(info, keys).finally(() => keys.file.close());
       const mark = (error: unknown): void => {
         if (!repairsValues || !isUnreadable(error)) throw error;
         segment.markDamaged(error.message);
@@ -59,7 +77,7 @@ export async function loadCheckpoint(
       });
       segment.values.file = spoolFileOf(values);
       opened.push({ number, segment, values });
-      if (laterBytes <= verifiedBytes) await verifyPart(values, info.values).catch(mark);
+      if (laterBytes <= verifiedBytes) await verify(values, info.values).catch(mark);
       laterBytes -= info.values.size;
     }
   } catch (error) {

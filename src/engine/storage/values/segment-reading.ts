@@ -1,7 +1,6 @@
 /** Reads the files of value segments (kv/store/value-segment.ts), or the parts of a backup that have the same bytes. */
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../../base/errors.ts";
-import type { UnsortedKeys } from "../../kv/store/index/unsorted-keys.ts";
 import type { RevisionStore } from "../../kv/store/revision-store.ts";
 import { SegmentLoader } from "../../kv/store/segment-loader.ts";
 import type { SpoolFile } from "../../kv/store/spool.ts";
@@ -96,34 +95,65 @@ export async function loadSegment(
   info: SegmentInfo,
   historyStart: Revision,
   keys: FilePart,
-  unsorted: UnsortedKeys | null = null,
 ): Promise<ValueSegment> {
-  const loader = new SegmentLoader(store, info, historyStart, unsorted);
-  const wrong = (): RaftKvError =>
-    corrupted(keys.path, null, "the records of a segment do not fit its checkpoint");
+  const loader = new SegmentLoader(store, info, historyStart);
   let rest: Buffer = Buffer.alloc(0);
-  for await (const piece of oneAhead(checkedPieces(keys, info.keys, KEYS_BYTES))) {
+  for await (const piece of checkedPieces(keys, info.keys, KEYS_BYTES)) {
     const bytes = rest.length === 0 ? piece : Buffer.concat([rest, piece]);
-    const used = loader.add(bytes);
-    if (used === null) throw wrong();
-    rest = bytes.subarray(used);
+    rest = bytes.subarray(addRecords(loader, bytes, keys));
   }
-  if (rest.length > 0 || !loader.isComplete) throw wrong();
+  return loadedSegment(loader, rest.length, keys);
+}
+
+/** Reads for a process that has nothing else to do: without pauses, and into one buffer, which spares it page faults and collections. */
+export class BlockingReader {
+  #buffer = Buffer.allocUnsafe(KEYS_BYTES);
+
+  /** As `loadSegment`. */
+  load(loader: SegmentLoader, keys: FilePart, sum: FileSum): ValueSegment {
+    let restBytes = 0;
+    for (const check = new SumCheck(keys.path, sum); check.missingBytes > 0;) {
+      if (restBytes === this.#buffer.length) this.#buffer = Buffer.concat([this.#buffer], 2 * restBytes);
+      const end = this.#read(keys, check, restBytes);
+      restBytes = this.#buffer.copy(
+        this.#buffer,
+        0,
+        addRecords(loader, this.#buffer.subarray(0, end), keys),
+        end,
+      );
+    }
+    return loadedSegment(loader, restBytes, keys);
+  }
+
+  /** As `verifyPart`. */
+  verify(part: FilePart, sum: FileSum): void {
+    for (const check = new SumCheck(part.path, sum); check.missingBytes > 0;) this.#read(part, check, 0);
+  }
+
+  /** Reads the next bytes into the buffer from `at` on. Returns where they end. */
+  #read({ file, start }: FilePart, check: SumCheck, at: number): number {
+    const buffer = this.#buffer;
+    const end =
+      at + file.readInto(buffer, at, Math.min(buffer.length - at, check.missingBytes), start + check.size);
+    check.add(buffer.subarray(at, end));
+    return end;
+  }
+}
+
+/** Returns the size of the whole records in `bytes`. */
+function addRecords(loader: SegmentLoader, bytes: Buffer, keys: FilePart): number {
+  const used = loader.add(bytes);
+  if (used === null) throw misfit(keys);
+  return used;
+}
+
+function loadedSegment(loader: SegmentLoader, restBytes: number, keys: FilePart): ValueSegment {
+  if (restBytes > 0 || !loader.isComplete) throw misfit(keys);
   return loader.segment;
 }
 
-/** Yields the same pieces, and reads the next one while the caller works on the last. No read is in flight when it ends. */
-async function* oneAhead(pieces: AsyncGenerator<Buffer>): AsyncGenerator<Buffer> {
-  for (let step = await pieces.next(); step.done !== true;) {
-    const next = pieces.next();
-    const settled = next.catch(() => null);
-    try {
-      yield step.value;
-    } finally {
-      await settled;
-    }
-    step = await next;
-  }
+function misfit({ path }: FilePart): RaftKvError {
+  return corrupted(path, null, "the records of a segment do not fit its checkpoint");
 }
 
 export function spoolFileOf({ path, file, start }: FilePart): SpoolFile {

@@ -3,13 +3,15 @@
  * of the index for each record. But the sort cannot pause, so this is only for a member that is not serving yet.
  */
 import type { KeyRef, KeyTable } from "../key-table.ts";
-import type { VersionId } from "../version-table.ts";
+import { sink, type VersionId } from "../version-table.ts";
 import type { KeyIndex } from "./key-index.ts";
 
 /** Counts the keys in the order of their first records, from 1. */
 export type KeyNumber = number;
 
 const SLOTS_PER_RECORD = 1.5;
+/** So many keys stay in the CPU's cache. */
+const CACHED_KEYS = 8192;
 
 export class UnsortedKeys {
   /** By KeyNumber. The caller keeps `latest` up to date, which is NO_VERSION for a new key. */
@@ -32,15 +34,28 @@ export class UnsortedKeys {
     this.#numberMask = -1 >>> Math.clz32(records | 1);
   }
 
-  /** Returns the number of the key in `bytes[start..end)`. A new one is added to the table of keys. */
-  numberOf(bytes: Buffer, start: number, end: number): KeyNumber {
+  /** Returns the hash of the key in `bytes[start..end)`. */
+  hashOf(bytes: Buffer, start: number, end: number): number {
+    let hash = this.#seed;
+    let at = start;
+    for (; at + 2 <= end; at += 2) hash = Math.imul(hash ^ bytes.readUInt16LE(at), 0x3779b1e9);
+    if (at < end) hash = Math.imul(hash ^ (bytes[at] as number), 0x01000193);
+    return Math.imul(hash ^ (hash >>> 15), 0x2c1b3c6d);
+  }
+
+  /** Has the CPU fetch the slots of these hashes. A short loop waits for all of them at once. */
+  prefetch(hashes: readonly number[]): void {
+    let fetched = 0;
+    for (const hash of hashes) fetched ^= this.#slots[this.#slotOf(hash)] as number;
+    sink[0] = fetched;
+  }
+
+  /** Returns the number of the key in `bytes[start..end)`, which has this hash. A new one is added to the table of keys. */
+  numberOf(bytes: Buffer, start: number, end: number, hash: number): KeyNumber {
     const slots = this.#slots;
     const mask = this.#numberMask;
-    let hash = this.#seed;
-    for (let at = start; at < end; at++) hash = Math.imul(hash ^ (bytes[at] as number), 0x01000193);
-    hash = Math.imul(hash ^ (hash >>> 15), 0x2c1b3c6d);
     const tag = Math.imul(hash, 0x297a2d39) & ~mask;
-    let slot = (((hash >>> 1) / 2 ** 31) * slots.length) | 0;
+    let slot = this.#slotOf(hash);
     for (; slots[slot] !== 0; slot = slot + 1 === slots.length ? 0 : slot + 1) {
       const found = slots[slot] as number;
       if ((found & ~mask) === tag && this.#isKey(found & mask, bytes, start, end)) return found & mask;
@@ -62,6 +77,10 @@ export class UnsortedKeys {
     index.fill(pairs);
   }
 
+  #slotOf(hash: number): number {
+    return (((hash >>> 1) / 2 ** 31) * this.#slots.length) | 0;
+  }
+
   #isKey(number: KeyNumber, bytes: Buffer, start: number, end: number): boolean {
     const ref = this.refs[number] as KeyRef;
     if (this.#keys.lengthOf(ref) !== end - start) return false;
@@ -81,19 +100,30 @@ export class UnsortedKeys {
     const pairs = new BigUint64Array(count);
     const halves = new Uint32Array(pairs.buffer);
     for (let at = 0; at < count; at++) halves[2 * at] = at + 1;
-    const runs = count < 2 ? [] : [{ first: 0, end: count, depth: 0 }];
+    const runs = count < 2 ? [] : [{ first: 0, end: count, depth: 0, isCached: false }];
     for (let run = runs.pop(); run !== undefined; run = runs.pop()) {
       const { end } = run;
+      const isCached = end - run.first <= CACHED_KEYS;
+      if (isCached && !run.isCached) this.#prefetchKeys(halves, run.first, end);
       const depth = this.#sharedBytes(halves, run.first, end, run.depth);
       this.#readWords(halves, run.first, end, depth);
       pairs.subarray(run.first, end).sort();
       for (let first = run.first, at = first + 1; at <= end; at++) {
         if (at < end && halves[2 * at + 1] === halves[2 * first + 1]) continue;
-        if (at - first > 1) runs.push({ first, end: at, depth: depth + 4 });
+        if (at - first > 1) runs.push({ first, end: at, depth: depth + 4, isCached });
         first = at;
       }
     }
     return halves;
+  }
+
+  /** Has the CPU fetch the keys of a run. Overwrites the high halves. */
+  #prefetchKeys(halves: Uint32Array, first: number, end: number): void {
+    let fetched = 0;
+    for (let at = first; at < end; at++)
+      halves[2 * at + 1] = this.refs[halves[2 * at] as KeyNumber] as KeyRef;
+    for (let at = first; at < end; at++) fetched ^= this.#keys.touch(halves[2 * at + 1] as KeyRef);
+    sink[0] = fetched;
   }
 
   /** Returns how many first bytes the keys of a run share: at least `known`. */
@@ -107,7 +137,13 @@ export class UnsortedKeys {
       const other = keys.bufferOf(ref);
       const otherStart = keys.startOf(ref);
       const most = Math.min(shared, keys.lengthOf(ref));
-      for (shared = known; shared < most && bytes[start + shared] === other[otherStart + shared];) shared++;
+      shared = known;
+      while (
+        shared + 4 <= most &&
+        bytes.readInt32LE(start + shared) === other.readInt32LE(otherStart + shared)
+      )
+        shared += 4;
+      while (shared < most && bytes[start + shared] === other[otherStart + shared]) shared++;
     }
     return Math.max(shared, known);
   }
@@ -122,8 +158,9 @@ export class UnsortedKeys {
       const start = keys.startOf(ref);
       const length = keys.lengthOf(ref);
       let word = 0;
-      for (let n = depth; n < depth + 4; n++)
-        word = (word << 8) | (n < length ? (bytes[start + n] as number) : 0);
+      if (depth + 4 <= length) word = bytes.readInt32BE(start + depth);
+      else
+        for (let n = depth; n < length; n++) word |= (bytes[start + n] as number) << (24 - 8 * (n - depth));
       halves[2 * at + 1] = word;
       if (length > longest) longest = length;
     }
