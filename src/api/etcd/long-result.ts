@@ -52,6 +52,8 @@ export function* responseInSteps(
 ): Generator<number | DamagedValue, Buffer | LongMessage, void> {
   const count = versionCount(result);
   const encoded = (): Buffer => Buffer.concat([header, encodeResult(result)]);
+  // Without versions, a response is about as long as its request.
+  if (count === 0) return encoded();
   if (count <= FEW_KEYS && resultBytes(result, SMALL_BYTES) <= SMALL_BYTES) return yield* patiently(encoded);
   const body = yield* measure(result, pace);
   // A message that has begun cannot end with an explanation.
@@ -67,7 +69,7 @@ export function* responseInSteps(
   return Buffer.concat(parts);
 }
 
-function versionCount(result: OperationResult): number {
+export function versionCount(result: OperationResult): number {
   if (result.kind === "transaction") return result.results.reduce((sum, each) => sum + versionCount(each), 0);
   return (result.kind === "range" ? result.versions : result.former).length;
 }

@@ -1,4 +1,5 @@
 /** Sorts that work in steps. */
+import type { ByteString } from "../../base/byte-string.ts";
 import type { Pace, Steps } from "./steps.ts";
 
 /** A sort handles so many items between two looks at the pace, at most. 8 take as long as a key. */
@@ -33,6 +34,14 @@ export function* sortedInSteps<T>(
   }
   if (merged > 0 && pace.spend(merged / 8)) yield;
   return from;
+}
+
+/** The runtime sorts the keys of so many steps in a few milliseconds, three times as fast as the steps do. */
+const STEPS_AT_ONCE = 10;
+
+export function* sortedKeys(keys: readonly ByteString[], pace: Pace): Steps<ByteString[]> {
+  if (keys.length <= STEPS_AT_ONCE * pace.stepKeys) return keys.toSorted();
+  return yield* sortedInSteps(keys, (a, b) => (a < b ? -1 : 1), pace);
 }
 
 /** Of the radix sort. */

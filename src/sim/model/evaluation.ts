@@ -123,7 +123,8 @@ class Evaluation {
   }
 
   /** Comparisons see no change of their transaction, also those of an inner one. */
-  #holds({ range, field, relation, operand }: Comparison): boolean {
+  #holds({ range, field, relation, operand: given }: Comparison): boolean {
+    const operand = typeof given === "object" ? byteStringOf(given) : given;
     const pairs = this.#state.history.rangeAt(range, this.#state.revision);
     if (pairs.length === 0 && field === "value") return false;
     return (pairs.length === 0 ? [MISSING] : pairs).every(({ [field]: found }) => {

@@ -115,8 +115,8 @@ export const storeMutants: readonly Mutant[] = [
     rule: "W4",
     what: "One key outlives its lease.",
     file: "src/engine/kv/commands/change.ts",
-    find: "for (const key of keys) yield*",
-    replace: "for (const key of keys.slice(1)) yield*",
+    find: "for (const key of keys) {",
+    replace: "for (const key of keys.slice(1)) {",
     focus: LEASES,
   },
   {
@@ -176,8 +176,8 @@ export const storeMutants: readonly Mutant[] = [
     rule: "C1",
     what: "A delete is acknowledged, and the key stays.",
     file: "src/engine/kv/txn/transaction-run.ts",
-    find: "yield* store.deleteRange(range, pace,",
-    replace: 'yield* store.deleteRange({ start: "~", end: null }, pace,',
+    find: "const [{ range }, changed] = [operation,",
+    replace: 'const [{ range }, changed] = [{ range: { start: "~", end: null } },',
   },
   {
     name: "failed-transaction-runs-again",

@@ -7,7 +7,7 @@ import { oldestRevisionOf, runTransaction } from "../../../engine/kv/txn/transac
 import { ViewedPut } from "../../../engine/kv/commands/command-codec.ts";
 import type { CommandContent } from "../../../engine/kv/commands/command.ts";
 import { NO_LEASE, type Revision } from "../../../engine/kv/key-version.ts";
-import { listsOf, writeResult } from "../../../engine/kv/txn/result-codec.ts";
+import { writeResult } from "../../../engine/kv/txn/result-codec.ts";
 import {
   decodeDelete,
   decodePut,
@@ -31,7 +31,7 @@ import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { checkComparisons, hasLowerLimits } from "../../legacy/first-version-limits.ts";
 import { answerSizeOfWrite } from "./answer-size.ts";
 import { inSteps, inTurns, underPin } from "../long-range.ts";
-import { responseInSteps, SMALL_BYTES } from "../long-result.ts";
+import { responseInSteps, SMALL_BYTES, versionCount } from "../long-result.ts";
 import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
 import { ordersValues, readOrdered } from "./ordered-values.ts";
 import { RANGE_STREAM, rangeStream } from "./range-stream.ts";
@@ -95,9 +95,9 @@ function longAnswer(
   long: OperationResult,
 ): Promise<Buffer | LongMessage> {
   // A transaction may have read older revisions.
-  const named = content.kind === "operation" ? oldestRevisionOf(content.operation) : Infinity;
-  const hasVersions = listsOf(long).some(({ length }) => length > 0);
-  const oldest = hasVersions ? Math.min(revision - 1, named) : revision;
+  const named = (): Revision =>
+    content.kind === "operation" ? oldestRevisionOf(content.operation) : Infinity;
+  const oldest = versionCount(long) > 0 ? Math.min(revision - 1, named()) : revision;
   return pinned(
     context,
     call,

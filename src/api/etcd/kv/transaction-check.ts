@@ -69,15 +69,22 @@ export function comparesRanges(operation: Operation): boolean {
 
 /** Recognises the usual branches, without sorting their keys: those that put no key, or put different keys and delete none. */
 function cannotConflict(operations: readonly Operation[]): boolean {
-  if (operations.some(isTransaction)) return false;
+  for (const each of operations)
+    if (each.kind === "transaction" && !(cannotConflict(each.success) && cannotConflict(each.failure)))
+      return false;
   if (operations.length <= 1) return true;
-  const keys = new Set<ByteString>();
-  for (const operation of operations) {
-    if (operation.kind !== "put") continue;
-    if (keys.has(operation.key)) return false;
-    keys.add(operation.key);
-  }
-  return keys.size === 0 || operations.every(({ kind }) => kind !== "delete");
+  const putBy = new Map<ByteString, number>();
+  let deletes = false;
+  const isFree = (operation: Operation, at: number): boolean => {
+    if (operation.kind === "transaction")
+      return (
+        operation.success.every((each) => isFree(each, at)) &&
+        operation.failure.every((each) => isFree(each, at))
+      );
+    deletes ||= operation.kind === "delete";
+    return operation.kind !== "put" || putBy.getOrInsert(operation.key, at) === at;
+  };
+  return operations.every(isFree) && (putBy.size === 0 || !deletes);
 }
 
 function countOf(operations: readonly Operation[]): number {

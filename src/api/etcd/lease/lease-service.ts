@@ -5,8 +5,8 @@ import type { Method, ServerCall } from "../../../net/grpc/server/server-call.ts
 import { answering } from "../../../net/grpc/server/answering-method.ts";
 import { SHARED_RENEWALS_VERSION } from "../../../engine/kv/cluster-version.ts";
 import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
-import { sortedInSteps } from "../../../engine/kv/sorting.ts";
-import { Pace, type Steps } from "../../../engine/kv/steps.ts";
+import { sortedKeys } from "../../../engine/kv/sorting.ts";
+import type { Steps } from "../../../engine/kv/steps.ts";
 import { LEASE_KEEP_ALIVE_REQUEST, LEASE_KEEP_ALIVE_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
 import { NO_NEEDS, reading, writingKeysOf, type Need, type Needs } from "../../../auth/rights.ts";
 import { encodeFields, fieldIn, fieldsIn } from "../../../net/wire/etcd-codec.ts";
@@ -31,9 +31,6 @@ const MAX_TTL_SECONDS = 9_000_000_000;
 /** The answer of a leader that could not undo the saved TTL of a lease, mostly because it leads no more. */
 const ASK_AGAIN = Buffer.alloc(0);
 const MAX_RENEWAL_ATTEMPTS = 3;
-
-/** The runtime sorts so many in a few milliseconds, three times as fast as the steps do. */
-const MAX_KEYS_SORTED_AT_ONCE = 20_000;
 
 const writer = new MessageWriter();
 
@@ -76,7 +73,7 @@ function timeToLive({ machine, headers, access, leaseClock, queue }: EtcdContext
       grantedTTL: lease?.ttlSeconds ?? 0,
     });
     if (keys.length === 0) return times;
-    const sorted = await inSteps(queue, null, sortedKeys(keys));
+    const sorted = await inSteps(queue, null, sortedKeys(keys, machine.store.newPace()));
     const pieces = await inSteps(
       queue,
       null,
@@ -91,11 +88,6 @@ function timeToLive({ machine, headers, access, leaseClock, queue }: EtcdContext
     const fields = await ask(call, request, needs);
     return Buffer.concat([headers.field(machine.revision), fields]);
   };
-}
-
-function* sortedKeys(keys: readonly string[]): Steps<string[]> {
-  if (keys.length <= MAX_KEYS_SORTED_AT_ONCE) return keys.toSorted();
-  return yield* sortedInSteps(keys, (a, b) => (a < b ? -1 : 1), new Pace(PIECE_KEYS));
 }
 
 /** Needs no quorum, as in etcd. */

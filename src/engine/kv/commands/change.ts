@@ -15,7 +15,7 @@ import type {
 import type { LeaseId } from "../key-version.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
 import { singleKey } from "../key-range.ts";
-import { sortedInSteps } from "../sorting.ts";
+import { sortedKeys } from "../sorting.ts";
 import type { Steps } from "../steps.ts";
 import type { OperationResult } from "../txn/transaction.ts";
 import { runTransaction } from "../txn/transaction-run.ts";
@@ -59,8 +59,11 @@ export function* change(
     case "revokeLease": {
       const lease = store.leases.get(command.lease);
       if (lease === null) return { kind: "refused", why: "leaseNotFound" };
-      const keys = yield* sortedInSteps([...lease.keys], (a, b) => (a < b ? -1 : 1), pace);
-      for (const key of keys) yield* store.deleteRange(singleKey(key), pace, () => {});
+      const keys = yield* sortedKeys([...lease.keys], pace);
+      for (const key of keys) {
+        store.deleteIfSimple(singleKey(key), () => {});
+        if (pace.spend(1 / 2)) yield;
+      }
       store.leases.remove(command.lease);
       return { kind: "done", result: EMPTY };
     }

@@ -302,27 +302,30 @@ export class RevisionStore implements StoreReader, QueriedStore {
   /** Deletes the keys of a range in the next revision, as `put`. Calls `deleted` with the version that each one had. */
   *deleteRange(range: KeyRange, pace: Pace, deleted: (former: VersionId) => void): Steps<void> {
     this.counts.deletes += 1;
-    const remove = (places: readonly Place[]): void => {
-      const count = this.deletions.remove(places, this.#revision + 1, deleted);
-      this.#changes += count;
-      this.#reachedSize -= count;
-    };
-    const key = onlyKeyOf(range);
-    if (key !== null) {
-      const place = this.index.seek(key);
-      if (this.index.found(place) !== NO_VERSION) remove([place]);
-      if (pace.spend(2)) yield;
-      return;
-    }
     for (let rest: KeyRange | null = range, isFirst = true; rest !== null; isFirst = false) {
       const before = this.#changes;
       const places: Place[] = [];
       rest = this.index.visit(rest, pace.stepKeys, false, (_, place) => places.push(place) > 0);
-      remove(places);
+      this.#remove(places, deleted);
       if (isFirst && rest !== null) yield* this.deletions.beginRange(rest, pace);
       if (pace.spend(rest === null ? this.#changes - before : pace.stepKeys)) yield;
     }
     this.deletions.endRange();
+  }
+
+  /** As `deleteRange`, if the range is one key or has none. That costs less than a generator does. Otherwise returns false. */
+  deleteIfSimple(range: KeyRange, deleted: (former: VersionId) => void): boolean {
+    const key = onlyKeyOf(range);
+    if (key === null && this.count(range) > 0) return false;
+    this.counts.deletes += 1;
+    if (key !== null && this.index.latest(key) !== NO_VERSION) this.#remove([this.index.seek(key)], deleted);
+    return true;
+  }
+
+  #remove(places: readonly Place[], deleted: (former: VersionId) => void): void {
+    const count = this.deletions.remove(places, this.#revision + 1, deleted);
+    this.#changes += count;
+    this.#reachedSize -= count;
   }
 
   /** Ends a transaction. The revision stays if it has changed nothing. Without an author, it gets no stamp. */

@@ -1,5 +1,5 @@
 import { assert } from "../../../base/assert.ts";
-import type { ByteString } from "../../../base/byte-string.ts";
+import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
 import type { KeyVersion, LeaseId, Revision } from "../key-version.ts";
 import type { KeyTable } from "./key-table.ts";
 import type { SegmentSet } from "./segment-set.ts";
@@ -67,8 +67,17 @@ export function readValueOf(
 
 /** Reads the value of a version that is no deletion. `isAlone`: as for `readValue`. */
 export function textOfValue(version: KeyVersion, isAlone: boolean): ByteString {
-  const { valueLength } = version;
-  const bytes = valueLength <= scratch.length ? scratch : Buffer.allocUnsafe(valueLength);
+  return readBriefly(version, isAlone).toString("latin1", 0, version.valueLength);
+}
+
+/** Returns -1, 0 or 1, as the value comes before `other`, equals it, or comes after it. */
+export function orderOfValue(version: KeyVersion, { bytes, start, length }: ByteRange): number {
+  return readBriefly(version, false).compare(bytes, start, start + length, 0, version.valueLength);
+}
+
+/** Returns a buffer that begins with the value. The next call may overwrite it. */
+function readBriefly(version: KeyVersion, isAlone: boolean): Buffer {
+  const bytes = version.valueLength <= scratch.length ? scratch : Buffer.allocUnsafe(version.valueLength);
   version.readValue(bytes, 0, isAlone);
-  return bytes.toString("latin1", 0, valueLength);
+  return bytes;
 }

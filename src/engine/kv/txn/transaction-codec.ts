@@ -40,7 +40,7 @@ const OPERAND = COMPARE.version;
 /** As the end of a range: all keys from its start on. */
 const TO_THE_END = "\0";
 
-/** A longer value of a put is not copied into a string. */
+/** A longer value is not copied into a string. */
 const MAX_STRING_BYTES = 512;
 
 const writer = new MessageWriter();
@@ -205,7 +205,7 @@ function decodeComparison(cursor: MessageCursor): Comparison {
   let target = 0;
   let key = "";
   let rangeEnd = "";
-  const operands: (number | bigint | ByteString)[] = [0, 0, 0, "", NO_LEASE];
+  const operands: Comparison["operand"][] = [0, 0, 0, "", NO_LEASE];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === integerTag(COMPARE.result)) relation = cursor.integer();
     else if (tag === integerTag(COMPARE.target)) target = cursor.integer();
@@ -213,7 +213,7 @@ function decodeComparison(cursor: MessageCursor): Comparison {
     else if (tag === integerTag(COMPARE.version)) operands[0] = cursor.integer();
     else if (tag === integerTag(COMPARE.create_revision)) operands[1] = cursor.integer();
     else if (tag === integerTag(COMPARE.mod_revision)) operands[2] = cursor.integer();
-    else if (tag === bytesTag(COMPARE.value)) operands[3] = cursor.byteString();
+    else if (tag === bytesTag(COMPARE.value)) operands[3] = readValue(cursor);
     else if (tag === integerTag(COMPARE.lease)) operands[4] = cursor.bigInteger();
     else if (tag === bytesTag(COMPARE.range_end)) rangeEnd = cursor.byteString();
     else cursor.skip(tag & 7);
@@ -303,7 +303,8 @@ function writeRange(out: MessageWriter, operation: RangeOperation): void {
 function writeComparison(out: MessageWriter, { range, field, relation, operand }: Comparison): void {
   const target = COMPARED.indexOf(field);
   writeKeyRange(out, range, COMPARE);
-  out.field(OPERAND + target, operand);
+  if (typeof operand === "object") out.rangeField(OPERAND + target, operand);
+  else out.field(OPERAND + target, operand);
   out.field(COMPARE.target, target);
   out.field(COMPARE.result, RELATIONS.indexOf(relation));
 }

@@ -6,7 +6,7 @@
  *   3. Do them in their order. Ranges see the changes of the operations before them.
  */
 import { defined, unreachable } from "../../../base/assert.ts";
-import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
+import { byteStringOf, type ByteRange, type ByteString } from "../../../base/byte-string.ts";
 import { onlyKeyOf } from "../key-range.ts";
 import { NO_LEASE, type LiveVersion, type Revision } from "../key-version.ts";
 import { exceedsImpliedLimit } from "../legacy/result-size.ts";
@@ -16,11 +16,11 @@ import { DamagedValue, isCopy, patiently } from "../damaged-values.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
 import type { LostValue } from "../store/segment-set.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
+import { orderOfValue } from "../store/stored-version.ts";
 import { VersionList } from "../store/version-list.ts";
 import type {
   Comparison,
   DeleteOperation,
-  DeleteResult,
   Operation,
   OperationResult,
   PutOperation,
@@ -144,7 +144,10 @@ function* matchesValue(run: Run, version: LiveVersion | null, comparison: Compar
     } catch (error) {
       const isLost = error instanceof DamagedValue && error.search === "lost";
       if (isLost && run.writer !== undefined && (relation === "equal" || relation === "notEqual"))
-        return isCopy(error.value, Buffer.from(String(operand), "latin1")) === (relation === "equal");
+        return (
+          isCopy(error.value, Buffer.from(byteStringOf(operand as ByteString | ByteRange), "latin1")) ===
+          (relation === "equal")
+        );
       yield awaitedBy(run, error);
     }
   }
@@ -164,7 +167,25 @@ function costOf(version: LiveVersion | null, { field }: Comparison): number {
 
 function matches(version: LiveVersion | null, { field, relation, operand }: Comparison): boolean {
   if (version === null && field === "value") return false;
-  const value = version?.[field] ?? (field === "lease" ? NO_LEASE : 0);
+  if (version === null || field !== "value")
+    return holds(
+      version?.[field] ?? (field === "lease" ? NO_LEASE : 0),
+      relation,
+      operand as number | bigint,
+    );
+  const other = operand as ByteString | ByteRange;
+  const asksOrder = relation === "less" || relation === "greater";
+  if (!asksOrder && version.valueLength !== other.length) return relation === "notEqual";
+  return typeof other === "string"
+    ? holds(version.value, relation, other)
+    : holds(orderOfValue(version, other), relation, 0);
+}
+
+function holds<T extends number | bigint | ByteString>(
+  value: T,
+  relation: Comparison["relation"],
+  operand: T,
+): boolean {
   switch (relation) {
     case "equal":
       return value === operand;
@@ -219,8 +240,22 @@ function* perform(run: Run, { succeeded, operations }: Decided): Steps<Transacti
     if (operation.kind === "decided") results.push(yield* perform(run, operation));
     else if (operation.kind === "put")
       results.push(put(writerOf(run), operation, operation.value ?? (yield* keptValue(store, operation))));
-    else if (operation.kind === "delete") results.push(yield* deleteRange(writerOf(run), pace, operation));
-    else if (operation.sortBy === "value" && writer !== undefined)
+    else if (operation.kind === "delete") {
+      const former: VersionId[] = [];
+      let count = 0;
+      const deleted = (id: VersionId): void => {
+        count += 1;
+        if (operation.wantsFormer) former.push(id);
+      };
+      const [{ range }, changed] = [operation, writerOf(run)];
+      if (!changed.deleteIfSimple(range, deleted)) yield* changed.deleteRange(range, pace, deleted);
+      results.push({
+        kind: "delete",
+        revision: changed.reachedRevision,
+        count,
+        former: new VersionList(store, former),
+      });
+    } else if (operation.sortBy === "value" && writer !== undefined)
       results.push(yield* sortedByValue(run, operation));
     else results.push(yield* readRange(store, operation, writer?.reachedRevision ?? revision, pace));
     if (pace.spend(4)) yield;
@@ -269,25 +304,6 @@ function put(
   return {
     kind: "put",
     revision: store.reachedRevision,
-    former: new VersionList(store, ids),
-  };
-}
-
-function* deleteRange(
-  store: RevisionStore,
-  pace: Pace,
-  { range, wantsFormer }: DeleteOperation,
-): Steps<DeleteResult> {
-  const ids: VersionId[] = [];
-  let count = 0;
-  yield* store.deleteRange(range, pace, (former) => {
-    count += 1;
-    if (wantsFormer) ids.push(former);
-  });
-  return {
-    kind: "delete",
-    revision: store.reachedRevision,
-    count,
     former: new VersionList(store, ids),
   };
 }

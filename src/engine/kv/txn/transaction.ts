@@ -68,7 +68,7 @@ export interface Comparison {
   readonly range: KeyRange;
   readonly field: "version" | "createRevision" | "modRevision" | "value" | "lease";
   readonly relation: "equal" | "greater" | "less" | "notEqual";
-  readonly operand: number | bigint | ByteString;
+  readonly operand: number | bigint | ByteString | ByteRange;
 }
 
 /** Which revision the transaction had reached after the operation: the next one as soon as it has changed something. */

@@ -74,7 +74,7 @@ function comparisonField({ range, field, relation, operand }: Comparison): Field
     1,
     [1, RELATIONS.indexOf(relation)],
     [2, target],
-    [4 + target, operand],
+    [4 + target, typeof operand === "object" ? byteStringOf(operand) : operand],
     ...rangeFields(range, 3, 64),
   );
 }

@@ -424,6 +424,34 @@ test.each([
   expect([1, 2, 3].filter(holds)).toEqual([...operands]);
 });
 
+test.each([3, 600, 70_000])(
+  "a value of %d bytes compares as its bytes do, with operands of any length",
+  (length) => {
+    const machine = new KvStateMachine();
+    const start = "v".repeat(length - 1);
+    const value = `${start}\x80`;
+    apply(machine, put("k", value));
+    for (const operand of ["", "w", start, `${start}\x7f`, value, `${start}\xff`, `${value}\0`]) {
+      const expected = {
+        equal: value === operand,
+        notEqual: value !== operand,
+        less: value < operand,
+        greater: value > operand,
+      };
+      for (const relation of ["equal", "notEqual", "less", "greater"] as const) {
+        const sent = encodeOperation(
+          transaction([{ range: singleKey("k"), field: "value", relation, operand }], []),
+        );
+        const decoded = decodeOperation(new MessageCursor(sent)) as Transaction;
+        expect(encodeOperation(decoded).equals(sent)).toBe(true);
+        expect(outcomeIn(machine.store, decoded)).toMatchObject({
+          result: { succeeded: expected[relation] },
+        });
+      }
+    }
+  },
+);
+
 test("a result may have exactly 32 MiB, of the values that it returns and 256 bytes for each key", () => {
   const store = new RevisionStore();
   store.put("a", "x".repeat(2 ** 19 - 512), NO_LEASE);

@@ -12,6 +12,7 @@ import { KEY, MOD, NO_VERSION, type VersionId, type VersionTable } from "../vers
 const LEAF_BITS = 7;
 const LEAF_KEYS = 1 << LEAF_BITS;
 const SLOT_MASK = 2 * LEAF_KEYS - 1;
+const NEAR_KEYS = 2;
 
 /** The number of a leaf, and a slot in it or behind its last. Valid until a key is inserted or removed. */
 export type Place = number;
@@ -233,7 +234,13 @@ export class KeyIndex {
 
   #placesOf({ start, end }: KeyRange): readonly [start: Place, end: Place] {
     const last = this.#leaves.length - 1;
-    return [this.seek(start), end === null ? placeOf(last, this.#sizes[last] as number) : this.seek(end)];
+    const first = this.seek(start);
+    if (end === null) return [first, placeOf(last, this.#sizes[last] as number)];
+    // A range of few keys needs no second search.
+    const near = Math.min(first + NEAR_KEYS, placeOf(leafOf(first), this.#sizes[leafOf(first)] as number));
+    for (let place = first; place < near; place++)
+      if (this.#keys.compare(this.#keyAt(place), end, 0) >= 0) return [first, place];
+    return [first, this.seek(end)];
   }
 
   /** Counts only within the leaf, from the slot `first` on. */
