@@ -30,19 +30,21 @@ import (
 var (
 	isSweep      = flag.Bool("sweep", false, "compare the CPU time of all calls; -only is then a regular expression")
 	sweepCallers = flag.Int("callers", 8, "concurrent callers in the sweep")
-	sweepCPU     = flag.Duration("cpu", 10*time.Millisecond, "the sweep warms a member up for this much of its CPU time, and then measures as long")
+	sweepCPU     = flag.Duration("cpu", 10*time.Millisecond, "the sweep warms a member up for at least this much of its CPU time, and measures at least four times as long")
 	withJIT      = flag.Bool("jit", false, "the sweep also counts the threads of RaftKV's JIT compiler")
 )
 
 // Two measurements of the same growth differ by up to this factor.
 const growthNoise = 1.5
 
-// A case is measured for these multiples of -cpu, until RaftKV needs less than the share of etcd's time. The last result counts. New code runs
-// several times slower for its first thousand calls, and in a short measurement one garbage collection can outweigh the calls.
-var looks = []struct {
+// Both programs repeat a case for these multiples of -cpu, until RaftKV needs less than the share of etcd's time: new code runs several
+// times slower for its first thousand calls. Only the measurement after that counts, whatever it shows, so no program gets a second chance.
+// It has so many times the calls of the last warm-up, because one garbage collection can outweigh few calls.
+var warmUps = []struct {
 	length time.Duration
 	share  float64
-}{{1, 0.7}, {4, 1}, {16, 1}}
+	times  int
+}{{1, 0.7, 4}, {4, 0.85, 2}, {16, 0, 1}}
 
 // etcd writes its database every 100 ms. After this pause, that work is not charged to later calls.
 const backgroundWork = 120 * time.Millisecond
@@ -66,6 +68,8 @@ type work struct {
 	isSerial bool // It has one caller.
 	maxCalls int  // Of a measurement, for calls that mostly wait; 0: no limit.
 }
+
+func (w work) limit() int { return cmp.Or(w.maxCalls, math.MaxInt) }
 
 // cost is in microseconds for a call, at the size and at ten times the size.
 type cost [2]float64
@@ -177,37 +181,44 @@ func (c sweepCase) compare(subjects [2]*subject) (times [2]float64, err error) {
 		subjects[program].ctx = ctx
 		works[program] = c.prepare(subjects[program])
 	})
-	for i, look := range looks {
+	var counts [2]int
+	for _, warmUp := range warmUps {
 		if err != nil {
-			break
+			return times, err
 		}
 		err = atBoth(func(program int) {
-			// etcd needs no long warm-up.
-			if program == 1 || i < len(looks)-1 {
-				times[program] = subjects[program].measure(works[program], look.length**sweepCPU)
+			count, last := subjects[program].warmUp(works[program], warmUp.length**sweepCPU)
+			counts[program], times[program] = min(warmUp.times*count, works[program].limit()), last
+			// A single call has taken the whole time.
+			if count == 1 {
+				counts[program] = min(2, counts[program])
 			}
 		})
-		if times[1] < look.share*times[0] {
+		if times[1] < warmUp.share*times[0] {
 			break
 		}
 	}
+	if err != nil {
+		return times, err
+	}
+	err = atBoth(func(program int) {
+		times[program] = subjects[program].round(works[program], counts[program], backgroundWork)
+	})
 	return times, err
 }
 
-// measure returns the microseconds of a call. The warm-up also finds how many calls fit into the budget.
-func (s *subject) measure(w work, budget time.Duration) float64 {
-	beganCPU := s.cpuTimes()[0]
-	count := 0
-	for count == 0 || count < cmp.Or(w.maxCalls, math.MaxInt) && s.cpuTimes()[0]-beganCPU < budget {
+// warmUp returns how many calls fit into the budget, and the microseconds of one of the last.
+func (s *subject) warmUp(w work, budget time.Duration) (count int, last float64) {
+	for began := s.cpuTimes()[0]; count == 0 || count < w.limit() && s.cpuTimes()[0]-began < budget; {
 		round := 1 + count/2
-		s.round(w, round, 0)
+		last = s.round(w, round, 0)
 		count += round
 	}
-	return float64(s.round(w, count, backgroundWork).Nanoseconds()) / 1000 / float64(count)
+	return count, last
 }
 
-// round returns the CPU time of `count` calls.
-func (s *subject) round(w work, count int, pause time.Duration) (used time.Duration) {
+// round makes `count` calls, and returns the CPU time of one in microseconds.
+func (s *subject) round(w work, count int, pause time.Duration) float64 {
 	callers, first := *sweepCallers, s.calls
 	if w.isSerial {
 		callers = 1
@@ -221,11 +232,11 @@ func (s *subject) round(w work, count int, pause time.Duration) (used time.Durat
 	began, compiled := s.cpuTimes()[0], s.compilerTimes()
 	inParallel(callers, first, s.calls, w.call)
 	compiledAfter := s.compilerTimes()
-	used = s.cpuTimes()[0] - began
+	used := s.cpuTimes()[0] - began
 	for thread, after := range compiledAfter {
 		used -= after - compiled[thread]
 	}
-	return used
+	return float64(used.Nanoseconds()) / 1000 / float64(count)
 }
 
 // compilerTimes returns the CPU time of each thread of the JIT compiler; nothing with -jit.
