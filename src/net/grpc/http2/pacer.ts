@@ -10,6 +10,10 @@
  * The answers give the rate of the link. The window limits the bytes in flight to what it carries in a round trip plus BURST_MS. The
  * round trip is measured by a probe: a PING while nothing is in flight.
  *
+ * When answers suddenly come late, the link has become either narrow or long. The window shrinks in both cases, and probes follow at
+ * once. If two of them are as late, the link is long, and the window is restored. On a link that stays the limit, probes are PROBE_MS
+ * apart. They wait behind other connections there, and frequent ones would let senders take each other's queues for the round trip.
+ *
  * Small messages leave without PINGs, as long as few of them may be unread.
  */
 
@@ -23,6 +27,9 @@ const IDLE_MS = 1000;
 
 /** How long a round trip that was measured counts while the link is the limit. */
 const PROBE_MS = 2000;
+
+/** An answer is late if it takes this much longer than 1.25 round trips. On a long link, probing for less costs more than it saves. */
+const LATE_MS = 0.75 * BURST_MS;
 
 /** Messages leave without PINGs while those in flight have up to half the window, and up to this size. */
 const MAX_UNPACED_BYTES = 32 * 1024;
@@ -60,6 +67,16 @@ interface Burst {
   readonly beganAtMs: number;
 }
 
+/** Begins with a late answer after a time without any, or with a very late one. */
+interface SuddenDelay {
+  /** Of the last late answer. */
+  ms: number;
+  /** Before the first one. */
+  readonly windowBytes: number;
+  /** How many probes have taken as long. */
+  probes: number;
+}
+
 export class Pacer {
   /** Counts the bytes of all bursts. */
   sentBytes = 0;
@@ -78,11 +95,15 @@ export class Pacer {
   #windowBytes = FIRST_WINDOW_BYTES;
   /** The window that fitted the last answer. */
   #fittingBytes = Infinity;
-  /** The shorter of the last two probes, because a probe may wait behind other connections. */
+  /** The shortest of the last two probes and the answers since, because a probe may wait behind other connections. */
   #roundTripMs = 0;
   #lastProbe = { ms: Infinity, atMs: -Infinity };
   /** "due": data waits until nothing is in flight, and then for the answer to a probe. */
   #probe: "none" | "due" | "sent" = "none";
+  /** Of the last late answer; -Infinity if the queue has been empty since. */
+  #lateAtMs = -Infinity;
+  /** Set until probes have shown its cause. */
+  #suddenDelay: SuddenDelay | null = null;
   /** The burst that is being sent. */
   #burst: Burst | null = null;
   /** The bursts since the link was last judged. */
@@ -173,7 +194,8 @@ export class Pacer {
     this.#probe = "sent";
     this.#markPromptly((atMs) => {
       this.#probed(sentAtMs, atMs);
-      this.#probe = "none";
+      this.#explainDelay(atMs - sentAtMs);
+      this.#probe = this.#suddenDelay === null ? "none" : "due";
     });
   }
 
@@ -181,6 +203,17 @@ export class Pacer {
     const ms = atMs - sentAtMs;
     this.#roundTripMs = Math.min(ms, this.#lastProbe.ms);
     this.#lastProbe = { ms, atMs };
+  }
+
+  #explainDelay(probeMs: number): void {
+    const delay = this.#suddenDelay;
+    if (delay === null) return;
+    if (Math.abs(probeMs - delay.ms) <= BURST_MS) {
+      const isConfirmed = ++delay.probes === 2 || probeMs < this.#roundTripMs + BURST_MS / 4;
+      if (!isConfirmed) return;
+      this.#windowBytes = Math.max(this.#windowBytes, delay.windowBytes);
+    }
+    this.#suddenDelay = null;
   }
 
   #mark(onAnswer: (nowMs: number) => void): void {
@@ -206,7 +239,10 @@ export class Pacer {
 
   /** The answer to a burst has taken `ms`, in which the peer has read `bytes`: the burst, and what was in flight before it. */
   #resize(bytes: number, ms: number): void {
+    this.#roundTripMs = Math.min(this.#roundTripMs, ms);
     const queuedMs = ms - this.#roundTripMs;
+    if (queuedMs >= LATE_MS + this.#roundTripMs / 4) this.#noteLate(ms);
+    else if (ms < BURST_MS / 4) this.#lateAtMs = -Infinity;
     const gain = queuedMs < BURST_MS / 4 ? 2 : Math.min(2, (this.#roundTripMs + BURST_MS) / ms);
     // A window that has room for one short burst only would never grow.
     const fittingBytes = Math.floor(gain * Math.max(bytes, MIN_BURST_BYTES));
@@ -219,6 +255,17 @@ export class Pacer {
       if (this.#probe === "none" && this.#nowMs() - this.#lastProbe.atMs > PROBE_MS) this.#probe = "due";
     }
     this.#fittingBytes = fittingBytes;
+  }
+
+  #noteLate(ms: number): void {
+    const nowMs = this.#nowMs();
+    const isVeryLate = ms > 2 * (this.#roundTripMs + LATE_MS);
+    if (this.#suddenDelay !== null) this.#suddenDelay.ms = ms;
+    else if (isVeryLate || nowMs - this.#lateAtMs > PROBE_MS) {
+      this.#suddenDelay = { ms, windowBytes: this.#windowBytes, probes: 0 };
+      this.#probe = "due";
+    }
+    this.#lateAtMs = nowMs;
   }
 
   /** Reports a slow link. A short burst on a long link does not count: it shows only the round trip. */

@@ -8,21 +8,22 @@ const FRAME_BYTES = 16_384;
 class Link {
   nowMs = 0;
   bytesPerMs: number;
+  roundTripMs: number;
   /** The longest that a heartbeat would have waited in the queue. */
   maxWaitMs = 0;
   readonly slowRates: number[] = [];
-  readonly #roundTripMs: number;
   readonly #answers: { readonly atMs: number; readonly deliver: () => void }[] = [];
   #freeAtMs = 0;
 
   constructor(mbits: number, roundTripMs: number) {
     this.bytesPerMs = 125 * mbits;
-    this.#roundTripMs = roundTripMs;
+    this.roundTripMs = roundTripMs;
   }
 
-  /** Returns a function that begins to send a message over a new connection. */
-  connect(): (bytes: number) => void {
+  /** Returns a function that begins to send a message over a new connection. `onAnswer` follows a round trip after its last byte. `probes`: it measures the round trip first. */
+  connect(probes = false): (bytes: number, onAnswer?: () => void) => void {
     const waiting: number[] = [];
+    const callbacks: ((() => void) | undefined)[] = [];
     let restBytes = 0;
     const resume = (): void => {
       while ((restBytes ||= waiting.shift() ?? 0) > 0 && !pacer.isFull) {
@@ -30,17 +31,21 @@ class Link {
         restBytes -= bytes;
         this.#queue(bytes);
         pacer.sent(bytes, restBytes === 0);
+        const onAnswer = restBytes === 0 ? callbacks.shift() : undefined;
+        if (onAnswer !== undefined) ping(onAnswer);
       }
     };
     const ping = (deliver = (): void => {}): void =>
-      void this.#answers.push({ atMs: this.#queue(17) + this.#roundTripMs, deliver });
+      void this.#answers.push({ atMs: this.#queue(17) + this.roundTripMs, deliver });
     const pacer = new Pacer(
       { ping, resume },
       { slow: (rate) => this.slowRates.push(rate) },
       () => this.nowMs,
     );
-    return (bytes) => {
+    if (probes) pacer.idle();
+    return (bytes, onAnswer) => {
       waiting.push(bytes);
+      callbacks.push(onAnswer);
       resume();
     };
   }
@@ -49,10 +54,24 @@ class Link {
   run(): number {
     const fromMs = this.nowMs;
     for (let next = this.#answers.shift(); next !== undefined; next = this.#answers.shift()) {
-      this.nowMs = next.atMs;
+      this.nowMs = Math.max(this.nowMs, next.atMs);
       next.deliver();
     }
     return this.nowMs - fromMs;
+  }
+
+  /** Begins 64 callers that send 4 KiB each, wait for the answer, and go on until `untilMs`. Calls `onAnswer` with the time of each call. */
+  call(untilMs: number, onAnswer: (ms: number) => void): void {
+    const send = this.connect(true);
+    const next = (): void => {
+      const sentAtMs = this.nowMs;
+      if (sentAtMs >= untilMs) return;
+      send(4096, () => {
+        onAnswer(this.nowMs - sentAtMs);
+        next();
+      });
+    };
+    for (let caller = 0; caller < 64; caller += 1) next();
   }
 
   #queue(bytes: number): number {
@@ -103,6 +122,48 @@ test("a link that has become narrow during a pause gets no large burst", () => {
   expect(link.maxWaitMs).toBeLessThan(100);
   expect(link.slowRates.at(-1)).toBeWithin(110_000, 125_000);
 });
+
+test.each([
+  [5, 50, 0],
+  [5, 100, 0],
+  [5, 300, 0],
+  [100, 300, 0],
+  [15, 300, 80],
+  [15, 100, 400],
+])(
+  "after the round trip has grown from %d to %d ms (with a stall of %d ms before), no call takes more than six",
+  (beforeMs, afterMs, stallMs) => {
+    const link = new Link(10_000, beforeMs);
+    const jumpMs = 200 + 20 * beforeMs;
+    let longestMs = 0;
+    let hasStalled = false;
+    link.call(jumpMs + stallMs + 10 * afterMs, (ms) => {
+      if (link.nowMs >= jumpMs - 100 && !hasStalled) [link.nowMs, hasStalled] = [link.nowMs + stallMs, true];
+      if (link.roundTripMs === afterMs) longestMs = Math.max(longestMs, ms);
+      if (link.nowMs >= jumpMs + stallMs) link.roundTripMs = afterMs;
+    });
+    link.run();
+    expect(longestMs).toBeWithin(afterMs, 6 * afterMs);
+  },
+);
+
+test.each([
+  [100, 4, 1, 2],
+  [20, 4, 20, 4],
+  [10, 1, 20, 2],
+])(
+  "R12: a link that narrows from %d to %d Mbit/s (%d ms, %d senders) is not taken for a long one",
+  (before, after, roundTripMs, senders) => {
+    const link = new Link(before, roundTripMs);
+    const onAnswer = (): void => {
+      if (link.nowMs >= 1000) link.bytesPerMs = 125 * after;
+      if (link.nowMs < 4000) link.maxWaitMs = 0;
+    };
+    for (let n = 0; n < senders; n += 1) link.call(12_000, onAnswer);
+    link.run();
+    expect(link.maxWaitMs).toBeLessThan(200);
+  },
+);
 
 test("a small message needs no PING", () => {
   const link = new Link(1, 1);
