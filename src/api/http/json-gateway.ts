@@ -136,7 +136,7 @@ async function call(
   if (METHODS.get(`/${name}`)?.endless === true) request.onHangUp?.(close);
   const isStream = requestStream === true || responseStream === true;
   const body = new Body(responses, isStream, request.hold, close);
-  let first: string | null;
+  let first: Buffer | null;
   try {
     first = await body.begin();
   } catch (error) {
@@ -171,7 +171,7 @@ class Body {
   readonly #responses: JsonResponses;
   readonly #isStream: boolean;
   readonly #hold: (bytes: number) => void;
-  #first: string | null = null;
+  #first: Buffer | null = null;
   /** Whether the client has got the beginning of a response, and not its end. */
   #isCut = false;
 
@@ -188,7 +188,7 @@ class Body {
   }
 
   /** Resolves to the first piece. Rejects with GrpcError. */
-  async begin(): Promise<string | null> {
+  async begin(): Promise<Buffer | null> {
     return (this.#first = await this.#next());
   }
 
@@ -197,7 +197,7 @@ class Body {
       const piece = this.#first ?? (await this.#next());
       this.#first = null;
       if (piece === null) controller.close();
-      else controller.enqueue(Buffer.from(piece));
+      else controller.enqueue(piece);
     } catch (error) {
       if (!(error instanceof GrpcError) || this.#isCut || !this.#isStream) throw error;
       controller.enqueue(Buffer.from(errorLine(error)));
@@ -205,10 +205,11 @@ class Body {
     }
   }
 
-  async #next(): Promise<string | null> {
+  async #next(): Promise<Buffer | null> {
     const responses = this.#responses;
     const maxLength = this.#isStream ? MAX_WHOLE_LINE_BYTES : MAX_WHOLE_BYTES;
-    let text = "";
+    const parts: string[] = [];
+    let length = 0;
     try {
       do {
         const piece = await responses.next();
@@ -217,17 +218,23 @@ class Body {
           return null;
         }
         this.#hold(piece.length);
-        text += piece;
-      } while (responses.isWithinMessage && text.length < maxLength);
+        length += piece.length;
+        parts.push(piece);
+      } while (responses.isWithinMessage && length < maxLength);
     } catch (error) {
       this.cancel();
       throw error;
     } finally {
-      this.#hold(-text.length);
+      this.#hold(-length);
     }
     const wasCut = this.#isCut;
     this.#isCut = responses.isWithinMessage;
-    return this.#isStream ? `${wasCut ? "" : '{"result":'}${text}${this.#isCut ? "" : "}\n"}` : text;
+    if (this.#isStream && !wasCut) parts.unshift('{"result":');
+    if (this.#isStream && !this.#isCut) parts.push("}\n");
+    // A string of all parts would be one more copy.
+    const bytes = Buffer.allocUnsafe(parts.reduce((sum, part) => sum + Buffer.byteLength(part), 0));
+    parts.reduce((at, part) => at + bytes.write(part, at), 0);
+    return bytes;
   }
 }
 

@@ -127,8 +127,12 @@ export class JsonResponses implements ResponseHandler {
   }
 
   async *#base64(byteLength: number): AsyncGenerator<string, void> {
-    for (let rest = byteLength; rest > 0; rest -= STEP_BYTES) {
-      const bytes = await this.#take(Math.min(rest, STEP_BYTES));
+    for (let rest = byteLength; rest > 0;) {
+      await this.#has(1);
+      // What has arrived in one part needs no copy.
+      const partBytes = Math.max(3, this.#arrived[0]?.length ?? 0);
+      const bytes = await this.#take(Math.min(rest, STEP_BYTES, partBytes - (partBytes % 3)));
+      rest -= bytes.length;
       yield await this.#encode(bytes, () => bytes.toString("base64"));
     }
   }
@@ -154,15 +158,24 @@ export class JsonResponses implements ResponseHandler {
       throw new GrpcError(STATUS.internal, "the answer ended within a message");
     const [first] = this.#arrived;
     if (first !== undefined && first.length >= byteLength) return first.subarray(0, byteLength);
-    const joined = Buffer.concat(this.#arrived);
-    this.#arrived = [joined];
-    return joined.subarray(0, byteLength);
+    // Only what is wanted is copied.
+    const joined = Buffer.concat(this.#arrived, byteLength);
+    this.#drop(byteLength);
+    this.#arrived.unshift(joined);
+    return joined;
+  }
+
+  #drop(byteLength: number): void {
+    for (let left = byteLength; left > 0;) {
+      const first = this.#arrived.shift() as Buffer;
+      if (first.length > left) this.#arrived.unshift(first.subarray(left));
+      left -= first.length;
+    }
   }
 
   async #take(byteLength: number): Promise<Buffer> {
     const bytes = await this.#peek(byteLength);
-    const rest = this.#arrived.shift()?.subarray(byteLength);
-    if (rest !== undefined && rest.length > 0) this.#arrived.unshift(rest);
+    this.#drop(byteLength);
     this.#arrivedBytes -= byteLength;
     this.#parts.hold(-byteLength);
     return bytes;
@@ -190,12 +203,51 @@ class Names {
 
 /** Protobufjs would take several times as long, mostly for base64 and for integers of 64 bits. */
 function objectText(type: protobuf.Type, cursor: MessageCursor): string {
-  const names = new Names();
-  return `{${membersText(type, cursor, names)}${names.end()}}`;
+  const values = valueTexts(type, cursor);
+  const labels = labelsOf.getOrInsertComputed(type, newLabels);
+  let text = "";
+  for (let id = 1; id < values.length; id++) {
+    const value = values[id];
+    if (value === undefined) continue;
+    const { first, later, end } = labels[id] as Label;
+    text += (text === "" ? first : later) + value + end;
+  }
+  return text === "" ? "{}" : `${text}}`;
 }
 
-/** Of a field that occurs twice and is no list, the last one counts. */
+/** What stands around the value of a field. Joining the parts for each key of a list would take half of its time. */
+interface Label {
+  readonly first: string;
+  readonly later: string;
+  readonly end: string;
+}
+
+const labelsOf = new Map<protobuf.Type, readonly Label[]>();
+
+function newLabels({ fieldsArray }: protobuf.Type): readonly Label[] {
+  const labels: Label[] = [];
+  for (const { id, name, repeated } of fieldsArray) {
+    const [first, later] = ["{", ","].map((start) => [start, `"${name}":`, repeated ? "[" : ""].join("")) as [
+      string,
+      string,
+    ];
+    labels[id] = { first, later, end: repeated ? "]" : "" };
+  }
+  return labels;
+}
+
+/** As `objectText`, for a part of an object. */
 function membersText(type: protobuf.Type, cursor: MessageCursor, names: Names): string {
+  let text = "";
+  for (const [id, value] of valueTexts(type, cursor).entries()) {
+    const field = type.fieldsById[id];
+    if (field !== undefined && value !== undefined) text += names.before(field.name, field.repeated) + value;
+  }
+  return text;
+}
+
+/** Returns the values by the numbers of their fields. Of a field that occurs twice and is no list, the last one counts. */
+function valueTexts(type: protobuf.Type, cursor: MessageCursor): readonly (string | undefined)[] {
   const { fieldsById } = type;
   const values: (string | undefined)[] = [];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
@@ -207,13 +259,7 @@ function membersText(type: protobuf.Type, cursor: MessageCursor, names: Names): 
       values[field.id] = earlier === undefined ? value : `${earlier},${value}`;
     }
   }
-  let text = "";
-  for (let id = 1; id < values.length; id++) {
-    const field = fieldsById[id];
-    if (field !== undefined && values[id] !== undefined)
-      text += names.before(field.name, field.repeated) + values[id];
-  }
-  return text;
+  return values;
 }
 
 function valueText({ type, resolvedType }: protobuf.Field, cursor: MessageCursor): string {

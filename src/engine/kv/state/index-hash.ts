@@ -6,7 +6,6 @@ import type { StateReader } from "../state-reader.ts";
 import type { Pace, Steps } from "../steps.ts";
 import { ALL_KEYS } from "../store/revision-store.ts";
 import type { VersionId } from "../store/store-reader.ts";
-import { writeKeyValue } from "../txn/result-codec.ts";
 
 /** The rows of so many keys are fetched and hashed together. */
 const RUN_KEYS = 64;
@@ -22,9 +21,16 @@ export function* indexHash({ store }: StateReader, revision: Revision, pace: Pac
     writer.clear();
     view.prefetch(run, 0, run.length);
     for (const id of run) {
-      writeKeyValue(writer, view.show(id), "keysAndLeases", false);
-      const at = writer.reserve(4);
-      writer.buffer.writeUInt32LE(view.valueChecksum(), at);
+      const { key, modRevision, createRevision, version, lease } = view.show(id);
+      writer.field(1, lease);
+      writer.range(key);
+      const at = writer.reserve(32);
+      const { buffer } = writer;
+      buffer.writeDoubleLE(modRevision, at);
+      buffer.writeDoubleLE(createRevision, at + 8);
+      buffer.writeDoubleLE(version, at + 16);
+      buffer.writeUInt32LE(view.valueChecksum(), at + 24);
+      buffer.writeUInt32LE(key.length, at + 28);
     }
     hash = crc32(writer.buffer.subarray(writer.start), hash);
     run.length = 0;

@@ -4,6 +4,9 @@ import { BadRequest, CHUNK_BYTES, RequestReader, type Head } from "./http1-reque
 import type { MemoryAccount } from "../http2/memory-budget.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
+/** Copying a longer chunk costs more than two more writes do. */
+const MAX_COPIED_BYTES = 64 * 1024;
+
 /** A request that is not gRPC. */
 export interface HttpRequest {
   readonly method: string;
@@ -201,11 +204,11 @@ export class Http1Connection {
     if (head.isOld) response.headers.delete("transfer-encoding");
     this.#write(headOf(response, [connection]));
     const isComplete = await sendPieces(response, exchange, (piece) =>
-      this.#write(head.isOld ? piece : chunkOf(piece)),
+      head.isOld ? this.#write(piece) : this.#writeChunk(piece),
     );
     exchange.isOpenEnded = false;
     if (!isComplete) this.#socket.destroy();
-    else if (!head.isOld) this.#write(chunkOf(Buffer.alloc(0)));
+    else if (!head.isOld) this.#writeChunk(Buffer.alloc(0));
     return goesOn && isComplete;
   }
 
@@ -235,6 +238,12 @@ export class Http1Connection {
     this.#socket.end();
   }
 
+  #writeChunk(piece: Uint8Array): boolean {
+    const parts = [Buffer.from(`${piece.length.toString(16)}\r\n`), piece, Buffer.from("\r\n")];
+    if (piece.length <= MAX_COPIED_BYTES) return this.#write(Buffer.concat(parts));
+    return !parts.map((part) => this.#write(part)).includes(false);
+  }
+
   #write(bytes: Uint8Array): boolean {
     if (this.#socket.destroyed || this.#socket.write(bytes)) return true;
     this.#unsentBytes += bytes.length;
@@ -245,10 +254,6 @@ export class Http1Connection {
 
 function hasToken({ header }: Head, name: string, token: string): boolean {
   return (header(name) ?? "").split(",").some((each) => each.trim().toLowerCase() === token);
-}
-
-function chunkOf(piece: Uint8Array): Buffer {
-  return Buffer.concat([Buffer.from(`${piece.length.toString(16)}\r\n`), piece, Buffer.from("\r\n")]);
 }
 
 function headOf({ status, headers }: Response, more: readonly string[]): Buffer {
