@@ -26,6 +26,7 @@ import {
   TXN_RESPONSE,
 } from "../../engine/kv/txn/etcd-fields.ts";
 import { PAUSE, type LongMessage } from "../../net/grpc/server/server-call.ts";
+import { borrowBuffer, returnBuffer } from "../../net/grpc/spare-buffers.ts";
 import { WAIT, waitOrThrow } from "./damaged-value.ts";
 
 /** A piece takes well under a millisecond to encode. */
@@ -173,20 +174,18 @@ function pieceFrom(versions: VersionList, start: number): PieceOfList {
   return { start, end, bytes };
 }
 
-/** A piece that `gathered` does not keep is overwritten by the next one. New buffers would take a tenth of a busy server's time. */
+/** A piece that `gathered` does not keep is used again when the next one is taken. New buffers would take a tenth of a busy server's time. */
 function* piecesOf(
   field: number,
   versions: VersionList,
   pieces: readonly PieceOfList[],
   pace: Pace,
 ): Generator<Uint8Array> {
-  let reused: MessageWriter | null = null;
+  const out = new MessageWriter(0);
   for (const { start, end, bytes } of pieces) {
-    const isReused = bytes >= LARGE_PIECE_BYTES && bytes <= 2 * PIECE_BYTES;
-    // Pieces differ a little in size.
-    if (isReused && bytes > (reused?.buffer.length ?? 0)) reused = new MessageWriter(bytes + (bytes >> 3));
-    reused?.clear();
-    const out = (isReused ? reused : null) ?? new MessageWriter(bytes);
+    const isReused = bytes >= LARGE_PIECE_BYTES;
+    const buffer = isReused ? borrowBuffer(bytes) : Buffer.allocUnsafe(bytes);
+    out.moveTo(buffer, bytes);
     for (let left = end; left > start;) {
       const before = out.byteLength;
       try {
@@ -198,7 +197,8 @@ function* piecesOf(
       }
       if (versions.shown === "all" && pace.isOverdue()) yield PAUSE;
     }
-    yield out.buffer.subarray(out.start);
+    yield buffer.subarray(0, bytes);
+    if (isReused) returnBuffer(buffer);
   }
 }
 
