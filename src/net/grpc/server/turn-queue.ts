@@ -9,6 +9,8 @@ const REST_MS = 1;
 
 /** Tasks do not rest before they have run so many times as long as the other work between two of their turns. */
 const TASK_SHARE = 2;
+/** The time of that other work is the shortest of so many pauses. */
+const COMPARED_PAUSES = 12;
 
 export interface Task {
   run(): void;
@@ -58,9 +60,8 @@ export class TurnQueue {
   #restingTurns = 0;
   /** When tasks ran last. */
   #leftAtMs = 0;
-  /** The last two pauses between turns with tasks. The shorter one counts: the system may have paused the whole process. */
-  #pauseMs = 0;
-  #earlierPauseMs = 0;
+  /** The last pauses between turns with tasks. A busy system pauses the whole process in most of them. */
+  readonly #pausesMs: number[] = Array.from({ length: COMPARED_PAUSES }, () => 0);
   readonly #nextTurn = (): void => {
     const pauseMs = this.clock.nowMs() - this.#leftAtMs;
     if (this.#restingTurns > 0 && pauseMs < REST_MS) {
@@ -70,8 +71,8 @@ export class TurnQueue {
     this.#restingTurns = 0;
     this.#endsAtMs = null;
     if (this.#due.length === 0) return;
-    this.#earlierPauseMs = this.#pauseMs;
-    this.#pauseMs = pauseMs;
+    this.#pausesMs.shift();
+    this.#pausesMs.push(pauseMs);
     this.#runTasks();
   };
 
@@ -99,7 +100,7 @@ export class TurnQueue {
   rest(): void {
     const startMs = this.#turnEndsAtMs() - TURN_MS;
     const nowMs = this.clock.nowMs();
-    if (nowMs - startMs < TASK_SHARE * Math.min(this.#pauseMs, this.#earlierPauseMs)) return;
+    if (nowMs - startMs < TASK_SHARE * Math.min(...this.#pausesMs)) return;
     this.#endsAtMs = -Infinity;
     this.#restingTurns = REST_TURNS;
     this.#leftAtMs = nowMs;

@@ -95,3 +95,28 @@ test.each([0.02, 0.2, 1, 3])(
     expect(bulkMs / nowMs).toBeGreaterThan(0.6);
   },
 );
+
+test("I4: bulk work keeps its turns short when the system pauses the process in most rests", () => {
+  let [nowMs, pieces, mostPieces] = [0, 0, 0];
+  const deferred: (() => void)[] = [];
+  const queue = new TurnQueue({
+    nowMs: () => nowMs,
+    defer: (action) => void deferred.push(action),
+    setTimer: () => ({ cancel() {} }),
+  });
+  const bulk = {
+    run() {
+      nowMs += 0.3;
+      pieces += 1;
+      queue.rest();
+      queue.add(bulk, bulk);
+    },
+  };
+  queue.add(bulk, bulk);
+  for (let turn = 0; turn < 100; turn += 1, pieces = 0) {
+    nowMs += turn % 10 < 4 ? 0.02 : 3;
+    for (const action of deferred.splice(0)) action();
+    mostPieces = Math.max(mostPieces, pieces);
+  }
+  expect(mostPieces).toBe(1);
+});
