@@ -11,6 +11,7 @@ import {
   responseOpBytes,
   resultBytes,
   versionBytes,
+  writeResponseOp,
   writeVersion,
 } from "../../engine/kv/txn/result-codec.ts";
 import type { Pace } from "../../engine/kv/steps.ts";
@@ -99,7 +100,9 @@ function* measure(result: OperationResult, pace: Pace): Generator<number, LongMe
   for (let at = 0; at < results.length; at++) {
     const { end, byteLength } = shortResults(results, at);
     if (end > at) {
-      parts.push({ byteLength, pieces: pieceOfResults(results.slice(at, end), pace) });
+      const write: WriteItem = (out, position) =>
+        writeResponseOp(out, results[position] as OperationResult, false);
+      parts.push({ byteLength, pieces: piecesOf([{ start: at, end, bytes: byteLength }], write, pace) });
       at = end - 1;
       continue;
     }
@@ -113,33 +116,19 @@ function* measure(result: OperationResult, pace: Pace): Generator<number, LongMe
   return joined(parts);
 }
 
-/** Returns where the results from `start` on end that can be encoded at once. Pieces for each would take ten times as long. */
+/** Returns where the results from `start` on end that can share a piece. Pieces for each would take ten times as long. */
 function shortResults(
   results: readonly OperationResult[],
   start: number,
 ): { readonly end: number; readonly byteLength: number } {
   let [end, byteLength] = [start, 0];
-  for (let count = 0; end < results.length; end++) {
+  for (const limit = Math.min(results.length, start + PIECE_KEYS); end < limit; end++) {
     const result = results[end] as OperationResult;
-    count += versionCount(result);
-    const bytes = count > FEW_KEYS ? Infinity : responseOpBytes(result, SMALL_BYTES);
+    const bytes = versionCount(result) > FEW_KEYS ? Infinity : responseOpBytes(result, SMALL_BYTES);
     if (bytes > SMALL_BYTES || byteLength > PIECE_BYTES) break;
     byteLength += bytes;
   }
   return { end, byteLength };
-}
-
-function* pieceOfResults(results: readonly OperationResult[], pace: Pace): Generator<Uint8Array> {
-  let piece: Buffer | null = null;
-  while (piece === null) {
-    try {
-      piece = encodeResult({ kind: "transaction", succeeded: false, results });
-    } catch (error) {
-      yield waitOrThrow(error);
-    }
-  }
-  yield piece;
-  if (pace.isOverdue()) yield PAUSE;
 }
 
 function* measureList(
@@ -156,10 +145,14 @@ function* measureList(
     byteLength += piece.bytes;
     if (piece.end % STEP_KEYS < piece.end - start && piece.end < versions.length) yield versions.length;
   }
-  return { byteLength, pieces: piecesOf(field, versions, pieces, pace) };
+  const write: WriteItem = (out, at) => writeVersion(out, field, versions.view(at), versions.shown);
+  return { byteLength, pieces: piecesOf(pieces, write, versions.shown === "all" ? pace : null) };
 }
 
-/** The versions from `start` on, up to `end`, which is not included. */
+/** Writes a version of a list, or a result of a transaction. */
+type WriteItem = (out: MessageWriter, position: number) => void;
+
+/** The items from `start` on, up to `end`, which is not included. */
 interface PieceOfList {
   readonly start: number;
   readonly end: number;
@@ -174,12 +167,14 @@ function pieceFrom(versions: VersionList, start: number): PieceOfList {
   return { start, end, bytes };
 }
 
-/** A piece that `gathered` does not keep is used again when the next one is taken. New buffers would take a tenth of a busy server's time. */
+/**
+ * A piece that `gathered` does not keep is used again when the next one is taken. New buffers would take a tenth of a busy server's
+ * time. `pace` is null if no values are read.
+ */
 function* piecesOf(
-  field: number,
-  versions: VersionList,
   pieces: readonly PieceOfList[],
-  pace: Pace,
+  write: WriteItem,
+  pace: Pace | null,
 ): Generator<Uint8Array> {
   const out = new MessageWriter(0);
   for (const { start, end, bytes } of pieces) {
@@ -189,13 +184,13 @@ function* piecesOf(
     for (let left = end; left > start;) {
       const before = out.byteLength;
       try {
-        writeVersion(out, field, versions.view(left - 1), versions.shown);
+        write(out, left - 1);
         left -= 1;
       } catch (error) {
         out.cutTo(before);
         yield waitOrThrow(error);
       }
-      if (versions.shown === "all" && pace.isOverdue()) yield PAUSE;
+      if (pace?.isOverdue() === true) yield PAUSE;
     }
     yield buffer.subarray(0, bytes);
     if (isReused) returnBuffer(buffer);

@@ -67,24 +67,26 @@ export function comparesRanges(operation: Operation): boolean {
   );
 }
 
-/** Recognises the usual branches, without sorting their keys: those that put no key, or put different keys and delete none. */
+/** Recognises the usual branches, without sorting their keys: those that put no key, or change different single keys. */
 function cannotConflict(operations: readonly Operation[]): boolean {
   for (const each of operations)
     if (each.kind === "transaction" && !(cannotConflict(each.success) && cannotConflict(each.failure)))
       return false;
   if (operations.length <= 1) return true;
   const putBy = new Map<ByteString, number>();
-  let deletes = false;
+  const deleted: (ByteString | null)[] = [];
   const isFree = (operation: Operation, at: number): boolean => {
     if (operation.kind === "transaction")
       return (
         operation.success.every((each) => isFree(each, at)) &&
         operation.failure.every((each) => isFree(each, at))
       );
-    deletes ||= operation.kind === "delete";
+    if (operation.kind === "delete") deleted.push(onlyKeyOf(operation.range));
     return operation.kind !== "put" || putBy.getOrInsert(operation.key, at) === at;
   };
-  return operations.every(isFree) && (putBy.size === 0 || !deletes);
+  return (
+    operations.every(isFree) && (putBy.size === 0 || deleted.every((key) => key !== null && !putBy.has(key)))
+  );
 }
 
 function countOf(operations: readonly Operation[]): number {

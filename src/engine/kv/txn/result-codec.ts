@@ -18,6 +18,9 @@ import {
 import { OPERATION } from "./transaction-codec.ts";
 import type { OperationResult } from "./transaction.ts";
 
+/** The single keys of a transaction with more operations are read like a list. */
+const MAX_ALONE = 16;
+
 const writer = new MessageWriter();
 
 /** Returns the response of etcd to an operation, without its header, which each server writes for itself. */
@@ -27,30 +30,35 @@ export function encodeResult(result: OperationResult): Buffer {
   return writer.toBuffer(0);
 }
 
-/** Writes what `encodeResult` returns. */
-export function writeResult(out: MessageWriter, result: OperationResult): void {
+/** Writes what `encodeResult` returns. `isAlone`: no values of other results are read. */
+export function writeResult(out: MessageWriter, result: OperationResult, isAlone = true): void {
   switch (result.kind) {
     case "put":
-      return writeVersions(out, PUT_RESPONSE.prev_kv, result.former);
+      return writeVersions(out, PUT_RESPONSE.prev_kv, result.former, isAlone);
     case "delete":
-      writeVersions(out, DELETE_RANGE_RESPONSE.prev_kvs, result.former);
+      writeVersions(out, DELETE_RANGE_RESPONSE.prev_kvs, result.former, isAlone);
       return out.field(DELETE_RANGE_RESPONSE.deleted, result.count);
     case "range":
       out.field(RANGE_RESPONSE.count, result.count);
       out.field(RANGE_RESPONSE.more, Number(result.more));
-      return writeVersions(out, RANGE_RESPONSE.kvs, result.versions);
+      return writeVersions(out, RANGE_RESPONSE.kvs, result.versions, isAlone);
     case "transaction":
       for (let at = result.results.length - 1; at >= 0; at--)
-        writeResponseOp(out, result.results[at] as OperationResult);
+        writeResponseOp(
+          out,
+          result.results[at] as OperationResult,
+          isAlone && result.results.length <= MAX_ALONE,
+        );
       return out.field(TXN_RESPONSE.succeeded, Number(result.succeeded));
     default:
       return unreachable(result);
   }
 }
 
-function writeResponseOp(out: MessageWriter, result: OperationResult): void {
+/** Writes a result within that of a transaction. */
+export function writeResponseOp(out: MessageWriter, result: OperationResult, isAlone: boolean): void {
   const before = out.byteLength;
-  writeResult(out, result);
+  writeResult(out, result, isAlone);
   const beforeHeader = out.byteLength;
   // The header of a transaction within another one is empty, as in etcd.
   if (result.kind !== "transaction") out.field(RESPONSE_HEADER.revision, result.revision);
@@ -96,10 +104,9 @@ export function listsOf(result: OperationResult): readonly VersionList[] {
 }
 
 /** Writes KeyValues from the last to the first. */
-function writeVersions(out: MessageWriter, field: number, versions: VersionList): void {
-  const isAlone = versions.length === 1;
+function writeVersions(out: MessageWriter, field: number, versions: VersionList, isAlone: boolean): void {
   for (let at = versions.length - 1; at >= 0; at--)
-    writeVersion(out, field, versions.view(at), versions.shown, isAlone);
+    writeVersion(out, field, versions.view(at), versions.shown, isAlone && versions.length === 1);
 }
 
 /** Returns a field that is a KeyValue. */

@@ -41,7 +41,7 @@ const OPERAND = COMPARE.version;
 const TO_THE_END = "\0";
 
 /** A longer value is not copied into a string. */
-const MAX_STRING_BYTES = 512;
+const MAX_STRING_BYTES = 64;
 
 const writer = new MessageWriter();
 

@@ -10,7 +10,7 @@ import { byteStringOf, type ByteRange, type ByteString } from "../../../base/byt
 import { onlyKeyOf } from "../key-range.ts";
 import { NO_LEASE, type LiveVersion, type Revision } from "../key-version.ts";
 import { exceedsImpliedLimit } from "../legacy/result-size.ts";
-import { readRange, revisionRefusal } from "./range-read.ts";
+import { readKey, readRange, revisionRefusal } from "./range-read.ts";
 import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
 import { DamagedValue, isCopy, patiently } from "../damaged-values.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
@@ -93,7 +93,8 @@ export function* chosenOperations(run: Run, transaction: Transaction): Steps<rea
 export function oldestRevisionOf(operation: Operation): Revision {
   if (operation.kind === "range") return operation.revision > 0 ? operation.revision : Infinity;
   if (operation.kind !== "transaction") return Infinity;
-  return Math.min(...[...operation.success, ...operation.failure].map(oldestRevisionOf));
+  const older = (oldest: Revision, each: Operation): Revision => Math.min(oldest, oldestRevisionOf(each));
+  return operation.failure.reduce(older, operation.success.reduce(older, Infinity));
 }
 
 function* decide(run: Run, { compare, success, failure }: Transaction): Steps<Decided> {
@@ -257,7 +258,10 @@ function* perform(run: Run, { succeeded, operations }: Decided): Steps<Transacti
       });
     } else if (operation.sortBy === "value" && writer !== undefined)
       results.push(yield* sortedByValue(run, operation));
-    else results.push(yield* readRange(store, operation, writer?.reachedRevision ?? revision, pace));
+    else {
+      const present = writer?.reachedRevision ?? revision;
+      results.push(readKey(store, operation, present) ?? (yield* readRange(store, operation, present, pace)));
+    }
     if (pace.spend(4)) yield;
   }
   return { kind: "transaction", succeeded, results };
