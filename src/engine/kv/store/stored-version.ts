@@ -12,7 +12,9 @@ export interface Tables {
   readonly segments: SegmentSet;
 }
 
-const scratch = Buffer.allocUnsafeSlow(64 * 1024);
+const scratch: Buffer = Buffer.allocUnsafeSlow(64 * 1024);
+/** Lasts until the next garbage collection, which new buffers would bring about much sooner. */
+let largeScratch: WeakRef<Buffer> | null = null;
 
 /**
  * A copy of a row, without the place of its value: a collection can move that at any time. The value is read when it is asked for,
@@ -77,7 +79,9 @@ export function orderOfValue(version: KeyVersion, { bytes, start, length }: Byte
 
 /** Returns a buffer that begins with the value. The next call may overwrite it. */
 function readBriefly(version: KeyVersion, isAlone: boolean): Buffer {
-  const bytes = version.valueLength <= scratch.length ? scratch : Buffer.allocUnsafe(version.valueLength);
+  let bytes = version.valueLength <= scratch.length ? scratch : largeScratch?.deref();
+  if (bytes === undefined || bytes.length < version.valueLength)
+    largeScratch = new WeakRef((bytes = Buffer.allocUnsafeSlow(version.valueLength)));
   version.readValue(bytes, 0, isAlone);
   return bytes;
 }
