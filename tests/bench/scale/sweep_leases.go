@@ -57,8 +57,9 @@ var leaseCases = []sweepCase{
 	{"keep-alive-all", func(s *subject) work {
 		stream := s.open("Lease/LeaseKeepAlive", &pb.LeaseKeepAliveRequest{ID: firstLease})
 		must(0, stream.RecvMsg(nil))
-		// RaftKV delays renewals that overlap for up to 25 ms.
+		// Clients pause between their rounds. Without a pause, only RaftKV would idle, because it gathers renewals for up to 25 ms.
 		return work{isSerial: true, maxCalls: 20, call: func(int) {
+			time.Sleep(30 * time.Millisecond)
 			must(0, atOnce(2, func(side int) {
 				for i := range s.size {
 					if side == 0 {
