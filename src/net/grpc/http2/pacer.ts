@@ -10,9 +10,10 @@
  * The answers give the rate of the link. The window limits the bytes in flight to what it carries in a round trip plus BURST_MS. The
  * round trip is measured by a probe: a PING while nothing is in flight.
  *
- * When answers suddenly come late, the link has become either narrow or long. The window shrinks in both cases, and probes follow at
- * once. If two of them are as late, the link is long, and the window is restored. On a link that stays the limit, probes are PROBE_MS
- * apart. They wait behind other connections there, and frequent ones would let senders take each other's queues for the round trip.
+ * When answers suddenly come late, the link has become either narrow or long. The window shrinks in both cases, and probes follow as
+ * soon as it is small. If two of them are as late, the link is long, and the window is restored. On a link that stays the limit, probes
+ * are PROBE_MS apart. They wait behind other connections there, and frequent ones would let senders take each other's queues for the
+ * round trip.
  *
  * Small messages leave without PINGs, as long as few of them may be unread.
  */
@@ -30,6 +31,9 @@ const PROBE_MS = 2000;
 
 /** An answer is late if it takes this much longer than 1.25 round trips. On a long link, probing for less costs more than it saves. */
 const LATE_MS = 0.75 * BURST_MS;
+
+/** While the window allows this rate, a late answer causes no probe. A busy peer answers late again and again, and data waits for a probe. */
+const AMPLE_BYTES_PER_MS = 2500;
 
 /** Messages leave without PINGs while those in flight have up to half the window, and up to this size. */
 const MAX_UNPACED_BYTES = 32 * 1024;
@@ -242,7 +246,7 @@ export class Pacer {
     this.#roundTripMs = Math.min(this.#roundTripMs, ms);
     const queuedMs = ms - this.#roundTripMs;
     if (queuedMs >= LATE_MS + this.#roundTripMs / 4) this.#noteLate(ms);
-    else if (ms < BURST_MS / 4) this.#lateAtMs = -Infinity;
+    else this.#noteTimely(ms);
     const gain = queuedMs < BURST_MS / 4 ? 2 : Math.min(2, (this.#roundTripMs + BURST_MS) / ms);
     // A window that has room for one short burst only would never grow.
     const fittingBytes = Math.floor(gain * Math.max(bytes, MIN_BURST_BYTES));
@@ -261,11 +265,15 @@ export class Pacer {
     const nowMs = this.#nowMs();
     const isVeryLate = ms > 2 * (this.#roundTripMs + LATE_MS);
     if (this.#suddenDelay !== null) this.#suddenDelay.ms = ms;
-    else if (isVeryLate || nowMs - this.#lateAtMs > PROBE_MS) {
+    else if (isVeryLate || nowMs - this.#lateAtMs > PROBE_MS)
       this.#suddenDelay = { ms, windowBytes: this.#windowBytes, probes: 0 };
-      this.#probe = "due";
-    }
+    if (this.#suddenDelay !== null && this.#windowBytes < AMPLE_BYTES_PER_MS * ms) this.#probe = "due";
     this.#lateAtMs = nowMs;
+  }
+
+  #noteTimely(ms: number): void {
+    if (this.#probe === "none") this.#suddenDelay = null;
+    if (ms < BURST_MS / 4) this.#lateAtMs = -Infinity;
   }
 
   /** Reports a slow link. A short burst on a long link does not count: it shows only the round trip. */
