@@ -1,8 +1,9 @@
 /** TLS for `@grpc/grpc-js`, with the same checks of a server's certificate as on all other connections. */
 import { once } from "node:events";
 import { isIP } from "node:net";
+import { connect } from "node:tls";
 import { CallCredentials, ChannelCredentials, credentials, type experimental } from "@grpc/grpc-js";
-import { connectVerified, type ClientTls } from "../net/grpc/client/client-socket.ts";
+import { serverRefusal, type ClientTls } from "../net/grpc/client/client-socket.ts";
 
 /** Returns the credentials for a server that needs a certificate for `host`. `tls` null: without TLS. */
 export function channelCredentials(host: string, tls: ClientTls | null): ChannelCredentials {
@@ -32,12 +33,28 @@ class VerifyingCredentials extends ChannelCredentials {
     const servername = isIP(this.#host) === 0 ? this.#host : "localhost";
     return {
       connect: async (plain) => {
-        const socket = connectVerified({ socket: plain, servername }, this.#host, this.#tls);
+        const socket = connect({
+          socket: plain,
+          servername,
+          secureContext: this.#tls.credentials.context,
+          ALPNProtocols: ["h2"],
+          // `serverRefusal` does both.
+          rejectUnauthorized: false,
+          checkServerIdentity: () => undefined,
+        });
         // Errors after the handshake reach the library through its HTTP/2 session.
         socket.on("error", () => {});
         await once(socket, "secureConnect");
         if (socket.destroyed) throw socket.errored ?? new Error("the connection was closed");
-        return { socket, secure: true };
+        const refusal = serverRefusal(
+          socket.getPeerCertificate(true),
+          socket.authorized,
+          this.#host,
+          this.#tls,
+        );
+        if (refusal === null) return { socket, secure: true };
+        socket.destroy();
+        throw new Error(refusal);
       },
       waitForReady: () => Promise.resolve(),
       getCallCredentials: () => CallCredentials.createEmpty(),

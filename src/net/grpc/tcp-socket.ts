@@ -4,7 +4,7 @@
  */
 import type { X509Certificate } from "node:crypto";
 import { EventEmitter } from "node:events";
-import type { Socket, SocketHandler, TCPSocketListener } from "bun";
+import type { Socket, SocketHandler, TCPSocketListener, TLSOptions } from "bun";
 
 /** An open connection, such as a TLS socket. It emits "data", "drain", "end", "error" and "close" as a `Duplex` does. */
 export interface ByteStream extends EventEmitter {
@@ -40,8 +40,9 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   hasBegun = false;
   /** The path of the Unix socket at which the connection came in; null: it did not. */
   localPath: string | null = null;
-  /** null: the connection is being made. */
+  /** null: the server has not accepted the connection yet. */
   #socket: Socket<TcpSocket> | null;
+  #isMade: boolean;
   /** What the system had no room for, or what was written before there was a connection. */
   #unsent: Uint8Array | null = null;
   #isEnding = false;
@@ -49,6 +50,7 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   constructor(socket: Socket<TcpSocket> | null) {
     super();
     this.#socket = socket;
+    this.#isMade = socket !== null;
   }
 
   get remoteAddress(): string | undefined {
@@ -73,11 +75,16 @@ export class TcpSocket extends EventEmitter implements ByteStream {
     this.#socket = socket;
   }
 
-  /** The connection is made. */
-  connected(socket: Socket<TcpSocket>): void {
+  /** The server has accepted the connection. Nothing is sent before `connected`. */
+  opened(socket: Socket<TcpSocket>): void {
     this.#socket = socket;
     if (this.destroyed) socket.terminate();
-    else this.flush();
+  }
+
+  /** The connection is made, with its TLS handshake if it has one. */
+  connected(): void {
+    this.#isMade = true;
+    if (!this.destroyed) this.flush();
   }
 
   write(bytes: Uint8Array): boolean {
@@ -85,7 +92,7 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   }
 
   writeCopy(bytes: Uint8Array, byteLength: number): boolean {
-    if (this.#unsent !== null || this.#socket === null) {
+    if (this.#unsent !== null || !this.#isMade) {
       const added = bytes.subarray(0, byteLength);
       this.#unsent = Buffer.concat(this.#unsent === null ? [added] : [this.#unsent, added]);
       return false;
@@ -124,7 +131,7 @@ export class TcpSocket extends EventEmitter implements ByteStream {
   /** The system has room for more. */
   flush(): void {
     const unsent = this.#unsent;
-    if (unsent === null) return;
+    if (unsent === null || !this.#isMade) return;
     this.#unsent = this.#send(unsent, unsent.length);
     if (this.#unsent !== null) return;
     if (this.#isEnding) this.#socket?.shutdown();
@@ -136,6 +143,7 @@ export class TcpSocket extends EventEmitter implements ByteStream {
     if (this.destroyed) return;
     this.destroyed = true;
     this.emit("error", error);
+    this.#socket?.terminate();
   }
 
   closed(): void {
@@ -157,18 +165,26 @@ const HANDLER: SocketHandler<TcpSocket> = {
   error: (_, error) => void setImmediate(() => raise(error)),
 };
 
+/** TLS for `connectTcp`. The handler calls `connected` when it has accepted the server. */
+export interface Encryption {
+  readonly options: TLSOptions;
+  readonly handler: SocketHandler<TcpSocket>;
+}
+
 /** Returns a connection at once. What is written before it is made follows then. */
-export function connectTcp(host: string, port: number): ByteStream {
+export function connectTcp(host: string, port: number, tls?: Encryption): ByteStream {
   const connection = new TcpSocket(null);
   const handler: SocketHandler<TcpSocket> = {
     ...HANDLER,
+    ...tls?.handler,
     open: (socket) => {
       socket.setNoDelay(true);
-      connection.connected(socket);
+      connection.opened(socket);
+      if (tls === undefined) connection.connected();
     },
     connectError: (_, error) => connection.failed(error),
   };
-  const options = { allowHalfOpen: true, data: connection, socket: handler };
+  const options = { allowHalfOpen: true, data: connection, socket: handler, tls: tls?.options ?? false };
   const connecting = isSocketPath(host)
     ? Bun.connect({ ...options, unix: host })
     : Bun.connect({ ...options, hostname: host, port });

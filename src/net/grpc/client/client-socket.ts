@@ -1,10 +1,13 @@
 /** The connections of clients. */
-import { checkServerIdentity, connect as connectTls, type ConnectionOptions, type TLSSocket } from "node:tls";
+import { isIP } from "node:net";
+import { checkServerIdentity, type DetailedPeerCertificate } from "node:tls";
+import type { SocketHandler, TLSOptions } from "bun";
 import { socketProblem } from "../socket-problem.ts";
-import { connectTcp, isSocketPath, type ByteStream } from "../tcp-socket.ts";
+import { connectTcp, isSocketPath, raise, type ByteStream, type TcpSocket } from "../tcp-socket.ts";
 import { isForHost, nameRefusal, type AllowedNames, type RevocationList } from "../tls/tls-admission.ts";
 import { presentedChain, verifiedChain } from "../tls/tls-chain.ts";
 import type { TlsCredentials } from "../tls/tls-credentials.ts";
+import { breaksProtocol, hasLeft, peerCertificate } from "../tls/tls-socket.ts";
 
 export interface ClientTls {
   readonly credentials: TlsCredentials;
@@ -20,6 +23,8 @@ export interface ClientTls {
   readonly onFailure?: (address: string, problem: string) => void;
 }
 
+const PROTOCOLS = Buffer.from("\x02h2", "latin1");
+
 /** How long a server counts as one without TLS. */
 const PLAIN_MS = 1000;
 
@@ -34,64 +39,71 @@ export function openPlain(address: string): ByteStream {
 
 /** Like `openPlain`, but with TLS. The certificate of the server must be for the host in the address. */
 export function openTls(address: string, tls: ClientTls): ByteStream {
-  const { allowsPlain, onFailure } = tls;
-  if (allowsPlain && performance.now() < (plainUntilMs.get(address) ?? 0)) return openPlain(address);
-  const target = targetOf(address);
-  const socket = connectVerified(target, target.servername ?? target.host ?? "", tls);
-  socket.once("error", (error) => {
-    const code = "code" in error ? String(error.code) : "";
-    if (allowsPlain && code === "ERR_SSL_WRONG_VERSION_NUMBER") {
-      plainUntilMs.set(address, performance.now() + PLAIN_MS);
-    } else if (code.includes("_")) {
-      // The codes of the operating system are like "ECONNREFUSED".
-      onFailure?.(address, socketProblem(error));
-    }
-  });
-  return socket;
+  if (tls.allowsPlain && performance.now() < (plainUntilMs.get(address) ?? 0)) return openPlain(address);
+  const { host, port } = splitAddress(pinnedAddress(address));
+  const certified = certifiedHost(address);
+  const options = {
+    // `node:tls` uses this, too. The types of Bun do not have it.
+    secureContext: tls.credentials.context.context,
+    ALPNProtocols: PROTOCOLS,
+    // The name that is sent to the server must not be an IP address.
+    serverName: isIP(certified) === 0 ? certified : undefined,
+    // `serverRefusal` decides.
+    rejectUnauthorized: false,
+  };
+  return connectTcp(host, port, { options: options as TLSOptions, handler: tlsHandler(address, tls) });
 }
 
 /** As in etcd, a socket with a name like "host:port" needs a certificate for that host. Other sockets need one for localhost. */
-function targetOf(address: string): ConnectionOptions {
-  const pinned = pinnedAddress(address);
-  const { host, port } = splitAddress(pinned);
-  if (isSocketPath(host)) return { path: host, host: /^\.\/([^/]+):\d+$/.exec(host)?.[1] ?? "localhost" };
-  const target = { host, port, noDelay: true };
-  return pinned === address ? target : { ...target, servername: "localhost" };
+function certifiedHost(address: string): string {
+  const { host } = splitAddress(address);
+  return isSocketPath(host) ? (/^\.\/([^/]+):\d+$/.exec(host)?.[1] ?? "localhost") : host;
 }
 
-/**
- * Begins a TLS connection to a server that needs a certificate for `host`. One that is refused is destroyed with an error, before later
- * listeners of "secureConnect" run. Write nothing secret before that event.
- */
-export function connectVerified(target: ConnectionOptions, host: string, tls: ClientTls): TLSSocket {
-  const socket = connectTls({
-    ...target,
-    secureContext: tls.credentials.context,
-    ALPNProtocols: ["h2"],
-    // `serverRefusal` does both.
-    rejectUnauthorized: false,
-    checkServerIdentity: () => undefined,
-  });
-  socket.once("secureConnect", () => {
-    const refusal = tls.trustsAnyServer === true ? null : serverRefusal(socket, host, tls);
-    if (refusal !== null) socket.destroy(Object.assign(new Error(refusal), { code: "ERR_TLS_CERT_REFUSED" }));
-  });
-  return socket;
+function tlsHandler(address: string, tls: ClientTls): SocketHandler<TcpSocket> {
+  const fail = (connection: TcpSocket, error: Error): void => {
+    if (connection.destroyed) return;
+    if (tls.allowsPlain && error.message.endsWith(":WRONG_VERSION_NUMBER"))
+      plainUntilMs.set(address, performance.now() + PLAIN_MS);
+    else tls.onFailure?.(address, socketProblem(error));
+    connection.failed(error);
+  };
+  return {
+    handshake(socket, isAccepted, error) {
+      // Bun also reports a complete handshake as a failure, if it finds the name of the server wrong.
+      if (!isAccepted && (error === null || hasLeft(error))) return socket.data.destroy();
+      if (error !== null && breaksProtocol(error)) return fail(socket.data, error);
+      const refusal = serverRefusal(peerCertificate(socket), socket.authorized, certifiedHost(address), tls);
+      if (refusal === null) socket.data.connected();
+      else fail(socket.data, new Error(refusal));
+    },
+    data({ data }, bytes) {
+      if (!data.destroyed) data.emit("data", bytes);
+    },
+    error(socket, error) {
+      if (breaksProtocol(error)) fail(socket.data, error);
+      else setImmediate(() => raise(error));
+    },
+  };
 }
 
-/** Returns why a server is not called; null: it is. */
-function serverRefusal(socket: TLSSocket, host: string, tls: ClientTls): string | null {
-  const certificate = socket.getPeerCertificate(true);
+/** Returns why a server for `host` is not called; null: it is. `isTrusted`: the TLS library has verified its chain. */
+export function serverRefusal(
+  certificate: DetailedPeerCertificate | undefined,
+  isTrusted: boolean,
+  host: string,
+  tls: ClientTls,
+): string | null {
+  if (tls.trustsAnyServer === true) return null;
   const presented = presentedChain(certificate);
-  const chain = socket.authorized ? presented : verifiedChain(presented, tls.credentials.trusted, "server");
+  const chain = isTrusted ? presented : verifiedChain(presented, tls.credentials.trusted, "server");
   if (typeof chain === "string") return chain;
   const [leaf] = chain;
-  if (leaf === undefined) return "there was no certificate";
+  if (leaf === undefined || certificate === undefined) return "there was no certificate";
   const mismatch = checkServerIdentity(host, certificate);
   if (mismatch !== undefined) return mismatch.message;
   // `checkServerIdentity` also takes the common name, which `verifiedChain` has not compared with name constraints.
-  if (!socket.authorized && !isForHost(leaf, host))
-    return `the certificate lacks the alternative name ${host}`;
+  if (!isTrusted && !isForHost(leaf, host)) return `the certificate lacks the alternative name ${host}`;
   return nameRefusal(leaf, tls.allowedNames) ?? tls.revoked?.refusal(chain) ?? null;
 }
 

@@ -13,14 +13,8 @@ const HANDSHAKE_MS = 4000;
 /** PINGs at this interval keep proxies and NAT from dropping the connection. */
 const SILENCE_MS = 10_000;
 const STREAM_WINDOW_BYTES = 65_535;
-/** ENOENT: a Unix socket is gone. The last code is that of a TLS socket which is closed during its handshake. */
-const REFUSALS: ReadonlySet<unknown> = new Set([
-  "ECONNREFUSED",
-  "ECONNRESET",
-  "EPIPE",
-  "ENOENT",
-  "ERR_SOCKET_CLOSED",
-]);
+/** ENOENT: a Unix socket is gone. */
+const REFUSALS: ReadonlySet<unknown> = new Set(["ECONNREFUSED", "ECONNRESET", "EPIPE", "ENOENT"]);
 
 /** Keeps a new socket open, and calls `onEnd` once when it ends. Returns a function that closes it without that call. */
 export function holdConnection(socket: ByteStream, onEnd: (end: HoldEnd) => void): () => void {

@@ -1,11 +1,11 @@
 /** Ports with TLS. */
 import type { X509Certificate } from "node:crypto";
-import type { DetailedPeerCertificate } from "node:tls";
 import type { Socket, SocketHandler, TCPSocketListener, TLSOptions, TLSUpgradeOptions } from "bun";
 import { listenTcp, raise, TcpSocket, type ByteStream } from "../tcp-socket.ts";
 import { nameRefusal, type AllowedNames, type RevocationList } from "./tls-admission.ts";
 import { presentedChain, verifiedChain, type Chain } from "./tls-chain.ts";
 import type { TlsCredentials } from "./tls-credentials.ts";
+import { breaksProtocol, hasLeft, peerCertificate } from "./tls-socket.ts";
 import { TurnQueue } from "../server/turn-queue.ts";
 
 export interface ServerTls {
@@ -147,16 +147,11 @@ function tlsHandler(plain: SocketHandler<TcpSocket>, tls: ServerTls): SocketHand
       else if (error !== null && !hasLeft(error)) socket.data.emit("error", error);
     },
     error(socket, error) {
-      // The peer has broken the protocol. Anything else was thrown by one of the other functions.
-      if ("code" in error && error.code === "EPROTO") socket.data.emit("error", error);
+      // Any other error was thrown by one of the other functions.
+      if (breaksProtocol(error)) socket.data.emit("error", error);
       else setImmediate(() => raise(error));
     },
   };
-}
-
-/** Healthy clients also leave during a handshake, as kube-apiserver does at its start. One that objects to something sends an alert. */
-function hasLeft(error: Error): boolean {
-  return "code" in error && error.code === "ECONNRESET";
 }
 
 /** Decides whether a connection is served. Its bytes wait until that is known. */
@@ -199,11 +194,6 @@ function admittedCertificate(socket: Socket<TcpSocket>, tls: ServerTls): X509Cer
   );
 }
 
-interface WithChain {
-  getPeerCertificate(isAbbreviated: false): DetailedPeerCertificate | undefined;
-}
-
 function chainOf(socket: Socket<TcpSocket>): Chain {
-  // `node:tls` uses the parameter, too. The types of Bun do not have it.
-  return presentedChain((socket as unknown as WithChain).getPeerCertificate(false));
+  return presentedChain(peerCertificate(socket));
 }

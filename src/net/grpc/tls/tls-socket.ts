@@ -1,0 +1,23 @@
+/** What servers and clients read from Bun's sockets with TLS. */
+import type { DetailedPeerCertificate } from "node:tls";
+import type { Socket } from "bun";
+
+/** Healthy clients also leave during a handshake, as kube-apiserver does at its start. One that objects to something sends an alert. */
+export function hasLeft(error: Error): boolean {
+  return "code" in error && error.code === "ECONNRESET";
+}
+
+/** Returns whether the other side has sent an alert, or something that is not TLS. */
+export function breaksProtocol(error: Error): boolean {
+  return "code" in error && error.code === "EPROTO";
+}
+
+interface WithChain {
+  getPeerCertificate(isAbbreviated: false): DetailedPeerCertificate | undefined;
+}
+
+/** Returns the certificate of the other side, with its issuers. */
+export function peerCertificate(socket: Socket<unknown>): DetailedPeerCertificate | undefined {
+  // `node:tls` uses the parameter, too. The types of Bun do not have it.
+  return (socket as unknown as WithChain).getPeerCertificate(false);
+}
