@@ -1,5 +1,5 @@
 import type { ServiceDefinition } from "@grpc/grpc-js";
-import { fromJSON } from "@grpc/proto-loader";
+import type { PackageDefinition } from "@grpc/proto-loader";
 import { defined } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
@@ -8,6 +8,7 @@ import { codeOfReply } from "../net/wire/error-codes.ts";
 import type { RequestOf, ResponseOf } from "../net/rpc-client.ts";
 import type { ServiceRpcs, WireCode } from "../net/wire/wire.ts";
 import { FrontendConnection } from "./frontend-connection.ts";
+import { protoLoader } from "./grpc-libraries.ts";
 
 /** Every reply of a frontend, and most of a server, has these fields. */
 interface CodedReply {
@@ -18,11 +19,16 @@ interface CodedReply {
 type FrontEndMethod = Exclude<keyof ServiceRpcs["FrontEnd"], "WhoAmI">;
 
 /** Loaded by the first call: that takes a quarter of the start of every process. */
-let definitions: ReturnType<typeof fromJSON> | null = null;
+let definitions: PackageDefinition | null = null;
 
 /** Returns the RPCs of the service FrontEnd, as `@grpc/grpc-js` needs them. */
 function frontEnd(): ServiceDefinition {
-  definitions ??= fromJSON(schema.toJSON(), { keepCase: true, longs: Number, enums: String, defaults: true });
+  definitions ??= protoLoader().fromJSON(schema.toJSON(), {
+    keepCase: true,
+    longs: Number,
+    enums: String,
+    defaults: true,
+  });
   return definitions["raft.FrontEnd"] as ServiceDefinition;
 }
 

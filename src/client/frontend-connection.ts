@@ -1,24 +1,17 @@
-import {
-  Client,
-  logVerbosity,
-  Metadata,
-  setLogVerbosity,
-  status,
-  type ServiceDefinition,
-  type ServiceError,
-} from "@grpc/grpc-js";
+import type { Client, Metadata, ServiceDefinition, ServiceError } from "@grpc/grpc-js";
 import { defined } from "../base/assert.ts";
 import { RaftKvError, type ErrorCode } from "../base/errors.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { pinnedAddress, splitAddress } from "../net/grpc/client/client-socket.ts";
 import { socketProblem } from "../net/grpc/socket-problem.ts";
-import { REASON_TRAILER } from "../net/grpc/status.ts";
+import { REASON_TRAILER, STATUS } from "../net/grpc/status.ts";
 import { codeOfStatus, reasonOf } from "../net/wire/error-codes.ts";
 import { explanationOf } from "../net/wire/etcd-errors.ts";
 import type { RpcCodec } from "../net/wire/rpc-codec.ts";
 import { pathsWhere } from "../net/methods.ts";
 import { MAX_MESSAGE_BYTES } from "../net/wire/definition.ts";
 import { channelCredentials } from "./channel-credentials.ts";
+import { grpcJs } from "./grpc-libraries.ts";
 
 export type RpcDefinition = Pick<
   ServiceDefinition[string],
@@ -29,9 +22,6 @@ export type RpcDefinition = Pick<
 const READS = pathsWhere(
   ({ frontend, harmless }) => harmless ?? (frontend === "read" || frontend === "localRead"),
 );
-
-// The library logs errors to stderr, which it also returns.
-setLogVerbosity(logVerbosity.NONE);
 
 /**
  * A command's connection to a frontend. It uses the gRPC library that clients have, not our own, so every command also
@@ -128,7 +118,7 @@ export class FrontendConnection implements Disposable {
     if (this.#opened !== null) return this.#opened;
     const { host } = splitAddress(this.#address);
     const target = pinnedAddress(this.#address);
-    this.#opened = new Client(target, channelCredentials(host, this.#dialer.tls), {
+    this.#opened = new (grpcJs().Client)(target, channelCredentials(host, this.#dialer.tls), {
       "grpc.max_receive_message_length": MAX_MESSAGE_BYTES,
       "grpc.max_send_message_length": MAX_MESSAGE_BYTES,
       "grpc.enable_http_proxy": 0,
@@ -139,7 +129,7 @@ export class FrontendConnection implements Disposable {
   }
 
   #metadata(): Metadata {
-    const metadata = new Metadata();
+    const metadata = new (grpcJs().Metadata)();
     for (const [name, value] of this.#dialer.credentials(this.#address)) metadata.set(name, String(value));
     return metadata;
   }
@@ -188,20 +178,20 @@ export class FrontendConnection implements Disposable {
       return explain("unavailable", 'the cluster has no leader: nothing was done; see "raftkv status"');
     }
     switch (error.code) {
-      case status.UNAVAILABLE:
+      case STATUS.unavailable:
         return unanswered(
           reason === null || reason === "damaged"
             ? `the connection to ${address} broke before the answer came`
             : `the cluster did not answer (${details})`,
         );
-      case status.CANCELLED:
-      case status.DEADLINE_EXCEEDED:
+      case STATUS.cancelled:
+      case STATUS.deadlineExceeded:
         return unanswered(`no answer from ${address} within ${timeoutMs / 1000} s`);
-      case status.UNAUTHENTICATED:
+      case STATUS.unauthenticated:
         return explain("unavailable", `${address}: ${details}: give your certificate with --tls DIRECTORY`);
-      case status.PERMISSION_DENIED:
+      case STATUS.permissionDenied:
         return explain("permissionDenied", details);
-      case status.UNIMPLEMENTED:
+      case STATUS.unimplemented:
         return explain(
           "failedPrecondition",
           `${address} is not a frontend, nor a client port of this release: give one with --address`,
@@ -214,5 +204,5 @@ export class FrontendConnection implements Disposable {
 
 /** Returns whether a call has failed because the other side does not have it, as one of an earlier release. */
 export function isUnknownCall(error: unknown): boolean {
-  return error instanceof RaftKvError && Object(error.cause).code === status.UNIMPLEMENTED;
+  return error instanceof RaftKvError && Object(error.cause).code === STATUS.unimplemented;
 }
