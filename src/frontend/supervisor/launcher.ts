@@ -20,9 +20,10 @@ export interface LauncherOptions {
  * `gcMaxHeapSize`: how much is allocated between two collections. By default it follows the heap, in which the index counts.
  *
  * `smallHeapGrowthFactor` (`heapGrowthMaxIncrease` on machines with more than 16 GB) and `minEdenToOldGenerationRatio`: a full
- * collection is due when the heap has grown by about a quarter. By default, most of the memory of a busy server is garbage.
+ * collection is due when the heap has grown by a fifth. By default, most of the memory of a busy server is garbage. With the factor F,
+ * the growth is (F - 1) / ratio - F. A small F would also begin one after every minor collection that has many survivors.
  *
- * `largeHeapSize`: a heap that is well below this size needs no full collection.
+ * `largeHeapSize`: a heap below (1 - ratio) times this size needs no full collection.
  *
  * `thresholdForFTLOptimizeAfterWarmUp`: only the hottest code gets the last compiler, which otherwise takes a fifth of a busy
  * server's CPU time in its first minute.
@@ -37,10 +38,11 @@ export interface LauncherOptions {
  */
 export const SERVER_ENVIRONMENT: Readonly<Record<string, string>> = {
   BUN_JSC_gcMaxHeapSize: "20971520",
-  BUN_JSC_smallHeapGrowthFactor: "1.4",
-  BUN_JSC_heapGrowthMaxIncrease: "0.4",
-  BUN_JSC_minEdenToOldGenerationRatio: "0.24",
-  BUN_JSC_largeHeapSize: "46137344",
+  BUN_JSC_smallHeapGrowthFactor: "11",
+  BUN_JSC_heapGrowthMaxIncrease: "10",
+  BUN_JSC_heapGrowthSteepnessFactor: "0.0001",
+  BUN_JSC_minEdenToOldGenerationRatio: "0.893",
+  BUN_JSC_largeHeapSize: "330000000",
   BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "800000",
   MIMALLOC_PURGE_DELAY: "3000",
   MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "3000",
