@@ -2,6 +2,7 @@ import { unreachable } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
 import type { Dialer } from "./dialer.ts";
 import { holdConnection } from "./grpc/server/client-hold.ts";
+import { flushConnections } from "./grpc/http2/outbox.ts";
 import type { PaceListener } from "./grpc/http2/pacer.ts";
 import type { Traffic } from "./grpc/http2/stream.ts";
 import { reportedVersion, SUPPORTED_VERSION } from "../engine/kv/cluster-version.ts";
@@ -174,6 +175,10 @@ export class PeerTransport implements Transport {
       default:
         unreachable(request);
     }
+  }
+
+  flush(): void {
+    flushConnections();
   }
 
   sinceProgressMs(to: ServerId): number | null {

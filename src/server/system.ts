@@ -1,6 +1,7 @@
 /** The clock, timers and random numbers of a real server. Everything else in server/ takes them from here. */
 import { randomBytes, randomUUID } from "node:crypto";
 import type { Clock } from "../engine/node/clock.ts";
+import { flushConnections } from "../net/grpc/http2/outbox.ts";
 
 /** About 25 days. The event loop runs a timer with a longer delay at once. */
 const MAX_DELAY_MS = 2 ** 31 - 1;
@@ -15,6 +16,8 @@ export const systemClock: Clock = {
   },
   defer(action) {
     setImmediate(action);
+    // What the action and its promises have sent would otherwise wait until all sockets have been read again.
+    setImmediate(flushConnections);
   },
 };
 

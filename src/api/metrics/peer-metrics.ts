@@ -108,6 +108,7 @@ export class PeerMetrics {
     return {
       setPeers: (peers) => transport.setPeers(peers),
       close: () => transport.close(),
+      flush: () => transport.flush?.(),
       hold: (to, onEnd) => transport.hold(to, onEnd),
       sinceProgressMs: (to) => transport.sinceProgressMs?.(to) ?? null,
       send: (to, request, settle) => {

@@ -79,7 +79,7 @@ export class Messenger {
     return due;
   }
 
-  send({ requests, replies }: Batch): void {
+  send({ requests, replies, persist }: Batch): void {
     for (const { to, request } of requests) {
       const ended =
         request.kind === "appendEntries"
@@ -94,6 +94,8 @@ export class Messenger {
       if (request.kind === "installSnapshot") this.#snapshotSender.send(to, request, settle);
       else this.#node.transport.send(to, request, settle);
     }
+    // The way through a follower is longer than that to this server's own disk.
+    if (persist !== null && requests.length > 0) this.#node.transport.flush?.();
     for (const { rpc, reply } of replies)
       this.#rpcs.answer(rpc, this.#time.addTo(this.#withNeeds(this.#fitness.withReport(reply))));
   }

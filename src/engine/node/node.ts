@@ -2,8 +2,8 @@
  * The driver of the core. Every input to the core (a message, a tick, a proposal …) requests a turn, which runs when the
  * event loop has read everything that is ready. Each turn takes one batch of effects from the core and does this:
  *
- *   1. Write: hand entries, term and vote to the persister, which starts one fsync for everything that waits.
- *   2. Send requests and replies, in parallel with that fsync. The core only includes what does not depend on it.
+ *   1. Send requests and replies. The core only includes what does not depend on the next step.
+ *   2. Write: hand entries, term and vote to the persister, which starts one fsync for everything that waits.
  *   3. Apply: take over a snapshot from the leader, or apply committed entries, and answer the callers that wait for them.
  *      Many entries wait for the next turn if steps 1 and 2 had work, so that the disk and the other servers are not kept idle.
  *   4. Answer reads, and begin a snapshot if one is due.
@@ -362,8 +362,8 @@ export class Node {
     const batch = this.#raft.takeBatch(this.#messenger.due());
     const status = this.#raft.status();
     this.#messenger.updatePeers(status);
-    if (batch.persist !== null) this.#persister.add(batch.persist);
     this.#messenger.send(batch);
+    if (batch.persist !== null) this.#persister.add(batch.persist);
     if (batch.install !== null) this.#install(batch.install);
     const hasOutput = batch.persist !== null || batch.requests.length > 0;
     const hasApplied = this.#applier.apply(batch.committed, hasOutput && !this.#proposer.mustGiveUp);

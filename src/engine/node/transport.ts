@@ -12,6 +12,8 @@ export type ConnectionEnd = "closed" | "refused" | "failed";
 export interface Transport {
   /** Calls `settle` once, later: with the reply, or with null if there will be none. */
   send(to: ServerId, request: PeerRequest, settle: (reply: PeerReply | null) => void): void;
+  /** Lets the requests leave now, and not when the turn ends. */
+  flush?(): void;
   /**
    * Sets the other members and their addresses. Requests to former members are not sent any more; those that were sent
    * are still settled.

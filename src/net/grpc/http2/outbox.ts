@@ -44,6 +44,17 @@ const EARLY_WRITE_BYTES = 1024;
 /** Of the connection that was answered last in this turn of the event loop. */
 let writeLastAnswers: (() => void) | null = null;
 
+/** The writes that are due, in their order. */
+let dueWrites: (() => void)[] = [];
+
+/** Writes what all connections have gathered. Otherwise that happens in the next turn of the event loop. */
+export function flushConnections(): void {
+  if (dueWrites.length === 0) return;
+  const writes = dueWrites;
+  dueWrites = [];
+  for (const write of writes) write();
+}
+
 export interface OutboxListener {
   /** The last frame of the stream has been written. */
   ended(stream: Stream): void;
@@ -200,7 +211,7 @@ export class Outbox implements Task {
   flushSoon(): void {
     if (this.#isFlushDue) return;
     this.#isFlushDue = true;
-    setImmediate(this.#flush);
+    if (dueWrites.push(this.#flush) === 1) setImmediate(flushConnections);
   }
 
   /**
