@@ -10,8 +10,7 @@ import { explanationOf } from "../net/wire/etcd-errors.ts";
 import type { RpcCodec } from "../net/wire/rpc-codec.ts";
 import { pathsWhere } from "../net/methods.ts";
 import { MAX_MESSAGE_BYTES } from "../net/wire/definition.ts";
-import { channelCredentials } from "./channel-credentials.ts";
-import { grpcJs } from "./grpc-libraries.ts";
+import { channelCredentials, grpcJs } from "./grpc-libraries.ts";
 
 export type RpcDefinition = Pick<
   ServiceDefinition[string],
