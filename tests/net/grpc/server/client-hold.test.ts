@@ -1,19 +1,21 @@
 import { afterEach, expect, test } from "bun:test";
 import { once } from "node:events";
 import { createServer, type Socket } from "node:net";
-import { connect as connectTls } from "node:tls";
+import { createSecureContext } from "node:tls";
 import { holdConnection, type HoldEnd } from "../../../../src/net/grpc/server/client-hold.ts";
-import { openPlain } from "../../../../src/net/grpc/client/client-socket.ts";
+import { openPlain, openTls, type ClientTls } from "../../../../src/net/grpc/client/client-socket.ts";
 import { freePorts } from "../../../cluster/harness/free-ports.ts";
 import { closeAll, onCleanUp } from "../serving.ts";
 
 const EMPTY_SETTINGS = Buffer.from([0, 0, 0, 4, 0, 0, 0, 0, 0]);
 
+const TLS = { credentials: { context: createSecureContext() }, allowsPlain: false } as ClientTls;
+
 afterEach(closeAll);
 
 function endOf(port: number, tls: boolean): Promise<HoldEnd> {
   const address = `127.0.0.1:${port}`;
-  const socket = tls ? connectTls({ host: "127.0.0.1", port }) : openPlain(address);
+  const socket = tls ? openTls(address, TLS) : openPlain(address);
   return new Promise((resolve) => void holdConnection(socket, resolve));
 }
 
