@@ -25,7 +25,7 @@ export interface LauncherOptions {
  *
  * `largeHeapSize`: a heap below (1 - ratio) times this size needs no full collection.
  *
- * `thresholdForFTLOptimizeAfterWarmUp`: only the hottest code gets the last compiler, which otherwise takes a fifth of a busy
+ * `thresholdForFTLOptimizeAfterWarmUp`: only hot code gets the last compiler, which otherwise takes a fifth of a busy
  * server's CPU time in its first minute.
  *
  * `MIMALLOC_PURGE_DELAY`: how many milliseconds freed memory is kept. A busy server needs it again, and a page fault costs more than
@@ -43,7 +43,7 @@ export const SERVER_ENVIRONMENT: Readonly<Record<string, string>> = {
   BUN_JSC_heapGrowthSteepnessFactor: "0.0001",
   BUN_JSC_minEdenToOldGenerationRatio: "0.893",
   BUN_JSC_largeHeapSize: "330000000",
-  BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "800000",
+  BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "150000",
   MIMALLOC_PURGE_DELAY: "3000",
   MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "3000",
   BUN_CONFIG_DNS_TIME_TO_LIVE_SECONDS: "1",
