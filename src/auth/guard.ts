@@ -117,7 +117,7 @@ export class Guard {
     if (needed === "anybody" || (needed === "server" && !isEncrypted && !arePeersProven)) {
       return identityOf(call);
     }
-    const identity = this.trust.identify(call, isEnabled ? (token) => authority.userOf(token) : null);
+    const identity = this.trust.identify(call, isEnabled ? authority.userOf.bind(authority) : null);
     if (!isAllowed(needed, identity, authority)) throw refusal(path, needed, identity);
     return identity;
   }

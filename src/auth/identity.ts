@@ -32,7 +32,10 @@ export type Identity =
   | { readonly kind: "server" };
 
 /** What a call says about who makes it. */
-export type CallOrigin = Pick<ServerCall, "header" | "connection">;
+export type CallOrigin = Pick<ServerCall, "header" | "connection"> & { [IDENTITY]?: Identity };
+
+/** Only this file sets it. A WeakMap with an entry for each call slows down every garbage collection. */
+const IDENTITY: unique symbol = Symbol("identity");
 
 const ANONYMOUS: Identity = { kind: "anonymous" };
 const SERVER: Identity = { kind: "server" };
@@ -72,11 +75,9 @@ interface ProvenClient {
   readonly port: number;
 }
 
-const identities = new WeakMap<CallOrigin, Identity>();
-
 /** Returns who makes the call. Until `identify` was called, the caller is anonymous. */
 export function identityOf(call: CallOrigin): Identity {
-  return identities.get(call) ?? ANONYMOUS;
+  return call[IDENTITY] ?? ANONYMOUS;
 }
 
 /** Returns the token that Authenticate has given to the client. Some clients send it as `authorization`. */
@@ -128,7 +129,7 @@ export class Trust {
     const token = named.kind === "server" ? null : tokenOf(call);
     const identity: Identity =
       token === null || userOf === null ? named : { kind: "user", name: userOf(token) };
-    identities.set(call, identity);
+    call[IDENTITY] = identity;
     return identity;
   }
 

@@ -3,12 +3,9 @@ export class AssertionError extends Error {
   override readonly name = "AssertionError";
 }
 
-/** A function for checks that run for every entry: a text that contains numbers takes 0.1 µs, also if it is not used. */
-type Message = string | (() => string);
-
-/** Checks what must be true whatever the outside world does. */
-export function assert(condition: boolean, message: Message): asserts condition {
-  if (!condition) throw new AssertionError(typeof message === "string" ? message : message());
+/** Checks what must be true whatever the outside world does. A check for every entry throws by itself, if its text must be built. */
+export function assert(condition: boolean, message: string): asserts condition {
+  if (!condition) throw new AssertionError(message);
 }
 
 /** Ends a `switch` over a closed union: a new member of the union becomes a type error here. */
@@ -17,7 +14,7 @@ export function unreachable(value: never): never {
 }
 
 /** Returns the value, whose absence would be a bug. */
-export function defined<T>(value: T, message: Message): NonNullable<T> {
+export function defined<T>(value: T, message: string): NonNullable<T> {
   assert(value !== undefined && value !== null, message);
   return value;
 }

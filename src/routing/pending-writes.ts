@@ -52,6 +52,11 @@ export class PendingWrites {
   readonly #newest = new CallMap<PendingWrite>();
   #count = 0;
   #bytes = 0;
+  readonly #onFinished: (ids: RoutedCall) => void;
+
+  constructor(onFinished: (ids: RoutedCall) => void) {
+    this.#onFinished = onFinished;
+  }
 
   get count(): number {
     return this.#count;
@@ -98,6 +103,7 @@ export class PendingWrites {
     let waiting = this.#newest.get(routerId, routerCall) ?? null;
     while (waiting?.isOver === true) waiting = waiting.twin;
     if (waiting === null) this.#newest.delete(routerId, routerCall);
+    this.#onFinished(write.ids);
     write.settle(outcome);
   }
 }

@@ -53,7 +53,7 @@ export class WriteRouting {
   readonly #desk: LeaderDesk;
   readonly #ids: CallIds;
   readonly #pipeline: Pipeline;
-  readonly #writes = new PendingWrites();
+  readonly #writes = new PendingWrites((ids) => this.#ids.finished(ids));
   /** Writes to be sent, oldest first. */
   #queue: PendingWrite[] = [];
   /** Batches that the leader of `#term` has not replied to. */
@@ -95,28 +95,24 @@ export class WriteRouting {
     const ids = command.routed ?? this.#ids.next();
     const bytes = encodeCommand(withResultLimit(command, node.clusterVersion), ids, writer.author);
     const changesRights = command.kind === "auth";
-    return new Promise((resolve) => {
-      const settle = (outcome: WriteOutcome): void => {
-        this.#ids.finished(ids);
-        resolve(outcome);
-      };
-      const write = {
-        bytes,
-        changesRights,
-        ids,
-        writer,
-        settle,
-        doubts: 0,
-        refusal: null,
-        isOver: false,
-        twin: null,
-      };
-      this.#writes.add(write);
-      this.#queue.push(write);
-      this.#planCheck(writer);
-      this.#setTimer();
-      node.wake();
-    });
+    const { promise, resolve: settle } = Promise.withResolvers<WriteOutcome>();
+    const write = {
+      bytes,
+      changesRights,
+      ids,
+      writer,
+      settle,
+      doubts: 0,
+      refusal: null,
+      isOver: false,
+      twin: null,
+    };
+    this.#writes.add(write);
+    this.#queue.push(write);
+    this.#planCheck(writer);
+    if (this.#timer === null) this.#setTimer();
+    node.wake();
+    return promise;
   }
 
   #send(): void {

@@ -1,3 +1,4 @@
+import type { ByteString } from "../../base/byte-string.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { encodeMessage, MessageWriter } from "../../base/protobuf/message-writer.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
@@ -35,7 +36,7 @@ export class ResponseHeaders {
 
   /** Returns the field `header` of a response. */
   field(revision: Revision): Buffer {
-    return this.response(revision, () => {});
+    return this.before("", revision);
   }
 
   /** Returns a response off the hot path. `type` is its name in proto/etcd. */
@@ -47,6 +48,17 @@ export class ResponseHeaders {
   response(revision: Revision, writeFields: (out: MessageWriter) => void): Buffer {
     writer.clear();
     writeFields(writer);
+    return this.#complete(revision);
+  }
+
+  /** Returns a response whose other fields are encoded already. */
+  before(fields: ByteString, revision: Revision): Buffer {
+    writer.clear();
+    if (fields !== "") writer.byteString(fields);
+    return this.#complete(revision);
+  }
+
+  #complete(revision: Revision): Buffer {
     const before = writer.byteLength;
     writer.field(RESPONSE_HEADER.raft_term, this.#term());
     writer.field(RESPONSE_HEADER.revision, revision);

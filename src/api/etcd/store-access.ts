@@ -181,48 +181,39 @@ export class StoreAccess {
   }
 
   #route<R>(call: Caller, command: Command, needsLeadership: boolean, use: UseOutcome<R>): Promise<R> {
-    const needs = this.#rights.needsOf(command);
+    const write = { call, command, needs: this.#rights.needsOf(command), needsLeadership, use };
     const capacity = this.#capacity;
-    if (capacity === null || capacity.shortageFor(command) === null)
-      return this.#write(call, needs, command, needsLeadership, use);
-    return this.#refuseIfShort(call, needs, command, capacity).then(() =>
-      this.#write(call, needs, command, needsLeadership, use),
-    );
+    return capacity === null || capacity.shortageFor(command) === null
+      ? this.#write(write)
+      : this.#writeIfRoom(write, capacity);
   }
 
-  #write<R>(
-    call: Caller,
-    needs: Needs,
-    command: Command,
-    needsLeadership: boolean,
-    use: UseOutcome<R>,
-  ): Promise<R> {
-    const rights = this.#rights;
-    const deadlineMs = this.#deadlineOf(call);
-    // This member may not know yet that a right was granted, who its caller is, or which keys a lease has.
-    const attempt = (): Promise<R> => {
-      const user = rights.userOf(call);
-      const writer: Writer = {
-        author: call.author ?? rights.authorOf(call, user),
-        deadlineMs,
-        isAllowed: () =>
-          rights.allows(call, needs) && (command.kind === "auth" || rights.isStill(call, user)),
-        caller: call,
-        needsLeadership,
-      };
-      return this.#routing.writes.write(command, writer).then((outcome) => {
-        call.raftEndedMs = this.#clock.nowMs();
-        return outcome.kind === "denied" ? this.whenReady(call, needs, attempt) : use(outcome);
+  #write<R>(write: ClientWrite<R>): Promise<R> {
+    const deadlineMs = this.#deadlineOf(write.call);
+    return this.#rights.isEnabled && namesLease(write.command)
+      ? this.#attemptWhenReady(write, deadlineMs)
+      : this.#attempt(write, deadlineMs);
+  }
+
+  /** This member may not know yet that a right was granted, who its caller is, or which keys a lease has. */
+  #attemptWhenReady<R>(write: ClientWrite<R>, deadlineMs: number): Promise<R> {
+    return this.whenReady(write.call, write.needs, () => this.#attempt(write, deadlineMs));
+  }
+
+  #attempt<R>(write: ClientWrite<R>, deadlineMs: number): Promise<R> {
+    return this.#routing.writes
+      .write(write.command, new Attempt(write, deadlineMs, this.#rights))
+      .then((outcome) => {
+        write.call.raftEndedMs = this.#clock.nowMs();
+        return outcome.kind === "denied" ? this.#attemptWhenReady(write, deadlineMs) : write.use(outcome);
       });
-    };
-    return this.#rights.isEnabled && namesLease(command) ? this.whenReady(call, needs, attempt) : attempt();
   }
 
-  async #refuseIfShort(call: Caller, needs: Needs, command: Command, capacity: Capacity): Promise<void> {
+  async #writeIfRoom<R>(write: ClientWrite<R>, capacity: Capacity): Promise<R> {
     // This member may not know yet of a key or a compaction. And a refusal reveals whether a key exists.
-    await this.ready(call, needs);
-    const refusal = await capacity.refusalOf(command);
-    if (refusal === null) return;
+    await this.ready(write.call, write.needs);
+    const refusal = await capacity.refusalOf(write.command);
+    if (refusal === null) return this.#write(write);
     if (refusal === "quota") throw etcdError("mvcc: database space exceeded");
     throw errorWith("other", STATUS.resourceExhausted, `etcdserver: ${refusal.message}`);
   }
@@ -246,6 +237,42 @@ export class StoreAccess {
 export type RoutedOutcome = Exclude<WriteOutcome, { readonly kind: "denied" }>;
 
 type UseOutcome<R> = (outcome: RoutedOutcome) => R | Promise<R>;
+
+interface ClientWrite<R> {
+  readonly call: Caller;
+  readonly command: Command;
+  readonly needs: Needs;
+  readonly needsLeadership: boolean;
+  readonly use: UseOutcome<R>;
+}
+
+/** A write under the name that its caller has now. */
+class Attempt<R> implements Writer {
+  readonly author: string;
+  readonly caller: Caller;
+  readonly deadlineMs: number;
+  readonly needsLeadership: boolean;
+  readonly #write: ClientWrite<R>;
+  readonly #rights: Rights;
+  readonly #user: string;
+
+  constructor(write: ClientWrite<R>, deadlineMs: number, rights: Rights) {
+    const { call } = write;
+    this.#write = write;
+    this.#rights = rights;
+    this.#user = rights.userOf(call);
+    this.author = call.author ?? rights.authorOf(call, this.#user);
+    this.caller = call;
+    this.deadlineMs = deadlineMs;
+    this.needsLeadership = write.needsLeadership;
+  }
+
+  isAllowed(): boolean {
+    const { call, command, needs } = this.#write;
+    const rights = this.#rights;
+    return rights.allows(call, needs) && (command.kind === "auth" || rights.isStill(call, this.#user));
+  }
+}
 
 function errorOf(outcome: Exclude<RoutedOutcome, { readonly kind: "done" }>): GrpcError {
   switch (outcome.kind) {

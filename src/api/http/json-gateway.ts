@@ -113,7 +113,7 @@ async function call(
   const { requestStream, responseStream } = method;
   const requests = await inTurn(request, () => encode(method, request.body));
   checkWaiting(request);
-  const type = defined(method.resolvedResponseType, () => `${name} has no response`);
+  const type = defined(method.resolvedResponseType, "the method has a response");
   const form = name.startsWith("raft.") ? "raft" : "etcd";
   const { client, release } = takeClient(request.connection, serve, queue.clock);
   const token = request.header("authorization");

@@ -38,10 +38,8 @@ export function callLog(
     if (isDebug) log.debug("call", fields());
   };
 
-  return (finished) => {
+  const examine = (finished: FinishedCall, isLong: boolean): void => {
     const { kind, elapsedMs, call } = finished;
-    const isLong = finished.bytesOut > SMALL_BYTES && isSending(call);
-    if ((elapsedMs < leastMs && !isLong) || kind === "events") return;
     if (kind === "request")
       return isDebug ? log.debug("request on a stream", descriptionOf(finished)) : undefined;
     const { path } = finished;
@@ -57,6 +55,11 @@ export function callLog(
       judge({ ...times, tookMs: elapsedMs + sendMs, sendMs }, mayBeSlow, hasKeys, () => description);
     });
   };
+
+  return (finished) => {
+    const isLong = finished.bytesOut > SMALL_BYTES && isSending(finished.call);
+    if ((finished.elapsedMs >= leastMs || isLong) && finished.kind !== "events") examine(finished, isLong);
+  };
 }
 
 /** Returns a function that logs an entry that was slow to apply. Every member applies it, also those that do not know its client. */
@@ -65,8 +68,10 @@ export function applyLog(
   { applyMs }: Config["slow"],
 ): (operation: string, tookMs: number) => void {
   const slowLog = new SlowLog(log, "slow apply");
+  const add = (operation: string, tookMs: number): void =>
+    slowLog.add(tookMs, () => ({ operation, ...rounded({ tookMs }) }));
   return (operation, tookMs) => {
-    if (tookMs >= applyMs) slowLog.add(tookMs, () => ({ operation, ...rounded({ tookMs }) }));
+    if (tookMs >= applyMs) add(operation, tookMs);
   };
 }
 

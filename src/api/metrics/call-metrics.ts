@@ -3,7 +3,7 @@ import {
   gauge,
   histogram,
   Histogram,
-  stopwatch,
+  monotonicMs,
   type Metric,
 } from "../../base/observability/metrics.ts";
 import type { MessageCounts, Traffic } from "../../net/grpc/http2/stream.ts";
@@ -61,10 +61,10 @@ export class CallMetrics {
     calls.started += 1;
     const peerTraffic = calls.peerMethod === null ? undefined : this.#peerTrafficOf?.(calls.peerMethod);
     call.countIn(peerTraffic ?? this.#clientTraffic, calls.messages);
-    const elapsedMs = stopwatch();
+    const startMs = monotonicMs();
     return (status) => {
       calls.ended.set(status, (calls.ended.get(status) ?? 0) + 1);
-      const ms = elapsedMs();
+      const ms = monotonicMs() - startMs;
       (status === STATUS.ok ? calls.succeeded : calls.failed).observe(ms);
       if (calls.peerMethod === null) this.finished?.ended(path, call, status, ms);
     };

@@ -6,6 +6,7 @@ import {
   gauge,
   histogram,
   Histogram,
+  monotonicMs,
   stopwatch,
   type Metric,
 } from "../../base/observability/metrics.ts";
@@ -71,7 +72,7 @@ export class WorkMetrics implements NodeMeter {
   readonly #applied = new Map<string, Histogram>();
   readonly #refused = new Map<string, Histogram>();
   readonly #ttls = new Histogram(TTL_BOUNDS);
-  #applyingMs = stopwatch();
+  #applyingSinceMs = 0;
   #slowApplies = 0;
   #revokedLeases = 0;
   #lastCompactionSeconds = 0;
@@ -86,11 +87,11 @@ export class WorkMetrics implements NodeMeter {
   }
 
   applying(): void {
-    this.#applyingMs = stopwatch();
+    this.#applyingSinceMs = monotonicMs();
   }
 
   applied(command: Command, result: CommandResult): void {
-    const durationMs = this.#applyingMs();
+    const durationMs = monotonicMs() - this.#applyingSinceMs;
     const kind = command.kind === "operation" ? command.operation.kind : command.kind;
     const durations = result.kind === "refused" ? this.#refused : this.#applied;
     const operation = OPERATIONS[kind] ?? kind;

@@ -90,6 +90,11 @@ export function stopwatch(): () => number {
   return () => performance.now() - startMs;
 }
 
+/** For a duration on the path of every call, where a stopwatch would be one more object. */
+export function monotonicMs(): number {
+  return performance.now();
+}
+
 export function epochSeconds(): number {
   return Date.now() / 1000;
 }

@@ -1,4 +1,4 @@
-import { assert, defined } from "../../base/assert.ts";
+import { assert, AssertionError, defined } from "../../base/assert.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import type { AuthChange } from "./auth/auth-change.ts";
 import { AuthState } from "./auth/auth-state.ts";
@@ -303,10 +303,8 @@ export class KvStateMachine {
   }
 
   #expect(index: number): void {
-    assert(
-      index === this.#appliedIndex + 1 && this.#running === null,
-      () => `entry ${index} applied after entry ${this.#appliedIndex}`,
-    );
+    if (index !== this.#appliedIndex + 1 || this.#running !== null)
+      throw new AssertionError(`entry ${index} applied after entry ${this.#appliedIndex}`);
   }
 }
 

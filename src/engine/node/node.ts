@@ -348,13 +348,15 @@ export class Node {
   wake(): void {
     if (this.#isTurnRequested) return;
     this.#isTurnRequested = true;
-    this.#context.clock.defer(() => {
-      if (this.#state === "running") for (const observer of this.#observers) observer.beforeTurn?.();
-      this.#isTurnRequested = false;
-      if (this.#state === "running") this.#upkeep.update(this.#snapshotTaker.owesCheckpoint);
-      if (this.#state === "running") this.#turn();
-    });
+    this.#context.clock.defer(this.#beginTurn);
   }
+
+  readonly #beginTurn = (): void => {
+    if (this.#state === "running") for (const observer of this.#observers) observer.beforeTurn?.();
+    this.#isTurnRequested = false;
+    if (this.#state === "running") this.#upkeep.update(this.#snapshotTaker.owesCheckpoint);
+    if (this.#state === "running") this.#turn();
+  };
 
   #turn(): void {
     // First, so that the batch contains the requests that the reads need.

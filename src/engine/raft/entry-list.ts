@@ -22,7 +22,12 @@ export class EntryList {
   /** Returns the entry, which must be in the list. */
   get(index: LogIndex): Entry {
     const first = this.#recent[0]?.index ?? Infinity;
-    if (index >= first) return defined(this.#recent[index - first], "the entry is in the list");
+    return index < first
+      ? this.#packed(index)
+      : defined(this.#recent[index - first], "the entry is in the list");
+  }
+
+  #packed(index: LogIndex): Entry {
     const at = firstWhere(0, this.#packs.length, (pack) => (this.#packs[pack]?.end ?? 0) > index);
     return defined(this.#packs[at], "the entry is in the list").get(index);
   }

@@ -1,4 +1,4 @@
-import { assert, defined } from "../../base/assert.ts";
+import { assert, AssertionError, defined } from "../../base/assert.ts";
 import { firstWhere } from "../../base/bisect.ts";
 import { EntryList } from "./entry-list.ts";
 import { entryByteLength, type Entry, type LogIndex, type Term } from "./entry.ts";
@@ -56,9 +56,8 @@ export class Log {
   /** Returns an entry after the base. */
   entryAt(index: LogIndex): Entry {
     const { index: base } = this.#base;
-    const has = index > base && index <= this.#lastIndex;
-    assert(has, () => `no entry ${index} in a log of ${base + 1}..${this.#lastIndex}`);
-    return this.#entries.get(index);
+    if (index > base && index <= this.#lastIndex) return this.#entries.get(index);
+    throw new AssertionError(`no entry ${index} in a log of ${base + 1}..${this.#lastIndex}`);
   }
 
   /**
@@ -67,7 +66,7 @@ export class Log {
    */
   slice(from: LogIndex, maxEntries: number, maxBytes: number): readonly Entry[] {
     const first = this.#base.index + 1;
-    assert(from >= first, `entry ${from} of a log that begins at ${first}`);
+    if (from < first) throw new AssertionError(`entry ${from} of a log that begins at ${first}`);
     const last = Math.min(this.#lastIndex, from + maxEntries - 1);
     const entries: Entry[] = [];
     let bytes = 0;
@@ -83,14 +82,10 @@ export class Log {
   /** Adds entries that follow the last one. */
   append(entries: readonly Entry[]): void {
     for (const entry of entries) {
-      assert(
-        entry.index === this.#lastIndex + 1,
-        () => `entry ${entry.index} does not follow ${this.#lastIndex}`,
-      );
-      assert(
-        entry.term >= this.#lastTerm,
-        () => `entry ${entry.index}: term ${entry.term} after ${this.#lastTerm}`,
-      );
+      if (entry.index !== this.#lastIndex + 1)
+        throw new AssertionError(`entry ${entry.index} does not follow ${this.#lastIndex}`);
+      if (entry.term < this.#lastTerm)
+        throw new AssertionError(`entry ${entry.index}: term ${entry.term} after ${this.#lastTerm}`);
       this.#entries.push(entry);
       this.#lastIndex = entry.index;
       this.#lastTerm = entry.term;

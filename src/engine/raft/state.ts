@@ -211,7 +211,9 @@ export class RaftState {
     if (entries.length === 0) return;
     this.log.append(entries);
     this.durability.append(entries);
-    this.#changeConfiguration(() => this.configurations.append(entries));
+    const before = this.configurations.latest;
+    this.configurations.append(entries);
+    this.#reportChange(before);
   }
 
   /** Removes the entry at `from` and all after it, which must be uncommitted. */
@@ -221,7 +223,9 @@ export class RaftState {
     this.events.push({ kind: "truncated", from, lastIndex: this.log.lastIndex });
     this.log.truncate(from);
     this.durability.truncate(from);
-    this.#changeConfiguration(() => this.configurations.truncate(from));
+    const before = this.configurations.latest;
+    this.configurations.truncate(from);
+    this.#reportChange(before);
   }
 
   /** Advances commitIndex to `index`; it never goes back. */
@@ -252,12 +256,12 @@ export class RaftState {
     this.#commitIndex = snapshot.index;
     this.toInstall = snapshot;
     this.events.push({ kind: "installed", ...snapshot });
-    this.#changeConfiguration(() => this.configurations.reset(snapshot.index, configuration));
+    const before = this.configurations.latest;
+    this.configurations.reset(snapshot.index, configuration);
+    this.#reportChange(before);
   }
 
-  #changeConfiguration(change: () => void): void {
-    const before = this.configurations.latest;
-    change();
+  #reportChange(before: Configuration): void {
     const { latest: configuration, latestIndex: index } = this.configurations;
     if (configuration !== before) this.events.push({ kind: "configurationChanged", index, configuration });
   }

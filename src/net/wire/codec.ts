@@ -17,7 +17,7 @@ import type {
 } from "../../engine/raft/message.ts";
 import type { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { counter } from "../../base/received.ts";
-import type { BytesWriter, Outgoing } from "./message-codec.ts";
+import type { ListWriter, Outgoing } from "./message-codec.ts";
 import type {
   AppendEntriesArgs,
   ReadIndexArgs,
@@ -51,11 +51,13 @@ export function readIndexFromWire({ askerId: id, askerTerm: term }: ReadIndexArg
 
 export function appendEntriesToWire(request: AppendEntries, clusterId: string): Outgoing<AppendEntriesArgs> {
   const { term, leaderId, prevLogIndex, prevLogTerm, leaderCommit } = request;
-  const entries = request.entries.map(
-    (entry): BytesWriter =>
-      (out) =>
-        writeEntry(out, entry),
-  );
+  const entries: ListWriter = (out, number) => {
+    for (const entry of request.entries.toReversed()) {
+      const before = out.byteLength;
+      writeEntry(out, entry);
+      out.beginField(number, before);
+    }
+  };
   return { term, leaderId, prevLogIndex, prevLogTerm, entries, leaderCommit, clusterId };
 }
 

@@ -3,7 +3,7 @@
  * would replace invalid UTF-8, and could not limit the work for a request. Here strings are bytes, and the caller brings the cursor.
  */
 import type protobuf from "protobufjs";
-import { defined } from "../../base/assert.ts";
+import { AssertionError } from "../../base/assert.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import { bytesTag, integerTag, type MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { MessageWriter } from "../../base/protobuf/message-writer.ts";
@@ -118,7 +118,9 @@ function fieldsByTag(type: string): ReadonlyMap<number, protobuf.Field> {
 }
 
 function fieldOf(type: protobuf.Type, name: string): protobuf.Field {
-  return defined(type.fields[name], () => `proto/etcd has no ${type.name}.${name}`);
+  const field = type.fields[name];
+  if (field === undefined) throw new AssertionError(`proto/etcd has no ${type.name}.${name}`);
+  return field;
 }
 
 function tagOf({ id, type, resolvedType }: protobuf.Field): number {

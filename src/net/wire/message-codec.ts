@@ -30,13 +30,13 @@ export const AS_CURSOR = "asCursor";
 
 type Message = Record<string, unknown>;
 
-/** Stands for the value of a field of type bytes in a message that is sent, and spares a buffer. */
-export type BytesWriter = (out: MessageWriter) => void;
+/** Writes a repeated field of type bytes, the last value first. It spares a buffer for each value. */
+export type ListWriter = (out: MessageWriter, fieldNumber: number) => void;
 
 /** A message as it can be sent. */
 export type Outgoing<M> = {
   readonly [K in keyof M]: M[K] extends readonly (Buffer | MessageCursor)[]
-    ? readonly (Buffer | BytesWriter)[]
+    ? readonly Buffer[] | ListWriter
     : M[K];
 };
 
@@ -111,6 +111,7 @@ export class MessageCodec {
       const value = message[field.name];
       if (value === undefined || value === field.absent) continue;
       if (!field.isRepeated) this.#writeField(field, value);
+      else if (typeof value === "function") (value as ListWriter)(writer, field.tag >>> 3);
       else for (const element of (value as unknown[]).toReversed()) this.#writeField(field, element);
     }
   }
@@ -133,7 +134,6 @@ export class MessageCodec {
       case "bytes":
       case "cursor":
         if (typeof value === "string") writer.byteString(value);
-        else if (typeof value === "function") (value as BytesWriter)(writer);
         else writer.bytes(value as Uint8Array);
         break;
       case "message":

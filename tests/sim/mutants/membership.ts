@@ -37,7 +37,7 @@ export const membershipMutants: readonly Mutant[] = [
     rule: "M3",
     what: "A change stays in effect when its entry is truncated.",
     file: "src/engine/raft/state.ts",
-    find: "    this.#changeConfiguration(() => this.configurations.truncate(from));\n",
+    find: "    this.configurations.truncate(from);\n",
     replace: "",
     focus: MEMBERS,
   },
@@ -46,18 +46,18 @@ export const membershipMutants: readonly Mutant[] = [
     rule: "M3",
     what: "A server uses a new configuration only when it is committed.",
     file: "src/engine/raft/state.ts",
-    find: "    this.#changeConfiguration(() => this.configurations.append(entries));\n",
+    find: "    this.configurations.append(entries);\n",
     replace: "",
     also: [
       {
         file: "src/engine/raft/state.ts",
         find: "    this.#commitIndex = Math.max(this.#commitIndex, index);\n",
         replace:
-          "    for (let at = this.#commitIndex + 1; at <= index; at += 1) {\n      const entry = this.log.entryAt(at);\n      this.#changeConfiguration(() => this.configurations.append([entry]));\n    }\n    this.#commitIndex = Math.max(this.#commitIndex, index);\n",
+          "    for (let at = this.#commitIndex + 1; at <= index; at += 1) {\n      const entry = this.log.entryAt(at);\n      const before = this.configurations.latest;\n      this.configurations.append([entry]);\n      this.#reportChange(before);\n    }\n    this.#commitIndex = Math.max(this.#commitIndex, index);\n",
       },
       {
         file: "src/engine/raft/state.ts",
-        find: "    this.#changeConfiguration(() => this.configurations.truncate(from));\n",
+        find: "    this.configurations.truncate(from);\n",
         replace: "",
       },
     ],

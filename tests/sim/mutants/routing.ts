@@ -74,9 +74,7 @@ export const routingMutants: readonly Mutant[] = [
     find: "this.#requeue(this.#inFlight.splice(0).flat());",
     replace:
       "for (const old of this.#inFlight.splice(0).flat()) if (!old.isOver) void this.write({ ...old.command, routed: null }, old.writer).then(old.settle);",
-    also: [
-      { file: WRITES, find: "        twin: null,\n", replace: "        twin: null,\n        command,\n" },
-    ],
+    also: [{ file: WRITES, find: "      twin: null,\n", replace: "      twin: null,\n      command,\n" }],
     focus: TRANSFERS,
   },
   {

@@ -1,5 +1,5 @@
 /** Which calls may have a large answer that exists before their client has room for it. Fewer of them are served at a time. */
-import { integerTag } from "../../../base/protobuf/message-cursor.ts";
+import { integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { DELETE_RANGE_REQUEST, PUT_REQUEST } from "../../../engine/kv/txn/etcd-fields.ts";
 import type { AnswerSize } from "../../../net/grpc/server/unary-method.ts";
 import { METHODS } from "../../../net/methods.ts";
@@ -22,8 +22,8 @@ export function answerSizeOfWrite(path: string): AnswerSize | null {
   if (METHODS.get(path)?.largeAnswer === true) return MAY_BE_LARGE;
   const field = PREV_KV[path];
   if (field === undefined) return null;
-  return (request) =>
-    decoded(request, (cursor) => cursor.find(integerTag(field)), ANY_SIZE) ? EXPECTED_BYTES : 0;
+  const hasField = (cursor: MessageCursor): boolean => cursor.find(integerTag(field));
+  return (request) => (decoded(request, hasField, ANY_SIZE) ? EXPECTED_BYTES : 0);
 }
 
 /** The number of the field `prev_kv`. */

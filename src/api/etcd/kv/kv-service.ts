@@ -82,7 +82,7 @@ function change(
 ): Promise<Buffer | LongMessage> {
   return context.access.apply(call, content, ({ revision, response }, long) =>
     long === undefined
-      ? context.headers.response(revision, (out) => out.byteString(response))
+      ? context.headers.before(response, revision)
       : longAnswer(context, call, content, revision, long),
   );
 }

@@ -87,7 +87,9 @@ export function encodeCommand(
     writer.field(KEY, command.key);
   } else if (command.kind === "operation") {
     writer.field(MAX_RESULT_KEYS, command.maxResultKeys ?? 0);
-    writer.messageField(OPERATION, () => writeOperation(writer, command.operation));
+    const before = writer.byteLength;
+    writeOperation(writer, command.operation);
+    writer.beginField(OPERATION, before);
     writer.field(KIND, OPERATION_KIND);
   } else {
     writer.bytes(encodeMessage(rareFields(command)));

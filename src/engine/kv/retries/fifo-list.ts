@@ -23,7 +23,18 @@ export class FifoList<V> {
   }
 
   add(value: V): Link<V> {
-    const link = { value, older: this.#newest, newer: null };
+    return this.#append({ value, older: null, newer: null });
+  }
+
+  /** Makes a value the newest. */
+  renew(link: Link<V>): void {
+    if (link === this.#newest) return;
+    this.remove(link);
+    this.#append(link);
+  }
+
+  #append(link: Link<V>): Link<V> {
+    link.older = this.#newest;
     if (this.#newest === null) this.#oldest = link;
     else this.#newest.newer = link;
     this.#newest = link;

@@ -30,7 +30,11 @@ export class FifoMap<V, K extends string | number = string> {
   /** Returns the value that was dropped; null if none was. */
   set(name: K, value: V): V | null {
     const former = this.#links.get(name);
-    if (former !== undefined) this.#list.remove(former);
+    if (former !== undefined) {
+      former.value = [name, value];
+      this.#list.renew(former);
+      return null;
+    }
     const dropped = this.#list.size === this.capacity ? this.#list.oldest : null;
     if (dropped !== null) this.delete(dropped[0]);
     this.#links.set(name, this.#list.add([name, value]));

@@ -120,12 +120,11 @@ export class Capacity {
     if ((quotaBytes === null && shortage === null) || clusterInfo.isOutOfSpace || !needsSpace(command))
       return null;
     const puts = putsOf(command);
-    const bytes = puts.reduce(
-      (sum, put) => sum + put.key.length + ((put.valueBytes ?? put.value)?.length ?? 0),
-      0,
-    );
+    let bytes = 0;
+    for (const put of puts) bytes += put.key.length + ((put.valueBytes ?? put.value)?.length ?? 0);
     if (store.byteLength + bytes > (quotaBytes ?? Infinity)) return "quota";
-    return shortage !== null && puts.some(({ key }) => store.get(key) === null) ? shortage : null;
+    if (shortage !== null) for (const { key } of puts) if (store.get(key) === null) return shortage;
+    return null;
   }
 
   /**

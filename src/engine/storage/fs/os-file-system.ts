@@ -4,7 +4,7 @@ import { Database, SQLiteError } from "bun:sqlite";
 import { closeSync, constants, existsSync, openSync, readSync, statSync, writeSync } from "node:fs";
 import { mkdir, open, readdir, rename, rm, rmdir, stat, type FileHandle } from "node:fs/promises";
 
-import { assert } from "../../../base/assert.ts";
+import { AssertionError } from "../../../base/assert.ts";
 import { descriptorShares } from "../../../base/descriptors.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { restrictUmask } from "../../../base/umask.ts";
@@ -254,7 +254,7 @@ class OsReadFile implements ReadFile {
   }
 
   readInto(target: Uint8Array, at: number, maxBytes: number, offset: number): number {
-    assert(this.#handle.fd >= 0, () => `${this.#path} is read after it was closed`);
+    if (this.#handle.fd < 0) throw new AssertionError(`${this.#path} is read after it was closed`);
     return readNow(this.#path, this.#handle, target, at, maxBytes, offset);
   }
 

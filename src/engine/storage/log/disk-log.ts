@@ -15,7 +15,7 @@
  *
  * A log without a log file has no entries. It continues after the snapshot, or begins with entry 1.
  */
-import { assert, defined } from "../../../base/assert.ts";
+import { assert, AssertionError, defined } from "../../../base/assert.ts";
 import { isDiskFull, RaftKvError } from "../../../base/errors.ts";
 import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
@@ -269,8 +269,9 @@ export class DiskLog {
     while (next < entries.length && (next === at || this.#records.size < roomBytes)) {
       const entry = defined(entries[next], "the position is inside the array");
       const { index, term } = entry;
-      assert(index === lastIndex + 1, () => `entry ${index} cannot follow ${lastIndex}`);
-      assert(term >= lastTerm, () => `entry ${index} has an older term than the one before it`);
+      if (index !== lastIndex + 1) throw new AssertionError(`entry ${index} cannot follow ${lastIndex}`);
+      if (term < lastTerm)
+        throw new AssertionError(`entry ${index} has an older term than the one before it`);
       lastIndex = index;
       lastTerm = term;
       offsets.push(start + this.#records.size);

@@ -66,7 +66,10 @@ export class MemoryBudget {
   /** Only for MemoryAccount. */
   add(bytes: number): void {
     this.#heldBytes += bytes;
-    if (!this.#isShort) return;
+    if (this.#isShort) this.#relieve();
+  }
+
+  #relieve(): void {
     this.#watch();
     if (this.#heldBytes <= this.maxBytes || this.#isCheckDue) return;
     this.#isCheckDue = true;

@@ -166,9 +166,7 @@ export class ServerCall implements StreamListener {
     if (this.#isOver) return;
     this.#handler = method(this);
     if (this.#isCompressed && !this.#isOver)
-      this.#gzip = new GzipRequests(this.#stream, maxMessageBytes, this.#handler, (error) =>
-        this.#refuse(error),
-      );
+      this.#gzip = new GzipRequests(this.#stream, maxMessageBytes, this.#handler, this.#refuse.bind(this));
     this.#reader = new MessageReader(
       this.#stream,
       maxMessageBytes,
@@ -195,14 +193,14 @@ export class ServerCall implements StreamListener {
   }
 
   /**
-   * Claims room for serving the call, until it has been answered. Returns true if there is some now; otherwise `onGranted` follows, unless
+   * Claims room for serving the call, until it has been answered. Returns true if there is some now; otherwise `granted` follows, unless
    * the call fails first.
    */
-  claim(bytes: number, onGranted: () => void): boolean {
+  claim(bytes: number, waiter: { granted(): void }): boolean {
     const stream = this.#stream;
     this.#claim = stream.memory.serving.claim(bytes, () => {
       stream.releaseArrival();
-      onGranted();
+      waiter.granted();
     });
     if (this.#claim.isGranted) stream.releaseArrival();
     return this.#claim.isGranted;
@@ -263,7 +261,7 @@ export class ServerCall implements StreamListener {
   }
 
   /** Sends the headers before the first message does. */
-  sendHeaders(metadata: Metadata = []): void {
+  sendHeaders(metadata: Metadata = NO_METADATA): void {
     if (this.#hasSentHeaders || this.#isOver) return;
     this.#hasSentHeaders = true;
     this.#stream.sendHeaders(RESPONSE, metadataFields(metadata));
@@ -338,7 +336,7 @@ export class ServerCall implements StreamListener {
   }
 
   /** Ends the call successfully. */
-  end(trailers: Metadata = []): void {
+  end(trailers: Metadata = NO_METADATA): void {
     if (!this.#isOver) {
       this.sendHeaders();
       this.#over(STATUS.ok);
@@ -471,4 +469,5 @@ export class ServerCall implements StreamListener {
 /** Used by every `reply`. */
 const PREFIX = Buffer.alloc(PREFIX_BYTES);
 const NO_FIELDS: FixedFields = [];
+const NO_METADATA: Metadata = [];
 const NO_DATA = Buffer.alloc(0);

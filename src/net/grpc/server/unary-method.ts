@@ -64,13 +64,15 @@ class UnaryCall implements CallHandler, Task {
     const bytes = CALL_BYTES + this.#request.length + (this.#answerSize?.(this.#request) ?? 0);
     call.beginWork();
     if (queue === null) return this.run();
-    this.#waitsForRoom = !call.claim(bytes, () => {
-      this.#waitsForRoom = false;
-      queue.add(this, call.connection);
-    });
+    this.#waitsForRoom = !call.claim(bytes, this);
     if (this.#waitsForRoom) return;
     if (queue.hasTime) this.run();
     else queue.add(this, call.connection);
+  }
+
+  granted(): void {
+    this.#waitsForRoom = false;
+    this.#queue?.add(this, this.#call.connection);
   }
 
   /** Serves the request. */
