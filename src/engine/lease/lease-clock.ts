@@ -66,18 +66,20 @@ export class LeaseClock {
     this.#timer?.cancel();
   }
 
-  /** Returns whether this leader can renew the lease without applying more entries: it exists, and nothing revokes it. */
-  isSettled(id: LeaseId): boolean {
+  /** Returns whether this leader can renew the leases without applying more entries: they exist, and nothing revokes them. */
+  areSettled(ids: readonly LeaseId[]): boolean {
     const { store, appliedIndex } = this.#machine;
-    return (
-      this.#leadingTerm() !== null && store.leases.has(id) && !this.#revocations.after(appliedIndex).has(id)
-    );
+    if (this.#leadingTerm() === null) return false;
+    const revoked = this.#revocations.after(appliedIndex);
+    return ids.every((id) => store.leases.has(id) && !revoked.has(id));
   }
 
-  /** Keeps a lease from ending while its renewal waits for an answer. This promises nothing, so any leader may do it. */
-  extend(id: LeaseId): void {
+  /** Keeps leases from ending while their renewals wait for an answer. This promises nothing, so any leader may do it. */
+  extend(ids: readonly LeaseId[]): void {
     const term = this.#leadingTerm();
-    if (term !== null) this.#beginAgain(id, this.#presentTimes(term));
+    if (term === null) return;
+    const times = this.#presentTimes(term);
+    for (const id of ids) this.#beginAgain(id, times);
   }
 
   /**

@@ -1,3 +1,4 @@
+import { HALVES, WHOLE } from "../../base/protobuf/message-cursor.ts";
 import type { Lease, SavedTtl, LeaseListener } from "../kv/leases.ts";
 import type { LeaseReader } from "../kv/store/store-reader.ts";
 import type { Clock } from "../node/clock.ts";
@@ -29,14 +30,14 @@ function savingIntervalMs({ ttlSeconds }: Lease): number {
 }
 
 /** One map of a million leases would make a long turn whenever it grows. */
-const MAPS = 64n;
+const MAPS = 64;
 
 /** When the leases end, as one leader counts it in one term. The time of a lease begins when the leader sees it for the first time. */
 export class LeaseTimes implements LeaseListener {
   readonly leases: LeaseReader;
   readonly #clock: Pick<Clock, "nowMs">;
   /** A lease that is granted again with the same id is another object. */
-  readonly #times = Array.from({ length: Number(MAPS) }, () => new Map<Lease, LeaseTime>());
+  readonly #times = Array.from({ length: MAPS }, () => new Map<Lease, LeaseTime>());
   readonly #deadlines = new Deadlines<LeaseTime>();
   readonly #savedTtls = new Deadlines<SavingTime>();
   readonly #unseen: Iterator<Lease>;
@@ -133,6 +134,7 @@ export class LeaseTimes implements LeaseListener {
   }
 
   #mapOf({ id }: Lease): Map<Lease, LeaseTime> {
-    return this.#times[Number(id & (MAPS - 1n))] as Map<Lease, LeaseTime>;
+    WHOLE[0] = id;
+    return this.#times[(HALVES[0] as number) & (MAPS - 1)] as Map<Lease, LeaseTime>;
   }
 }

@@ -126,8 +126,13 @@ function keepAlive(context: EtcdContext): Method {
   const { access, machine, headers, leaseClock, rights } = context;
   const answer: Answerer = (question) => {
     const ids = decoded(question, decodeIds);
-    const times = ids.map((id) => leaseClock.renew(id));
-    const undoings = ids.flatMap((id, at) => (times[at] === 0 ? null : leaseClock.undoSavedTtl(id)) ?? []);
+    const undoings: Promise<boolean>[] = [];
+    const times = ids.map((id) => {
+      const seconds = leaseClock.renew(id);
+      const undoing = seconds > 0 ? leaseClock.undoSavedTtl(id) : null;
+      if (undoing !== null) undoings.push(undoing);
+      return seconds;
+    });
     writer.clear();
     for (let at = ids.length - 1; at >= 0; at--)
       writeRenewal(writer, ids[at] as LeaseId, times[at] as number);
@@ -137,8 +142,8 @@ function keepAlive(context: EtcdContext): Method {
   };
   // The time of a lease runs on while a long write is applied, so its renewals must not wait for that (W5).
   const urgency: Urgency = {
-    arrived: (question) => renewedIds(question).forEach((id) => leaseClock.extend(id)),
-    needsApplied: (question) => renewedIds(question).some((id) => !leaseClock.isSettled(id)),
+    arrived: (question) => leaseClock.extend(renewedIds(question)),
+    needsApplied: (question) => !leaseClock.areSettled(renewedIds(question)),
   };
   const ask = access.atLeader(KEEP_ALIVE, answer, { urgency });
   const needsOf = (ids: readonly LeaseId[]): Needs =>
