@@ -97,7 +97,10 @@ func (s *subject) send(method string, request any) { s.ask(method, request, nil)
 func (s *subject) open(method string, request any) grpc.ClientStream {
 	both := &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}
 	stream := must(s.client.ActiveConnection().NewStream(s.callContext(), both, methodPath(method), rawCalls...))
-	must(0, stream.SendMsg(request))
+	// A short answer can be complete before the request is sent. RecvMsg then has the status.
+	if err := stream.SendMsg(request); err != io.EOF {
+		must(0, err)
+	}
 	return stream
 }
 
