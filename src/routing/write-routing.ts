@@ -20,6 +20,7 @@ import type { NodeLimits } from "../engine/node/node-parts.ts";
 import type { Node } from "../engine/node/node.ts";
 import { Pipeline } from "../engine/node/pipeline.ts";
 import type { LogIndex, ServerId, Term } from "../engine/raft/entry.ts";
+import { WIDE_FACTOR } from "../engine/raft/options.ts";
 import { CallIds } from "./call-ids.ts";
 import type { LeaderDesk } from "./leader-desk.ts";
 import { LATER, type ForwardReply, type LeaderLink, type Silence, type Withheld } from "./leader-link.ts";
@@ -75,7 +76,7 @@ export class WriteRouting {
     this.#parts = parts;
     this.#desk = desk;
     this.#ids = new CallIds(parts.routerId);
-    this.#pipeline = new Pipeline(parts.clock, () => parts.node.wake(), 2);
+    this.#pipeline = new Pipeline(parts.clock, () => parts.node.wake(), 2, MAX_BATCH_BYTES);
     parts.node.observe({
       beforeTurn: () => this.#send(),
       applied: (ids, result) => this.#writes.applied(ids, result),
@@ -147,11 +148,15 @@ export class WriteRouting {
   get #mayForward(): boolean {
     const size = this.#inFlight.length;
     if (size === 0 || size >= MAX_IN_FLIGHT) return size === 0;
-    let bytes = 0;
+    let lackedBytes = this.#maxBatchBytes;
     return (
       this.#queue.length >= MIN_PIPELINED_WRITES ||
-      this.#queue.some((write) => (bytes += write.bytes.length) >= MAX_BATCH_BYTES)
+      this.#queue.some((write) => (lackedBytes -= write.bytes.length) <= 0)
     );
+  }
+
+  get #maxBatchBytes(): number {
+    return this.#pipeline.isWide ? WIDE_FACTOR * MAX_BATCH_BYTES : MAX_BATCH_BYTES;
   }
 
   /** The former leader may be frozen, so nothing waits for its replies. */
@@ -165,10 +170,11 @@ export class WriteRouting {
   #takeBatch(): Batch {
     const nowMs = this.#parts.clock.nowMs();
     const batch: PendingWrite[] = [];
+    const maxBytes = this.#maxBatchBytes;
     let taken = 0;
     let bytes = 0;
     for (const write of this.#queue) {
-      if (batch.length === MAX_BATCH_WRITES || bytes >= MAX_BATCH_BYTES) break;
+      if (batch.length === MAX_BATCH_WRITES || bytes >= maxBytes) break;
       taken += 1;
       if (write.isOver || this.#endsIfLate(write, nowMs)) continue;
       if (write.writer.isAllowed()) {

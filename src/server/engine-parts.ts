@@ -21,7 +21,7 @@ import { GrpcLink, newRouterId } from "../routing/grpc-link.ts";
 
 /** Of one AppendEntries: enough for one fsync of a fast disk, but read and stored within a heartbeat. */
 const MAX_BATCH_ENTRIES = 1024;
-/** No write of a batch is acknowledged before all have arrived. At 1 Mbit/s this takes 2 s, and a client waits for 7 s. */
+/** No write of a batch is acknowledged before all have arrived. At 1 Mbit/s this takes 2 s, and a client waits for 7 s. See Pipeline. */
 const MAX_BATCH_BYTES = 256 * 1024;
 const MAX_INFLIGHT = 8;
 /** Answering the client of an entry takes some 50 µs, so a batch delays other work by up to 13 ms. */

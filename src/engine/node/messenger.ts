@@ -63,20 +63,27 @@ export class Messenger {
   updatePeers({ id, configuration }: RaftStatus): void {
     if (configuration !== this.#configuration) {
       this.#configuration = configuration;
-      const { transport, clock, wake } = this.#node;
+      const { transport, clock, wake, raftOptions } = this.#node;
       const peers = configuration.filter((member) => member.id !== id);
       transport.setPeers(peers);
       this.#pipelines = new Map(
-        peers.map((peer) => [peer.id, this.#pipelines.get(peer.id) ?? new Pipeline(clock, wake)]),
+        peers.map((peer) => [
+          peer.id,
+          this.#pipelines.get(peer.id) ?? new Pipeline(clock, wake, 1, raftOptions.maxBatchBytes),
+        ]),
       );
     }
   }
 
-  /** Returns the followers that should get another message before they have replied. */
-  due(): readonly ServerId[] {
+  /** Returns the core's next batch, which depends on how the links to the followers are. */
+  takeBatch(): Batch {
     const due: ServerId[] = [];
-    this.#pipelines.forEach((pipeline, id) => pipeline.isDue() && due.push(id));
-    return due;
+    const wide: ServerId[] = [];
+    for (const [id, pipeline] of this.#pipelines) {
+      if (pipeline.isDue()) due.push(id);
+      if (pipeline.isWide) wide.push(id);
+    }
+    return this.#node.raft.takeBatch(due, wide);
   }
 
   send({ requests, replies, persist }: Batch): void {

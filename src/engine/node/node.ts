@@ -361,7 +361,7 @@ export class Node {
   #turn(): void {
     // First, so that the batch contains the requests that the reads need.
     this.#reads.ask();
-    const batch = this.#raft.takeBatch(this.#messenger.due());
+    const batch = this.#messenger.takeBatch();
     const status = this.#raft.status();
     this.#messenger.updatePeers(status);
     this.#messenger.send(batch);

@@ -8,13 +8,20 @@
  *   distant   |-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|-|    at most MESSAGES_PER_ROUND_TRIP
  *
  * A member is near if it has replied quickly a moment ago. One quick reply is enough, because a busy machine delays many.
+ *
+ * It also decides how large a message may be. No write of a batch is acknowledged before all have arrived, so large batches are only
+ * for a link that has just shown that it is wide.
  */
+import { WIDE_FACTOR } from "../raft/options.ts";
 import type { Clock } from "./clock.ts";
 
 /** A round trip of up to this length is quick. */
 const QUICK_MS = 5;
 /** How long a member counts as near after a quick reply. */
 const NEAR_MS = 500;
+
+/** A link that carries a large batch in this time counts as wide for as long. */
+const WIDE_MS = 250;
 
 const MESSAGES_PER_ROUND_TRIP = 100;
 const MIN_INTERVAL_MS = 1;
@@ -33,9 +40,20 @@ export class Pipeline {
   #intervalMs = MIN_INTERVAL_MS;
   #sentAtMs = -Infinity;
   #hasTimer = false;
+  readonly #wideBytes: number;
+  /** What was answered since `#countedFromMs`. */
+  #countedBytes = 0;
+  #countedFromMs = -Infinity;
+  #wideUntilMs = -Infinity;
 
-  /** `roundTrips`: how many a reply takes. */
-  constructor(clock: Pick<Clock, "nowMs" | "setTimer">, wake: () => void, roundTrips = 1) {
+  /** `roundTrips`: how many a reply takes. `batchBytes`: the usual limit of a message. */
+  constructor(
+    clock: Pick<Clock, "nowMs" | "setTimer">,
+    wake: () => void,
+    roundTrips = 1,
+    batchBytes = Infinity,
+  ) {
+    this.#wideBytes = WIDE_FACTOR * batchBytes;
     this.#clock = clock;
     this.#wake = wake;
     this.#quickMs = roundTrips * QUICK_MS;
@@ -52,9 +70,23 @@ export class Pipeline {
       this.#bytes -= bytes;
       if (!isAnswered) return;
       const nowMs = this.#clock.nowMs();
+      this.#count(bytes, sentAtMs, nowMs);
       if (nowMs - sentAtMs <= this.#quickMs) this.#nearUntilMs = nowMs + NEAR_MS;
       this.#intervalMs = Math.max(MIN_INTERVAL_MS, Math.floor((nowMs - sentAtMs) / MESSAGES_PER_ROUND_TRIP));
     };
+  }
+
+  /** Whether a message may have WIDE_FACTOR times its usual bytes. */
+  get isWide(): boolean {
+    return this.#clock.nowMs() < this.#wideUntilMs;
+  }
+
+  #count(bytes: number, sentAtMs: number, nowMs: number): void {
+    // A slow message may have been on its way all the time.
+    if (nowMs - sentAtMs > WIDE_MS) return;
+    if (nowMs - this.#countedFromMs > WIDE_MS) [this.#countedBytes, this.#countedFromMs] = [0, nowMs];
+    this.#countedBytes += bytes;
+    if (this.#countedBytes >= this.#wideBytes) this.#wideUntilMs = nowMs + WIDE_MS;
   }
 
   /** Returns whether a message should join those in flight now. If it is only too early for that, `wake` follows. */

@@ -5,6 +5,7 @@
 import { assert, defined } from "../../base/assert.ts";
 import type { LogIndex, ServerId } from "./entry.ts";
 import type { AppendEntries, AppendEntriesReply } from "./message.ts";
+import { WIDE_FACTOR } from "./options.ts";
 import { Progress } from "./progress.ts";
 import { majority, reachedByMajority } from "./quorum.ts";
 import { quickestVoters, reachesMajority } from "./reachability.ts";
@@ -86,6 +87,7 @@ function appendEntries(
   leader: Leader,
   prevLogIndex: LogIndex,
   maxEntries: number,
+  maxBytes = 0,
 ): AppendEntries {
   return {
     kind: "appendEntries",
@@ -93,8 +95,7 @@ function appendEntries(
     leaderId: state.id,
     prevLogIndex,
     prevLogTerm: defined(state.log.termAt(prevLogIndex), `a leader has no entry ${prevLogIndex}`),
-    entries:
-      maxEntries === 0 ? [] : state.log.slice(prevLogIndex + 1, maxEntries, state.options.maxBatchBytes),
+    entries: maxEntries === 0 ? [] : state.log.slice(prevLogIndex + 1, maxEntries, maxBytes),
     leaderCommit: state.commitIndex,
     round: leader.reads.latest,
   };
@@ -121,8 +122,13 @@ function lastIndexOf(request: AppendEntries): LogIndex {
  * Non-voters get committed entries only. If one held an entry that the voters lack, and the leader was lost, the non-voter
  * would deny them its vote. But a voter that knows it as a voter, from a promotion that is not committed, may need that.
  */
-export function replicate(state: RaftState, leader: Leader, due: readonly ServerId[]): void {
-  const { maxBatchEntries, maxInflight, pipelinesOnlyFullBatches = false } = state.options;
+export function replicate(
+  state: RaftState,
+  leader: Leader,
+  due: readonly ServerId[],
+  wide: readonly ServerId[],
+): void {
+  const { maxBatchEntries, maxBatchBytes, maxInflight, pipelinesOnlyFullBatches = false } = state.options;
   const { voters } = state.configurations;
   for (const [peer, progress] of leader.progress) {
     const lastIndex = voters.includes(peer) ? state.log.lastIndex : state.commitIndex;
@@ -135,7 +141,8 @@ export function replicate(state: RaftState, leader: Leader, due: readonly Server
       // A probe is sent even without entries: it finds out whether the logs match.
       if (progress.state !== "probe" && progress.nextIndex > lastIndex) break;
       const count = Math.max(0, Math.min(maxBatchEntries, lastIndex - progress.nextIndex + 1));
-      const request = appendEntries(state, leader, progress.nextIndex - 1, count);
+      const maxBytes = wide.includes(peer) ? WIDE_FACTOR * maxBatchBytes : maxBatchBytes;
+      const request = appendEntries(state, leader, progress.nextIndex - 1, count, maxBytes);
       const isFull = request.entries.length === maxBatchEntries || lastIndexOf(request) < lastIndex;
       if (pipelinesOnlyFullBatches && progress.inflight > 0 && !isFull && !isDue) break;
       progress.sent(request);

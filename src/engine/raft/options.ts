@@ -8,7 +8,7 @@ export interface RaftOptions {
   readonly electionTimeoutMinTicks: number;
   readonly electionTimeoutMaxTicks: number;
   readonly heartbeatTicks: number;
-  /** Limits of one AppendEntries. An entry larger than maxBatchBytes is sent alone. */
+  /** Limits of one AppendEntries. An entry larger than maxBatchBytes is sent alone. See also WIDE_FACTOR. */
   readonly maxBatchEntries: number;
   /** Also limits the committed entries of one batch, since a single entry may hold thousands of writes. */
   readonly maxBatchBytes: number;
@@ -35,3 +35,6 @@ export function checkOptions(options: RaftOptions): void {
   assert(options.maxBatchEntries >= 1 && options.maxInflight >= 1, "batches and windows hold at least one");
   assert(options.maxCommittedPerBatch >= 1, "a batch applies at least one entry");
 }
+
+/** Over a wide link, a batch may have so many times its usual bytes. */
+export const WIDE_FACTOR = 4;

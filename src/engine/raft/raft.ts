@@ -309,11 +309,11 @@ export class Raft {
 
   /**
    * Returns the effects of all inputs since the last call. `due`: followers whose replies take too long to wait for. A leader sends
-   * them one more message with what it has, beyond its window.
+   * them one more message with what it has, beyond its window. `wide`: the followers that get larger batches.
    */
-  takeBatch(due: readonly ServerId[] = []): Batch {
+  takeBatch(due: readonly ServerId[] = [], wide: readonly ServerId[] = []): Batch {
     const state = this.#state;
-    if (state.role.kind === "leader") lead(state, state.role, due);
+    if (state.role.kind === "leader") lead(state, state.role, due, wide);
     const announced = this.#announced;
     this.#announced = null;
     if (announced !== null) this.learnCommitted(announced);
@@ -393,8 +393,8 @@ export class Raft {
 }
 
 /** Does what a leader does once per turn. */
-function lead(state: RaftState, leader: Leader, due: readonly ServerId[]): void {
+function lead(state: RaftState, leader: Leader, due: readonly ServerId[], wide: readonly ServerId[]): void {
   serveReads(state, leader, due);
-  replicate(state, leader, due);
+  replicate(state, leader, due, wide);
   continueTransfer(state, leader);
 }

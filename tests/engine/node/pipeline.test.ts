@@ -42,3 +42,24 @@ test.each([
   ended?.(false);
   expect(pipeline.isDue()).toBe(true);
 });
+
+test.each([
+  [5, 4, true],
+  [5, 3, false],
+  [100, 20, false],
+  [1000, 20, false],
+])(
+  "after replies within %d ms to %d full batches in a row, the link is wide: %p",
+  async (replyMs, count, isWide) => {
+    const clock = new VirtualClock();
+    const pipeline = new Pipeline(clock, mock(), 1, 1000);
+    for (let n = 0; n < count; n++) {
+      const ended = pipeline.sent(1000);
+      await clock.advance(replyMs);
+      ended(true);
+    }
+    expect(pipeline.isWide).toBe(isWide);
+    await clock.advance(250);
+    expect(pipeline.isWide).toBe(false);
+  },
+);

@@ -77,6 +77,16 @@ describe("a follower that lags behind", () => {
     expect([sentTo(leader, 1).map(shapeOf), leader.status.durableIndex]).toEqual([["1+1"], 3]);
   });
 
+  test("R7: gets larger batches only if its link is wide", () => {
+    const leader = new TestServer({ options: { maxBatchBytes: 1000 } }).lead();
+    leader.turn((raft) => {
+      for (let n = 0; n < 6; n++) raft.propose(command("key", 800));
+      const { requests } = raft.takeBatch([], [1]);
+      expect(appendsIn(requests, 1).map(shapeOf)).toEqual(["1+4", "5+2"]);
+      expect(appendsIn(requests, 2).map(({ entries }) => entries.length)).not.toContain(2);
+    });
+  });
+
   test("R7: gets batches of limited bytes, but a larger entry is still sent, alone", () => {
     const fourEntries = 4 * (COMMAND_BYTES + 40);
     const [batch] = sentTo(withEmptyFollower({ maxBatchBytes: fourEntries }), 1);

@@ -82,8 +82,8 @@ export const replicationMutants: readonly Mutant[] = [
     rule: "R7",
     what: "An AppendEntries contains everything that the follower lacks.",
     file: "src/engine/raft/leader.ts",
-    find: "state.log.slice(prevLogIndex + 1, maxEntries, state.options.maxBatchBytes)",
-    replace: "state.log.slice(prevLogIndex + 1, Infinity, state.options.maxBatchBytes)",
+    find: "state.log.slice(prevLogIndex + 1, maxEntries, maxBytes)",
+    replace: "state.log.slice(prevLogIndex + 1, Infinity, maxBytes)",
   },
   {
     name: "window-unbounded",
