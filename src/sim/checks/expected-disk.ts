@@ -204,7 +204,8 @@ export class ExpectedDisk {
 
   /** The damaged files were rebuilt (P14). The term may have risen, and a snapshot may have replaced a log that contradicts it. */
   rebuilt(hardState: HardState, snapshot: SnapshotPosition = ORIGIN): void {
-    if (hardState.currentTerm > this.#requestedHardState.currentTerm) this.#requestedHardState = hardState;
+    // A term or vote that was only requested has not left the server, and may be gone.
+    if (hardState.currentTerm > this.#hardState.currentTerm) this.#requestedHardState = hardState;
     const { index, term } = snapshot;
     if ((this.termAt(index) || term) !== term) this.#installing = index;
   }

@@ -32,6 +32,9 @@ export class Configurations {
   /** Ascending. The first is the configuration of the new cluster. */
   readonly #committed: PlacedConfiguration[];
   readonly #views = new Map<ServerId, ServerView>();
+  /** Uncommitted ones that a log has dropped. A crash brings them back, until the truncation is durable. */
+  #truncated: PlacedConfiguration[] = [];
+  #commitIndex: LogIndex = 0;
 
   constructor(initial: Configuration) {
     this.#committed = [{ index: 0, configuration: initial }];
@@ -49,6 +52,7 @@ export class Configurations {
 
   /** Adds a committed entry. Every entry comes once, in log order. */
   commit({ index, payload }: Entry): void {
+    this.#commitIndex = index;
     if (payload.kind === "configuration")
       this.#committed.push({ index, configuration: payload.configuration });
   }
@@ -78,7 +82,12 @@ export class Configurations {
     view.latest = null;
     const { scanned } = view;
     const isIntact = scanned.index === 0 || node.termAt(scanned.index) === scanned.term;
-    if (!isIntact) view.changes = [];
+    if (!isIntact) {
+      this.#truncated = [...this.#truncated, ...view.changes].filter(
+        ({ index }) => index > this.#commitIndex,
+      );
+      view.changes = [];
+    }
     let index = Math.max(isIntact ? scanned.index + 1 : 0, firstLogIndex);
     for (; index <= lastLogIndex; index += 1) {
       const { payload } = node.entryAt(index);
@@ -149,9 +158,11 @@ export class Configurations {
     );
   }
 
-  /** The committed configuration, and the one that each server uses. Each of them may become the committed one. */
+  /** The committed configuration, and those that each server uses or may use after a crash. Each of them may become the committed one. */
   get inUse(): readonly Configuration[] {
-    return [this.committed, ...[...this.#views.keys()].map((id) => this.latestOf(id).configuration)];
+    const latest = [...this.#views.keys()].map((id) => this.latestOf(id));
+    const truncated = this.#truncated.filter(({ index }) => index > this.#commitIndex);
+    return [this.committed, ...[...latest, ...truncated].map(({ configuration }) => configuration)];
   }
 }
 
