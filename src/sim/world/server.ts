@@ -19,6 +19,8 @@ import { votersOf } from "../../engine/raft/configuration.ts";
 import type { LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
 import { hardStateAfterLoss, type HardState } from "../../engine/raft/hard-state.ts";
 import { Reserve } from "../../engine/storage/fs/reserve.ts";
+import { DamagedValue } from "../../engine/kv/damaged-values.ts";
+import { markDamaged } from "../../engine/storage/rebuild/damage.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
 import { createServerStorage, eraseServer, openServerStorage } from "../../engine/storage/server-storage.ts";
 import type { Identity } from "../../engine/storage/storage.ts";
@@ -323,7 +325,8 @@ export class SimServer implements Endpoint {
     if (this.isDamaged && error instanceof RaftKvError && error.code === "corruption") {
       this.#record("ends because a file is damaged", { error: error.message });
       this.kill();
-      this.#restartLater();
+      if (error instanceof DamagedValue) this.#awaitRebuild();
+      else this.#restartLater();
     } else if (!(error instanceof RaftKvError) || (error.code !== "io" && error.code !== "diskFull")) {
       this.#parts.fail(error);
     } else if (error.code === "diskFull") {
@@ -334,6 +337,14 @@ export class SimServer implements Endpoint {
       this.losePower();
       this.#restartLater();
     }
+  }
+
+  /** A start would not notice the damage, and wait for the value again. */
+  #awaitRebuild(): void {
+    // On a full disk the mark is missing, and the server rejoins instead.
+    markDamaged(this.disk.files, serverFiles(STATE_DIRECTORY, this.id)).catch(() => {});
+    this.#state = { kind: "refused" };
+    this.#parts.onRefused(this);
   }
 
   #restartLater(): void {

@@ -5,7 +5,9 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import type { DamagedValue, Search } from "../../kv/damaged-values.ts";
 import type { SegmentSet } from "../../kv/store/segment-set.ts";
+import { votersOf } from "../../raft/configuration.ts";
 import type { LogIndex, ServerId } from "../../raft/entry.ts";
+import { hasMajority } from "../../raft/quorum.ts";
 import { withoutAdvice } from "../../storage/refusal.ts";
 import { pause, type Timer } from "../clock.ts";
 import type { NodeContext } from "../node-parts.ts";
@@ -133,7 +135,7 @@ export class ValueRepair {
       for (const damaged of missing) {
         // The disk may have failed only for a moment.
         segments.mend(damaged, segments.remainsOf(damaged.id));
-        if (!damaged.isGone) this.#notFound(damaged, isComplete ? replies : null);
+        if (!damaged.isGone) this.#notFound(damaged, replies, isComplete);
       }
     };
     this.#round = batch;
@@ -156,12 +158,16 @@ export class ValueRepair {
     endIfDone();
   }
 
-  /** `replies`: of all other members; null if one has not answered. */
-  #notFound(damaged: DamagedValue, replies: ReadonlyMap<ServerId, FetchValuesReply> | null): void {
-    const { clock, machine, onEvent, wake, fail } = this.#node;
+  /** `isComplete`: all other members have answered. */
+  #notFound(
+    damaged: DamagedValue,
+    replies: ReadonlyMap<ServerId, FetchValuesReply>,
+    isComplete: boolean,
+  ): void {
+    const { clock, machine, raft, onEvent, wake, fail } = this.#node;
     const nowMs = clock.nowMs();
     const attempts = this.#attempts.getOrInsert(damaged, { firstMs: nowMs, nextMs: nowMs });
-    const isLost = replies !== null && [...replies].every((each) => this.#isFinal(damaged, ...each));
+    const isLost = isComplete && [...replies].every((each) => this.#isFinal(damaged, ...each));
     const isOverdue = nowMs - attempts.firstMs >= OVERDUE_MS;
     const before = damaged.search;
     const search: Search = isLost ? "lost" : isOverdue ? "overdue" : "sought";
@@ -173,9 +179,15 @@ export class ValueRepair {
       damaged.changed();
       return wake();
     }
+    if (machine.awaited !== damaged) return;
     // The entry cannot do without the value, but another member has its outcome. So this one needs that member's state.
-    const isOvertaken = replies?.values().some(({ appliedIndex }) => appliedIndex > machine.appliedIndex);
-    if (isLost && machine.awaited === damaged && isOvertaken === true) fail(damaged);
+    const ahead = [...replies].flatMap(([id, { appliedIndex }]) =>
+      appliedIndex > machine.appliedIndex ? [id] : [],
+    );
+    // A member that is down may never return, and a majority can give the state without it.
+    const voters = votersOf(raft.status().configuration);
+    if (isLost ? ahead.length > 0 : isOverdue && ahead.length > 0 && hasMajority(voters, new Set(ahead)))
+      fail(damaged);
   }
 
   /** Returns whether asking the member again is pointless after this reply without the value. */

@@ -33,6 +33,7 @@ import {
 import { loadSnapshot } from "../snapshot/snapshot-file.ts";
 import { decodeStateFile, encodeStateFile, type ServerState } from "../state-file.ts";
 import type { Identity, SnapshotContent } from "../storage.ts";
+import { isMarkedDamaged } from "./damage.ts";
 import { localSource, nullIfExpected, readFrom, STATE_FILE, type FileSource } from "./file-source.ts";
 import {
   correctRecord,
@@ -58,6 +59,8 @@ interface Rebuild {
   readonly own: Donor;
   /** This member is the first. */
   readonly donors: readonly Donor[];
+  /** Whether the member may keep a damaged values file of its own. */
+  readonly keepsDamage: boolean;
 }
 
 /**
@@ -82,10 +85,14 @@ export async function rebuildFiles(
   const lastIndex = lastIndexBeforeDamage(remains);
   if (lastIndex === null) return false;
   const suffix = provenSuffix(lastIndex, [...log, ...anchorAt(snapshotPosition)], fragments);
-  const rebuild = { fs, files, own, donors };
+  // A member that has ended for a damaged value would meet it again, so it first looks for a state without it (G11).
+  const rebuild = { fs, files, own, donors, keepsDamage: !isMarkedDamaged(fs, files) };
   for (const donor of donors)
     if (await rebuildFrom(rebuild, donor, await snapshotOf(donor), suffix)) return true;
-  return donors.length > 1 && rebuildFromMended(rebuild, suffix);
+  if (donors.length === 1) return false;
+  const lenient = { ...rebuild, keepsDamage: true };
+  if (!rebuild.keepsDamage && (await rebuildFrom(lenient, own, await snapshotOf(own), suffix))) return true;
+  return rebuildFromMended(lenient, suffix);
 }
 
 /** Gives the member no data, and the hard state of one that rejoins (P9). Its next start deletes the other files. */
@@ -219,7 +226,7 @@ async function gatherSegments(
         const readers = rebuild.donors.map((each) => () => readPart(each, at, info, part));
         const bytes = await intactCopy(info[part], readers);
         // The running member repairs single values. Another member's file is taken only if it is intact.
-        if (bytes === null && donor === own && part === "values") continue;
+        if (bytes === null && donor === own && part === "values" && rebuild.keepsDamage) continue;
         if (bytes === null) return null;
         await writeWhole(rebuild, valueFileName(number, part), bytes);
       }

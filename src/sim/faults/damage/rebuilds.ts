@@ -1,6 +1,6 @@
 /** Members with damaged files rebuild them from each other, without an operator (P14). */
 import { defined } from "../../../base/assert.ts";
-import { correctStateFile, findDamage } from "../../../engine/storage/rebuild/damage.ts";
+import { correctStateFile, findDamage, unmarkDamaged } from "../../../engine/storage/rebuild/damage.ts";
 import { localSource, nullIfExpected } from "../../../engine/storage/rebuild/file-source.ts";
 import { rebuildFiles } from "../../../engine/storage/rebuild/rebuild.ts";
 import { readRemains } from "../../../engine/storage/rebuild/remains.ts";
@@ -36,6 +36,7 @@ export function rebuild({ servers, checks }: SimCluster, server: SimServer): boo
     return rebuildFiles(fs, files, await readRemains(fs, files, id), sources);
   };
   if (runNow(() => attempt().catch(nullIfExpected)) !== true) return false;
+  runNow(() => unmarkDamaged(fs, files));
   const content = runNow(() => readServer(fs, files, id, 0, true).catch(String));
   check(
     "Damage is repaired",

@@ -133,3 +133,16 @@ test("G11: a member that cannot decide an entry that the others have applied giv
   expect(cluster.failures).toMatchObject([{ code: "corruption" }]);
   expect(read(cluster, 2, "done")).toBeUndefined();
 });
+
+test("G11: it does not wait for a member that is down, if a majority has applied the entry", async () => {
+  const cluster = await filled(5, 3);
+  await cluster.loseContact(3);
+  await cluster.finish(cluster.node(0).execute(putIf("k1", "greater", "k")));
+  await cluster.until(() => [1, 2].every((id) => read(cluster, id, "done") === "k"));
+  for (const id of [0, 1, 2, 3]) damage(cluster, id, isK1);
+  cluster.heal();
+  cluster.isolate(4);
+  await cluster.until(() => cluster.failures.length > 0);
+  expect(cluster.failures).toMatchObject([{ code: "corruption" }]);
+  expect(read(cluster, 3, "done")).toBeUndefined();
+});

@@ -2,7 +2,7 @@
 import { expect, test } from "bun:test";
 import type { Entry } from "../../../../src/engine/raft/entry.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
-import { correctStateFile, findDamage } from "../../../../src/engine/storage/rebuild/damage.ts";
+import { correctStateFile, findDamage, markDamaged } from "../../../../src/engine/storage/rebuild/damage.ts";
 import { countRebuilds, keepDamagedFile } from "../../../../src/engine/storage/rebuild/damaged-files.ts";
 import { localSource } from "../../../../src/engine/storage/rebuild/file-source.ts";
 import { rebuildFiles } from "../../../../src/engine/storage/rebuild/rebuild.ts";
@@ -194,6 +194,22 @@ test("a damaged value without another copy does not hold up a rebuild, and its f
   await fs.writeFile(KEYS_FILE, flip(1)(await read(fs, KEYS_FILE)));
   expect(await rebuild(fs, (await diskWith(12, path, flip(1))).mount())).toBe(true);
   expect([await findDamage(fs, FILES, 1), await read(fs, path)]).toEqual([null, values]);
+});
+
+test("G11: a member that has ended for a damaged value takes a state without it, if another member has one", async () => {
+  const path = `${DIRECTORY}/${valueFileName(1, "values")}`;
+  const fs = (await diskWith(4, path, flip(1))).mount();
+  await markDamaged(fs, FILES);
+  await expectWaits(fs);
+  expect(await rebuild(fs, (await diskWith(4, path, flip(1))).mount())).toBe(true);
+  expect(await findDamage(fs, FILES, 1)).not.toBeNull();
+  // Its segments have none of the values, as after a compaction.
+  const other = await Member.create(new MemoryDisk().mount());
+  await other.write(RAISE);
+  for (const key of KEYS) await other.write(putMany([[key, "later"]]));
+  await other.checkpoint();
+  expect(await rebuild(fs, other.fs)).toBe(true);
+  expect(await findDamage(fs, FILES, 1)).toBeNull();
 });
 
 test.each([4, 12])(
