@@ -2,6 +2,7 @@
 import { SUPPORTED_VERSION } from "../../../engine/kv/cluster-version.ts";
 import type { CommandContent } from "../../../engine/kv/commands/command.ts";
 import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
+import { votersOf } from "../../../engine/raft/configuration.ts";
 import { check } from "../../checks/violation.ts";
 import { CONVERGENCE_US, type HealedCluster } from "../healed-cluster.ts";
 import { FAULT_US } from "./durations.ts";
@@ -53,6 +54,9 @@ export function fillWithStore(healed: HealedCluster): void {
     if (outcome !== "overloaded") expect("a put without room", outcome, "diskFull");
     healed.run(FAULT_US);
   }
+  // I8 leaves no room on the disks of non-voters, so they may have fallen behind.
+  const voters = votersOf(healed.configuration);
+  for (const { id, disk } of servers) if (!voters.includes(id)) disk.freeSpace();
   healed.converge("after the store filled the disks");
   for (const { disk } of servers) disk.refill();
 
