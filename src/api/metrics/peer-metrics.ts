@@ -4,7 +4,7 @@ import {
   gauge,
   histogram,
   Histogram,
-  stopwatch,
+  monotonicMs,
   type Metric,
   type Sample,
 } from "../../base/observability/metrics.ts";
@@ -113,13 +113,13 @@ export class PeerMetrics {
       sinceProgressMs: (to) => transport.sinceProgressMs?.(to) ?? null,
       send: (to, request, settle) => {
         const peer = this.#peerOf(to);
-        const elapsedMs = stopwatch();
+        const startMs = monotonicMs();
         transport.send(to, request, (reply) => {
           if (reply === null) {
             peer.failures += 1;
             if (peer.isActive) peer.disconnections += 1;
             peer.sent.end(false);
-          } else if (isHeartbeat(request)) this.#timed(to, peer, elapsedMs());
+          } else if (isHeartbeat(request)) this.#timed(to, peer, monotonicMs() - startMs);
           peer.isActive = reply !== null;
           settle(reply);
         });

@@ -7,7 +7,6 @@ import {
   histogram,
   Histogram,
   monotonicMs,
-  stopwatch,
   type Metric,
 } from "../../base/observability/metrics.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
@@ -67,7 +66,7 @@ export class WorkMetrics implements NodeMeter {
   readonly #compactionPauses = new Histogram(MS_BOUNDS);
   readonly #compactions = new Histogram(MS_BOUNDS);
   /** null: no compaction is running. */
-  #compactingMs: (() => number) | null = null;
+  #compactingSinceMs: number | null = null;
   #firstPauseMs = 0;
   readonly #applied = new Map<string, Histogram>();
   readonly #refused = new Map<string, Histogram>();
@@ -114,15 +113,15 @@ export class WorkMetrics implements NodeMeter {
 
   freed(durationMs: number): void {
     this.#compactionPauses.observe(1000 * durationMs);
-    if (this.#compactingMs !== null) return;
-    this.#compactingMs = stopwatch();
+    if (this.#compactingSinceMs !== null) return;
+    this.#compactingSinceMs = monotonicMs();
     this.#firstPauseMs = durationMs;
   }
 
   freedAll(): void {
-    if (this.#compactingMs === null) return;
-    this.#compactions.observe(1000 * (this.#firstPauseMs + this.#compactingMs()));
-    this.#compactingMs = null;
+    if (this.#compactingSinceMs === null) return;
+    this.#compactions.observe(1000 * (this.#firstPauseMs + monotonicMs() - this.#compactingSinceMs));
+    this.#compactingSinceMs = null;
   }
 
   snapshotSaved(durationMs: number): void {

@@ -84,13 +84,7 @@ export class Histogram {
   }
 }
 
-/** Returns a function that returns the milliseconds since. */
-export function stopwatch(): () => number {
-  const startMs = performance.now();
-  return () => performance.now() - startMs;
-}
-
-/** For a duration on the path of every call, where a stopwatch would be one more object. */
+/** For durations. */
 export function monotonicMs(): number {
   return performance.now();
 }
