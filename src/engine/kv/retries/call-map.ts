@@ -4,32 +4,21 @@ import { SequenceMap } from "../../../base/sequence-map.ts";
 export class CallMap<V> {
   /** No map is empty. */
   readonly #byRouter = new Map<number, SequenceMap<V>>();
-  /** The router that was asked for last, and its calls. Writes come in batches, and ids are slow keys: most exceed 32 bits. */
-  #lastId = NaN;
-  #last: SequenceMap<V> | undefined;
 
   get(routerId: number, routerCall: number): V | undefined {
-    return this.#callsOf(routerId)?.get(routerCall);
+    return this.#byRouter.get(routerId)?.get(routerCall);
   }
 
   set(routerId: number, routerCall: number, value: V): void {
-    let calls = this.#callsOf(routerId);
-    if (calls === undefined) this.#byRouter.set(routerId, (calls = this.#last = new SequenceMap()));
+    let calls = this.#byRouter.get(routerId);
+    if (calls === undefined) this.#byRouter.set(routerId, (calls = new SequenceMap()));
     calls.set(routerCall, value);
   }
 
   delete(routerId: number, routerCall: number): void {
-    const calls = this.#callsOf(routerId);
+    const calls = this.#byRouter.get(routerId);
     calls?.delete(routerCall);
-    if (calls?.size !== 0) return;
-    this.#byRouter.delete(routerId);
-    this.#last = undefined;
-  }
-
-  #callsOf(routerId: number): SequenceMap<V> | undefined {
-    if (routerId !== this.#lastId) this.#last = this.#byRouter.get(routerId);
-    this.#lastId = routerId;
-    return this.#last;
+    if (calls?.size === 0) this.#byRouter.delete(routerId);
   }
 
   /** The map may change meanwhile. */
