@@ -36,7 +36,7 @@ export class ResponseHeaders {
 
   /** Returns the field `header` of a response. */
   field(revision: Revision): Buffer {
-    return this.before("", revision);
+    return this.responseWith(revision, "");
   }
 
   /** Returns a response off the hot path. `type` is its name in proto/etcd. */
@@ -52,7 +52,7 @@ export class ResponseHeaders {
   }
 
   /** Returns a response whose other fields are encoded already. */
-  before(fields: ByteString, revision: Revision): Buffer {
+  responseWith(revision: Revision, fields: ByteString): Buffer {
     writer.clear();
     if (fields !== "") writer.byteString(fields);
     return this.#complete(revision);

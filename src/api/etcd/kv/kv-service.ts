@@ -82,7 +82,7 @@ function change(
 ): Promise<Buffer | LongMessage> {
   return context.access.apply(call, content, ({ revision, response }, long) =>
     long === undefined
-      ? context.headers.before(response, revision)
+      ? context.headers.responseWith(revision, response)
       : longAnswer(context, call, content, revision, long),
   );
 }

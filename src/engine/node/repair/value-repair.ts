@@ -184,10 +184,10 @@ export class ValueRepair {
     const ahead = [...replies].flatMap(([id, { appliedIndex }]) =>
       appliedIndex > machine.appliedIndex ? [id] : [],
     );
+    if (ahead.length === 0) return;
     // A member that is down may never return, and a majority can give the state without it.
     const voters = votersOf(raft.status().configuration);
-    if (isLost ? ahead.length > 0 : isOverdue && ahead.length > 0 && hasMajority(voters, new Set(ahead)))
-      fail(damaged);
+    if (isLost || (isOverdue && hasMajority(voters, new Set(ahead)))) fail(damaged);
   }
 
   /** Returns whether asking the member again is pointless after this reply without the value. */
