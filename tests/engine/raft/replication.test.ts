@@ -83,7 +83,7 @@ describe("a follower that lags behind", () => {
       for (let n = 0; n < 6; n++) raft.propose(command("key", 800));
       const { requests } = raft.takeBatch([], [1]);
       expect(appendsIn(requests, 1).map(shapeOf)).toEqual(["1+4", "5+2"]);
-      expect(appendsIn(requests, 2).map(({ entries }) => entries.length)).not.toContain(2);
+      expect(appendsIn(requests, 2).map(shapeOf).slice(0, 2)).toEqual(["1+1", "2+1"]);
     });
   });
 

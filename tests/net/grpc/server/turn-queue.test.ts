@@ -69,35 +69,10 @@ test("I4: after bulk work, other work gets three turns in a row, and then the qu
   expect(queue.hasTime).toBe(true);
 });
 
-test.each([0.02, 0.2, 1, 3])(
-  "I4: beside other work of %d ms in each turn, bulk work still gets more than half of the time",
-  (otherMs) => {
-    let [nowMs, bulkMs] = [0, 0];
-    const deferred: (() => void)[] = [];
-    const queue = new TurnQueue({
-      nowMs: () => nowMs,
-      defer: (action) => void deferred.push(action),
-      setTimer: () => ({ cancel() {} }),
-    });
-    const bulk = {
-      run() {
-        nowMs += 0.3;
-        bulkMs += 0.3;
-        queue.rest();
-        queue.add(bulk, bulk);
-      },
-    };
-    queue.add(bulk, bulk);
-    for (let turn = 0; turn < 1000; turn += 1) {
-      nowMs += otherMs;
-      for (const action of deferred.splice(0)) action();
-    }
-    expect(bulkMs / nowMs).toBeGreaterThan(0.6);
-  },
-);
-
-test("I4: bulk work keeps its turns short when the system pauses the process in most rests", () => {
-  let [nowMs, pieces, mostPieces] = [0, 0, 0];
+/** Runs bulk work in pieces of 0.3 ms beside other work. Returns how many pieces each turn had, and the whole time. */
+function bulkWorkBeside(otherMsOf: (turn: number) => number, turns: number) {
+  let [nowMs, count] = [0, 0];
+  const pieces: number[] = [];
   const deferred: (() => void)[] = [];
   const queue = new TurnQueue({
     nowMs: () => nowMs,
@@ -107,16 +82,29 @@ test("I4: bulk work keeps its turns short when the system pauses the process in 
   const bulk = {
     run() {
       nowMs += 0.3;
-      pieces += 1;
+      count += 1;
       queue.rest();
       queue.add(bulk, bulk);
     },
   };
   queue.add(bulk, bulk);
-  for (let turn = 0; turn < 100; turn += 1, pieces = 0) {
-    nowMs += turn % 10 < 4 ? 0.02 : 3;
+  for (let turn = 0; turn < turns; turn += 1, count = 0) {
+    nowMs += otherMsOf(turn);
     for (const action of deferred.splice(0)) action();
-    mostPieces = Math.max(mostPieces, pieces);
+    pieces.push(count);
   }
-  expect(mostPieces).toBe(1);
+  return { pieces, wholeMs: nowMs };
+}
+
+test.each([0.02, 0.2, 1, 3])(
+  "I4: beside other work of %d ms in each turn, bulk work still gets more than half of the time",
+  (otherMs) => {
+    const { pieces, wholeMs } = bulkWorkBeside(() => otherMs, 1000);
+    expect((0.3 * pieces.reduce((sum, count) => sum + count)) / wholeMs).toBeGreaterThan(0.6);
+  },
+);
+
+test("I4: bulk work keeps its turns short when the system pauses the process in most rests", () => {
+  const { pieces } = bulkWorkBeside((turn) => (turn % 10 < 4 ? 0.02 : 3), 100);
+  expect(Math.max(...pieces)).toBe(1);
 });
