@@ -68,16 +68,21 @@ export class LeaderDesk {
   }
 
   /** Handles the message of another member. Throws RaftKvError "invalidArgument" for a command that would stop every server. */
-  forwarded({ commands, checkedIndex }: Forward, reply: (reply: ForwardReply) => void): void {
+  forwarded({ commands, checkedIndex, from }: Forward, reply: (reply: ForwardReply) => void): void {
     const proposals = commands.map((bytes) => ({
       bytes,
       changesRights: checkCommand(bytes) === "auth",
     }));
-    this.propose(proposals, checkedIndex, reply);
+    const last = this.propose(proposals, checkedIndex, reply);
+    if (last !== null && from !== undefined) this.#node.awaitedBy(from, last.index);
   }
 
-  /** Appends commands until one is refused. Calls `reply` once: at once if none was appended. */
-  propose(proposals: readonly Proposal[], checkedIndex: number, reply: (reply: ForwardReply) => void): void {
+  /** Appends commands until one is refused, and returns the last one. Calls `reply` once: at once if none was appended. */
+  propose(
+    proposals: readonly Proposal[],
+    checkedIndex: number,
+    reply: (reply: ForwardReply) => void,
+  ): SnapshotPosition | null {
     const node = this.#node;
     let refusal = this.#refusalOf(checkedIndex);
     let [accepted, settled] = [0, 0];
@@ -125,6 +130,7 @@ export class LeaderDesk {
       last = outcome;
     }
     if (accepted === settled) finish();
+    return last;
   }
 
   async answer({ topic, body, checkedIndex, timeoutMs, asker }: Question): Promise<QuestionReply> {

@@ -13,6 +13,8 @@ interface Checked {
 export interface Forward extends Checked {
   /** At least one, each with the ids of a routed call. */
   readonly commands: readonly Buffer[];
+  /** Lets the leader send it the entries at once (R13). */
+  readonly from?: ServerId | undefined;
 }
 
 /** Why a leader has done nothing. */

@@ -131,15 +131,15 @@ export class WriteRouting {
       this.#inFlight.push(batch);
       if (leaderId === id)
         this.#desk.propose(batch, node.appliedIndex, (reply) => this.#replied(batch, reply));
-      else this.#forward(leaderId, batch);
+      else this.#forward(id, leaderId, batch);
     }
   }
 
-  #forward(leaderId: ServerId, batch: Batch): void {
+  #forward(from: ServerId, leaderId: ServerId, batch: Batch): void {
     const { node, link } = this.#parts;
     const commands = batch.map(({ bytes }) => bytes);
     const ended = this.#pipeline.sent(commands.reduce((sum, { length }) => sum + length, 0));
-    link.forward(leaderId, { commands, checkedIndex: node.appliedIndex }, (reply) => {
+    link.forward(leaderId, { commands, checkedIndex: node.appliedIndex, from }, (reply) => {
       ended(typeof reply !== "string");
       this.#replied(batch, reply);
     });

@@ -131,11 +131,81 @@ test("between near members, entries wait for the last reply", async () => {
 test("a follower with watches learns of each commit at once", async () => {
   const { cluster, clock, write } = await start();
   cluster.node(1).observe({ isWatched: () => true });
+  // It may rest until its next reply.
+  await clock.advance(5);
   for (let n = 0; n < 5; n++) {
     await cluster.finish(write(0, put("k")));
     await clock.advance(1);
     expect(cluster.node(1).appliedIndex).toBe(cluster.node(0).appliedIndex);
   }
+});
+
+/** Near members, of which one takes a write after the other. */
+async function writingAt(id: number) {
+  const started = await start();
+  const { cluster, clock, write } = started;
+  cluster.latencyMs = 0.25;
+  /** Returns how long the call takes. */
+  const timed = async (call: Promise<unknown>) => {
+    const sinceMs = clock.nowMs();
+    let endMs = Infinity;
+    void call.then(() => (endMs = clock.nowMs()));
+    while (clock.nowMs() < Math.min(endMs, sinceMs + 100)) await clock.advance(0.25);
+    return endMs - sinceMs;
+  };
+  const writes = async (count: number) => {
+    const durations: number[] = [];
+    for (let n = 0; n < count; n++) durations.push(await timed(write(id, put("k"))));
+    return durations;
+  };
+  const [plainMs = 0] = await writes(3);
+  const behind = () =>
+    [1, 2].filter((each) => cluster.node(each).status().lastLogIndex < cluster.node(0).appliedIndex);
+  for (let n = 0; n < 10 && behind().length === 0; n++) await writes(1);
+  expect(behind()).toHaveLength(1);
+  return { ...started, timed, writes, plainMs, resting: behind()[0] as number };
+}
+
+test.each([0, 1, 2])(
+  "R13: a follower that no write at server %d waits for gets them together, within 5 ms",
+  async (id) => {
+    const { cluster, clock, writes, plainMs, resting } = await writingAt(id);
+    const requests = cluster.record("appendEntries");
+    expect(resting).not.toBe(id);
+    expect(new Set(await writes(40))).toEqual(new Set([plainMs]));
+    expect(requests.filter(({ entries }) => entries.length > 0).length).toBeLessThanOrEqual(
+      41 + (40 * plainMs) / 5,
+    );
+    await clock.advance(5.25);
+    expect(cluster.node(resting).status().lastLogIndex).toBe(cluster.node(0).appliedIndex);
+  },
+);
+
+test.each(["read", "write"])(
+  "R13: a %s at a resting follower does not wait for the end of the rest",
+  async (kind) => {
+    const { cluster, timed, write, resting } = await writingAt(0);
+    expect(
+      await timed(kind === "read" ? cluster.node(resting).read() : write(resting, put("k"))),
+    ).toBeLessThanOrEqual(2);
+  },
+);
+
+test("R13: when the other follower stalls, one write waits for the resting one", async () => {
+  const { cluster, writes, plainMs, resting } = await writingAt(0);
+  cluster.isolate(3 - resting);
+  const [first, ...later] = await writes(20);
+  expect(first).toBeLessThanOrEqual(5 + plainMs);
+  expect(new Set(later)).toEqual(new Set([plainMs]));
+});
+
+test("a follower with watches learns the commit of its own writes from the replies alone", async () => {
+  const { cluster, writes } = await writingAt(1);
+  cluster.node(1).observe({ isWatched: () => true });
+  const requests = cluster.record("appendEntries");
+  await writes(20);
+  // Each follower still gets a heartbeat with every tick, which five writes take.
+  expect(requests.filter(({ entries }) => entries.length === 0).length).toBeLessThanOrEqual(2 * 5);
 });
 
 test("L6: the question of a follower in a later term confirms no leadership", async () => {

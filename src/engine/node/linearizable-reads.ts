@@ -56,7 +56,7 @@ export const MAX_BEHIND_MS = 2000;
 
 export interface ReadsParts {
   readonly clock: Pick<Clock, "nowMs" | "setTimer">;
-  readonly raft: Pick<Raft, "read" | "readIndexFor" | "status" | "learnCommitted" | "termAt">;
+  readonly raft: Pick<Raft, "read" | "readIndexFor" | "awaitedBy" | "status" | "learnCommitted" | "termAt">;
   readonly transport: Transport;
   readonly appliedIndex: () => LogIndex;
   /** The limit for this server's reads and the ReadIndex requests of other servers together. */
@@ -146,10 +146,11 @@ export class LinearizableReads {
   /** Handles a ReadIndex request of another server. Rejects with RaftKvError "overloaded". */
   async handle({ asker }: ReadIndex): Promise<ReadIndexReply> {
     if (this.#isFull) throw new RaftKvError("overloaded", "too many reads wait for this server");
-    const { raft } = this.#parts;
+    const { raft, wake } = this.#parts;
     const readIndex =
       (asker === undefined ? null : raft.readIndexFor(asker)) ??
       (await new Promise<LogIndex | null>((settle) => this.#join().remoteReaders.push(settle)));
+    if (asker !== undefined && readIndex !== null && raft.awaitedBy(asker.id, readIndex)) wake();
     // A new leader's read index is that of its no-op, which may never be committed (R11).
     const indexTerm =
       readIndex !== null && readIndex <= raft.status().commitIndex ? raft.termAt(readIndex) : null;

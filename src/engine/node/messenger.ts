@@ -83,8 +83,10 @@ export class Messenger {
       if (pipeline.isDue()) due.push(id);
       if (pipeline.isWide) wide.push(id);
     }
-    return this.#node.raft.takeBatch(due, wide);
+    return this.#node.raft.takeBatch({ due, wide, rests: this.#rests });
   }
+
+  readonly #rests = (follower: ServerId): boolean => this.#pipelines.get(follower)?.isResting() === true;
 
   send({ requests, replies, persist }: Batch): void {
     for (const { to, request } of requests) {

@@ -288,6 +288,10 @@ export class Node {
     this.#input((raft) => raft.learnCommitted(position));
   }
 
+  awaitedBy(follower: ServerId, index: LogIndex): void {
+    if (this.#raft.awaitedBy(follower, index)) this.wake();
+  }
+
   observe(observer: NodeObserver): void {
     this.#observers.push(observer);
     if (observer.isWatched !== undefined) this.#messenger.isWatched = observer.isWatched;

@@ -20,6 +20,9 @@ const QUICK_MS = 5;
 /** How long a member counts as near after a quick reply. */
 const NEAR_MS = 500;
 
+/** Between two messages to a near member that nobody waits for. A write takes up to this much longer when another member stalls. */
+const REST_MS = 5;
+
 /** A link that carries a large batch in this time counts as wide for as long. */
 const WIDE_MS = 250;
 
@@ -39,6 +42,7 @@ export class Pipeline {
   #nearUntilMs = -Infinity;
   #intervalMs = MIN_INTERVAL_MS;
   #sentAtMs = -Infinity;
+  #restsUntilMs = -Infinity;
   #hasTimer = false;
   readonly #wideBytes: number;
   /** What was answered since `#countedFromMs`. */
@@ -63,6 +67,7 @@ export class Pipeline {
   sent(bytes = 0): (isAnswered: boolean) => void {
     const sentAtMs = this.#clock.nowMs();
     this.#sentAtMs = sentAtMs;
+    if (bytes > 0) this.#restsUntilMs = sentAtMs + REST_MS;
     this.#messages += 1;
     this.#bytes += bytes;
     return (isAnswered) => {
@@ -95,11 +100,20 @@ export class Pipeline {
     if (this.#messages >= MAX_PIPELINED_MESSAGES || this.#bytes >= MAX_PIPELINED_BYTES) return false;
     const nowMs = this.#clock.nowMs();
     if (nowMs < this.#nearUntilMs) return false;
-    const dueMs = this.#sentAtMs + this.#intervalMs;
-    if (nowMs >= dueMs) return true;
+    return !this.#waitsUntil(this.#sentAtMs + this.#intervalMs, nowMs);
+  }
+
+  /** Returns whether a near member has had a message with content a moment ago. If so, `wake` follows. */
+  isResting(): boolean {
+    const nowMs = this.#clock.nowMs();
+    return nowMs < this.#nearUntilMs && this.#waitsUntil(this.#restsUntilMs, nowMs);
+  }
+
+  #waitsUntil(dueMs: number, nowMs: number): boolean {
+    if (nowMs >= dueMs) return false;
     if (!this.#hasTimer) this.#clock.setTimer(dueMs - nowMs, this.#fire);
     this.#hasTimer = true;
-    return false;
+    return true;
   }
 
   readonly #fire = (): void => {

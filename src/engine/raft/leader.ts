@@ -4,6 +4,7 @@
  */
 import { assert, defined } from "../../base/assert.ts";
 import type { LogIndex, ServerId } from "./entry.ts";
+import type { Links } from "./links.ts";
 import type { AppendEntries, AppendEntriesReply } from "./message.ts";
 import { WIDE_FACTOR } from "./options.ts";
 import { Progress } from "./progress.ts";
@@ -122,14 +123,10 @@ function lastIndexOf(request: AppendEntries): LogIndex {
  * Non-voters get committed entries only. If one held an entry that the voters lack, and the leader was lost, the non-voter
  * would deny them its vote. But a voter that knows it as a voter, from a promotion that is not committed, may need that.
  */
-export function replicate(
-  state: RaftState,
-  leader: Leader,
-  due: readonly ServerId[],
-  wide: readonly ServerId[],
-): void {
+export function replicate(state: RaftState, leader: Leader, { due, wide, rests }: Links): void {
   const { maxBatchEntries, maxBatchBytes, maxInflight, pipelinesOnlyFullBatches = false } = state.options;
   const { voters } = state.configurations;
+  const resting: ServerId[] = [];
   for (const [peer, progress] of leader.progress) {
     const lastIndex = voters.includes(peer) ? state.log.lastIndex : state.commitIndex;
     let isDue = pipelinesOnlyFullBatches && due.includes(peer);
@@ -145,6 +142,10 @@ export function replicate(
       const request = appendEntries(state, leader, progress.nextIndex - 1, count, maxBytes);
       const isFull = request.entries.length === maxBatchEntries || lastIndexOf(request) < lastIndex;
       if (pipelinesOnlyFullBatches && progress.inflight > 0 && !isFull && !isDue) break;
+      if (pipelinesOnlyFullBatches && !isFull && isSpare(state, leader, peer, resting) && rests(peer)) {
+        resting.push(peer);
+        break;
+      }
       progress.sent(request);
       sendAppendEntries(state, peer, progress, request);
       isDue = false;
@@ -152,7 +153,8 @@ export function replicate(
     // An idle follower learns the new commitIndex at once. Without watches, only once per tick: while a client writes one value
     // after the other, the next entries bring it, and a message after every write would be half of all messages.
     const isIdle = !progress.paused && (progress.inflight === 0 || isDue);
-    const isWanted = progress.isWatched || progress.commitSentTick < state.nowTick;
+    const isTold = progress.awaitedIndex === state.commitIndex;
+    const isWanted = (progress.isWatched && !isTold) || progress.commitSentTick < state.nowTick;
     if (
       isIdle &&
       isWanted &&
@@ -162,6 +164,22 @@ export function replicate(
       sendAppendEntries(state, peer, progress, heartbeat(state, leader, progress));
     }
   }
+}
+
+/**
+ * Returns whether nobody waits for a follower to get the new entries: neither its clients, nor a majority. Other voters count for
+ * that only while they have all committed entries. So one that is slower than a resting one loses its place with the next commit.
+ */
+function isSpare(state: RaftState, leader: Leader, peer: ServerId, resting: readonly ServerId[]): boolean {
+  const own = defined(leader.progress.get(peer), "a follower has a progress");
+  if (own.state !== "replicate" || own.isWatched || own.awaitedIndex >= own.nextIndex) return false;
+  const { voters } = state.configurations;
+  let others = Number(voters.includes(state.id));
+  for (const [id, { state: kind, matchIndex }] of leader.progress) {
+    const isInStep = kind === "replicate" && matchIndex >= state.commitIndex;
+    if (id !== peer && isInStep && voters.includes(id) && !resting.includes(id)) others += 1;
+  }
+  return others >= majority(voters.length);
 }
 
 /**

@@ -15,8 +15,8 @@ export interface RaftOptions {
   /** How many AppendEntries with entries may be outstanding to one follower. */
   readonly maxInflight: number;
   /**
-   * While one is outstanding, entries wait unless they fill a message, or the follower is due (`Raft.takeBatch`). A message and its
-   * fsync cost as much as many entries.
+   * While one is outstanding, entries wait unless they fill a message, or the follower is due. They also wait while it rests
+   * (links.ts). A message and its fsync cost as much as many entries.
    */
   readonly pipelinesOnlyFullBatches?: boolean;
   /** How many committed entries one batch returns. Applying a long log in one go would delay heartbeats. */

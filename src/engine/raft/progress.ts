@@ -50,6 +50,8 @@ export class Progress {
   hasDiskSpace = false;
   /** As in its last reply. */
   isWatched = false;
+  /** See `Raft.awaitedBy`. */
+  awaitedIndex: LogIndex = 0;
 
   constructor(nextIndex: LogIndex, nowTick: number) {
     this.nextIndex = nextIndex;

@@ -44,6 +44,7 @@ import {
   sendHeartbeats,
   tickLeader,
 } from "./leader.ts";
+import { PLAIN_LINKS, type Links } from "./links.ts";
 import { changeConfiguration, type ChangeResult } from "./membership.ts";
 import type { Reply, Request } from "./message.ts";
 import { checkOptions, type RaftOptions } from "./options.ts";
@@ -249,6 +250,17 @@ export class Raft {
     else if (position.index > (this.#announced?.index ?? 0)) this.#announced = position;
   }
 
+  /**
+   * Reports to a leader that clients of a follower wait for an entry, and that a reply to the follower will say when it is committed.
+   * Returns whether the entry is not sent yet.
+   */
+  awaitedBy(follower: ServerId, index: LogIndex): boolean {
+    const progress = this.#state.progressOf(follower, this.#state.currentTerm);
+    if (progress === null) return false;
+    progress.awaitedIndex = Math.max(progress.awaitedIndex, index);
+    return index >= progress.nextIndex;
+  }
+
   /** Reports that all writes up to `sequence` are durable. */
   persisted(sequence: number): void {
     this.#state.durability.persisted(sequence);
@@ -307,13 +319,10 @@ export class Raft {
     this.#state.releaseReplies();
   }
 
-  /**
-   * Returns the effects of all inputs since the last call. `due`: followers whose replies take too long to wait for. A leader sends
-   * them one more message with what it has, beyond its window. `wide`: the followers that get larger batches.
-   */
-  takeBatch(due: readonly ServerId[] = [], wide: readonly ServerId[] = []): Batch {
+  /** Returns the effects of all inputs since the last call. */
+  takeBatch(links: Links = PLAIN_LINKS): Batch {
     const state = this.#state;
-    if (state.role.kind === "leader") lead(state, state.role, due, wide);
+    if (state.role.kind === "leader") lead(state, state.role, links);
     const announced = this.#announced;
     this.#announced = null;
     if (announced !== null) this.learnCommitted(announced);
@@ -393,8 +402,8 @@ export class Raft {
 }
 
 /** Does what a leader does once per turn. */
-function lead(state: RaftState, leader: Leader, due: readonly ServerId[], wide: readonly ServerId[]): void {
-  serveReads(state, leader, due);
-  replicate(state, leader, due, wide);
+function lead(state: RaftState, leader: Leader, links: Links): void {
+  serveReads(state, leader, links.due);
+  replicate(state, leader, links);
   continueTransfer(state, leader);
 }

@@ -190,6 +190,7 @@ export interface WireFetchValuesReply {
 interface ForwardArgs extends Recipient {
   readonly commands: readonly Buffer[];
   readonly checkedIndex: number;
+  readonly from?: number | undefined;
 }
 
 export interface AskLeaderArgs extends Recipient {

@@ -25,6 +25,7 @@ class Server extends FakeContext {
       learnCommitted: this.learnCommitted,
       termAt: () => 1,
       readIndexFor: () => null,
+      awaitedBy: () => false,
       read: (id) => {
         if (this.status.leaderId !== 1) return { kind: "notLeader", leaderId: this.status.leaderId };
         this.accepted.push(id);

@@ -4,6 +4,7 @@ import type { ServerId, Term } from "../../../src/engine/raft/entry.ts";
 import { TestServer } from "./harness.ts";
 import { COMMAND_BYTES, command } from "../../../src/sim/scenario/text-command.ts";
 import { accepted, appendEntries, appendsIn, entriesOf, logOf, refused, shapeOf } from "./raft-values.ts";
+import { PLAIN_LINKS } from "../../../src/engine/raft/links.ts";
 import type { RaftOptions } from "../../../src/engine/raft/options.ts";
 
 const ones = (count: number): readonly Term[] => Array.from({ length: count }, () => 1);
@@ -81,7 +82,7 @@ describe("a follower that lags behind", () => {
     const leader = new TestServer({ options: { maxBatchBytes: 1000 } }).lead();
     leader.turn((raft) => {
       for (let n = 0; n < 6; n++) raft.propose(command("key", 800));
-      const { requests } = raft.takeBatch([], [1]);
+      const { requests } = raft.takeBatch({ ...PLAIN_LINKS, wide: [1] });
       expect(appendsIn(requests, 1).map(shapeOf)).toEqual(["1+4", "5+2"]);
       expect(appendsIn(requests, 2).map(shapeOf).slice(0, 2)).toEqual(["1+1", "2+1"]);
     });
