@@ -43,7 +43,7 @@ export const SERVER_ENVIRONMENT: Readonly<Record<string, string>> = {
   BUN_JSC_heapGrowthSteepnessFactor: "0.0001",
   BUN_JSC_minEdenToOldGenerationRatio: "0.893",
   BUN_JSC_largeHeapSize: "330000000",
-  BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "150000",
+  BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "400000",
   MIMALLOC_PURGE_DELAY: "3000",
   MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "3000",
   BUN_CONFIG_DNS_TIME_TO_LIVE_SECONDS: "1",
