@@ -133,8 +133,8 @@ function verdict(isSound: boolean, stdout: string, json: object): Done {
 
 function describeDirectory({ stateDir, cluster, faults, servers, sound }: DirectoryInspection): string {
   const ids = cluster?.members.map(({ id }) => id).join(", ");
-  const record =
-    cluster === null ? "no readable record of a cluster" : `cluster ${cluster.clusterId}, servers ${ids}`;
+  const missing = faults.length === 0 ? "servers without a frontend" : "no readable record of a cluster";
+  const record = cluster === null ? missing : `cluster ${cluster.clusterId}, servers ${ids}`;
   const refusals = servers.flatMap(({ start }) => (start.kind === "refuses" ? [start.why] : []));
   const damages = servers.flatMap(({ files }) => files.flatMap(({ damage }) => damage ?? []));
   const isNewer = [...faults, ...refusals, ...damages].every(({ code }) => code === "newer");

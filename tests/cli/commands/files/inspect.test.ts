@@ -88,6 +88,15 @@ test("P7: a damaged cluster.json is damage, and the servers are inspected all th
   expect(output.stdout).toContain("server 2: would start\n");
 });
 
+test("a directory that no frontend has used is not said to have an unreadable record", async () => {
+  await using directory = await temporaryDirectory();
+  const identity = { clusterId: "c", serverId: 1, members: initialConfiguration([1]) };
+  await writeInspectedServer(fs, directory.path, identity);
+  const { exitCode, output } = await runCommand(["inspect", directory.path]);
+  expect(exitCode).toBe(0);
+  expect(output.stdout).toStartWith(`${directory.path}: servers without a frontend\n`);
+});
+
 test("P10: a server of another cluster is damage", async () => {
   await using directory = await temporaryDirectory();
   await writeCluster(directory.path, "cluster-b");
