@@ -2,7 +2,7 @@ package main
 
 // The sweep compares the CPU time that one member of etcd and one of RaftKV need for each call of etcd's API.
 //
-//	scale -sweep [-only REGEXP] [-callers 8] [-cpu 10ms] [-jit] ETCD RAFTKV
+//	scale -sweep [-only REGEXP] [-callers 8] [-cpu 25ms] [-jit] ETCD RAFTKV
 //
 // Each group of cases starts a member of each program, and runs all cases with a size, and then with ten times that size. The two members are
 // measured at the same time, so that a change in the speed of the machine meets both. The exit code is 1 if RaftKV loses a case.
@@ -30,7 +30,7 @@ import (
 var (
 	isSweep      = flag.Bool("sweep", false, "compare the CPU time of all calls; -only is then a regular expression")
 	sweepCallers = flag.Int("callers", 8, "concurrent callers in the sweep")
-	sweepCPU     = flag.Duration("cpu", 10*time.Millisecond, "the sweep warms a member up for at least this much of its CPU time, and measures at least four times as long")
+	sweepCPU     = flag.Duration("cpu", 25*time.Millisecond, "the sweep warms a member up for at least this much of its CPU time, and measures at least four times as long")
 	withJIT      = flag.Bool("jit", false, "the sweep also counts the threads of RaftKV's JIT compiler")
 )
 
