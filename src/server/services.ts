@@ -79,6 +79,7 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
     members,
     log,
     progressMs: options.progressMs,
+    electionTimeoutMs: options.config.raft.electionTimeoutMinMs,
     requestLimits: options.requestLimits,
     maxLearners: options.maxLearners,
     clock: systemClock,

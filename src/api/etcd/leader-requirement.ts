@@ -6,10 +6,11 @@ import { etcdError } from "../../net/wire/etcd-errors.ts";
 export interface LeaderContext {
   readonly clock: Clock;
   readonly hasLeader: () => boolean;
+  /** The shortest one. It counts only above MIN_CHECK_MS. */
+  readonly electionTimeoutMs?: number;
 }
 
-/** About an election timeout. */
-const CHECK_MS = 300;
+const MIN_CHECK_MS = 300;
 const MAX_CHECKS_WITHOUT_LEADER = 3;
 
 /** Throws GrpcError if the client requires a leader and there is none. */
@@ -24,12 +25,13 @@ export function checkLeader({ hasLeader }: Pick<LeaderContext, "hasLeader">, cal
 export async function lossOfLeader(context: LeaderContext, call: ServerCall): Promise<never> {
   checkLeader(context, call);
   return new Promise((_, reject) => {
+    const checkMs = Math.max(MIN_CHECK_MS, context.electionTimeoutMs ?? 0);
     let checksWithout = 0;
     const check = (): void => {
       if (call.isOver || !requiresLeader(call)) return;
       checksWithout = context.hasLeader() ? 0 : checksWithout + 1;
       if (checksWithout > MAX_CHECKS_WITHOUT_LEADER) reject(etcdError("no leader"));
-      else context.clock.setTimer(CHECK_MS, check);
+      else context.clock.setTimer(checkMs, check);
     };
     check();
   });

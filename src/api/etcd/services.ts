@@ -46,6 +46,8 @@ export interface EtcdServicesOptions {
   readonly progressMs: number | undefined;
   /** See Engine. */
   readonly onApplied: (listener: () => void) => void;
+  /** See LeaderContext. */
+  readonly electionTimeoutMs?: number;
   readonly routing: Routing;
   readonly clock: Clock;
   /** See NodeParts. */
