@@ -75,15 +75,20 @@ export function recogniseRecords(own: LogFragment, others: readonly LogFragment[
   }
 }
 
-/** Closes the gap in place of the entry at `index`, if one flipped bit explains all its bytes. So no later entry is hidden in it. */
-export function correctRecord(own: LogFragment, index: LogIndex): void {
+/**
+ * Closes a gap at the end, if one flipped bit explains all its bytes. So no later entry is hidden in it. Only the position of that
+ * entry counts: its content must come from another member, or be in a snapshot.
+ */
+export function correctEnd(own: LogFragment): void {
+  const index = own.lastIndex + 1;
   const gap = own.gaps.get(index - 1);
   if (gap === undefined || gap.length > MAX_CORRECTED_BYTES) return;
   for (let bit = 0; bit < 8 * gap.length; bit++) {
     const trial = Buffer.from(gap.with(bit >> 3, (gap[bit >> 3] ?? 0) ^ (1 << (bit % 8))));
     const entry = trial.at(-1) === END ? decodeLogRecord(trial, 0, trial.length - 1)?.entry : undefined;
     if (entry?.index !== index) continue;
-    add(own, entry);
+    own.terms.set(index, entry.term);
+    own.lastIndex = index;
     own.gaps.delete(index - 1);
     return;
   }

@@ -36,7 +36,7 @@ import type { Identity, SnapshotContent } from "../storage.ts";
 import { isMarkedDamaged } from "./damage.ts";
 import { localSource, nullIfExpected, readFrom, STATE_FILE, type FileSource } from "./file-source.ts";
 import {
-  correctRecord,
+  correctEnd,
   provenSuffix,
   readFragment,
   recogniseRecords,
@@ -80,8 +80,7 @@ export async function rebuildFiles(
   const donors = [own, ...found.filter((donor) => donor !== null)];
   const fragments = (await Promise.all(donors.slice(1).map(fragmentsOf))).flat();
   for (const fragment of log) recogniseRecords(fragment, fragments);
-  // The snapshot has the effect of this entry, but does not tell whether the log ended with it.
-  for (const fragment of log) correctRecord(fragment, snapshotPosition?.index ?? 0);
+  for (const fragment of log.slice(-1)) correctEnd(fragment);
   const lastIndex = lastIndexBeforeDamage(remains);
   if (lastIndex === null) return false;
   const suffix = provenSuffix(lastIndex, [...log, ...anchorAt(snapshotPosition)], fragments);

@@ -96,6 +96,18 @@ test("a flipped bit in the last entry needs no other member if the snapshot cove
   await expectWhole(fs);
 });
 
+test("a flipped bit in the last entry is mended with a snapshot of a member that has dropped the entry", async () => {
+  const donor = await server();
+  const { storage } = await openServerStorage(donor, STATE_DIR, 1, OPTIONS);
+  await prepareSnapshot(storage, { index: 10, term: 2 }, ENTRIES);
+  await storage.persist(group(null, compact(10, 2, 10)));
+  await storage.close();
+  const fs = await serverWith(LAST, (bytes) => flip(recordStart(bytes, 3) + 20)(bytes));
+  await expectWaits(fs);
+  expect(await rebuild(fs, donor)).toBe(true);
+  await expectWhole(fs);
+});
+
 test("two members with different damaged entries rebuild each other, and not from one that is behind", async () => {
   const [a, b] = [await serverWith(MIDDLE, garble(3)), await serverWith(LAST, garble(2))];
   const behind = await withLog(ENTRIES.slice(0, 5));
