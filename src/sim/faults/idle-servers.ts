@@ -46,6 +46,7 @@ const OLD_CHUNK: SnapshotChunk = {
 export function checkIdleServers(healed: HealedCluster): void {
   healed.beginPhase("nothing happens any more: no server may have collected anything");
   checkCapacity(healed);
+  healed.converge("after the queues were filled");
   checkBackups(healed);
   checkLogLengths(healed);
   checkFiles(healed);

@@ -3,6 +3,7 @@ import { SUPPORTED_VERSION } from "../../../engine/kv/cluster-version.ts";
 import type { CommandContent } from "../../../engine/kv/commands/command.ts";
 import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
+import { majority } from "../../../engine/raft/quorum.ts";
 import { check } from "../../checks/violation.ts";
 import { CONVERGENCE_US, type HealedCluster } from "../healed-cluster.ts";
 import { FAULT_US } from "./durations.ts";
@@ -54,9 +55,15 @@ export function fillWithStore(healed: HealedCluster): void {
     if (outcome !== "overloaded") expect("a put without room", outcome, "diskFull");
     healed.run(FAULT_US);
   }
-  // I8 leaves no room on the disks of non-voters, so they may have fallen behind.
+  // I8 leaves room on the disks of a majority. The others may have fallen behind, and simulated ones do not start over (I9).
   const voters = votersOf(healed.configuration);
-  for (const { id, disk } of servers) if (!voters.includes(id)) disk.freeSpace();
+  const withRoom = servers.filter(({ id, node }) => voters.includes(id) && node?.status().diskFull === false);
+  check(
+    "Full disk",
+    withRoom.length >= majority(voters.length),
+    () => `no majority has its reserve left: ${healed.describe()}`,
+  );
+  for (const server of servers) if (!withRoom.includes(server)) server.disk.freeSpace();
   healed.converge("after the store filled the disks");
   for (const { disk } of servers) disk.refill();
 

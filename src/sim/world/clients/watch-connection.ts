@@ -69,6 +69,11 @@ export class WatchConnection {
     );
   }
 
+  /** How many events have arrived of revisions that are incomplete. */
+  get fragmentedEvents(): number {
+    return this.#opened.values().reduce((sum, { fragments }) => sum + fragments.length, 0);
+  }
+
   add(watch: ClientWatch): void {
     this.call.send(this.#request(watch));
   }

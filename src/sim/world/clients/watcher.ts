@@ -13,6 +13,8 @@ import { PROGRESS, type WatchOptions } from "./watch-messages.ts";
 /** How long a connection lasts, at most. Most are shorter. */
 const MAX_CONNECTION_US = 2_000_000;
 const MIN_CONNECTION_US = 100_000;
+/** A slow client gets another fragment within this time. */
+const FRAGMENT_US = 250_000;
 const MAX_WATCHES = 4;
 /** How often a client begins a new watch, instead of continuing the last one. */
 const NEW_WATCHES = 0.1;
@@ -83,10 +85,18 @@ export class SimWatcher {
     if (isFree && random.chance(UNUSUAL)) sometime(() => call.stall(random.int(1, lastsUs / 2)));
     if (isFree && random.chance(UNUSUAL)) sometime(() => connection.cancelOne());
     if (random.chance(UNUSUAL)) sometime(() => connection.addInvalid(this.#options()));
-    timeline.schedule(lastsUs, () => {
-      call.close();
-      if (!this.#isStopped) this.#connect();
-    });
+    timeline.schedule(lastsUs, () => this.#end(connection, 0));
+  }
+
+  /** A client that must get every change stays while fragments arrive: its next connection would begin with the first one again. */
+  #end(connection: WatchConnection, fragmentedBefore: number): void {
+    const { fragmentedEvents } = connection;
+    if (this.reliableServers !== null && fragmentedEvents > fragmentedBefore) {
+      this.#cluster.timeline.schedule(FRAGMENT_US, () => this.#end(connection, fragmentedEvents));
+      return;
+    }
+    connection.call.close();
+    if (!this.#isStopped) this.#connect();
   }
 
   /** It begins now, in the past, or in the near future. */
