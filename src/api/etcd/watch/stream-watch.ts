@@ -5,7 +5,7 @@ import type { ClientPin } from "../../../engine/watch/client-pin.ts";
 import { RangeWatch, type WatchReceiver } from "../../../engine/watch/range-watch.ts";
 import type { WatchHub } from "../../../engine/watch/watch-hub.ts";
 import { prefixOf } from "../../../net/grpc/message.ts";
-import type { LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
+import { PAUSE, type LongMessage, type ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { EventResponses, Selection } from "./event-responses.ts";
 import type { StreamSteps } from "../../load/finished-calls.ts";
@@ -171,14 +171,14 @@ export class StreamWatch implements WatchReceiver {
     }
   }
 
-  /** Returns false, and sends nothing, if a damaged value must be waited for. */
+  /** Returns false, and sends nothing, if a damaged value must be waited for, or the disk is slow (E14). */
   #sendAtOnce(messages: readonly LongMessage[]): boolean {
     const framed: Buffer[] = [];
     try {
       for (const { byteLength, pieces } of messages) {
         const parts: Uint8Array[] = [prefixOf(byteLength)];
         for (const piece of pieces) {
-          if (piece === WAIT) return false;
+          if (piece === WAIT || piece === PAUSE) return false;
           parts.push(piece);
         }
         framed.push(Buffer.concat(parts));
