@@ -30,3 +30,13 @@ export function byteStringOf(value: ByteString | ByteRange): ByteString {
   if (typeof value === "string") return value;
   return value.bytes.toString("latin1", value.start, value.start + value.length);
 }
+
+/** Node.js and Bun have this method, but their types do not. */
+interface Latin1Buffer extends Buffer {
+  latin1Write(text: string, at: number): number;
+}
+
+/** `target` must have room. For a key, this takes less than half the time of `write`, which first looks up the encoding. */
+export function writeByteString(value: ByteString, target: Buffer, at: number): void {
+  (target as Latin1Buffer).latin1Write(value, at);
+}

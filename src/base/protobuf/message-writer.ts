@@ -1,4 +1,4 @@
-import type { ByteRange, ByteString } from "../byte-string.ts";
+import { writeByteString, type ByteRange, type ByteString } from "../byte-string.ts";
 import { bytesTag, HALVES, integerTag, WHOLE } from "./message-cursor.ts";
 
 /**
@@ -107,7 +107,7 @@ export class MessageWriter {
 
   byteString(value: ByteString): void {
     const at = this.reserve(value.length);
-    this.#bytes.write(value, at, "latin1");
+    writeByteString(value, this.#bytes, at);
   }
 
   text(value: string): void {

@@ -2,7 +2,7 @@
  * Writes a new bbolt file from its first byte to its last, so that it can be streamed. The metas at its beginning name the root,
  * which is at its end. So the trees are laid out twice: first to count their pages, and then to fill them.
  */
-import type { ByteString } from "../../base/byte-string.ts";
+import { writeByteString, type ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { Pace } from "../../engine/kv/steps.ts";
 import {
@@ -51,7 +51,7 @@ export function entryOf(key: ByteString, value: Uint8Array): Entry {
   return {
     keyBytes: key.length,
     valueBytes: value.length,
-    writeKey: (target, at) => void target.write(key, at, "latin1"),
+    writeKey: (target, at) => writeByteString(key, target, at),
     writeValue: (target, at) => target.set(value, at),
   };
 }

@@ -3,7 +3,7 @@
  * used again for keys of about the same length.
  */
 import { assert } from "../../../base/assert.ts";
-import type { ByteString } from "../../../base/byte-string.ts";
+import { writeByteString, type ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
 
 /** The buffer's number, and the cell's offset in it in units of 8 bytes. Never 0. */
@@ -46,10 +46,7 @@ export class KeyTable {
     const ref = this.#allocate(cellBytes(key.length));
     const buffer = this.bufferOf(ref);
     buffer.writeUInt32LE(key.length, cellOf(ref));
-    const start = this.startOf(ref);
-    // For short keys, a loop is quicker than a call of `write`.
-    if (key.length > 64) buffer.write(key, start, "latin1");
-    else for (let at = 0; at < key.length; at++) buffer[start + at] = key.charCodeAt(at);
+    writeByteString(key, buffer, this.startOf(ref));
     return ref;
   }
 

@@ -1,7 +1,7 @@
 /** The segments of a store: it appends the records of versions, and moves live ones out of segments that are mostly dead. */
 import { crc32 } from "node:zlib";
 import { defined } from "../../../base/assert.ts";
-import type { ByteRange, ByteString } from "../../../base/byte-string.ts";
+import { writeByteString, type ByteRange, type ByteString } from "../../../base/byte-string.ts";
 import { isDamage } from "../../../base/errors.ts";
 import { Pace } from "../steps.ts";
 import type { Revision } from "../key-version.ts";
@@ -205,7 +205,7 @@ export class SegmentSet {
     } else if (value.length > 0) {
       const at = values.reserve(value.length, this.tuning.chunkBytes);
       const { tail } = values;
-      if (typeof value === "string") tail.write(value, at, "latin1");
+      if (typeof value === "string") writeByteString(value, tail, at);
       else value.bytes.copy(tail, at, value.start, value.start + value.length);
       checksum = crc32(tail.subarray(at, at + value.length));
     }
