@@ -186,8 +186,11 @@ export class FrontendConnection implements Disposable {
       case STATUS.cancelled:
       case STATUS.deadlineExceeded:
         return unanswered(`no answer from ${address} within ${timeoutMs / 1000} s`);
-      case STATUS.unauthenticated:
-        return explain("unavailable", `${address}: ${details}: give your certificate with --tls DIRECTORY`);
+      case STATUS.unauthenticated: {
+        const hasCertificate = this.#dialer.tls?.credentials.hasCertificate === true;
+        const advice = hasCertificate ? "" : ": give your certificate with --tls DIRECTORY";
+        return explain("unavailable", `${address}: ${details}${advice}`);
+      }
       case STATUS.permissionDenied:
         return explain("permissionDenied", details);
       case STATUS.unimplemented:

@@ -1,6 +1,6 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
-import { stat } from "node:fs/promises";
+import { mkdir, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { PATIENT } from "../cluster/harness/deployment.ts";
 import { raftkv, spawnRaftkv } from "./raftkv-process.ts";
@@ -74,6 +74,12 @@ test("with --tls, a cluster and its commands understand each other, and other cl
     expect(await run("get", "k", ...address)).toBe(
       `raftkv: 127.0.0.1:${at.frontendPort}: this port accepts only connections with TLS: ` +
         "give your certificate with --tls DIRECTORY\n",
+    );
+    await mkdir(join(at.directory, "other"));
+    await raftkv(["cert", "client", "bob"], { cwd: join(at.directory, "other") });
+    await Bun.write(join(at.directory, "other/bob/ca.crt"), Bun.file(join(at.directory, "ca/ca.crt")));
+    expect(await run("get", "k", "--tls", "other/bob", ...address)).toBe(
+      `raftkv: 127.0.0.1:${at.frontendPort}: this port needs a client certificate: the certificate is not signed by a trusted CA\n`,
     );
   } finally {
     frontend.kill("SIGTERM");

@@ -60,6 +60,10 @@ export class TlsCredentials {
     this.#nextReadAtMs = performance.now() + READ_INTERVAL_MS;
   }
 
+  get hasCertificate(): boolean {
+    return this.#files.cert !== null;
+  }
+
   /** What a new connection needs. */
   get context(): SecureContext {
     if (performance.now() >= this.#nextReadAtMs) this.#readAgain();
