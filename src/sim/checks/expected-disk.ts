@@ -117,8 +117,7 @@ export class ExpectedDisk {
         this.#snapshotIndex = Math.max(this.#snapshotIndex, write.snapshot.index);
         return;
       case "install":
-        this.#truncate(write.snapshot.index);
-        this.#coverBySnapshot(write.snapshot.index);
+        this.#replaceBySnapshot(write.snapshot);
         return;
     }
   }
@@ -127,9 +126,11 @@ export class ExpectedDisk {
     this.#terms.length = Math.min(this.#terms.length, lastIndex);
   }
 
-  #coverBySnapshot(snapshotIndex: LogIndex): void {
-    this.#snapshotIndex = Math.max(this.#snapshotIndex, snapshotIndex);
-    while (this.#terms.length < snapshotIndex) this.#terms.push(UNKNOWN_TERM);
+  /** If the log lacks the last entry of the snapshot, its earlier entries may never have been committed. */
+  #replaceBySnapshot({ index, term }: SnapshotPosition): void {
+    this.#truncate(this.termAt(index) === term ? index : Math.min(index, this.#snapshotIndex));
+    this.#snapshotIndex = Math.max(this.#snapshotIndex, index);
+    while (this.#terms.length < index) this.#terms.push(UNKNOWN_TERM);
   }
 
   #remember({ index, term }: { readonly index: LogIndex; readonly term: Term }): void {
@@ -151,8 +152,7 @@ export class ExpectedDisk {
     this.#hardState = hardState;
     this.#requestedHardState = hardState;
     this.#installing = null;
-    this.#truncate(base.index);
-    this.#coverBySnapshot(base.index);
+    this.#replaceBySnapshot(base);
     this.#snapshotIndex = snapshot?.info.position.index ?? 0;
     for (const { term } of entries) this.#terms.push(term);
     for (const entry of entries) this.#remember(entry);

@@ -187,3 +187,16 @@ test("P9: entries of a lost disk count for earlier commits until the server has 
   persist(disk, group({ currentTerm: 9, votedFor: 0, abstainsUntil: null }, []));
   expect(disk.heldOnAnyDisk(2, 3)).toBe(false);
 });
+
+test("P14: a rebuild need not bring back entries that a snapshot has replaced, but those that it has confirmed", () => {
+  const committed = [noop(1, 1), noop(2, 2), noop(3, 2)];
+  const rebuiltAfter = (snapshot: SnapshotPosition) => {
+    const disk = newDisk();
+    persist(disk, group(null, [{ kind: "append", entries: [noop(3, 3)] }]));
+    disk.rebuilt(HARD_STATE, snapshot);
+    disk.recovered(recovered(HARD_STATE, [], { snapshot, base: snapshot }), true);
+    return () => disk.recovered(recovered(HARD_STATE, committed), true);
+  };
+  expect(rebuiltAfter({ index: 3, term: 2 })).not.toThrow();
+  expect(rebuiltAfter({ index: 3, term: 3 })).toThrow("entry 2 of term 3 was durable, recovered: 2");
+});
