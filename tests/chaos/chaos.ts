@@ -58,15 +58,14 @@ for (let seed = firstSeed; seed < firstSeed + runs && !stop.signal.aborted; seed
     seed,
     minFaults: 0,
     minMs: seconds * 1000,
+    maxRecoveryMs: MAX_RECOVERY_MS,
     callsEtcdApi: true,
     packets: typeof packets === "string" ? undefined : packets,
     report,
     stop: stop.signal,
   });
-  const errors = [...result.errors];
   const recoveryMs = Math.round(result.recoveryMs);
-  if (recoveryMs > MAX_RECOVERY_MS) errors.push(`the cluster needed ${recoveryMs} ms to recover`);
-  const { counts, faults, servers, directory } = result;
+  const { errors, counts, faults, servers, directory } = result;
   const summary = `${servers} servers, ${faults} faults, ${counts.ok} operations, slowest recovery ${recoveryMs} ms`;
   print(`seed ${seed}: ${errors.length === 0 ? "ok" : "FAILED"}; ${summary}`);
   if (result.etcdCounts !== null) printEtcdCounts(result.etcdCounts);

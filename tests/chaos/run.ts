@@ -26,6 +26,8 @@ export interface ChaosOptions {
   /** The run ends when it has had this many faults and has lasted this long. */
   readonly minFaults: number;
   readonly minMs: number;
+  /** A slower recovery is an error. Default: no limit. */
+  readonly maxRecoveryMs?: number;
   /** Adds the clients of etcd's API. Call `buildJudge` first. */
   readonly callsEtcdApi?: boolean;
   /** Adds narrow and one-way links. */
@@ -145,6 +147,8 @@ class ChaosRun {
       ...findErrors({ operations: this.#record.operations, finalStates, crashes, leftovers }),
       ...etcdErrors,
     ];
+    if (this.#recoveryMs > (this.#options.maxRecoveryMs ?? Infinity))
+      errors.push(`the cluster needed ${Math.round(this.#recoveryMs)} ms to recover`);
     const isTooSmall = succeeded < MIN_OPERATIONS_PER_FAULT * this.#faults.count;
     return isTooSmall ? [...errors, `only ${succeeded} operations succeeded, which proves nothing`] : errors;
   }
