@@ -33,7 +33,6 @@ import { changeRanges } from "./world/clients/range-client.ts";
 import type { SimServer } from "./world/server.ts";
 import { Timeline } from "./world/timeline.ts";
 import { SimWatcher } from "./world/clients/watcher.ts";
-import { stateDigest } from "./checks/state-digest.ts";
 
 /** No run needs nearly as many. */
 const MAX_EVENTS = 3_000_000;
@@ -263,7 +262,9 @@ class Simulation {
     const { checks, servers } = this.#cluster;
     const members = new Set(checks.configurations.committed.map(({ id }) => id));
     const states = servers.flatMap(({ id, state }) =>
-      state.kind === "running" && members.has(id) ? [{ id, digest: stateDigest(state.machine) }] : [],
+      state.kind === "running" && members.has(id)
+        ? [{ id, digest: checks.stateMachine.digestOf(state.machine) }]
+        : [],
     );
     const [first] = states;
     for (const { id, digest } of states) {

@@ -17,11 +17,12 @@ import type { IncomingSnapshot, SnapshotWriter, Storage } from "../../engine/sto
 import type { Environment } from "../environment.ts";
 import type { FaultCounter } from "../faults/fault-kinds.ts";
 import type { BoundedQueues } from "./bounded-queues.ts";
+import { listsOf } from "../../engine/kv/txn/result-codec.ts";
+import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
 import type { Checks } from "./checks.ts";
 import { readCheckpoint } from "./durable-checkpoint.ts";
 import type { ObservedNode } from "./raft/raft-invariants.ts";
 import { check } from "./violation.ts";
-import { stateDigest } from "./state-digest.ts";
 
 export class ObservedMachine extends KvStateMachine {
   readonly #id: ServerId;
@@ -83,8 +84,17 @@ export class ObservedMachine extends KvStateMachine {
       () => `entry ${index} raises the alarm CORRUPT for member ${alarm?.member}`,
     );
     this.#checks.applied(this.#id, index, command, result);
+    if (result.kind === "applied" && result.long !== undefined && this.#hasLostValue(result.long))
+      this.#checks.stateMachine.answerLost(index);
     this.#checks.stateMachine.stamps.applied(this.#id, this.store);
     if (command.kind === "putMany" && result.kind === "applied") this.#checkBatch(index, command);
+  }
+
+  #hasLostValue(result: OperationResult): boolean {
+    const { missing } = this.store.segments.damaged;
+    return listsOf(result).some((list) =>
+      Array.from({ length: list.length }, (_, at) => missing.get(list.view(at).id)?.search).includes("lost"),
+    );
   }
 
   /** A batch takes effect as a whole. Of several writes to a key, the last one counts. */
@@ -110,7 +120,7 @@ export class ObservedMachine extends KvStateMachine {
     this.store.index.leafKeys = this.#leafKeys;
     this.#begun = null;
     this.setbacks += 1;
-    this.#checks.stateMachine.checkState(this.#id, this.appliedIndex, stateDigest(this));
+    this.#checks.stateMachine.checkState(this.#id, this);
   }
 }
 
@@ -176,7 +186,7 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
       snapshots += 1;
       if (snapshots % SNAPSHOTS_PER_CHECK !== 1) return writer;
       return observeWriter(writer, (sections) =>
-        checks.stateMachine.checkState(id, position.index, digestOf(position, sections)),
+        checks.stateMachine.checkState(id, stateOf(position, sections)),
       );
     },
     receiveSnapshot: async (info) =>
@@ -238,15 +248,15 @@ function observeIncoming(
   };
 }
 
-/** Returns the digest of the state that a snapshot holds. */
-function digestOf({ index }: SnapshotPosition, sections: readonly string[]): string {
+/** Returns the state that a snapshot holds. */
+function stateOf({ index }: SnapshotPosition, sections: readonly string[]): KvState {
   const loader = new KvStateLoader(index);
   const refusal = sections.map((section) => loader.add(section)).find((why) => why !== null);
   const state = refusal === undefined ? loader.finish() : null;
   check("State Machine Safety", state !== null, () => {
     return `snapshot ${index} is invalid: ${refusal ?? "incomplete"}`;
   });
-  return stateDigest(state ?? new KvStateMachine());
+  return state ?? new KvStateMachine();
 }
 
 export interface ObservedServer {

@@ -5,8 +5,14 @@ import type { Leases } from "../../engine/kv/leases.ts";
 import type { KvState } from "../../engine/kv/state/kv-state.ts";
 import { ALL_KEYS, type RevisionStore } from "../../engine/kv/store/revision-store.ts";
 
-/** Returns the index, the revision, the compacted revision and a digest of each part, joined by "-". It reads the whole state. */
-export function stateDigest({ appliedIndex, store, retries, auth, clusterInfo }: KvState): string {
+/**
+ * Returns the index, the revision, the compacted revision and a digest of each part, joined by "-". It reads the whole state, but for
+ * the remembered answers to the entries in `lostAnswers`.
+ */
+export function stateDigest(
+  { appliedIndex, store, retries, auth, clusterInfo }: KvState,
+  lostAnswers: ReadonlySet<number> = new Set(),
+): string {
   const { requests, calls, sessions } = retries.freeze();
   return [
     appliedIndex,
@@ -15,7 +21,12 @@ export function stateDigest({ appliedIndex, store, retries, auth, clusterInfo }:
     keysDigest(store),
     leasesDigest(store.leases),
     digestOf(requests),
-    digestOf(calls),
+    digestOf(
+      Array.from(calls, ([name, call]) => [
+        name,
+        lostAnswers.has(call.index) ? { ...call, answer: null } : call,
+      ]),
+    ),
     digestOf(sessions),
     authDigest(auth),
     digestOf(clusterInfo.changes()),

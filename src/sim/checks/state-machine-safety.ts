@@ -31,6 +31,7 @@ export class StateMachineSafety {
   /** Each has stopped at an entry whose state was compared. The one that is furthest comes first. */
   readonly #replays: KvStateMachine[] = [];
   readonly #applied = new Map<LogIndex, Applied>();
+  readonly #lostAnswers = new Set<LogIndex>();
   readonly #firstVersion: number | undefined;
   readonly model: StoreModel;
   readonly stamps = new StampCheck();
@@ -65,9 +66,20 @@ export class StateMachineSafety {
     });
   }
 
-  /** Server `id` has this state after entry `index`, as its own snapshot or one that it installed says. */
-  checkState(id: ServerId, index: LogIndex, digest: string): void {
-    check("State Machine Safety", digest === this.#digestAfter(index), () => {
+  /** A server remembers no answer to an entry, because it has lost a value of it (G11). Other servers may remember one. */
+  answerLost(index: LogIndex): void {
+    this.#lostAnswers.add(index);
+  }
+
+  /** Returns a digest of all that servers must agree on. */
+  digestOf(state: KvState): string {
+    return stateDigest(state, this.#lostAnswers);
+  }
+
+  /** Server `id` has this state, as its own snapshot or one that it installed says. */
+  checkState(id: ServerId, state: KvState): void {
+    const index = state.appliedIndex;
+    check("State Machine Safety", this.digestOf(state) === this.#digestAfter(index), () => {
       return `server ${id}: snapshot ${index} is not the state after entry ${index}`;
     });
   }
@@ -80,7 +92,7 @@ export class StateMachineSafety {
       return `server ${id}: checkpoint ${index} has other keys or another history than the log up to there`;
     });
     this.stamps.saved(id, store, this.#machine.store);
-    if (withDigest) this.checkState(id, index, stateDigest(state));
+    if (withDigest) this.checkState(id, state);
   }
 
   /** A server passed an entry that has no command. */
@@ -150,7 +162,7 @@ export class StateMachineSafety {
       if (command === null) replay.skip(replay.appliedIndex + 1);
       else replay.apply(replay.appliedIndex + 1, command);
     }
-    return stateDigest(replay);
+    return this.digestOf(replay);
   }
 }
 

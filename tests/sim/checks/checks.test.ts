@@ -9,7 +9,6 @@ import { Checks } from "../../../src/sim/checks/checks.ts";
 import type { ObservedNode } from "../../../src/sim/checks/raft/raft-invariants.ts";
 import { Timeline } from "../../../src/sim/world/timeline.ts";
 import type { Recovered } from "../../../src/engine/storage/storage.ts";
-import { stateDigest } from "../../../src/sim/checks/state-digest.ts";
 
 function newChecks(initial: Configuration): Checks {
   return new Checks({ timeline: new Timeline(), initial, retryWindow: 9, leaseSpeed: 1 });
@@ -112,14 +111,28 @@ test("E11: a server that was paused may win an earlier term without the entries 
   expect(() => checks.stepped(ofTerm(checks, 6))).not.toThrow();
 });
 
+test("G11: a snapshot may lack the answer to an entry only if a value of that answer was lost", () => {
+  const { stateMachine } = newChecks(ALONE);
+  const routed = { routerId: 5, routerCall: 1, pending: 1 };
+  const put = { kind: "put", key: "k", value: "v", request: null, routed } as const;
+  stateMachine.beginning(1, put);
+  const without = new KvStateMachine(9);
+  without.apply(1, { ...put, routed: null });
+  without.retries.sessions.remember(1, routed, null);
+  stateMachine.answerLost(2);
+  expect(() => stateMachine.checkState(0, without)).toThrow("is not the state after");
+  stateMachine.answerLost(1);
+  expect(() => stateMachine.checkState(0, without)).not.toThrow();
+});
+
 test("State Machine Safety: a snapshot must have the committed position, state and members", () => {
   const checks = afterTermSeven();
   checks.stateMachine.skipped(1);
   const [empty, other] = [new KvStateMachine(9), new KvStateMachine(9)];
   empty.skip(1);
   other.apply(1, { kind: "put", key: "k", value: "v", request: null, routed: null });
-  expect(() => checks.stateMachine.checkState(1, 1, stateDigest(empty))).not.toThrow();
-  expect(() => checks.stateMachine.checkState(1, 1, stateDigest(other))).toThrow("is not the state after");
+  expect(() => checks.stateMachine.checkState(1, empty)).not.toThrow();
+  expect(() => checks.stateMachine.checkState(1, other)).toThrow("is not the state after");
   expect(() => checks.snapshotContains(1, { index: 1, term: 7 }, ALONE)).not.toThrow();
   expect(() => checks.snapshotContains(1, { index: 1, term: 6 }, ALONE)).toThrow("of term 6");
   expect(() => checks.snapshotContains(1, { index: 2, term: 7 }, ALONE)).toThrow("committed there: nothing");
