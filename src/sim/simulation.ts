@@ -263,7 +263,7 @@ class Simulation {
     const members = new Set(checks.configurations.committed.map(({ id }) => id));
     const states = servers.flatMap(({ id, state }) =>
       state.kind === "running" && members.has(id)
-        ? [{ id, digest: checks.stateMachine.digestOf(state.machine) }]
+        ? [{ id, digest: checks.stateMachine.agreedDigest(state.machine) }]
         : [],
     );
     const [first] = states;

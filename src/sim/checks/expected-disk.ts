@@ -126,7 +126,7 @@ export class ExpectedDisk {
     this.#terms.length = Math.min(this.#terms.length, lastIndex);
   }
 
-  /** If the log lacks the last entry of the snapshot, its earlier entries may never have been committed. */
+  /** Forgets the terms after the previous snapshot unless the log has the new snapshot's last entry: they may never have been committed. */
   #replaceBySnapshot({ index, term }: SnapshotPosition): void {
     this.#truncate(this.termAt(index) === term ? index : Math.min(index, this.#snapshotIndex));
     this.#snapshotIndex = Math.max(this.#snapshotIndex, index);

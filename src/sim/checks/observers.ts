@@ -14,11 +14,11 @@ import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import type { ServerFiles } from "../../engine/storage/server-files.ts";
 import type { IncomingSnapshot, SnapshotWriter, Storage } from "../../engine/storage/storage.ts";
+import { listsOf } from "../../engine/kv/txn/result-codec.ts";
+import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
 import type { Environment } from "../environment.ts";
 import type { FaultCounter } from "../faults/fault-kinds.ts";
 import type { BoundedQueues } from "./bounded-queues.ts";
-import { listsOf } from "../../engine/kv/txn/result-codec.ts";
-import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
 import type { Checks } from "./checks.ts";
 import { readCheckpoint } from "./durable-checkpoint.ts";
 import type { ObservedNode } from "./raft/raft-invariants.ts";
@@ -92,9 +92,7 @@ export class ObservedMachine extends KvStateMachine {
 
   #hasLostValue(result: OperationResult): boolean {
     const { missing } = this.store.segments.damaged;
-    return listsOf(result).some((list) =>
-      Array.from({ length: list.length }, (_, at) => missing.get(list.view(at).id)?.search).includes("lost"),
-    );
+    return listsOf(result).some((list) => [...list].some(({ id }) => missing.get(id)?.search === "lost"));
   }
 
   /** A batch takes effect as a whole. Of several writes to a key, the last one counts. */

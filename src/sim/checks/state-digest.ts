@@ -6,7 +6,7 @@ import type { KvState } from "../../engine/kv/state/kv-state.ts";
 import { ALL_KEYS, type RevisionStore } from "../../engine/kv/store/revision-store.ts";
 
 /**
- * Returns the index, the revision, the compacted revision and a digest of each part, joined by "-". It reads the whole state, but for
+ * Returns the index, the revision, the compacted revision and a digest of each part, joined by "-". It reads the whole state, except
  * the remembered answers to the entries in `lostAnswers`.
  */
 export function stateDigest(

@@ -66,20 +66,20 @@ export class StateMachineSafety {
     });
   }
 
-  /** A server remembers no answer to an entry, because it has lost a value of it (G11). Other servers may remember one. */
+  /** Records that a server remembers no answer to an entry, because the answer has a lost value (G11). Other servers may remember it. */
   answerLost(index: LogIndex): void {
     this.#lostAnswers.add(index);
   }
 
-  /** Returns a digest of all that servers must agree on. */
-  digestOf(state: KvState): string {
+  /** Returns a digest of the state that all servers must agree on. */
+  agreedDigest(state: KvState): string {
     return stateDigest(state, this.#lostAnswers);
   }
 
   /** Server `id` has this state, as its own snapshot or one that it installed says. */
   checkState(id: ServerId, state: KvState): void {
     const index = state.appliedIndex;
-    check("State Machine Safety", this.digestOf(state) === this.#digestAfter(index), () => {
+    check("State Machine Safety", this.agreedDigest(state) === this.#digestAfter(index), () => {
       return `server ${id}: snapshot ${index} is not the state after entry ${index}`;
     });
   }
@@ -162,7 +162,7 @@ export class StateMachineSafety {
       if (command === null) replay.skip(replay.appliedIndex + 1);
       else replay.apply(replay.appliedIndex + 1, command);
     }
-    return this.digestOf(replay);
+    return this.agreedDigest(replay);
   }
 }
 

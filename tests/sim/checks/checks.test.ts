@@ -111,7 +111,7 @@ test("E11: a server that was paused may win an earlier term without the entries 
   expect(() => checks.stepped(ofTerm(checks, 6))).not.toThrow();
 });
 
-test("G11: a snapshot may lack the answer to an entry only if a value of that answer was lost", () => {
+test("G11: a snapshot may lack only the answers that were reported as lost", () => {
   const { stateMachine } = newChecks(ALONE);
   const routed = { routerId: 5, routerCall: 1, pending: 1 };
   const put = { kind: "put", key: "k", value: "v", request: null, routed } as const;

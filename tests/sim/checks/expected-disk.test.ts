@@ -188,7 +188,7 @@ test("P9: entries of a lost disk count for earlier commits until the server has 
   expect(disk.heldOnAnyDisk(2, 3)).toBe(false);
 });
 
-test("P14: a rebuild need not bring back entries that a snapshot has replaced, but those that it has confirmed", () => {
+test("P14: a rebuild may change the entries before a snapshot only if the snapshot contradicted the log", () => {
   const committed = [noop(1, 1), noop(2, 2), noop(3, 2)];
   const rebuiltAfter = (snapshot: SnapshotPosition) => {
     const disk = newDisk();
