@@ -1,4 +1,4 @@
-/** format-1/ is what `raftkv backup run` of release 0.3 has written. Every later release must read it, so it is never recorded again. */
+/** format-1/ is what `raftkv backup run` wrote shortly before release 0.3. Every later release must read it, so it is never recorded again. */
 import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
 import { join } from "node:path";

@@ -53,8 +53,10 @@ async function keep(name: string): Promise<void> {
 
 await snapshotEvery(100_000);
 const frontend = Bun.spawn([raftkv, "--start", "3"], { cwd });
+let agent: Bun.Subprocess | null = null;
 try {
   const isFirst = commit === "d319305";
+  const { clusterVersion = 1 } = isFirst ? {} : await $`${raftkv} version --json`.json();
   while ((await $`${raftkv} put greeting hello`.nothrow().quiet()).exitCode !== 0) await Bun.sleep(500);
   // It fails if server 0 leads already.
   await $`${raftkv} ${isFirst ? "transfer" : "transfer-leadership"} --to 0`.nothrow();
@@ -67,6 +69,12 @@ try {
   await put("empty", "");
   await put("鍵", "\0\n😀");
   await keep("log-only");
+  if (clusterVersion >= 3) {
+    agent = Bun.spawn([raftkv, "backup", "run", "files/archive"], { cwd });
+    while ((await $`${raftkv} backup verify files/archive`.nothrow().quiet()).exitCode !== 0)
+      await Bun.sleep(500);
+    await $`${raftkv} limit set limited/ --keys 5`;
+  }
 
   // Servers 0 and 2 keep their whole log. Servers 1 and 3 have snapshots at different indexes.
   await kill(1);
@@ -84,6 +92,8 @@ try {
     await $`${etcdctl} user add alice:example && ${etcdctl} role add readers`;
     await $`${etcdctl} user grant-role alice readers`;
   }
+  agent?.kill();
+  await agent?.exited;
   await keep("snapshots");
   await $`${raftkv} snapshot save files/backup && ${raftkv} export files/export`;
   if (!isFirst) await $`etcdctl --endpoints=127.0.0.1:9001 snapshot save files/etcdctl-backup`;
@@ -92,6 +102,7 @@ try {
   await keep("uncommitted");
   await $`tar -czf ${import.meta.dir}/${commit}.tar.gz --owner=0 --group=0 -C files .`;
 } finally {
+  agent?.kill();
   server0.close();
   frontend.kill();
   await frontend.exited;

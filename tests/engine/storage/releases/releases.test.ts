@@ -1,10 +1,19 @@
 import { describe, expect, test } from "bun:test";
+import { mkdtempDisposable } from "node:fs/promises";
+import { tmpdir } from "node:os";
+import { readCatalogue } from "../../../../src/backup/archive/archive-objects.ts";
+import { openArchivedState } from "../../../../src/backup/archive/archived-state.ts";
+import { chooseCluster } from "../../../../src/backup/archive/choice.ts";
+import { verifyCluster } from "../../../../src/backup/archive/verification.ts";
+import { DirectoryStore } from "../../../../src/backup/objects/directory-store.ts";
+import { EnvelopeStore } from "../../../../src/backup/objects/envelope.ts";
 import { readLines } from "../../../../src/backup/json-lines.ts";
 import { KvStateLoader } from "../../../../src/engine/kv/state/kv-state-loader.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
 import { readBackupFile } from "../../../../src/backup/backup-file.ts";
 import { inspectLog, inspectSnapshot } from "../../../../src/backup/inspection.ts";
+import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import { eraseServer } from "../../../../src/engine/storage/server-storage.ts";
 import { chunksOf } from "../../../../src/engine/storage/snapshot/snapshot-file.ts";
 import { readIdentities } from "../../../../src/engine/storage/state-file.ts";
@@ -18,6 +27,7 @@ const DISKS = {
   d319305: await recordedDisk("d319305"),
   "08cada9": await recordedDisk("08cada9"),
   c2b57a4: await recordedDisk("c2b57a4"),
+  aa9af30c: await recordedDisk("aa9af30c"),
 };
 const bytes = (text: string): string => Buffer.from(text).toString("latin1");
 const FIRST_KEYS = {
@@ -56,12 +66,13 @@ function expectRetryIds(machine: KvStateMachine): void {
   expect(put(machine, "schlüssel", "another", 2)).toBe("applied");
 }
 
-describe.each(["d319305", "08cada9", "c2b57a4"] as const)("the files of %s", (commit) => {
+describe.each(["d319305", "08cada9", "c2b57a4", "aa9af30c"] as const)("the files of %s", (commit) => {
   const disk = DISKS[commit];
   const allKeys = { ...FIRST_KEYS, counter: "12", ...(commit === "d319305" ? {} : { leased: "yes" }) };
+  const segments = { d319305: 0, "08cada9": 0, c2b57a4: 1, aa9af30c: 2 }[commit];
   // From format 5 on, each server lays out its segments in its own way.
   const stateOf = ({ machine }: { machine: KvStateMachine }): unknown =>
-    commit === "c2b57a4" ? stateDigest(machine) : [...machine.freeze().sections()].join();
+    segments > 0 ? stateDigest(machine) : [...machine.freeze().sections()].join();
 
   test.each([
     ["/log-only", [0, 1, 2], FIRST_KEYS, 1],
@@ -114,15 +125,17 @@ describe.each(["d319305", "08cada9", "c2b57a4"] as const)("the files of %s", (co
       .mount(({ name }) => (/read|list/i.test(name) ? null : { kind: "die", when: "before" }));
     const { sound, cluster, servers } = await inspectStateDirectory(fs, "/snapshots", new Set());
     expect([sound, cluster?.members]).toEqual([true, initialConfiguration([0, 1, 2, 3])]);
-    const segment = commit === "c2b57a4" ? ["keys", "values"] : [];
     expect<unknown>(servers[1]?.files.map(({ content }) => content?.kind)).toEqual([
       "state",
       "snapshot",
       "log",
-      ...segment,
+      ...Array.from({ length: segments }, () => ["keys", "values"]).flat(),
     ]);
     const { entries, damage } = await inspectLog(fs, servers[1]?.files[2]?.path ?? "");
-    expect([entries.length, damage]).toEqual([{ d319305: 27, "08cada9": 32, c2b57a4: 33 }[commit], null]);
+    expect([entries.length, damage]).toEqual([
+      { d319305: 27, "08cada9": 32, c2b57a4: 33, aa9af30c: 32 }[commit],
+      null,
+    ]);
   });
 
   test("a new cluster erases them", async () => {
@@ -132,12 +145,27 @@ describe.each(["d319305", "08cada9", "c2b57a4"] as const)("the files of %s", (co
   });
 });
 
-test.each(["08cada9", "c2b57a4"] as const)("O1: %s keeps its history, leases and users", async (commit) => {
-  const { store, auth } = (await replay(DISKS[commit].durableCopy().mount(), "/snapshots", 1)).machine;
-  expect(store.at("deleted", store.revision - 1)?.value).toBe("soon");
-  expect(store.at("counter", store.get("counter")?.createRevision ?? 0)?.value).toBe("1");
-  expect(store.leases.get(store.get("leased")?.lease ?? 0n)?.ttlSeconds).toBe(3600);
-  expect(auth.users.get("alice")?.roles).toEqual(["readers"]);
+test.each(["08cada9", "c2b57a4", "aa9af30c"] as const)(
+  "O1: %s keeps its history, leases and users",
+  async (commit) => {
+    const { store, auth } = (await replay(DISKS[commit].durableCopy().mount(), "/snapshots", 1)).machine;
+    expect(store.at("deleted", store.revision - 1)?.value).toBe("soon");
+    expect(store.at("counter", store.get("counter")?.createRevision ?? 0)?.value).toBe("1");
+    expect(store.leases.get(store.get("leased")?.lease ?? 0n)?.ttlSeconds).toBe(3600);
+    expect(auth.users.get("alice")?.roles).toEqual(["readers"]);
+  },
+);
+
+test("O1: the archive of aa9af30c gives the hashes and the state that its cluster had", async () => {
+  const fs = DISKS.aa9af30c.durableCopy().mount();
+  await using files = await mkdtempDisposable(`${tmpdir()}/raftkv-release-`);
+  await new Bun.Archive(await Bun.file(`${import.meta.dir}/aa9af30c.tar.gz`).bytes()).extract(files.path);
+  const store = new EnvelopeStore(new DirectoryStore(new OsFileSystem(), `${files.path}/archive`));
+  const reading = { store, directory: tmpdir() };
+  const cluster = chooseCluster(store.location, await readCatalogue(store), null, null);
+  expect(await verifyCluster(reading, cluster)).toMatchObject({ problems: [], lastMatch: { index: 32 } });
+  await using state = await openArchivedState(reading, null, { kind: "time", timeMs: 1_798_371_795_572 });
+  expect(stateDigest(state.replay.machine)).toBe(stateDigest((await replay(fs, "/snapshots", 1)).machine));
 });
 
 test("the keys of d319305 have revision 1, which stays readable after writes and a snapshot", async () => {
