@@ -87,9 +87,10 @@ chaos: build ## Run real clusters under faults and check what clients saw, for a
 differ: build ## Compare random calls with etcd while members are killed; ARGS="-for 10m -seed 7"; needs Go
 	$(BUN) tests/conformance/differ.ts $(ARGS)
 
-upgrade: build dist/raftkv-08cada9 dist/raftkv-c2b57a4 ## Upgrade clusters of the last two releases under load, for two minutes; needs the git history
+upgrade: build dist/raftkv-08cada9 dist/raftkv-c2b57a4 dist/raftkv-aa9af30c ## Upgrade clusters of the last three releases under load, for three minutes; needs the git history
 	$(BUN) tests/upgrade/upgrade.ts dist/raftkv-08cada9
 	$(BUN) tests/upgrade/upgrade.ts dist/raftkv-c2b57a4
+	$(BUN) tests/upgrade/upgrade.ts dist/raftkv-aa9af30c
 
 numbers: build ## Measure failover, restart and other numbers, for twenty minutes
 	$(BUN) tests/bench/numbers.ts

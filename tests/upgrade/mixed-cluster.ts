@@ -24,6 +24,7 @@ export class MixedCluster {
   readonly members: EtcdMembers;
   readonly #processes = new Map<number, LoggedProcess>();
   readonly #apis = new Map<number, EtcdApi>();
+  readonly #memberIds = new Map<number, string>();
   /** Of the user root. */
   token = "";
 
@@ -53,6 +54,13 @@ export class MixedCluster {
     // A new client does not wait out the pause between its attempts to connect.
     this.#apis.get(n)?.close();
     this.#apis.set(n, new EtcdApi(this.members.clientAddress(n)));
+    if (MEMBERS.includes(n) && !this.#memberIds.has(n))
+      this.#memberIds.set(n, (await this.insist(n, "Maintenance/Status")).header.member_id);
+  }
+
+  /** Returns the id in etcd's API that the member had at its first start. */
+  memberId(n: number): string {
+    return defined(this.#memberIds.get(n), `m${n} has started`);
   }
 
   async stop(n: number, signal: NodeJS.Signals = "SIGTERM"): Promise<void> {
@@ -109,8 +117,8 @@ export class MixedCluster {
 
   async lead(n: number): Promise<void> {
     await waitFor(`m${n} leads`, async () => {
-      const { id, role } = await this.status(n);
-      if (role !== "leader") await this.call(n, "Maintenance/MoveLeader", { targetID: id + 1 });
+      const { role } = await this.status(n);
+      if (role !== "leader") await this.call(n, "Maintenance/MoveLeader", { targetID: this.memberId(n) });
       return role === "leader";
     });
   }

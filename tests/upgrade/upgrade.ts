@@ -29,6 +29,7 @@ const straight: Plan = async (cluster, step) => {
   await step("m1 serves other kinds of writes", () => writeOtherKinds(cluster, 1));
   await step("m2 is upgraded", () => restart(cluster, 2, NEW));
   await step("m0 is upgraded", () => restart(cluster, 0, NEW), SUPPORTED_VERSION);
+  if (OLD_VERSION === SUPPORTED_VERSION) return;
   await step(
     "the old program refuses the files of m1",
     async () => {
@@ -36,7 +37,7 @@ const straight: Plan = async (cluster, step) => {
       await expectRefusal(
         cluster,
         1,
-        /server_\d+\.json: has format \d+; this version of raftkv reads format [45]/,
+        /server_\d+\.json: has format \d+; this version of raftkv reads format \d/,
       );
       await cluster.start(1, NEW);
     },
@@ -140,7 +141,7 @@ async function checkMembers(cluster: MixedCluster, version: number): Promise<voi
       async () => reportedVersion((await cluster.status(n)).clusterVersion) === version,
     );
     const { hash, header } = await cluster.insist(n, "Maintenance/HashKV", { revision });
-    assert.equal(header.member_id, String(n + 1), `m${n} has not kept its member id`);
+    assert.equal(header.member_id, cluster.memberId(n), `m${n} has not kept its member id`);
     hashes.add(hash);
   }
   assert.equal(hashes.size, 1, `the hashes of revision ${revision} differ`);
