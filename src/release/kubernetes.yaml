@@ -87,7 +87,7 @@ spec:
                     app.kubernetes.io/name: raftkv
       containers:
         - name: raftkv
-          image: raftkv:0.3.0
+          image: raftkv:0.4.0
           command: [raftkv, etcd]
           args:
             - --name=$(POD_NAME)
@@ -185,7 +185,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: backup
-          image: raftkv:0.3.0
+          image: raftkv:0.4.0
           command: [raftkv, backup, run]
           args:
             - /var/lib/raftkv/archive
