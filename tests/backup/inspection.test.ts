@@ -25,6 +25,8 @@ function refuse(): never {
 async function inspect(fs: FileSystem, isRunning = false): Promise<ServerInspection> {
   const readOnly: FileSystem = {
     exists: (path) => fs.exists(path),
+    bootId: () => fs.bootId(),
+    identityOf: (path) => fs.identityOf(path),
     readFile: (path) => fs.readFile(path),
     listDirectory: (path) => fs.listDirectory(path),
     openRead: (path) => fs.openRead(path),

@@ -187,7 +187,7 @@ export class SimDisk {
  * segments it needs what the checkpoint names, and every checkpoint is read back.
  */
 function isNeeded(name: string): boolean {
-  return !/^lock$|^commit-hint$|^segment-|\.tmp$|\.part$/.test(name);
+  return !/^lock$|^commit-hint$|^log-end$|^state-copy|^segment-|\.tmp$|\.part$/.test(name);
 }
 
 /** A larger append takes time, as in os-file-system.ts. The limit is lower here, because simulated values are small. */
@@ -214,8 +214,14 @@ class DelayedFileSystem implements FileSystem {
     this.#onRead = onRead;
   }
 
+  bootId(): string {
+    return this.#inner.bootId();
+  }
   exists(path: string): boolean {
     return this.#inner.exists(path);
+  }
+  identityOf(path: string): string | null {
+    return this.#inner.identityOf(path);
   }
   readFile(path: string): Promise<Uint8Array | null> {
     return this.#delayed(() => this.#inner.readFile(path));
@@ -277,6 +283,7 @@ class DelayedFileSystem implements FileSystem {
           ? file.append(data)
           : delayed(() => file.append(data)),
       pad: (byteLength) => file.pad(byteLength),
+      overwrite: (data) => file.overwrite(data),
       sync: () => delayed(() => this.#sync(path, () => file.sync())),
       truncate: (size) => delayed(() => file.truncate(size)),
       close: () => delayed(() => file.close()).finally(onClose),

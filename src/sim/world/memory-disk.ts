@@ -25,7 +25,10 @@ export type MemoryNode = MemoryFile | MemoryDirectory;
 
 const NO_BYTES = new Uint8Array(0);
 
+let nextInode = 1;
+
 export class MemoryFile {
+  readonly inode = nextInode++;
   readonly kind = "file";
   #cached = NO_BYTES;
   #size = 0;
@@ -109,6 +112,7 @@ export class MemoryFile {
 }
 
 export class MemoryDirectory {
+  readonly inode = nextInode++;
   readonly kind = "directory";
   #cached = new Map<string, MemoryNode>();
   #durable = new Map<string, MemoryNode>();

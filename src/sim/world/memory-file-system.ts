@@ -47,6 +47,8 @@ export class MemoryDisk {
   /** Can be changed at any time, also to less than `usedBytes`. */
   capacityBytes = Number.POSITIVE_INFINITY;
   copiesOnWrite = false;
+  /** How often the power was lost. */
+  boots = 0;
   /** Whether overwriting padding needs a free byte. */
   overwritesNeedSpace = false;
   /** Called when an operation is refused because the disk is full. */
@@ -83,6 +85,7 @@ export class MemoryDisk {
   crash(keep: Keep = () => false): void {
     this.killAll();
     this.#root.crash("", keep);
+    this.boots += 1;
   }
 
   /** Returns whether a power loss may lose a needed file or a part of it. */
@@ -92,7 +95,9 @@ export class MemoryDisk {
 
   /** Returns a new disk with what `crash` would leave of this one. */
   durableCopy(): MemoryDisk {
-    return new MemoryDisk(this.#root.durableCopy());
+    const copy = new MemoryDisk(this.#root.durableCopy());
+    copy.boots = this.boots + 1;
+    return copy;
   }
 
   get freeBytes(): number {
@@ -134,8 +139,16 @@ export class MemoryFileSystem implements FileSystem {
     this.#alive = false;
   }
 
+  bootId(): string {
+    return String(this.#disk.boots);
+  }
+
   exists(path: string): boolean {
     return this.#find(path)?.kind === "file";
+  }
+
+  identityOf(path: string): string | null {
+    return this.#find(path)?.inode.toString() ?? null;
   }
 
   async readFile(path: string): Promise<Uint8Array | null> {
@@ -274,6 +287,12 @@ export class MemoryFileSystem implements FileSystem {
           if (!(error instanceof RaftKvError) || error.code !== "diskFull") throw error;
         }
       },
+      overwrite: (data) =>
+        run("overwrite", () => {
+          if (this.#disk.overwritesNeedSpace) this.#requireFreeByte(path);
+          file.overwrite(0, data.subarray(0, file.size));
+          this.#append(path, file, data.subarray(file.size));
+        }),
       sync: async () =>
         run("sync", () => {
           file.sync();

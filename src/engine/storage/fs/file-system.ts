@@ -22,8 +22,12 @@ export class VanishedFileError extends RaftKvError {
 }
 
 export interface FileSystem {
+  /** Returns an id that differs after anything that may have dropped unsynced writes, such as a power loss. */
+  bootId(): string;
   /** Returns whether there is a file at `path`. Synchronous, as it takes only 2 µs. */
   exists(path: string): boolean;
+  /** Returns what tells the file or directory at `path` from any other one, such as its device and inode; null if there is none. */
+  identityOf(path: string): string | null;
   /** Resolves to the content of the file; null if it does not exist. */
   readFile(path: string): Promise<Uint8Array | null>;
   /** Creates the file or overwrites it in place. Neither atomic nor durable. */
@@ -86,6 +90,8 @@ export interface AppendFile {
    * the disk is full.
    */
   pad(byteLength: number): Promise<void>;
+  /** Replaces the first bytes of the file in the page cache, at once. May be called during a `sync`. Throws as `append` rejects. */
+  overwrite(data: Uint8Array): void;
   /**
    * Makes everything durable that was appended before the call. Also rejects if the file was deleted, moved or replaced
    * since it was opened, and at least 5 ms ago: a restart would not find the data.

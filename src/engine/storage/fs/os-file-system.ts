@@ -1,8 +1,17 @@
 /** The file system of the operating system. The only module of storage that calls the operating system. */
 import { dlopen } from "bun:ffi";
 import { Database, SQLiteError } from "bun:sqlite";
-import { closeSync, constants, existsSync, openSync, readSync, statSync, writeSync } from "node:fs";
-import { mkdir, open, readdir, rename, rm, rmdir, stat, type FileHandle } from "node:fs/promises";
+import {
+  closeSync,
+  constants,
+  existsSync,
+  openSync,
+  readFileSync,
+  readSync,
+  statSync,
+  writeSync,
+} from "node:fs";
+import { mkdir, open, readdir, rename, rm, rmdir, type FileHandle } from "node:fs/promises";
 
 import { AssertionError } from "../../../base/assert.ts";
 import { descriptorShares } from "../../../base/descriptors.ts";
@@ -66,8 +75,21 @@ export class OsFileSystem implements FileSystem {
     restrictUmask();
   }
 
+  bootId(): string {
+    try {
+      return readFileSync("/proc/sys/kernel/random/boot_id", "latin1").trim();
+    } catch {
+      // On other systems, every crash counts as a power loss.
+      return crypto.randomUUID();
+    }
+  }
+
   exists(path: string): boolean {
     return existsSync(path);
+  }
+
+  identityOf(path: string): string | null {
+    return identityAt(path);
   }
 
   async readFile(path: string): Promise<Uint8Array | null> {
@@ -140,10 +162,10 @@ export class OsFileSystem implements FileSystem {
    */
   async lock(path: string): Promise<Lock | null> {
     for (let attempts = 0; attempts < MAX_LOCK_ATTEMPTS; attempts++) {
-      const before = await inodeOf(path);
+      const before = identityAt(path);
       const database = lockDatabase(path);
       if (database === null) return null;
-      if (before !== null && before === (await inodeOf(path))) {
+      if (before !== null && before === identityAt(path)) {
         return { release: async () => database.close() };
       }
       database.close();
@@ -155,13 +177,13 @@ export class OsFileSystem implements FileSystem {
 class OsAppendFile implements AppendFile {
   readonly #path: string;
   readonly #handle: FileHandle;
-  readonly #inode: number;
+  readonly #inode: string;
   #size: number;
   /** When the path was checked last. */
   #checkedMs = -Infinity;
   readonly #meter: FileMeter | null;
 
-  constructor(path: string, handle: FileHandle, size: number, inode: number, meter: FileMeter | null) {
+  constructor(path: string, handle: FileHandle, size: number, inode: string, meter: FileMeter | null) {
     this.#path = path;
     this.#meter = meter;
     this.#handle = handle;
@@ -205,6 +227,14 @@ class OsAppendFile implements AppendFile {
     }
   }
 
+  overwrite(data: Uint8Array): void {
+    try {
+      this.#size = Math.max(this.#size, writeSync(this.#handle.fd, data, 0, data.length, 0));
+    } catch (error) {
+      throw asRaftKvError(`cannot write ${this.#path}`, error);
+    }
+  }
+
   async sync(): Promise<void> {
     const startMs = performance.now();
     // Never on the event loop, although that is quicker: a disk that hangs would freeze the whole process (P11).
@@ -213,7 +243,7 @@ class OsAppendFile implements AppendFile {
     const endMs = performance.now();
     this.#meter?.synced(endMs - startMs);
     if (endMs - this.#checkedMs < CHECK_PATH_MS) return;
-    if (statSync(this.#path, { throwIfNoEntry: false })?.ino !== this.#inode) {
+    if (identityAt(this.#path) !== this.#inode) {
       throw new VanishedFileError(this.#path);
     }
     this.#checkedMs = endMs;
@@ -328,13 +358,13 @@ function readNow(
 async function openFile(
   path: string,
   flags: "r" | "a",
-): Promise<{ readonly handle: FileHandle; readonly size: number; readonly inode: number }> {
+): Promise<{ readonly handle: FileHandle; readonly size: number; readonly inode: string }> {
   const handle = await open(path, flags === "r" ? READ : WRITE);
   try {
     const stats = await handle.stat();
     if (stats.isDirectory()) throw new Error("EISDIR: it is a directory");
     if (flags === "r" && !stats.isFile()) throw new Error("it is no regular file");
-    return { handle, size: stats.size, inode: stats.ino };
+    return { handle, size: stats.size, inode: `${stats.dev}:${stats.ino}` };
   } catch (error) {
     await handle.close();
     throw error;
@@ -363,10 +393,14 @@ function flushDriveCache(handle: FileHandle, path: string): void {
   );
 }
 
-/** Returns the inode that the path leads to; null if there is no file. */
-async function inodeOf(path: string): Promise<number | null> {
-  const stats = await orNull(["ENOENT"], `cannot look at ${path}`, () => stat(path));
-  return stats === null ? null : stats.ino;
+/** Implements FileSystem.identityOf. */
+function identityAt(path: string): string | null {
+  try {
+    const stats = statSync(path, { throwIfNoEntry: false });
+    return stats === undefined ? null : `${stats.dev}:${stats.ino}`;
+  } catch (error) {
+    throw ioError(`cannot look at ${path}`, error);
+  }
 }
 
 /** Creates the SQLite database if necessary and locks it. Returns null if it is locked already. */

@@ -20,7 +20,9 @@ export function patientFileSystem(
 ): FileSystem {
   const repeat: Repeat = (call) => repeatWhileFull(whenFull, releases, call);
   return {
+    bootId: () => fs.bootId(),
     exists: (path) => fs.exists(path),
+    identityOf: (path) => fs.identityOf(path),
     readFile: (path) => repeat(() => fs.readFile(path)),
     writeFile: (path, data) => repeat(() => fs.writeFile(path, data)),
     syncFile: (path) => repeat(() => fs.syncFile(path)),
@@ -46,6 +48,7 @@ function patientFile(file: AppendFile, repeat: Repeat): AppendFile {
     },
     append: (data) => repeat(() => appendOrUndo(file, data, truncate)),
     pad: (byteLength) => file.pad(byteLength),
+    overwrite: (data) => file.overwrite(data),
     sync: () => file.sync(),
     truncate,
     close: () => file.close(),

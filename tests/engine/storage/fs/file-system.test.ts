@@ -17,6 +17,27 @@ onBothFileSystems((fresh) => {
     expect(await fs.listDirectory(directory)).toEqual([]);
   });
 
+  test("a directory keeps its identity when it is renamed, and a new one in its place has another", async () => {
+    const { fs, directory } = await fresh();
+    const [path, moved] = [`${directory}/a`, `${directory}/b`];
+    expect(fs.identityOf(path)).toBeNull();
+    await fs.makeDirectory(path);
+    const identity = fs.identityOf(path);
+    await fs.rename(path, moved);
+    await fs.makeDirectory(path);
+    expect(fs.identityOf(moved)).toBe(identity);
+    expect(fs.identityOf(path)).not.toBe(identity);
+  });
+
+  test("overwriting replaces the first bytes of a file, and extends a shorter one", async () => {
+    const { fs, directory } = await fresh();
+    const file = await fs.openAppend(`${directory}/mark`);
+    for (const content of ["ab", "cdef", "x"]) file.overwrite(Buffer.from(content));
+    expect(file.size).toBe(4);
+    await file.close();
+    expect(text(await fs.readFile(`${directory}/mark`))).toBe("xdef");
+  });
+
   test("writing a file replaces its whole content", async () => {
     const { fs, directory } = await fresh();
     const path = `${directory}/file`;
