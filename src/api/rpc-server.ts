@@ -3,7 +3,7 @@ import { describeError, RaftKvError } from "../base/errors.ts";
 import type { HttpHandler } from "../net/grpc/http1/http1.ts";
 import type { Caller } from "../net/grpc/server/connection-limit.ts";
 import type { Method, ServerCall } from "../net/grpc/server/server-call.ts";
-import { GrpcServer } from "../net/grpc/server/server.ts";
+import { GrpcServer, type GrpcServerOptions } from "../net/grpc/server/server.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
@@ -63,7 +63,14 @@ const DRAIN_MS = 1500;
 /** After `drain`, only last answers and errors are left to send. */
 const DRAINED_GRACE_MS = 100;
 
+export type GrpcPort = Pick<GrpcServer, "serve" | "listen" | "drain" | "close">;
+export type GrpcServerFactory = (options: GrpcServerOptions) => GrpcPort;
+
+export const newGrpcServer: GrpcServerFactory = (options) => new GrpcServer(options);
+
 export interface RpcServerOptions {
+  /** Default: HTTP/2 over sockets. */
+  readonly transport?: GrpcServerFactory;
   /** Answers requests that are not gRPC. */
   readonly http?: HttpHandler;
   readonly onRefused?: (client: string, reason: string) => void;
@@ -89,7 +96,7 @@ export class RpcServer {
   readonly #methods = new Map<string, Method>();
   readonly queue: TurnQueue;
   readonly #peerPaths = new Set<string>();
-  readonly #server: GrpcServer;
+  readonly #server: GrpcPort;
   readonly #gate: RateGate | null;
   #graceMs = CLOSE_GRACE_MS;
 
@@ -98,6 +105,7 @@ export class RpcServer {
    * call everything.
    */
   constructor({
+    transport = newGrpcServer,
     http,
     onRefused,
     onDropped,
@@ -111,7 +119,7 @@ export class RpcServer {
   }: RpcServerOptions = {}) {
     this.queue = queue;
     this.#gate = gate;
-    this.#server = new GrpcServer({
+    this.#server = transport({
       tls,
       ...(onRefused === undefined ? {} : { onRefused }),
       ...(guard === null ? {} : { authorize: (call, path) => guard.check(call, path) }),

@@ -78,6 +78,8 @@ export function listensOn(port: number): void {
   listeningSince.set(port, { dayMs: Date.now(), steadyMs: performance.now() });
 }
 
+export type SecretProofs = Pick<ClusterSecret, "proofFor" | "isProven">;
+
 export class ClusterSecret {
   readonly #path: string | null;
   #secret: string | null = null;

@@ -21,7 +21,7 @@ import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import { pathsWhere } from "../net/methods.ts";
 import type { Credentials } from "../net/credentials.ts";
-import { ClusterSecret } from "./cluster-secret.ts";
+import { ClusterSecret, type SecretProofs } from "./cluster-secret.ts";
 
 /** Who makes a call. */
 export type Identity =
@@ -102,16 +102,19 @@ export class Trust {
   readonly dialer: Dialer;
   /** With this, the process calls for itself. */
   readonly asServer: Dialer;
-  readonly secret: ClusterSecret;
+  readonly secret: SecretProofs;
   readonly #ownCertificate: X509Certificate | null;
   /** What this process says of clients that have proven nothing. */
   readonly #unproven: Metadata;
   readonly #clients = new WeakMap<ByteStream, ProvenClient>();
 
-  constructor({ dialer, secretPath, distrustsClients = false, ownCertificate = null }: TrustOptions) {
+  constructor(
+    { dialer, secretPath, distrustsClients = false, ownCertificate = null }: TrustOptions,
+    secret: SecretProofs = new ClusterSecret(secretPath),
+  ) {
     this.dialer = dialer;
     this.asServer = dialer.with((address) => this.#claim(address, "server"));
-    this.secret = new ClusterSecret(secretPath);
+    this.secret = secret;
     this.#ownCertificate = ownCertificate;
     this.#unproven = [[AS, distrustsClients ? STRANGER : "anonymous"]];
   }

@@ -77,6 +77,7 @@ export async function forceNewCluster(
   { fs, stateDirectory, id, addresses, trust }: SurvivingServer,
   bump: number,
   log: Logger,
+  clusterId: string = randomUUID(),
 ): Promise<void> {
   const check = async ({ clusterId, others }: FormerCluster): Promise<void> => {
     const answers = await Promise.all(
@@ -94,7 +95,6 @@ export async function forceNewCluster(
       `--force-new-cluster is refused: ${why}. Remove the flag, or stop the other members first`,
     );
   };
-  const clusterId = randomUUID();
   const forced = await forceServerStorage(fs, stateDirectory, id, { clusterId, bump, check });
   const { former, last, keys, revision, endedAlarms } = forced;
   log.warn(LOST_WRITES, {

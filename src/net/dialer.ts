@@ -3,6 +3,7 @@ import { GrpcClient, type GrpcClientOptions } from "./grpc/client/client.ts";
 import { openPlain, openTls, type ClientTls } from "./grpc/client/client-socket.ts";
 import type { ByteStream } from "./grpc/tcp-socket.ts";
 import type { PeerUrls } from "./peer-urls.ts";
+import { holdConnection, type HoldEnd } from "./grpc/server/client-hold.ts";
 
 /** How a process connects to other processes of RaftKV, and for whom it calls. */
 export class Dialer {
@@ -31,6 +32,17 @@ export class Dialer {
     const connect = (to: string, isTls: boolean): ByteStream =>
       isTls && this.tls !== null ? openTls(to, this.tls) : openPlain(to);
     return this.urls?.open(address, connect) ?? connect(address, true);
+  }
+
+  /** See `holdConnection`. */
+  hold(address: string, onEnd: (end: HoldEnd) => void): () => void {
+    return holdConnection(this.open(address), onEnd);
+  }
+
+  /** Calls `fail` in the next turn, for a call that has no address. Returns a function that prevents that. */
+  failSoon(fail: () => void): () => void {
+    const failure = setImmediate(fail);
+    return () => clearImmediate(failure);
   }
 
   /** The calls of this client have no credentials but those that they are given. */

@@ -1,7 +1,6 @@
 import { unreachable } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
 import type { Dialer } from "./dialer.ts";
-import { holdConnection } from "./grpc/server/client-hold.ts";
 import { flushConnections } from "./grpc/http2/outbox.ts";
 import type { PaceListener } from "./grpc/http2/pacer.ts";
 import type { Traffic } from "./grpc/http2/stream.ts";
@@ -93,7 +92,7 @@ export class PeerTransport implements Transport {
   send(to: ServerId, request: PeerRequest, settle: (reply: PeerReply | null) => void): void {
     const peer = this.#peers.get(to);
     if (peer === undefined) {
-      setImmediate(() => settle(null));
+      this.#dialer.failSoon(() => settle(null));
       return;
     }
     const settleWith =
@@ -188,9 +187,8 @@ export class PeerTransport implements Transport {
 
   hold(to: ServerId, onEnd: (end: ConnectionEnd) => void): () => void {
     const peer = this.#peers.get(to);
-    if (peer !== undefined) return holdConnection(this.#dialer.open(peer.urgent.address), onEnd);
-    const failure = setImmediate(() => onEnd("failed"));
-    return () => clearImmediate(failure);
+    if (peer !== undefined) return this.#dialer.hold(peer.urgent.address, onEnd);
+    return this.#dialer.failSoon(() => onEnd("failed"));
   }
 
   close(): void {

@@ -16,8 +16,8 @@ import type { Addresses } from "../client/addresses.ts";
 import type { EngineParts } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import type { ServerProcess } from "./options.ts";
-import { randomInt, systemClock, timeOfDay } from "./system.ts";
-import { GrpcLink, newRouterId } from "../routing/grpc-link.ts";
+import { GrpcLink } from "../routing/grpc-link.ts";
+import type { System } from "./system.ts";
 
 /** Of one AppendEntries: enough for one fsync of a fast disk, but read and stored within a heartbeat. */
 const MAX_BATCH_ENTRIES = 1024;
@@ -30,16 +30,17 @@ const MAX_PENDING_RPCS = 1024;
 const MAX_PENDING_READS = 8192;
 
 export function engineParts(
-  { options: { config, id }, log, metrics, addresses, trust }: ServerProcess,
+  { options: { config, id }, log, metrics, addresses, trust, system }: ServerProcess,
   { storage, recovered, diskSpace, reserve, identity }: MemberFiles,
   onFailure: (error: unknown) => void,
 ): EngineParts {
-  const narrow = slowLinkLog(log, "large writes and snapshots take long", "bytesPerSecond");
+  const { clock, timeOfDay } = system;
+  const narrow = slowLinkLog(system, log, "large writes and snapshots take long", "bytesPerSecond");
   const links: LinkObserver = { trafficOf: metrics.peers.trafficOf, slow: narrow };
-  metrics.peers.onSlow = slowLinkLog(log, "its answers come late", "roundTripMs");
+  metrics.peers.onSlow = slowLinkLog(system, log, "its answers come late", "roundTripMs");
   return {
     config,
-    raftOptions: raftOptions(config, id),
+    raftOptions: raftOptions(system, config, id),
     tickMs: config.raft.tickMs,
     limits: { ...config.limits, maxPendingRpcs: MAX_PENDING_RPCS, maxPendingReads: MAX_PENDING_READS },
     corruptCheckMs: config.corruptCheckMs,
@@ -48,7 +49,7 @@ export function engineParts(
       chunkBytes: MAX_CHUNK_BYTES,
       checkpointChunkBytes: MAX_CHECKPOINT_CHUNK_BYTES,
     },
-    clock: systemClock,
+    clock,
     timeOfDay,
     transport: metrics.peers.measured(
       new PeerTransport(
@@ -63,11 +64,11 @@ export function engineParts(
     diskSpace,
     reserve,
     recovered,
-    machine: new KvStateMachine(undefined, { ...DEFAULT_TUNING, nowMs: systemClock.nowMs }),
+    machine: new KvStateMachine(undefined, { ...DEFAULT_TUNING, nowMs: () => clock.nowMs() }),
     meter: metrics.work,
     linkOf: (node) =>
       new GrpcLink(identity.clusterId, memberAddresses(node, addresses), trust.asServer, links),
-    routerId: newRouterId(),
+    routerId: system.newRouterId(),
     routingOf: (parts) =>
       routingWithOldLeaders(parts, oldLeaders(trust, memberAddresses(parts.node, addresses))),
     onEvent: (event) => {
@@ -87,16 +88,21 @@ function memberAddresses(node: Node, addresses: Addresses): (id: ServerId) => st
 }
 
 /** Returns a function that logs a slow link, at most every ten minutes for each member. */
-function slowLinkLog(log: Logger, effect: string, field: string): (to: ServerId, value: number) => void {
+function slowLinkLog(
+  { clock }: System,
+  log: Logger,
+  effect: string,
+  field: string,
+): (to: ServerId, value: number) => void {
   const againAtMs = new Map<ServerId, number>();
   return (to, value) => {
-    if (systemClock.nowMs() < (againAtMs.get(to) ?? -Infinity)) return;
-    againAtMs.set(to, systemClock.nowMs() + 600_000);
+    if (clock.nowMs() < (againAtMs.get(to) ?? -Infinity)) return;
+    againAtMs.set(to, clock.nowMs() + 600_000);
     log.warn(`the link to a member is slow: ${effect}`, { to, [field]: value });
   };
 }
 
-function raftOptions(config: Config, id: ServerId): RaftOptions {
+function raftOptions({ randomInt }: System, config: Config, id: ServerId): RaftOptions {
   const { tickMs, heartbeatMs, electionTimeoutMinMs, electionTimeoutMaxMs } = config.raft;
   return {
     id,

@@ -11,13 +11,14 @@ import { offerConnection, takeOffers } from "../net/grpc/server/offered-connecti
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import { MAX_OFFERS, type PeerUrls } from "../net/peer-urls.ts";
 import { reportMove } from "./start/moved-member.ts";
-import { systemClock } from "./system.ts";
+import type { Clock } from "../engine/node/clock.ts";
 
 const REFILL_MS = 100;
 /** An idle connection does not show that the other machine has restarted. */
 const OFFER_LIFETIME_MS = 3000;
 
 interface Member {
+  readonly clock: Clock;
   readonly id: ServerId;
   readonly clusterId: string;
   readonly members: Members;
@@ -35,7 +36,7 @@ export function followPeerUrls(member: Member, stop: AbortSignal): void {
   const { urls } = member.trust.dialer;
   if (urls === null) return;
   urls.members = () => member.members.withUrls();
-  void reportMove(member.trust, urls, member.id, member.clusterId, stop);
+  void reportMove(member.clock, member.trust, urls, member.id, member.clusterId, stop);
   if (!member.isTls) takeOffers(member.port, (offer, text) => take(urls, member, offer, text));
   else keepOffering(urls, member, stop);
 }
@@ -62,7 +63,7 @@ function keepOffering(urls: PeerUrls, member: Member, stop: AbortSignal): void {
       expiry.cancel();
       if (open.delete(connection)) connection.destroy();
     };
-    const expiry = systemClock.setTimer(OFFER_LIFETIME_MS, withdraw);
+    const expiry = member.clock.setTimer(OFFER_LIFETIME_MS, withdraw);
     open.set(connection, address);
     const ended = (): void => {
       if (open.has(connection)) targets.delete(address);
@@ -88,9 +89,9 @@ function keepOffering(urls: PeerUrls, member: Member, stop: AbortSignal): void {
       for (let missing = count === 0 ? 1 : MAX_OFFERS - count; missing > 0; missing--) offer(address);
     }
     // An idle server should rarely wake up.
-    timer = systemClock.setTimer(targets.size === 0 ? 10 * REFILL_MS : REFILL_MS, refill);
+    timer = member.clock.setTimer(targets.size === 0 ? 10 * REFILL_MS : REFILL_MS, refill);
   };
-  let timer = systemClock.setTimer(0, refill);
+  let timer = member.clock.setTimer(0, refill);
   stop.addEventListener("abort", () => {
     timer.cancel();
     for (const connection of open.keys()) connection.destroy();

@@ -22,6 +22,7 @@ import { DEFAULT_BCRYPT_COST } from "../auth/passwords.ts";
 import type { TokenOptions } from "../auth/tokens.ts";
 import type { Creation } from "./start/creation.ts";
 import type { ForcedStart } from "../client/forcing.ts";
+import { OS_SYSTEM, type System } from "./system.ts";
 
 /** What every start must give. */
 interface RequiredOptions {
@@ -43,6 +44,7 @@ interface RequiredOptions {
 }
 
 interface FurtherOptions {
+  readonly system: System;
   /** Makes this server a cluster of one first (client/forcing.ts); null: it stays in its cluster. */
   readonly forced: ForcedStart | null;
   /** Ports besides `listening`. */
@@ -84,6 +86,7 @@ export interface ServerOptions extends RequiredOptions, FurtherOptions {}
 
 /** What every stage of a start has. */
 export interface ServerProcess {
+  readonly system: System;
   readonly options: ServerOptions;
   readonly log: Logger;
   readonly metrics: ServerMetrics;
@@ -96,6 +99,7 @@ export interface ServerProcess {
 }
 
 export const DEFAULT_OPTIONS: FurtherOptions = {
+  system: OS_SYSTEM,
   forced: null,
   clientPorts: [],
   sites: NO_SITES,

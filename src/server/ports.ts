@@ -10,7 +10,6 @@ import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import type { Services } from "./services.ts";
 import type { ServerProcess, ClientPort } from "./options.ts";
-import { systemClock } from "./system.ts";
 
 const ONLY_GRPC = "this port serves only gRPC: see --listen-client-http-urls\n";
 
@@ -29,7 +28,9 @@ export class Ports {
     const onRefused = connectionLog(process.log, "connection refused");
     const add = (at: Port, calls: Services["keyValueStore"]): RpcServer => {
       const server: RpcServer = new RpcServer({
+        queue: process.system.newTurnQueue(),
         ...at,
+        transport: process.system.newGrpcServer,
         maxRequestBytes: process.options.requestLimits.maxBytes,
         http:
           at.serves === "grpc"
@@ -80,7 +81,7 @@ export class Ports {
 }
 
 function httpOptions(
-  { options, metrics, certificates }: ServerProcess,
+  { options, metrics, certificates, system }: ServerProcess,
   { identity }: MemberFiles,
   { node, machine, capacity }: Engine,
   { etcd }: Services,
@@ -92,7 +93,7 @@ function httpOptions(
     isEncrypted: tls?.allowsPlain === false,
     // As in etcd, a port for metrics has no list of hosts.
     sites: serves === "metrics" ? NO_SITES : options.sites,
-    ...memberHealth(node, () => serverHealth(node, machine, capacity), systemClock),
+    ...memberHealth(node, () => serverHealth(node, machine, capacity), system.clock),
     metrics: () => [...metrics.read(node, machine, capacity, etcd, identity), ...certificates.metrics()],
     servesJson: options.servesJson,
     pages: serves === "metrics" ? undefined : options.pages,

@@ -1,6 +1,6 @@
 /** Publishes a server's name and client URLs (api/members.ts), and notices when the server has been removed. */
 import { RaftKvError } from "../base/errors.ts";
-import { pause } from "../engine/node/clock.ts";
+import { pause, type Clock } from "../engine/node/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
@@ -9,13 +9,13 @@ import { probe } from "../net/probe.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import type { Members } from "../api/members.ts";
 import type { Addresses } from "../client/addresses.ts";
-import { systemClock } from "./system.ts";
 
 const RETRY_MS = 50;
 const REMOVAL_POLL_MS = 500;
 const TIMEOUT_MS = 1000;
 
 interface Membership {
+  readonly clock: Clock;
   readonly node: Node;
   readonly members: Members;
   readonly addresses: Addresses;
@@ -26,14 +26,14 @@ interface Membership {
 
 /** Resolves when this server has caught up with a leader, and the cluster lists it correctly; or when `stop` is aborted. */
 export async function publish(membership: Membership, stop: AbortSignal): Promise<void> {
-  while (!stop.aborted && !(await publishOnce(membership))) await pause(systemClock, RETRY_MS);
+  while (!stop.aborted && !(await publishOnce(membership))) await pause(membership.clock, RETRY_MS);
   // Programs that start etcd wait for this text.
   if (!stop.aborted) membership.log.info("ready to serve client requests");
 }
 
 /** Resolves when this server has caught up with a leader, or `stop` is aborted. */
-export async function caughtUp(node: Node, stop: AbortSignal): Promise<void> {
-  while (!stop.aborted && (await node.read()).kind !== "ready") await pause(systemClock, RETRY_MS);
+export async function caughtUp({ node, clock }: Membership, stop: AbortSignal): Promise<void> {
+  while (!stop.aborted && (await node.read()).kind !== "ready") await pause(clock, RETRY_MS);
 }
 
 /** Resolves to true if nothing was left to do. */
@@ -63,7 +63,7 @@ async function publishOnce({ node, members, addresses, clusterId, trust }: Membe
 
 /** Resolves when this server has been removed from its cluster, or `stop` is aborted. */
 export async function removal(membership: Membership, stop: AbortSignal): Promise<void> {
-  while (!stop.aborted && !(await isRemoved(membership))) await pause(systemClock, REMOVAL_POLL_MS);
+  while (!stop.aborted && !(await isRemoved(membership))) await pause(membership.clock, REMOVAL_POLL_MS);
   if (stop.aborted) return;
   // A directory of release 0.1 has no "member" whose deletion would do (stand-in.ts).
   membership.log.warn(

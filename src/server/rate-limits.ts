@@ -8,7 +8,6 @@ import { Rates } from "../api/limits/rates.ts";
 import type { Rights } from "../auth/rights.ts";
 import type { Engine } from "./engine.ts";
 import type { ServerProcess } from "./options.ts";
-import { systemClock } from "./system.ts";
 
 export interface RateLimits {
   readonly gate: RateGate;
@@ -18,7 +17,7 @@ export interface RateLimits {
 }
 
 export function rateLimits(
-  { options: { id, requestLimits }, addresses, trust }: ServerProcess,
+  { options: { id, requestLimits }, addresses, trust, system }: ServerProcess,
   { node, machine, onApplied }: Engine,
   clusterId: string,
   rights: Rights,
@@ -27,8 +26,8 @@ export function rateLimits(
   const others = (): readonly string[] =>
     node.status().configuration.flatMap((member) => (member.id === id ? [] : [addresses.reached(member)]));
   const reports = new RateReports({ clusterId, id, dialer: trust.asServer, others });
-  const rates = new Rates({ id, clock: systemClock, tally, tell: (uses) => reports.tell(uses) });
-  const gate = new RateGate({ rates, demands: demands(machine, requestLimits), rights, clock: systemClock });
+  const rates = new Rates({ id, clock: system.clock, tally, tell: (uses) => reports.tell(uses) });
+  const gate = new RateGate({ rates, demands: demands(machine, requestLimits), rights, clock: system.clock });
   const follow = (): void => rates.follow(machine.clusterInfo.limits);
   tally.rateUse = (limit, rate) => rates.useOf(limit, rate);
   follow();

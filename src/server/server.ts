@@ -14,7 +14,6 @@ import { Repairs } from "../engine/node/repair/repairs.ts";
 import { isDamage, isDiskFull } from "../base/errors.ts";
 import { pause } from "../engine/node/clock.ts";
 import type { Node } from "../engine/node/node.ts";
-import { createLogger } from "../base/observability/logger.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
 import { CorruptStateError, markCorrupt } from "../engine/storage/recovery/corrupt-mark.ts";
 import { VanishedFileError } from "../engine/storage/fs/file-system.ts";
@@ -25,7 +24,6 @@ import { SyncWatch } from "../api/metrics/sync-watch.ts";
 import { CertificateWatch } from "../net/certificate-watch.ts";
 import { Addresses } from "../client/addresses.ts";
 import { engineParts } from "./engine-parts.ts";
-import { createEngine } from "./engine.ts";
 import { type MemberFiles, openFiles } from "./files.ts";
 import { Ports } from "./ports.ts";
 import { buildServices } from "./services.ts";
@@ -37,7 +35,6 @@ import type { ServerOptions, ServerProcess } from "./options.ts";
 import { caughtUp, publish, removal } from "./publishing.ts";
 import { watchResources } from "./resources.ts";
 import { StandIn } from "./stand-in.ts";
-import { systemClock } from "./system.ts";
 
 export interface RunningServer {
   /** Resolves after `stop`, and after a removal with `stopsWhenRemoved`. Rejects after a fatal error, such as a failed fsync. */
@@ -58,17 +55,19 @@ const NEW_LEADER_MS = 300;
  * the state cannot be used, "io" when a file or the port cannot be opened, and with the errors of createServer.
  */
 export async function startServer(options: ServerOptions): Promise<RunningServer> {
-  const { config, id, stateDirectory, version, listening } = options;
-  const log = createLogger("server", String(id));
+  const { config, id, stateDirectory, version, listening, system } = options;
+  const { clock } = system;
+  const log = system.createLogger("server", String(id));
   const secretPath = resolve(options.secretPath ?? clusterSecretPath(stateDirectory));
-  const trust = new Trust({ ...options, secretPath });
+  const trust = new Trust({ ...options, secretPath }, system.secretFile.open(secretPath));
   const server = {
+    system,
     trust,
     secretPath,
     options,
     log,
-    metrics: new ServerMetrics(new Repairs(log, systemClock)),
-    syncs: new SyncWatch(log, systemClock),
+    metrics: new ServerMetrics(new Repairs(log, clock)),
+    syncs: new SyncWatch(log, clock),
     certificates: new CertificateWatch(
       [listening, ...(listening.further ?? []), ...options.clientPorts, options.dialer],
       log,
@@ -85,7 +84,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   };
 
   const files = await openOrRebuild(server, () => openFiles(server));
-  const engine = createEngine(engineParts(server, files, onFailure));
+  const engine = system.createEngine(engineParts(server, files, onFailure));
   const services = buildServices(server, files, engine);
   const ports: Ports = new Ports(server, files, engine, services);
 
@@ -108,6 +107,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const { clusterId } = files.identity;
   followPeerUrls(
     {
+      clock,
       id,
       clusterId,
       members,
@@ -121,9 +121,9 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   );
   engine.start();
   services.etcd.start();
-  const unwatch = watchResources(stateDirectory, systemClock, (resources) => capacity.measured(resources));
+  const unwatch = watchResources(system, stateDirectory, (resources) => capacity.measured(resources));
   log.info("serving", { hosts: listening.hosts, port: listening.port, pid: process.pid, version });
-  const membership = { node, members, addresses: server.addresses, trust, log, clusterId };
+  const membership = { clock, node, members, addresses: server.addresses, trust, log, clusterId };
   // A server that joined may have been added by a client of etcd. One that had other options before has published those.
   const mayDiffer = files.identity.members.length === 0 || machine.clusterInfo.members.has(id);
   untilLeftBehind(membership, stopping.signal).catch(ended.reject);
@@ -140,7 +140,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   return {
     stopped: ended.promise,
     async untilReady() {
-      await (published ?? caughtUp(node, stopping.signal));
+      await (published ?? caughtUp(membership, stopping.signal));
       await standIn?.update();
     },
     isJoining: () => node.status().configuration.length === 0,
@@ -152,7 +152,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       // Before the RPC server: the node transfers leadership, which takes messages from the others.
       await node.stop(true, async (transfer) => {
         // A new leader must connect before the ports close. A read completes when its first entry has arrived.
-        if (transfer.kind === "done") await Promise.race([node.read(), pause(systemClock, NEW_LEADER_MS)]);
+        if (transfer.kind === "done") await Promise.race([node.read(), pause(clock, NEW_LEADER_MS)]);
         await ports.drain();
       });
       await standIn?.update();
@@ -166,7 +166,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
 /** Calls `end` when the server has done what it must after a failure of its node. */
 function endAfter(
   failure: unknown,
-  { options, log }: ServerProcess,
+  { options, log, system }: ServerProcess,
   { fs }: MemberFiles,
   node: Node,
   ports: Ports,
@@ -191,7 +191,7 @@ function endAfter(
       return new NeedsRebuildError(failure);
     };
     // The call that has found the damage gets its error first.
-    systemClock.defer(() => void prepareRebuild().then(end, () => end(failure)));
+    system.clock.defer(() => void prepareRebuild().then(end, () => end(failure)));
   } else end(failure);
 }
 

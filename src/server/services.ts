@@ -3,7 +3,7 @@ import { Passwords } from "../auth/passwords.ts";
 import { connectionLog } from "../base/observability/connection-log.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import { Guard } from "../auth/guard.ts";
-import { TurnQueue } from "../net/grpc/server/turn-queue.ts";
+import type { TurnQueue } from "../net/grpc/server/turn-queue.ts";
 import type { Handlers } from "../api/rpc-server.ts";
 import { acceptsOnlyCertificates, acceptsOnlyTls } from "../net/tls.ts";
 import { serverFiles } from "../engine/storage/server-files.ts";
@@ -28,7 +28,6 @@ import type { MemberFiles } from "./files.ts";
 import { encodeUsers } from "./start/first-users.ts";
 import type { ServerProcess } from "./options.ts";
 import { rateLimits, type RateLimits } from "./rate-limits.ts";
-import { newSecret, randomInt, systemClock, timeOfDay } from "./system.ts";
 import { usageMeter } from "./usage-meter.ts";
 import { vitalsOf } from "./vitals.ts";
 
@@ -57,7 +56,8 @@ interface Access extends Pick<Services, "guard" | "users" | "needsSecret"> {
 }
 
 export function buildServices(server: ServerProcess, files: MemberFiles, engine: Engine): Services {
-  const { options, log, addresses, trust } = server;
+  const { options, log, addresses, trust, system } = server;
+  const { clock, timeOfDay, randomInt, newSecret } = system;
   const { node, machine } = engine;
   const access = buildAccess(server, files, engine);
   const { guard, users, rights, tokens, needsSecret } = access;
@@ -65,13 +65,13 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
     urls: trust.dialer.urls,
     isTls: options.listening.tls !== null,
   });
-  const queue = new TurnQueue();
+  const queue = system.newTurnQueue();
   const finished = new FinishedCalls(guard);
   server.metrics.calls.finished = finished;
-  finished.listen(callLog(log, options.config.slow, systemClock));
+  finished.listen(callLog(log, options.config.slow, clock));
   server.metrics.work.onApplied = applyLog(log, options.config.slow);
   const accounting = options.config.hasAccounting
-    ? new Accounting({ calls: finished, clock: systemClock, timeOfDay, randomInt })
+    ? new Accounting({ calls: finished, clock, timeOfDay, randomInt })
     : null;
   const etcd = new EtcdServices({
     ...engine,
@@ -82,13 +82,13 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
     electionTimeoutMs: options.config.raft.electionTimeoutMinMs,
     requestLimits: options.requestLimits,
     maxLearners: options.maxLearners,
-    clock: systemClock,
+    clock,
     timeOfDay,
     queue,
     trust,
     rights,
     tokens,
-    passwords: new Passwords(systemClock, newSecret(), options.bcryptCost),
+    passwords: new Passwords(clock, newSecret(), options.bcryptCost),
     newSecret,
     usersSaved: () => users.saved(),
     checkPeers: async () => {
@@ -124,7 +124,7 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
 }
 
 function buildAccess(
-  { options, log, trust }: ServerProcess,
+  { options, log, trust, system }: ServerProcess,
   { fs, identity, savedUsers, storage }: MemberFiles,
   { node, machine, onApplied }: Engine,
 ): Access {
@@ -139,7 +139,7 @@ function buildAccess(
   storage.fileScrubber?.add(scrubbedUsers(fs, path, () => users.saveAgain()));
   const tokens = new Tokens(
     users,
-    timeOfDay,
+    system.timeOfDay,
     options.tokens.lifetimeMs ?? config.tokenLifetimeMs,
     options.tokens,
   );
@@ -169,7 +169,8 @@ function nativeContext(
   members: Members,
   etcd: EtcdServices,
 ): ServiceContext {
-  const { options, log, addresses, trust, secretPath, metrics } = server;
+  const { options, log, addresses, trust, secretPath, metrics, system } = server;
+  const { clock } = system;
   const { config, id, stateDirectory, version } = options;
   const onServerRefused = connectionLog(log, "server refused");
   return {
@@ -179,17 +180,17 @@ function nativeContext(
     desk: routing.desk,
     members,
     rights,
-    snapshots: new OpenSnapshots(systemClock),
+    snapshots: new OpenSnapshots(clock),
     identity,
     addresses,
     trust,
     isEncrypted: acceptsOnlyTls(options.listening),
     limits: config.limits,
-    clock: systemClock,
+    clock,
     version,
     readFile: readFileHandler(fs, serverFiles(stateDirectory, id), identity.clusterId),
     health: () => serverHealth(node, machine, capacity, metrics.repairs),
-    usage: usageMeter(serverFiles(stateDirectory, id).directory, systemClock),
+    usage: usageMeter(system, serverFiles(stateDirectory, id).directory),
     vitals: () => vitalsOf(server, { machine, capacity }, etcd.limitTally),
     valueLength: (key) => machine.store.get(key)?.valueLength ?? 0,
     rightsOf: (call) => callerRights(call, guard, users.auth),

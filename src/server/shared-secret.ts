@@ -6,7 +6,6 @@
  */
 import { isLocalAddress } from "../base/config/peers.ts";
 import { createLogger } from "../base/observability/logger.ts";
-import { copyClusterSecret } from "../auth/cluster-secret.ts";
 import { checkPeer, HOW_TO_SHARE } from "../api/peer/peer-check.ts";
 import { makeDirectoryDurably } from "../engine/storage/fs/durable-files.ts";
 import type { NewServer } from "./start/new-server.ts";
@@ -16,7 +15,7 @@ let hasWarned = false;
 
 /** Copies the secret of the member at `address`, unless the new server has one. A failure is logged: it matters only with authentication. */
 export async function fetchSecret(
-  { fs, stateDirectory, id, secretPath, trust }: NewServer,
+  { fs, stateDirectory, id, secretPath, trust, system }: NewServer,
   address: string,
 ): Promise<void> {
   if (fs.exists(secretPath) || !isLocalAddress(address)) return;
@@ -24,7 +23,7 @@ export async function fetchSecret(
     const member = await checkPeer(trust, address);
     if (member.secretPath === "") return;
     await makeDirectoryDurably(fs, stateDirectory);
-    copyClusterSecret(member.secretPath, secretPath);
+    system.secretFile.copy(member.secretPath, secretPath);
   } catch (error) {
     const message = `the secret of the cluster was not copied. For authentication, ${HOW_TO_SHARE}`;
     if (!hasWarned) createLogger("server", String(id)).warn(message, { error });

@@ -4,7 +4,7 @@ import { FIRST_VERSION } from "../engine/kv/cluster-version.ts";
 import type { KvStateMachine } from "../engine/kv/state-machine.ts";
 import { followStandIn, writeStandIn } from "../etcd-files/member-directory.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
-import { randomId } from "./system.ts";
+import { OS_SYSTEM } from "./system.ts";
 
 /** Moves the server's files as "member" was moved, and logs that. Rejects as followStandIn. */
 export async function followMemberDirectory(
@@ -57,5 +57,5 @@ export class StandIn {
 }
 
 function newId(): string {
-  return randomId().slice(-12);
+  return OS_SYSTEM.randomId().slice(-12);
 }

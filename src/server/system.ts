@@ -1,7 +1,57 @@
-/** The clock, timers and random numbers of a real server. Everything else in server/ takes them from here. */
+/** What a member takes from its machine. The simulator has another System, and a Dialer for its network. */
 import { randomBytes, randomUUID } from "node:crypto";
+import { readdir, stat, statfs } from "node:fs/promises";
+import { totalmem } from "node:os";
+import { newGrpcServer, type GrpcServerFactory } from "../api/rpc-server.ts";
+import {
+  ClusterSecret,
+  copyClusterSecret,
+  createClusterSecret,
+  type SecretProofs,
+} from "../auth/cluster-secret.ts";
+import { cgroupMemoryBytes } from "../base/cgroup.ts";
+import { createLogger, type Logger } from "../base/observability/logger.ts";
 import type { Clock } from "../engine/node/clock.ts";
+import type { FileSystem } from "../engine/storage/fs/file-system.ts";
+import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
 import { flushConnections } from "../net/grpc/http2/outbox.ts";
+import { TurnQueue } from "../net/grpc/server/turn-queue.ts";
+import { newRouterId } from "../routing/grpc-link.ts";
+import { createEngine, type Engine, type EngineParts } from "./engine.ts";
+
+interface DiskSize {
+  readonly totalBytes: number;
+  readonly freeBytes: number;
+}
+
+export interface System {
+  readonly clock: Clock;
+  /** Returns the time of day in milliseconds. It can go back. */
+  readonly timeOfDay: () => number;
+  /** Returns a random integer from `min` to `max`, both included. */
+  readonly randomInt: (min: number, max: number) => number;
+  readonly randomId: () => string;
+  /** Returns a text that nobody can guess. */
+  readonly newSecret: () => string;
+  readonly newRouterId: () => number;
+  readonly createLogger: (...name: readonly string[]) => Logger;
+  readonly fileSystem: (...meters: ConstructorParameters<typeof OsFileSystem>) => FileSystem;
+  /** Resolves to null if the file system of `directory` reports no size. */
+  readonly diskSize: (directory: string) => Promise<DiskSize | null>;
+  /** Resolves to the size of the files in `directory`. A file that cannot be measured counts as 0. */
+  readonly directoryBytes: (directory: string) => Promise<number>;
+  readonly memoryLimitBytes: () => number;
+  /** The file with the secret of the cluster (auth/cluster-secret.ts). */
+  readonly secretFile: {
+    readonly open: (path: string) => SecretProofs;
+    readonly create: (path: string) => void;
+    readonly copy: (source: string, path: string) => void;
+  };
+  readonly newGrpcServer: GrpcServerFactory;
+  readonly newTurnQueue: () => TurnQueue;
+  /** The simulator changes sizes here, and observes the node. */
+  readonly createEngine: (parts: EngineParts) => Engine;
+}
 
 /** About 25 days. The event loop runs a timer with a longer delay at once. */
 const MAX_DELAY_MS = 2 ** 31 - 1;
@@ -21,21 +71,32 @@ export const systemClock: Clock = {
   },
 };
 
-/** Returns a random integer from `min` to `max`, both included. */
-export function randomInt(min: number, max: number): number {
-  return min + Math.floor(Math.random() * (max - min + 1));
-}
-
-export function randomId(): string {
-  return randomUUID();
-}
-
-/** Returns a text that nobody can guess. */
-export function newSecret(): string {
-  return randomBytes(32).toString("base64url");
-}
-
-/** Returns the time of day in milliseconds. It can go back. */
-export function timeOfDay(): number {
-  return Date.now();
-}
+export const OS_SYSTEM: System = {
+  clock: systemClock,
+  timeOfDay: () => Date.now(),
+  randomInt: (min, max) => min + Math.floor(Math.random() * (max - min + 1)),
+  randomId: () => randomUUID(),
+  newSecret: () => randomBytes(32).toString("base64url"),
+  newRouterId,
+  createLogger,
+  fileSystem: (...meters) => new OsFileSystem(...meters),
+  async diskSize(directory) {
+    const disk = await statfs(directory).catch(() => null);
+    if (disk === null || disk.blocks === 0) return null;
+    return { totalBytes: disk.blocks * disk.bsize, freeBytes: Math.min(disk.bavail * disk.bsize, 2 ** 52) };
+  },
+  async directoryBytes(directory) {
+    const names = await readdir(directory).catch(() => []);
+    const files = await Promise.all(names.map((name) => stat(`${directory}/${name}`).catch(() => null)));
+    return files.reduce((sum, file) => sum + (file?.size ?? 0), 0);
+  },
+  memoryLimitBytes: () => Math.min(totalmem(), cgroupMemoryBytes()),
+  secretFile: {
+    open: (path) => new ClusterSecret(path),
+    create: createClusterSecret,
+    copy: copyClusterSecret,
+  },
+  newGrpcServer,
+  newTurnQueue: () => new TurnQueue(),
+  createEngine,
+};

@@ -20,6 +20,7 @@ import { UsageError } from "../shared/result.ts";
 import { bumpOf } from "../shared/revision-bump.ts";
 import type { Flags, NamedUrl } from "./flags.ts";
 import { findAddedMember, findLostMember, HOW_TO_REPLACE, type LocatedMember } from "./running-cluster.ts";
+import { OS_SYSTEM } from "../../server/system.ts";
 
 /** As in etcd: the name of a new pod can take a while to appear in DNS. */
 const RESOLVE_MS = 30_000;
@@ -103,6 +104,7 @@ export async function locateNewMember(
 export function autoRejoinOf(flags: Flags, directory: string, stop: AbortSignal, dialer: Dialer): AutoRejoin {
   const urls = initialUrls(flags);
   return {
+    system: OS_SYSTEM,
     own: urls.filter(({ name }) => name === flags.name).map(formatAddress),
     contacts: contactsOf(flags),
     stop,

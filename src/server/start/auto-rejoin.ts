@@ -5,15 +5,14 @@
  * cannot create one while another member has data (bootstrap.ts). So a wrong choice ends in a refusal, and the choice is made again.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { createLogger } from "../../base/observability/logger.ts";
 import { pause } from "../../engine/node/clock.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { askStatus } from "../../net/probe.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
-import { systemClock } from "../system.ts";
 import type { Creation } from "./creation.ts";
 import { MIN_VOTERS } from "./rejoin.ts";
+import type { System } from "../system.ts";
 
 const ANSWER_TIMEOUT_MS = 2000;
 const RETRY_MS = 2000;
@@ -25,6 +24,7 @@ export interface KnownMember {
 }
 
 export interface AutoRejoin {
+  readonly system: System;
   /** The addresses of this server, "host:port". */
   readonly own: readonly string[];
   /** Those of the other members. */
@@ -45,7 +45,7 @@ export async function startOrRejoin<T>(
   start: (known: KnownMember | null) => Promise<T>,
 ): Promise<T> {
   if (await search.hasData()) return start(null);
-  const log = createLogger("server");
+  const log = search.system.createLogger("server");
   for (let known = await findKnown(search); ; known = await findKnown(search)) {
     try {
       if (known !== null)
@@ -58,7 +58,7 @@ export async function startOrRejoin<T>(
       if (member === null || (known !== null && hasTooFewVoters(known))) throw error;
       if (known !== null) log.warn("waiting to rejoin", { reason: error.message });
     }
-    await pause(systemClock, search.retryMs ?? RETRY_MS);
+    await pause(search.system.clock, search.retryMs ?? RETRY_MS);
     if (search.stop.aborted) throw new RaftKvError("unavailable", "stopped before the member had rejoined");
   }
 }

@@ -23,10 +23,9 @@ import { defined } from "../../base/assert.ts";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import { formatPeers } from "../../base/config/peers.ts";
 import { pause } from "../../engine/node/clock.ts";
-import { createLogger, type Logger } from "../../base/observability/logger.ts";
+import type { Logger } from "../../base/observability/logger.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { Member, ServerId } from "../../engine/raft/entry.ts";
-import { createClusterSecret } from "../../auth/cluster-secret.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { Handlers } from "../../api/rpc-server.ts";
 import type { BootstrapArgs, ServerStatus } from "../../net/wire/wire.ts";
@@ -41,7 +40,6 @@ import { logRestored, openBackup, sameStateAdvice } from "./restoring.ts";
 import { holdingPort, usesLongIds, type NewServer } from "./new-server.ts";
 import { MIN_VOTERS } from "./rejoin.ts";
 import { fetchSecret } from "../shared-secret.ts";
-import { randomId, systemClock } from "../system.ts";
 import { SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
@@ -89,8 +87,10 @@ export interface NewCluster {
  */
 export async function bootstrap(server: NewServer, cluster: NewCluster, stop: AbortSignal): Promise<void> {
   await checkDisk(server);
-  const { origin: { backupPath: path, archive = null, bump } = EMPTY_ORIGIN, clusterId = randomId() } =
-    cluster;
+  const {
+    origin: { backupPath: path, archive = null, bump } = EMPTY_ORIGIN,
+    clusterId = server.system.randomId(),
+  } = cluster;
   await using backup = path === null ? null : await openBackup(server, archive ?? path, bump, stop);
   const waiting = new WaitingServer(server, cluster, backup);
   await holdingPort(
@@ -173,16 +173,16 @@ class WaitingServer {
     ].join(", ");
     this.#cluster = cluster;
     this.#backup = backup;
-    this.#log = createLogger("server", String(server.id));
+    this.#log = server.system.createLogger("server", String(server.id));
   }
 
   async untilCreated(stop: AbortSignal, clusterId: string): Promise<void> {
-    const { id, addresses, trust } = this.#server;
+    const { id, addresses, trust, system } = this.#server;
     const isLowest = this.#members[0]?.id === id;
     // When the server with the lowest id runs the cluster, it has sent the id to all others. The others prove nothing:
     // they may have received the id a moment before this server.
     const polled = isLowest ? this.#members.slice(1) : this.#members.slice(0, 1);
-    let logAtMs = systemClock.nowMs();
+    let logAtMs = system.clock.nowMs();
     for (;;) {
       const answers = await Promise.all(
         polled.map(async (member) => {
@@ -201,11 +201,11 @@ class WaitingServer {
         return this.#createCluster(polled, { clusterId, hasLongIds });
       }
       if (stop.aborted) throw new RaftKvError("unavailable", "stopped before the cluster was created");
-      if (systemClock.nowMs() >= logAtMs) {
+      if (system.clock.nowMs() >= logAtMs) {
         void this.#logAbsent(stop);
         logAtMs += LOG_INTERVAL_MS;
       }
-      await pause(systemClock, POLL_MS);
+      await pause(system.clock, POLL_MS);
     }
   }
 
@@ -250,7 +250,7 @@ class WaitingServer {
 
   async #createCluster(others: Configuration, drawn: DrawnIds): Promise<void> {
     const { clusterId } = drawn;
-    createClusterSecret(this.#server.secretPath);
+    this.#server.system.secretFile.create(this.#server.secretPath);
     this.#log.info("creating the cluster", { clusterId, servers: this.#members.map(({ id }) => id) });
     await Promise.all(others.map((member) => this.#sendClusterId(member, drawn)));
     return this.#create(drawn);
@@ -261,9 +261,9 @@ class WaitingServer {
    * have lost its disk in between.
    */
   async #sendClusterId(member: Member, drawn: DrawnIds): Promise<void> {
-    const { addresses, trust } = this.#server;
+    const { addresses, trust, system } = this.#server;
     const client = new RpcClient("KeyValueStore", addresses.reached(member), trust.asServer);
-    const deadlineMs = systemClock.nowMs() + CREATE_TIMEOUT_MS;
+    const deadlineMs = system.clock.nowMs() + CREATE_TIMEOUT_MS;
     try {
       for (;;) {
         const error = await client
@@ -274,11 +274,11 @@ class WaitingServer {
           );
         if (error === null) return;
         const hasNotArrived = error instanceof RaftKvError && error.code === "unavailable";
-        if (!hasNotArrived || systemClock.nowMs() >= deadlineMs) {
+        if (!hasNotArrived || system.clock.nowMs() >= deadlineMs) {
           const fields = { id: member.id, error: describeError(error) };
           return this.#log.warn("a server may have missed the id of the new cluster", fields);
         }
-        await pause(systemClock, POLL_MS);
+        await pause(system.clock, POLL_MS);
       }
     } finally {
       client.close();

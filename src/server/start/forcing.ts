@@ -1,8 +1,7 @@
 /** What --force-new-cluster (client/forcing.ts) means for the start of the survivor, and for members that it has left behind. */
 import type { Trust } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { createLogger } from "../../base/observability/logger.ts";
-import { pause } from "../../engine/node/clock.ts";
+import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Member } from "../../engine/raft/entry.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
@@ -12,7 +11,6 @@ import { checkPeer } from "../../api/peer/peer-check.ts";
 import type { Addresses } from "../../client/addresses.ts";
 import { createServer, type Creation } from "./creation.ts";
 import type { NewServer } from "./new-server.ts";
-import { systemClock } from "../system.ts";
 
 const POLL_MS = 1000;
 /** A leader asks at every so many polls. */
@@ -30,7 +28,7 @@ export async function createOrForce(
   stop: AbortSignal,
 ): Promise<void> {
   const { fs, stateDirectory, id } = server;
-  const log = createLogger("server", String(id));
+  const log = server.system.createLogger("server", String(id));
   const mark = new ForceMark(fs, stateDirectory, id);
   const bringsNoData = creation !== null && WITHOUT_OWN_DATA.has(creation.kind);
   if (bringsNoData && !fs.exists(serverFiles(stateDirectory, id).stateFile)) {
@@ -41,11 +39,12 @@ export async function createOrForce(
   }
   if (creation !== null) await createServer(server, creation, stop);
   if (!mark.admitsFlag(log)) return;
-  await forceNewCluster(server, bump, log);
+  await forceNewCluster(server, bump, log, server.system.randomId());
   await mark.set();
 }
 
 interface OldMember {
+  readonly clock: Clock;
   readonly node: Pick<Node, "status">;
   readonly addresses: Addresses;
   readonly trust: Trust;
@@ -64,7 +63,7 @@ export async function untilLeftBehind(server: OldMember, stop: AbortSignal): Pro
       const others = configuration.filter((member) => member.id !== id);
       await Promise.all(others.map((member) => refuseSurvivor(server, member)));
     }
-    await pause(systemClock, POLL_MS);
+    await pause(server.clock, POLL_MS);
   }
 }
 

@@ -32,7 +32,6 @@ import { askStatus } from "../../net/probe.ts";
 import { fetchUsers } from "./first-users.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
 import { fetchSecret } from "../shared-secret.ts";
-import { systemClock } from "../system.ts";
 
 /** Enough for an election, if a majority of the cluster is running. */
 const FIND_LEADER_MS = 10_000;
@@ -72,12 +71,12 @@ async function findLeader(
   contacts: readonly string[],
   stop: AbortSignal,
 ): Promise<ConfirmedLeader> {
-  const giveUpAtMs = systemClock.nowMs() + FIND_LEADER_MS;
+  const giveUpAtMs = server.system.clock.nowMs() + FIND_LEADER_MS;
   for (;;) {
     const found = await askOnce(server, contacts);
     if (typeof found !== "string") return found;
-    if (stop.aborted || systemClock.nowMs() > giveUpAtMs) throw refusal(server.id, found);
-    await pause(systemClock, RETRY_MS);
+    if (stop.aborted || server.system.clock.nowMs() > giveUpAtMs) throw refusal(server.id, found);
+    await pause(server.system.clock, RETRY_MS);
   }
 }
 

@@ -9,18 +9,18 @@ import { formatAddress, formatUrl, type ServerUrl } from "../../base/config/peer
 import { RaftKvError } from "../../base/errors.ts";
 import { isLoopback } from "../../base/loopback.ts";
 import { createLogger } from "../../base/observability/logger.ts";
-import { pause } from "../../engine/node/clock.ts";
+import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import type { PeerUrls } from "../../net/peer-urls.ts";
 import { probe } from "../../net/probe.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
-import { systemClock } from "../system.ts";
 
 const INTERVAL_MS = 1000;
 const TIMEOUT_MS = 1000;
 
 /** Resolves when `stop` is aborted. */
 export async function reportMove(
+  clock: Clock,
   trust: Trust,
   urls: PeerUrls,
   id: ServerId,
@@ -30,7 +30,7 @@ export async function reportMove(
   /** The listed address, if this member has answered there. It may be the original, and this process a copy: that must not replace it. */
   let answeredAt: string | null = null;
   let hasWarned = false;
-  for (; !stop.aborted; await pause(systemClock, INTERVAL_MS)) {
+  for (; !stop.aborted; await pause(clock, INTERVAL_MS)) {
     const members = urls.members();
     const self = members.find((member) => member.id === id);
     if (self === undefined || members.length === 1 || self.address === answeredAt) continue;

@@ -1,7 +1,6 @@
 import type { Trust } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { connectionLog } from "../../base/observability/connection-log.ts";
-import { createLogger } from "../../base/observability/logger.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import { services, type ServiceName } from "../../net/wire/definition.ts";
 import { Guard, NO_USERS, type Authority } from "../../auth/guard.ts";
@@ -18,9 +17,11 @@ import { gauge } from "../../base/observability/metrics.ts";
 import type { ClientPort, ServerOptions } from "../options.ts";
 import { LONG_IDS_VERSION, reportedVersion } from "../../engine/kv/cluster-version.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
+import type { System } from "../system.ts";
 
 /** A server whose files do not exist yet. */
 export interface NewServer extends TlsPorts {
+  readonly system: System;
   readonly fs: FileSystem;
   readonly stateDirectory: string;
   /** Absolute. */
@@ -49,17 +50,19 @@ export async function holdingPort<T>(
   handlers: Partial<Handlers<"KeyValueStore">> = {},
   whyWaiting: () => string = () => "is being created: its log tells what it waits for",
 ): Promise<T> {
-  const { id, hosts, port, tls, trust, options } = newServer;
+  const { id, hosts, port, tls, trust, options, system } = newServer;
   const refuse = async (): Promise<never> => {
     throw new RaftKvError("unavailable", `server ${id} is being created`);
   };
   const refusals = (service: ServiceName) =>
     Object.fromEntries(Object.keys(services[service]).map((name) => [name, refuse]));
-  const log = createLogger("server", String(id));
+  const log = system.createLogger("server", String(id));
   const etcdPaths = [...CALLS.keys()].filter((path) => !path.startsWith("/raft."));
   const rpcServers: RpcServer[] = [];
   const newRpcServer = (at: Pick<ClientPort, "hosts" | "tls" | "serves">, speaksLast: boolean): RpcServer => {
     const server: RpcServer = new RpcServer({
+      transport: system.newGrpcServer,
+      queue: system.newTurnQueue(),
       tls: at.tls,
       speaksLast,
       http: httpService({

@@ -15,7 +15,6 @@ import { isDiskFull, RaftKvError } from "../../base/errors.ts";
 import { pause } from "../../engine/node/clock.ts";
 import { memberOf, type Configuration } from "../../engine/raft/configuration.ts";
 import { makeDirectoryDurably } from "../../engine/storage/fs/durable-files.ts";
-import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
 import {
   correctStateFile,
   findDamage,
@@ -41,7 +40,6 @@ import { RpcClient } from "../../net/rpc-client.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 import { freeDiskBytes } from "../disk-sizes.ts";
 import type { ServerProcess } from "../options.ts";
-import { systemClock } from "../system.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
 import { planRejoin } from "./rejoin.ts";
 
@@ -65,7 +63,7 @@ interface DamagedServer extends NewServer {
 export async function openOrRebuild<T>(process: ServerProcess, open: () => Promise<T>): Promise<T> {
   const { options } = process;
   const { id, stateDirectory } = options;
-  const [fs, files] = [new OsFileSystem(), serverFiles(stateDirectory, id)];
+  const [fs, files] = [process.system.fileSystem(), serverFiles(stateDirectory, id)];
   if (options.forced !== null || options.creation?.kind === "convert") return open();
   const server = { ...process, ...options.listening, fs, files, id, stateDirectory, process };
   process.metrics.repairs.recallRebuilds(await countRebuilds(fs, files));
@@ -89,7 +87,7 @@ async function rebuild(server: DamagedServer): Promise<boolean> {
     const damaged = await readDamagedFile(fs, damage.path);
     const left = (await correctStateFile(fs, files)) ? await findDamage(fs, files, id) : damage;
     if (left !== null) await rebuildFromOthers(server, left);
-    const room = ((await freeDiskBytes(files.directory)) ?? Infinity) * MAX_KEPT_SHARE;
+    const room = ((await freeDiskBytes(server.system, files.directory)) ?? Infinity) * MAX_KEPT_SHARE;
     const kept = await keepDamagedFile(fs, files, { ...damaged, bytes: damaged.bytes.subarray(0, room) });
     // For a missing file, the copy is of the state file that names it.
     const isCopy = damaged.bytes.length > 0 && damage.error.message.startsWith(`${damage.path}:`);
@@ -120,7 +118,7 @@ async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise
       if (obstacle === null) return;
       if (obstacle !== reason) process.log.error(WAITING, { reason: obstacle });
       reason = obstacle;
-      await Promise.race([pause(systemClock, pauseMs), once(process.options.stop, "abort")]);
+      await Promise.race([pause(server.system.clock, pauseMs), once(process.options.stop, "abort")]);
       if (process.options.stop.aborted) throw damage.error;
     }
   };

@@ -15,7 +15,6 @@ import { probe } from "../../net/probe.ts";
 import { emptyDiskBytes, freeDiskBytes } from "../disk-sizes.ts";
 import type { MemberFiles } from "../files.ts";
 import type { ServerProcess } from "../options.ts";
-import { systemClock } from "../system.ts";
 import { holdingPort } from "./new-server.ts";
 import { untilOutgrown, type Follower } from "./outgrown-disk.ts";
 import { planRejoin } from "./rejoin.ts";
@@ -31,16 +30,16 @@ export async function startOverIfOutgrown(
   stop: AbortSignal,
   halt: () => Promise<void>,
 ): Promise<void> {
-  const { options, log, trust, addresses } = process;
+  const { options, log, trust, addresses, system } = process;
   const voters = (): Configuration => node.status().configuration.filter(({ voter }) => voter);
   const follower: Follower = {
-    clock: systemClock,
+    clock: system.clock,
     diskSpace: member.diskSpace,
     hasBegunEmpty: node.status().abstains,
     appliedIndex: () => node.appliedIndex,
     voterCount: () => voters().length,
-    freeBytes: async () => (await freeDiskBytes(options.stateDirectory)) ?? Infinity,
-    emptyDiskBytes: () => emptyDiskBytes(serverFiles(options.stateDirectory, options.id).directory),
+    freeBytes: async () => (await freeDiskBytes(system, options.stateDirectory)) ?? Infinity,
+    emptyDiskBytes: () => emptyDiskBytes(system, serverFiles(options.stateDirectory, options.id).directory),
     askOtherVoters: () =>
       Promise.all(
         voters()

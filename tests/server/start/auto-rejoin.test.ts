@@ -5,6 +5,7 @@ import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
 import { startOrRejoin, type AutoRejoin, type KnownMember } from "../../../src/server/start/auto-rejoin.ts";
 import { freePorts } from "../../cluster/harness/free-ports.ts";
 import { FakeMember } from "./fake-member.ts";
+import { OS_SYSTEM } from "../../../src/server/system.ts";
 
 setDefaultTimeout(120_000);
 
@@ -23,7 +24,15 @@ beforeEach(async () => {
   members = initialConfiguration([0, 1, 2], addressOf);
   zero = await FakeMember.start(basePort, { id: 0, clusterId: "c", members });
   const [own, contacts, stop] = [[addressOf(1)], [0, 2].map(addressOf), new AbortController().signal];
-  search = { own, contacts, stop, dialer: PLAIN_DIALER, hasData: async () => false, retryMs: 0 };
+  search = {
+    own,
+    contacts,
+    stop,
+    system: OS_SYSTEM,
+    dialer: PLAIN_DIALER,
+    hasData: async () => false,
+    retryMs: 0,
+  };
 });
 
 afterEach(() => zero.close());

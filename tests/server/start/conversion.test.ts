@@ -16,6 +16,7 @@ import { freePorts } from "../../cluster/harness/free-ports.ts";
 import { archiveOf } from "../../etcd-files/recorded.ts";
 import { etcdClusterIdOf, hexIdOf, longIdsField } from "../../../src/engine/storage/member-ids.ts";
 import { authDigest } from "../../../src/sim/checks/state-digest.ts";
+import { OS_SYSTEM } from "../../../src/server/system.ts";
 
 const fs = new OsFileSystem();
 /** By directory: the ids of the cluster and of the member in etcd's log. */
@@ -44,6 +45,7 @@ async function converted(name: string, stop: AbortSignal = new AbortController()
     secretPath: `${directory}/secret`,
     id,
     addresses: new Addresses(defaultConfig(), via),
+    system: OS_SYSTEM,
     trust: new Trust({ dialer: PLAIN_DIALER, secretPath: `${directory}/secret` }),
     tls: null,
     hosts: ["127.0.0.1"],

@@ -7,6 +7,7 @@ import type { BootstrapArgs, ServerStatus, WireCode } from "../../../src/net/wir
 import { Addresses } from "../../../src/client/addresses.ts";
 import type { NewServer } from "../../../src/server/start/new-server.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
+import { OS_SYSTEM } from "../../../src/server/system.ts";
 
 export const STATE_DIR = "/state";
 
@@ -105,6 +106,7 @@ export function newServer(basePort: number, id: number, fs = new MemoryDisk().mo
     secretPath: "/dev/null",
     id,
     addresses,
+    system: OS_SYSTEM,
     trust: NO_TRUST,
     tls: null,
     hosts: ["127.0.0.1"],

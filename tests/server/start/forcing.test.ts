@@ -8,6 +8,7 @@ import { createOrForce, untilLeftBehind } from "../../../src/server/start/forcin
 import type { NewServer } from "../../../src/server/start/new-server.ts";
 import { freePorts } from "../../cluster/harness/free-ports.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
+import { systemClock } from "../../../src/server/system.ts";
 
 const NEVER = new AbortController().signal;
 
@@ -62,7 +63,10 @@ test("B7: a member stops beside the survivor of its cluster, but not beside that
   const pollOnce = (clusterId: string): Promise<void> => {
     const stop = new AbortController();
     const status = () => (stop.abort(), { id: 0, leaderId: null, configuration } as RaftStatus);
-    return untilLeftBehind({ ...newServer(basePort, 0), node: { status }, clusterId }, stop.signal);
+    return untilLeftBehind(
+      { clock: systemClock, ...newServer(basePort, 0), node: { status }, clusterId },
+      stop.signal,
+    );
   };
   try {
     await expect(pollOnce("old")).rejects.toThrow("has replaced cluster old with --force-new-cluster");

@@ -5,6 +5,7 @@ import { holdingPort, type NewServer } from "../../../src/server/start/new-serve
 import { failureLine } from "../../cli/command-answer.ts";
 import { call, closeAll, newClient } from "../../net/grpc/serving.ts";
 import { freePorts } from "../../cluster/harness/free-ports.ts";
+import { OS_SYSTEM } from "../../../src/server/system.ts";
 
 test("a server that waits for its cluster is alive on all ports, and its clients go on waiting", async () => {
   const port = await freePorts(3);
@@ -20,6 +21,7 @@ test("a server that waits for its cluster is alive on all ports, and its clients
     };
   });
   const server: Partial<NewServer> = {
+    system: OS_SYSTEM,
     id: 0,
     hosts,
     port,

@@ -202,6 +202,7 @@ function startRejoining(options: ServerOptions, peers: readonly PeerAddress[]): 
   const { id, config, via, dialer, stop, stateDirectory } = options;
   const [addresses, voters] = [new Addresses(config, via), peers.map((peer) => ({ ...peer, voter: true }))];
   const search = {
+    system: options.system,
     own: voters.filter((peer) => peer.id === id).map((peer) => addresses.advertised(peer)),
     contacts: voters.filter((peer) => peer.id !== id).map((peer) => addresses.reached(peer)),
     dialer,
