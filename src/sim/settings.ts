@@ -50,6 +50,8 @@ export interface SimulationSettings {
   readonly store: StoreTuning;
   /** The index splits a leaf at this many keys. */
   readonly leafKeys: number;
+  /** Whether the store uses its methods for large data on small data. */
+  readonly hasSmallThresholds: boolean;
   /** How long a step of a long write takes, at most. */
   readonly stepUs: number;
   /** How much of the past the servers keep readable. */
@@ -192,6 +194,7 @@ export function settingsOf(seed: number): SimulationSettings {
     leaseSpeed: random.pick([1, 20, 20]),
     contenders: random.pick([0, 0, 0, 0, 3]),
     retention: random.chance(0.2) ? random.pick(RETENTIONS) : null,
+    hasSmallThresholds: random.chance(0.6),
   };
 }
 

@@ -12,6 +12,7 @@
 import { drainMicrotasks } from "bun:jsc";
 import { defined } from "../base/assert.ts";
 import { Random } from "../base/random.ts";
+import { withThresholds } from "../engine/kv/store/tuning.ts";
 import { check, Violation } from "./checks/violation.ts";
 import { FaultCounter, type FaultKind } from "./faults/fault-kinds.ts";
 import { HealedCluster } from "./faults/healed-cluster.ts";
@@ -33,6 +34,7 @@ import { changeRanges } from "./world/clients/range-client.ts";
 import type { SimServer } from "./world/server.ts";
 import { Timeline } from "./world/timeline.ts";
 import { SimWatcher } from "./world/clients/watcher.ts";
+import { SMALL_THRESHOLDS } from "./world/small-thresholds.ts";
 
 /** No run needs nearly as many. */
 const MAX_EVENTS = 3_000_000;
@@ -85,9 +87,11 @@ const CLIENT_KINDS: readonly [ClientKind, ...ClientKind[]] = [
 
 /** Runs one seed to its end or to the first violation. */
 export function simulate(options: SimulationOptions): SimulationResult {
-  const simulation = new Simulation(options);
-  const violation = simulation.run();
-  return simulation.result(violation);
+  const { hasSmallThresholds } = options.settings ?? settingsOf(options.seed);
+  return withThresholds(hasSmallThresholds ? SMALL_THRESHOLDS : {}, () => {
+    const simulation = new Simulation(options);
+    return simulation.result(simulation.run());
+  });
 }
 
 class Simulation {

@@ -56,6 +56,7 @@ const SETTINGS = z.strictObject({
     stepKeys: positive(1_000_000),
   }),
   leafKeys: z.int().min(2).max(128),
+  hasSmallThresholds: z.boolean(),
   stepUs: z.int().min(0).max(100_000),
   maxValueBytes: z.int().min(0).max(100_000),
   leaseSpeed: positive(20),

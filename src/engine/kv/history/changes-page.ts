@@ -8,6 +8,7 @@ import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
 import type { ChangeNumber, StoreReader, VersionId } from "../store/store-reader.ts";
 import { parseStamp } from "./author.ts";
 import type { Change, ChangesPage, ChangesQuery, PastVersion } from "./history-types.ts";
+import { THRESHOLDS } from "../store/tuning.ts";
 
 /** What a reader may see. */
 export interface Sight {
@@ -18,17 +19,11 @@ export interface Sight {
 
 export const FULL_SIGHT: Sight = { ranges: null, hasAddresses: true };
 
-/** A page ends with the change that reaches one of these limits. */
-const PAGE_BYTES = 1024 * 1024;
 const PAGE_CHANGES = 4096;
 /** What a change takes in a page besides its key, values and author. */
 const CHANGE_BYTES = 100;
-/** A page looks at so many changes of other keys at most, and takes so many steps. So it is ready within a second. */
-const MAX_SKIPPED = 200_000;
+/** A page takes so many steps at most, so that it is ready within a second. */
 const MAX_STEPS = 200;
-
-/** A range with at most so many keys is read along their versions, however long the history is. */
-const FEW_KEYS = 256;
 
 /** The revisions of a page, and the changes that are left of them: `from` up to `end`, which is not included. */
 interface Span {
@@ -57,8 +52,8 @@ export function* changesPage(
     let [cursor, bytes, skipped, steps] = ["", 0, 0, 0];
     for (const id of candidates) {
       const isWanted = isVisible(store.keyOf(id));
-      const isFull = changes.length === limit || bytes >= PAGE_BYTES;
-      if ((isWanted && isFull) || skipped === MAX_SKIPPED || steps === MAX_STEPS) {
+      const isFull = changes.length === limit || bytes >= THRESHOLDS.pageBytes;
+      if ((isWanted && isFull) || skipped === THRESHOLDS.pageSkippedChanges || steps === MAX_STEPS) {
         const at = store.numberOf(id, "modRevision");
         const position =
           at < compactedRevision || at === 1 ? 0 : history.changeOf(id) - history.firstFrom(at);
@@ -122,7 +117,7 @@ function* candidatesOf(
   const { range, newestFirst = false } = query;
   const { history, compactedRevision } = store;
   const key = onlyKeyOf(range);
-  const latest = store.latestOf(range, FEW_KEYS);
+  const latest = store.latestOf(range, THRESHOLDS.pageChainKeys);
   if (latest === null || (key === null && span.end - span.from <= count))
     return scan(store, span, newestFirst);
   // Versions are found from the newest to the oldest, and only the first `count` in the order of the page are kept.
@@ -149,7 +144,8 @@ function* candidatesOf(
         if (change < end) taken += 1;
         if (change < end && found.push(change) === 2 * count) found = trimmed();
         // So many versions are dense in the history, and each page would pass them again.
-        if (++looked === MAX_SKIPPED && baseRevision >= oldest) return scan(store, span, newestFirst);
+        if (++looked === THRESHOLDS.pageSkippedChanges && baseRevision >= oldest)
+          return scan(store, span, newestFirst);
         if (pace.spend(1 / 8)) yield;
       }
       if (pace.isOverdue()) yield;

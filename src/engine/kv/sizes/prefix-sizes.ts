@@ -5,9 +5,7 @@ import type { Steps } from "../steps.ts";
 import type { StoreReader } from "../store/store-reader.ts";
 import { visitSizes } from "./key-sizes.ts";
 import type { Child, Size, Sizes, SizesQuery } from "./size-types.ts";
-
-/** Of the names in an answer. The first child may have more. */
-const MAX_NAME_BYTES = 1024 * 1024;
+import { THRESHOLDS } from "../store/tuning.ts";
 
 class Sum implements Size {
   keys = 0;
@@ -84,14 +82,18 @@ class Ranking {
     if (this.#scoreOf(group) <= this.#floor) return this.#leaveOut(group);
     this.#kept.push(group);
     this.#keptBytes += nameBytesOf(group);
-    if (this.#kept.length > 2 * this.#query.limit || this.#keptBytes > 2 * MAX_NAME_BYTES) this.best();
+    if (this.#kept.length > 2 * this.#query.limit || this.#keptBytes > 2 * THRESHOLDS.childNameBytes)
+      this.best();
   }
 
   best(): readonly Group[] {
     // The sort is stable, so equal children stay in the order of their names.
     const kept = this.#kept;
     kept.sort((a, b) => this.#scoreOf(b) - this.#scoreOf(a));
-    while (kept.length > this.#query.limit || (kept.length > 1 && this.#keptBytes > MAX_NAME_BYTES)) {
+    while (
+      kept.length > this.#query.limit ||
+      (kept.length > 1 && this.#keptBytes > THRESHOLDS.childNameBytes)
+    ) {
       const group = kept.pop() as Group;
       this.#keptBytes -= nameBytesOf(group);
       this.#floor = this.#scoreOf(group);

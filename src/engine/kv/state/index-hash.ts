@@ -6,9 +6,7 @@ import type { StateReader } from "../state-reader.ts";
 import type { Pace, Steps } from "../steps.ts";
 import { ALL_KEYS } from "../store/revision-store.ts";
 import type { VersionId } from "../store/store-reader.ts";
-
-/** The rows of so many keys are fetched and hashed together. */
-const RUN_KEYS = 64;
+import { THRESHOLDS } from "../store/tuning.ts";
 
 const writer = new MessageWriter();
 
@@ -38,7 +36,13 @@ export function* indexHash({ store }: StateReader, revision: Revision, pace: Pac
   };
   const release = store.pin(revision);
   try {
-    yield* store.visitAt(ALL_KEYS, revision, false, pace, (id) => run.push(id) < RUN_KEYS || hashRun());
+    yield* store.visitAt(
+      ALL_KEYS,
+      revision,
+      false,
+      pace,
+      (id) => run.push(id) < THRESHOLDS.hashRunKeys || hashRun(),
+    );
     hashRun();
   } finally {
     release();

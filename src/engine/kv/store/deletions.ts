@@ -14,9 +14,7 @@ import type { Place } from "./index/key-index.ts";
 import type { RevisionStore } from "./revision-store.ts";
 import { RECORD_HEAD_BYTES, writeDeletionHead, type ValueSegment } from "./value-segment.ts";
 import { KEY, LENGTH, MOD, SEGMENT, sink, type VersionId } from "./version-table.ts";
-
-/** With more at a time, the CPU has forgotten the first rows when they are used. */
-const BATCH_KEYS = 32;
+import { THRESHOLDS } from "./tuning.ts";
 
 /** Gets the version that a deleted key had. */
 type OnDeleted = (former: VersionId) => void;
@@ -47,8 +45,13 @@ export class Deletions {
     const { history } = this.#store;
     const first = history.end;
     const postponed = this.#isPostponing ? this.#unrecorded : null;
-    for (let start = 0; start < places.length; start += BATCH_KEYS)
-      this.#link(places.slice(start, start + BATCH_KEYS), revision, postponed?.handle ?? 0, deleted);
+    for (let start = 0; start < places.length; start += THRESHOLDS.deletionBatchKeys)
+      this.#link(
+        places.slice(start, start + THRESHOLDS.deletionBatchKeys),
+        revision,
+        postponed?.handle ?? 0,
+        deleted,
+      );
     if (postponed !== null) postponed.end = history.end;
     else this.#record(first, history.end, null);
     return history.end - first;
@@ -57,7 +60,8 @@ export class Deletions {
   /** Postpones the records of the running deletion until `endRange`, if it has many keys left. */
   *beginRange(rest: KeyRange, pace: Pace): Steps<void> {
     const { history, segments } = this.#store;
-    if (2 * RECORD_HEAD_BYTES * this.#store.count(rest) < segments.tuning.segmentBytes) return;
+    const recordBytes = RECORD_HEAD_BYTES * this.#store.count(rest);
+    if (recordBytes < THRESHOLDS.postponedSegmentShare * segments.tuning.segmentBytes) return;
     while (this.recordSome()) if (pace.spend(pace.stepKeys)) yield;
     this.#unrecorded = { next: history.end, end: history.end, handle: segments.reserve() };
     this.#isPostponing = true;
@@ -108,9 +112,9 @@ export class Deletions {
   /** Returns the handle of the last segment that it has written to; `reserved` as for `appendRecords`. */
   #record(first: ChangeNumber, end: ChangeNumber, reserved: number | null): number | null {
     let handle = reserved;
-    for (let start = first; start < end; start += BATCH_KEYS) {
+    for (let start = first; start < end; start += THRESHOLDS.deletionBatchKeys) {
       const used = this.#store.segments.appendRecords(handle, (segment, itsHandle) =>
-        this.#write(start, Math.min(end, start + BATCH_KEYS), segment, itsHandle),
+        this.#write(start, Math.min(end, start + THRESHOLDS.deletionBatchKeys), segment, itsHandle),
       );
       if (reserved !== null) handle = used;
     }

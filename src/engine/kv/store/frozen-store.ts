@@ -10,9 +10,7 @@ import type { StampState } from "./stamps.ts";
 import type { SegmentInfo, ValueSegment } from "./value-segment.ts";
 import { MOD, type VersionId, type VersionTable } from "./version-table.ts";
 import type { VersionView } from "./version-view.ts";
-
-/** Of the radix sort by revision. */
-const RADIX = 4096;
+import { THRESHOLDS } from "./tuning.ts";
 
 /** A segment as it was at one moment. */
 export interface FrozenSegment {
@@ -89,7 +87,7 @@ export class FrozenStore {
       return true;
     });
     ids = ids.subarray(0, count);
-    for (let unit = 1; unit < end; unit *= RADIX) {
+    for (let unit = 1; unit < end; unit *= THRESHOLDS.revisionRadix) {
       ids = yield* sortedByDigit(store.versions, ids, unit, pace);
     }
     return ids;
@@ -162,13 +160,14 @@ function* sortedByDigit(
   pace: Pace,
 ): Steps<Uint32Array> {
   const digits = new Uint16Array(ids.length);
-  const places = new Uint32Array(RADIX + 1);
+  const places = new Uint32Array(THRESHOLDS.revisionRadix + 1);
   yield* inParts(ids.length, pace, (start, end) => {
     for (let at = start; at < end; at++)
-      digits[at] = (versions.wide(ids[at] as VersionId, MOD) / unit) & (RADIX - 1);
+      digits[at] = (versions.wide(ids[at] as VersionId, MOD) / unit) & (THRESHOLDS.revisionRadix - 1);
     for (let at = start; at < end; at++) (places[(digits[at] as number) + 1] as number)++;
   });
-  for (let digit = 1; digit < RADIX; digit++) (places[digit] as number) += places[digit - 1] as number;
+  for (let digit = 1; digit < THRESHOLDS.revisionRadix; digit++)
+    (places[digit] as number) += places[digit - 1] as number;
   const sorted = new Uint32Array(ids.length);
   yield* inParts(ids.length, pace, (start, end) => {
     for (let at = start; at < end; at++)

@@ -3,11 +3,10 @@ import { firstWhere } from "../../../base/bisect.ts";
 import type { KeyVersion, Revision } from "../key-version.ts";
 import { StoredVersion, type Tables } from "./stored-version.ts";
 import { FORMER, MOD, NO_VERSION, ORDINAL, type VersionId } from "./version-table.ts";
+import { THRESHOLDS } from "./tuning.ts";
 
 /** Counts the changes since the store was loaded. */
 export type ChangeNumber = number;
-
-const PAGE_CHANGES = 4096;
 
 export class History {
   readonly #tables: Tables;
@@ -37,20 +36,23 @@ export class History {
 
   add(id: VersionId): void {
     const at = this.#end++ - this.#base;
-    if (at === this.#pages.length * PAGE_CHANGES) this.#pages.push(new Uint32Array(PAGE_CHANGES));
-    (this.#pages[this.#pages.length - 1] as Uint32Array)[at % PAGE_CHANGES] = id;
+    if (at === this.#pages.length * THRESHOLDS.historyArrayChanges)
+      this.#pages.push(new Uint32Array(THRESHOLDS.historyArrayChanges));
+    (this.#pages[this.#pages.length - 1] as Uint32Array)[at % THRESHOLDS.historyArrayChanges] = id;
   }
 
   dropOldest(): void {
     this.#start += 1;
-    if (this.#start - this.#base < PAGE_CHANGES) return;
+    if (this.#start - this.#base < THRESHOLDS.historyArrayChanges) return;
     this.#pages.shift();
     this.#base = this.#start;
   }
 
   idOf(change: ChangeNumber): VersionId {
     const at = change - this.#base;
-    return (this.#pages[Math.floor(at / PAGE_CHANGES)] as Uint32Array)[at % PAGE_CHANGES] as VersionId;
+    return (this.#pages[Math.floor(at / THRESHOLDS.historyArrayChanges)] as Uint32Array)[
+      at % THRESHOLDS.historyArrayChanges
+    ] as VersionId;
   }
 
   /** Returns the change that has made a version. */

@@ -5,6 +5,7 @@
 import { assert } from "../../../base/assert.ts";
 import { writeByteString, type ByteString } from "../../../base/byte-string.ts";
 import type { KeyRange } from "../key-range.ts";
+import { THRESHOLDS } from "./tuning.ts";
 
 /** The buffer's number, and the cell's offset in it in units of 8 bytes. Never 0. */
 export type KeyRef = number;
@@ -17,9 +18,6 @@ export const MAX_KEY_BUFFERS = 2 ** (32 - UNIT_BITS);
 const LENGTH_BYTES = 4;
 /** A longer key has a buffer of its own. */
 const MAX_CELL_BYTES = BUFFER_BYTES / 4;
-
-/** From this length on, making a string of stored bytes and comparing that is faster than a loop. */
-const RUN_BYTES = 128;
 
 const NO_BUFFER = Buffer.alloc(0);
 
@@ -109,7 +107,8 @@ export class KeyTable {
     const start = cellOf(ref) + LENGTH_BYTES;
     const length = buffer.readUInt32LE(start - LENGTH_BYTES);
     const shorter = Math.min(length, key.length);
-    const first = shorter - known < 2 * RUN_BYTES ? known : skipShared(buffer, start, key, known, shorter);
+    const first =
+      shorter - known < 2 * THRESHOLDS.keyRunBytes ? known : skipShared(buffer, start, key, known, shorter);
     // `~at` equals `-at - 1`, but avoids -0. That would make the compiler use doubles here, and a search twice as slow.
     for (let at = first; at < shorter; at++) {
       const difference = (buffer[start + at] as number) - key.charCodeAt(at);
@@ -156,7 +155,7 @@ function copyKey(source: Buffer, start: number, length: number, target: Buffer, 
 /** Returns about how many first bytes `key` shares with the key at `start`, never too many. They share `known`, and both have `length`. */
 function skipShared(buffer: Buffer, start: number, key: ByteString, known: number, length: number): number {
   let at = known;
-  for (let run = RUN_BYTES; run >= RUN_BYTES && at < length;) {
+  for (let run = THRESHOLDS.keyRunBytes; run >= THRESHOLDS.keyRunBytes && at < length;) {
     const end = Math.min(length, at + run);
     const isShared = buffer.toString("latin1", start + at, start + end) === key.slice(at, end);
     run = isShared ? 2 * run : (end - at) >> 2;

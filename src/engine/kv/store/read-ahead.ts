@@ -7,13 +7,12 @@
 import { crc32 } from "node:zlib";
 import { isDamage } from "../../../base/errors.ts";
 import type { Spool } from "./spool.ts";
+import { THRESHOLDS } from "./tuning.ts";
 
 /** A block has the values that begin in so much of a chunk: 64 KiB, unless the store is tuned. */
 const BLOCK_SHARE = 1 / 4;
 /** Values that are longer than this share of a block are read alone. A block is longer by as much, so that its last value is complete. */
 const MAX_VALUE_SHARE = 1 / 4;
-/** They take 5 MiB. */
-const MAX_BLOCKS = 64;
 /** How many of the last single reads are remembered. */
 const RECENT_MISSES = 16;
 /** Offsets have 32 bits. */
@@ -78,7 +77,7 @@ export class ReadAhead {
   /** Returns null if the oldest block is still in use, or a part of the block is unreadable. The wanted value may still be intact. */
   #load(number: number, values: Spool, offset: number, maxBytes: number): Block | null {
     const length = Math.min(maxBytes, values.writtenBytes - offset);
-    const isFull = this.#blocks.size === MAX_BLOCKS && !this.#blocks.has(number);
+    const isFull = this.#blocks.size === THRESHOLDS.readAheadBlocks && !this.#blocks.has(number);
     const dropped = isFull ? (this.#blocks.keys().next().value as number) : number;
     const oldest = this.#blocks.get(dropped);
     this.#blocks.delete(dropped);

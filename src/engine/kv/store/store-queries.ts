@@ -6,6 +6,7 @@ import type { ChangeNumber, History } from "./history.ts";
 import type { KeyIndex } from "./index/key-index.ts";
 import type { Tables } from "./stored-version.ts";
 import { FORMER, KEY, MOD, NO_VERSION, VERSION, type VersionId } from "./version-table.ts";
+import { THRESHOLDS } from "./tuning.ts";
 
 export interface QueriedStore extends Tables {
   readonly index: KeyIndex;
@@ -16,8 +17,6 @@ export interface QueriedStore extends Tables {
 
 /** Looking at so many rows takes as long as handling a key. */
 const ROWS_PER_KEY = 8;
-/** The chains are given up when they have this many changes for each key of a step, because those are sorted at once. */
-const FOUND_PER_STEP_KEY = 16;
 
 /**
  * Returns how many keys the range had at a revision, which must be pinned. It corrects the present count by the changes since,
@@ -114,7 +113,7 @@ function* alongChains(
   pace: Pace,
 ): Generator<null, Float64Array | null, undefined> {
   const first = history.revisionOf(from);
-  const maxFound = FOUND_PER_STEP_KEY * pace.stepKeys;
+  const maxFound = THRESHOLDS.chainChangesPerStepKey * pace.stepKeys;
   const found: ChangeNumber[] = [];
   let rows = 0;
   const isTooMuch = (): boolean => rows > maxRows || found.length > maxFound;

@@ -1,11 +1,11 @@
 import type { LiveVersion } from "../key-version.ts";
 import type { ShownVersion, StoreReader, VersionId, VersionView } from "./store-reader.ts";
+import { THRESHOLDS } from "./tuning.ts";
 
 /** What a response shows of its versions. */
 export type Shown = "all" | "keysAndLeases" | "keys";
 
-/** The rows of a longer list have left the CPU's cache when they are shown. They are fetched so many at a time: a power of 2. */
-const MAX_CACHED = 4096;
+/** The rows of a long list are fetched so many at a time: a power of 2. */
 const PREFETCHED = 32;
 
 /** Live versions in a result. They take a number each, and can be read until the turn ends, or under a pin. */
@@ -34,7 +34,7 @@ export class VersionList {
   view(position: number): ShownVersion {
     const view = (this.#view ??= this.#store.newView());
     const start = position & -PREFETCHED;
-    if (start !== this.#prefetchedFrom && this.length > MAX_CACHED) {
+    if (start !== this.#prefetchedFrom && this.length > THRESHOLDS.cachedRows) {
       view.prefetch(this.#ids, start, Math.min(start + PREFETCHED, this.length));
       this.#prefetchedFrom = start;
     }

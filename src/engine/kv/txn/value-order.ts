@@ -8,15 +8,12 @@ import { awaitable, patiently } from "../damaged-values.ts";
 import { positionsByNumber, sortedInSteps } from "../sorting.ts";
 import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
+import { THRESHOLDS } from "../store/tuning.ts";
 
 /** A summary has a rank, the next bytes in words of 4, and how many of those the value has: one more if it goes on. */
 const WORDS = 8;
 const NEXT_BYTES = 4 * (WORDS - 2);
 const GOES_ON = NEXT_BYTES + 1;
-/** Fewer values are read in any order, and merged at once. */
-const MANY = 64;
-/** Shorter parts are compared in a loop, longer ones by the runtime. */
-const LOOP_BYTES = 64;
 
 /**
  * Puts the first `count` versions of the order at the beginning of `ids`. Equal values keep their order. `direction`: 1 or -1.
@@ -58,7 +55,7 @@ function* positionsOf(
   pace: Pace,
 ): Steps<ArrayLike<number>> {
   const length = summaries.length / WORDS;
-  if (length < MANY)
+  if (length < THRESHOLDS.radixSortValues)
     return yield* sortedInSteps(
       Array.from({ length }, (_, at) => at),
       order,
@@ -87,7 +84,8 @@ function* summariesOf(store: StoreReader, ids: readonly VersionId[], pace: Pace)
   yield* patiently(() => store.readValue(pivotId, pivot));
   let value = Buffer.allocUnsafe(pivot.length);
   const fileOrderAt = (at: number): number => store.fileOrderOf(ids[at] as VersionId);
-  const inFileOrder = ids.length < MANY ? null : yield* positionsByNumber(ids.length, fileOrderAt, pace);
+  const inFileOrder =
+    ids.length < THRESHOLDS.radixSortValues ? null : yield* positionsByNumber(ids.length, fileOrderAt, pace);
   for (let done = 0; done < ids.length;) {
     const at = inFileOrder?.[done] ?? done;
     const id = ids[at] as VersionId;
@@ -122,9 +120,9 @@ function summarize(value: Buffer, length: number, pivot: Buffer, summaries: Int3
 /** Returns how many of their first `length` bytes two buffers share. */
 function sharedBytes(a: Buffer, b: Buffer, length: number): number {
   let shared = 0;
-  while (shared < length && shared < LOOP_BYTES && a[shared] === b[shared]) shared++;
-  if (shared < LOOP_BYTES) return shared;
-  for (let end = length; end - shared > LOOP_BYTES;) {
+  while (shared < length && shared < THRESHOLDS.valueLoopBytes && a[shared] === b[shared]) shared++;
+  if (shared < THRESHOLDS.valueLoopBytes) return shared;
+  for (let end = length; end - shared > THRESHOLDS.valueLoopBytes;) {
     const middle = (shared + end) >> 1;
     if (a.compare(b, shared, middle, shared, middle) === 0) shared = middle;
     else end = middle;

@@ -10,12 +10,12 @@ import { entryByteLength, type Entry, type LogIndex } from "../../raft/entry.ts"
 import type { LogClaim } from "../../storage/log/kept-log.ts";
 import type { NodeContext } from "../node-parts.ts";
 import { ArchiveProgress } from "./archive-progress.ts";
+import { THRESHOLDS } from "../../kv/store/tuning.ts";
 
 /** The most log that a member keeps for an agent. */
 const MAX_KEPT_BYTES = 512 * 1024 * 1024;
 
-/** A batch ends at a mark, so this is about its size. The marks reach back further than the kept log. */
-const MARK_BYTES = 512 * 1024;
+/** The marks reach back further than the kept log. */
 const MAX_MARKS = 4096;
 
 /** The state after an entry. `timeMs` is the latest time of an entry; 0 if none has one. */
@@ -75,7 +75,7 @@ export class LogFeed {
   applied(entry: Entry, command: Command | null): void {
     if (command !== null && isWrite(command)) this.#writeIndex = entry.index;
     this.#unmarkedBytes += entryByteLength(entry);
-    if (this.#unmarkedBytes >= MARK_BYTES) this.mark();
+    if (this.#unmarkedBytes >= THRESHOLDS.feedMarkBytes) this.mark();
   }
 
   /** Called when a leader's snapshot has replaced the state. */
@@ -133,7 +133,11 @@ export class LogFeed {
     const { firstLogIndex } = raft.status();
     const entries: Entry[] = [];
     if (from >= firstLogIndex) {
-      for (let index = from, bytes = 0; index <= mark.index && bytes < 2 * MARK_BYTES; index++) {
+      for (
+        let index = from, bytes = 0;
+        index <= mark.index && bytes < 2 * THRESHOLDS.feedMarkBytes;
+        index++
+      ) {
         const entry = raft.entryAt(index);
         entries.push(entry);
         bytes += entryByteLength(entry);
@@ -144,7 +148,11 @@ export class LogFeed {
     // Until the snapshot is in use, the files may lack a truncation.
     const through = Math.min(mark.index, storage.snapshotInfo?.position.index ?? 0);
     if (from > through) return NOTHING;
-    const old = await storage.readLog(from, { through, maxEntries: Infinity, maxBytes: 2 * MARK_BYTES });
+    const old = await storage.readLog(from, {
+      through,
+      maxEntries: Infinity,
+      maxBytes: 2 * THRESHOLDS.feedMarkBytes,
+    });
     return old === null ? null : batchOf(old.entries, mark);
   }
 

@@ -97,7 +97,9 @@ export class RandomOperations {
     const random = this.#random;
     const { timeline, settings } = this.#cluster;
     const padding = ".".repeat(random.skewed(0, settings.maxValueBytes));
-    const unique = `${random.int(0, 2 ** 30)}r${timeline.nowUs}${padding}`;
+    const id = `${random.int(0, 2 ** 30)}r${timeline.nowUs}`;
+    // A sort needs several rounds for values with a long common beginning.
+    const unique = random.chance(0.5) ? id + padding : padding + id;
     if (!random.chance(withOptions))
       return { kind: "put", key, value: unique, lease: NO_LEASE, wantsFormer: false };
     // A missing key would refuse the whole transaction.

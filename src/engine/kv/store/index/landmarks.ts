@@ -6,10 +6,7 @@ import { firstWhere } from "../../../../base/bisect.ts";
 import type { Revision } from "../../key-version.ts";
 import type { KeyRef } from "../key-table.ts";
 import { FORMER, KEY, MOD, NO_VERSION, type VersionId, type VersionTable } from "../version-table.ts";
-
-const SPACING = 16;
-/** A key gets its first landmarks when a walk has passed so many. */
-const MIN_LANDMARKS = 4;
+import { THRESHOLDS } from "../tuning.ts";
 
 export class Landmarks {
   readonly #versions: VersionTable;
@@ -39,10 +36,10 @@ export class Landmarks {
     let id = known?.[at + 1] ?? latest;
     let passed: VersionId[] | null = null;
     for (let steps = 0; id !== NO_VERSION && versions.wide(id, MOD) > revision; steps++) {
-      if (steps > 0 && steps % SPACING === 0) (passed ??= []).push(id);
+      if (steps > 0 && steps % THRESHOLDS.landmarkSpacing === 0) (passed ??= []).push(id);
       id = versions.get(id, FORMER);
     }
-    if (passed !== null && (known !== undefined || passed.length >= MIN_LANDMARKS))
+    if (passed !== null && (known !== undefined || passed.length >= THRESHOLDS.minLandmarks))
       this.#insert(key, known ?? [], at, passed);
     return id;
   }

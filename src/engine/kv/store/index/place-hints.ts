@@ -1,11 +1,9 @@
 import type { ByteString } from "../../../../base/byte-string.ts";
+import { THRESHOLDS } from "../tuning.ts";
 
 const MIN_SLOTS = 256;
 /** They take 512 KiB. */
 const MAX_SLOTS = 65_536;
-
-/** Keys mostly differ near their end. */
-const HASHED_BYTES = 40;
 
 /** Where keys were found last. A hint costs a few reads from memory, and a search dozens. It may be old, or of another key. */
 export class PlaceHints {
@@ -34,7 +32,7 @@ export class PlaceHints {
 /** FNV-1a, with its high bits mixed into the low ones. */
 export function hashOf(key: ByteString): number {
   let hash = key.length;
-  for (let at = Math.max(0, key.length - HASHED_BYTES); at < key.length; at++)
+  for (let at = Math.max(0, key.length - THRESHOLDS.hintHashedBytes); at < key.length; at++)
     hash = Math.imul(hash ^ key.charCodeAt(at), 0x01000193);
   return hash ^ (hash >> 15);
 }

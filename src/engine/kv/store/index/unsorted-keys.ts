@@ -5,13 +5,12 @@
 import type { KeyRef, KeyTable } from "../key-table.ts";
 import { sink, type VersionId } from "../version-table.ts";
 import type { KeyIndex } from "./key-index.ts";
+import { THRESHOLDS } from "../tuning.ts";
 
 /** Counts the keys in the order of their first records, from 1. */
 export type KeyNumber = number;
 
 const SLOTS_PER_RECORD = 1.5;
-/** So many keys stay in the CPU's cache. */
-const CACHED_KEYS = 8192;
 
 export class UnsortedKeys {
   /** By KeyNumber. The caller keeps `latest` up to date, which is NO_VERSION for a new key. */
@@ -103,7 +102,7 @@ export class UnsortedKeys {
     const runs = count < 2 ? [] : [{ first: 0, end: count, depth: 0, isCached: false }];
     for (let run = runs.pop(); run !== undefined; run = runs.pop()) {
       const { end } = run;
-      const isCached = end - run.first <= CACHED_KEYS;
+      const isCached = end - run.first <= THRESHOLDS.cachedKeys;
       if (isCached && !run.isCached) this.#prefetchKeys(halves, run.first, end);
       const depth = this.#sharedBytes(halves, run.first, end, run.depth);
       this.#readWords(halves, run.first, end, depth);

@@ -1,0 +1,25 @@
+import type { Thresholds } from "../../engine/kv/store/tuning.ts";
+
+/** The few keys of a simulated store reach each of these. */
+export const SMALL_THRESHOLDS: Thresholds = {
+  landmarkSpacing: 2,
+  minLandmarks: 1,
+  hintHashedBytes: 1,
+  cachedKeys: 4,
+  deletionBatchKeys: 2,
+  chainChangesPerStepKey: 2,
+  readAheadBlocks: 2,
+  historyArrayChanges: 8,
+  revisionRadix: 4,
+  cachedRows: 2,
+  keyRunBytes: 2,
+  hashRunKeys: 3,
+  radixSortValues: 3,
+  valueLoopBytes: 2,
+  pageBytes: 1000,
+  pageSkippedChanges: 20,
+  pageChainKeys: 4,
+  childNameBytes: 40,
+  feedMarkBytes: 300,
+  postponedSegmentShare: 0.0001,
+};
