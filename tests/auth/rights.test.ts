@@ -4,13 +4,13 @@ import type { AuthChange } from "../../src/engine/kv/auth/auth-change.ts";
 import { singleKey } from "../../src/engine/kv/key-range.ts";
 import { Leases } from "../../src/engine/kv/leases.ts";
 import type { Node } from "../../src/engine/node/node.ts";
-import type { Guard } from "../../src/auth/guard.ts";
+import { Guard } from "../../src/auth/guard.ts";
 import { ResponseHeaders } from "../../src/api/etcd/header.ts";
 import type { Routing } from "../../src/routing/routing.ts";
 import type { Writer } from "../../src/routing/pending-writes.ts";
 import { NO_TRUST } from "../../src/auth/identity.ts";
 import { StoreAccess, type Caller } from "../../src/api/etcd/store-access.ts";
-import { needsOfOperation, Rights } from "../../src/auth/rights.ts";
+import { authorityOf, needsOfOperation, reading, Rights } from "../../src/auth/rights.ts";
 import { authCommand } from "../engine/kv/auth/auth-arbitrary.ts";
 import { applyAll, machineAfter } from "../engine/kv/machines.ts";
 import { VirtualClock } from "../engine/node/virtual-clock.ts";
@@ -157,4 +157,27 @@ test("I4: the keys of a lease are checked once, however many puts of a transacti
   const inner = { kind: "transaction", compare: [], success: [put], failure: [put] } as const;
   const needs = [...needsOfOperation({ ...inner, success: [inner] }, { leases })];
   expect(needs.filter((need) => need !== "root" && need.range.start === "leased")).toHaveLength(1);
+});
+
+test("a stream from before authentication was enabled goes on if its certificate has the rights", () => {
+  const machine = machineAfter(WRITER.slice(0, -1).map(authCommand));
+  const authority = authorityOf(machine, () => "");
+  const guard = new Guard({ isEncrypted: true, trust: NO_TRUST, authority: () => authority });
+  const rights = new Rights(guard, { status: () => ({}) } as Node, machine, machine);
+  const holders = ["ann", "bob", undefined].map((CN) => {
+    const certificate = { toLegacyObject: () => ({ subject: { CN } }) };
+    return rights.check(
+      {
+        connection: { certificate },
+        header: (name: string) => (name === ":path" ? "/etcdserverpb.Watch/Watch" : null),
+      } as unknown as Caller,
+      () => reading(["k"]),
+    );
+  });
+  const goOn = (): boolean[] =>
+    holders.map((holder) => rights.refusalOf(holder, () => reading(["k"])) === null);
+  applyAll(machine, WRITER.slice(-1).map(authCommand));
+  expect(goOn()).toEqual([true, false, false]);
+  applyAll(machine, [authCommand(REVOKED)]);
+  expect(goOn()).toEqual([false, false, false]);
 });
