@@ -82,7 +82,14 @@ interface Check {
 
 const GIVEN_UP = new GrpcError(STATUS.cancelled, "the call was cancelled");
 
+/** The slow hash. The simulator has one that takes no real time. */
+export interface PasswordHasher {
+  hash(password: Buffer, algorithm: Parameters<typeof Bun.password.hash>[1]): Promise<string>;
+  verify(password: Buffer, hash: string): Promise<boolean>;
+}
+
 export class Passwords {
+  readonly #hasher: PasswordHasher;
   readonly #clock: Clock;
   readonly #processKey: string;
   readonly #cost: number;
@@ -98,7 +105,13 @@ export class Passwords {
   readonly #checks = new Map<string, Check>();
 
   /** `processKey` is random. `cost` is that of new bcrypt hashes, from 4 to 31. */
-  constructor(clock: Clock, processKey: string, cost: number = DEFAULT_BCRYPT_COST) {
+  constructor(
+    clock: Clock,
+    processKey: string,
+    cost: number = DEFAULT_BCRYPT_COST,
+    hasher: PasswordHasher = Bun.password,
+  ) {
+    this.#hasher = hasher;
     this.#cost = cost;
     this.#clock = clock;
     this.#processKey = processKey;
@@ -108,7 +121,7 @@ export class Passwords {
   hash(password: ByteString): Promise<string> {
     const algorithm =
       password.length > MAX_BCRYPT_BYTES ? ARGON2 : ({ algorithm: "bcrypt", cost: this.#cost } as const);
-    return this.#inTurn("", () => Bun.password.hash(Buffer.from(password, "latin1"), algorithm));
+    return this.#inTurn("", () => this.#hasher.hash(Buffer.from(password, "latin1"), algorithm));
   }
 
   /**
@@ -134,7 +147,9 @@ export class Passwords {
       const logins: Login[] = [];
       // The pause follows a skipped hash, too: the client has learnt that the fast hash does not match.
       const verify = (): Promise<boolean> =>
-        logins.every(({ isOver }) => isOver) ? Promise.reject(GIVEN_UP) : matches(password, hash, this.#cost);
+        logins.every(({ isOver }) => isOver)
+          ? Promise.reject(GIVEN_UP)
+          : matches(this.#hasher, password, hash, this.#cost);
       check = { logins, result: this.#check(user, address, verify).finally(() => this.#checks.delete(name)) };
       this.#checks.set(name, check);
     }
@@ -174,13 +189,18 @@ export class Passwords {
   }
 }
 
-async function matches(password: ByteString, hash: string | null, cost: number): Promise<boolean> {
+async function matches(
+  hasher: PasswordHasher,
+  password: ByteString,
+  hash: string | null,
+  cost: number,
+): Promise<boolean> {
   const checked = hash ?? `$2b$${String(cost).padStart(2, "0")}$${NO_PASSWORD}`;
   // Bun refuses an empty password. No user has one.
   const given = Buffer.from(password === "" ? "\0" : password, "latin1");
   // Older releases of etcd hashed the beginning of a long password. Bun would check a digest of it instead.
   const length = bcryptCost(checked) === null ? given.length : MAX_BCRYPT_BYTES;
   // Bun rejects a malformed hash, which a database of etcd can contain.
-  const isSame = await Bun.password.verify(given.subarray(0, length), checked).catch(() => false);
+  const isSame = await hasher.verify(given.subarray(0, length), checked).catch(() => false);
   return isSame && hash !== null && password !== "";
 }

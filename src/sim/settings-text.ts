@@ -7,7 +7,7 @@ export function describeSettings(settings: SimulationSettings): readonly string[
   const { maxBatchEntries, maxInflight, maxSegmentBytes } = settings;
   const cluster = spares === 0 ? count(servers, "server") : `${count(servers, "server")} and ${spares} spare`;
   const { watchers, leaseholders, historians, administrators, rangeClients, store } = settings;
-  const others = `${count(watchers, "watcher")}, ${count(leaseholders, "client")} with leases, ${count(historians, "reader")} of old revisions, ${count(administrators, "administrator")}, ${count(rangeClients, "client")} of ranges, ${count(settings.contenders, "client")} of locks`;
+  const others = `${count(watchers, "watcher")}, ${count(leaseholders, "client")} with leases, ${count(historians, "reader")} of old revisions, ${count(administrators, "administrator")}, ${count(rangeClients, "client")} of ranges, ${count(settings.contenders, "client")} of locks, ${count(settings.tenants, "tenant")}`;
   const batches = batchShare === 0 ? "" : `, ${percent(batchShare)} of the writes are batches`;
   return [
     `${cluster}, ${count(clients, "client")}, ${count(keys, "key")}`,

@@ -63,6 +63,8 @@ export interface SimulationSettings {
   readonly leaseholders: number;
   readonly historians: number;
   readonly administrators: number;
+  /** Clients that log in as users. With any, root enables authentication, and keeps changing their rights and limits. */
+  readonly tenants: number;
   /** Clients that take locks and stand in elections. */
   readonly contenders: number;
   /** Clients that send every kind of operation on ranges of keys, and about how long their values can be. */
@@ -195,6 +197,7 @@ export function settingsOf(seed: number): SimulationSettings {
     contenders: random.pick([0, 0, 0, 0, 3]),
     retention: random.chance(0.2) ? random.pick(RETENTIONS) : null,
     hasSmallThresholds: random.chance(0.6),
+    tenants: random.pick([0, 0, 0, 2, 3]),
   };
 }
 

@@ -35,6 +35,8 @@ import type { SimServer } from "./world/server.ts";
 import { Timeline } from "./world/timeline.ts";
 import { SimWatcher } from "./world/clients/watcher.ts";
 import { SMALL_THRESHOLDS } from "./world/small-thresholds.ts";
+import { removeLimits } from "./faults/targeted/limits.ts";
+import { startTenants } from "./world/clients/tenants/workload.ts";
 
 /** No run needs nearly as many. */
 const MAX_EVENTS = 3_000_000;
@@ -157,6 +159,7 @@ class Simulation {
         runUntil: (durationUs, isDone) => this.#runUntil(durationUs, isDone),
       });
       healed.heal();
+      removeLimits(healed);
       injectTargetedFaults(healed);
       this.#checkEnd();
       return null;
@@ -215,6 +218,7 @@ class Simulation {
       ...range(administrators).map((id) => begin(`administrator ${id}`, administrate)),
       ...range(rangeClients).map((id) => begin(`range client ${id}`, changeRanges)),
       ...range(contenders).map((id) => begin(`contender ${id}`, contend)),
+      ...startTenants(this.#cluster),
     ];
   }
 

@@ -93,6 +93,7 @@ const REDUCTIONS: readonly Reduction[] = [
   (settings) => withEach(settings, "watchers", zero(settings.watchers)),
   (settings) => withEach(settings, "leaseholders", zero(settings.leaseholders)),
   (settings) => withEach(settings, "historians", zero(settings.historians)),
+  (settings) => withEach(settings, "tenants", zero(settings.tenants)),
   (settings) => withEach(settings, "administrators", zero(settings.administrators)),
   (settings) => withEach(settings, "rangeClients", zero(settings.rangeClients)),
   (settings) => withEach(settings, "contenders", zero(settings.contenders)),

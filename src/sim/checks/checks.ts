@@ -49,7 +49,7 @@ interface CheckOptions {
 }
 
 export class Checks {
-  readonly #committed = new CommittedLog();
+  readonly committed = new CommittedLog();
   /** By server id. */
   readonly #disks: ExpectedDisk[] = [];
   readonly diskOf = (id: ServerId): ExpectedDisk => (this.#disks[id] ??= new ExpectedDisk());
@@ -57,10 +57,10 @@ export class Checks {
   readonly #statuses = new Map<ServerId, RaftStatus>();
   readonly configurations: Configurations;
   readonly elections: ElectionSafety;
-  readonly #leaderCompleteness = new LeaderCompleteness(this.#committed);
+  readonly #leaderCompleteness = new LeaderCompleteness(this.committed);
   readonly #logMatching = new LogMatching();
   readonly stateMachine: StateMachineSafety;
-  readonly #durability = new DurabilityRules(this.#committed, this.diskOf);
+  readonly #durability = new DurabilityRules(this.committed, this.diskOf);
   readonly #appliedOnce: AppliedOnce;
   readonly answers: ClientAnswers;
   readonly reads = new ReadConfirmations();
@@ -72,14 +72,14 @@ export class Checks {
 
   constructor({ timeline, initial, retryWindow, leaseSpeed, firstVersion }: CheckOptions) {
     this.configurations = new Configurations(initial);
-    this.elections = new ElectionSafety(this.#committed, this.configurations, this.diskOf);
-    this.stateMachine = new StateMachineSafety(this.#committed, retryWindow, firstVersion);
+    this.elections = new ElectionSafety(this.committed, this.configurations, this.diskOf);
+    this.stateMachine = new StateMachineSafety(this.committed, retryWindow, firstVersion);
     this.#appliedOnce = new AppliedOnce(retryWindow);
     this.answers = new ClientAnswers(this.#appliedOnce);
     this.timeouts = new Timeouts(timeline, this.configurations);
     this.leases = new LeaseTimes(timeline, this.stateMachine.model, leaseSpeed);
     this.#membership = new MembershipRules(this.configurations, this.diskOf, this.timeouts);
-    this.membershipAnswers = new MembershipAnswers(this.#committed, this.configurations);
+    this.membershipAnswers = new MembershipAnswers(this.committed, this.configurations);
   }
 
   /** Server `id` starts with what it recovered. `damaged`: its files were damaged since it last ran. */
@@ -191,12 +191,12 @@ export class Checks {
   }
 
   #committedEntry(entry: Entry, { id, currentTerm }: RaftStatus): void {
-    const known = this.#committed.entryAt(entry.index);
+    const known = this.committed.entryAt(entry.index);
     if (known !== undefined) {
       this.stateMachine.committedAgain(id, entry, known);
       return;
     }
-    this.#committed.add(entry, currentTerm);
+    this.committed.add(entry, currentTerm);
     this.configurations.commit(entry);
     this.#durability.committed(id, entry, this.configurations.votersOf(id));
   }

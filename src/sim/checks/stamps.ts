@@ -27,6 +27,11 @@ export class StampCheck {
     if (made !== null) this.#expected.set(made, { timeMs: this.#latestMs, author });
   }
 
+  /** Returns the time that the log gives a revision; 0 if it has none. */
+  timeOf(revision: Revision): number {
+    return this.#expected.get(revision)?.timeMs ?? 0;
+  }
+
   /** Server `id` has applied a command. The stamp of its latest revision is in memory. */
   applied(id: ServerId, store: RevisionStore): void {
     this.#checkRevision(id, store, store.revision);

@@ -69,6 +69,13 @@ export function leavesOf(operation: Operation): readonly Operation[] {
   return [...operation.success, ...operation.failure].flatMap(leavesOf);
 }
 
+/** Returns whether a member may answer from a state that is out of date. */
+export function isSerializable(operation: Operation): boolean {
+  const direct =
+    operation.kind === "transaction" ? [...operation.success, ...operation.failure] : [operation];
+  return direct.every((each) => each.kind === "range" && each.serializable);
+}
+
 function clash(a: Operation, b: Operation): boolean {
   return leavesOf(a).some(
     (put) => put.kind === "put" && leavesOf(b).some((other) => mayChange(other, put.key)),

@@ -24,6 +24,10 @@ export function contains({ start, end }: KeyRange, key: ByteString): boolean {
   return key >= start && (end === null || key < end);
 }
 
+export function overlap(a: KeyRange, b: KeyRange): boolean {
+  return [a.start, b.start].some((key) => contains(a, key) && contains(b, key));
+}
+
 export function byKey(a: KeyValue, b: KeyValue): number {
   return a.key < b.key ? -1 : 1;
 }

@@ -3,7 +3,7 @@
  * So this folder takes only types from the engine: a bug in shared code would be on both sides.
  */
 import type { ByteString } from "../../base/byte-string.ts";
-import type { Command, CommandContent, Write } from "../../engine/kv/commands/command.ts";
+import type { Command, Write } from "../../engine/kv/commands/command.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
 import type { Operation } from "../../engine/kv/txn/transaction.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
@@ -19,6 +19,7 @@ import {
 } from "./evaluation.ts";
 import { KeyHistory } from "./key-history.ts";
 import { changeUsers, type Users } from "./users.ts";
+import type { Limit, LimitSubject } from "../../engine/kv/limits.ts";
 
 /** The value of etcd's AlarmType. */
 export const NOSPACE = 1;
@@ -30,8 +31,25 @@ export interface ModelLease {
   savedSeconds: number | null;
 }
 
-export interface ModelEntry {
-  readonly command: CommandContent;
+/** What decides about rights and limits after an entry. */
+export interface ModelPoint {
+  readonly index: LogIndex;
+  readonly revision: Revision;
+  readonly compactedRevision: Revision;
+  readonly users: Users;
+  readonly limits: readonly Limit[];
+}
+
+const ORIGIN: ModelPoint = {
+  index: 0,
+  revision: 1,
+  compactedRevision: 0,
+  users: { isEnabled: false, epoch: 0, users: new Map(), passwords: new Map(), roles: new Map() },
+  limits: [],
+};
+
+export interface ModelEntry extends ModelPoint {
+  readonly command: Command;
   readonly outcome: ModelOutcome;
 }
 
@@ -41,12 +59,13 @@ export class StoreModel implements ModelState {
   /** The members that have the alarm NOSPACE. */
   readonly alarms = new Set<string>();
   /** After each change of users and roles. */
-  readonly userStates: Users[] = [{ isEnabled: false, users: new Map(), roles: new Map() }];
+  readonly userStates: Users[] = [ORIGIN.users];
   /** The commands so far, without repetitions. */
   readonly entries: ModelEntry[] = [];
   readonly #timesPut = new Map<ByteString, number>();
   #compactedRevision: Revision = 0;
   #clusterVersion: number;
+  #limits: readonly Limit[] = [];
 
   constructor(clusterVersion: number = 1) {
     this.#clusterVersion = clusterVersion;
@@ -64,6 +83,16 @@ export class StoreModel implements ModelState {
     return this.#clusterVersion;
   }
 
+  get present(): ModelPoint {
+    return this.entries.at(-1) ?? ORIGIN;
+  }
+
+  /** Returns the point after the entry `index`, and all later points. */
+  pointsFrom(index: LogIndex): readonly [ModelPoint, ...ModelEntry[]] {
+    const at = this.entries.findLastIndex((entry) => entry.index <= index);
+    return [this.entries[at] ?? ORIGIN, ...this.entries.slice(at + 1)];
+  }
+
   /** Returns how many keys were changed to this value. */
   timesPut(value: ByteString): number {
     return this.#timesPut.get(value) ?? 0;
@@ -73,9 +102,11 @@ export class StoreModel implements ModelState {
   apply(index: LogIndex, command: Command): ModelOutcome {
     const outcome =
       this.alarms.size > 0 && addsData(command) ? "mvcc: database space exceeded" : this.#run(index, command);
-    this.entries.push({ command, outcome });
+    if (typeof outcome !== "string") this.history.add(outcome.changes);
+    const { revision, compactedRevision } = this;
+    const users = this.userStates.at(-1) as Users;
+    this.entries.push({ command, outcome, index, revision, compactedRevision, users, limits: this.#limits });
     if (typeof outcome === "string") return outcome;
-    this.history.add(outcome.changes);
     const operation = command.kind === "operation" ? command.operation : null;
     const keepsValue = operation?.kind === "put" && operation.value === null;
     for (const { value } of keepsValue ? [] : outcome.changes)
@@ -124,6 +155,8 @@ export class StoreModel implements ModelState {
         if (change.kind === "version") this.#clusterVersion = Math.max(this.#clusterVersion, change.version);
         if (change.kind === "alarm" && change.alarm.type === NOSPACE)
           this.alarms[change.isActive ? "add" : "delete"](change.alarm.member);
+        if (change.kind === "limit") this.#limits = [...without(this.#limits, change.limit), change.limit];
+        if (change.kind === "noLimit") this.#limits = without(this.#limits, change.subject);
         break;
       }
       default:
@@ -149,6 +182,10 @@ export class StoreModel implements ModelState {
 
 export function plainPut({ key, value }: Write): Operation {
   return { kind: "put", key, value, lease: 0n, wantsFormer: false };
+}
+
+function without(limits: readonly Limit[], { scope, name }: LimitSubject): readonly Limit[] {
+  return limits.filter((limit) => limit.scope !== scope || limit.name !== name);
 }
 
 function addsData(command: Command): boolean {

@@ -1,13 +1,18 @@
 /** Users and roles by the rules of etcd. */
 import { unreachable } from "../../base/assert.ts";
 import type { AuthChange } from "../../engine/kv/auth/auth-change.ts";
+import type { Permission } from "../../engine/kv/auth/permission.ts";
 
 export interface Users {
   isEnabled: boolean;
+  /** How often authentication was enabled. Each time invalidates all tokens. */
+  epoch: number;
   /** The roles of each user. */
   readonly users: Map<string, Set<string>>;
-  /** For each role, its access to the prefixes of keys. */
-  readonly roles: Map<string, Map<string, string>>;
+  /** By user. Clients never set the same password twice. */
+  readonly passwords: Map<string, string | null>;
+  /** The permissions of each role, by their ranges. */
+  readonly roles: Map<string, Map<string, Permission>>;
 }
 
 export const USER_NOT_FOUND = "user name not found";
@@ -16,7 +21,7 @@ const ROOT_NEEDED = "invalid auth management";
 
 /** Makes a change. Returns the text of etcd's error, or null. */
 export function changeUsers(state: Users, change: AuthChange): string | null {
-  const { isEnabled, users, roles } = state;
+  const { isEnabled, users, passwords, roles } = state;
   const held = "user" in change ? users.get(change.user) : users.get("root");
   const permissions = "role" in change ? roles.get(change.role) : undefined;
   const concernsRoot =
@@ -25,6 +30,7 @@ export function changeUsers(state: Users, change: AuthChange): string | null {
     case "enable":
       if (held === undefined) return "root user does not exist";
       if (!held.has("root")) return "root user does not have root role";
+      if (!isEnabled) state.epoch += 1;
       state.isEnabled = true;
       return null;
     case "disable":
@@ -33,11 +39,14 @@ export function changeUsers(state: Users, change: AuthChange): string | null {
     case "addUser":
       if (held !== undefined) return "user name already exists";
       users.set(change.user, new Set());
+      passwords.set(change.user, change.passwordHash);
       return null;
     case "setPassword":
+      passwords.set(change.user, change.passwordHash);
       return held === undefined ? USER_NOT_FOUND : null;
     case "deleteUser":
       if (isEnabled && concernsRoot) return ROOT_NEEDED;
+      passwords.delete(change.user);
       return users.delete(change.user) ? null : USER_NOT_FOUND;
     case "grantRole":
       if (held === undefined) return USER_NOT_FOUND;
@@ -58,11 +67,13 @@ export function changeUsers(state: Users, change: AuthChange): string | null {
       for (const ofUser of users.values()) ofUser.delete(change.role);
       return null;
     case "grantPermission":
-      permissions?.set(change.range.start, change.access);
+      permissions?.set(`${change.range.start} ${change.range.end}`, change);
       return permissions === undefined ? ROLE_NOT_FOUND : null;
     case "revokePermission":
       if (permissions === undefined) return ROLE_NOT_FOUND;
-      return permissions.delete(change.range.start) ? null : "permission is not granted to the role";
+      return permissions.delete(`${change.range.start} ${change.range.end}`)
+        ? null
+        : "permission is not granted to the role";
     default:
       return unreachable(change);
   }

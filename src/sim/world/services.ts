@@ -1,19 +1,19 @@
-/** The services of a real server for the clients of etcd, with simulated time and without logins. */
-import type { AuthContext } from "../../api/etcd/auth/auth-service.ts";
+/** The services of a real server for the clients of etcd, with simulated time. */
 import { DEFAULT_REQUEST_LIMITS } from "../../api/etcd/request-limits.ts";
 import { EtcdServices } from "../../api/etcd/services.ts";
 import { demands } from "../../api/limits/call-demand.ts";
 import { RateGate } from "../../api/limits/rate-gate.ts";
 import { Rates } from "../../api/limits/rates.ts";
 import { Members } from "../../api/members.ts";
-import { Guard, NO_USERS } from "../../auth/guard.ts";
+import { Guard } from "../../auth/guard.ts";
 import { NO_TRUST } from "../../auth/identity.ts";
-import { Rights } from "../../auth/rights.ts";
+import { Passwords, type PasswordHasher } from "../../auth/passwords.ts";
+import { authorityOf, Rights } from "../../auth/rights.ts";
+import { Tokens } from "../../auth/tokens.ts";
 import { defaultConfig } from "../../base/config/config.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import type { Random } from "../../base/random.ts";
 import { Addresses } from "../../client/addresses.ts";
-import { KvStateMachine } from "../../engine/kv/state-machine.ts";
 import type { Clock, Timer } from "../../engine/node/clock.ts";
 import type { Method } from "../../net/grpc/server/server-call.ts";
 import { TurnQueue, type TurnClock } from "../../net/grpc/server/turn-queue.ts";
@@ -23,6 +23,7 @@ import { observeWrites } from "../checks/waiting-writes.ts";
 import type { Environment } from "../environment.ts";
 import { LINK_TIMEOUT_MS } from "./leader-link.ts";
 import type { SimProcess } from "./process.ts";
+import { TOKEN_LIFETIME_MS } from "../model/rights.ts";
 
 /** Mostly so little that a watch which is behind sends several messages, and that a revision has several fragments. */
 const SLICE_BYTES = [100, 100, 3000] as const;
@@ -35,16 +36,10 @@ const MAX_TASK_MS = 10;
 /** Most connections of watchers last longer. */
 const PROGRESS_MS = 100;
 
-/** What the administrators do to users and roles holds up the routing, but locks no client out. */
-const NOBODY = { auth: new KvStateMachine().auth };
-const GUARD = new Guard({ isEncrypted: false, trust: NO_TRUST, authority: () => NO_USERS });
-
-/** Nobody logs in, and bcrypt would take real time. */
-const NO_LOGINS = {
-  passwords: { hash: (password: string) => Promise.resolve(password) } as AuthContext["passwords"],
-  tokens: {} as AuthContext["tokens"],
-  usersSaved: () => Promise.resolve(),
-  checkPeers: () => Promise.resolve(),
+/** A password is its own hash, because bcrypt would take real time. */
+const PLAIN_HASHER: PasswordHasher = {
+  hash: (password) => Promise.resolve(password.toString("latin1")),
+  verify: (password, hash) => Promise.resolve(password.toString("latin1") === hash),
 };
 
 const ADDRESSES = new Addresses(defaultConfig(), []);
@@ -102,11 +97,17 @@ export function startServices(
   clock.busyUs = () => (machine.isApplying ? random.int(0, settings.stepUs) : 0);
   observeWrites(routing.writes, { id, clock, linkTimeoutMs: LINK_TIMEOUT_MS, fail });
   const busyClock = new BusyClock(clock, random);
-  const rights = new Rights(GUARD, node, machine, NOBODY);
+  const tokens = new Tokens(machine, () => clock.nowMs(), TOKEN_LIFETIME_MS);
+  const authority = authorityOf(machine, (token) => tokens.userOf(token));
+  const guard = new Guard({ isEncrypted: false, trust: NO_TRUST, authority: () => authority });
+  const rights = new Rights(guard, node, machine, machine);
   const queue = new TurnQueue(settings.rangeClients > 0 ? busyClock : clock);
   const etcd = new EtcdServices({
     ...engine,
-    ...NO_LOGINS,
+    tokens,
+    passwords: new Passwords(clock, "simulated", undefined, PLAIN_HASHER),
+    usersSaved: () => Promise.resolve(),
+    checkPeers: () => Promise.resolve(),
     clock,
     log: createLogger("server", String(id)),
     members: new Members(node, machine, ADDRESSES, {}, { clusterId: "simulated" }),
@@ -120,7 +121,7 @@ export function startServices(
     maxLearners: Infinity,
     newSecret: () => `${random.int(0, 2 ** 30)}`,
   });
-  if (settings.leaseholders + settings.contenders > 0) etcd.start();
+  if (settings.leaseholders + settings.contenders + settings.tenants > 0) etcd.start();
   // No reports about rates travel between the members, so each allows the whole rate.
   const rates = new Rates({ id, clock, tally: etcd.limitTally, tell: () => {} });
   const follow = (): void => rates.follow(machine.clusterInfo.limits);

@@ -79,6 +79,7 @@ test("the minimised run keeps only the settings that the violation needs", async
     leaseholders: 0,
     historians: 0,
     administrators: 0,
+    tenants: 0,
     rangeClients: 0,
     contenders: 0,
     retention: null,

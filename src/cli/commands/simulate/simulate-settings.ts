@@ -68,6 +68,7 @@ const SETTINGS = z.strictObject({
   historians: z.int().min(0).max(100),
   administrators: z.int().min(0).max(100),
   rangeClients: z.int().min(0).max(100),
+  tenants: z.int().min(0).max(100),
   contenders: z.int().min(0).max(100),
   frontends: positive(100),
   frontendRestart: probability,

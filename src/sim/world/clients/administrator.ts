@@ -24,7 +24,7 @@ export async function administrate(client: DirectClient): Promise<void> {
   while (await client.sleep(random.int(1, MAX_PAUSE_US))) {
     const [user, role] = [random.pick(["root", "root", "ann"]), random.pick(["root", "reader"])];
     const range = keysWithPrefix(random.pick(["a", "b"]));
-    const secret = `${random.int(1, 1000)}`;
+    const secret = `${random.int(1, 2 ** 30)}`;
     const change = random.pick<AuthChange>([
       { kind: "addUser", user, passwordHash: secret },
       { kind: "setPassword", user, passwordHash: random.chance(0.5) ? secret : null },
@@ -56,7 +56,7 @@ interface UsersRead {
 
 const names = (response: Fields): readonly string[] => response.allBytes(2);
 
-async function readUsers(client: DirectClient, user: string): Promise<void> {
+export async function readUsers(client: DirectClient, user: string): Promise<void> {
   const { random, checks } = client.cluster;
   const { method, name, found, expected } = random.pick<UsersRead>([
     {
@@ -78,7 +78,11 @@ async function readUsers(client: DirectClient, user: string): Promise<void> {
       name: "reader",
       found: (role) =>
         role.messages(2).map((permission) => [permission.bytes(2), ACCESS[permission.integer(1)]]),
-      expected: ({ roles }) => roles.get("reader") ?? [ROLE_NOT_FOUND],
+      expected: ({ roles }) =>
+        roles
+          .get("reader")
+          ?.values()
+          .map(({ range, access }) => [range.start, access]) ?? [ROLE_NOT_FOUND],
     },
   ]);
   const { userStates } = checks.stateMachine.model;

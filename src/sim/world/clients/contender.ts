@@ -112,7 +112,7 @@ function checkTurn(client: DirectClient, response: Fields, key: string, lease: L
   return key;
 }
 
-async function askForLeader(client: DirectClient): Promise<void> {
+export async function askForLeader(client: DirectClient): Promise<void> {
   const model = modelOf(client);
   const first = model.revision;
   const answer = await client.call(request(`${ELECTION}/Leader`, [1, NAME]), {});

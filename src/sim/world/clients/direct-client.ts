@@ -1,6 +1,6 @@
 import { GrpcError } from "../../../net/grpc/status.ts";
 import type { SimCluster } from "../cluster.ts";
-import { callOnce } from "./etcd-call.ts";
+import { callOnce, type Caller } from "./etcd-call.ts";
 import type { EtcdRequest, Fields } from "./etcd-messages.ts";
 import type { SimServer } from "../server.ts";
 
@@ -43,11 +43,15 @@ export class DirectClient {
   }
 
   /** Calls any server. Resolves to null if the client got no answer. `detail` is for the trace. */
-  async call(request: EtcdRequest, detail: object): Promise<Fields | GrpcError | null> {
-    const server = this.pickServer();
+  async call(
+    request: EtcdRequest,
+    detail: object,
+    server: SimServer = this.pickServer(),
+    caller?: Caller,
+  ): Promise<Fields | GrpcError | null> {
     this.#calls += 1;
     const answer = await new Promise<Fields | GrpcError | null>((resolve) => {
-      callOnce(this.cluster, server, request, { timeoutUs: this.#timeoutUs }, resolve);
+      callOnce(this.cluster, server, request, { timeoutUs: this.#timeoutUs, caller }, resolve);
     });
     this.#calls -= 1;
     const outcome = answer instanceof GrpcError ? answer.message : answer === null ? "no answer" : "done";

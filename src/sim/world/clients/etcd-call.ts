@@ -24,7 +24,23 @@ const MAX_PIECE_US = 50_000;
 
 const REFUSED_CONNECTION = new GrpcError(STATUS.unavailable, "connection refused");
 
+/** The extended key usage "server authentication" gives a client all rights, so that no change of users locks it out. */
+const SERVER_CERTIFICATE = { keyUsage: ["1.3.6.1.5.5.7.3.1"], toLegacyObject: () => ({ subject: {} }) };
+
+/** The responses of these methods have no header with a revision. */
+const WITHOUT_REVISION = /^\/raft\.|Cluster\/|Defragment/;
+
+/** A client without a certificate. */
+export interface Caller {
+  readonly address: string;
+  readonly token: string | null;
+  /** Called when the request reaches a server that has applied the log up to `appliedIndex`. */
+  arrived(appliedIndex: number): void;
+}
+
 export interface CallOptions {
+  /** Absent: the client has a certificate for servers. */
+  readonly caller?: Caller | undefined;
   /** Whether the client sends nothing after its request. */
   readonly isUnary: boolean;
   readonly timeoutUs?: number;
@@ -83,7 +99,7 @@ export function callOnce(
   cluster: SimCluster,
   server: SimServer,
   request: EtcdRequest,
-  { timeoutUs, routed = null }: { readonly timeoutUs: number; readonly routed?: RoutedCall | null },
+  options: Pick<CallOptions, "routed" | "caller"> & { readonly timeoutUs: number },
   settle: (answer: Fields | GrpcError | null) => void,
 ): void {
   let isSettled = false;
@@ -92,8 +108,8 @@ export function callOnce(
     isSettled = true;
   };
   const onSent = (response: Fields) => (): void => once(response);
-  void new EtcdCall(cluster, server, request, { isUnary: true, timeoutUs, routed, onSent, onError: once });
-  cluster.timeline.schedule(timeoutUs, () => once(null));
+  void new EtcdCall(cluster, server, request, { ...options, isUnary: true, onSent, onError: once });
+  cluster.timeline.schedule(options.timeoutUs, () => once(null));
 }
 
 /** Whether the error says that a write may have taken effect. After any other, it never does (C2, C7, C8). */
@@ -116,7 +132,9 @@ export function refusalOf({ status, message }: GrpcError): string | null {
 
 /** The server's end: what the services use of ServerCall. Memory is not limited here. */
 export class MemoryCall {
-  readonly connection = {};
+  readonly connection: object;
+  onAnswer: ServerCall["onAnswer"] = null;
+  onEnded: ServerCall["onEnded"] = null;
   isOver = false;
   /** The client reads nothing until then. */
   readsFromUs = 0;
@@ -125,6 +143,7 @@ export class MemoryCall {
   readonly #options: CallOptions;
   readonly #arrive: (action: () => void) => void;
   readonly #deadlineMs: number | null;
+  #path = "";
   #handler: CallHandler | null = null;
   /** The beginning of a message that is sent in parts. */
   #partial: Buffer = Buffer.alloc(0);
@@ -147,7 +166,8 @@ export class MemoryCall {
     this.#options = options;
     this.#arrive = arrive;
     this.#setbacksBefore = server.machine.setbacks;
-    const { timeoutUs } = options;
+    const { timeoutUs, caller } = options;
+    this.connection = caller ? { remoteAddress: caller.address } : { certificate: SERVER_CERTIFICATE };
     this.#deadlineMs =
       timeoutUs === undefined ? null : server.process.nowMs() + (DEADLINE_SHARE * timeoutUs) / 1000;
   }
@@ -158,7 +178,9 @@ export class MemoryCall {
   }
 
   begin({ method, body }: EtcdRequest): void {
-    const serve = defined(this.#server.services.methods.get(pathOf(method)), method);
+    this.#path = pathOf(method);
+    this.#options.caller?.arrived(this.#server.machine.appliedIndex);
+    const serve = defined(this.#server.services.methods.get(this.#path), method);
     if (method === "KV/RangeStream") this.#chunks = "";
     this.#handler = serve(this as unknown as ServerCall);
     this.#handler.message(body);
@@ -174,7 +196,7 @@ export class MemoryCall {
 
   cancel(): void {
     this.input((handler) => {
-      this.isOver = true;
+      this.end(STATUS.cancelled);
       this.#dropQueue();
       handler.cancelled();
     });
@@ -189,13 +211,17 @@ export class MemoryCall {
   }
 
   header(name: string): string | null {
-    const { routed = null } = this.#options;
+    const { routed = null, caller } = this.#options;
+    if (name === ":path") return this.#path;
+    if (name === "token") return caller?.token ?? null;
+    if (name === "raftkv-as") return caller ? null : "server";
     return name === ROUTED_CALL && routed !== null ? formatCallIds(routed) : null;
   }
 
   send(content: Content): void {
     if (this.isOver) return;
     const bytes = typeof content === "function" ? content() : content;
+    this.onAnswer?.(bytes.length);
     if (this.#queue.length === 0) this.#write(bytes);
     else this.#queue.push({ pieces: [Buffer.from(bytes)].values() });
   }
@@ -203,6 +229,7 @@ export class MemoryCall {
   sendLong({ byteLength, pieces, release }: LongMessage): void {
     if (this.isOver) return release?.();
     this.send(prefixOf(byteLength));
+    this.onAnswer?.(byteLength);
     if (this.#queue.push({ pieces: pieces[Symbol.iterator](), release }) === 1) this.#planPiece();
   }
 
@@ -212,7 +239,8 @@ export class MemoryCall {
     this.end();
   }
 
-  end(): void {
+  end(status: number = STATUS.ok): void {
+    if (!this.isOver) this.onEnded?.(status);
     this.isOver = true;
   }
 
@@ -221,13 +249,14 @@ export class MemoryCall {
     if (isBug) this.#cluster.fail(error);
     else if (!this.isOver) this.#post(() => this.#options.onError(error));
     if (!this.isOver) this.#dropQueue();
-    this.isOver = true;
+    this.end(error.status);
   }
 
   expire(): void {
     this.fail(new GrpcError(STATUS.deadlineExceeded, "the deadline has passed"));
   }
 
+  releaseClaim(): void {}
   beginWork(): void {}
   allowMore(): void {}
   keepArrival(): void {}
@@ -283,7 +312,7 @@ export class MemoryCall {
     if (this.#chunks !== null && response.messages(1).length === 0) return this.#post(() => {});
     // The service would take a violation for a bug of its own.
     try {
-      this.#checkHeader(response);
+      if (!WITHOUT_REVISION.test(this.#path)) this.#checkHeader(response);
       this.#post(this.#options.onSent(response, this));
     } catch (error) {
       this.#cluster.fail(error);

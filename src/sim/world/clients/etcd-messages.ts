@@ -4,15 +4,24 @@ import { encodeMessage, type Field } from "../../../base/protobuf/message-writer
 import { onlyKeyOf, type KeyRange } from "../../../engine/kv/key-range.ts";
 import type { LeaseId, Revision } from "../../../engine/kv/key-version.ts";
 import type { KeyValue } from "../../model/key-history.ts";
+import type { Operation } from "../../../engine/kv/txn/transaction.ts";
+import type { RpcCodec } from "../../../net/wire/rpc-codec.ts";
 
 export interface EtcdRequest {
   /** "Service/Method". */
   readonly method: string;
   readonly body: Buffer;
+  /** What a request of the service KV means. */
+  readonly operation?: Operation;
 }
 
 export function request(method: string, ...fields: readonly Field[]): EtcdRequest {
   return { method, body: encodeMessage(fields) };
+}
+
+/** Returns a request for a method of raft.proto. */
+export function nativeRequest<Query, Answer>(rpc: RpcCodec<Query, Answer>, query: Query): EtcdRequest {
+  return { method: rpc.path.slice(1), body: rpc.encodeRequest(query) };
 }
 
 /** Returns a field that is a message. */
@@ -50,6 +59,11 @@ export class Fields {
 
   constructor(message: Buffer | MessageCursor) {
     this.#cursor = message instanceof MessageCursor ? message : new MessageCursor(message);
+  }
+
+  get encoded(): Buffer {
+    const { bytes, at, end } = this.#cursor;
+    return bytes.subarray(at, end);
   }
 
   integer(field: number): number {

@@ -8,16 +8,20 @@ import { refusalOf } from "./etcd-call.ts";
 import { headerOf, request } from "./etcd-messages.ts";
 import { operate, write } from "./judged-calls.ts";
 import { RandomOperations } from "./random-operations.ts";
+import { readFeed } from "./feed-reader.ts";
+import { readPast } from "./history-calls.ts";
 
 const MAX_PAUSE_US = 200_000;
 const COMPACTIONS = 0.1;
 const HASHES = 0.1;
 
-/** Reads keys at old revisions, and compacts or asks for their hash now and then. */
+/** Reads keys at old revisions, their history and the log feed, and compacts or asks for their hash now and then. */
 export async function readHistory(client: DirectClient): Promise<void> {
   const { random } = client.cluster;
   const operations = new RandomOperations(client.cluster);
   while (await client.sleep(random.int(1, MAX_PAUSE_US))) {
+    readFeed(client);
+    readPast(client).catch(client.cluster.fail);
     const revision = operations.revision();
     if (random.chance(COMPACTIONS)) await write(client, { kind: "compact", revision });
     else if (random.chance(HASHES)) await hash(client, random.pick([0, revision]));

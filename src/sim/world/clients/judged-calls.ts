@@ -7,6 +7,7 @@ import {
   changesKeyTwice,
   describeResponse,
   evaluate,
+  isSerializable,
   leavesOf,
   type ModelOutcome,
 } from "../../model/evaluation.ts";
@@ -32,10 +33,9 @@ export async function operate(client: DirectClient, operation: Operation): Promi
 /** Sends a request that means `operation`, which changes nothing. */
 export async function read(client: DirectClient, operation: Operation, request: EtcdRequest): Promise<void> {
   const { model } = client.cluster.checks.stateMachine;
-  const direct =
-    operation.kind === "transaction" ? [...operation.success, ...operation.failure] : [operation];
-  const mayBeStale = direct.every((each) => each.kind === "range" && each.serializable);
-  const [first, compactedBefore] = mayBeStale ? [1, 0] : [model.revision, model.compactedRevision];
+  const [first, compactedBefore] = isSerializable(operation)
+    ? [1, 0]
+    : [model.revision, model.compactedRevision];
   const answer = await client.call(request, operation);
   judge(operation, operation.kind, answer, function* () {
     const { history, leases, compactedRevision } = model;

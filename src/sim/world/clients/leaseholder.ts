@@ -86,7 +86,7 @@ async function use(client: DirectClient, lease: LeaseId): Promise<void> {
   for (let left = random.int(0, MAX_RENEWALS); left > 0; left -= 1) {
     // Some renewals come too late.
     if (!(await client.sleep(random.int(1, SHORT_SECONDS * random.pick([200_000, 1_200_000]))))) return;
-    await (random.chance(0.7) ? timeToLive(client, lease) : list(client));
+    await (random.chance(0.7) ? timeToLive(client, lease) : listLeases(client));
     if (random.chance(0.7) && (await renew(client, lease)) === 0) return;
   }
 }
@@ -114,7 +114,7 @@ export async function timeToLive(client: DirectClient, lease: LeaseId): Promise<
   return seconds;
 }
 
-async function list(client: DirectClient): Promise<void> {
+export async function listLeases(client: DirectClient): Promise<void> {
   const answer = await client.call(request("Lease/LeaseLeases"), {});
   if (!(answer instanceof Fields)) return;
   const leases = answer.messages(2).map((lease) => lease.bigInteger(1));

@@ -22,7 +22,7 @@ export const RELATIONS = ["equal", "greater", "less", "notEqual"] as const;
 export const COMPARE_TARGETS = ["version", "createRevision", "modRevision", "value", "lease"] as const;
 
 export function operationRequest(operation: Operation): EtcdRequest {
-  return { method: METHODS[operation.kind], body: encodeMessage(fieldsOf(operation)) };
+  return { method: METHODS[operation.kind], body: encodeMessage(fieldsOf(operation)), operation };
 }
 
 function fieldsOf(operation: Operation): readonly Field[] {

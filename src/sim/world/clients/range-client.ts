@@ -30,7 +30,7 @@ export async function changeRanges(client: DirectClient): Promise<void> {
   }
 }
 
-function writeSome(client: DirectClient, operations: RandomOperations): Promise<void> {
+export function writeSome(client: DirectClient, operations: RandomOperations): Promise<void> {
   const draw = client.cluster.random.pick([
     () => operations.fill(0.4),
     () => operations.put(),

@@ -1,0 +1,91 @@
+/** What the services History and Sizes answer, computed from the list of all changes. */
+import type { Change, ChangesQuery, PastVersion, Stamp } from "../../engine/kv/history/history-types.ts";
+import type { Revision } from "../../engine/kv/key-version.ts";
+import type { Child, Size, SizesQuery } from "../../engine/kv/sizes/size-types.ts";
+import { contains, type KeyHistory, type KeyValue } from "./key-history.ts";
+import type { ModelPoint, StoreModel } from "./store-model.ts";
+
+type Readable = Pick<ModelPoint, "revision" | "compactedRevision">;
+
+/** Returns the changes of all pages. */
+export function changesFor(
+  history: KeyHistory,
+  query: ChangesQuery,
+  { revision, compactedRevision }: Readable,
+): readonly Omit<Change, "stamp">[] {
+  const { range, firstRevision = 0, lastRevision, withValues, withPrevious = false } = query;
+  const base =
+    range.end === `${range.start}\0` && firstRevision <= 1
+      ? history.at(range.start, compactedRevision)
+      : null;
+  const versionOf = ({ modRevision, createRevision, version, lease, value }: KeyValue): PastVersion => {
+    return {
+      revision: modRevision,
+      createRevision,
+      version,
+      lease,
+      value: withValues ? value : "",
+      valueLength: value.length,
+    };
+  };
+  const changes = history.changes
+    .filter(({ key, modRevision }) => contains(range, key) && modRevision <= (lastRevision || revision))
+    .filter((change) => change === base || change.modRevision >= Math.max(firstRevision, compactedRevision))
+    .map((change) => {
+      const { key, version, former, modRevision } = change;
+      const isKept = modRevision > compactedRevision;
+      return Object.assign(versionOf(change), {
+        key,
+        isDeletion: version === 0,
+        previous: withPrevious && isKept && former !== null ? versionOf(former) : null,
+        isPreviousCompacted: withPrevious && !isKept && former !== null,
+      });
+    });
+  return query.newestFirst ? changes.toReversed() : changes;
+}
+
+export function authorAt({ entries }: StoreModel, revision: Revision): Omit<Stamp, "timeMs"> {
+  const command = entries.find((entry) => entry.revision === revision)?.command;
+  const [address = "", user = ""] = command?.author?.split(" ") ?? [];
+  const lease = command?.kind === "revokeLease" ? command.lease : 0n;
+  return { address, user, lease, isExpiry: lease !== 0n && command?.routed === null };
+}
+
+/** Returns all children in the order of the answer, also those without a present key. */
+export function childrenFor(
+  history: KeyHistory,
+  query: SizesQuery,
+  { revision, compactedRevision }: Readable,
+  isVisible: (key: string) => boolean,
+): readonly Omit<Child, "stem" | "isPrefix">[] {
+  const { prefix, separator, containing, range } = query;
+  const kept = history.changes
+    .filter(
+      ({ key }) =>
+        key.startsWith(prefix) && key.includes(containing) && contains(range, key) && isVisible(key),
+    )
+    .filter((change) =>
+      change.modRevision > compactedRevision
+        ? change.modRevision <= revision
+        : change === history.at(change.key, compactedRevision),
+    );
+  const groups = Map.groupBy(kept, ({ key }) => {
+    const at = key.indexOf(separator, prefix.length + 1);
+    return at < 0 ? key : key.slice(0, at + separator.length);
+  });
+  const sizeOf = (change: KeyValue): Size => {
+    const bytes = change.key.length + change.value.length;
+    return change === history.at(change.key, revision)
+      ? { keys: 1, bytes, historyBytes: 0 }
+      : { keys: 0, bytes: 0, historyBytes: bytes };
+  };
+  const score = ({ bytes, historyBytes }: Size): number => (query.byName ? 0 : bytes + historyBytes);
+  return Array.from(groups, ([name, changes]) => ({ name, size: sumOf(changes.map(sizeOf)) })).toSorted(
+    (a, b) => score(b.size) - score(a.size) || (a.name < b.name ? -1 : 1),
+  );
+}
+
+export function sumOf(sizes: readonly Size[]): Size {
+  const sum = (field: keyof Size): number => sizes.reduce((total, size) => total + size[field], 0);
+  return { keys: sum("keys"), bytes: sum("bytes"), historyBytes: sum("historyBytes") };
+}

@@ -1,0 +1,93 @@
+/** Which calls etcd refuses for a lack of rights. */
+import type { KeyRange } from "../../engine/kv/key-range.ts";
+import type { LeaseId } from "../../engine/kv/key-version.ts";
+import type { Operation } from "../../engine/kv/txn/transaction.ts";
+import { contains, overlap, type KeyHistory } from "./key-history.ts";
+import type { ModelPoint } from "./store-model.ts";
+import type { Users } from "./users.ts";
+
+/** Short enough that tokens expire during a run. */
+export const TOKEN_LIFETIME_MS = 3000;
+
+export type Verdict = "allowed" | "user name is empty" | "invalid auth token" | "permission denied";
+
+/** What a token was issued for. */
+export interface Login {
+  readonly user: string;
+  readonly password: string;
+  readonly epoch: number;
+}
+
+type Access = "read" | "write";
+
+/** A right that a call needs besides a login. Root has them all. */
+export type Right =
+  | { readonly kind: Access | "readPart"; readonly range: KeyRange }
+  /** Access to the keys of a lease. null: of all leases. */
+  | { readonly kind: "lease"; readonly access: Access; readonly lease: LeaseId | null }
+  | { readonly kind: "user" | "role"; readonly name: string };
+
+export function verdictAt(
+  { users, revision }: ModelPoint,
+  history: KeyHistory,
+  login: Login | null,
+  rights: readonly Right[],
+): Verdict {
+  if (!users.isEnabled) return "allowed";
+  if (login === null) return "user name is empty";
+  const { user, password, epoch } = login;
+  if (epoch !== users.epoch || password !== users.passwords.get(user)) return "invalid auth token";
+  const has = (right: Right): boolean => {
+    switch (right.kind) {
+      case "user":
+        return right.name === user;
+      case "role":
+        return users.users.get(user)?.has(right.name) === true;
+      case "readPart":
+        return permitted(users, user, "read").some((range) => overlap(range, right.range));
+      case "lease":
+        return history
+          .rangeAt({ start: "", end: null }, revision)
+          .filter(({ lease }) => lease !== 0n && lease === (right.lease ?? lease))
+          .every(({ key }) => has(toKey(right.access, key)));
+      default:
+        return covers(permitted(users, user, right.kind), right.range);
+    }
+  };
+  return isRoot(users, user) || rights.every(has) ? "allowed" : "permission denied";
+}
+
+export function isRoot({ users }: Users, user: string): boolean {
+  return users.get(user)?.has("root") === true;
+}
+
+export function permitted({ users, roles }: Users, user: string, wanted: Access): readonly KeyRange[] {
+  return [...(users.get(user) ?? [])]
+    .flatMap((role) => Array.from(roles.get(role)?.values() ?? []))
+    .filter(({ access }) => access === wanted || access === "readWrite")
+    .map(({ range }) => range);
+}
+
+/** Returns whether `ranges` leave no gap in `wanted`. A gap begins at the start of `wanted`, or where a range ends. */
+export function covers(ranges: readonly KeyRange[], wanted: KeyRange): boolean {
+  const ends = ranges.flatMap(({ end }) => (end !== null && contains(wanted, end) ? [end] : []));
+  return [wanted.start, ...ends].every((key) => ranges.some((range) => contains(range, key)));
+}
+
+export function toKey(kind: Access, key: string): Right {
+  return { kind, range: { start: key, end: `${key}\0` } };
+}
+
+/** Returns the rights for both branches, whichever runs. */
+export function rightsFor(operation: Operation): readonly Right[] {
+  if (operation.kind === "range") return [{ kind: "read", range: operation.range }];
+  if (operation.kind === "transaction") {
+    const compared = operation.compare.map(({ range }): Right => ({ kind: "read", range }));
+    return [...compared, ...[...operation.success, ...operation.failure].flatMap(rightsFor)];
+  }
+  const kinds: readonly Access[] = operation.wantsFormer ? ["read", "write"] : ["write"];
+  if (operation.kind === "delete") return kinds.map((kind) => ({ kind, range: operation.range }));
+  const { key, lease } = operation;
+  const rights = kinds.map((kind) => toKey(kind, key));
+  return lease ? [...rights, { kind: "lease", access: "write", lease }] : rights;
+}

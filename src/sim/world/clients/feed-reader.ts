@@ -1,0 +1,32 @@
+import { RaftKvError } from "../../../base/errors.ts";
+import { isSameEntry } from "../../checks/raft/log-matching.ts";
+import { check } from "../../checks/violation.ts";
+import type { DirectClient } from "./direct-client.ts";
+
+/** Reads a member's log feed, as the agent of a backup does. It must return committed entries without a gap, and their revision (K1). */
+export function readFeed(client: DirectClient): void {
+  const { random, checks, fail } = client.cluster;
+  const { id, state } = client.pickServer();
+  if (state.kind !== "running") return;
+  const { node } = state;
+  const read = async (): Promise<void> => {
+    const from = Math.max(1, node.appliedIndex + 1 - random.skewed(0, 100));
+    const batch = await node.feed.read(from);
+    if (batch === null) return;
+    const { entries, mark } = batch;
+    const areCommitted = entries.every((entry, n) => {
+      const known = checks.committed.entryAt(from + n);
+      return known?.index === entry.index && known.term === entry.term && isSameEntry(known, entry);
+    });
+    const { model, stamps } = checks.stateMachine;
+    const [{ revision }] = model.pointsFrom(from + entries.length - 1);
+    const isMarked = mark === null || (mark.revision === revision && mark.timeMs >= stamps.timeOf(revision));
+    check("Log feed", areCommitted && isMarked, () => {
+      return `server ${id} feeds ${entries.length} entries from ${from} with the mark ${JSON.stringify(mark)}, which the log does not have`;
+    });
+  };
+  state.process.input(
+    0,
+    () => void read().catch((error: unknown) => error instanceof RaftKvError || fail(error)),
+  );
+}

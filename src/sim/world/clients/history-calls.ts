@@ -1,0 +1,195 @@
+/** Calls of the services History and Sizes. Each answer must have exactly what the model shows to its user (H1 to H4). */
+import type { Change, ChangesPage } from "../../../engine/kv/history/history-types.ts";
+import { intersection, isEmptyRange, keysWithPrefix, type KeyRange } from "../../../engine/kv/key-range.ts";
+import { GrpcError } from "../../../net/grpc/status.ts";
+import { CHANGES, MOMENT } from "../../../net/wire/history-codec.ts";
+import type { RpcCodec } from "../../../net/wire/rpc-codec.ts";
+import { CHILDREN } from "../../../net/wire/sizes-codec.ts";
+import { check } from "../../checks/violation.ts";
+import { contains } from "../../model/key-history.ts";
+import { authorAt, changesFor, childrenFor, sumOf } from "../../model/past.ts";
+import { covers, isRoot, permitted } from "../../model/rights.ts";
+import type { Users } from "../../model/users.ts";
+import type { DirectClient } from "./direct-client.ts";
+import { refusalOf } from "./etcd-call.ts";
+import { nativeRequest } from "./etcd-messages.ts";
+import { RandomOperations } from "./random-operations.ts";
+
+const MAX_PAGES = 5;
+
+/** Returns the name under which the client calls now. */
+type UserOf = () => string;
+
+export async function readPast(client: DirectClient, userOf: UserOf = () => "root"): Promise<void> {
+  const range = new RandomOperations(client.cluster).anyRange();
+  if (isEmptyRange(range) || client.cluster.random.chance(0.15)) await readMoment(client);
+  else if (client.cluster.random.chance(0.35)) await readSizes(client, userOf(), range);
+  else await readChanges(client, userOf, range);
+}
+
+/** Resolves to null if there is no response. Only `mayRefuse` justifies a refusal. */
+async function ask<Query extends object, Answer>(
+  client: DirectClient,
+  rpc: RpcCodec<Query, Answer>,
+  query: Query,
+  mayRefuse: (error: string) => boolean = () => false,
+): Promise<Answer | null> {
+  const answer = await client.call(nativeRequest(rpc, query), query);
+  if (!(answer instanceof GrpcError)) return answer && rpc.decodeAnswer(answer.encoded);
+  check("History", refusalOf(answer) === null || mayRefuse(answer.message), () =>
+    describe(query, answer.message),
+  );
+  return null;
+}
+
+interface Sight {
+  readonly isFull: boolean;
+  readonly isPartial: boolean;
+  readonly isVisible: (key: string) => boolean;
+}
+
+function sightOf(users: Users, user: string, range: KeyRange): Sight {
+  const isFull = !users.isEnabled || isRoot(users, user);
+  const ranges = isFull ? [range] : permitted(users, user, "read");
+  return {
+    isFull,
+    isPartial: !covers(ranges, range),
+    isVisible: (key) => ranges.some((each) => contains(each, key)),
+  };
+}
+
+async function readChanges(client: DirectClient, userOf: UserOf, range: KeyRange): Promise<void> {
+  const { random, checks } = client.cluster;
+  const { model, stamps } = checks.stateMachine;
+  const bound = (): number => (random.chance(0.5) ? 0 : new RandomOperations(client.cluster).revision());
+  const query = {
+    range,
+    firstRevision: bound(),
+    lastRevision: bound(),
+    newestFirst: random.chance(0.5),
+    withValues: random.chance(0.5),
+    withPrevious: random.chance(0.5),
+    limit: random.pick([0, 1, 2, 7]),
+  };
+  const [before, user] = [model.present, userOf()];
+  const found: Change[] = [];
+  let [first, cursor]: [ChangesPage | null, string] = [null, ""];
+  const hasChanged = (): boolean =>
+    model.present.users !== before.users || model.compactedRevision !== before.compactedRevision;
+  const mayRefuse = (error: string): boolean =>
+    error.includes("future")
+      ? Math.max(query.firstRevision - 1, query.lastRevision) > before.revision
+      : error.includes("compacted") &&
+        (hasChanged() || (query.firstRevision || query.lastRevision || Infinity) < before.compactedRevision);
+  for (let pages = 0; pages < MAX_PAGES && userOf() === user; pages++) {
+    const page: ChangesPage | null = await ask(client, CHANGES, { ...query, cursor }, mayRefuse);
+    // After a compaction or a change of rights, the pages are no parts of one list.
+    if (page === null || (pages > 0 && hasChanged())) return;
+    first ??= page;
+    found.push(...page.changes);
+    const all = changesFor(model.history, query, first);
+    const isRightFor = (users: Users): boolean => {
+      const { isFull, isPartial, isVisible } = sightOf(users, user, range);
+      const expected = all.filter(({ key }) => isVisible(key));
+      return (
+        page.isPartial === isPartial &&
+        (page.cursor !== "" || found.length === expected.length) &&
+        found.every(({ stamp, ...change }, at) => {
+          const timeMs = stamps.timeOf(change.revision);
+          const logged = { ...authorAt(model, change.revision), timeMs, ...(isFull ? {} : { address: "" }) };
+          return (
+            isSame(change, expected[at]) &&
+            (stamp === null ? timeMs === 0 || stamps.mayBeLost : isSame(stamp, logged))
+          );
+        })
+      );
+    };
+    const isReadable =
+      first.revision >= Math.max(before.revision, query.lastRevision) &&
+      (query.firstRevision || Infinity) >= first.compactedRevision;
+    const isRight =
+      page.changes.length <= (query.limit || Infinity) &&
+      model.pointsFrom(before.index).some(({ users }) => isRightFor(users));
+    check("History", isReadable && isRight, () => describe({ ...query, user, cursor }, page));
+    cursor = page.cursor;
+    if (cursor === "" || !(await client.sleep(1))) return;
+  }
+}
+
+/** Asks for the time of a revision, or for the last revision up to a time. */
+async function readMoment(client: DirectClient): Promise<void> {
+  const { random, checks } = client.cluster;
+  const { model, stamps } = checks.stateMachine;
+  const [revision, { index }] = [new RandomOperations(client.cluster).revision(), model.present];
+  const timeMs = stamps.timeOf(revision) - random.int(0, 1);
+  const query =
+    stamps.timeOf(revision - 1) > 0 && timeMs > 0 && random.chance(0.7) ? { timeMs } : { revision };
+  const found = await ask(client, MOMENT, query);
+  if (found === null || stamps.mayBeLost) return;
+  const isRight = model.pointsFrom(index).some((point) => {
+    let at = query.revision ?? point.revision;
+    if ("timeMs" in query) while (stamps.timeOf(at) > timeMs) at -= 1;
+    if (at > point.revision) return found.outcome === "future" && found.revision === point.revision;
+    if (at < point.compactedRevision)
+      return found.outcome === "compacted" && found.revision === point.compactedRevision;
+    if ("timeMs" in query && stamps.timeOf(at) === 0)
+      return found.outcome === "unknown" && found.revision === at + 1;
+    return found.outcome === "found" && found.revision === at;
+  });
+  check("History", isRight && found.timeMs === stamps.timeOf(found.revision), () => describe(query, found));
+}
+
+async function readSizes(client: DirectClient, user: string, range: KeyRange): Promise<void> {
+  const { random, checks } = client.cluster;
+  const { model } = checks.stateMachine;
+  const query = {
+    range,
+    prefix: random.pick(["", "r", "r/"]),
+    containing: random.pick(["", "", "b"]),
+    separator: random.pick(["/", "a"]),
+    limit: random.pick([1, 2, 100]),
+    byName: random.chance(0.3),
+    withoutDeleted: random.chance(0.3),
+  };
+  const [within, { index }] = [intersection(keysWithPrefix(query.prefix), range), model.present];
+  const found = isEmptyRange(within) ? null : await ask(client, CHILDREN, query);
+  if (found === null) return;
+  const children = found.children.map(({ name, size }) => ({ name, size }));
+  const isRight = model.pointsFrom(index).some((point) => {
+    if (point.revision !== found.revision) return false;
+    const { isPartial, isVisible } = sightOf(point.users, user, within);
+    const all = childrenFor(model.history, query, point, isVisible);
+    const listed = all.filter(({ size }) => size.keys > 0 || !query.withoutDeleted);
+    // Long names can shorten the list, but not empty it.
+    const others = listed.splice(Math.max(1, Math.min(query.limit, children.length)));
+    return isSame(
+      { ...found, children },
+      {
+        revision: point.revision,
+        total: sumOf(all.map(({ size }) => size)),
+        children: listed,
+        others: sumOf(others.map(({ size }) => size)),
+        otherChildren: others.length,
+        partial: isPartial,
+      },
+    );
+  });
+  check("Sizes", isRight, () => describe({ ...query, user }, found));
+}
+
+function describe(query: object, answer: unknown): string {
+  return `${JSON.stringify(query)}\nwrongly gets ${textOf(answer)}`;
+}
+
+function isSame(a: unknown, b: unknown): boolean {
+  return textOf(a) === textOf(b);
+}
+
+/** Returns JSON with the fields in the order of their names. */
+function textOf(value: unknown): string {
+  return JSON.stringify(value, (_, part: unknown) => {
+    if (typeof part === "bigint") return `${part}`;
+    if (typeof part !== "object" || part === null || Array.isArray(part)) return part;
+    return Object.fromEntries(Object.entries(part).toSorted(([a], [b]) => (a < b ? -1 : 1)));
+  });
+}

@@ -1,0 +1,132 @@
+/** Calls that set limits, list them, and run into their rates. */
+import { singleKey } from "../../../../engine/kv/key-range.ts";
+import { isQuota, MEASURES, type Limit } from "../../../../engine/kv/limits.ts";
+import { LIST_LIMITS, REMOVE_LIMIT, SET_LIMIT } from "../../../../net/wire/limit-codec.ts";
+import { check } from "../../../checks/violation.ts";
+import { rightsFor, verdictAt } from "../../../model/rights.ts";
+import { plainPut } from "../../../model/store-model.ts";
+import { range } from "../../cluster.ts";
+import type { DirectClient } from "../direct-client.ts";
+import { Fields, nativeRequest } from "../etcd-messages.ts";
+import { operationRequest } from "../operation-messages.ts";
+import { plainRange, RANGE_KEYS } from "../random-operations.ts";
+import { usageAt } from "./limit-check.ts";
+import type { Tenant } from "./tenant.ts";
+
+const BURST_CALLS = 6;
+const BURST_VALUE_BYTES = 50;
+/** An unused rate is saved up for so long. */
+const SAVED_SECONDS = 0.2;
+
+/** Sets or removes a limit. Quotas are near the present usage, so that the next writes reach them. */
+export async function changeLimit(client: DirectClient, user: string): Promise<void> {
+  const { random, checks } = client.cluster;
+  const { model } = checks.stateMachine;
+  const name = random.pick(["r/", "r/a", "r/b"]);
+  const keys = Math.max(0, usageAt(model, name, "keys", Infinity) + random.int(-1, 2));
+  const bytes = Math.max(0, usageAt(model, name, "bytes", Infinity) + random.int(-20, 100));
+  const calls = random.int(2, 8);
+  const rate = random.pick<Partial<Limit>>([
+    { writesPerSecond: calls },
+    { readsPerSecond: calls },
+    { writeBytesPerSecond: calls * BURST_VALUE_BYTES },
+    { readBytesPerSecond: calls * BURST_VALUE_BYTES },
+  ]);
+  const measures = random.pick<Partial<Limit>>([
+    { keys },
+    { bytes },
+    { keys, bytes },
+    rate,
+    { ...rate, scope: "user", name: user },
+  ]);
+  const limit: Limit = { scope: "prefix", name, isDryRun: random.chance(0.15), ...measures };
+  const [isRemoval, { index }] = [random.chance(0.2), model.present];
+  const answer = await client.call(nativeRequest(isRemoval ? REMOVE_LIMIT : SET_LIMIT, limit), limit);
+  const isDone = model
+    .pointsFrom(index)
+    .some(
+      ({ limits }) =>
+        textOf(limits.filter((each) => each.name === limit.name)) === textOf(isRemoval ? [] : [limit]),
+    );
+  check(
+    "Limits",
+    isDone || !(answer instanceof Fields),
+    () => `the change of ${textOf([limit])} has no effect`,
+  );
+}
+
+/** Asks one member for its limits and the usage of its quotas. A list of the whole cluster would need sockets. */
+export async function listLimits(client: DirectClient): Promise<void> {
+  const { model } = client.cluster.checks.stateMachine;
+  const server = client.pickServer();
+  const { node } = server;
+  const index = node?.appliedIndex ?? 0;
+  const answer = await client.call(nativeRequest(LIST_LIMITS, { local: true }), {}, server);
+  if (!(answer instanceof Fields) || server.node !== node) return;
+  const { limits } = LIST_LIMITS.decodeAnswer(answer.encoded);
+  const [points, found] = [model.pointsFrom(index), textOf(limits.map(({ limit }) => limit))];
+  check(
+    "Limits",
+    points.some((point) => textOf(point.limits) === found),
+    () => `a member lists ${found}`,
+  );
+  // The usage includes a part of an entry that is applied in steps.
+  if (
+    model.history.changes.some(
+      ({ modRevision }, at, all) =>
+        modRevision > points[0].revision && modRevision === all[at - 1]?.modRevision,
+    )
+  )
+    return;
+  for (const { limit, uses } of limits) {
+    for (const { measure, used } of uses) {
+      if (!isQuota(measure) || used === undefined) continue;
+      const isRight = points.some(({ revision }) => usageAt(model, limit.name, measure, revision) === used);
+      check("Limits", isRight, () => `server ${server.id} counts ${used} ${measure} under ${limit.name}`);
+    }
+  }
+}
+
+/** Sends puts or gets to one member at once. They race for the quotas, and must not pass faster than a rate allows (Q3). */
+export async function burst(tenant: Tenant): Promise<void> {
+  const { model, session } = tenant;
+  const { random, timeline, settings } = tenant.cluster;
+  const server = tenant.pickServer();
+  const { node } = server;
+  const [index, beganUs, isWrite] = [node?.appliedIndex ?? 0, timeline.nowUs, random.chance(0.6)];
+  const prefix = random.pick(["r/a", "r/b"]);
+  const keys = random.shuffle(RANGE_KEYS.filter((key) => key.startsWith(prefix)));
+  const operations = range(BURST_CALLS).map((n) => {
+    const [key = prefix, value] = [keys[n], `${random.int(0, 2 ** 30)}b${beganUs}`.padEnd(BURST_VALUE_BYTES)];
+    return isWrite ? plainPut({ key, value }) : plainRange(singleKey(key));
+  });
+  const answers = await Promise.all(
+    operations.map((each) => tenant.call(operationRequest(each), each, server)),
+  );
+  const passed = operations.filter((_, n) => answers[n] instanceof Fields);
+  const points = model.pointsFrom(index);
+  // A call takes nothing from a rate if its member expects to refuse it. A clock that jumps back can revive its token.
+  const isCharged = points.every(
+    (point) => verdictAt(point, model.history, session, passed.flatMap(rightsFor)) === "allowed",
+  );
+  if (server.node !== node || !isCharged || settings.clockDrift > 0) return;
+  const seconds = (timeline.nowUs - beganUs) / 1e6;
+  const user = points.every(({ users }) => users.isEnabled) ? session?.user : null;
+  for (const limit of points[0].limits.filter(
+    (each) => !each.isDryRun && model.present.limits.includes(each),
+  )) {
+    if (limit.scope === "user" ? limit.name !== user : !prefix.startsWith(limit.name)) continue;
+    const { writesPerSecond, readsPerSecond = Infinity, writeBytesPerSecond = Infinity } = limit;
+    const rate = isWrite ? (writesPerSecond ?? writeBytesPerSecond / BURST_VALUE_BYTES) : readsPerSecond;
+    check("Limits", passed.length <= 1 + rate * (seconds + SAVED_SECONDS), () => {
+      return `${passed.length} calls pass ${textOf([limit])} in ${seconds} s`;
+    });
+  }
+}
+
+function textOf(limits: readonly Limit[]): string {
+  return limits
+    .map((limit) => JSON.stringify(limit, ["scope", "name", "isDryRun", ...MEASURES]))
+    .toSorted()
+    .join();
+}

@@ -1,0 +1,127 @@
+/** A limit refuses only the calls that it covers, and no write exceeds a quota (Q1, Q2). */
+import { keysWithPrefix } from "../../../../engine/kv/key-range.ts";
+import { QUOTAS, type Limit, type Quota } from "../../../../engine/kv/limits.ts";
+import type { LogIndex, Term } from "../../../../engine/raft/entry.ts";
+import { GrpcError } from "../../../../net/grpc/status.ts";
+import { check } from "../../../checks/violation.ts";
+import { leavesOf } from "../../../model/evaluation.ts";
+import { contains } from "../../../model/key-history.ts";
+import type { ModelEntry, ModelPoint, StoreModel } from "../../../model/store-model.ts";
+import type { SimCluster } from "../../cluster.ts";
+import type { EtcdRequest } from "../etcd-messages.ts";
+import { requiredRights } from "./required-rights.ts";
+import type { TenantCall } from "./tenant.ts";
+
+const BY_QUOTA = /prefix "(.*)" is (\d+) (keys|bytes), and (\S+) are in use. The write would add (-?\d+)/;
+const BY_RATE = /limit of (\d+) (.*) per second for the (\w+) "(.*)" has delayed/;
+const UNITS = {
+  writes: "writesPerSecond",
+  reads: "readsPerSecond",
+  "written bytes": "writeBytesPerSecond",
+  "read bytes": "readBytesPerSecond",
+} as const;
+
+export function usageAt({ history }: StoreModel, prefix: string, quota: Quota, revision: number): number {
+  const pairs = history.rangeAt(keysWithPrefix(prefix), revision);
+  return quota === "keys"
+    ? pairs.length
+    : pairs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
+}
+
+export class LimitCheck {
+  readonly #cluster: SimCluster;
+  readonly #model: StoreModel;
+  /** A leader that knew the limit, and the end of its log then. It has accepted the entries before that without counting them. */
+  readonly #known = new Map<Limit, { readonly term: Term; readonly index: LogIndex }>();
+
+  constructor(cluster: SimCluster) {
+    this.#cluster = cluster;
+    this.#model = cluster.checks.stateMachine.model;
+  }
+
+  /** Called before a call. Returns the check of its answer and of the entries that it has made. */
+  begin(asked: EtcdRequest, call: TenantCall): (answer: unknown, own: readonly ModelEntry[]) => void {
+    const model = this.#model;
+    const leaders = this.#cluster.servers.flatMap(({ node }) =>
+      node?.status().role === "leader" ? [node] : [],
+    );
+    const index = Math.min(model.present.index, ...leaders.map(({ appliedIndex }) => appliedIndex));
+    const { currentTerm: term = 0, lastLogIndex = Infinity } = leaders[0]?.status() ?? {};
+    const enforced = model.pointsFrom(index)[0].limits.filter((limit) => {
+      if (this.#known.get(limit)?.term !== term) this.#known.set(limit, { term, index: lastLogIndex });
+      return !limit.isDryRun && index >= (this.#known.get(limit)?.index ?? Infinity);
+    });
+    return (answer, own) => {
+      const points = model.pointsFrom(index);
+      for (const entry of own.filter((each) => this.#cluster.checks.committed.termAt(each.index) === term))
+        for (const limit of enforced)
+          if (entry.limits.includes(limit)) this.#checkAdmitted(limit, entry, points);
+      if (!(answer instanceof GrpcError) || !/quota exceeded|has delayed/.test(answer.message)) return;
+      const { message } = answer;
+      const isJustified = message.includes("quota")
+        ? points.some((point) => this.#exceedsQuota(message, asked, point))
+        : model.pointsFrom(call.appliedIndex).some((point) => hasRate(message, asked, call, point));
+      check(
+        "Limits",
+        isJustified && own.length === 0,
+        () => `${asked.method} is wrongly refused: ${message}`,
+      );
+    };
+  }
+
+  /** A prefix can be above its quota when that is set. A write that adds nothing at some point of its call is then admitted. */
+  #checkAdmitted(limit: Limit, entry: ModelEntry, points: readonly ModelPoint[]): void {
+    for (const quota of QUOTAS) {
+      const used = ({ revision }: ModelPoint): number => usageAt(this.#model, limit.name, quota, revision);
+      const after = used(entry);
+      const fits =
+        after <= (limit[quota] ?? Infinity) ||
+        points.some((point) => point.index < entry.index && used(point) >= after);
+      check(
+        "Limits",
+        fits,
+        () => `entry ${entry.index} brings ${limit.name} to ${after} of ${limit[quota]} ${quota}`,
+      );
+    }
+  }
+
+  #exceedsQuota(message: string, { operation }: EtcdRequest, { limits, revision }: ModelPoint): boolean {
+    const [, prefix = "", most, unit, used, added] = BY_QUOTA.exec(message) ?? [];
+    const quota = unit === "keys" ? "keys" : "bytes";
+    // A leader may count both branches of a transaction.
+    let growth = 0;
+    for (const put of operation === undefined ? [] : leavesOf(operation)) {
+      if (put.kind !== "put" || put.value === null || !put.key.startsWith(prefix)) continue;
+      const former = this.#model.history.at(put.key, revision);
+      const bytes = put.value.length - (former?.value.length ?? -put.key.length);
+      growth += quota === "keys" ? Number(former === null) : Math.max(0, bytes);
+    }
+    return (
+      limits.some((limit) => limit.name === prefix && limit[quota] === Number(most) && !limit.isDryRun) &&
+      Number(used) === usageAt(this.#model, prefix, quota, revision) &&
+      Number(added) > Math.max(0, Number(most) - Number(used)) &&
+      Number(added) <= growth
+    );
+  }
+}
+
+function hasRate(
+  message: string,
+  asked: EtcdRequest,
+  { session }: TenantCall,
+  { limits }: ModelPoint,
+): boolean {
+  const [, most, unit = "", scope, name = ""] = BY_RATE.exec(message) ?? [];
+  const rate = UNITS[unit as keyof typeof UNITS];
+  const ranges = requiredRights(asked).flatMap((right) =>
+    "range" in right && (right.kind === "write") === rate.startsWith("write") ? [right.range] : [],
+  );
+  const isCovered =
+    scope === "user"
+      ? name === session?.user
+      : ranges.some((range) => range.start.startsWith(name) || contains(range, name));
+  return (
+    isCovered &&
+    limits.some((limit) => limit.name === name && limit[rate] === Number(most) && !limit.isDryRun)
+  );
+}

@@ -1,0 +1,54 @@
+/** The rights that each request needs. This repeats net/methods.ts on purpose, so that a wrong row there is noticed. */
+import { intersection, keysWithPrefix } from "../../../../engine/kv/key-range.ts";
+import { CHANGES } from "../../../../net/wire/history-codec.ts";
+import { CHILDREN } from "../../../../net/wire/sizes-codec.ts";
+import { isSerializable } from "../../../model/evaluation.ts";
+import { rightsFor, toKey, type Right } from "../../../model/rights.ts";
+import { Fields, type EtcdRequest } from "../etcd-messages.ts";
+
+const ROOT: readonly Right[] = [{ kind: "role", name: "root" }];
+
+/** Methods without a row are for root. */
+const RIGHTS: Readonly<Record<string, (request: Fields) => readonly Right[]>> = {
+  AuthStatus: () => [],
+  LeaseGrant: () => [],
+  MemberList: () => [],
+  Moment: () => [],
+  Status: () => [],
+  Alarm: (request) => (request.integer(1) === 0 ? [] : ROOT),
+  UserGet: (request) => [{ kind: "user", name: request.bytes(1) }],
+  RoleGet: (request) => [{ kind: "role", name: request.bytes(1) }],
+  LeaseRevoke: (request) => [{ kind: "lease", access: "write", lease: request.bigInteger(1) }],
+  LeaseKeepAlive: (request) => [{ kind: "lease", access: "write", lease: request.bigInteger(1) }],
+  LeaseTimeToLive: (request) =>
+    request.integer(2) === 0 ? [] : [{ kind: "lease", access: "read", lease: request.bigInteger(1) }],
+  LeaseLeases: () => [{ kind: "lease", access: "read", lease: null }],
+  Lock: (request) => toQueue(`${request.bytes(1)}/`, request.bigInteger(2)),
+  Campaign: (request) => toQueue(`${request.bytes(1)}/`, request.bigInteger(2)),
+  Proclaim: (request) =>
+    toQueue(request.messages(1)[0]?.bytes(2) ?? "", request.messages(1)[0]?.bigInteger(4)),
+  Resign: (request) => toQueue(request.messages(1)[0]?.bytes(2) ?? ""),
+  Unlock: (request) => [toKey("write", request.bytes(1))],
+  Leader: (request) => [{ kind: "read", range: keysWithPrefix(`${request.bytes(1)}/`) }],
+  Changes: ({ encoded }) => [{ kind: "readPart", range: CHANGES.decodeRequest(encoded).range }],
+  Children: ({ encoded }) => {
+    const { prefix, range } = CHILDREN.decodeRequest(encoded);
+    return [{ kind: "readPart", range: intersection(keysWithPrefix(prefix), range) }];
+  },
+};
+
+/** A member checks these calls with the state that it has applied. */
+const LOCAL = /\/(Alarm|Defragment|Hash|HashKV|LeaseKeepAlive|LeaseLeases|ListLimits|MemberList|Status)$/;
+
+export function requiredRights({ method, body, operation }: EtcdRequest): readonly Right[] {
+  if (operation !== undefined) return rightsFor(operation);
+  return RIGHTS[method.split("/")[1] ?? ""]?.(new Fields(body)) ?? ROOT;
+}
+
+export function isCheckedLocally({ method, operation }: EtcdRequest): boolean {
+  return operation === undefined ? LOCAL.test(method) : isSerializable(operation);
+}
+
+function toQueue(key: string, lease: bigint = 0n): readonly Right[] {
+  return [toKey("read", key), toKey("write", key), { kind: "lease", access: "write", lease }];
+}

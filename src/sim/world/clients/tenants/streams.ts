@@ -1,0 +1,63 @@
+import { isEmptyRange, keysWithPrefix, type KeyRange } from "../../../../engine/kv/key-range.ts";
+import { check } from "../../../checks/violation.ts";
+import { verdictAt } from "../../../model/rights.ts";
+import type { ModelPoint } from "../../../model/store-model.ts";
+import { EtcdCall } from "../etcd-call.ts";
+import { headerOf, request, type Fields } from "../etcd-messages.ts";
+import { creation, watchMessageOf } from "../watch-messages.ts";
+import { TenantCall, verdictIn, type Tenant } from "./tenant.ts";
+
+const MAX_STREAM_US = 4_000_000;
+const OPTIONS = {
+  wantsPuts: true,
+  wantsDeletions: true,
+  wantsFormer: false,
+  wantsProgress: false,
+  mayBeSplit: false,
+};
+
+/** Watches a range for a while, or with null observes the election. The stream must end when its rights do, and not before. */
+export function openStream(tenant: Tenant, watched: KeyRange | null): void {
+  const { cluster, model, session } = tenant;
+  const range = watched ?? keysWithPrefix("queue/");
+  if (isEmptyRange(range)) return;
+  const asked =
+    watched === null
+      ? request("v3electionpb.Election/Observe", [1, "queue"])
+      : { method: "Watch/Watch", body: creation(0, { ...OPTIONS, range }, 0) };
+  const [caller, rights] = [new TenantCall(tenant), [{ kind: "read", range }] as const];
+  let isOpen = false;
+  // An open stream outlives its token, but not its user's password.
+  const mayGoOn = (point: ModelPoint): boolean =>
+    verdictAt(point, model.history, session && { ...session, epoch: point.users.epoch }, rights) ===
+    "allowed";
+  const judge = (error: string, revision: number): void => {
+    const [found, points] = [verdictIn(error), model.pointsFrom(caller.appliedIndex)];
+    tenant.record(`${asked.method}: ${found}`, { user: session?.user, range, revision });
+    // A stream from before authentication was enabled has no user.
+    if (found === "permission denied" && points.some((point) => !point.users.isEnabled || !mayGoOn(point)))
+      return;
+    if (!isOpen) caller.judge(asked.method, found, points, rights);
+    isOpen = true;
+    check(
+      "Rights",
+      found === "allowed"
+        ? points.some((point) => point.revision >= revision && mayGoOn(point))
+        : found !== "permission denied",
+      () => {
+        return `${asked.method} by ${session?.user} at revision ${revision} is wrongly answered: ${found}`;
+      },
+    );
+  };
+  const receive = (response: Fields): void => {
+    if (watched === null) judge("", headerOf(response).revision);
+    else judge(response.bytes(6), watchMessageOf(response).events.at(-1)?.pair.modRevision ?? 0);
+  };
+  const call = new EtcdCall(cluster, tenant.pickServer(), asked, {
+    caller,
+    isUnary: false,
+    onSent: (response) => () => receive(response),
+    onError: ({ message }) => void (verdictIn(message) !== "allowed" && judge(message, 0)),
+  });
+  cluster.timeline.schedule(cluster.random.int(1, MAX_STREAM_US), () => call.close());
+}

@@ -1,0 +1,138 @@
+/** A client that logs in. Each answer must agree with the rights and limits of the model at some point during the call. */
+import { GrpcError } from "../../../../net/grpc/status.ts";
+import { check } from "../../../checks/violation.ts";
+import { TOKEN_LIFETIME_MS, verdictAt, type Login, type Right, type Verdict } from "../../../model/rights.ts";
+import type { ModelPoint, StoreModel } from "../../../model/store-model.ts";
+import type { SimCluster } from "../../cluster.ts";
+import type { SimServer } from "../../server.ts";
+import { DirectClient } from "../direct-client.ts";
+import { refusalOf, type Caller } from "../etcd-call.ts";
+import { Fields, request, type EtcdRequest } from "../etcd-messages.ts";
+import { LimitCheck } from "./limit-check.ts";
+import { isCheckedLocally, requiredRights } from "./required-rights.ts";
+
+interface Session extends Login {
+  readonly token: string;
+  /** The token was issued between these times. */
+  readonly sentUs: number;
+  readonly answeredUs: number;
+}
+
+export class TenantCall implements Caller {
+  /** No other call has it, so the author of an entry identifies its call. */
+  readonly address: string;
+  readonly token: string | null;
+  readonly session: Session | null;
+  /** What the called server had applied when the request arrived. */
+  appliedIndex = 0;
+  readonly #cluster: SimCluster;
+  readonly #sentUs: number;
+
+  constructor({ cluster, session }: Tenant) {
+    this.address = `fd00::${[0, 0, 0].map(() => cluster.random.int(1, 9999)).join(":")}`;
+    this.token = session?.token ?? null;
+    this.session = session;
+    this.#cluster = cluster;
+    this.#sentUs = cluster.timeline.nowUs;
+  }
+
+  arrived(appliedIndex: number): void {
+    this.appliedIndex = appliedIndex;
+  }
+
+  /** Checks that the model gives the verdict `found` at one of the points. */
+  judge(what: string, found: Verdict, points: readonly ModelPoint[], rights: readonly Right[]): void {
+    const { session } = this;
+    const { timeline, settings, checks } = this.#cluster;
+    const slackMs = settings.clockDrift > 0 ? Infinity : 2;
+    const mayBeValid = !session || (this.#sentUs - session.answeredUs) / 1000 < TOKEN_LIFETIME_MS + slackMs;
+    const mayBeExpired = session && (timeline.nowUs - session.sentUs) / 1000 > TOKEN_LIFETIME_MS - slackMs;
+    const logins = [...(mayBeValid ? [session] : []), ...(mayBeExpired ? [{ ...session, epoch: -1 }] : [])];
+    const verdictsAt = (point: ModelPoint): readonly Verdict[] =>
+      logins.map((login) => verdictAt(point, checks.stateMachine.model.history, login, rights));
+    check(
+      "Rights",
+      points.some((point) => verdictsAt(point).includes(found)),
+      () => {
+        return `${what} by ${session?.user ?? "nobody"}: ${found}, instead of ${[...new Set(points.flatMap(verdictsAt))].join(" or ")}`;
+      },
+    );
+  }
+}
+
+/** Returns "allowed" for an error that is not about rights. */
+export function verdictIn(error: string): Verdict {
+  if (/permission denied|no role of|needs the user root/.test(error)) return "permission denied";
+  if (/user name is empty|needs a user/.test(error)) return "user name is empty";
+  return error.includes("invalid auth token") ? "invalid auth token" : "allowed";
+}
+
+export class Tenant extends DirectClient {
+  session: Session | null = null;
+  /** Whether a server has asked for a new login. */
+  needsLogin = true;
+  readonly model: StoreModel = this.cluster.checks.stateMachine.model;
+  readonly #limits = new LimitCheck(this.cluster);
+
+  async logIn(user: string, password: string): Promise<void> {
+    const { timeline } = this.cluster;
+    const [sentUs, { index }] = [timeline.nowUs, this.model.present];
+    const asked = request("Auth/Authenticate", [1, user], [2, password]);
+    const answer = await super.call(asked, { user, password }, this.pickServer(), new TenantCall(this));
+    const found = answer instanceof GrpcError ? refusalOf(answer) : answer && "a token";
+    const states = this.model.pointsFrom(index).map(({ users }) => users);
+    const possible = states.map(({ isEnabled, passwords }): string => {
+      if (!isEnabled) return "authentication is not enabled";
+      return passwords.get(user) === password
+        ? "a token"
+        : "authentication failed, invalid user ID or password";
+    });
+    check("Rights", found === null || possible.includes(found), () => `the login of ${user} gets ${found}`);
+    // If authentication was switched meanwhile, the client cannot know which key has signed the token.
+    const { epoch } = this.model.present.users;
+    if (!(answer instanceof Fields) || states.some((each) => !each.isEnabled || each.epoch !== epoch)) return;
+    this.session = { user, password, epoch, token: answer.bytes(2), sentUs, answeredUs: timeline.nowUs };
+    this.needsLogin = false;
+  }
+
+  /** Resolves to null also after a justified refusal for a lack of rights. The caller judges any other answer. */
+  override async call(
+    asked: EtcdRequest,
+    detail: object,
+    server: SimServer = this.pickServer(),
+  ): Promise<Fields | GrpcError | null> {
+    const [call, { index }, { method }] = [new TenantCall(this), this.model.present, asked];
+    const checkLimits = this.#limits.begin(asked, call);
+    const answer = await super.call(asked, { user: call.session?.user, ...detail }, server, call);
+    const [, ...entries] = this.model.pointsFrom(index);
+    const own = entries.filter(({ command }) => command.author?.split(" ")[0] === call.address);
+    checkLimits(answer, own);
+    const error = answer instanceof GrpcError ? refusalOf(answer) : answer && "";
+    if ((error === null && own.length === 0) || error?.includes("duplicate key")) return answer;
+    const found = verdictIn(error ?? "");
+    const points = this.model.pointsFrom(isCheckedLocally(asked) ? call.appliedIndex : index);
+    // The services of raft.proto ask a caller without a token for the user that the method needs.
+    const lacksToken = call.token === null && error?.includes("needs the user root") === true;
+    if (method === "Auth/AuthStatus" && call.token === null) return answer;
+    call.judge(method, lacksToken ? "user name is empty" : found, points, requiredRights(asked));
+    for (const { command } of own) {
+      // A waiter that loses its rights has entered the queue before, and its server removes it.
+      if (/\/(Lock|Campaign)$/.test(method) && (found !== "allowed" || command !== own[0]?.command)) continue;
+      const user = command.author?.split(" ")[1];
+      const isNamed =
+        command.kind === "auth" ||
+        user === call.session?.user ||
+        (user === undefined && points.some(({ users }) => !users.isEnabled));
+      check("Rights", found === "allowed", () => `${method} is refused, and is in the log`);
+      check("Stamps", isNamed, () => `${method} by ${call.session?.user} has the author ${command.author}`);
+    }
+    const isWrite = /\/(Put|DeleteRange|LeaseGrant)$/.test(method) && answer instanceof Fields;
+    check(
+      "Stamps",
+      !isWrite || own.length > 0,
+      () => `no entry has the address of an acknowledged ${method}`,
+    );
+    this.needsLogin ||= found === "invalid auth token" || found === "user name is empty";
+    return found === "allowed" ? answer : null;
+  }
+}

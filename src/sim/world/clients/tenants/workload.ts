@@ -1,0 +1,148 @@
+/** Root enables authentication and keeps changing rights and limits, while tenants make calls of every kind. */
+import type { AuthChange } from "../../../../engine/kv/auth/auth-change.ts";
+import { ACCESS } from "../../../../engine/kv/auth/permission.ts";
+import { isEmptyRange, keysWithPrefix, type KeyRange } from "../../../../engine/kv/key-range.ts";
+import { range, type SimCluster } from "../../cluster.ts";
+import { readUsers } from "../administrator.ts";
+import { askForLeader, contend } from "../contender.ts";
+import { DirectClient } from "../direct-client.ts";
+import { request, type EtcdRequest } from "../etcd-messages.ts";
+import { readPast } from "../history-calls.ts";
+import { operate, write } from "../judged-calls.ts";
+import { grantUnnamed, listLeases, renew, timeToLive } from "../leaseholder.ts";
+import { RandomOperations } from "../random-operations.ts";
+import { readSome, writeSome } from "../range-client.ts";
+import { burst, changeLimit, listLimits } from "./limit-calls.ts";
+import { openStream } from "./streams.ts";
+import { Tenant } from "./tenant.ts";
+
+const MAX_PAUSE_US = 150_000;
+const MAX_ROOT_PAUSE_US = 400_000;
+const USERS = ["ann", "bob"] as const;
+/** Each user begins with the role of the same name. */
+const ROLES = [...USERS, "reader"] as const;
+const WIDE_RANGES: readonly [KeyRange, ...KeyRange[]] = [
+  keysWithPrefix("r/"),
+  { start: "\0", end: null },
+  { start: "queue/", end: "r/b" },
+];
+
+const UNKNOWN_MEMBER = 999;
+/** Only the rights of these calls are judged. They change nothing. */
+const PROBES: readonly [EtcdRequest, ...EtcdRequest[]] = [
+  request("Cluster/MemberList"),
+  request("Maintenance/MoveLeader", [1, UNKNOWN_MEMBER]),
+  request("Maintenance/Alarm", [1, 2], [2, UNKNOWN_MEMBER], [3, 1]),
+  ...["Remove", "Promote", "Update"].map((name) => request(`Cluster/Member${name}`, [1, UNKNOWN_MEMBER])),
+  ...["Alarm", "Status", "Hash", "HashKV", "Defragment"].map((name) => request(`Maintenance/${name}`)),
+];
+
+export function startTenants(cluster: SimCluster): readonly DirectClient[] {
+  const { settings, fail } = cluster;
+  if (settings.tenants === 0) return [];
+  const root = new DirectClient("root", cluster);
+  manage(root).catch(fail);
+  const tenants = range(settings.tenants).map((id) => new Tenant(`tenant ${id}`, cluster));
+  for (const tenant of tenants) {
+    work(tenant).catch(fail);
+    if (cluster.random.chance(0.3)) contend(tenant).catch(fail);
+  }
+  return [root, ...tenants];
+}
+
+async function manage(root: DirectClient): Promise<void> {
+  const { cluster } = root;
+  const { random, fail } = cluster;
+  while (await root.sleep(random.int(1, MAX_ROOT_PAUSE_US))) {
+    for (const change of missingSetup(cluster)) write(root, { kind: "auth", change }).catch(fail);
+    if (random.chance(0.6)) write(root, { kind: "auth", change: randomChange(cluster) }).catch(fail);
+    (random.chance(0.4) ? changeLimit(root, random.pick(USERS)) : listLimits(root)).catch(fail);
+  }
+}
+
+/** Yields the next steps towards enabled authentication, with users that have some rights. */
+function* missingSetup({ random, checks }: SimCluster): Generator<AuthChange> {
+  const { isEnabled, users, roles } = checks.stateMachine.model.present.users;
+  for (const user of ["root", ...USERS]) {
+    if (!users.has(user)) yield { kind: "addUser", user, passwordHash: `${random.int(1, 2 ** 30)}` };
+    else if (!users.get(user)?.has(user)) yield { kind: "grantRole", user, role: user };
+  }
+  for (const role of USERS) {
+    if (!roles.has(role)) yield { kind: "addRole", role };
+    if (roles.get(role)?.size === 0)
+      yield { kind: "grantPermission", role, range: random.pick(WIDE_RANGES), access: "readWrite" };
+  }
+  if (!isEnabled && users.has("root")) yield { kind: "enable", tokenKey: "" };
+}
+
+function randomChange(cluster: SimCluster): AuthChange {
+  const { random, checks } = cluster;
+  const [user, role] = [random.pick(USERS), random.pick(USERS)];
+  const held = checks.stateMachine.model.present.users.roles.get(role)?.values() ?? [];
+  const keys = random.pick([new RandomOperations(cluster).anyRange(), ...held.map((each) => each.range)]);
+  if (random.chance(0.7) && !isEmptyRange(keys)) {
+    return random.chance(0.3)
+      ? { kind: "revokePermission", role, range: keys }
+      : { kind: "grantPermission", role, range: keys, access: random.pick(ACCESS) };
+  }
+  return random.pick<AuthChange>([
+    { kind: "setPassword", user, passwordHash: `${random.int(1, 2 ** 30)}` },
+    { kind: "grantRole", user, role: random.pick(ROLES) },
+    { kind: "revokeRole", user, role },
+    { kind: "deleteUser", user },
+    { kind: "deleteRole", role },
+    { kind: "disable" },
+  ]);
+}
+
+async function work(tenant: Tenant): Promise<void> {
+  const { cluster, model } = tenant;
+  const { random, settings } = cluster;
+  const operations = new RandomOperations(cluster);
+  const anyLease = (): bigint => random.shuffle([...model.leases.keys()])[0] ?? 999n;
+  const rare = (): Promise<unknown> =>
+    random.pick<() => Promise<unknown>>([
+      () => grantUnnamed(tenant, 3 * settings.leaseSpeed),
+      () => renew(tenant, anyLease()),
+      () => timeToLive(tenant, anyLease()),
+      () => listLeases(tenant),
+      () => write(tenant, { kind: "revokeLease", lease: anyLease() }),
+      () => write(tenant, { kind: "compact", revision: operations.revision() }),
+      () => write(tenant, { kind: "auth", change: randomChange(cluster) }),
+      () => readUsers(tenant, random.pick(USERS)),
+      () => changeLimit(tenant, random.pick(USERS)),
+      () => listLimits(tenant),
+      () => askForLeader(tenant),
+    ])();
+  const calls = [
+    rare,
+    rare,
+    rare,
+    () => readSome(tenant, operations),
+    () => writeSome(tenant, operations),
+    () => operate(tenant, operations.put()),
+    () => readPast(tenant, () => tenant.session?.user ?? ""),
+    () => tenant.call(random.pick(PROBES), {}),
+    async () =>
+      random.chance(0.5)
+        ? burst(tenant)
+        : openStream(tenant, random.chance(0.2) ? null : operations.anyRange()),
+  ] as const;
+  // Calls overlap, so that a lost message does not stop the tenant until its timeout.
+  while (await tenant.sleep(random.int(1, MAX_PAUSE_US))) {
+    const logsIn = random.chance(tenant.needsLogin ? 0.6 : 0.04);
+    (logsIn ? changeLogin(tenant) : random.pick(calls)()).catch(cluster.fail);
+  }
+}
+
+/** Mostly logs in with the right password. Otherwise it tries an old password, drops its token, or damages the signature. */
+async function changeLogin(tenant: Tenant): Promise<void> {
+  const { model, session } = tenant;
+  const { random } = tenant.cluster;
+  const user = random.pick([...USERS, ...USERS, ...USERS, "root"]);
+  const { passwords } = random.chance(0.9)
+    ? model.present.users
+    : random.pick([model.present.users, ...model.userStates]);
+  if (session === null || random.chance(0.85)) return tenant.logIn(user, passwords.get(user) ?? "wrong");
+  tenant.session = random.pick([null, { ...session, epoch: -1, token: `${session.token.slice(0, -1)}!` }]);
+}
