@@ -21,6 +21,8 @@ interface Life {
   readonly granted: Moment;
   /** It must not expire before. */
   promisedUs: number;
+  /** The earlier values of `promisedUs`, and when a renewal has replaced each. */
+  readonly formerPromises: { readonly promisedUs: number; readonly replacedUs: number }[];
   /** The revision is that before its keys were deleted. */
   ended: (Moment & { readonly hasExpired: boolean }) | null;
 }
@@ -57,7 +59,7 @@ export class LeaseTimes {
       const promisedUs = moment.atUs + ttlSeconds * this.#secondUs;
       this.#lives.set(lease, [
         ...this.#livesOf(lease),
-        { ttlSeconds, granted: moment, promisedUs, ended: null },
+        { ttlSeconds, granted: moment, promisedUs, formerPromises: [], ended: null },
       ]);
     }
     const life = command.kind === "revokeLease" ? this.#livesOf(command.lease).at(-1) : undefined;
@@ -77,6 +79,7 @@ export class LeaseTimes {
       () => `lease ${lease} is renewed for ${seconds} s, and there is no such lease`,
     );
     if (life === undefined || others.length > 0) return;
+    life.formerPromises.push({ promisedUs: life.promisedUs, replacedUs: this.#timeline.nowUs });
     life.promisedUs = Math.max(life.promisedUs, sent.atUs + seconds * this.#secondUs);
     // The answer may have taken longer than the expiry.
     this.#checkExpiry(lease, life);
@@ -138,7 +141,10 @@ export class LeaseTimes {
   }
 
   #checkLeft(lease: LeaseId, maxSeconds: number, sent: Moment, what: string): void {
-    const promisedUs = this.#lifeThroughout(lease, sent)?.promisedUs ?? 0;
+    const life = this.#lifeThroughout(lease, sent);
+    // A renewal that was acknowledged during the call may have been served after it.
+    const promisedUs =
+      (life?.formerPromises.find(({ replacedUs }) => replacedUs > sent.atUs) ?? life)?.promisedUs ?? 0;
     const earlyUs = promisedUs - this.#timeline.nowUs - maxSeconds * this.#secondUs;
     check("Leases", earlyUs <= 0, () => `lease ${lease} ${what} ${earlyUs / 1000} ms too early`);
   }
