@@ -10,7 +10,7 @@ import { UsageError, type Done } from "../shared/result.ts";
 import { bumpOf } from "../shared/revision-bump.ts";
 import { clientLimitsOf } from "./client-limits.ts";
 import { dataDirectoryOf, readFlags, type Flags, type Settings } from "./flags.ts";
-import { locateNewMember, serverIn } from "./initial-cluster.ts";
+import { locateNewMember } from "./initial-cluster.ts";
 import { checkLogOutputs, withUsableLogFlags } from "./log-outputs.ts";
 import { checkClientPorts, checkPeerPort } from "./ports.ts";
 import {
@@ -20,6 +20,7 @@ import {
   tolerating,
   warnOfUnused,
 } from "../legacy/tolerance.ts";
+import { serverIn } from "../../server/start/locating.ts";
 
 export const CHECK_FLAG: Parameter<boolean> = flag(
   "Not in etcd: report what a start with these flags would refuse, and change nothing. etcd may be running",
@@ -76,7 +77,7 @@ async function checkFiles(
     const directory = { fs, path, logDirectory: flags["wal-dir"], isAlone: flags["force-new-cluster"] };
     return checkConversion({ ...directory, needsCertificates }, findings);
   }
-  if ((await serverIn(path)) !== null) {
+  if ((await serverIn(new OsFileSystem(), path)) !== null) {
     findings.warnings.push(
       `${path} has files of RaftKV, so nothing would be converted. "raftkv inspect" checks those`,
     );

@@ -1,25 +1,26 @@
 /** Finds out which server a member of etcd's command line is. As in etcd, the --initial flags count only until it has files. */
 import { lookup } from "node:dns/promises";
-import { RaftKvError } from "../../base/errors.ts";
 import { formatAddress, type ServerUrl } from "../../base/config/peers.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
 import { needsConversion } from "../../etcd-files/conversion-files.ts";
 import { convertedMembers } from "../../etcd-files/converted-cluster.ts";
 import { openEtcdDirectory } from "../../etcd-files/data-directory.ts";
 import { logFilesIn } from "../../etcd-files/wal.ts";
 import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
-import { hasDamagedState } from "../../engine/storage/rebuild/damage.ts";
-import { listServers, serverFiles } from "../../engine/storage/server-files.ts";
-import { readIdentities } from "../../engine/storage/state-file.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import type { AutoRejoin } from "../../server/start/auto-rejoin.ts";
 import { restoredArchiveOf } from "../shared/archive/restore-options.ts";
 import { UsageError } from "../shared/result.ts";
 import { bumpOf } from "../shared/revision-bump.ts";
 import type { Flags, NamedUrl } from "./flags.ts";
-import { findAddedMember, findLostMember, HOW_TO_REPLACE, type LocatedMember } from "./running-cluster.ts";
+import {
+  findAddedMember,
+  findLostMember,
+  HOW_TO_REPLACE,
+  serverIn,
+  type LocatedMember,
+} from "../../server/start/locating.ts";
 import { OS_SYSTEM } from "../../server/system.ts";
 
 /** As in etcd: the name of a new pod can take a while to appear in DNS. */
@@ -45,7 +46,7 @@ export async function locateMember(
     const members = convertedMembers(etcd, flags["force-new-cluster"]);
     return { id: members.serverId, creation: { kind: "convert", etcd, ...members } };
   }
-  const existing = await serverIn(directory);
+  const existing = await serverIn(new OsFileSystem(), directory);
   if (existing !== null) {
     warnNotRestored(
       flags,
@@ -75,7 +76,13 @@ export async function locateNewMember(
     const cause = flags.rejoin ? "--rejoin" : "--initial-cluster-state existing";
     warnNotRestored(flags, `with ${cause}, the data comes from the other members`);
     const contacts = contactsOf(flags);
-    return (flags.rejoin ? findLostMember : findAddedMember)({ own, contacts, stop, dialer });
+    return (flags.rejoin ? findLostMember : findAddedMember)({
+      own,
+      contacts,
+      stop,
+      dialer,
+      clock: OS_SYSTEM.clock,
+    });
   }
   if (bump > 0 && flags.restore === null) throw new UsageError("--bump-revision needs --restore");
   // Sorted, so that the members agree on their ids in whichever order their flags list them.
@@ -110,7 +117,8 @@ export function autoRejoinOf(flags: Flags, directory: string, stop: AbortSignal,
     stop,
     dialer,
     hasData: async () =>
-      (await needsConversion(new OsFileSystem(), directory)) || (await serverIn(directory)) !== null,
+      (await needsConversion(new OsFileSystem(), directory)) ||
+      (await serverIn(new OsFileSystem(), directory)) !== null,
   };
 }
 
@@ -167,21 +175,4 @@ async function warnOfUnusedLog({ "wal-dir": logDirectory }: Flags, directory: st
 function initialUrls(flags: Flags): readonly NamedUrl[] {
   const advertised = flags["initial-advertise-peer-urls"] ?? flags["listen-peer-urls"];
   return flags["initial-cluster"] ?? Array.from(advertised, (url) => ({ ...url, name: flags.name }));
-}
-
-/** Returns the id of the server whose files are in the directory; null if there are none. */
-export async function serverIn(directory: string): Promise<ServerId | null> {
-  const fs = new OsFileSystem();
-  const [id, ...otherIds] = await listServers(fs, directory);
-  if (id !== undefined && otherIds.length === 0 && (await hasDamagedState(fs, serverFiles(directory, id))))
-    return id;
-  const [identity, ...others] = await readIdentities(fs, directory);
-  if (others.length > 0 || identity?.members.some(({ address }) => address === "")) {
-    const how = 'start it with "raftkv", or use --restore with an empty --data-dir';
-    throw new RaftKvError(
-      "failedPrecondition",
-      `${directory} has a cluster whose addresses are in config.ini: ${how}`,
-    );
-  }
-  return identity?.serverId ?? null;
 }

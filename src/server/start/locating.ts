@@ -1,10 +1,15 @@
-/** Asks a running cluster for the id of a member, of which etcd's flags give only the URLs. */
+/** Finds the id of a member, of which etcd's flags give only the URLs: in its files, or at a running cluster. */
 import { RaftKvError } from "../../base/errors.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { askStatus } from "../../net/probe.ts";
 import type { ServerStatus, WireMember } from "../../net/wire/wire.ts";
-import type { Creation } from "../../server/start/creation.ts";
+import type { Creation } from "./creation.ts";
+import { pause, type Clock } from "../../engine/node/clock.ts";
+import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
+import { hasDamagedState } from "../../engine/storage/rebuild/damage.ts";
+import { listServers, serverFiles } from "../../engine/storage/server-files.ts";
+import { readIdentities } from "../../engine/storage/state-file.ts";
 
 /** Enough for an election, if a majority of the cluster is running. */
 const SEARCH_MS = 10_000;
@@ -20,6 +25,7 @@ export interface LocatedMember {
 }
 
 export interface Search {
+  readonly clock: Clock;
   /** The addresses of this member, "host:port". */
   readonly own: readonly string[];
   /** Those of the other members. */
@@ -44,11 +50,11 @@ export async function findLostMember(search: Search): Promise<LocatedMember> {
 }
 
 async function find(
-  { own, contacts, stop, dialer }: Search,
+  { own, contacts, stop, dialer, clock }: Search,
   candidatesOf: (status: ServerStatus) => readonly WireMember[],
   whyMissing: string,
 ): Promise<{ readonly id: ServerId; readonly status: ServerStatus }> {
-  const giveUpAtMs = performance.now() + SEARCH_MS;
+  const giveUpAtMs = clock.nowMs() + SEARCH_MS;
   for (;;) {
     const answers = await Promise.all(
       contacts.map((contact) => askStatus(dialer, contact, ANSWER_TIMEOUT_MS)),
@@ -58,10 +64,26 @@ async function find(
       .toSorted((a, b) => b.lastApplied - a.lastApplied);
     const found = status && candidatesOf(status).find(({ address }) => own.includes(address));
     if (status !== undefined && found !== undefined) return { id: found.id, status };
-    if (stop.aborted || performance.now() > giveUpAtMs || status?.role === "leader") {
+    if (stop.aborted || clock.nowMs() > giveUpAtMs || status?.role === "leader") {
       const why = status === undefined ? "no other member responds" : whyMissing;
       throw new RaftKvError("failedPrecondition", `the member at ${own.join(", ")} cannot join: ${why}`);
     }
-    await Bun.sleep(RETRY_MS);
+    await pause(clock, RETRY_MS);
   }
+}
+
+/** Returns the id of the server whose files are in the directory; null if there are none. */
+export async function serverIn(fs: FileSystem, directory: string): Promise<ServerId | null> {
+  const [id, ...otherIds] = await listServers(fs, directory);
+  if (id !== undefined && otherIds.length === 0 && (await hasDamagedState(fs, serverFiles(directory, id))))
+    return id;
+  const [identity, ...others] = await readIdentities(fs, directory);
+  if (others.length > 0 || identity?.members.some(({ address }) => address === "")) {
+    const how = 'start it with "raftkv", or use --restore with an empty --data-dir';
+    throw new RaftKvError(
+      "failedPrecondition",
+      `${directory} has a cluster whose addresses are in config.ini: ${how}`,
+    );
+  }
+  return identity?.serverId ?? null;
 }
