@@ -161,6 +161,19 @@ test("src/README.md lists every folder, each after the folders that it imports",
   expect(listed).toEqual([...new Set(folders)]);
 });
 
+test("P15: only one module removes, cuts or replaces the files of a member", () => {
+  const allowed = ["removal", "os-file-system", "patient-file-system", "pinned-file-system"];
+  const removes =
+    /\.(?:removeFile|rename)\(|(?<!\blog)\.truncate\(|\b(?:rm|unlink|rename|f?truncate)Sync\(|(?<![.\w])(?:rm|unlink)\(/;
+  const found = modules
+    .filter(({ layer }) =>
+      ["engine/storage", "engine/node", "etcd-files", "client", "api", "server", "frontend"].includes(layer),
+    )
+    .filter(({ text }) => removes.test(codeOf(text)))
+    .map(({ path }) => path);
+  expect(found.toSorted()).toEqual(allowed.map((name) => `engine/storage/fs/${name}.ts`).toSorted());
+});
+
 test("every folder of src/ has its place among the layers", () => {
   const unknown = new Set(modules.map(({ layer }) => layer).filter((layer) => !LAYERS.includes(layer)));
   expect([...unknown]).toEqual([]);

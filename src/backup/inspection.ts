@@ -22,11 +22,12 @@ import { decodeFormat1State } from "../engine/storage/legacy/format1-state.ts";
 import { readLogFile, scanLogFile } from "../engine/storage/log/log-file.ts";
 import { NewerFormatError } from "../engine/storage/refusal.ts";
 import { serverFiles, valueFileName } from "../engine/storage/server-files.ts";
-import { readNamed, readServer } from "../engine/storage/recovery/server-recovery.ts";
+import { readServer } from "../engine/storage/recovery/server-recovery.ts";
 import { decodeStateFile, type ServerState } from "../engine/storage/state-file.ts";
 import { closeSegments, loadCheckpoint } from "../engine/storage/snapshot/checkpoint-loading.ts";
 import { readSnapshotFile } from "../engine/storage/snapshot/snapshot-file.ts";
 import { openPart, verifyPart } from "../engine/storage/values/segment-reading.ts";
+import { readNamed } from "../engine/storage/recovery/log-recovery.ts";
 
 /** Why a file cannot be used. In JSON it is only its message. */
 export class Fault {

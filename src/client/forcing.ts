@@ -16,6 +16,7 @@ import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { forceServerStorage, type FormerCluster } from "../engine/storage/recovery/forced-cluster.ts";
 import { probe } from "../net/probe.ts";
 import type { Addresses } from "./addresses.ts";
+import { removeFile } from "../engine/storage/fs/removal.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
 
@@ -50,6 +51,10 @@ export class ForceMark {
     this.#path = `${stateDirectory}/${owner === "frontend" ? owner : `server_${owner}`}.forced`;
   }
 
+  get isSet(): boolean {
+    return this.#fs.exists(this.#path);
+  }
+
   /** Returns whether the flag is new. Logs that it is ignored otherwise. */
   admitsFlag(log: Logger): boolean {
     if (!this.#fs.exists(this.#path)) return true;
@@ -67,7 +72,7 @@ export class ForceMark {
   /** The caller must hold the lock of the files: a second process that fails is no start. */
   async clear(): Promise<void> {
     if (!this.#fs.exists(this.#path)) return;
-    await this.#fs.removeFile(this.#path);
+    await removeFile(this.#fs, this.#path, "noData");
     await this.#fs.syncDirectory(dirname(this.#path));
   }
 }
@@ -107,6 +112,10 @@ export async function forceNewCluster(
     revision,
     ...(endedAlarms.length === 0 ? {} : { endedAlarms }),
   });
+  if (forced.lostEnd !== null)
+    log.warn("the loss of the last writes of this server is accepted, and its log is set aside", {
+      lost: forced.lostEnd,
+    });
   if (forced.wasCatchingUp) log.warn("this server had not caught up yet, so it may lack old writes, too");
   if (bump === 0) log.warn(UNBUMPED_RISK);
 }

@@ -21,6 +21,7 @@ import { eraseServer } from "../engine/storage/server-storage.ts";
 import { usersPath } from "../engine/storage/users-file.ts";
 import type { EtcdDirectory } from "./data-directory.ts";
 import { ETCD_FILES, hasEtcdFiles } from "./member-directory.ts";
+import { removeFile, moveFile, renameOver } from "../engine/storage/fs/removal.ts";
 
 const MARK = "converting";
 const SET_ASIDE = `${ETCD_FILES}.before-raftkv`;
@@ -68,7 +69,7 @@ export async function replaceEtcdFiles(
     await fs.syncDirectory(path);
     await create();
     await etcd.requireUnchanged();
-    await fs.rename(`${path}/${ETCD_FILES}`, `${path}/${aside}`);
+    await moveFile(fs, `${path}/${ETCD_FILES}`, `${path}/${aside}`);
   } catch (error) {
     await undo(fs, path).catch(() => {});
     throw error;
@@ -82,18 +83,18 @@ export async function replaceEtcdFiles(
 async function undo(fs: FileSystem, directory: string): Promise<void> {
   if (!(await hasEtcdFiles(fs, directory))) return;
   await eraseServers(fs, directory);
-  await fs.removeFile(`${directory}/${MARK}`);
+  await removeFile(fs, `${directory}/${MARK}`, "noData");
   await fs.syncDirectory(directory);
 }
 
 async function eraseServers(fs: FileSystem, directory: string): Promise<void> {
   for (const id of await listServers(fs, directory)) {
     await eraseServer(fs, directory, id);
-    await fs.removeFile(usersPath(directory, id));
+    await removeFile(fs, usersPath(directory, id), "neverUsed");
   }
 }
 
 async function lockEtcdOut(fs: FileSystem, directory: string): Promise<void> {
-  await fs.rename(`${directory}/${MARK}`, `${directory}/${ETCD_FILES}`);
+  await renameOver(fs, `${directory}/${MARK}`, `${directory}/${ETCD_FILES}`, "noData");
   await fs.syncDirectory(directory);
 }

@@ -21,6 +21,7 @@ import { unusable } from "../engine/storage/refusal.ts";
 import { serverFiles, listServers } from "../engine/storage/server-files.ts";
 import { takeLock } from "../engine/storage/server-storage.ts";
 import { readIdentities } from "../engine/storage/state-file.ts";
+import { removeFile, renameOver } from "../engine/storage/fs/removal.ts";
 
 export const ETCD_FILES = "member";
 
@@ -69,7 +70,8 @@ export async function writeStandIn(fs: FileSystem, directory: string, newId: str
   // The next start decides what became of a stand-in.
   if (own !== null) return;
   if (!shown) {
-    if (!(await hasMemberDirectory(fs, directory))) await fs.removeFile(`${directory}/${ETCD_FILES}`);
+    if (!(await hasMemberDirectory(fs, directory)))
+      await removeFile(fs, `${directory}/${ETCD_FILES}`, "noData");
     await makeDirectoryDurably(fs, dirname(`${directory}/${STAND_IN}`));
     await replaceFile(fs, `${directory}/${STAND_IN}`, Buffer.from(`${STAND_IN_TEXT}${newId}\n`));
   }
@@ -151,7 +153,7 @@ async function setFilesAside(fs: FileSystem, directory: string, id: string): Pro
 
 async function move(fs: FileSystem, names: readonly string[], from: string, to: string): Promise<void> {
   for (const name of names) {
-    await fs.rename(`${from}/${name}`, `${to}/${name}`);
+    await renameOver(fs, `${from}/${name}`, `${to}/${name}`, "requested");
     // The new name becomes durable before the old one goes.
     await fs.syncDirectory(to);
     await fs.syncDirectory(from);

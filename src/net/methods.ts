@@ -91,6 +91,8 @@ const SERVICES: Readonly<Record<string, Readonly<Record<string, MethodRow>>>> = 
     AskLeader: { rights: "raft", peer: "urgent", hidesTimeout: true },
     Bootstrap: { rights: "raft", peer: "queued" },
     ReadFile: { rights: "raft", peer: "queued" },
+    Reincarnate: { rights: "raft", peer: "queued" },
+    Claim: { rights: "raft", peer: "queued" },
     Publish: { rights: "raft", peer: "queued" },
     ReportRates: { rights: "raft", peer: "urgent" },
   },

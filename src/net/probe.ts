@@ -1,8 +1,8 @@
 import { RaftKvError } from "../base/errors.ts";
 import type { ServerId } from "../engine/raft/entry.ts";
 import type { Dialer } from "./dialer.ts";
-import { RpcClient } from "./rpc-client.ts";
-import type { ServerStatus } from "./wire/wire.ts";
+import { RpcClient, type RequestOf, type ResponseOf } from "./rpc-client.ts";
+import type { ServerStatus, ServiceRpcs } from "./wire/wire.ts";
 
 export type Probe =
   | { readonly kind: "answered"; readonly status: ServerStatus }
@@ -31,12 +31,23 @@ export async function askStatus(
   address: string,
   timeoutMs: number,
 ): Promise<ServerStatus | RaftKvError> {
-  const client = new RpcClient("KeyValueStore", address, dialer);
-  try {
-    return await client.call("Status", {}, timeoutMs);
-  } catch (error) {
+  return callOnce(dialer, address, "Status", {}, timeoutMs).catch((error: unknown) => {
     if (error instanceof RaftKvError) return error;
     throw error;
+  });
+}
+
+/** Makes one call to a member, on a connection of its own. Rejects as `RpcClient.call`. */
+export async function callOnce<M extends keyof ServiceRpcs["KeyValueStore"]>(
+  dialer: Dialer,
+  address: string,
+  method: M,
+  request: RequestOf<"KeyValueStore", M>,
+  timeoutMs: number,
+): Promise<ResponseOf<"KeyValueStore", M>> {
+  const client = new RpcClient("KeyValueStore", address, dialer);
+  try {
+    return await client.call(method, request, timeoutMs);
   } finally {
     client.close();
   }

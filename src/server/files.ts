@@ -1,12 +1,11 @@
-/** The first stage of a start: creates the files of a member if necessary, and opens them. */
+/** The first stage of a start: creates or rebuilds the files of a member if necessary (start/start-plan.ts), and opens them. */
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { NodeParts } from "../engine/node/node-parts.ts";
 import { DiskSpace } from "../engine/node/upkeep/disk-space.ts";
 import type { Logger } from "../base/observability/logger.ts";
-import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { planStandIn } from "../etcd-files/member-directory.ts";
 import { Reserve } from "../engine/storage/fs/reserve.ts";
-import { serverFiles } from "../engine/storage/server-files.ts";
+import { serverFiles, CLAIMED_MARK, END_MARK } from "../engine/storage/server-files.ts";
 import { openServerStorage } from "../engine/storage/server-storage.ts";
 import type { Recovered, Identity } from "../engine/storage/storage.ts";
 import { createServer } from "./start/creation.ts";
@@ -15,9 +14,17 @@ import { createOrForce } from "./start/forcing.ts";
 import { usersAtStart } from "./start/saved-users.ts";
 import type { ServerProcess } from "./options.ts";
 import { freeDiskBytes, logFileBytes } from "./disk-sizes.ts";
+import { pinnedFileSystem, type PinnedFileSystem } from "../engine/storage/fs/pinned-file-system.ts";
+import { RaftKvError } from "../base/errors.ts";
+import { countRebuilds } from "../engine/storage/rebuild/damaged-files.ts";
+import { unmarkDamaged } from "../engine/storage/rebuild/damage.ts";
+import { removeFile } from "../engine/storage/fs/removal.ts";
+import { rebuild, replaceRetired } from "./start/rebuilding.ts";
+import { chooseStart, gatherFacts } from "./start/start-plan.ts";
+import { secondClusterError } from "./start/claims.ts";
 
 export interface MemberFiles extends Pick<NodeParts, "storage" | "recovered" | "diskSpace" | "reserve"> {
-  readonly fs: FileSystem;
+  readonly fs: PinnedFileSystem;
   readonly identity: Identity;
   /** The latest users and roles in the state directory. */
   readonly savedUsers: AuthState;
@@ -25,24 +32,61 @@ export interface MemberFiles extends Pick<NodeParts, "storage" | "recovered" | "
 
 /** Rejects as `startServer`. */
 export async function openFiles(server: ServerProcess): Promise<MemberFiles> {
-  const { options, log, syncs, metrics, addresses, trust, secretPath, system } = server;
+  const { options, syncs, metrics, system } = server;
+  const { id, stateDirectory, listening } = options;
+  const files = serverFiles(stateDirectory, id);
+  const plainFs = system.fileSystem((path) =>
+    path.endsWith(END_MARK) ? null : syncs.watching(path, metrics.work.meterOf(path)),
+  );
+  const fs = pinnedFileSystem(plainFs, [stateDirectory, files.directory]);
+  const reserve = new Reserve(fs, files.directory, () => freeDiskBytes(system, stateDirectory));
+  const damaged = {
+    ...server,
+    ...listening,
+    fs: reserve.backing(fs),
+    files,
+    id,
+    stateDirectory,
+    process: server,
+  };
+  const facts = await gatherFacts(fs, options);
+  const step = chooseStart(facts);
+  if (step === "refuse") throw secondClusterError(files);
+  metrics.repairs.recallRebuilds(await countRebuilds(fs, files));
+  if (step === "rejoin") await replaceRetired(damaged);
+  if (step === "rebuild") await rebuild(damaged);
+  await unmarkDamaged(fs, files);
+  return createAndOpen(server, fs, reserve).catch(async (error: unknown) => {
+    const mayRebuild =
+      error instanceof RaftKvError && chooseStart({ ...facts, isDamaged: true }) === "rebuild";
+    if (!mayRebuild || !(await rebuild(damaged))) throw error;
+    return createAndOpen(server, fs, reserve);
+  });
+}
+
+/** Does the steps "force", "create" and "resume". Flags that have no effect on existing files are logged. */
+async function createAndOpen(
+  server: ServerProcess,
+  fs: PinnedFileSystem,
+  reserve: Reserve,
+): Promise<MemberFiles> {
+  const { options, log, system } = server;
   const { id, stateDirectory, creation, listening } = options;
-  const fs = system.fileSystem((path) => syncs.watching(path, metrics.work.meterOf(path)));
-  const newServer = { system, fs, stateDirectory, secretPath, id, addresses, trust, ...listening, options };
+  const newServer = { ...server, ...listening, fs: reserve.backing(fs), stateDirectory, id };
   if (options.forced !== null) await createOrForce(newServer, creation, options.forced, options.stop);
   else if (creation !== null) await createServer(newServer, creation, options.stop);
   if (options.hasStandIn && creation !== null) await planStandIn(fs, stateDirectory);
   const diskSpace = new DiskSpace(system.clock);
-  const { directory } = serverFiles(stateDirectory, id);
-  const reserve = new Reserve(fs, directory, () => freeDiskBytes(system, stateDirectory));
   const { storage, recovered } = await openServerStorage(fs, stateDirectory, id, {
     whenFull: (error) => diskSpace.whenFull(error),
     reserve,
     maxLogFileBytes: await logFileBytes(system, stateDirectory),
   });
   if (options.forced === null) await new ForceMark(fs, stateDirectory, id).clear();
+  const claimed = `${serverFiles(stateDirectory, id).directory}/${CLAIMED_MARK}`;
+  if (fs.exists(claimed)) await removeFile(fs, claimed, "noData");
   const { identity } = recovered;
-  const saved = await usersAtStart(server, fs, recovered);
+  const saved = await usersAtStart(server, newServer.fs, recovered);
   logRecovered(log, recovered);
   createSecret(server);
   return { fs, storage, recovered, diskSpace, reserve, identity, savedUsers: saved };

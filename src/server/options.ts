@@ -23,6 +23,7 @@ import type { TokenOptions } from "../auth/tokens.ts";
 import type { Creation } from "./start/creation.ts";
 import type { ForcedStart } from "../client/forcing.ts";
 import { OS_SYSTEM, type System } from "./system.ts";
+import type { PortPolicy } from "./port-guard.ts";
 
 /** What every start must give. */
 interface RequiredOptions {
@@ -43,7 +44,9 @@ interface RequiredOptions {
   readonly stop: AbortSignal;
 }
 
-interface FurtherOptions {
+interface FurtherOptions extends PortPolicy {
+  /** Whether the server runs with --auto-rejoin, and so gives way to a cluster that lists its address (start/claims.ts). */
+  readonly autoRejoins: boolean;
   readonly system: System;
   /** Makes this server a cluster of one first (client/forcing.ts); null: it stays in its cluster. */
   readonly forced: ForcedStart | null;
@@ -61,10 +64,6 @@ interface FurtherOptions {
   readonly secretPath: string | null;
   /** See TrustOptions. */
   readonly ownCertificate: X509Certificate | null;
-  /** Whether other machines can connect without TLS. Their servers have no way to prove that they are. */
-  readonly isOpen: boolean;
-  /** Whether every admitted client may manage the cluster until authentication is enabled. Otherwise, with TLS, only root may. */
-  readonly trustsClients: boolean;
   /** Whether the server ends by itself when it has been removed from its cluster. */
   readonly stopsWhenRemoved: boolean;
   /** Whether the state directory gets etcd's "member", which stands for the server's files (stand-in.ts). */
@@ -88,6 +87,10 @@ export interface ServerOptions extends RequiredOptions, FurtherOptions {}
 export interface ServerProcess {
   readonly system: System;
   readonly options: ServerOptions;
+  /** Tells this process from a duplicate of it. */
+  readonly processId: string;
+  /** Ends the process with an error. */
+  readonly end: (error: unknown) => void;
   readonly log: Logger;
   readonly metrics: ServerMetrics;
   readonly syncs: SyncWatch;
@@ -100,6 +103,7 @@ export interface ServerProcess {
 
 export const DEFAULT_OPTIONS: FurtherOptions = {
   system: OS_SYSTEM,
+  autoRejoins: false,
   forced: null,
   clientPorts: [],
   sites: NO_SITES,

@@ -1,6 +1,5 @@
 /** The last stage of a start: the ports, and which calls each of them serves. */
 import { connectionLog } from "../base/observability/connection-log.ts";
-import { forClients, forJsonClients } from "../auth/guard.ts";
 import { RpcServer, type RpcServerOptions } from "../api/rpc-server.ts";
 import { httpService } from "../api/http/http-service.ts";
 import { memberHealth, serverHealth } from "../api/http/member-health.ts";
@@ -10,6 +9,7 @@ import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import type { Services } from "./services.ts";
 import type { ServerProcess, ClientPort } from "./options.ts";
+import { clientPortGuard } from "./port-guard.ts";
 
 const ONLY_GRPC = "this port serves only gRPC: see --listen-client-http-urls\n";
 
@@ -56,13 +56,8 @@ export class Ports {
     };
     this.main = add({ ...listening, serves: "all", guard, queue }, keyValueStore);
     for (const at of listening.further ?? []) add({ ...at, serves: "all", guard }, keyValueStore);
-    for (const at of clientPorts) {
-      const checks = at.trustsServerCertificates ? guard : forClients(guard);
-      add(
-        { ...at, guard: at.serves === "http" ? forJsonClients(checks) : checks },
-        clientCalls(keyValueStore),
-      );
-    }
+    for (const at of clientPorts)
+      add({ ...at, guard: clientPortGuard(guard, at) }, clientCalls(keyValueStore));
   }
 
   /** Rejects with RaftKvError "io" if a port cannot be opened. The ports before it stay open. */

@@ -1,12 +1,11 @@
 /** Publishes a server's name and client URLs (api/members.ts), and notices when the server has been removed. */
-import { RaftKvError } from "../base/errors.ts";
+import { nullIfExpected } from "../base/errors.ts";
 import { pause, type Clock } from "../engine/node/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
 import type { Trust } from "../auth/identity.ts";
-import { probe } from "../net/probe.ts";
-import { RpcClient } from "../net/rpc-client.ts";
+import { probe, callOnce } from "../net/probe.ts";
 import type { Members } from "../api/members.ts";
 import type { Addresses } from "../client/addresses.ts";
 
@@ -50,14 +49,10 @@ async function publishOnce({ node, members, addresses, clusterId, trust }: Membe
     await members.publish(id, description);
     return false;
   }
-  const client = new RpcClient("KeyValueStore", addresses.reached(leader), trust.asServer);
-  try {
-    await client.call("Publish", { clusterId, id, ...description }, TIMEOUT_MS);
-  } catch (error) {
-    if (!(error instanceof RaftKvError)) throw error;
-  } finally {
-    client.close();
-  }
+  const request = { clusterId, id, ...description };
+  await callOnce(trust.asServer, addresses.reached(leader), "Publish", request, TIMEOUT_MS).catch(
+    nullIfExpected,
+  );
   return false;
 }
 

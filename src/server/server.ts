@@ -12,12 +12,18 @@ import { Trust } from "../auth/identity.ts";
 import { serverAddress } from "../base/config/config.ts";
 import { Repairs } from "../engine/node/repair/repairs.ts";
 import { isDamage, isDiskFull } from "../base/errors.ts";
-import { pause } from "../engine/node/clock.ts";
+import { pause, type Clock } from "../engine/node/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
 import { CorruptStateError, markCorrupt } from "../engine/storage/recovery/corrupt-mark.ts";
 import { VanishedFileError } from "../engine/storage/fs/file-system.ts";
-import { findDamage, markDamaged, NeedsRebuildError } from "../engine/storage/rebuild/damage.ts";
+import {
+  findDamage,
+  markDamaged,
+  NeedsRebuildError,
+  markRetired,
+  RetiredFilesError,
+} from "../engine/storage/rebuild/damage.ts";
 import { serverFiles } from "../engine/storage/server-files.ts";
 import { ServerMetrics } from "../api/metrics/server-metrics.ts";
 import { SyncWatch } from "../api/metrics/sync-watch.ts";
@@ -29,12 +35,15 @@ import { Ports } from "./ports.ts";
 import { buildServices } from "./services.ts";
 import { followPeerUrls } from "./mixed-schemes.ts";
 import { untilLeftBehind } from "./start/forcing.ts";
-import { openOrRebuild } from "./start/rebuilding.ts";
 import { startOverIfOutgrown } from "./start/starting-over.ts";
 import type { ServerOptions, ServerProcess } from "./options.ts";
 import { caughtUp, publish, removal } from "./publishing.ts";
 import { watchResources } from "./resources.ts";
 import { StandIn } from "./stand-in.ts";
+import { SetAsideKeeper } from "./set-aside-keeper.ts";
+import { watchOwnAddress } from "./start/own-address.ts";
+import { faultOf } from "../engine/storage/read-outcome.ts";
+import { ReplacedDirectoryError } from "../engine/storage/fs/pinned-file-system.ts";
 
 export interface RunningServer {
   /** Resolves after `stop`, and after a removal with `stopsWhenRemoved`. Rejects after a fatal error, such as a failed fsync. */
@@ -49,6 +58,7 @@ export interface RunningServer {
 
 /** How long a leader that stops waits for the first entry of its successor. */
 const NEW_LEADER_MS = 300;
+const DIRECTORY_CHECK_MS = 1000;
 
 /**
  * Recovers the server's state and starts to serve. Rejects with RaftKvError: "failedPrecondition" or "corruption" when
@@ -60,7 +70,10 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const log = system.createLogger("server", String(id));
   const secretPath = resolve(options.secretPath ?? clusterSecretPath(stateDirectory));
   const trust = new Trust({ ...options, secretPath }, system.secretFile.open(secretPath));
+  const ended = Promise.withResolvers<void>();
   const server = {
+    processId: system.randomId(),
+    end: ended.reject,
     system,
     trust,
     secretPath,
@@ -76,14 +89,13 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   };
   // Before the files: with an expired certificate, a start may wait for other members without end.
   const unwatchCertificates = server.certificates.start();
-  const ended = Promise.withResolvers<void>();
   let isStartingOver = false;
   const onFailure = (error: unknown): void => {
     if (!isStartingOver || !isDiskFull(error))
       endAfter(error, server, files, engine.node, ports, ended.reject);
   };
 
-  const files = await openOrRebuild(server, () => openFiles(server));
+  const files = await openFiles(server);
   const engine = system.createEngine(engineParts(server, files, onFailure));
   const services = buildServices(server, files, engine);
   const ports: Ports = new Ports(server, files, engine, services);
@@ -127,6 +139,9 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   // A server that joined may have been added by a client of etcd. One that had other options before has published those.
   const mayDiffer = files.identity.members.length === 0 || machine.clusterInfo.members.has(id);
   untilLeftBehind(membership, stopping.signal).catch(ended.reject);
+  watchOwnAddress({ ...membership, processId: server.processId }, stopping.signal).catch(ended.reject);
+  watchDirectory(files, clock, stopping.signal).catch(ended.reject);
+  new SetAsideKeeper(server, files, engine).run(stopping.signal).catch(ended.reject);
   const published =
     Object.keys(options.description).length > 0 || mayDiffer ? publish(membership, stopping.signal) : null;
   if (options.stopsWhenRemoved) void removal(membership, stopping.signal).then(ended.resolve);
@@ -163,6 +178,18 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   };
 }
 
+/** Rejects when another directory has taken the place of the member's, which an idle member would not notice (P16). */
+async function watchDirectory({ fs }: MemberFiles, clock: Clock, stop: AbortSignal): Promise<void> {
+  for (; !stop.aborted; await pause(clock, DIRECTORY_CHECK_MS)) {
+    try {
+      fs.requireInPlace();
+    } catch (error) {
+      // A directory that cannot be looked at may still be the right one.
+      if (faultOf(error).kind === "foreign") throw error;
+    }
+  }
+}
+
 /** Calls `end` when the server has done what it must after a failure of its node. */
 function endAfter(
   failure: unknown,
@@ -179,9 +206,20 @@ function endAfter(
         log.error("the files were not marked as corrupt: do not start this server again", { error }),
       )
       .then(() => end(failure));
+  } else if (failure instanceof RetiredFilesError) {
+    void ports.close();
+    const restart = new NeedsRebuildError(
+      failure,
+      "the files of this member are retired: starting again to rejoin",
+    );
+    markRetired(fs, serverFiles(options.stateDirectory, options.id)).then(
+      () => end(restart),
+      () => end(failure),
+    );
   } else if (isDamage(failure) || failure instanceof VanishedFileError) {
     const prepareRebuild = async (): Promise<unknown> => {
       await ports.close();
+      fs.requireInPlace();
       if (node.status().configuration.every(({ id }) => id === options.id)) return failure;
       const files = serverFiles(options.stateDirectory, options.id);
       // Intact files in place of the member's own may be an older copy.
@@ -191,7 +229,12 @@ function endAfter(
       return new NeedsRebuildError(failure);
     };
     // The call that has found the damage gets its error first.
-    system.clock.defer(() => void prepareRebuild().then(end, () => end(failure)));
+    system.clock.defer(
+      () =>
+        void prepareRebuild().then(end, (error: unknown) =>
+          end(error instanceof ReplacedDirectoryError ? error : failure),
+        ),
+    );
   } else end(failure);
 }
 

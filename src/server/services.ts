@@ -30,6 +30,8 @@ import type { ServerProcess } from "./options.ts";
 import { rateLimits, type RateLimits } from "./rate-limits.ts";
 import { usageMeter } from "./usage-meter.ts";
 import { vitalsOf } from "./vitals.ts";
+import { guardRules } from "./port-guard.ts";
+import { claimHandler } from "./start/claims.ts";
 
 export interface Services {
   readonly guard: Guard;
@@ -146,17 +148,16 @@ function buildAccess(
   const authority = authorityOf(users, (token) => tokens.userOf(token));
   const checkedLater = new Set(CHECKED_LATER);
   const needsSecret = !acceptsOnlyCertificates(options.listening) && !options.isOpen;
-  const arePeersProven = acceptsOnlyCertificates(options.listening) || needsSecret;
+  const rules = guardRules(options.listening, options);
   const guard = new Guard({
-    isEncrypted: !options.trustsClients && acceptsOnlyTls(options.listening),
+    ...rules,
     trust,
     authority: () => authority,
-    arePeersProven,
     checkedLater,
     onRefused: connectionLog(log, "call refused"),
   });
   const rights = new Rights(guard, node, machine, users);
-  if (!arePeersProven) warnOfUnprovenPeers(log, rights, users);
+  if (!rules.arePeersProven) warnOfUnprovenPeers(log, rights, users);
   return { guard, users, tokens, rights, needsSecret, checkedLater };
 }
 
@@ -188,6 +189,15 @@ function nativeContext(
     limits: config.limits,
     clock,
     version,
+    processId: server.processId,
+    onClaim: claimHandler({
+      ...server,
+      ...options,
+      fs,
+      files: serverFiles(stateDirectory, id),
+      identity,
+      node,
+    }),
     readFile: readFileHandler(fs, serverFiles(stateDirectory, id), identity.clusterId),
     health: () => serverHealth(node, machine, capacity, metrics.repairs),
     usage: usageMeter(system, serverFiles(stateDirectory, id).directory),

@@ -86,7 +86,7 @@ export const OS_SYSTEM: System = {
     return { totalBytes: disk.blocks * disk.bsize, freeBytes: Math.min(disk.bavail * disk.bsize, 2 ** 52) };
   },
   async directoryBytes(directory) {
-    const names = await readdir(directory).catch(() => []);
+    const names = await readdir(directory, { recursive: true }).catch(() => []);
     const files = await Promise.all(names.map((name) => stat(`${directory}/${name}`).catch(() => null)));
     return files.reduce((sum, file) => sum + (file?.size ?? 0), 0);
   },

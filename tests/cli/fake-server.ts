@@ -33,6 +33,8 @@ export async function fakeServer(
     WhoAmI: missing,
     ReadFile: missing,
     Publish: missing,
+    Reincarnate: missing,
+    Claim: missing,
     CheckPeer: missing,
     Bootstrap: missing,
     AddMember: missing,

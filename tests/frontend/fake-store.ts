@@ -69,6 +69,8 @@ export class FakeStore {
       WhoAmI: never,
       ReadFile: never,
       Publish: never,
+      Reincarnate: never,
+      Claim: never,
       CheckPeer: never,
       Bootstrap: never,
       AddMember: (args) => this.onAdd(args),

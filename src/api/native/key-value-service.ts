@@ -32,6 +32,7 @@ import { writeAsLeader, type WriteContext } from "./native-write.ts";
 import type { OpenSnapshots } from "./open-snapshots.ts";
 import { readRefusal, type Refusal } from "./refusal.ts";
 import { snapshotHandlers } from "./snapshot-service.ts";
+import { incarnationField } from "../../engine/raft/configuration.ts";
 
 export interface ServiceContext extends WriteContext, PeerContext {
   readonly rights: Rights;
@@ -42,6 +43,7 @@ export interface ServiceContext extends WriteContext, PeerContext {
   readonly limits: Limits;
   readonly clock: Clock;
   readonly version: string;
+  readonly processId: string;
   readonly health: () => ServerHealth;
   readonly usage: () => Usage | null;
   readonly vitals: () => Vitals | null;
@@ -98,6 +100,7 @@ export function serverStatus({
   addresses,
   members,
   version,
+  processId,
   health,
   usage,
   vitals,
@@ -114,6 +117,8 @@ export function serverStatus({
     lastLogIndex,
     keys: node.keyCount,
     pid: process.pid,
+    processId,
+    ...incarnationField(identity.incarnation),
     version,
     clusterVersion: node.clusterVersion,
     supportedVersion: SUPPORTED_VERSION,

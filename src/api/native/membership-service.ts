@@ -10,10 +10,15 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { ADDRESS_EXPECTED, parseAddress } from "../../base/config/peers.ts";
 import { MAX_SERVER_ID } from "../../base/config/value-reader.ts";
-import { reportedVersion, tooOld } from "../../engine/kv/cluster-version.ts";
+import { reportedVersion, tooOld, INCARNATIONS_VERSION } from "../../engine/kv/cluster-version.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
-import { MAX_MEMBERS, memberOf, type ConfigurationChange } from "../../engine/raft/configuration.ts";
+import {
+  MAX_MEMBERS,
+  memberOf,
+  type ConfigurationChange,
+  incarnationField,
+} from "../../engine/raft/configuration.ts";
 import type { Member, ServerId } from "../../engine/raft/entry.ts";
 import { invalid } from "../../base/received.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
@@ -94,9 +99,9 @@ async function add(
     throw invalid(`the address must be ${ADDRESS_EXPECTED}, not ${JSON.stringify(text.slice(0, 100))}`);
   }
   const member = { id, address };
-  const refusal = checkMember(context, member) ?? (await checkServer(context, member, deadlineMs));
-  if (refusal !== null) return refusal;
-  const outcome = await commitChange(context, { kind: "add", ...member }, deadlineMs);
+  const found = checkMember(context, member) ?? (await checkServer(context, member, deadlineMs));
+  if ("error" in found) return found;
+  const outcome = await commitChange(context, { kind: "add", ...member, ...found }, deadlineMs);
   const notAdded = changeRefusal(id, outcome);
   if (notAdded !== null) return notAdded;
   return nonVoter ? SUCCESS : promoteWhenCaughtUp(context, id, deadlineMs);
@@ -120,12 +125,12 @@ function checkMember({ node, addresses }: MembershipContext, added: NewMember): 
   return configuration.length < MAX_MEMBERS ? null : refusedChange(id, "tooMany");
 }
 
-/** Returns why the server at the member's address cannot be added; null if it can. */
+/** Returns why the server at the member's address cannot be added, or else the incarnation of its files. */
 async function checkServer(
   { node, identity: { clusterId }, addresses, clock, probe: probeServer }: MembershipContext,
   member: NewMember,
   deadlineMs: number,
-): Promise<Refusal | null> {
+): Promise<Refusal | Pick<Member, "incarnation">> {
   const { id } = member;
   const address = addresses.reached(member);
   const timeoutMs = Math.min(PROBE_TIMEOUT_MS, Math.max(1, deadlineMs - clock.nowMs()));
@@ -136,7 +141,8 @@ async function checkServer(
       reportedVersion(found.status.supportedVersion),
       `server ${id}`,
     );
-    return refusal === null ? null : { error: refusal.message, code: "FAILED_PRECONDITION" };
+    if (refusal !== null) return { error: refusal.message, code: "FAILED_PRECONDITION" };
+    return node.clusterVersion < INCARNATIONS_VERSION ? {} : incarnationField(found.status.incarnation);
   }
   const error =
     found.kind === "other"

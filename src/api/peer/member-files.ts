@@ -1,9 +1,16 @@
 /** Lets a member whose files are damaged read those of this one (storage/rebuild/). */
 import { RaftKvError } from "../../base/errors.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
-import { localSource } from "../../engine/storage/rebuild/file-source.ts";
+import { localSource, type FileSource } from "../../engine/storage/rebuild/file-source.ts";
 import type { ServerFiles } from "../../engine/storage/server-files.ts";
 import type { Handlers } from "../rpc-server.ts";
+import { SpareCopies } from "../../engine/storage/rebuild/spare-copies.ts";
+import { copiesOf } from "../../engine/node/repair/value-repair.ts";
+import type { Dialer } from "../../net/dialer.ts";
+import { RpcClient } from "../../net/rpc-client.ts";
+import { checkRecipient } from "./peer-service.ts";
+
+const READ_TIMEOUT_MS = 10_000;
 
 export function readFileHandler(
   fs: FileSystem,
@@ -17,5 +24,33 @@ export function readFileHandler(
     if (!Number.isSafeInteger(offset) || offset < 0)
       throw new RaftKvError("invalidArgument", `${offset} is no offset in a file`);
     return { data: await source(name, offset) };
+  };
+}
+
+/** Returns the handler with which a member that waits for a rebuild supplies values from its files. */
+export function fetchValuesHandler(
+  fs: FileSystem,
+  files: ServerFiles,
+  ownClusterId: string,
+): Handlers<"KeyValueStore">["FetchValues"] {
+  const spares = new SpareCopies(fs, files, true);
+  return async (args) => {
+    checkRecipient({ clusterId: ownClusterId, serverId: files.serverId }, args);
+    const names = args.values.map((name) => ({ ...name, key: name.key.toString("latin1") }));
+    return copiesOf(names, (name) => spares.lookUp(name));
+  };
+}
+
+/** Returns the files of the member at `address`. */
+export function remoteSource(
+  dialer: Dialer,
+  address: string,
+  clusterId: string,
+): { readonly source: FileSource } & Disposable {
+  const client = new RpcClient("KeyValueStore", address, dialer);
+  return {
+    source: async (name, offset) =>
+      (await client.call("ReadFile", { clusterId, name, offset }, READ_TIMEOUT_MS)).data,
+    [Symbol.dispose]: () => client.close(),
   };
 }

@@ -3,9 +3,9 @@ import { RaftKvError } from "../../base/errors.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { Trust } from "../../auth/identity.ts";
-import { RpcClient } from "../../net/rpc-client.ts";
 import type { PeerCheck } from "../../net/wire/wire.ts";
 import type { Addresses } from "../../client/addresses.ts";
+import { callOnce } from "../../net/probe.ts";
 
 const ANSWER_TIMEOUT_MS = 3000;
 
@@ -41,10 +41,5 @@ export async function checkPeers(
 
 /** Rejects with RaftKvError if the server does not respond. */
 export async function checkPeer(trust: Trust, address: string): Promise<PeerCheck> {
-  const client = new RpcClient("KeyValueStore", address, trust.asServer);
-  try {
-    return await client.call("CheckPeer", {}, ANSWER_TIMEOUT_MS);
-  } finally {
-    client.close();
-  }
+  return callOnce(trust.asServer, address, "CheckPeer", {}, ANSWER_TIMEOUT_MS);
 }

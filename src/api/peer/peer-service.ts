@@ -3,7 +3,7 @@ import type { Trust } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { invalid } from "../../base/received.ts";
 import { parseUrl } from "../../base/config/peers.ts";
-import { reportedVersion, tooOld } from "../../engine/kv/cluster-version.ts";
+import { reportedVersion, tooOld, INCARNATIONS_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Identity } from "../../engine/storage/storage.ts";
 import {
@@ -14,11 +14,11 @@ import {
   timeoutNowFromWire,
 } from "../../net/wire/codec.ts";
 import { chunkFromWire } from "../../net/wire/snapshot-codec.ts";
-import type { PeerCheck, Recipient } from "../../net/wire/wire.ts";
+import type { PeerCheck, Recipient, ClaimArgs } from "../../net/wire/wire.ts";
 import { leaderReplyToWire, questionFromWire } from "../../routing/grpc-link.ts";
 import type { LeaderDesk } from "../../routing/leader-desk.ts";
 import { isDescription, type Members } from "../members.ts";
-import { notLeader, otherLeader } from "../native/refusal.ts";
+import { notLeader, otherLeader, changeRefusal } from "../native/refusal.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 
 export interface PeerContext {
@@ -28,6 +28,7 @@ export interface PeerContext {
   readonly identity: Identity;
   readonly trust: Trust;
   readonly onTooOld: (call: CallContext, why: string) => void;
+  readonly onClaim: (claim: ClaimArgs, sender: string) => Promise<void>;
   readonly readFile: Handlers<"KeyValueStore">["ReadFile"];
   readonly checkPeer: (call: CallContext) => PeerCheck;
 }
@@ -43,6 +44,8 @@ type PeerMethod =
   | "AskLeader"
   | "Bootstrap"
   | "ReadFile"
+  | "Reincarnate"
+  | "Claim"
   | "Publish"
   | "InstallSnapshot"
   | "CheckPeer";
@@ -119,6 +122,28 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
 
     ReadFile: context.readFile,
 
+    Reincarnate: async ({ clusterId, id }) => {
+      checkRecipient(identity, { clusterId });
+      if (clusterId === "") throw invalid("the request names no cluster");
+      if (node.clusterVersion < INCARNATIONS_VERSION)
+        throw new RaftKvError(
+          "failedPrecondition",
+          `cluster version ${node.clusterVersion} has no incarnations`,
+        );
+      const outcome = node.changeConfiguration({ kind: "reincarnate", id });
+      // An accepted change is the latest configuration at once.
+      const { configuration: members, configurationIndex: index, currentTerm: term } = node.status();
+      const refusal = changeRefusal(id, await outcome);
+      if (refusal !== null) throw new RaftKvError("failedPrecondition", refusal.error);
+      return { index, term, members };
+    },
+
+    Claim: async (claim, call) => {
+      if (claim.clusterId === "") throw invalid("the request names no cluster");
+      await context.onClaim(claim, context.trust.clientAddressOf(call));
+      return {};
+    },
+
     Publish: async ({ clusterId, id, name, clientUrls, peerUrl }) => {
       checkRecipient(identity, { clusterId });
       const url = parseUrl(peerUrl);
@@ -147,7 +172,10 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
  * Refuses messages for another cluster or server. Two members may have two names of one address, and the sender would count this
  * server twice for a majority. Clients that know only the original contract name no recipient.
  */
-function checkRecipient(identity: Identity, { clusterId, to }: Recipient): void {
+export function checkRecipient(
+  identity: Pick<Identity, "clusterId" | "serverId">,
+  { clusterId, to }: Recipient,
+): void {
   if (clusterId !== "" && clusterId !== identity.clusterId) {
     throw new RaftKvError(
       "failedPrecondition",

@@ -13,10 +13,10 @@ import { scanFormat1LogFile, type Format1LogFile } from "../../engine/storage/le
 import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
 import { readLogFile, type LogOwner } from "../../engine/storage/log/log-file.ts";
 import { isServerData, isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
-import { readNamed } from "../../engine/storage/recovery/server-recovery.ts";
 import { readSnapshotFile } from "../../engine/storage/snapshot/snapshot-file.ts";
 import type { ServerState } from "../../engine/storage/state-file.ts";
 import type { DirectoryInspection } from "../../frontend/supervisor/inspection.ts";
+import { readNamed } from "../../engine/storage/recovery/log-recovery.ts";
 
 const STATE_DIRECTORY_NAME =
   /^(server_\d+(\.json|\.log|\.replaced-.+)?|users_\d+\.jsonl|cluster\.json|frontend\.lock|secret|auto-tls\.pem)(\.tmp)?$/;

@@ -6,7 +6,8 @@
  *   2   release 0.2 (c2b57a4): entries carry their result limit, members compare their states, and the alarm CORRUPT refuses writes;
  *       snapshots are checkpoints, and can have a bumped revision; leaders save the remaining time of leases; requests can exceed
  *       etcd's default limits
- *   3   release 0.3: HashKV is etcd's number, revisions have times and authors, and prefixes and users can have limits
+ *   3   release 0.3 (aa9af30c): HashKV is etcd's number, revisions have times and authors, and prefixes and users can have limits
+ *   4   release 0.4: members have incarnations
  */
 import { RaftKvError } from "../../base/errors.ts";
 
@@ -31,8 +32,11 @@ export const LIMITS_VERSION = 3;
 /** From here on, one question to the leader can renew several leases. */
 export const SHARED_RENEWALS_VERSION = 3;
 
+/** From here on, configurations have the incarnations of the members (P18). */
+export const INCARNATIONS_VERSION = 4;
+
 /** The highest cluster version that this program understands. */
-export const SUPPORTED_VERSION = 3;
+export const SUPPORTED_VERSION = 4;
 
 /** Returns the version in a field of a message, which release 0.1 leaves out. */
 export function reportedVersion(field: number | undefined): number {

@@ -10,9 +10,20 @@ export type ValueName = Pick<KeyVersion, "key" | "modRevision" | "valueLength" |
 
 /**
  * "sought": the other members are being asked. "overdue": for seconds, one that may have a copy has not answered. "lost": no member
- * has a copy. "abandoned": no member is asked, because the store does not belong to a running member.
+ * has a copy. "unreadable": no member has sent one, but a file that may have it cannot be read. "abandoned": no member is asked, because
+ * the store does not belong to a running member.
  */
-export type Search = "sought" | "overdue" | "lost" | "abandoned";
+export type Search = "sought" | "overdue" | "lost" | "unreadable" | "abandoned";
+
+/** What the file of a value throws if the system refuses the read. Its bytes may be intact. */
+export class UnreadableError extends RaftKvError {
+  constructor(message: string) {
+    super("corruption", message);
+  }
+}
+
+/** What a member has of a value. "unknown": it has not read all files that may have the value. */
+export type Copy = Uint8Array | "none" | "unknown";
 
 const SHOWN_KEY_BYTES = 200;
 
@@ -38,13 +49,21 @@ export class DamagedValue extends RaftKvError {
     return this.search === "sought" || this.search === "overdue";
   }
 
+  /** Whether all members have answered without a copy. */
+  get hasNoCopy(): boolean {
+    return this.search === "lost" || this.search === "unreadable";
+  }
+
   /** For a client that gets no value. */
   get explanation(): string {
     if (this.value.key === "") {
       const stamps = `the times and authors of the revisions up to ${this.value.modRevision} are damaged in part`;
       return `${stamps}, and ${this.search === "lost" ? "no member has a copy" : "no member has sent a copy yet"}`;
     }
-    const what = `the value of key ${shown(this.value.key)} at revision ${this.value.modRevision} is damaged`;
+    const value = `the value of key ${shown(this.value.key)} at revision ${this.value.modRevision}`;
+    if (this.search === "unreadable")
+      return `${value} is in a file that cannot be read: the members' logs name the cause`;
+    const what = `${value} is damaged`;
     return this.search === "lost"
       ? `${what}, and no member has a copy: put or delete the key and compact, or restore a backup`
       : `${what}, and a member that may have a copy has not sent it yet`;

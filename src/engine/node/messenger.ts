@@ -1,17 +1,18 @@
 /** Carries the core's requests and replies to the other servers, and theirs to the core. */
 import type { Batch } from "../raft/batch.ts";
-import type { Configuration } from "../raft/configuration.ts";
+import { type Configuration, memberOf } from "../raft/configuration.ts";
 import { entryByteLength, type ServerId } from "../raft/entry.ts";
-import type { Reply, Request } from "../raft/message.ts";
+import type { Reply, Request, InstallSnapshot } from "../raft/message.ts";
 import type { Raft, RaftStatus } from "../raft/raft.ts";
 import type { LeaderFitness } from "./checks/leader-fitness.ts";
 import type { TimeOfDay } from "./checks/time-of-day.ts";
 import type { NodeContext } from "./node-parts.ts";
-import { asCoreReply, asPeerReply, type PeerReply } from "./peer-message.ts";
+import { asCoreReply, asPeerReply, type PeerReply, type PeerRequest } from "./peer-message.ts";
 import { PendingRpcs } from "./pending-rpcs.ts";
 import { Pipeline } from "./pipeline.ts";
 import { SnapshotSender } from "./snapshots/snapshot-sender.ts";
 import type { DiskAdmission } from "./upkeep/disk-admission.ts";
+import { RetiredFilesError } from "../storage/rebuild/damage.ts";
 
 /** Gives the core an input, unless the node has halted. */
 type Input = (feed: (raft: Raft) => void) => void;
@@ -47,8 +48,10 @@ export class Messenger {
     this.#snapshotSender = new SnapshotSender(node);
   }
 
-  /** Resolves to the core's reply to another server. Rejects with RaftKvError "overloaded". */
+  /** Resolves to the core's reply to another server. Rejects with RaftKvError "overloaded", and RetiredFilesError. */
   handle(request: Request): Promise<PeerReply> {
+    const retired = "toIncarnation" in request ? this.#retireBefore(request.toIncarnation) : null;
+    if (retired !== null) return Promise.reject(retired);
     return this.#rpcs
       .askBounded((rpc) => this.#input((raft) => raft.handleRequest(rpc, request)))
       .then(asPeerReply);
@@ -59,9 +62,10 @@ export class Messenger {
     return this.#rpcs.ask((rpc) => this.#input((raft) => raft.handleRequest(rpc, request)));
   }
 
-  /** Passes the members of the latest configuration to the transport. */
-  updatePeers({ id, configuration }: RaftStatus): void {
+  /** Passes the members of the latest configuration to the transport. Returns false if it retires this server's files. */
+  updatePeers({ id, configuration }: RaftStatus): boolean {
     if (configuration !== this.#configuration) {
+      if (this.#retireBefore(memberOf(configuration, id)?.incarnation) !== null) return false;
       this.#configuration = configuration;
       const { transport, clock, wake, raftOptions } = this.#node;
       const peers = configuration.filter((member) => member.id !== id);
@@ -73,6 +77,22 @@ export class Messenger {
         ]),
       );
     }
+    return true;
+  }
+
+  /** Ends the node if its files are of an earlier incarnation, before it votes or acknowledges anything (P18). Returns the error. */
+  #retireBefore(incarnation: number = 0): RetiredFilesError | null {
+    if (incarnation <= this.#node.incarnation) return null;
+    const error = new RetiredFilesError(this.#node.raftOptions.id);
+    this.#node.fail(error);
+    return error;
+  }
+
+  #addressed(to: ServerId, request: Exclude<Request, InstallSnapshot>): PeerRequest {
+    const toIncarnation = memberOf(this.#configuration ?? [], to)?.incarnation;
+    return toIncarnation === undefined || request.kind === "timeoutNow"
+      ? request
+      : { ...request, toIncarnation };
   }
 
   /** Returns the core's next batch, which depends on how the links to the followers are. */
@@ -101,7 +121,7 @@ export class Messenger {
         this.#settled(to, request, reply);
       };
       if (request.kind === "installSnapshot") this.#snapshotSender.send(to, request, settle);
-      else this.#node.transport.send(to, request, settle);
+      else this.#node.transport.send(to, this.#addressed(to, request), settle);
     }
     // The way through a follower is longer than that to this server's own disk.
     if (persist !== null && requests.length > 0) this.#node.transport.flush?.();

@@ -115,6 +115,8 @@ export interface NodeObserver {
 /** What the objects inside a node share. */
 export interface NodeContext extends Omit<NodeParts, "recovered" | "onFailure"> {
   readonly raft: Raft;
+  /** Of this server's files. */
+  readonly incarnation: number;
   /** Requests a turn of the driver loop. Needed after every input to the core. */
   readonly wake: () => void;
   /** Stops the node, and calls `onFailure`. */

@@ -35,7 +35,7 @@ import type { ChangeOutcome, ProposalRefusal, CommandOutcome } from "./pending-p
 import { PendingTransfers, type TransferOutcome } from "./pending-transfers.ts";
 import { Persister } from "./persister.ts";
 import { Proposer } from "./proposer.ts";
-import { FileMender } from "./repair/file-mender.ts";
+import { ScrubScheduler } from "./repair/scrub-scheduler.ts";
 import { ValueRepair } from "./repair/value-repair.ts";
 import { recoveredRaft, Resumption } from "./resumption.ts";
 import { SnapshotReceiver } from "./snapshots/snapshot-receiver.ts";
@@ -75,7 +75,7 @@ export class Node {
   readonly #snapshotTaker: SnapshotTaker;
   readonly #applier: Applier;
   readonly #upkeep: StoreUpkeep;
-  readonly #mender: FileMender;
+  readonly #scrubs: ScrubScheduler;
   readonly #valueRepair: ValueRepair;
   readonly #reserveKeeper: ReserveKeeper | null;
   readonly #hasher: StateHasher;
@@ -92,8 +92,9 @@ export class Node {
     if (recovered.snapshot === null) machine.beginAt(recovered.identity.firstVersion);
     if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
     this.#onFailure = onFailure;
+    const { incarnation = 0 } = recovered.identity;
     const wake = (): void => this.wake();
-    this.#context = { ...parts, raft: this.#raft, wake, fail: (error) => this.#fail(error) };
+    this.#context = { ...parts, raft: this.#raft, incarnation, wake, fail: (error) => this.#fail(error) };
     this.#reserveKeeper =
       parts.reserve === undefined ? null : new ReserveKeeper(this.#context, parts.reserve);
     const admission = new DiskAdmission(this.#context, (to) => void this.transferLeadership(to));
@@ -138,7 +139,7 @@ export class Node {
     this.#snapshotTaker = new SnapshotTaker(this.#context, this.feed);
     this.#applier = new Applier(this.#context, (entry, applied) => this.#applied(entry, applied));
     this.#upkeep = new StoreUpkeep(this.#context);
-    this.#mender = new FileMender(this.#context);
+    this.#scrubs = new ScrubScheduler(this.#context);
     this.#valueRepair = new ValueRepair(this.#context);
     const execute = (command: Command): Promise<CommandOutcome> => this.execute(command);
     this.#hasher = new StateHasher(this.#context);
@@ -159,10 +160,9 @@ export class Node {
   }
 
   start(): void {
-    this.#messenger.updatePeers(this.#raft.status());
+    if (!this.#messenger.updatePeers(this.#raft.status())) return;
     this.#ticker.start();
-    this.#upkeep.start();
-    this.#mender.start();
+    this.#scrubs.start();
     this.#corruptionCheck.start();
   }
 
@@ -367,7 +367,7 @@ export class Node {
     this.#reads.ask();
     const batch = this.#messenger.takeBatch();
     const status = this.#raft.status();
-    this.#messenger.updatePeers(status);
+    if (!this.#messenger.updatePeers(status)) return;
     this.#messenger.send(batch);
     if (batch.persist !== null) this.#persister.add(batch.persist);
     if (batch.install !== null) this.#install(batch.install);
@@ -383,7 +383,7 @@ export class Node {
     this.#reads.settle(batch.reads, status);
     this.#resumption.update(status);
     this.#transfers.update(status);
-    this.#mender.update();
+    this.#scrubs.update();
     this.#reserveKeeper?.update();
     this.#snapshotTaker.update(status);
     this.#snapshotReceiver.update();
@@ -481,7 +481,7 @@ export class Node {
   async #stopSnapshots(): Promise<void> {
     await Promise.all([
       this.#upkeep.stop(),
-      this.#mender.stop(),
+      this.#scrubs.stop(),
       this.#reserveKeeper?.stop(),
       this.#snapshotTaker.stop(),
       this.#messenger.stop(),

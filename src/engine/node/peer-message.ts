@@ -90,6 +90,8 @@ export interface FetchValuesReply {
   readonly kind: "fetchValuesReply";
   /** In the order of the request. Empty: the member has no intact copy. */
   readonly values: readonly Uint8Array[];
+  /** A file that may have one of the other values is unreadable, or is still being searched. */
+  readonly mayHaveMore?: boolean;
   readonly revision: Revision;
   readonly compactedRevision: Revision;
   readonly appliedIndex: LogIndex;

@@ -11,7 +11,9 @@ export type Configuration = readonly Member[];
 /** A change by one server. */
 export type ConfigurationChange =
   /** Adds a non-voter, which then catches up. */
-  | { readonly kind: "add"; readonly id: ServerId; readonly address: string }
+  | { readonly kind: "add"; readonly id: ServerId; readonly address: string; readonly incarnation?: number }
+  /** Retires the files of a member. Its next incarnation is the index of this entry. The voters stay the same. */
+  | { readonly kind: "reincarnate"; readonly id: ServerId }
   /** Makes a voter of a non-voter that has caught up. */
   | { readonly kind: "promote"; readonly id: ServerId }
   /** Gives a member another address. The voters stay the same. */
@@ -32,7 +34,7 @@ export type ChangeRefusal =
   | "addressTaken"
   /** "add": there are MAX_MEMBERS already. */
   | "tooMany"
-  /** "promote", "move", "remove": there is no such member. */
+  /** "promote", "move", "reincarnate", "remove": there is no such member. */
   | "unknownMember"
   /** "promote": it is already a voter. */
   | "voter"
@@ -55,6 +57,11 @@ export function memberOf(configuration: Configuration, id: ServerId): Member | n
   return configuration.find((member) => member.id === id) ?? null;
 }
 
+/** Returns the field of a Member, which is absent for the first incarnation. */
+export function incarnationField(incarnation: number = 0): Pick<Member, "incarnation"> {
+  return incarnation === 0 ? {} : { incarnation };
+}
+
 /** Returns the configuration of a new cluster, in which every server votes. By default the addresses are "". */
 export function initialConfiguration(
   servers: readonly ServerId[],
@@ -68,7 +75,12 @@ export function isSameConfiguration(left: Configuration, right: Configuration): 
     left.length === right.length &&
     left.every((member, at) => {
       const other = right[at];
-      return other?.id === member.id && other.address === member.address && other.voter === member.voter;
+      return (
+        other?.id === member.id &&
+        other.address === member.address &&
+        other.voter === member.voter &&
+        other.incarnation === member.incarnation
+      );
     })
   );
 }

@@ -150,7 +150,7 @@ function meetRival(state: RaftState, rival: RequestVote, isGranted: boolean): vo
 /** A granted pre-vote carries the requested term. A denied one carries this server's term, which may be higher. */
 function preVoteReply(state: RaftState, request: RequestVote): RequestVoteReply {
   const voteGranted =
-    !state.abstains &&
+    !state.abstainsFor({ index: request.lastLogIndex, term: request.lastLogTerm }) &&
     !state.diskFull &&
     !hasLiveLeader(state) &&
     !(state.earlyElection !== null && precedes(state, request)) &&
@@ -163,7 +163,8 @@ function preVoteReply(state: RaftState, request: RequestVote): RequestVoteReply 
 
 /** Raft figure 2, "RequestVote RPC", receiver implementation. */
 function mayVoteFor(state: RaftState, request: RequestVote): boolean {
-  if (state.abstains || request.term !== state.currentTerm) return false;
+  if (state.abstainsFor({ index: request.lastLogIndex, term: request.lastLogTerm })) return false;
+  if (request.term !== state.currentTerm) return false;
   if (state.votedFor !== null && state.votedFor !== request.candidateId) return false;
   return state.log.isUpToDate(request.lastLogIndex, request.lastLogTerm);
 }

@@ -6,7 +6,7 @@ import { unreachable } from "../../base/assert.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { encodeMessage, type MessageWriter } from "../../base/protobuf/message-writer.ts";
 import { counter, invalid } from "../../base/received.ts";
-import type { Configuration } from "./configuration.ts";
+import { type Configuration, incarnationField } from "./configuration.ts";
 import type { Entry, LogIndex, Member, Payload } from "./entry.ts";
 import { part } from "../../base/part.ts";
 
@@ -22,6 +22,7 @@ const CONFIGURATION = 2;
 const MEMBER_ID = 1;
 const MEMBER_ADDRESS = 2;
 const MEMBER_VOTER = 3;
+const MEMBER_INCARNATION = 4;
 
 /** A host name has at most 253 characters. */
 const MAX_ADDRESS_LENGTH = 300;
@@ -77,11 +78,12 @@ export function decodeEntry(index: LogIndex, cursor: MessageCursor): Entry {
   return { index, term, payload: { kind: "command", command: part(bytes, commandStart, end) } };
 }
 
-function encodeMember({ id, address, voter }: Member): Buffer {
+function encodeMember({ id, address, voter, incarnation = 0 }: Member): Buffer {
   return encodeMessage([
     [MEMBER_ID, id],
     [MEMBER_ADDRESS, address],
     [MEMBER_VOTER, voter ? 1 : 0],
+    [MEMBER_INCARNATION, incarnation],
   ]);
 }
 
@@ -89,14 +91,16 @@ function decodeMember(bytes: Buffer): Member {
   let id = 0;
   let address = "";
   let voter = false;
+  let incarnation = 0;
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === integerTag(MEMBER_ID)) id = cursor.integer();
     else if (tag === bytesTag(MEMBER_ADDRESS)) address = cursor.text();
     else if (tag === integerTag(MEMBER_VOTER)) voter = cursor.integer() !== 0;
+    else if (tag === integerTag(MEMBER_INCARNATION)) incarnation = counter("incarnation", cursor.integer());
     else cursor.skip(tag & 7);
   }
-  return { id, address, voter };
+  return { id, address, voter, ...incarnationField(incarnation) };
 }
 
 function checked(configuration: Configuration): Configuration {

@@ -16,6 +16,8 @@ export interface Member {
   readonly address: string;
   /** Whether it counts in elections and commits. A non-voter only receives the log (dissertation §4.2.1). */
   readonly voter: boolean;
+  /** Grows whenever the member begins with new files. Files with a lower one take no part in the cluster (P18). Absent: 0. */
+  readonly incarnation?: number;
 }
 
 /**

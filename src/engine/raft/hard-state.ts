@@ -1,5 +1,5 @@
 import type { LogIndex, ServerId, Term } from "./entry.ts";
-import type { SnapshotPosition } from "./snapshot-position.ts";
+import { type SnapshotPosition, endsBefore } from "./snapshot-position.ts";
 
 /**
  * Raft's persistent state (figure 2) except for the log. It is durable before any message that depends on it leaves.
@@ -15,6 +15,11 @@ export interface HardState {
    * its durable log has at least this index and this term. null: it takes part in elections.
    */
   readonly abstainsUntil: SnapshotPosition | null;
+  /**
+   * The server knows its votes, but has lost the end of a log that was at most as up to date as `abstainsUntil`. It does not stand, and
+   * votes only for a candidate that it would have voted for with that log (P17).
+   */
+  readonly hasLostEnd?: true;
 }
 
 /** The state of a server in a new cluster. */
@@ -40,4 +45,30 @@ export function hardStateAfterLoss(highestTerm: Term, id: ServerId): HardState {
     votedFor: id,
     abstainsUntil: highestTerm === 0 ? null : { index: 1, term: currentTerm },
   };
+}
+
+/** Returns the state of server `id` in a new incarnation, which the leader of `entry.term` has committed with that entry. */
+export function hardStateOfIncarnation(entry: SnapshotPosition, id: ServerId): HardState {
+  return { currentTerm: entry.term, votedFor: id, abstainsUntil: entry };
+}
+
+/**
+ * Returns the state of a server that has lost the end of its log. `end` is its last acknowledged entry. If that is not known, only a leader
+ * of a later term certainly has all committed entries, and the new term brings about its election.
+ */
+export function hardStateAfterLostEnd(before: HardState, end: SnapshotPosition | null): HardState {
+  if (end !== null)
+    return endsAbstention(before, end) ? { ...before, abstainsUntil: end, hasLostEnd: true } : before;
+  const currentTerm = before.currentTerm + 1;
+  return { currentTerm, votedFor: null, abstainsUntil: { index: 1, term: currentTerm }, hasLostEnd: true };
+}
+
+/** Returns whether a server with a log that ends at `end` would take part in elections. */
+export function endsAbstention(
+  { abstainsUntil, hasLostEnd }: Pick<HardState, "abstainsUntil" | "hasLostEnd">,
+  end: SnapshotPosition,
+): boolean {
+  if (abstainsUntil === null) return true;
+  if (hasLostEnd === true) return !endsBefore(end, abstainsUntil);
+  return end.index >= abstainsUntil.index && end.term >= abstainsUntil.term;
 }

@@ -17,6 +17,7 @@ import {
   MAX_MEMBERS,
   memberOf,
   votersOf,
+  incarnationField,
 } from "./configuration.ts";
 import type { LogIndex, ServerId, Term } from "./entry.ts";
 import { Progress } from "./progress.ts";
@@ -39,13 +40,14 @@ export function changeConfiguration(state: RaftState, change: ConfigurationChang
   if (state.diskFull) return { kind: "diskFull" };
   const why = refusalOfAny(state, leader) ?? refusalOf(state, leader, change);
   if (why !== null) return { kind: "refused", why };
-  const configuration = changed(state.configurations.latest, change);
+  const configuration = changed(state.configurations.latest, change, state.log.lastIndex + 1);
   const voters = votersOf(configuration);
   if (!reachesMajority(state, leader, voters)) return { kind: "refused", why: "noQuorum" };
-  if (change.kind === "move" && !commitsWithout(state, leader, change.id))
+  if ((change.kind === "move" || change.kind === "reincarnate") && !commitsWithout(state, leader, change.id))
     return { kind: "refused", why: "noQuorum" };
   if (!isHeldByMajority(state, leader, voters)) return { kind: "refused", why: "notReady" };
   state.append({ kind: "configuration", configuration });
+  if (change.kind === "reincarnate") leader.progress.delete(change.id);
   trackMembers(state, leader);
   return { kind: "accepted", index: state.log.lastIndex, term: state.currentTerm };
 }
@@ -86,6 +88,9 @@ function refusalOf(state: RaftState, leader: Leader, change: ConfigurationChange
       return latest.some((other) => other !== member && other.address === change.address)
         ? "addressTaken"
         : null;
+    case "reincarnate":
+      if (member === null) return "unknownMember";
+      return change.id === state.id ? "member" : null;
     case "remove":
       if (member === null) return "unknownMember";
       return member.voter && voters.length === 1 ? "lastVoter" : null;
@@ -100,19 +105,22 @@ function isCaughtUp(state: RaftState, progress: Progress | undefined): boolean {
   return progress.catchUp.isWithin(state.options.electionTimeoutMinTicks, state.nowTick);
 }
 
-function changed(configuration: Configuration, change: ConfigurationChange): Configuration {
+function changed(configuration: Configuration, change: ConfigurationChange, index: LogIndex): Configuration {
   const { id } = change;
   switch (change.kind) {
     case "add":
-      return [...configuration, { id, address: change.address, voter: false }].toSorted(
-        (a, b) => a.id - b.id,
-      );
+      return [
+        ...configuration,
+        { id, address: change.address, voter: false, ...incarnationField(change.incarnation) },
+      ].toSorted((a, b) => a.id - b.id);
     case "promote":
       return configuration.map((member) => (member.id === id ? { ...member, voter: true } : member));
     case "move":
       return configuration.map((member) =>
         member.id === id ? { ...member, address: change.address } : member,
       );
+    case "reincarnate":
+      return configuration.map((member) => (member.id === id ? { ...member, incarnation: index } : member));
     case "remove":
       return configuration.filter((member) => member.id !== id);
     default:

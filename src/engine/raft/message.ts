@@ -6,7 +6,12 @@ import type { Configuration } from "./configuration.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
 import type { Entry, LogIndex, ServerId, Term } from "./entry.ts";
 
-export interface RequestVote {
+interface Addressed {
+  /** The receiver's incarnation in the sender's configuration. Added and read by the drivers (node/messenger.ts). */
+  readonly toIncarnation?: number | undefined;
+}
+
+export interface RequestVote extends Addressed {
   readonly kind: "requestVote";
   readonly term: Term;
   readonly candidateId: ServerId;
@@ -24,7 +29,7 @@ export interface RequestVoteReply {
   readonly timeOfDayMs?: number | undefined;
 }
 
-export interface AppendEntries {
+export interface AppendEntries extends Addressed {
   readonly kind: "appendEntries";
   readonly term: Term;
   readonly leaderId: ServerId;

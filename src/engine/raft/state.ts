@@ -13,6 +13,7 @@ import type { PersistentState } from "./persistent-state.ts";
 import type { Progress } from "./progress.ts";
 import type { Role } from "./role.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
+import { endsAbstention, type HardState } from "./hard-state.ts";
 
 /**
  * How much one message can raise currentTerm. Elections never get this far, but a mistyped request may carry the
@@ -39,7 +40,7 @@ export class RaftState {
 
   #currentTerm: Term;
   #votedFor: ServerId | null;
-  #abstainsUntil: SnapshotPosition | null;
+  #abstention: Pick<HardState, "abstainsUntil" | "hasLostEnd">;
   #snapshot: SnapshotPosition;
   #commitIndex: LogIndex;
   #electionTimeoutTicks = 0;
@@ -69,9 +70,10 @@ export class RaftState {
     this.log = new Log(log.base, log.entries);
     this.durability = new Durability(this.log.lastIndex);
     this.configurations = new ConfigurationHistory(recovered);
-    this.#currentTerm = hardState.currentTerm;
-    this.#votedFor = hardState.votedFor;
-    this.#abstainsUntil = hardState.abstainsUntil;
+    const { currentTerm, votedFor, ...abstention } = hardState;
+    this.#currentTerm = currentTerm;
+    this.#votedFor = votedFor;
+    this.#abstention = abstention;
     this.#snapshot = snapshot;
     this.#commitIndex = snapshot.index;
     assert(this.log.lastTerm <= this.#currentTerm, "the log is ahead of the saved term");
@@ -113,7 +115,7 @@ export class RaftState {
   }
   /** Whether this server takes no part in elections, because it has not caught up yet (HardState.abstainsUntil). */
   get abstains(): boolean {
-    return this.#abstainsUntil !== null;
+    return this.#abstention.abstainsUntil !== null;
   }
   get isGivingWay(): boolean {
     return this.nowTick < this.standsFromTick;
@@ -164,13 +166,17 @@ export class RaftState {
     this.#saveHardState();
   }
 
+  /** Returns whether a candidate whose log ends at `end` may lack an entry that this server has acknowledged and forgotten. */
+  abstainsFor(end: SnapshotPosition): boolean {
+    return this.#abstention.hasLostEnd === true ? !endsAbstention(this.#abstention, end) : this.abstains;
+  }
+
   /** Takes part in elections again once the durable log is long enough (HardState.abstainsUntil). */
   endAbstention(): void {
-    if (this.#abstainsUntil === null) return;
-    const { durableIndex } = this.durability;
-    const { index, term } = this.#abstainsUntil;
-    if (durableIndex < index || (this.log.termAt(durableIndex) ?? 0) < term) return;
-    this.#abstainsUntil = null;
+    if (!this.abstains) return;
+    const { durableIndex: index } = this.durability;
+    if (!endsAbstention(this.#abstention, { index, term: this.log.termAt(index) ?? 0 })) return;
+    this.#abstention = { abstainsUntil: null };
     this.#saveHardState();
     this.events.push({ kind: "votesAgain", term: this.#currentTerm });
   }
@@ -179,7 +185,7 @@ export class RaftState {
     this.durability.saveHardState({
       currentTerm: this.#currentTerm,
       votedFor: this.#votedFor,
-      abstainsUntil: this.#abstainsUntil,
+      ...this.#abstention,
     });
   }
 

@@ -6,17 +6,19 @@
  *   log file                  It gets no more entries, and goes with the first checkpoint that covers it.
  *   commit hint, users file   They are rewritten at once.
  *
- * A missing file counts as deleted, not as damaged, and ends the member (running-storage.ts).
+ * A missing file counts as deleted, not as damaged, and ends the member (running-storage.ts). So does a foreign state file.
  */
-import { RaftKvError } from "../../base/errors.ts";
 import type { LogIndex } from "../raft/entry.ts";
 import type { FileSystem } from "./fs/file-system.ts";
 import { lastIndexOf, type DiskLog, type LogFile } from "./log/disk-log.ts";
 import { hasIntactHeader, MAX_HEADER_BYTES } from "./log/log-file.ts";
 import { keepWhileRunning } from "./rebuild/damaged-files.ts";
 import type { StreamedFile } from "./snapshot/snapshot-stream.ts";
-import { decodeStateFile, type StateFile } from "./state-file.ts";
+import { decodeStateFile, type StateFile, encodeStateFile } from "./state-file.ts";
 import { PIECE_BYTES, SumCheck } from "./values/segment-reading.ts";
+import { succeeds } from "./read-outcome.ts";
+import { unusable, corrupted } from "./refusal.ts";
+import type { EndMark } from "./log/end-mark.ts";
 
 /** Decoding so many takes a few milliseconds. */
 const PIECE_ENTRIES = 4096;
@@ -45,6 +47,7 @@ export interface ScrubbedFiles {
   readonly directory: string;
   readonly stateFile: StateFile;
   readonly log: DiskLog;
+  readonly endMark: EndMark;
   /** Returns the file of the snapshot in use. */
   readonly checkpoint: () => StreamedFile | null;
 }
@@ -132,6 +135,7 @@ export class FileScrubber {
   /** Yields after about PIECE_BYTES. */
   async *#checkAll(): AsyncGenerator<void> {
     await this.#checkStateFile();
+    this.#files.endMark.refresh();
     for (const file of this.#smallFiles) await this.#checkSmallFile(file);
     let unpausedBytes = 0;
     for (const pieces of [this.#checkCheckpoint(), this.#checkLog()]) {
@@ -149,7 +153,12 @@ export class FileScrubber {
     const { path, current } = stateFile;
     const isIntact = await succeeds(async () => {
       const bytes = await fs.readFile(path);
-      if (bytes !== null) decodeStateFile(path, bytes);
+      if (bytes === null || stateFile.isSaving || stateFile.current !== current) return;
+      const found = decodeStateFile(path, bytes);
+      if (JSON.stringify(found.identity) !== JSON.stringify(current.identity))
+        throw unusable(path, "another server's file has replaced it while the server was running");
+      if (Buffer.compare(encodeStateFile(found), encodeStateFile(current)) !== 0)
+        throw corrupted(path, null, "it is an older copy");
     });
     const isReplaced = (): boolean => stateFile.current !== current;
     if (!isIntact) await this.#report({ what: "state", path, through: () => 0, isReplaced });
@@ -214,16 +223,5 @@ export class FileScrubber {
       if (file !== null) hasPassed = test(await file.read(offset, length).finally(() => file.close()));
     });
     return isRead && hasPassed;
-  }
-}
-
-/** Resolves to false if `read` finds a file damaged or unreadable. Rejects if there is no free descriptor. */
-export async function succeeds(read: () => Promise<unknown>): Promise<boolean> {
-  try {
-    await read();
-    return true;
-  } catch (error) {
-    if (!(error instanceof RaftKvError) || error.code === "diskFull") throw error;
-    return false;
   }
 }

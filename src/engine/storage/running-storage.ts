@@ -4,7 +4,7 @@ import type { LogWrite, Persist } from "../raft/batch.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { LogIndex } from "../raft/entry.ts";
 import type { HardState } from "../raft/hard-state.ts";
-import type { SnapshotPosition } from "../raft/snapshot-position.ts";
+import { type SnapshotPosition, endsBefore } from "../raft/snapshot-position.ts";
 import type { CommitFiles } from "./log/commit-files.ts";
 import { FileScrubber } from "./file-scrubber.ts";
 import type { FileSystem, Lock } from "./fs/file-system.ts";
@@ -29,6 +29,10 @@ import type { ValueFiles } from "./values/value-files.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
 import { SEGMENT_PARTS, type FileSum, type SegmentInfo } from "../kv/store/value-segment.ts";
 import type { EntryLimits, LogClaim, OldEntries } from "./log/kept-log.ts";
+import type { EndMark } from "./log/end-mark.ts";
+import type { SpareCopies } from "./rebuild/spare-copies.ts";
+import type { ValueName, Copy } from "../kv/damaged-values.ts";
+import { renameOver, removeFile } from "./fs/removal.ts";
 
 const WRITES_PER_CHECK = 16;
 
@@ -56,6 +60,8 @@ export interface StorageParts {
   readonly directory: string;
   readonly stateFile: StateFile;
   readonly log: DiskLog;
+  readonly endMark: EndMark;
+  readonly spareCopies: SpareCopies;
   readonly commitFiles: CommitFiles;
   /** The snapshot in use. */
   readonly snapshot: SnapshotContent | null;
@@ -125,6 +131,10 @@ export class RunningStorage implements Storage {
     return this.#parts.valueFiles.spill(segments);
   }
 
+  spareCopy(name: ValueName): Copy {
+    return this.#parts.spareCopies.lookUp(name);
+  }
+
   async scrub(): Promise<boolean> {
     const snapshot = this.#snapshot;
     if (snapshot === null) return true;
@@ -137,13 +147,17 @@ export class RunningStorage implements Storage {
     this.#isBusy = true;
     if (hardState !== null) await this.#saveHardState(hardState);
     for (const write of writes) await this.#write(write);
-    await this.#parts.log.sync();
+    const { log, endMark } = this.#parts;
+    await log.sync();
+    endMark.advance({ index: log.lastIndex, term: log.lastTerm });
     this.#requireNextFile();
     this.#isBusy = false;
   }
 
-  saveCommitted(position: SnapshotPosition, coversServed: boolean): Promise<void> {
-    return this.#parts.commitFiles.save(position, coversServed);
+  async saveCommitted(position: SnapshotPosition, coversServed: boolean): Promise<void> {
+    const { commitFiles, endMark } = this.#parts;
+    await commitFiles.save(position, coversServed);
+    await (coversServed ? endMark.seal() : endMark.sync());
   }
 
   async prepareSnapshot(position: SnapshotPosition, configuration: Configuration): Promise<SnapshotWriter> {
@@ -210,10 +224,11 @@ export class RunningStorage implements Storage {
   }
 
   async close(keepsValues = false): Promise<void> {
-    const { log, lock, valueFiles } = this.#parts;
+    const { log, endMark, lock, valueFiles } = this.#parts;
     await valueFiles
       .close(keepsValues)
       .finally(() => log.close())
+      .finally(() => endMark.close())
       .finally(() => lock.release());
   }
 
@@ -251,6 +266,7 @@ export class RunningStorage implements Storage {
         return;
       }
       case "truncate":
+        await this.#parts.endMark.retreat(this.#parts.log.positionBefore(write.from));
         return this.#parts.log.truncate(write.from);
       case "compact":
         return this.#compact(write.snapshot, write.through);
@@ -276,6 +292,9 @@ export class RunningStorage implements Storage {
     const { content, numbers, path, release, version } = defined(this.#received, "a snapshot was received");
     const raisedAt = raisedTo(version, snapshot.index);
     this.#received = null;
+    // A snapshot that contradicts the log may be less up to date than its end.
+    if (endsBefore(snapshot, { index: log.lastIndex, term: log.lastTerm }))
+      await this.#parts.endMark.retreat(snapshot);
     await this.#useSnapshot({ ...snapshotOf(content, numbers), path, release }, snapshot, (named) =>
       log.replace(snapshot, (names) => stateFile.save({ ...named, log: names, raisedAt })),
     );
@@ -300,14 +319,14 @@ export class RunningStorage implements Storage {
       "a snapshot is not older than the one before it",
     );
     const name = snapshotName(position.index, previous?.name);
-    await patientFs.rename(path, `${directory}/${name}`);
+    await renameOver(patientFs, path, `${directory}/${name}`, "neverUsed");
     await patientFs.syncDirectory(directory);
     await save({ snapshot: name, segments: segments === null ? undefined : numbers });
     this.#snapshot = { ...snapshot, name };
     valueFiles.named(numbers);
     // Deleting many segments takes long, and the log must not wait for that. A file that stays is deleted with the next ones.
     void release().catch(() => {});
-    if (previous !== null) await patientFs.removeFile(`${directory}/${previous.name}`);
+    if (previous !== null) await removeFile(patientFs, `${directory}/${previous.name}`, "covered");
   }
 
   /**

@@ -13,6 +13,7 @@ export type CopySeries = "damaged" | "damaged-running";
 
 export interface ServerFiles {
   readonly stateDir: string;
+  readonly serverId: ServerId;
   /** A server exists if this file does. */
   readonly stateFile: string;
   readonly stateFileTemporary: string;
@@ -26,6 +27,7 @@ export function serverFiles(stateDir: string, serverId: ServerId): ServerFiles {
   const stateFile = `${directory}.json`;
   return {
     stateDir,
+    serverId,
     stateFile,
     stateFileTemporary: temporaryPath(stateFile),
     directory,
@@ -70,8 +72,31 @@ export function damagedCopyNumber(name: string, series: CopySeries): number | nu
 /** An empty file. A running member has found damage, so the next start reads all values, and not only the newest. */
 export const DAMAGE_MARK = "damage-found";
 
+/** An empty file. The cluster has a later incarnation of the member, so the next start rejoins (P18). */
+export const RETIRED_MARK = "retired";
+
+/** An empty file. Another cluster lists a member at this one's address (server/start/claims.ts). */
+export const CLAIMED_MARK = "claimed";
+
+/** See log/end-mark.ts. */
+export const END_MARK = "synced-end";
+
+/** See state-file.ts. */
+export const STATE_COPY = "state-copy.json";
+
 export function isRebuildFile(name: string): boolean {
   return name === DAMAGE_MARK || DAMAGED_COPY.test(name);
+}
+
+/** Returns the name of a directory of rebuild/set-aside.ts. */
+export function setAsideName(number: number): string {
+  return `set-aside-${number}`;
+}
+
+/** Returns null if the name is not that of such a directory. */
+export function setAsideNumber(name: string): number | null {
+  const digits = /^set-aside-([1-9][0-9]{0,8})$/.exec(name)?.[1];
+  return digits === undefined ? null : Number(digits);
 }
 
 export function valueFileName(number: number, part: SegmentPart): string {

@@ -12,6 +12,9 @@
  *   <stateDir>/server_<i>/snapshot-<index>.jsonl.part           a snapshot from a leader, being received
  *   <stateDir>/server_<i>/reserve             disk space for the way out of a full disk (reserve.ts)
  *   <stateDir>/server_<i>/commit-hint         with the stop mark beside it: what is known to be committed (commit-files.ts)
+ *   <stateDir>/server_<i>/synced-end          how far the log was synced (end-mark.ts)
+ *   <stateDir>/server_<i>/state-copy.json     a copy of the state file, which may lag
+ *   <stateDir>/server_<i>/set-aside-<n>/      files that are no longer used, and not proven to be replaced (set-aside.ts)
  *
  * One rule makes every change safe: a log, snapshot or segment file counts only while the state file names it. So a file is
  * complete and durable before it is named, and it is deleted after it is named no longer. The state file itself is
@@ -19,7 +22,7 @@
  *
  * Order of writes:
  *   create     the directories, the snapshot if there is one, the state file
- *   persist    term and vote, then the changes of the log in order, then one sync. Nothing is acknowledged before that.
+ *   persist    term and vote, then the changes of the log in order, one sync, and the mark. Nothing is acknowledged before that.
  *     append, truncate    see disk-log.ts
  *     compact             sync the log, rename the snapshot, name it, delete the one before it; then the log's old segments
  *     install             rename the snapshot, name it and no log, delete the one before it and the whole log
@@ -29,7 +32,7 @@
  *
  * What a crash leaves, and what the next start does:
  *   server_<i>.json.tmp                            ignore it: the next change replaces it
- *   files that the state file does not name        delete them
+ *   files that the state file does not name        delete them, or set them aside (left-overs.ts)
  *   a value segment longer than its checkpoint says   cut it: the log has the rest
  *   a torn write at the end of the last log file   cut it off: it was not acknowledged
  *   a server without a state file                  refuse: it was being created or erased
@@ -37,7 +40,8 @@
  * What else a start may find:
  *   a file that the state file names is missing    refuse
  *   damage in the state file, the snapshot or the log, except for a torn write at its end    refuse
- *   a log that ends before the snapshot            refuse: it has lost its end
+ *   a log that ends before the snapshot or the mark   refuse: it has lost its end
+ *   a file that cannot be opened or read           refuse, with the error of the system
  *   a term that is later than currentTerm          refuse: the state file is older than the rest
  *   a log that goes on in files without a name     refuse: the state file is an older copy
  *   files of format 1                              convert them (legacy/format1-migration.ts)
@@ -56,7 +60,7 @@ import { INITIAL_HARD_STATE, type HardState } from "../raft/hard-state.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
 import { COMMIT_HINT, CommitFiles } from "./log/commit-files.ts";
 import { makeDirectoryDurably, replaceFile } from "./fs/durable-files.ts";
-import type { FileSystem, Lock } from "./fs/file-system.ts";
+import { type FileSystem, type Lock, orClose } from "./fs/file-system.ts";
 import { migrateFormat1 } from "./legacy/format1-migration.ts";
 import { FORMAT_1_RESERVE } from "./legacy/format1-names.ts";
 import { patientFileSystem, type WhenFull } from "./fs/patient-file-system.ts";
@@ -64,14 +68,32 @@ import type { Reserve } from "./fs/reserve.ts";
 import { unusable } from "./refusal.ts";
 import { RunningStorage } from "./running-storage.ts";
 import { DiskLog, type LogOptions } from "./log/disk-log.ts";
-import { isRebuildFile, isServerData, serverFiles, snapshotName, type ServerFiles } from "./server-files.ts";
+import {
+  isRebuildFile,
+  isServerData,
+  serverFiles,
+  snapshotName,
+  type ServerFiles,
+  END_MARK,
+  RETIRED_MARK,
+  STATE_COPY,
+  CLAIMED_MARK,
+} from "./server-files.ts";
 import { readServer, requireServer } from "./recovery/server-recovery.ts";
 import { SnapshotFileWriter } from "./snapshot/snapshot-writer.ts";
-import { encodeStateFile, StateFile, type ServerState } from "./state-file.ts";
+import { encodeStateFile, StateFile, type ServerState, writeStateCopy } from "./state-file.ts";
 import type { Identity, Recovered, Storage } from "./storage.ts";
 import { copySegments, ValueFiles, type OpenSegment } from "./values/value-files.ts";
 import { SEGMENT_PARTS } from "../kv/store/value-segment.ts";
 import { raisedTo } from "./raised-format.ts";
+import { cutFile, removeFile } from "./fs/removal.ts";
+import { EndMark } from "./log/end-mark.ts";
+import { SpareCopies } from "./rebuild/spare-copies.ts";
+import { discardSetAside, listSetAside, setAside } from "./rebuild/set-aside.ts";
+import { clearLeftOvers } from "./recovery/left-overs.ts";
+
+/** The small files that describe a server's other files. They must not outlive them. */
+const MARKS: readonly string[] = [CLAIMED_MARK, COMMIT_HINT, END_MARK, RETIRED_MARK, STATE_COPY];
 
 /** What a new server starts with. By default it has never taken part in anything, and its state is empty. */
 export interface Beginning {
@@ -112,10 +134,7 @@ export async function createServerStorage(
   await makeDirectoryDurably(fs, files.directory);
   const lock = await takeLock(fs, files, serverId);
   try {
-    if (names.includes(COMMIT_HINT)) {
-      await fs.removeFile(`${files.directory}/${COMMIT_HINT}`);
-      await fs.syncDirectory(files.directory);
-    }
+    await removeMarks(fs, files, names);
     const named =
       snapshot === undefined ? { snapshot: null } : await writeFirstSnapshot(fs, files, identity, snapshot);
     const version = snapshot?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_VERSION;
@@ -139,11 +158,8 @@ export async function openServerStorage(
 ): Promise<{ readonly storage: Storage; readonly recovered: Recovered }> {
   const files = serverFiles(stateDir, serverId);
   const { reserve } = options;
-  const drawOrFail: WhenFull = async (error) => {
-    if (!(await reserve?.draw(error))) throw error;
-  };
   const releases = (): number => reserve?.releases ?? 0;
-  const fs = reserve === undefined ? plainFs : patientFileSystem(plainFs, drawOrFail, releases);
+  const fs = reserve?.backing(plainFs) ?? plainFs;
   await requireServer(fs, files, serverId);
   const lock = await takeLock(fs, files, serverId);
   let valueFiles: ValueFiles | null = null;
@@ -157,7 +173,7 @@ export async function openServerStorage(
       leftOvers,
       repairs,
     } = await readServer(fs, files, serverId, undefined, true);
-    valueFiles = new ValueFiles(fs, files.directory, segments);
+    valueFiles = new ValueFiles(fs, files.directory, segments, (names) => setAside(fs, files, names));
     const { identity, hardState } = state;
     // A start does not wait for disk space: the caller learns of it.
     const { whenFull } = options;
@@ -168,27 +184,35 @@ export async function openServerStorage(
       await whenFull(error);
     };
     const patientFs = patientFileSystem(plainFs, drawOrWait, releases);
-    // The previous process may have been killed between replacing the state file and making its name durable.
-    await fs.syncDirectory(stateDir);
     const { directory } = files;
-    for (const path of leftOvers) await fs.removeFile(path);
+    await clearLeftOvers(fs, files, leftOvers);
     await cutSegments(fs, valueFiles, segments);
     const commitFiles = new CommitFiles(fs, directory, identity.clusterId);
     const known = await commitFiles.take(found);
-    // Always: the previous process may have been killed right after it deleted the stop mark.
-    await fs.syncDirectory(directory);
-    const stateFile = new StateFile(patientFs, files.stateFile, state);
+    const copyState = (next: ServerState): Promise<void> => writeStateCopy(plainFs, directory, next);
+    const stateFile = new StateFile(patientFs, files.stateFile, state, copyState);
     const saveNames = (log: readonly string[]): Promise<void> => stateFile.save({ log });
     const log = await DiskLog.open(
       { fs: patientFs, readingFs: fs, directory, owner: identity, saveNames },
       found,
       options,
     );
+    const endMark = await orClose(log, () =>
+      EndMark.open(patientFs, directory, identity.clusterId, found.last),
+    );
+    await copyState(state);
+    // Always: the previous process may have been killed right after it deleted the stop mark.
+    await orClose(log, () => orClose(endMark, () => fs.syncDirectory(directory)));
     isOpen = true;
     const parts = { fs, patientFs, plainFs, directory, stateFile, log, snapshot, valueFiles, lock };
     const { base, entries } = found;
     return {
-      storage: new RunningStorage({ ...parts, commitFiles }),
+      storage: new RunningStorage({
+        ...parts,
+        commitFiles,
+        endMark,
+        spareCopies: new SpareCopies(plainFs, files, false),
+      }),
       recovered: {
         identity,
         hardState,
@@ -214,9 +238,11 @@ async function cutSegments(
   for (const { number, segment, values } of segments) {
     // A segment that ended with deletions may keep a few of their records, until it is collected.
     if (values.file.size <= segment.values.size) continue;
+    // The file may be another one than the checkpoint means.
+    if (segment.damage !== null) continue;
     for (const part of SEGMENT_PARTS) {
       const file = await fs.openAppend(valueFiles.pathOf(number, part));
-      await file.truncate(segment[part].size).finally(() => file.close());
+      await cutFile(file, segment[part].size, "covered").finally(() => file.close());
     }
   }
 }
@@ -231,13 +257,15 @@ export async function eraseServer(fs: FileSystem, stateDir: string, serverId: Se
   if (names === null) return removeState(fs, files);
   const lock = await takeLock(fs, files, serverId);
   try {
+    await removeMarks(fs, files, names);
     await removeState(fs, files);
-    if (names.includes(FORMAT_1_RESERVE)) await fs.removeFile(`${files.directory}/${FORMAT_1_RESERVE}`);
-    if (names.includes(COMMIT_HINT)) await fs.removeFile(`${files.directory}/${COMMIT_HINT}`);
+    if (names.includes(FORMAT_1_RESERVE))
+      await removeFile(fs, `${files.directory}/${FORMAT_1_RESERVE}`, "noData");
+    for (const aside of await listSetAside(fs, files)) await discardSetAside(fs, aside, "requested");
     for (const name of names.filter((each) => isServerData(each) || isRebuildFile(each)))
-      await fs.removeFile(`${files.directory}/${name}`);
+      await removeFile(fs, `${files.directory}/${name}`, "requested");
     await fs.syncDirectory(files.directory);
-    await fs.removeFile(files.lock);
+    await removeFile(fs, files.lock, "noData");
     await fs.removeDirectory(files.directory);
     await fs.syncDirectory(stateDir);
   } finally {
@@ -279,10 +307,21 @@ export async function takeLock(fs: FileSystem, files: ServerFiles, serverId: Ser
   throw unusable(files.directory, `another process has locked it; stop server ${serverId} first`);
 }
 
+/** `names` are those in the server's directory. */
+async function removeMarks(
+  fs: FileSystem,
+  { directory }: ServerFiles,
+  names: readonly string[],
+): Promise<void> {
+  const marks = MARKS.filter((name) => names.includes(name));
+  for (const name of marks) await removeFile(fs, `${directory}/${name}`, "noData");
+  if (marks.length > 0) await fs.syncDirectory(directory);
+}
+
 /** Deletes the state file, durably. From then on there is no server. */
 async function removeState(fs: FileSystem, files: ServerFiles): Promise<void> {
   if ((await fs.listDirectory(files.stateDir)) === null) return;
-  await fs.removeFile(files.stateFileTemporary);
-  await fs.removeFile(files.stateFile);
+  await removeFile(fs, files.stateFileTemporary, "noData");
+  await removeFile(fs, files.stateFile, "requested");
   await fs.syncDirectory(files.stateDir);
 }

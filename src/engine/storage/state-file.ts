@@ -11,7 +11,7 @@
  *     "hardState": { "currentTerm": 7, "votedFor": null, "abstainsUntil": null },
  *     "snapshot": "snapshot-812.jsonl",         null if there is none
  *     "log": ["log-0000000000000801.bin"],    in order
- *     "raisedAt": [2, 9],                       in format 6 (raised-format.ts); one number in format 5
+ *     "raisedAt": [2, 9],                       from format 6 on (raised-format.ts); one number in format 5
  *     "segments": [3, 1, 2],                    from format 5 on: the numbers of the snapshot's value segments
  *     "checksum": "5f6c2c1e"                    CRC-32 of the other fields as compact JSON, in this order
  *   }
@@ -21,6 +21,9 @@
  *
  * The checksum is there because a wrong digit in a term or vote is still JSON, and would let a server vote twice. A file
  * with a right checksum and format is what a raftkv wrote, so its shape is not checked again.
+ *
+ * `server_<i>/state-copy.json` is written after the state file, and never synced. It may lag, so it proves no vote. It shows that a state
+ * file is an older copy, and names the files of a member whose state file is damaged.
  */
 import { crc32 } from "node:zlib";
 
@@ -31,9 +34,11 @@ import type { FileSystem } from "./fs/file-system.ts";
 import { decodeFormat1State } from "./legacy/format1-state.ts";
 import { checksumText } from "./text-record.ts";
 import { corrupted, unusable, wrongFormat } from "./refusal.ts";
-import { FORMAT, serverFiles, stateFileServer } from "./server-files.ts";
+import { FORMAT, serverFiles, stateFileServer, STATE_COPY } from "./server-files.ts";
 import type { Identity } from "./storage.ts";
 import { formatOf, NEWEST_FORMAT, versionAt, type RaisedAt } from "./raised-format.ts";
+import { nullIfExpected } from "../../base/errors.ts";
+import { outcomeOf } from "./read-outcome.ts";
 
 export interface ServerState {
   readonly identity: Identity;
@@ -52,9 +57,17 @@ export interface ServerState {
 export class StateFile {
   readonly path: string;
   readonly #fs: FileSystem;
+  readonly #onSaved: (state: ServerState) => Promise<void>;
   #current: ServerState;
+  #isSaving = false;
 
-  constructor(fs: FileSystem, path: string, current: ServerState) {
+  constructor(
+    fs: FileSystem,
+    path: string,
+    current: ServerState,
+    onSaved: (state: ServerState) => Promise<void> = async () => {},
+  ) {
+    this.#onSaved = onSaved;
     this.path = path;
     this.#fs = fs;
     this.#current = current;
@@ -65,12 +78,43 @@ export class StateFile {
     return this.#current;
   }
 
+  /** Whether the file, or its copy, may differ from `current`. */
+  get isSaving(): boolean {
+    return this.#isSaving;
+  }
+
   /** Replaces these parts of the content. They are durable when this resolves. */
   async save(changes: Partial<ServerState>): Promise<void> {
     const next = { ...this.#current, ...changes };
+    this.#isSaving = true;
     await replaceFile(this.#fs, this.path, encodeStateFile(next));
+    await this.#onSaved(next);
     this.#current = next;
+    this.#isSaving = false;
   }
+}
+
+/** Writes the copy of the state file, if the disk allows it. */
+export async function writeStateCopy(fs: FileSystem, directory: string, state: ServerState): Promise<void> {
+  await fs.writeFile(`${directory}/${STATE_COPY}`, encodeStateFile(state)).catch(nullIfExpected);
+}
+
+/** Resolves to null if the copy is missing or damaged. Rejects if it cannot be read. */
+export async function readStateCopy(fs: FileSystem, directory: string): Promise<ServerState | null> {
+  const bytes = (await fs.readFile(`${directory}/${STATE_COPY}`)) ?? new Uint8Array();
+  const copy = await outcomeOf(async () => decodeStateFile(STATE_COPY, bytes));
+  return copy.kind === "intact" ? copy.value : null;
+}
+
+/** Returns whether `copy` has an incarnation, a term or a vote that `state` has forgotten. */
+export function isOlderThanCopy({ identity, hardState }: ServerState, copy: ServerState | null): boolean {
+  if (copy?.identity.clusterId !== identity.clusterId || copy.identity.serverId !== identity.serverId)
+    return false;
+  const order =
+    (identity.incarnation ?? 0) - (copy.identity.incarnation ?? 0) ||
+    hardState.currentTerm - copy.hardState.currentTerm ||
+    Number(hardState.votedFor !== null) - Number(copy.hardState.votedFor !== null);
+  return order < 0;
 }
 
 /** Returns the file's whole content. */

@@ -1,4 +1,4 @@
-import { LONG_IDS_VERSION } from "../kv/cluster-version.ts";
+import { SUPPORTED_VERSION } from "../kv/cluster-version.ts";
 import type { KvState } from "../kv/state/kv-state.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { Persist } from "../raft/batch.ts";
@@ -12,12 +12,15 @@ import type { FileSum } from "../kv/store/value-segment.ts";
 import type { FileScrubber } from "./file-scrubber.ts";
 import type { EntryLimits, LogClaim, OldEntries } from "./log/kept-log.ts";
 import { type LongIds, NEW_LONG_IDS } from "./member-ids.ts";
+import type { ValueName, Copy } from "../kv/damaged-values.ts";
 
 /** What a server's files belong to. Written when the server is created. Only --force-new-cluster changes it. */
 export interface Identity {
   /** Random; every StartRaft draws another one. */
   readonly clusterId: string;
   readonly serverId: ServerId;
+  /** See Member.incarnation. Absent: 0. */
+  readonly incarnation?: number;
   /** The members when the server was created. Empty if it is to be added to a cluster, whose log names them. */
   readonly members: Configuration;
   /** The log entry that made them the members; absent if they were from the start. */
@@ -30,10 +33,10 @@ export interface Identity {
   readonly firstVersion?: number;
 }
 
-/** Of a new cluster whose first members all support cluster version 3. */
+/** Of a new cluster whose first members all run this release. */
 export const NEW_CLUSTER: Pick<Identity, "longIds" | "firstVersion"> = {
   longIds: NEW_LONG_IDS,
-  firstVersion: LONG_IDS_VERSION,
+  firstVersion: SUPPORTED_VERSION,
 };
 
 /** Returns what a new member must take over from the identity of another one. */
@@ -99,7 +102,7 @@ export interface Storage {
   persist(persist: Persist): Promise<void>;
   /**
    * Tells the next start that an entry is committed, if the disk has room. One call at a time, beside `persist`. `coversServed`: the
-   * server stops, and has never served a later state. Only then is anything synced, which may reject as `persist` does.
+   * server stops, and has never served a later state. Also syncs the mark of the log's end, and may reject as `persist` does.
    */
   saveCommitted(position: SnapshotPosition, coversServed: boolean): Promise<void>;
   /** The snapshot in use; null if there is none. */
@@ -119,6 +122,8 @@ export interface Storage {
   readLog(from: LogIndex, limits: EntryLimits): Promise<OldEntries | null>;
   /** Writes and closes what `segments.needsStorage` is about, without a sync. Rejects as SnapshotWriter does. */
   spill(segments: SegmentSet): Promise<void>;
+  /** See SpareCopies.lookUp. */
+  spareCopy(name: ValueName): Copy;
   /** Checks the next piece of the value segments. Resolves to whether it was the last. Rejects with RaftKvError. */
   scrub(): Promise<boolean>;
   /** For the other files. Absent: there are none. */

@@ -29,3 +29,10 @@ export function decodeTextRecord(bytes: Buffer, start: number, end: number): str
   if (bytes.toString("latin1", start, jsonStart - 1) !== checksum) return null;
   return bytes.toString("utf8", jsonStart, end);
 }
+
+/** Returns the JSON text of a file's first line; null if that is damaged, or there is no file. */
+export function firstRecordOf(content: Uint8Array | null): string | null {
+  if (content === null) return null;
+  const bytes = Buffer.from(content.buffer, content.byteOffset, content.length);
+  return decodeTextRecord(bytes, 0, bytes.indexOf("\n"));
+}

@@ -13,11 +13,12 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { authItems, AuthLoader, type AuthSection } from "../kv/auth/auth-sections.ts";
 import { AuthState } from "../kv/auth/auth-state.ts";
-import { succeeds, type SmallFile } from "./file-scrubber.ts";
+import type { SmallFile } from "./file-scrubber.ts";
 import { replaceFile } from "./fs/durable-files.ts";
 import type { FileSystem } from "./fs/file-system.ts";
 import type { Identity } from "./storage.ts";
 import { decodeTextRecord, encodeTextRecord } from "./text-record.ts";
+import { succeeds } from "./read-outcome.ts";
 
 /** Whose users they are. */
 type Owner = Pick<Identity, "clusterId" | "serverId">;
@@ -31,9 +32,6 @@ interface Saved {
   readonly clusterId: string;
   readonly auth: AuthState;
 }
-
-/** Trying every bit of a larger file would take more than a few seconds. */
-const MAX_CORRECTED_BYTES = 16 * 1024;
 
 const FILE_NAME = /^users_(?:0|[1-9][0-9]{0,8})\.jsonl$/;
 
@@ -79,26 +77,6 @@ export async function latestUsers(
     if (saved.auth.revision > latest.revision) latest = saved.auth;
   }
   return latest;
-}
-
-/** Resolves to the users of a server whose file has one wrong bit, as the checksum proves; otherwise to null. */
-export async function correctedUsers(
-  fs: FileSystem,
-  stateDir: string,
-  { clusterId, serverId }: Owner,
-): Promise<AuthState | null> {
-  const trial = Buffer.from((await fs.readFile(usersPath(stateDir, serverId))) ?? []);
-  if (trial.length > MAX_CORRECTED_BYTES) return null;
-  // The last byte is the newline, which is not read.
-  for (const [at, byte] of trial.subarray(0, -1).entries()) {
-    for (let bit = 0; bit < 8; bit++) {
-      trial[at] = byte ^ (1 << bit);
-      const saved = decode(trial);
-      if (saved !== null) return saved.clusterId === clusterId ? saved.auth : null;
-    }
-    trial[at] = byte;
-  }
-  return null;
 }
 
 /** Returns a server's file for the scrubber. `save` writes it again, and never rejects. */

@@ -22,6 +22,7 @@ import { temporaryPath } from "../../engine/storage/fs/durable-files.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { withListedMembers } from "../../engine/storage/legacy/format1-cluster-record.ts";
 import { wrongFormat } from "../../engine/storage/refusal.ts";
+import { removeFile, renameOver } from "../../engine/storage/fs/removal.ts";
 
 export interface ClusterRecord {
   readonly state: "starting" | "started";
@@ -101,11 +102,11 @@ export async function prepareClusterRecord(
     await fs.writeFile(temporary, Buffer.from(`${text}\n`));
     await fs.syncFile(temporary);
   } catch (error) {
-    await fs.removeFile(temporary).catch(() => {});
+    await removeFile(fs, temporary, "noData").catch(() => {});
     throw error;
   }
   return async () => {
-    await fs.rename(temporary, path);
+    await renameOver(fs, temporary, path, "noData");
     await fs.syncDirectory(stateDirectory);
   };
 }

@@ -14,7 +14,6 @@ import { Addresses } from "../../client/addresses.ts";
 import type { Config } from "../../base/config/config.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
-import { readNamed } from "../../engine/storage/recovery/server-recovery.ts";
 import { decodeStateFile } from "../../engine/storage/state-file.ts";
 import { findSurvivor, serversIn } from "../../engine/storage/recovery/stopped-server.ts";
 import type { Identity } from "../../engine/storage/storage.ts";
@@ -23,6 +22,8 @@ import { ForceMark, forceNewCluster, type ForcedStart } from "../../client/forci
 import { readClusterRecord } from "./cluster-record.ts";
 import type { LocalServers } from "./local-servers.ts";
 import { serversWithFiles, setServerAside } from "./stopped-servers.ts";
+import { readNamed } from "../../engine/storage/recovery/log-recovery.ts";
+import { removeFile } from "../../engine/storage/fs/removal.ts";
 
 /**
  * Makes the steps above as far as they are due. `forced` null: the frontend was started without the flag. The caller holds the
@@ -82,7 +83,7 @@ async function recordSurvivor(local: LocalServers, graceMs: number): Promise<voi
   for (const id of await serversWithFiles(fs, stateDirectory)) {
     if (isMember(id)) continue;
     // The frontend would check tokens with the key of the former cluster. The survivor has saved the same users.
-    await fs.removeFile(usersPath(stateDirectory, id));
+    await removeFile(fs, usersPath(stateDirectory, id), "requested");
     const oldFiles = await setServerAside(fs, stateDirectory, id, new Date());
     if (oldFiles !== null) logger.info("a server of the former cluster is set aside", { id, oldFiles });
   }

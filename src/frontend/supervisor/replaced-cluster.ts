@@ -15,6 +15,7 @@ import { usersPath } from "../../engine/storage/users-file.ts";
 import { clusterRecordPath } from "./cluster-record.ts";
 import { serverLogPath } from "./launcher.ts";
 import { moveServer, replacedPath, serversWithFiles } from "./stopped-servers.ts";
+import { moveFile } from "../../engine/storage/fs/removal.ts";
 
 /**
  * Creates the directory with the copies, and changes nothing else. No server may be running. Resolves to null if no server has
@@ -48,6 +49,6 @@ export async function moveServers(fs: FileSystem, stateDirectory: string, aside:
   for (const id of await serversWithFiles(fs, stateDirectory)) {
     await moveServer(fs, stateDirectory, id, aside);
     const log = serverLogPath(stateDirectory, id);
-    if (fs.exists(log)) await fs.rename(log, serverLogPath(aside, id));
+    if (fs.exists(log)) await moveFile(fs, log, serverLogPath(aside, id));
   }
 }

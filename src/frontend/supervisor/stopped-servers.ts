@@ -5,6 +5,7 @@ import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { serverFiles, stateFileServer } from "../../engine/storage/server-files.ts";
 import { eraseServer } from "../../engine/storage/server-storage.ts";
 import { serverLogPath } from "./launcher.ts";
+import { removeFile, moveFile } from "../../engine/storage/fs/removal.ts";
 
 /** All names of server files. Nothing else in the state directory is touched. */
 const SERVER_FILE = /^server_(0|[1-9][0-9]{0,8})(?:\.json|\.json\.tmp|\.log)?$/;
@@ -19,7 +20,7 @@ export async function serversWithFiles(fs: FileSystem, stateDirectory: string): 
 export async function eraseServers(fs: FileSystem, stateDirectory: string): Promise<void> {
   for (const id of await serversWithFiles(fs, stateDirectory)) {
     await eraseServer(fs, stateDirectory, id);
-    await fs.removeFile(serverLogPath(stateDirectory, id));
+    await removeFile(fs, serverLogPath(stateDirectory, id), "requested");
   }
   await fs.syncDirectory(stateDirectory);
 }
@@ -75,7 +76,7 @@ export async function moveServer(
   try {
     await fs.makeDirectory(aside);
     for (const path of files) {
-      await fs.rename(path, `${aside}${path.slice(stateDirectory.length)}`);
+      await moveFile(fs, path, `${aside}${path.slice(stateDirectory.length)}`);
       // The new name becomes durable before the old one goes.
       await fs.syncDirectory(aside);
       await fs.syncDirectory(stateDirectory);

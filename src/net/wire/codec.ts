@@ -37,6 +37,7 @@ export function requestVoteFromWire(args: RequestVoteArgs): RequestVote {
     lastLogIndex: counter("lastLogIndex", args.lastLogIndex),
     lastLogTerm: counter("lastLogTerm", args.lastLogTerm),
     preVote: args.preVote,
+    toIncarnation: args.toIncarnation,
   };
 }
 
@@ -50,7 +51,7 @@ export function readIndexFromWire({ askerId: id, askerTerm: term }: ReadIndexArg
 }
 
 export function appendEntriesToWire(request: AppendEntries, clusterId: string): Outgoing<AppendEntriesArgs> {
-  const { term, leaderId, prevLogIndex, prevLogTerm, leaderCommit } = request;
+  const { term, leaderId, prevLogIndex, prevLogTerm, leaderCommit, toIncarnation } = request;
   const entries: ListWriter = (out, number) => {
     for (const entry of request.entries.toReversed()) {
       const before = out.byteLength;
@@ -58,7 +59,7 @@ export function appendEntriesToWire(request: AppendEntries, clusterId: string): 
       out.beginField(number, before);
     }
   };
-  return { term, leaderId, prevLogIndex, prevLogTerm, entries, leaderCommit, clusterId };
+  return { term, leaderId, prevLogIndex, prevLogTerm, entries, leaderCommit, clusterId, toIncarnation };
 }
 
 export function appendEntriesFromWire(args: AppendEntriesArgs): AppendEntries {
@@ -73,6 +74,7 @@ export function appendEntriesFromWire(args: AppendEntriesArgs): AppendEntries {
     leaderCommit: counter("leaderCommit", args.leaderCommit),
     // Only the sender uses the round, so it is not transmitted.
     round: 0,
+    toIncarnation: args.toIncarnation,
   };
 }
 

@@ -96,6 +96,7 @@ export interface State {
 }
 
 export interface WireMember {
+  readonly incarnation?: number;
   readonly id: number;
   readonly address: string;
   readonly voter: boolean;
@@ -108,6 +109,7 @@ export interface Recipient {
 }
 
 export interface AppendEntriesArgs extends Recipient {
+  readonly toIncarnation?: number | undefined;
   readonly term: number;
   readonly leaderId: number;
   readonly prevLogIndex: number;
@@ -131,6 +133,7 @@ export interface WireAppendEntriesReply {
 }
 
 export interface RequestVoteArgs extends Recipient {
+  readonly toIncarnation?: number | undefined;
   readonly term: number;
   readonly candidateId: number;
   readonly lastLogIndex: number;
@@ -181,6 +184,7 @@ interface FetchValuesArgs extends Recipient {
 }
 
 export interface WireFetchValuesReply {
+  readonly mayHaveMore?: boolean;
   readonly values: readonly Uint8Array[];
   readonly revision: number;
   readonly compactedRevision: number;
@@ -312,6 +316,8 @@ export interface ServerStatus {
   readonly longIds?: LongIds | null;
   readonly firstVersion?: number;
   readonly backupLagMs?: number;
+  readonly incarnation?: number;
+  readonly processId?: string;
   readonly vitals?: Vitals | null;
   readonly names?: readonly { readonly id: number; readonly name: string }[];
 }
@@ -328,6 +334,21 @@ interface ReadFileArgs {
   readonly offset: number;
 }
 
+interface MemberArgs {
+  readonly clusterId: string;
+  readonly id: number;
+}
+
+interface Incarnation {
+  readonly members: readonly WireMember[];
+  readonly index: number;
+  readonly term: number;
+}
+
+export interface ClaimArgs extends MemberArgs {
+  readonly members: readonly WireMember[];
+}
+
 interface PublishArgs {
   readonly clusterId: string;
   readonly id: number;
@@ -340,6 +361,7 @@ export interface BootstrapArgs {
   readonly clusterId: string;
   readonly peers: string;
   readonly hasLongIds?: boolean;
+  readonly firstVersion?: number;
 }
 
 export interface PeerCheck {
@@ -435,6 +457,8 @@ export interface KeyValueStoreRpcs {
   readonly Forward: Rpc<ForwardArgs, WireLeaderReply>;
   readonly AskLeader: Rpc<AskLeaderArgs, WireLeaderReply>;
   readonly ReadFile: Rpc<ReadFileArgs, SnapshotData>;
+  readonly Reincarnate: Rpc<MemberArgs, Incarnation>;
+  readonly Claim: Rpc<ClaimArgs, Empty>;
   readonly Publish: Rpc<PublishArgs, Empty>;
   readonly CheckPeer: Rpc<Empty, PeerCheck>;
   readonly Bootstrap: Rpc<BootstrapArgs, GenericResponse>;

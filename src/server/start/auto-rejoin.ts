@@ -3,6 +3,7 @@
  *
  * Only the choice is made here. rejoin.ts and joining.ts check their conditions as always (P9), and a server that finds no cluster
  * cannot create one while another member has data (bootstrap.ts). So a wrong choice ends in a refusal, and the choice is made again.
+ * A server whose flags name no running member learns of its cluster from that refusal (claims.ts).
  */
 import { RaftKvError } from "../../base/errors.ts";
 import { pause } from "../../engine/node/clock.ts";
@@ -13,6 +14,8 @@ import type { ServerStatus } from "../../net/wire/wire.ts";
 import type { Creation } from "./creation.ts";
 import { MIN_VOTERS } from "./rejoin.ts";
 import type { System } from "../system.ts";
+import { ClaimedError } from "./claims.ts";
+import { DuplicateError } from "./own-address.ts";
 
 const ANSWER_TIMEOUT_MS = 2000;
 const RETRY_MS = 2000;
@@ -41,18 +44,25 @@ export interface AutoRejoin {
  * knows the server, but cannot take it back yet. Rejects as `start`, and with RaftKvError "unavailable" when `stop` is aborted.
  */
 export async function startOrRejoin<T>(
-  search: AutoRejoin,
+  given: AutoRejoin,
   start: (known: KnownMember | null) => Promise<T>,
 ): Promise<T> {
-  if (await search.hasData()) return start(null);
-  const log = search.system.createLogger("server");
+  if (await given.hasData()) return start(null);
+  const log = given.system.createLogger("server");
+  let search = given;
+  let claimed: ClaimedError | null = null;
   for (let known = await findKnown(search); ; known = await findKnown(search)) {
     try {
       if (known !== null)
         log.warn(`this member has no data, and will ${known.creation.kind} its cluster`, { id: known.id });
-      return await start(known);
+      if (known !== null || claimed === null) return await start(known);
+      log.warn("waiting to rejoin", { reason: `${claimed.message}, but no member responds` });
     } catch (error) {
       if (!isRefusal(error) || (await search.hasData())) throw error;
+      if (error instanceof ClaimedError) {
+        [claimed, search] = [error, withClaim(given, error)];
+        continue;
+      }
       // The cluster may have begun to respond only after the choice.
       const member = known ?? (await findKnown(search));
       if (member === null || (known !== null && hasTooFewVoters(known))) throw error;
@@ -63,6 +73,15 @@ export async function startOrRejoin<T>(
   }
 }
 
+function withClaim(search: AutoRejoin, { claim: { id, members } }: ClaimedError): AutoRejoin {
+  const own = members.filter((member) => member.id === id).map(({ address }) => address);
+  return {
+    ...search,
+    own,
+    contacts: members.filter((member) => member.id !== id).map(({ address }) => address),
+  };
+}
+
 async function findKnown({ own, contacts, dialer }: AutoRejoin): Promise<KnownMember | null> {
   const answers = await Promise.all(
     [...own, ...contacts].map((at) => askStatus(dialer, at, ANSWER_TIMEOUT_MS)),
@@ -71,12 +90,8 @@ async function findKnown({ own, contacts, dialer }: AutoRejoin): Promise<KnownMe
   const id = status?.members.find(({ address }) => own.includes(address))?.id;
   if (status === undefined || id === undefined) return null;
   // Holding the port proves that the member has ended only if this is the machine that has its address.
-  if (answers.filter(isRunning).some((other) => other.id === id && other.clusterId === status.clusterId)) {
-    throw new RaftKvError(
-      "failedPrecondition",
-      `server ${id} cannot rejoin: it is already running at ${own.join(", ")}`,
-    );
-  }
+  if (answers.filter(isRunning).some((other) => other.id === id && other.clusterId === status.clusterId))
+    throw new DuplicateError(id, own.join(", "));
   if (status.unstarted.some((member) => member.id === id))
     return { id, creation: { kind: "join", contacts } };
   const members = status.members.filter(({ voter }) => voter);

@@ -37,10 +37,12 @@ import { createServerStorage, eraseServer, type Beginning } from "../../engine/s
 import { type Identity, NEW_CLUSTER } from "../../engine/storage/storage.ts";
 import { askStatus } from "../../net/probe.ts";
 import { logRestored, openBackup, sameStateAdvice } from "./restoring.ts";
-import { holdingPort, usesLongIds, type NewServer } from "./new-server.ts";
+import { holdingPort, type NewServer } from "./new-server.ts";
 import { MIN_VOTERS } from "./rejoin.ts";
 import { fetchSecret } from "../shared-secret.ts";
-import { SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
+import { SUPPORTED_VERSION, reportedVersion, LONG_IDS_VERSION } from "../../engine/kv/cluster-version.ts";
+import { ClaimListener } from "./claims.ts";
+import { removeFile } from "../../engine/storage/fs/removal.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
 const CREATE_TIMEOUT_MS = 10_000;
@@ -124,7 +126,7 @@ async function checkDisk({ fs, stateDirectory, id }: NewServer): Promise<void> {
   await makeDirectoryDurably(fs, stateDirectory);
   await fs.writeFile(stateFileTemporary, Buffer.alloc(4096));
   await fs.syncFile(stateFileTemporary);
-  await fs.removeFile(stateFileTemporary);
+  await removeFile(fs, stateFileTemporary, "noData");
 }
 
 /** Returns the other members that are not waiting for the new cluster. */
@@ -154,6 +156,8 @@ class WaitingServer {
   /** The members and their origin, as text. */
   readonly #peers: string;
   readonly #log: Logger;
+  /** null: the server has no --auto-rejoin. */
+  readonly #claims: ClaimListener | null;
   /** null until the id of the cluster is known. */
   #creation: Promise<void> | null = null;
   /** As of the last log line. */
@@ -172,6 +176,7 @@ class WaitingServer {
       ...(backup?.state.auth.isEnabled === true ? ["new token key"] : []),
     ].join(", ");
     this.#cluster = cluster;
+    this.#claims = server.options?.autoRejoins === true ? new ClaimListener(server.system.clock) : null;
     this.#backup = backup;
     this.#log = server.system.createLogger("server", String(server.id));
   }
@@ -194,11 +199,19 @@ class WaitingServer {
       );
       if (this.#creation !== null) return this.#creation;
       const missing = answers.filter(({ member, status }) => !this.#isWaiting(member, status));
-      if (isLowest && missing.length === 0) {
-        const hasLongIds = answers.every(
-          ({ status }) => !(status instanceof RaftKvError) && usesLongIds(status),
+      // With other first members, a claim may come from the new cluster, just before its id.
+      if (isLowest) this.#claims?.refuseClaimed();
+      if (isLowest && missing.length === 0 && (polled.length > 0 || this.#claims?.isUncalled() !== false)) {
+        const versions = answers.map(({ status }) =>
+          reportedVersion((status as ServerStatus).supportedVersion),
         );
-        return this.#createCluster(polled, { clusterId, hasLongIds });
+        const firstVersion = Math.min(SUPPORTED_VERSION, ...versions);
+        const hasLongIds = firstVersion >= LONG_IDS_VERSION;
+        return this.#createCluster(polled, {
+          clusterId,
+          hasLongIds,
+          ...(hasLongIds ? { firstVersion } : {}),
+        });
       }
       if (stop.aborted) throw new RaftKvError("unavailable", "stopped before the cluster was created");
       if (system.clock.nowMs() >= logAtMs) {
@@ -285,14 +298,14 @@ class WaitingServer {
     }
   }
 
-  #create({ clusterId, hasLongIds }: DrawnIds): Promise<void> {
+  #create({ clusterId, hasLongIds, firstVersion = LONG_IDS_VERSION }: DrawnIds): Promise<void> {
     const { id, addresses } = this.#server;
     const lowest = defined(this.#members[0], "a cluster has members");
     const identity = {
       clusterId,
       serverId: id,
       members: this.#members,
-      ...(hasLongIds ? NEW_CLUSTER : {}),
+      ...(hasLongIds ? { ...NEW_CLUSTER, firstVersion } : {}),
     };
     const beginning = this.#backup === null ? {} : restoredBeginning(this.#backup, identity);
     this.#creation = fetchSecret(this.#server, addresses.reached(lowest)).then(() =>
@@ -301,9 +314,10 @@ class WaitingServer {
     return this.#creation;
   }
 
-  handlers(): Pick<Handlers<"KeyValueStore">, "Status" | "CheckPeer" | "Bootstrap"> {
+  handlers(): Partial<Handlers<"KeyValueStore">> {
     const { id, secretPath } = this.#server;
     return {
+      ...this.#claims?.handlers(),
       CheckPeer: async () => ({ secretPath }),
       Status: async () => ({
         id,

@@ -3,13 +3,13 @@ import type { Configuration } from "../../engine/raft/configuration.ts";
 import { decodeFormat1State } from "../../engine/storage/legacy/format1-state.ts";
 import { unusable } from "../../engine/storage/refusal.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
-import { readNamed } from "../../engine/storage/recovery/server-recovery.ts";
 import { decodeStateFile } from "../../engine/storage/state-file.ts";
 import { bootstrap, type NewCluster } from "./bootstrap.ts";
 import { convert, type Conversion } from "./conversion.ts";
 import { join } from "./joining.ts";
 import type { NewServer } from "./new-server.ts";
 import { rejoin } from "./rejoin.ts";
+import { readNamed } from "../../engine/storage/recovery/log-recovery.ts";
 
 /** How a server gets its files. */
 export type Creation =

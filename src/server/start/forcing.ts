@@ -1,11 +1,11 @@
 /** What --force-new-cluster (client/forcing.ts) means for the start of the survivor, and for members that it has left behind. */
 import type { Trust } from "../../auth/identity.ts";
-import { RaftKvError } from "../../base/errors.ts";
+import { RaftKvError, nullIfExpected } from "../../base/errors.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Member } from "../../engine/raft/entry.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
-import { probe } from "../../net/probe.ts";
+import { probe, callOnce } from "../../net/probe.ts";
 import { ForceMark, forceNewCluster, type ForcedStart } from "../../client/forcing.ts";
 import { checkPeer } from "../../api/peer/peer-check.ts";
 import type { Addresses } from "../../client/addresses.ts";
@@ -67,14 +67,23 @@ export async function untilLeftBehind(server: OldMember, stop: AbortSignal): Pro
   }
 }
 
-async function refuseSurvivor({ addresses, trust, clusterId }: OldMember, member: Member): Promise<void> {
+/** Any other server at the address of the member gets a claim (claims.ts). */
+async function refuseSurvivor(
+  { node, addresses, trust, clusterId }: OldMember,
+  member: Member,
+): Promise<void> {
   const address = addresses.reached(member);
   if ((await probe(trust.dialer, address, member.id, clusterId, STATUS_TIMEOUT_MS)).kind !== "other") return;
-  const answer = await checkPeer(trust, address).catch((error: unknown) => {
-    if (error instanceof RaftKvError) return null;
-    throw error;
-  });
-  if (answer?.formerClusters?.includes(clusterId) !== true) return;
+  const answer = await checkPeer(trust, address).catch(nullIfExpected);
+  if (answer?.formerClusters?.includes(clusterId) !== true) {
+    const members = Array.from(node.status().configuration, (each) => ({
+      ...each,
+      address: addresses.advertised(each),
+    }));
+    const claim = { clusterId, id: member.id, members };
+    await callOnce(trust.asServer, address, "Claim", claim, STATUS_TIMEOUT_MS).catch(nullIfExpected);
+    return;
+  }
   throw new RaftKvError(
     "failedPrecondition",
     `the server at ${address} has replaced cluster ${clusterId} with --force-new-cluster, so this member stops. Its files may have ` +

@@ -9,7 +9,7 @@
  *      (ReadIndex). Then it reports its term T and its configuration, which must be committed up to J and must not
  *      contain this id, except as a non-voter that has never started (api/members.ts).
  *   3. Create the files with no members, currentTerm = T and votedFor = itself. The server abstains until its log
- *      reaches J (HardState).
+ *      reaches J (HardState). Its incarnation is J, which is at least that of any earlier member with its id (P18).
  *
  * Why this is safe: up to term T this server votes for no other one. After T there are two kinds of candidates.
  * One whose log reaches J knows that the old member was removed. It counts this id only after it has been added again,
@@ -19,7 +19,7 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { reportedVersion, SUPPORTED_VERSION, tooOld } from "../../engine/kv/cluster-version.ts";
 import { pause } from "../../engine/node/clock.ts";
-import { memberOf } from "../../engine/raft/configuration.ts";
+import { memberOf, incarnationField } from "../../engine/raft/configuration.ts";
 import type { LogIndex, ServerId } from "../../engine/raft/entry.ts";
 import { hardStateOfJoiner } from "../../engine/raft/hard-state.ts";
 import type { Trust } from "../../auth/identity.ts";
@@ -60,7 +60,13 @@ export async function join(server: NewServer, contacts: readonly string[], stop:
       throw refusal(id, `cluster ${clusterId} has a member of this id, but its files are not here: ${how}`);
     }
     await fetchUsers(server, clusterId, address);
-    const identity = { clusterId, serverId: id, members: [], ...sharedIdentity(status) };
+    const identity = {
+      clusterId,
+      serverId: id,
+      members: [],
+      ...incarnationField(readIndex),
+      ...sharedIdentity(status),
+    };
     const hardState = hardStateOfJoiner(term, id, readIndex);
     await createServerStorage(fs, stateDirectory, identity, { hardState });
   });

@@ -6,14 +6,13 @@
  */
 import type { Trust } from "../../auth/identity.ts";
 import { formatAddress, formatUrl, type ServerUrl } from "../../base/config/peers.ts";
-import { RaftKvError } from "../../base/errors.ts";
+import { nullIfExpected } from "../../base/errors.ts";
 import { isLoopback } from "../../base/loopback.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import type { PeerUrls } from "../../net/peer-urls.ts";
-import { probe } from "../../net/probe.ts";
-import { RpcClient } from "../../net/rpc-client.ts";
+import { probe, callOnce } from "../../net/probe.ts";
 
 const INTERVAL_MS = 1000;
 const TIMEOUT_MS = 1000;
@@ -27,7 +26,7 @@ export async function reportMove(
   clusterId: string,
   stop: AbortSignal,
 ): Promise<void> {
-  /** The listed address, if this member has answered there. It may be the original, and this process a copy: that must not replace it. */
+  /** The listed address, if this member has answered there. It may be the original, and this process a copy: own-address.ts ends that. */
   let answeredAt: string | null = null;
   let hasWarned = false;
   for (; !stop.aborted; await pause(clock, INTERVAL_MS)) {
@@ -67,12 +66,5 @@ async function report(
   address: string,
   request: { clusterId: string; id: ServerId; peerUrl: string },
 ): Promise<void> {
-  const client = new RpcClient("KeyValueStore", address, trust.asServer);
-  try {
-    await client.call("Publish", request, TIMEOUT_MS);
-  } catch (error) {
-    if (!(error instanceof RaftKvError)) throw error;
-  } finally {
-    client.close();
-  }
+  await callOnce(trust.asServer, address, "Publish", request, TIMEOUT_MS).catch(nullIfExpected);
 }

@@ -6,7 +6,7 @@ import { services, type ServiceName } from "../../net/wire/definition.ts";
 import { Guard, NO_USERS, type Authority } from "../../auth/guard.ts";
 import { CALLS } from "../../auth/call-rights.ts";
 import { RpcServer, type Handlers } from "../../api/rpc-server.ts";
-import { acceptsOnlyCertificates, type TlsPorts } from "../../net/tls.ts";
+import type { TlsPorts } from "../../net/tls.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
 import type { Addresses } from "../../client/addresses.ts";
@@ -18,6 +18,7 @@ import type { ClientPort, ServerOptions } from "../options.ts";
 import { LONG_IDS_VERSION, reportedVersion } from "../../engine/kv/cluster-version.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 import type { System } from "../system.ts";
+import { clientPortGuard, guardRules, type PortPolicy } from "../port-guard.ts";
 
 /** A server whose files do not exist yet. */
 export interface NewServer extends TlsPorts {
@@ -34,8 +35,8 @@ export interface NewServer extends TlsPorts {
   readonly port: number;
   /** Decides who may call while the port is held. Absent: there are no users. */
   readonly authority?: Authority;
-  /** For the health checks that are answered meanwhile. */
-  readonly options?: Pick<ServerOptions, "clientPorts" | "sites" | "version">;
+  /** For the calls that are answered meanwhile. */
+  readonly options?: PortPolicy & Pick<ServerOptions, "clientPorts" | "sites" | "version" | "autoRejoins">;
 }
 
 /**
@@ -59,7 +60,13 @@ export async function holdingPort<T>(
   const log = system.createLogger("server", String(id));
   const etcdPaths = [...CALLS.keys()].filter((path) => !path.startsWith("/raft."));
   const rpcServers: RpcServer[] = [];
-  const newRpcServer = (at: Pick<ClientPort, "hosts" | "tls" | "serves">, speaksLast: boolean): RpcServer => {
+  const guard = new Guard({
+    ...guardRules(newServer, options ?? { isOpen: false, trustsClients: false }),
+    trust,
+    authority: () => newServer.authority ?? NO_USERS,
+    onRefused: connectionLog(log, "call refused"),
+  });
+  const newRpcServer = (at: Omit<ClientPort, "port">, speaksLast: boolean): RpcServer => {
     const server: RpcServer = new RpcServer({
       transport: system.newGrpcServer,
       queue: system.newTurnQueue(),
@@ -73,26 +80,27 @@ export async function holdingPort<T>(
         problems: () => [NO_LEADER],
         isBehind: () => true,
         metrics: () => [gauge("etcd_server_has_leader", "Whether this server knows a leader.", false)],
-        serve: (connection) => rpcServer.serve(connection),
+        serve: (connection) => server.serve(connection),
       }),
       onRefused: connectionLog(log, "connection refused"),
       onDropped: connectionLog(log, "connection closed"),
-      guard: new Guard({
-        isEncrypted: acceptsOnlyCertificates(newServer),
-        trust,
-        authority: () => newServer.authority ?? NO_USERS,
-      }),
+      guard: clientPortGuard(guard, at),
     });
-    if (at.serves !== "metrics") server.addMethods(etcdPaths.map((path) => [path, refuseWithoutLeader]));
+    if (at.serves !== "metrics") {
+      server.addMethods(etcdPaths.map((path) => [path, refuseWithoutLeader]));
+      server.add("FrontEnd", {
+        ...(refusals("FrontEnd") as unknown as Handlers<"FrontEnd">),
+        Status: async () => ({ code: "UNAVAILABLE", error: `server ${id} ${whyWaiting()}` }),
+      });
+    }
     rpcServers.push(server);
     return server;
   };
-  const rpcServer: RpcServer = newRpcServer({ hosts, tls, serves: "all" }, false);
+  const rpcServer: RpcServer = newRpcServer(
+    { hosts, tls, serves: "all", trustsServerCertificates: true },
+    false,
+  );
   rpcServer.add("KeyValueStore", { ...refusals("KeyValueStore"), ...handlers } as Handlers<"KeyValueStore">);
-  rpcServer.add("FrontEnd", {
-    ...(refusals("FrontEnd") as unknown as Handlers<"FrontEnd">),
-    Status: async () => ({ code: "UNAVAILABLE", error: `server ${id} ${whyWaiting()}` }),
-  });
   await rpcServer.listen(hosts, port);
   try {
     // As at etcd, clients of gRPC go on waiting for these ports, or use another member.

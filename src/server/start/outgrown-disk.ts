@@ -8,7 +8,7 @@ import { MIN_VOTERS } from "./rejoin.ts";
 const LOOK_MS = 1000;
 /** A checkpoint or a collection of its own may still make room. */
 const PATIENCE_MS = 10_000;
-/** For a member that began empty in this process. Each time costs an election and a transfer. */
+/** For a member that began empty in this process. Each time costs a transfer. */
 const REPEAT_MS = 600_000;
 /** The log and the first checkpoint need space beside the snapshot. */
 const SPARE_SHARE = 0.1;
@@ -40,6 +40,8 @@ export interface Follower {
   readonly emptyDiskBytes: () => Promise<number>;
   /** Resolves to null for each one that does not answer. */
   readonly askOtherVoters: () => Promise<readonly (OtherVoter | null)[]>;
+  /** Resolves to whether every value of the leader's checkpoint was read, and is intact. */
+  readonly isLeaderIntact: () => Promise<boolean>;
   /** Called with each new reason for which the member keeps its files. */
   readonly onObstacle: (reason: string) => void;
 }
@@ -66,7 +68,9 @@ export async function untilOutgrown(follower: Follower, stop: AbortSignal): Prom
       obstacle = "the data would not fit without them either: enlarge the disk, or delete keys and compact";
     else if (clock.nowMs() < notBeforeMs) obstacle = "it began empty less than 10 minutes ago";
     else obstacle = obstacleAmong(others, follower.voterCount(), snapshotIndex);
-    if (obstacle === null) return !stop.aborted;
+    if (obstacle === null && (await follower.isLeaderIntact())) return !stop.aborted;
+    obstacle ??=
+      "the leader's checkpoint could not be verified, and these files may have the last copy of a value";
     if (obstacle !== reason) follower.onObstacle(obstacle);
     reason = obstacle;
   }

@@ -1,16 +1,16 @@
 /**
- * Starts a member whose files are damaged (P4). It holds its ports, lets other damaged members read its files, and tries these in turn
- * until one succeeds:
+ * Starts a member whose files are damaged (P4) or retired (P18). It holds its ports, supplies the other members from its files, and tries
+ * these in turn until one succeeds. For retired files there is only the last.
  *
- *   1. Correct a flipped bit in the state file.
+ *   1. Correct a flipped bit in the state file, or make another repair that needs no other member (storage/rebuild/local-repair.ts).
  *   2. Fetch what is damaged from any members, so that nothing is forgotten (storage/rebuild/rebuild.ts).
- *   3. Begin empty and abstain, as after a lost disk. All other voters must be running and voting (rejoin.ts).
+ *   3. Set the files aside, and rejoin as after a lost disk (rejoin.ts).
  *
  * Until then it gives up none of its files: they may have the last copy of an entry.
  */
 import { once } from "node:events";
 import { NO_USERS } from "../../auth/guard.ts";
-import { readFileHandler } from "../../api/peer/member-files.ts";
+import { readFileHandler, fetchValuesHandler, remoteSource } from "../../api/peer/member-files.ts";
 import { isDiskFull, RaftKvError } from "../../base/errors.ts";
 import { pause } from "../../engine/node/clock.ts";
 import { memberOf, type Configuration } from "../../engine/raft/configuration.ts";
@@ -18,66 +18,51 @@ import { makeDirectoryDurably } from "../../engine/storage/fs/durable-files.ts";
 import {
   correctStateFile,
   findDamage,
-  hasDamagedState,
-  isMarkedDamaged,
-  unmarkDamaged,
   type Damage,
+  RetiredFilesError,
 } from "../../engine/storage/rebuild/damage.ts";
-import {
-  countRebuilds,
-  keepDamagedFile,
-  readDamagedFile,
-} from "../../engine/storage/rebuild/damaged-files.ts";
-import { nullIfExpected, type FileSource } from "../../engine/storage/rebuild/file-source.ts";
+import { keepDamagedFile, readDamagedFile } from "../../engine/storage/rebuild/damaged-files.ts";
 import { emptyFiles, rebuildFiles } from "../../engine/storage/rebuild/rebuild.ts";
 import { readRemains, type Remains } from "../../engine/storage/rebuild/remains.ts";
 import { withoutAdvice } from "../../engine/storage/refusal.ts";
-import { listServers, serverFiles, type ServerFiles } from "../../engine/storage/server-files.ts";
+import { listServers, type ServerFiles } from "../../engine/storage/server-files.ts";
 import { takeLock } from "../../engine/storage/server-storage.ts";
-import { latestUsers } from "../../engine/storage/users-file.ts";
 import { askStatus } from "../../net/probe.ts";
-import { RpcClient } from "../../net/rpc-client.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 import { freeDiskBytes } from "../disk-sizes.ts";
 import type { ServerProcess } from "../options.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
 import { planRejoin } from "./rejoin.ts";
+import { cutLostEnd, restoreStateFile } from "../../engine/storage/rebuild/local-repair.ts";
+import { DuplicateError } from "./own-address.ts";
+import { mayNeedLogin } from "./saved-users.ts";
 
 const STATUS_TIMEOUT_MS = 2000;
-const READ_TIMEOUT_MS = 10_000;
 /** The pause between two attempts doubles, because each may read the logs of all members. */
 const FIRST_PAUSE_MS = 250;
 const LAST_PAUSE_MS = 4000;
 /** Of the free disk space, for the copy of a damaged file. */
 const MAX_KEPT_SHARE = 0.1;
 const WAITING =
-  "the files of this member are damaged, and stay as they are until other members can supply the data. Start all members. " +
+  "and stay as they are until other members can supply the data. Start all members. " +
   'If they are lost for good, see "A lost majority" in the manual, or raftkv salvage';
 
-interface DamagedServer extends NewServer {
+export interface DamagedServer extends NewServer {
   readonly files: ServerFiles;
   readonly process: ServerProcess;
 }
 
-/** Resolves to the result of `open`, after a rebuild if it needs one. Rejects as `open` if no other member can have the data. */
-export async function openOrRebuild<T>(process: ServerProcess, open: () => Promise<T>): Promise<T> {
-  const { options } = process;
-  const { id, stateDirectory } = options;
-  const [fs, files] = [process.system.fileSystem(), serverFiles(stateDirectory, id)];
-  if (options.forced !== null || options.creation?.kind === "convert") return open();
-  const server = { ...process, ...options.listening, fs, files, id, stateDirectory, process };
-  process.metrics.repairs.recallRebuilds(await countRebuilds(fs, files));
-  // Before `open`, which would take a member without a state file for a new one (P7).
-  if (isMarkedDamaged(fs, files) || (await hasDamagedState(fs, files))) await rebuild(server);
-  await unmarkDamaged(fs, files);
-  return open().catch(async (error: unknown) => {
-    if (!(error instanceof RaftKvError) || !(await rebuild(server))) throw error;
-    return open();
-  });
+/** Sets the files of an earlier incarnation aside, and gives the member new ones. */
+export async function replaceRetired(server: DamagedServer): Promise<void> {
+  const { fs, files, id } = server;
+  const lock = await takeLock(fs, files, id);
+  await rebuildFromOthers(server, { error: new RetiredFilesError(id), path: files.stateFile }).finally(() =>
+    lock.release(),
+  );
 }
 
-/** Resolves to false if the files have no damage. */
-async function rebuild(server: DamagedServer): Promise<boolean> {
+/** Resolves to false if the files have no damage. Rejects with the damage if no other member can have the data. */
+export async function rebuild(server: DamagedServer): Promise<boolean> {
   const { fs, files, id, process } = server;
   const damage = await findDamage(fs, files, id);
   if (damage === null) return false;
@@ -85,7 +70,9 @@ async function rebuild(server: DamagedServer): Promise<boolean> {
   const lock = await takeLock(fs, files, id);
   try {
     const damaged = await readDamagedFile(fs, damage.path);
-    const left = (await correctStateFile(fs, files)) ? await findDamage(fs, files, id) : damage;
+    let left: Damage | null = damage;
+    for (const repair of [correctStateFile, restoreStateFile, cutLostEnd])
+      if (left !== null && (await repair(fs, files))) left = await findDamage(fs, files, id);
     if (left !== null) await rebuildFromOthers(server, left);
     const room = ((await freeDiskBytes(server.system, files.directory)) ?? Infinity) * MAX_KEPT_SHARE;
     const kept = await keepDamagedFile(fs, files, { ...damaged, bytes: damaged.bytes.subarray(0, room) });
@@ -101,32 +88,41 @@ async function rebuild(server: DamagedServer): Promise<boolean> {
 
 /** Rejects with the error of `damage` if the member knows no other one. */
 async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise<void> {
-  const { fs, files, id, stateDirectory, process } = server;
-  const remains = await readRemains(fs, files, id);
-  if (await rebuildFiles(fs, files, remains, []).catch(falseIfDiskFull)) return;
+  const { fs, files, id, process } = server;
+  const isRetired = damage.error instanceof RetiredFilesError;
+  const fault = isRetired ? "retired" : "damaged";
+  let remains = await readRemains(fs, files, id);
+  if (!isRetired && (await rebuildFiles(fs, files, remains, []).catch(falseIfDiskFull))) return;
   const { clusterId, configuration } = remains;
   const contacts = await contactsOf(server, configuration);
   if (clusterId === null || contacts.length === 0) throw damage.error;
-  process.log.warn("the files of this member are damaged: rebuilding them", { why: causeOf(damage) });
-  // If the users cannot be read, only members are admitted.
-  const users = await latestUsers(fs, stateDirectory, clusterId).catch(nullIfExpected);
-  const authority = { ...NO_USERS, isEnabled: users?.isEnabled ?? true };
+  process.log.warn(`the files of this member are ${fault}: rebuilding them`, { why: causeOf(damage) });
+  const authority = { ...NO_USERS, isEnabled: await mayNeedLogin(server, remains, contacts) };
   let reason = "";
   const keepTrying = async (): Promise<void> => {
     for (let pauseMs = FIRST_PAUSE_MS; ; pauseMs = Math.min(2 * pauseMs, LAST_PAUSE_MS)) {
-      const obstacle = await attempt(server, remains, clusterId, contacts);
+      const obstacle = await attempt(server, remains, clusterId, contacts, isRetired);
       if (obstacle === null) return;
-      if (obstacle !== reason) process.log.error(WAITING, { reason: obstacle });
+      if (obstacle !== reason)
+        process.log.error(`the files of this member are ${fault}, ${WAITING}`, { reason: obstacle });
       reason = obstacle;
       await Promise.race([pause(server.system.clock, pauseMs), once(process.options.stop, "abort")]);
       if (process.options.stop.aborted) throw damage.error;
+      authority.isEnabled ||= await mayNeedLogin(server, remains, contacts);
+      if (isRetired) continue;
+      // An operator may have put a file back meanwhile.
+      if ((await findDamage(fs, files, id)) === null) return;
+      remains = await readRemains(fs, files, id);
     }
   };
   await holdingPort(
     { ...server, authority },
     keepTrying,
-    { ReadFile: readFileHandler(fs, files, clusterId) },
-    () => `has damaged files, and waits for the other members: ${reason}`,
+    {
+      ReadFile: readFileHandler(fs, files, clusterId),
+      FetchValues: fetchValuesHandler(fs, files, clusterId),
+    },
+    () => `has ${fault} files, and waits for the other members: ${reason}`,
   );
 }
 
@@ -136,6 +132,7 @@ async function attempt(
   remains: Remains,
   clusterId: string,
   contacts: readonly string[],
+  isRetired: boolean,
 ): Promise<string | null> {
   const { fs, files, id, trust, addresses } = server;
   const answers = await Promise.all(contacts.map((at) => askStatus(trust.dialer, at, STATUS_TIMEOUT_MS)));
@@ -145,15 +142,12 @@ async function attempt(
     .toSorted((a, b) => b.lastApplied - a.lastApplied);
   const members = latest?.members ?? remains.configuration;
   const others = members.filter((member) => member.id !== id).map((member) => addresses.reached(member));
-  const clients = (others.length > 0 ? others : contacts).map(
-    (at) => new RpcClient("KeyValueStore", at, trust.asServer),
+  using connections = new DisposableStack();
+  const sources = (others.length > 0 ? others : contacts).map(
+    (at) => connections.use(remoteSource(trust.asServer, at, clusterId)).source,
   );
   try {
-    const sources = clients.map((client): FileSource => {
-      return async (name, offset) =>
-        (await client.call("ReadFile", { clusterId, name, offset }, READ_TIMEOUT_MS)).data;
-    });
-    if (await rebuildFiles(fs, files, remains, sources).catch(falseIfDiskFull)) return null;
+    if (!isRetired && (await rebuildFiles(fs, files, remains, sources).catch(falseIfDiskFull))) return null;
     if (latest === undefined) return "no other member is running with intact files";
     const voters = members.filter(({ voter }) => voter);
     const { identity, hardState } = await planRejoin(server, { clusterId, members: voters });
@@ -161,10 +155,9 @@ async function attempt(
     await emptyFiles(fs, files, { ...identity, ...(formerClusters ? { formerClusters } : {}) }, hardState);
     return null;
   } catch (error) {
-    if (error instanceof RaftKvError && error.code !== "io") return error.message;
+    if (error instanceof RaftKvError && error.code !== "io" && !(error instanceof DuplicateError))
+      return error.message;
     throw error;
-  } finally {
-    for (const client of clients) client.close();
   }
 }
 

@@ -4,41 +4,50 @@
  * The old server's votes are forgotten, and so are entries that it acknowledged. An ordinary empty server could vote a
  * second time in a term, or elect a leader that lacks those entries. So:
  *   1. Listen on the server's port: its old process has ended, and no other one can start.
- *   2. Ask every other member for its currentTerm and its configuration. All must answer and must be voting, and their
- *      configurations must be equal. M is the highest term.
- *   3. Create the files with that configuration, currentTerm = M + 1 and votedFor = itself. The server abstains until
- *      its log has an entry of term M + 1 or later (HardState).
+ *   2. Ask the leader to commit a configuration entry J that gives the member a new incarnation. Files of an earlier one refuse every
+ *      request from a server that has J (node/messenger.ts), so the majority that commits it consists of other members.
+ *   3. Create the files with that incarnation and the leader's term. The server abstains until its log has J (HardState).
  *
- * Why this is safe: a candidate saves its term before it asks for votes, so the old server neither gave nor received
- * a vote in a term after M. The new server does not vote either before it has an entry of such a term. So the leader of
- * that term is elected by other members alone. Together they have every committed entry, and therefore the leader has
- * them all (Raft §5.4.1) and sends them to the new server. The election comes soon: the present leader steps down when
- * the new server answers it with term M + 1.
+ * Why this is safe: every majority includes one of the members that have committed J, and that one denies its vote to a log without J
+ * (Raft §5.4.1). So every later leader has J. The old files never get J, and never vote for a candidate that has it (P18). So their votes
+ * elect no further leader, also if they come back. With J, the new files have every entry that the old ones have helped to commit.
  *
- * One member at a time: if another one were still catching up, a majority could consist of servers that have forgotten
- * entries. And with two of three members abstaining, no leader could be elected at all.
+ * The leader stays, so writes go on meanwhile.
  *
  * Creating the state file is the last action of step 3, and atomic. A crash before it may leave a log without a state
  * file. The next start treats that as damage (rebuilding.ts).
  */
-import { defined } from "../../base/assert.ts";
-import { RaftKvError } from "../../base/errors.ts";
-import { reportedVersion, tooOld } from "../../engine/kv/cluster-version.ts";
-import { isSameConfiguration, memberOf, type Configuration } from "../../engine/raft/configuration.ts";
+import { RaftKvError, nullIfExpected } from "../../base/errors.ts";
+import { reportedVersion, tooOld, INCARNATIONS_VERSION } from "../../engine/kv/cluster-version.ts";
+import { memberOf, type Configuration } from "../../engine/raft/configuration.ts";
 import type { Member, ServerId } from "../../engine/raft/entry.ts";
-import { hardStateAfterLoss } from "../../engine/raft/hard-state.ts";
+import { hardStateOfIncarnation } from "../../engine/raft/hard-state.ts";
 import type { ServerState } from "../../engine/storage/state-file.ts";
 import { sharedIdentity } from "../../engine/storage/storage.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 import { createServerStorage } from "../../engine/storage/server-storage.ts";
-import { probe } from "../../net/probe.ts";
+import { probe, callOnce } from "../../net/probe.ts";
 import { fetchUsers } from "./first-users.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
 import { fetchSecret } from "../shared-secret.ts";
+import { majority } from "../../engine/raft/quorum.ts";
+import { pause } from "../../engine/node/clock.ts";
+import { rejoinByTerm } from "../legacy/rejoin-by-term.ts";
+import { DuplicateError } from "./own-address.ts";
 
 /** With fewer voters, the others may not have every committed entry. */
 export const MIN_VOTERS = 3;
 const ANSWER_TIMEOUT_MS = 5000;
+/** Enough for an election, if a majority of the cluster is running. */
+const FIND_LEADER_MS = 10_000;
+const RETRY_MS = 100;
+
+type NewState = Pick<ServerState, "identity" | "hardState">;
+
+/** A voter that has responded. */
+interface Voter extends ServerStatus {
+  readonly address: string;
+}
 
 /** A cluster that has lost the disk of one of its members. */
 export interface DamagedCluster {
@@ -49,8 +58,8 @@ export interface DamagedCluster {
 
 /**
  * Creates the server's files. Rejects with RaftKvError: "failedPrecondition" when the cluster has fewer than three
- * voters, another member does not respond, is catching up itself or belongs to another cluster, a membership change is
- * in progress, or the server has files; "io" when its port is in use or a file cannot be written; "diskFull".
+ * voters, no majority commits its new incarnation, the member is running elsewhere,
+ * or the server has files; "io" when its port is in use or a file cannot be written; "diskFull".
  */
 export async function rejoin(server: NewServer, cluster: DamagedCluster): Promise<void> {
   checkVoterCount(server.id, cluster.members.length);
@@ -61,64 +70,113 @@ export async function rejoin(server: NewServer, cluster: DamagedCluster): Promis
 }
 
 /** Does step 2, and resolves to what the new state file must have. The caller holds the server's port. Rejects as `rejoin`. */
-export async function planRejoin(
-  server: NewServer,
-  { clusterId, members }: DamagedCluster,
-): Promise<Pick<ServerState, "identity" | "hardState">> {
-  const { id } = server;
-  checkVoterCount(id, members.length);
-  const others = members.filter((member) => member.id !== id);
-  const statuses = await Promise.all(others.map((member) => ask(server, clusterId, member)));
-  const unsupported = tooOld(Math.max(...statuses.map((status) => reportedVersion(status.clusterVersion))));
-  if (unsupported !== null) throw refusal(id, unsupported.message);
-  const configuration = commonConfiguration(server, statuses);
-  checkVoters(id, configuration, members);
-  for (const member of others) await fetchSecret(server, server.addresses.reached(member));
-  const latest = statuses.reduce((a, b) => (b.lastApplied > a.lastApplied ? b : a));
-  const source = defined(memberOf(others, latest.id), "only members were asked");
-  await fetchUsers(server, clusterId, server.addresses.reached(source));
-  const hardState = hardStateAfterLoss(Math.max(...statuses.map(({ term }) => term)), id);
-  const membersFrom = Math.max(...statuses.map(({ configurationIndex }) => configurationIndex));
-  const since = membersFrom === 0 ? {} : { membersFrom };
-  const identity = { clusterId, serverId: id, members: configuration, ...since, ...sharedIdentity(latest) };
-  return { identity, hardState };
-}
-
-async function ask(
-  { id, addresses, trust }: NewServer,
-  clusterId: string,
-  member: Member,
-): Promise<ServerStatus> {
-  const address = addresses.reached(member);
-  const found = await probe(trust.dialer, address, member.id, clusterId, ANSWER_TIMEOUT_MS);
-  switch (found.kind) {
-    case "answered":
-      if (!found.status.abstains) return found.status;
-      throw refusal(id, `server ${member.id} was replaced and is still catching up: try again later`);
-    case "other":
-      throw refusal(
-        id,
-        `${found.server} runs at ${address}, not server ${member.id} of cluster ${clusterId}`,
-      );
-    case "silent": {
-      const why = `server ${member.id} does not respond at ${address}; all other members must be running`;
-      throw refusal(id, why, found.error);
+export async function planRejoin(server: NewServer, cluster: DamagedCluster): Promise<NewState> {
+  const {
+    id,
+    system: { clock },
+  } = server;
+  checkVoterCount(id, cluster.members.length);
+  for (const giveUpAtMs = clock.nowMs() + FIND_LEADER_MS; ; await pause(clock, RETRY_MS)) {
+    const { voters, absent } = await askVoters(server, cluster);
+    const version = Math.max(...voters.map((status) => reportedVersion(status.clusterVersion)));
+    const unsupported = tooOld(version);
+    if (unsupported !== null) throw refusal(id, unsupported.message);
+    if (voters.length > 0 && version < INCARNATIONS_VERSION) {
+      if (absent.length > 0) throw refusal(id, `${absent.join("; ")}; all other members must be running`);
+      return planByTerm(server, cluster, voters);
     }
+    if (voters.length < majority(cluster.members.length))
+      throw refusal(id, `${absent.join("; ")}; a majority of the voters must be running without this server`);
+    const [leader] = voters.filter(({ role }) => role === "leader").toSorted((a, b) => b.term - a.term);
+    const state =
+      leader === undefined ? "the other members have no leader" : await reincarnate(server, leader);
+    if (typeof state !== "string") return state;
+    if (clock.nowMs() <= giveUpAtMs) continue;
+    for (const { members } of voters) checkVoters(id, members, cluster.members);
+    throw refusal(id, state);
   }
 }
 
-/**
- * Returns the configuration that all other members use. It cannot be undone, because every other voter has it in its
- * log or was created with it. Older ones in the log do not matter: the server abstains until it has caught up.
- */
-function commonConfiguration({ id, addresses }: NewServer, statuses: readonly ServerStatus[]): Configuration {
-  const [configuration = [], ...others] = statuses.map(({ members }) => members);
-  if (others.every((other) => isSameConfiguration(configuration, other))) {
-    return configuration.map((member) => {
-      return { id: member.id, address: addresses.written(member), voter: member.voter };
-    });
+/** Resolves to the other voters that respond, and to what is wrong with each of the rest. */
+async function askVoters(
+  { id, addresses, trust }: NewServer,
+  { clusterId, members }: DamagedCluster,
+): Promise<{ readonly voters: readonly Voter[]; readonly absent: readonly string[] }> {
+  const ask = async (member: Member): Promise<Voter | string> => {
+    const address = addresses.reached(member);
+    const found = await probe(trust.dialer, address, member.id, clusterId, ANSWER_TIMEOUT_MS);
+    if (found.kind === "answered") return { ...found.status, address };
+    if (found.kind === "silent") return `server ${member.id} does not respond at ${address}`;
+    return `${found.server} runs at ${address}, not server ${member.id} of cluster ${clusterId}`;
+  };
+  const answers = await Promise.all(members.filter((member) => member.id !== id).map(ask));
+  const voters = answers.filter((answer) => typeof answer !== "string");
+  // Holding the port proves that the member has ended only if this is the machine that has its address.
+  const listed = memberOf(voters[0]?.members ?? [], id);
+  const original = listed === null ? "" : await ask(listed);
+  if (typeof original !== "string") throw new DuplicateError(id, original.address);
+  return { voters, absent: answers.filter((answer) => typeof answer === "string") };
+}
+
+/** Resolves to the reason if the leader refuses. */
+async function reincarnate(server: NewServer, leader: Voter): Promise<NewState | string> {
+  const { id, trust } = server;
+  const { clusterId, address } = leader;
+  checkVoters(id, leader.members, leader.members);
+  await fetchSecret(server, address);
+  await fetchUsers(server, clusterId, address);
+  try {
+    const { index, term, members } = await callOnce(
+      trust.asServer,
+      address,
+      "Reincarnate",
+      { clusterId, id },
+      ANSWER_TIMEOUT_MS,
+    );
+    const identity = {
+      clusterId,
+      serverId: id,
+      incarnation: index,
+      members,
+      membersFrom: index,
+      ...sharedIdentity(leader),
+    };
+    return { identity, hardState: hardStateOfIncarnation({ index, term }, id) };
+  } catch (error) {
+    if (error instanceof RaftKvError) return error.message;
+    throw error;
   }
-  throw refusal(id, "a membership change is in progress: try again");
+}
+
+/** See legacy/rejoin-by-term.ts. */
+async function planByTerm(
+  server: NewServer,
+  { clusterId, members: named }: DamagedCluster,
+  voters: readonly Voter[],
+): Promise<NewState> {
+  const { id, addresses, trust } = server;
+  const plan = rejoinByTerm(id, voters);
+  if (typeof plan === "string") throw refusal(id, plan);
+  const latest = voters.reduce((a, b) => (b.lastApplied > a.lastApplied ? b : a));
+  const members = latest.members.map((member) => ({ ...member, address: addresses.written(member) }));
+  checkVoters(id, members, named);
+  for (const { address } of voters) await fetchSecret(server, address);
+  await fetchUsers(server, clusterId, latest.address);
+  // The new term would depose the leader, and stop all writes for an election timeout. A transfer reaches that term at once.
+  const [leader, successor] = [true, false].map((leads) =>
+    voters.find(({ role }) => (role === "leader") === leads),
+  );
+  if (leader !== undefined && successor !== undefined)
+    await callOnce(
+      trust.asServer,
+      leader.address,
+      "TransferLeadership",
+      { to: successor.id },
+      ANSWER_TIMEOUT_MS,
+    ).catch(nullIfExpected);
+  const { hardState, membersFrom } = plan;
+  const since = membersFrom === 0 ? {} : { membersFrom };
+  return { identity: { clusterId, serverId: id, members, ...since, ...sharedIdentity(latest) }, hardState };
 }
 
 /** Checks that every voter was asked, and that the server is still a member. */
@@ -137,6 +195,6 @@ function checkVoterCount(id: ServerId, voters: number): void {
   throw refusal(id, `with ${voters} voters, the other servers may lack committed entries; three are needed`);
 }
 
-function refusal(id: ServerId, why: string, cause?: unknown): RaftKvError {
-  return new RaftKvError("failedPrecondition", `server ${id} cannot rejoin: ${why}`, { cause });
+function refusal(id: ServerId, why: string): RaftKvError {
+  return new RaftKvError("failedPrecondition", `server ${id} cannot rejoin: ${why}`);
 }

@@ -13,6 +13,7 @@ import { UNBUMPED_RISK } from "../../engine/storage/recovery/restored-state.ts";
 import { systemClock } from "../system.ts";
 import { loggedProgress } from "./import-progress.ts";
 import type { NewServer } from "./new-server.ts";
+import { removeFile } from "../../engine/storage/fs/removal.ts";
 
 const LOG_INTERVAL_MS = 2000;
 
@@ -35,7 +36,8 @@ export async function openBackup(
   // Beside the member's files, so that segments can be moved there. An earlier restore may have been killed.
   const directory = `${stateDirectory}/restoring_${id}`;
   const remove = async (): Promise<void> => {
-    for (const name of (await fs.listDirectory(directory)) ?? []) await fs.removeFile(`${directory}/${name}`);
+    for (const name of (await fs.listDirectory(directory)) ?? [])
+      await removeFile(fs, `${directory}/${name}`, "neverUsed");
     await fs.removeDirectory(directory);
   };
   await remove();

@@ -1,23 +1,20 @@
 /**
- * Reads the users that a member knows at its start. A damaged file is corrected if one bit is wrong, or else replaced with the latest
- * users of the other members. If none answers, the member does not start: without its users it might serve clients that have not logged in.
+ * Reads the users that a member knows at its start. A damaged file is replaced with the latest users of the other members, or else with
+ * those of the snapshot and the log. If neither is certain, the member does not start: it might serve clients that have not logged in.
  */
 import { checkPeer } from "../../api/peer/peer-check.ts";
-import { isDamage } from "../../base/errors.ts";
+import { isDamage, nullIfExpected } from "../../base/errors.ts";
 import { AuthState } from "../../engine/kv/auth/auth-state.ts";
-import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
-import { nullIfExpected } from "../../engine/storage/rebuild/file-source.ts";
 import type { Recovered } from "../../engine/storage/storage.ts";
-import {
-  correctedUsers,
-  latestUsers,
-  savedUsers,
-  saveUsers,
-  usersPath,
-} from "../../engine/storage/users-file.ts";
+import { latestUsers, savedUsers, saveUsers, usersPath } from "../../engine/storage/users-file.ts";
 import type { ServerProcess } from "../options.ts";
 import { decodeUsers } from "./first-users.ts";
+import { latestConfiguration } from "../../engine/storage/recovery/server-recovery.ts";
+import { decodeCommand } from "../../engine/kv/commands/command-codec.ts";
+import type { Entry } from "../../engine/raft/entry.ts";
+import type { Remains } from "../../engine/storage/rebuild/remains.ts";
+import type { NewServer } from "./new-server.ts";
 
 /** Rejects with RaftKvError. */
 export async function usersAtStart(
@@ -34,8 +31,7 @@ export async function usersAtStart(
     return await read();
   } catch (error) {
     if (!isDamage(error)) throw error;
-    const auth =
-      (await correctedUsers(fs, stateDirectory, identity)) ?? (await usersOfOthers(server, recovered));
+    const auth = (await usersOfOthers(server, recovered)) ?? usersBeforeReplay(recovered);
     if (auth === null) throw error;
     await saveUsers(fs, stateDirectory, identity, auth);
     const why = `${usersPath(stateDirectory, identity.serverId)} is written anew, because a users file was damaged`;
@@ -49,7 +45,7 @@ async function usersOfOthers(
   { trust, addresses }: ServerProcess,
   recovered: Recovered,
 ): Promise<AuthState | null> {
-  const others = latestMembers(recovered).filter(({ id }) => id !== recovered.identity.serverId);
+  const others = latestConfiguration(recovered).filter(({ id }) => id !== recovered.identity.serverId);
   const answers = await Promise.all(
     others.map(async (member) => {
       const address = addresses.reached(member);
@@ -62,9 +58,32 @@ async function usersOfOthers(
   return answers.flat().toSorted((a, b) => b.revision - a.revision)[0] ?? null;
 }
 
-function latestMembers({ identity, snapshot, log }: Recovered): Configuration {
-  const change = log.entries.findLast(({ payload }) => payload.kind === "configuration")?.payload;
-  return change?.kind === "configuration"
-    ? change.configuration
-    : (snapshot?.configuration ?? identity.members);
+/** Returns the users of the snapshot, if the member applies all its later changes of them before it opens its ports; otherwise null. */
+function usersBeforeReplay({ hardState, snapshot, log, committed }: Recovered): AuthState | null {
+  const replayed = Math.max(committed?.index ?? 0, snapshot?.info.position.index ?? 0);
+  const isUncertain =
+    hardState.abstainsUntil !== null ||
+    log.entries.some((entry) => entry.index > replayed && changesUsers(entry));
+  return isUncertain ? null : (snapshot?.state.auth ?? new AuthState());
+}
+
+/** Resolves to whether a member with damaged files admits only members: authentication is enabled, or may be. */
+export async function mayNeedLogin(
+  { fs, stateDirectory, trust }: NewServer,
+  { clusterId, log, snapshotHasUsers }: Remains,
+  contacts: readonly string[],
+): Promise<boolean> {
+  const saved = await latestUsers(fs, stateDirectory, clusterId).catch(nullIfExpected);
+  if (saved === null || saved.isEnabled) return true;
+  // The users file may be missing.
+  if (saved.isInitial && (snapshotHasUsers || log.some(({ entries }) => entries.values().some(changesUsers))))
+    return true;
+  const others = await Promise.all(
+    contacts.map((address) => checkPeer(trust, address).catch(nullIfExpected)),
+  );
+  return others.some((other) => other?.authEnabled === true);
+}
+
+function changesUsers({ payload }: Entry): boolean {
+  return payload.kind === "command" && decodeCommand(payload.command).kind === "auth";
 }

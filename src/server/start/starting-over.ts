@@ -1,9 +1,9 @@
 /**
  * A follower whose disk cannot hold the leader's snapshot beside its own files gives them up, and rejoins (I9, P9).
- * outgrown-disk.ts decides when. The member stops first, so two members never both find the other one voting.
+ * outgrown-disk.ts decides when, after it has read every value of that snapshot at the leader (P15).
  */
 import { NO_USERS } from "../../auth/guard.ts";
-import { describeError, RaftKvError } from "../../base/errors.ts";
+import { describeError, RaftKvError, nullIfExpected } from "../../base/errors.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import { patientFileSystem } from "../../engine/storage/fs/patient-file-system.ts";
@@ -18,6 +18,9 @@ import type { ServerProcess } from "../options.ts";
 import { holdingPort } from "./new-server.ts";
 import { untilOutgrown, type Follower } from "./outgrown-disk.ts";
 import { planRejoin } from "./rejoin.ts";
+import { isLeaderIntact } from "../set-aside-keeper.ts";
+import { discardSetAside, listSetAside } from "../../engine/storage/rebuild/set-aside.ts";
+import { removeFile } from "../../engine/storage/fs/removal.ts";
 
 const STATUS_TIMEOUT_MS = 2000;
 const NO_ROOM = "the leader's snapshot does not fit beside the files of this member";
@@ -32,7 +35,10 @@ export async function startOverIfOutgrown(
 ): Promise<void> {
   const { options, log, trust, addresses, system } = process;
   const voters = (): Configuration => node.status().configuration.filter(({ voter }) => voter);
+  const proven = new Set<string>();
   const follower: Follower = {
+    isLeaderIntact: async () =>
+      (await isLeaderIntact(process, member, node, proven).catch(nullIfExpected)) === true,
     clock: system.clock,
     diskSpace: member.diskSpace,
     hasBegunEmpty: node.status().abstains,
@@ -80,7 +86,7 @@ async function giveUpFiles(
   const fs = patientFileSystem(plainFs, async (error) => {
     const name = (await plainFs.listDirectory(files.directory))?.find(isValueFile);
     if (name === undefined) throw error;
-    await plainFs.removeFile(`${files.directory}/${name}`);
+    await removeFile(plainFs, `${files.directory}/${name}`, "verifiedCopy");
   });
   const server = { ...process, ...listening, fs, id, stateDirectory };
   // Only members are admitted meanwhile.
@@ -90,6 +96,7 @@ async function giveUpFiles(
     await holdingPort({ ...server, authority }, async () => {
       const { identity, hardState } = await planRejoin(server, { clusterId, members });
       await emptyFiles(fs, files, { ...identity, ...(formerClusters ? { formerClusters } : {}) }, hardState);
+      for (const aside of await listSetAside(fs, files)) await discardSetAside(fs, aside, "verifiedCopy");
     });
   } finally {
     await lock.release();

@@ -165,6 +165,7 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
       return read;
     },
     spill: (segments) => storage.spill(segments),
+    spareCopy: (name) => storage.spareCopy(name),
     scrub: () => storage.scrub(),
     fileScrubber: storage.fileScrubber,
     persist: async (persist) => {

@@ -8,7 +8,6 @@
  *   it accepts as many calls at once as its limits allow, and no more (I3)
  *   it takes a snapshot whenever it is asked for one
  */
-import { basename } from "node:path";
 import type { Retention } from "../../base/config/retention.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { SEGMENTS_VERSION } from "../../engine/kv/cluster-version.ts";
@@ -120,14 +119,15 @@ function checkFiles(healed: HealedCluster): void {
       // Both files stay open for appending until a checkpoint has all of the segment.
       const hasCheckpoint = content?.state.segments !== undefined;
       const appended = hasCheckpoint ? segments.filter(({ isSealed }) => !isSealed) : segments;
-      const maxOpenFiles = 1 + segments.length + 2 * appended.length + 2 * transfers;
+      // The log and the mark of its end are always open.
+      const maxOpenFiles = 2 + segments.length + 2 * appended.length + 2 * transfers;
       const valueFiles = valueFilePaths(disk, id).length;
       return [
         ...(disk.openFiles > maxOpenFiles ? [`${disk.openFiles} open files of server ${id}`] : []),
         ...(valueFiles > 2 * segments.length
           ? [`${valueFiles} files for ${segments.length} segments of server ${id}`]
           : []),
-        ...(content?.leftOvers ?? []).filter((path) => !isValueFile(basename(path))),
+        ...(content?.leftOvers.names ?? []).filter((name) => !isValueFile(name)),
       ];
     }),
   );

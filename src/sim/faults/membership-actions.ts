@@ -40,7 +40,7 @@ const RETRYABLE: ReadonlySet<ChangeRefusal> = new Set([
   "notCaughtUp",
 ]);
 /** Simulated servers have no addresses. */
-type Change = Exclude<ConfigurationChange, { readonly kind: "move" }>;
+type Change = Exclude<ConfigurationChange, { readonly kind: "move" | "reincarnate" }>;
 /** The refusal of a change that was made before. */
 const MADE_BEFORE: Readonly<Record<Change["kind"], ChangeRefusal>> = {
   add: "member",

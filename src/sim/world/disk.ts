@@ -187,7 +187,7 @@ export class SimDisk {
  * segments it needs what the checkpoint names, and every checkpoint is read back.
  */
 function isNeeded(name: string): boolean {
-  return !/^lock$|^commit-hint$|^log-end$|^state-copy|^segment-|\.tmp$|\.part$/.test(name);
+  return !/^lock$|^commit-hint$|^synced-end$|^state-copy|^segment-|\.tmp$|\.part$/.test(name);
 }
 
 /** A larger append takes time, as in os-file-system.ts. The limit is lower here, because simulated values are small. */

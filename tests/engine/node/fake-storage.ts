@@ -83,6 +83,10 @@ export class FakeStorage implements Storage {
     segments.takeUnwritten();
   }
 
+  spareCopy(): "none" {
+    return "none";
+  }
+
   async scrub(): Promise<boolean> {
     return true;
   }

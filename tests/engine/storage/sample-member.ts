@@ -14,9 +14,9 @@ import {
   type Beginning,
 } from "../../../src/engine/storage/server-storage.ts";
 import type { Storage } from "../../../src/engine/storage/storage.ts";
-import { readNamed } from "../../../src/engine/storage/recovery/server-recovery.ts";
 import { decodeStateFile } from "../../../src/engine/storage/state-file.ts";
 import { append, compact, group, IDENTITY, install, MEMBERS, term } from "./sample-log.ts";
+import { readNamed } from "../../../src/engine/storage/recovery/log-recovery.ts";
 
 export const STATE_DIR = "raft_state";
 export const FILES = serverFiles(STATE_DIR, IDENTITY.serverId);

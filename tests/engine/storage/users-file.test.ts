@@ -1,12 +1,7 @@
 import { expect, test } from "bun:test";
 import type { AuthState } from "../../../src/engine/kv/auth/auth-state.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
-import {
-  correctedUsers,
-  latestUsers,
-  savedUsers,
-  saveUsers,
-} from "../../../src/engine/storage/users-file.ts";
+import { latestUsers, savedUsers, saveUsers } from "../../../src/engine/storage/users-file.ts";
 import { authDigest } from "../../../src/sim/checks/state-digest.ts";
 import { authCommand } from "../kv/auth/auth-arbitrary.ts";
 import { machineAfter } from "../kv/machines.ts";
@@ -81,19 +76,4 @@ test("of two files with the same revision, the first one counts", async () => {
     );
   }
   expect([...(await latestUsers(fs, "/state")).roles.keys()]).toEqual(["first"]);
-});
-
-test("one wrong bit in a file is corrected, and two are not", async () => {
-  const fs = new MemoryDisk().mount();
-  await fs.makeDirectory("/state");
-  await saveUsers(fs, "/state", server(0), usersAfter(2));
-  const path = "/state/users_0.jsonl";
-  const intact = Buffer.from((await fs.readFile(path)) ?? []);
-  for (const at of [0, 8, 30, intact.length - 2]) {
-    await fs.writeFile(path, intact.with(at, intact.readUInt8(at) ^ 4));
-    const auth = await correctedUsers(fs, "/state", server(0));
-    expect(auth && authDigest(auth)).toBe(authDigest(usersAfter(2)));
-  }
-  await fs.writeFile(path, intact.with(30, intact.readUInt8(30) ^ 5));
-  expect(await correctedUsers(fs, "/state", server(0))).toBeNull();
 });

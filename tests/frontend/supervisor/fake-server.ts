@@ -137,6 +137,8 @@ async function serve(): Promise<void> {
     WhoAmI: unused,
     ReadFile: unused,
     Publish: unused,
+    Reincarnate: unused,
+    Claim: unused,
     CheckPeer: unused,
     Bootstrap: unused,
     PutMany: unused,

@@ -69,6 +69,8 @@ export class FakeMember {
       WhoAmI: refuse,
       ReadFile: refuse,
       Publish: refuse,
+      Reincarnate: refuse,
+      Claim: refuse,
       CheckPeer: async () => ({ formerClusters: this.formerClusters }),
       AddMember: refuse,
       PromoteMember: refuse,

@@ -6,6 +6,7 @@ import { failureLine } from "../../cli/command-answer.ts";
 import { call, closeAll, newClient } from "../../net/grpc/serving.ts";
 import { freePorts } from "../../cluster/harness/free-ports.ts";
 import { OS_SYSTEM } from "../../../src/server/system.ts";
+import { DEFAULT_OPTIONS } from "../../../src/server/options.ts";
 
 test("a server that waits for its cluster is alive on all ports, and its clients go on waiting", async () => {
   const port = await freePorts(3);
@@ -25,7 +26,7 @@ test("a server that waits for its cluster is alive on all ports, and its clients
     id: 0,
     hosts,
     port,
-    options: { clientPorts, sites: NO_SITES, version: "" },
+    options: { ...DEFAULT_OPTIONS, clientPorts, sites: NO_SITES, version: "" },
   };
   await holdingPort(server as NewServer, async () => {
     for (const each of [port, client, metrics]) {

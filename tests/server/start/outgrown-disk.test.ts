@@ -27,6 +27,7 @@ function watch(changes: Partial<Follower> = {}) {
     voterCount: () => 3,
     emptyDiskBytes: async () => 60 * MIB,
     askOtherVoters: async () => [LEADER, OTHER],
+    isLeaderIntact: async () => true,
     onObstacle: (reason) => seen.reasons.push(reason),
     ...changes,
   };
@@ -40,6 +41,11 @@ function watch(changes: Partial<Follower> = {}) {
 function among(...others: readonly (OtherVoter | null)[]): Partial<Follower> {
   return { askOtherVoters: async () => others, voterCount: () => others.length + 1 };
 }
+
+test("P15: a follower keeps its files until it has verified the leader's checkpoint", async () => {
+  const seen = await watch({ isLeaderIntact: async () => false })(30);
+  expect(seen).toEqual({ givesUp: false, reasons: [expect.stringContaining("could not be verified")] });
+});
 
 test("I9: a follower gives up its files after 10 s without space for a snapshot", async () => {
   const after = watch();

@@ -5,7 +5,7 @@ import { DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import { readKey, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import { oldestRevisionOf, runTransaction } from "../../../engine/kv/txn/transaction-run.ts";
 import { ViewedPut } from "../../../engine/kv/commands/command-codec.ts";
-import type { CommandContent } from "../../../engine/kv/commands/command.ts";
+import type { CommandContent, OperationCommand } from "../../../engine/kv/commands/command.ts";
 import { NO_LEASE, type Revision } from "../../../engine/kv/key-version.ts";
 import { writeResult } from "../../../engine/kv/txn/result-codec.ts";
 import {
@@ -33,7 +33,7 @@ import { answerSizeOfWrite } from "./answer-size.ts";
 import { inSteps, inTurns, underPin } from "../long-range.ts";
 import { responseInSteps, SMALL_BYTES, versionCount } from "../long-result.ts";
 import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
-import { ordersValues, readOrdered } from "./ordered-values.ts";
+import { ordersValues, readOrdered, keepsDamagedValue } from "./ordered-values.ts";
 import { RANGE_STREAM, rangeStream } from "./range-stream.ts";
 import { repeatedAt } from "./repeated-read.ts";
 import { checkChanges, checkOverlap, comparesRanges, maxScansOf } from "./transaction-check.ts";
@@ -62,7 +62,8 @@ function write(
   const serve: Serve = (_, request, call) => {
     const content = decoded(request, parse, context.requestLimits);
     if (hasLowerLimits(context)) decoded(request, parse);
-    return change(context, call, content);
+    const isPut = content.kind === "operation" && content.operation.kind === "put";
+    return isPut ? readAndChange(context, call, content.operation) : change(context, call, content);
   };
   return [path, borrowing(method(context, serve, answerSizeOfWrite(path)))];
 }
@@ -210,6 +211,22 @@ async function admitTransaction(
   }
 }
 
+/** Proposes an operation, after reading the values without which it could not be applied (ordered-values.ts). */
+function readAndChange(
+  context: EtcdContext,
+  call: ServerCall,
+  operation: OperationCommand["operation"],
+): Promise<Buffer | LongMessage> {
+  const { machine, access, queue } = context;
+  const propose = (): Promise<Buffer | LongMessage> =>
+    change(context, call, { kind: "operation", operation });
+  if (!ordersValues(operation) && !keepsDamagedValue(machine, operation)) return propose();
+  return access
+    .ready(call, () => needsOfOperation(operation, machine.store))
+    .then(() => inSteps(queue, call, readOrdered(machine, operation)))
+    .then(propose);
+}
+
 function serveTransaction(
   context: EtcdContext,
   call: ServerCall,
@@ -220,15 +237,7 @@ function serveTransaction(
   checkOverlap(operation, maxScansOf(context.requestLimits));
   checkComparisons(machine, operation);
   const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
-  if (!isReadOnly(operation)) {
-    const propose = (): Promise<Buffer | LongMessage> =>
-      change(context, call, { kind: "operation", operation });
-    if (!ordersValues(operation)) return propose();
-    return access
-      .ready(call, needs)
-      .then(() => inSteps(context.queue, call, readOrdered(machine, operation)))
-      .then(propose);
-  }
+  if (!isReadOnly(operation)) return readAndChange(context, call, operation);
   const isReady = isSerializable(operation) ? access.local(call, needs) : access.ready(call, needs);
   return isReady.then(() => read(context, call, operation, repeatedAt(request)));
 }

@@ -1,14 +1,15 @@
 /**
  * An entry that orders values cannot be applied if one of them is lost, and would hold up all later ones (G11). So they are read
- * before it is proposed.
+ * before it is proposed. The same goes for a put that keeps a value whose file is unreadable.
  */
 import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { StateReader } from "../../../engine/kv/state-reader.ts";
 import { BYTES_PER_KEY, type Steps } from "../../../engine/kv/steps.ts";
-import { patiently } from "../../../engine/kv/damaged-values.ts";
+import { patiently, DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import { revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import type { Comparison, Operation } from "../../../engine/kv/txn/transaction.ts";
+import type { ByteString } from "../../../base/byte-string.ts";
 
 export function ordersValues(operation: Operation): boolean {
   if (operation.kind !== "transaction") return operation.kind === "range" && operation.sortBy === "value";
@@ -16,13 +17,37 @@ export function ordersValues(operation: Operation): boolean {
   return compare.some(isOrdering) || success.some(ordersValues) || failure.some(ordersValues);
 }
 
+/** Reads each value that a put keeps. */
+export function keepsDamagedValue(machine: StateReader, operation: Operation): boolean {
+  if (operation.kind === "transaction")
+    return [operation.success, operation.failure].some((branch) =>
+      branch.some((inner) => keepsDamagedValue(machine, inner)),
+    );
+  if (operation.kind !== "put" || operation.value !== null) return false;
+  try {
+    return readKept(machine, operation.key).next().done !== true;
+  } catch (error) {
+    if (error instanceof DamagedValue) return true;
+    throw error;
+  }
+}
+
 /** Throws DamagedValue if one is lost. */
 export function* readOrdered(machine: StateReader, operation: Operation): Steps<void> {
   if (operation.kind === "range" && operation.sortBy === "value")
     yield* readAll(machine, operation.range, operation.revision);
+  if (operation.kind === "put" && operation.value === null) yield* readKept(machine, operation.key);
   if (operation.kind !== "transaction") return;
   for (const { range } of operation.compare.filter(isOrdering)) yield* readAll(machine, range, 0);
   for (const inner of [...operation.success, ...operation.failure]) yield* readOrdered(machine, inner);
+}
+
+function* readKept({ store }: StateReader, key: ByteString): Steps<void> {
+  try {
+    yield* patiently(() => store.get(key)?.value);
+  } catch (error) {
+    if (!(error instanceof DamagedValue) || error.search !== "lost") throw error;
+  }
 }
 
 function isOrdering({ field, relation }: Comparison): boolean {

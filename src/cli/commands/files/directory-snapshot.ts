@@ -27,7 +27,9 @@ export async function saveDirectory(
   const fileWarnings = await writeBackup(fs, file, counted());
   const { position, clusterId, keys } = backup;
   const warnings = [
-    `the file has the whole log of server ${serverId}, but no write that only other servers have`,
+    backup.lostEnd === null
+      ? `the file has the whole log of server ${serverId}, but no write that only other servers have`
+      : `the file lacks the last writes of server ${serverId}: ${backup.lostEnd}`,
     ...unreadable.map((reason) => `a server was left out: ${reason}`),
     ...fileWarnings,
   ];

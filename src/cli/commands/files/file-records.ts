@@ -6,11 +6,11 @@ import { HIDDEN } from "../../../backup/inspection.ts";
 import { decodeFormat1State } from "../../../engine/storage/legacy/format1-state.ts";
 import { corrupted } from "../../../engine/storage/refusal.ts";
 import { CORRUPT_MARK, isValueFile, stateFileServer } from "../../../engine/storage/server-files.ts";
-import { readNamed } from "../../../engine/storage/recovery/server-recovery.ts";
 import { chunksOf, readLines } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { decodeStateFile } from "../../../engine/storage/state-file.ts";
 import { decodeTextRecord } from "../../../engine/storage/text-record.ts";
 import { segmentRecords, stampsIn } from "./segment-records.ts";
+import { readNamed } from "../../../engine/storage/recovery/log-recovery.ts";
 
 /** Returns the records of a file; null for a log, a snapshot or an unknown name. They end with RaftKvError at damage. */
 export function fileRecords(fs: FileSystem, path: string): AsyncIterable<object> | null {

@@ -6,16 +6,16 @@ import { KvStateMachine } from "../../../engine/kv/state-machine.ts";
 import { closeSegments, loadCheckpoint } from "../../../engine/storage/snapshot/checkpoint-loading.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
-import { readLogFile } from "../../../engine/storage/log/log-file.ts";
+import { readIntactPart } from "../../../engine/storage/log/log-file.ts";
 import { stateFileServer } from "../../../engine/storage/server-files.ts";
-import { readNamed } from "../../../engine/storage/recovery/server-recovery.ts";
 import { readSnapshotFile } from "../../../engine/storage/snapshot/snapshot-file.ts";
-import { decodeStateFile, type ServerState } from "../../../engine/storage/state-file.ts";
+import { decodeStateFile, type ServerState, readStateCopy } from "../../../engine/storage/state-file.ts";
 import { backupOutput, outputName, writeBackup } from "./backup-output.ts";
 import { storeLines } from "../../../backup/export.ts";
 import { argument, command } from "../../shared/command.ts";
 import { UsageError } from "../../shared/result.ts";
 import { filePath } from "../../shared/values.ts";
+import { readNamed, readSyncedEnd } from "../../../engine/storage/recovery/log-recovery.ts";
 
 export const salvageCommand = command({
   name: "salvage",
@@ -33,7 +33,7 @@ export const salvageCommand = command({
       throw new UsageError(`${server} is not a state file, such as raft_state/server_0.json`);
     const fs = new OsFileSystem();
     const directory = `${dirname(server)}/${basename(server, ".json")}`;
-    const state = decodeStateFile(server, await readNamed(fs, server));
+    const state = await readState(fs, server, directory);
     const machine = new KvStateMachine();
     const content =
       state.snapshot === null ? null : await readSnapshotFile(fs, `${directory}/${state.snapshot}`);
@@ -63,23 +63,39 @@ export const salvageCommand = command({
   },
 });
 
+/** Resolves to the copy of a state file that is damaged. */
+async function readState(fs: FileSystem, path: string, directory: string): Promise<ServerState> {
+  try {
+    return decodeStateFile(path, await readNamed(fs, path));
+  } catch (error) {
+    const copy = isDamage(error) ? await readStateCopy(fs, directory) : null;
+    if (copy === null) throw error;
+    return copy;
+  }
+}
+
 /** Applies the log, also entries that nobody has acknowledged. Resolves to the damage that has ended it early, or to null. */
 async function replay(
   fs: FileSystem,
   directory: string,
-  { log, identity }: ServerState,
+  state: ServerState,
   machine: KvStateMachine,
 ): Promise<string | null> {
   try {
-    for (const path of log.map((name) => `${directory}/${name}`)) {
-      for (const { index, payload } of readLogFile(path, await readNamed(fs, path), identity).entries) {
+    for (const path of state.log.map((name) => `${directory}/${name}`)) {
+      const { entries, damage } = readIntactPart(path, await readNamed(fs, path), state.identity);
+      for (const { index, payload } of entries) {
         if (index <= machine.appliedIndex) continue;
         if (index > machine.appliedIndex + 1) return `${path}: entries before it are missing`;
         if (payload.kind === "command") machine.apply(index, decodeCommand(payload.command));
         else machine.skip(index);
       }
+      if (damage !== null) return damage.message;
     }
-    return null;
+    const synced = (await readSyncedEnd(fs, directory, state))?.index ?? 0;
+    return synced > machine.appliedIndex
+      ? `the log has lost its end: it was synced up to entry ${synced}`
+      : null;
   } catch (error) {
     if (!isDamage(error)) throw error;
     return error.message;

@@ -86,7 +86,7 @@ async function startMember(settings: Settings, stop: AbortSignal): Promise<Runni
       ...(known ?? (await locateMember(restoring, stateDirectory, stop, dialer))),
     });
   };
-  const server = await (flags["auto-rejoin"] && forced === null
+  const server = await (flags["auto-rejoin"]
     ? startOrRejoin(autoRejoinOf(flags, stateDirectory, stop, dialer), start)
     : start(null));
   if (checksSources) await keepCheckingSources(stateDirectory);
@@ -106,6 +106,7 @@ async function optionsOf(
   return {
     ...DEFAULT_OPTIONS,
     forced,
+    autoRejoins: flags["auto-rejoin"],
     ...limits,
     ...peers,
     clientPorts: await tolerating(settings, CLIENT_PORT_FLAGS, (usable) =>

@@ -74,7 +74,7 @@ export const serverCommand = command({
       'Create the files of this server, and wait until "raftkv member add" adds it to the cluster at these addresses',
     ),
     rejoin: flag(
-      "Create the files of this server again after its disk was lost, while all other servers are running. Needs " +
+      "Create the files of this server again after its disk was lost, while a majority of the servers is running. Needs " +
         "--peers and --cluster-id",
     ),
     "auto-rejoin": flag(
@@ -169,6 +169,7 @@ export const serverCommand = command({
           stateDirectory,
           creation,
           forced,
+          autoRejoins: values["auto-rejoin"],
           listening,
           dialer,
           contacts:
@@ -183,7 +184,7 @@ export const serverCommand = command({
           pages: pageResponse,
           stop,
         };
-        const server = await (values["auto-rejoin"] && forced === null
+        const server = await (values["auto-rejoin"]
           ? startRejoining(options, peers ?? [])
           : startServer(options));
         const announcement = server.isJoining()

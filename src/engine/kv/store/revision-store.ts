@@ -184,8 +184,8 @@ export class RevisionStore implements StoreReader, QueriedStore {
     if (this.segments.damaged.missing.size > 0) this.segments.checkKnown(id);
   }
 
-  /** Returns a value for another member, also one that is compacted but not freed; null if there is no intact one. */
-  copyOf({ key, modRevision, valueLength, valueChecksum }: ValueName): Buffer | null {
+  /** Returns a value for another member, also one that is compacted but not freed; null if the store lacks it. */
+  copyOf({ key, modRevision, valueLength, valueChecksum }: ValueName): Buffer | DamagedValue | null {
     const stamps = key === "" ? this.stamps.recordOf(modRevision) : null;
     const version =
       stamps?.valueChecksum === valueChecksum ? stamps : this.#versionWith(key, modRevision, valueChecksum);
@@ -196,7 +196,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
       version.readValue(bytes, 0);
       return bytes;
     } catch (error) {
-      if (error instanceof DamagedValue) return null;
+      if (error instanceof DamagedValue) return error;
       throw error;
     }
   }

@@ -5,7 +5,7 @@ import { writeByteString, type ByteRange, type ByteString } from "../../../base/
 import { isDamage } from "../../../base/errors.ts";
 import { Pace } from "../steps.ts";
 import type { Revision } from "../key-version.ts";
-import { DamagedValue, DamagedValues, type ValueName } from "../damaged-values.ts";
+import { DamagedValue, DamagedValues, type ValueName, UnreadableError } from "../damaged-values.ts";
 import type { KeyTable } from "./key-table.ts";
 import { Pins } from "./pins.ts";
 import { ReadAhead } from "./read-ahead.ts";
@@ -295,23 +295,29 @@ export class SegmentSet {
       const value = this.#valueToMove(id, victim);
       if (value === null) {
         this.#lookAhead(segment, --victim.record);
+        // That may take any time, and the other segments must not wait.
+        if (this.damaged.missing.get(id)?.search === "unreadable") this.#endCollection(victim);
         return false;
       }
       this.#move(id, value, isChange ? victim : null);
       if (pace.isOverdue()) break;
     }
     if (segment.liveBytes > 0) return true;
-    this.#segments.get(victim.heir)?.seal();
-    this.#hasUnwritten ||= victim.heir !== -1;
+    this.#endCollection(victim);
     this.#segments.delete(victim.handle);
     this.#retired.push(segment);
     this.#size -= segment.size;
     this.#collectedBytes += segment.size;
-    this.#victim = null;
     // Without a copy or a loss, the damage was in a dead value.
-    if (segment.damage !== null && (victim.mended > 0 || victim.lost === 0))
+    if (segment.damage !== null && (victim.mended > 0 || !segment.hasLostValues))
       this.onRepaired?.(segment.damage, Math.max(1, victim.mended));
     return true;
+  }
+
+  #endCollection({ heir }: Victim): void {
+    this.#segments.get(heir)?.seal();
+    this.#hasUnwritten ||= heir !== -1;
+    this.#victim = null;
   }
 
   /** Called when another store takes the place of this one. Its pinned readers go on. */
@@ -343,13 +349,16 @@ export class SegmentSet {
     if (this.damaged.hasNewSegment) this.#tidyAt = null;
     this.damaged.hasNewSegment = false;
     if (this.#tidyAt === historyStart) return null;
-    const victim = chooseVictim(this.#segments, this.#liveBytes, historyStart, this.tuning);
+    const readable = new Map(this.#segments);
+    for (const { id, search } of this.damaged.missing.values())
+      if (search === "unreadable") readable.delete(this.#versions.get(id, SEGMENT));
+    const victim = chooseVictim(readable, this.#liveBytes, historyStart, this.tuning);
     if (victim === undefined) {
       this.#tidyAt = historyStart;
       return null;
     }
     victim[1].seal();
-    return { handle: victim[0], record: 0, heir: -1, mended: 0, lost: 0 };
+    return { handle: victim[0], record: 0, heir: -1, mended: 0 };
   }
 
   #nameOf(id: VersionId): ValueName {
@@ -372,16 +381,17 @@ export class SegmentSet {
     }
     if (damaged.search === "abandoned") throw damaged;
     if (damaged.search !== "lost") return null;
-    victim.lost += 1;
+    this.#segmentOf(id).hasLostValues = true;
     return this.remainsOf(id);
   }
 
-  /** Returns the bytes that the file has in the place of a value, unchecked; zeros where it cannot be read. */
-  remainsOf(id: VersionId): Buffer {
+  /** Returns the bytes that the file has in the place of a value, unchecked; zeros after its end; null if it cannot be read. */
+  remainsOf(id: VersionId): Buffer | null {
     const bytes = Buffer.alloc(this.#versions.get(id, LENGTH));
     try {
       this.#segmentOf(id).values.readInto(bytes, 0, bytes.length, this.#versions.get(id, OFFSET));
     } catch (error) {
+      if (error instanceof UnreadableError) return null;
       if (!isDamage(error)) throw error;
     }
     return bytes;

@@ -106,6 +106,8 @@ export class ValueSegment {
   isSealed: boolean;
   /** null: none is known. A damaged segment is collected first. */
   damage: SegmentDamage | null = null;
+  /** Whether a collection has moved the remains of a value, for lack of a copy. */
+  hasLostValues = false;
   /** The damaged values of the store that has this segment. */
   damaged: DamagedValues | null = null;
   /** Of its last change; 0 in a base segment. */

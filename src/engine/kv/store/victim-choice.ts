@@ -19,9 +19,8 @@ export interface Victim {
   record: number;
   /** The handle of the segment that gets its changes; -1 before the first. */
   heir: number;
-  /** How many of its values were replaced by copies, and how many are lost. */
+  /** How many of its values were replaced by copies. */
   mended: number;
-  lost: number;
 }
 
 /** Returns the segment that is collected next, with its handle; undefined if none is worth it. A damaged one comes first. */

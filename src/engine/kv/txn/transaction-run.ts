@@ -12,7 +12,7 @@ import { NO_LEASE, type LiveVersion, type Revision } from "../key-version.ts";
 import { exceedsImpliedLimit } from "../legacy/result-size.ts";
 import { readKey, readRange, revisionRefusal } from "./range-read.ts";
 import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
-import { DamagedValue, isCopy, patiently } from "../damaged-values.ts";
+import { DamagedValue, isCopy } from "../damaged-values.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
 import type { LostValue } from "../store/segment-set.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
@@ -143,7 +143,7 @@ function* matchesValue(run: Run, version: LiveVersion | null, comparison: Compar
     try {
       return matches(version, comparison);
     } catch (error) {
-      const isLost = error instanceof DamagedValue && error.search === "lost";
+      const isLost = error instanceof DamagedValue && error.hasNoCopy;
       if (isLost && run.writer !== undefined && (relation === "equal" || relation === "notEqual"))
         return (
           isCopy(error.value, Buffer.from(byteStringOf(operand as ByteString | ByteRange), "latin1")) ===
@@ -156,7 +156,7 @@ function* matchesValue(run: Run, version: LiveVersion | null, comparison: Compar
 
 /** For `catch`. An entry waits even for a lost value: any other outcome could differ from that at another member. */
 function awaitedBy({ writer }: Run, error: unknown): DamagedValue {
-  if (error instanceof DamagedValue && (error.mayArrive || (writer !== undefined && error.search === "lost")))
+  if (error instanceof DamagedValue && (error.mayArrive || (writer !== undefined && error.hasNoCopy)))
     return error;
   throw error;
 }
@@ -281,19 +281,20 @@ function* sortedByValue(run: Run, operation: RangeOperation): Steps<OperationRes
   }
 }
 
-/** Returns the value for a put that keeps it. A lost one stays lost. */
+/** Returns the value for a put that keeps it. A lost one stays lost, and an unreadable one is waited for. */
 function* keptValue(store: StoreReader, { key }: PutOperation): Steps<ByteRange | LostValue> {
-  try {
-    return yield* patiently(() => {
-      const version = store.at(key, Infinity);
-      const bytes = Buffer.allocUnsafe(version?.valueLength ?? 0);
+  for (;;) {
+    const version = store.at(key, Infinity);
+    const bytes = Buffer.allocUnsafe(version?.valueLength ?? 0);
+    try {
       version?.readValue(bytes, 0, true);
       return { bytes, start: 0, length: bytes.length };
-    });
-  } catch (error) {
-    if (!(error instanceof DamagedValue) || error.search !== "lost") throw error;
-    const length = error.value.valueLength;
-    return { bytes: Buffer.alloc(length), start: 0, length, lost: error };
+    } catch (error) {
+      if (!(error instanceof DamagedValue) || error.search === "abandoned") throw error;
+      if (error.search === "lost")
+        return { bytes: bytes.fill(0), start: 0, length: bytes.length, lost: error };
+      yield error;
+    }
   }
 }
 

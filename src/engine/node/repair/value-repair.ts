@@ -3,7 +3,7 @@
  * while either side waits in the middle of an entry. The collection stores the copies (kv/store/segment-set.ts).
  */
 import { RaftKvError } from "../../../base/errors.ts";
-import type { DamagedValue, Search } from "../../kv/damaged-values.ts";
+import { DamagedValue, type Search, type ValueName, isCopy, type Copy } from "../../kv/damaged-values.ts";
 import type { SegmentSet } from "../../kv/store/segment-set.ts";
 import { votersOf } from "../../raft/configuration.ts";
 import type { LogIndex, ServerId } from "../../raft/entry.ts";
@@ -28,6 +28,21 @@ const STANDSTILL_MS = 10_000;
 interface Attempts {
   readonly firstMs: number;
   nextMs: number;
+}
+
+/** Returns the fields of the reply to a request for values. */
+export function copiesOf(
+  names: readonly ValueName[],
+  copyOf: (name: ValueName) => Copy,
+): Pick<FetchValuesReply, "values" | "mayHaveMore"> {
+  let bytes = 0;
+  const copies = names.slice(0, BATCH_VALUES).map((name) => {
+    const copy = bytes > BATCH_BYTES ? "unknown" : copyOf(name);
+    bytes += typeof copy === "string" ? 0 : copy.length;
+    return copy;
+  });
+  const values = copies.map((copy) => (typeof copy === "string" ? Buffer.alloc(0) : copy));
+  return { values, mayHaveMore: copies.includes("unknown") };
 }
 
 export class ValueRepair {
@@ -82,7 +97,7 @@ export class ValueRepair {
       const { damaged, hasDamagedSegment } = machine.store.segments;
       const [missing] = damaged.missing.values();
       if (missing === undefined && !hasDamagedSegment) return;
-      if (missing?.search === "lost" || waitedMs >= OVERDUE_MS)
+      if (missing?.hasNoCopy === true || waitedMs >= OVERDUE_MS)
         throw new RaftKvError(
           "unavailable",
           missing?.explanation ?? "a segment is being repaired; retry later",
@@ -93,14 +108,21 @@ export class ValueRepair {
 
   handle({ values: names }: FetchValues): FetchValuesReply {
     const { store, appliedIndex } = this.#node.machine;
-    let bytes = 0;
-    const values = names.slice(0, BATCH_VALUES).map((name) => {
-      const value = bytes > BATCH_BYTES ? null : store.copyOf(name);
-      bytes += value?.length ?? 0;
-      return value ?? Buffer.alloc(0);
+    const copies = copiesOf(names, (name) => {
+      const stored = store.copyOf(name);
+      if (stored instanceof DamagedValue) return this.#ownCopy(stored);
+      return stored ?? this.#node.storage.spareCopy(name);
     });
     const { revision, compactedRevision } = store;
-    return { kind: "fetchValuesReply", values, revision, compactedRevision, appliedIndex };
+    return { kind: "fetchValuesReply", ...copies, revision, compactedRevision, appliedIndex };
+  }
+
+  /** Reads a value again, because the disk may have failed only for a while. Then looks in the member's other files. */
+  #ownCopy({ id, value }: DamagedValue): Copy {
+    const remains = this.#node.machine.store.segments.remainsOf(id);
+    if (remains !== null && isCopy(value, remains)) return remains;
+    const spare = this.#node.storage.spareCopy(value);
+    return spare === "none" && remains === null ? "unknown" : spare;
   }
 
   #dueValues(): readonly DamagedValue[] {
@@ -133,9 +155,11 @@ export class ValueRepair {
       if (segments !== machine.store.segments) return;
       const isComplete = configuration.length > 0 && replies.size === others.length;
       for (const damaged of missing) {
-        // The disk may have failed only for a moment.
-        segments.mend(damaged, segments.remainsOf(damaged.id));
-        if (!damaged.isGone) this.#notFound(damaged, replies, isComplete);
+        const own = this.#ownCopy(damaged);
+        const mayExist =
+          own === "unknown" || replies.values().some(({ mayHaveMore }) => mayHaveMore === true);
+        if (typeof own === "string") this.#notFound(damaged, replies, isComplete, mayExist);
+        else segments.mend(damaged, own);
       }
     };
     this.#round = batch;
@@ -158,25 +182,30 @@ export class ValueRepair {
     endIfDone();
   }
 
-  /** `isComplete`: all other members have answered. */
+  /** `isComplete`: all other members have answered. `mayExist`: a member has not read all its files that may have a copy. */
   #notFound(
     damaged: DamagedValue,
     replies: ReadonlyMap<ServerId, FetchValuesReply>,
     isComplete: boolean,
+    mayExist: boolean,
   ): void {
     const { clock, machine, raft, onEvent, wake, fail } = this.#node;
     const nowMs = clock.nowMs();
     const attempts = this.#attempts.getOrInsert(damaged, { firstMs: nowMs, nextMs: nowMs });
-    const isLost = isComplete && [...replies].every((each) => this.#isFinal(damaged, ...each));
+    const isFinal = isComplete && [...replies].every((each) => this.#isFinal(damaged, ...each));
+    const isLost = isFinal && !mayExist;
     const isOverdue = nowMs - attempts.firstMs >= OVERDUE_MS;
     const before = damaged.search;
-    const search: Search = isLost ? "lost" : isOverdue ? "overdue" : "sought";
+    const late: Search = isFinal ? "unreadable" : "overdue";
+    const search: Search = isLost ? "lost" : isOverdue ? late : "sought";
     attempts.nextMs = nowMs + (isLost ? LOST_RETRY_MS : isOverdue ? OVERDUE_RETRY_MS : RETRY_MS);
     if (search !== before) {
       damaged.search = search;
       if (isLost) attempts.nextMs = nowMs + (machine.awaited === damaged ? RETRY_MS : LOST_RETRY_MS);
       onEvent({ kind: "valueMissing", what: damaged.explanation, why: withoutAdvice(damaged.message) });
       damaged.changed();
+      // The collection has passed over the segment meanwhile.
+      if (before === "unreadable") machine.store.segments.damaged.segmentDamaged();
       return wake();
     }
     if (machine.awaited !== damaged) return;

@@ -1,6 +1,6 @@
 /**
- * The background work on the value segments: it writes them to their files, frees what is compacted, collects segments that are
- * mostly dead, and looks for damage. None of it changes what the store contains, so each member does it at its own pace.
+ * The background work on the value segments: it writes them to their files, frees what is compacted, and collects segments that are
+ * mostly dead. None of it changes what the store contains, so each member does it at its own pace.
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import type { SegmentSet } from "../../kv/store/segment-set.ts";
@@ -13,32 +13,20 @@ const COLLECT_PAUSE_MS = 2;
 /** After a write that found the disk full. */
 const RETRY_MS = 500;
 
-/** Between two pieces that are checked: 4 MB/s. */
-const SCRUB_PAUSE_MS = 250;
-/** Between two passes: this long, or so many times as long as the last one took. */
-const MIN_SCRUB_REST_MS = 10_000;
-const SCRUB_REST_FACTOR = 5;
-
 export class StoreUpkeep {
   readonly pinLimit: PinLimit;
   readonly #node: NodeContext;
   /** Of stores that a snapshot has replaced, until their last readers have ended. */
   #retired: SegmentSet[] = [];
   #spilling: Promise<void> | null = null;
-  #scrubbing: Promise<void> | null = null;
   /** Set while nothing is written, and while nothing is collected. */
   #retry: Timer | null = null;
   #pause: Timer | null = null;
-  #nextScrub: Timer | null = null;
   #isStopped = false;
 
   constructor(node: NodeContext) {
     this.#node = node;
     this.pinLimit = new PinLimit(node);
-  }
-
-  start(): void {
-    this.#planScrub(MIN_SCRUB_REST_MS, 0);
   }
 
   /**
@@ -88,8 +76,8 @@ export class StoreUpkeep {
   async stop(): Promise<void> {
     this.#isStopped = true;
     this.pinLimit.stop();
-    for (const timer of [this.#retry, this.#pause, this.#nextScrub]) timer?.cancel();
-    await Promise.all([this.#spilling, this.#scrubbing]);
+    for (const timer of [this.#retry, this.#pause]) timer?.cancel();
+    await this.#spilling;
   }
 
   async #spill(segments: SegmentSet): Promise<void> {
@@ -103,18 +91,6 @@ export class StoreUpkeep {
     this.#retired = this.#retired.filter(({ hasRetired }) => hasRetired);
     this.#spilling = null;
     if (this.#pause === null && this.#retry === null && segments.needsStorage) wake();
-  }
-
-  #planScrub(delayMs: number, pieces: number): void {
-    if (this.#isStopped) return;
-    const { clock, storage } = this.#node;
-    this.#nextScrub = clock.setTimer(delayMs, () => {
-      const restMs = Math.max(MIN_SCRUB_REST_MS, SCRUB_REST_FACTOR * pieces * SCRUB_PAUSE_MS);
-      this.#scrubbing = storage.scrub().then(
-        (isOver) => (isOver ? this.#planScrub(restMs, 0) : this.#planScrub(SCRUB_PAUSE_MS, pieces + 1)),
-        (error: unknown) => (this.#isTemporary(error) ? this.#planScrub(RETRY_MS, pieces) : undefined),
-      );
-    });
   }
 
   /** Returns whether to try again. Any other error than a lack of space or descriptors stops the node. */

@@ -1,4 +1,5 @@
 import type { AppendFile, FileSystem } from "./file-system.ts";
+import { removeFile } from "./removal.ts";
 
 /** A larger sync would delay those of the log on the same disk for so long that followers start an election. */
 const SYNC_EVERY_BYTES = 4 * 1024 * 1024;
@@ -22,7 +23,7 @@ export class DraftFile {
 
   /** Creates the file. Replaces one that an interrupted attempt has left at `path`. */
   static async create(fs: FileSystem, path: string): Promise<DraftFile> {
-    await fs.removeFile(path);
+    await removeFile(fs, path, "neverUsed");
     return new DraftFile(fs, path, await fs.openAppend(path));
   }
 
@@ -46,7 +47,7 @@ export class DraftFile {
   /** Deletes the file, finished or not. */
   async abandon(): Promise<void> {
     await this.#close();
-    await this.#fs.removeFile(this.path);
+    await removeFile(this.#fs, this.path, "neverUsed");
   }
 
   async #sync(): Promise<void> {

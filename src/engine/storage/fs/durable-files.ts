@@ -2,6 +2,7 @@
 import { dirname } from "node:path";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { FileSystem } from "./file-system.ts";
+import { renameOver, removeFile } from "./removal.ts";
 
 /** The errors for a directory that this process may not open. */
 const FORBIDDEN: ReadonlySet<unknown> = new Set(["EACCES", "EPERM"]);
@@ -18,11 +19,11 @@ export function temporaryPath(path: string): string {
 export async function replaceFile(fs: FileSystem, path: string, data: Uint8Array): Promise<void> {
   const temporary = temporaryPath(path);
   // After a power loss during the last rename, this name may still belong to the file that is now at `path`.
-  if (fs.exists(temporary)) await fs.removeFile(temporary);
+  if (fs.exists(temporary)) await removeFile(fs, temporary, "noData");
   await fs.writeFile(temporary, data);
   // Before the rename: otherwise a power loss could leave the new name with a part of the content.
   await fs.syncFile(temporary);
-  await fs.rename(temporary, path);
+  await renameOver(fs, temporary, path, "covered");
   await fs.syncDirectory(dirname(path));
 }
 

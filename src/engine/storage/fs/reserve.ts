@@ -4,6 +4,8 @@
  */
 import { isDiskFull, type RaftKvError } from "../../../base/errors.ts";
 import type { AppendFile, FileSystem } from "./file-system.ts";
+import { patientFileSystem } from "./patient-file-system.ts";
+import { cutFile, removeFile } from "./removal.ts";
 
 /** Every release knows this name in a member's directory, and deletes the file with the member. */
 const NAME = "reserve";
@@ -65,6 +67,14 @@ export class Reserve {
     return this.#releases > before;
   }
 
+  /** Returns a view of `fs` whose writes find the disk full only when the reserve is used up. */
+  backing(fs: FileSystem): FileSystem {
+    const drawOrFail = async (error: RaftKvError): Promise<void> => {
+      if (!(await this.draw(error))) throw error;
+    };
+    return patientFileSystem(fs, drawOrFail, () => this.#releases);
+  }
+
   /** Brings the size nearer to what `sizeFor` returns for the present one, as far as the disk allows. */
   resize(sizeFor: (size: number) => number): Promise<void> {
     return this.#change(async (file) => {
@@ -76,11 +86,11 @@ export class Reserve {
 
   async #cut(file: AppendFile, size: number): Promise<void> {
     try {
-      await file.truncate(size);
+      await cutFile(file, size, "noData");
     } catch (error) {
       if (!isDiskFull(error)) throw error;
       // File systems that copy on write need space even to cut a file.
-      await this.#fs.removeFile(this.#path);
+      await removeFile(this.#fs, this.#path, "noData");
     }
   }
 

@@ -20,6 +20,7 @@ import { SnapshotFileWriter } from "../snapshot/snapshot-writer.ts";
 import { encodeStateFile } from "../state-file.ts";
 import { FORMAT_1_RESERVE, isFormat1Data } from "./format1-names.ts";
 import { readFormat1Server, readFormat1State, type Format1Server } from "./format1-server.ts";
+import { removeFile } from "../fs/removal.ts";
 
 /**
  * Does nothing to files of another format. The caller holds the server's lock. Resolves to one line for each change. Rejects
@@ -36,7 +37,7 @@ export async function migrateFormat1(
   const { identity, hardState } = server.state;
   try {
     await removeAttempt(fs, files);
-    await fs.removeFile(`${directory}/${FORMAT_1_RESERVE}`);
+    await removeFile(fs, `${directory}/${FORMAT_1_RESERVE}`, "noData");
     const snapshot = await writeSnapshot(fs, directory, server);
     const log = await writeLog(fs, directory, server);
     await fs.syncDirectory(directory);
@@ -57,9 +58,9 @@ export async function migrateFormat1(
 }
 
 async function removeAttempt(fs: FileSystem, { directory, stateFileTemporary }: ServerFiles): Promise<void> {
-  await fs.removeFile(stateFileTemporary);
+  await removeFile(fs, stateFileTemporary, "noData");
   for (const name of (await fs.listDirectory(directory)) ?? []) {
-    if (isServerData(name) && !isFormat1Data(name)) await fs.removeFile(`${directory}/${name}`);
+    if (isServerData(name) && !isFormat1Data(name)) await removeFile(fs, `${directory}/${name}`, "neverUsed");
   }
 }
 

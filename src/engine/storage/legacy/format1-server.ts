@@ -4,7 +4,6 @@ import { ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { corrupted, unusable } from "../refusal.ts";
 import type { ServerFiles } from "../server-files.ts";
-import { readNamed, requireKnownTerm } from "../recovery/server-recovery.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { convertEntry } from "./format1-entry.ts";
 import { format1FilesInUse } from "./format1-names.ts";
@@ -17,6 +16,7 @@ import {
 } from "./format1-log-file.ts";
 import { readFormat1Snapshot } from "./format1-snapshot.ts";
 import { decodeFormat1State, type Format1State } from "./format1-state.ts";
+import { readNamed, requireKnownTerm } from "../recovery/log-recovery.ts";
 
 export interface Format1Server {
   readonly state: Format1State;

@@ -8,10 +8,12 @@
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
-import { succeeds, type SmallFile } from "../file-scrubber.ts";
+import type { SmallFile } from "../file-scrubber.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import type { Recovered } from "../storage.ts";
-import { decodeTextRecord, encodeTextRecord } from "../text-record.ts";
+import { encodeTextRecord, firstRecordOf } from "../text-record.ts";
+import { succeeds } from "../read-outcome.ts";
+import { removeFile } from "../fs/removal.ts";
 
 export const COMMIT_HINT = "commit-hint";
 /**
@@ -44,7 +46,7 @@ export class CommitFiles {
         let isIntact = false;
         await succeeds(async () => {
           const bytes = await this.#fs.readFile(path);
-          isIntact = bytes === null || recordOf(bytes) !== null;
+          isIntact = bytes === null || firstRecordOf(bytes) !== null;
         });
         return !isIntact && this.#hinted === hinted;
       },
@@ -60,7 +62,7 @@ export class CommitFiles {
   async take(log: Recovered["log"]): Promise<Pick<Recovered, "committed">> {
     const marked = await this.#read(STOP_MARK, log);
     const mark = `${this.#directory}/${STOP_MARK}`;
-    if (this.#fs.exists(mark)) await this.#fs.removeFile(mark);
+    if (this.#fs.exists(mark)) await removeFile(this.#fs, mark, "noData");
     this.#hinted = await this.#read(COMMIT_HINT, log);
     const index = (marked ?? this.#hinted)?.index ?? null;
     return index === null ? {} : { committed: { index, coversServed: marked !== null } };
@@ -95,17 +97,24 @@ export class CommitFiles {
   }
 
   async #read(name: string, { base, entries }: Recovered["log"]): Promise<SnapshotPosition | null> {
-    const path = `${this.#directory}/${name}`;
-    if (!this.#fs.exists(path)) return null;
-    const json = recordOf((await this.#fs.readFile(path)) ?? new Uint8Array());
-    if (json === null) return null;
-    const { clusterId, index, term }: SnapshotPosition & { readonly clusterId: string } = JSON.parse(json);
-    const entry = index === base.index ? base : entries[index - base.index - 1];
-    return clusterId === this.#clusterId && entry?.term === term ? { index, term } : null;
+    const position = await readCommitHint(this.#fs, this.#directory, this.#clusterId, name);
+    if (position === null) return null;
+    const entry = position.index === base.index ? base : entries[position.index - base.index - 1];
+    return entry?.term === position.term ? position : null;
   }
 }
 
-function recordOf(content: Uint8Array): string | null {
-  const bytes = Buffer.from(content);
-  return decodeTextRecord(bytes, 0, bytes.indexOf("\n"));
+/** Resolves to null if the file is missing, damaged, or of another cluster. */
+export async function readCommitHint(
+  fs: FileSystem,
+  directory: string,
+  ownClusterId: string,
+  name: string = COMMIT_HINT,
+): Promise<SnapshotPosition | null> {
+  const path = `${directory}/${name}`;
+  const json = fs.exists(path) ? firstRecordOf(await fs.readFile(path)) : null;
+  const { clusterId, index, term }: SnapshotPosition & { readonly clusterId: string } = JSON.parse(
+    json ?? "{}",
+  );
+  return clusterId === ownClusterId ? { index, term } : null;
 }

@@ -16,7 +16,6 @@
  * A log without a log file has no entries. It continues after the snapshot, or begins with entry 1.
  */
 import { assert, AssertionError, defined } from "../../../base/assert.ts";
-import { isDiskFull, RaftKvError } from "../../../base/errors.ts";
 import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { orClose, type AppendFile, type FileSystem } from "../fs/file-system.ts";
@@ -24,6 +23,8 @@ import { KeptLog, type EntryLimits, type OldEntries } from "./kept-log.ts";
 import { LogRecords } from "./log-record.ts";
 import { encodeLogFileHeader, type LogOwner } from "./log-file.ts";
 import { logFileName } from "../server-files.ts";
+import { cutFile, removeFile } from "../fs/removal.ts";
+import { needsReplacement } from "../read-outcome.ts";
 
 const DEFAULT_MAX_LOG_FILE_BYTES = 16 * 1024 * 1024;
 /** The padding is as long as the log file so far, up to this. It pays only if it lasts for several appends. */
@@ -130,7 +131,7 @@ export class DiskLog {
     if (last === undefined) return new DiskLog(parts, base, logFiles, null, options);
     const file = await parts.fs.openAppend(pathOf(parts, last), paddingBytes);
     return orClose(file, async () => {
-      if (tornBytes > 0) await file.truncate(end);
+      if (tornBytes > 0) await cutFile(file, end, "uncommitted");
       await file.sync();
       return new DiskLog(parts, base, logFiles, file, options);
     });
@@ -157,6 +158,13 @@ export class DiskLog {
     return last === undefined ? this.#base.term : (last.terms.at(-1) ?? last.previousTerm);
   }
 
+  /** Returns the position of the entry before `index`, which the log must have. */
+  positionBefore(index: LogIndex): SnapshotPosition {
+    const logFile = this.#logFiles.findLast(({ firstIndex }) => firstIndex <= index);
+    const { firstIndex, previousTerm, terms } = defined(logFile, `the log has no entry ${index}`);
+    return { index: index - 1, term: terms[index - 1 - firstIndex] ?? previousTerm };
+  }
+
   /** About the size of its files. */
   get byteLength(): number {
     const full = this.#logFiles.slice(0, -1);
@@ -172,7 +180,7 @@ export class DiskLog {
     const truncations = this.#truncations;
     const isWritten = Math.min(limits.through, lastIndexOf(logFile)) <= this.writtenIndex;
     const read = await this.kept.read(logFile, from, limits).catch((error: unknown) => {
-      if (!(error instanceof RaftKvError) || isDiskFull(error)) throw error;
+      if (!needsReplacement(error)) throw error;
       return null;
     });
     if (read === null && isWritten && truncations === this.#truncations) await this.damaged(logFile);
@@ -211,7 +219,7 @@ export class DiskLog {
     const { firstIndex, offsets, terms } = defined(this.#logFiles.at(-1), "there is a log file");
     const kept = from - firstIndex;
     const file = defined(this.#file, "the last log file is open");
-    await file.truncate(defined(offsets[kept], "the log file has the entry"));
+    await cutFile(file, defined(offsets[kept], "the log file has the entry"), "uncommitted");
     await file.sync();
     offsets.length = kept;
     terms.length = kept;
@@ -299,7 +307,7 @@ export class DiskLog {
   async #roll(): Promise<void> {
     if (this.#file !== null && this.#file.size < this.#maxLogFileBytes) {
       // It is damaged, and still has padding.
-      await this.#file.truncate(this.#file.size);
+      await cutFile(this.#file, this.#file.size, "noData");
       this.#dirty = true;
     }
     await this.sync();
@@ -341,7 +349,7 @@ export class DiskLog {
     }
     this.#logFiles = kept;
     if (takeOver !== undefined) return takeOver(dropped);
-    for (const logFile of dropped) await this.#parts.fs.removeFile(pathOf(this.#parts, logFile));
+    for (const logFile of dropped) await removeFile(this.#parts.fs, pathOf(this.#parts, logFile), "covered");
   }
 }
 

@@ -8,6 +8,7 @@ import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { decodeLogRecord, END } from "./log-record.ts";
 import type { LogFile } from "./disk-log.ts";
+import { removeFile } from "../fs/removal.ts";
 
 export interface OldEntries {
   readonly previous: SnapshotPosition;
@@ -105,7 +106,7 @@ export class KeptLog {
   }
 
   async #delete(logFiles: readonly LogFile[]): Promise<void> {
-    for (const { name } of logFiles) await this.#fs.removeFile(`${this.#directory}/${name}`);
+    for (const { name } of logFiles) await removeFile(this.#fs, `${this.#directory}/${name}`, "covered");
   }
 }
 

@@ -14,16 +14,14 @@
  * loss leaves either a file that ends within the record, or a sector that was never written and reads as NULs. Our records
  * never contain a NUL, and one flipped bit does not make a sector of them.
  *
- * One case cannot be told apart: the disk loses records at the very end of the last log file, although they were synced, or
- * it damages both the content and the END of the last record. The server then starts, votes, and gets the entries again
- * from the leader. No acknowledged write is lost if a majority of the voters has the entries on disk without this server,
- * and if none of them changed the members.
+ * Synced records that the disk loses at the very end look the same. A mark outside the file tells them apart (end-mark.ts).
  */
 import type { Entry, LogIndex, ServerId, Term } from "../../raft/entry.ts";
 import { decodeLogRecord, END } from "./log-record.ts";
 import { corrupted, unusable, wrongFormat } from "../refusal.ts";
 import { FORMAT } from "../server-files.ts";
-import { decodeTextRecord, encodeTextRecord } from "../text-record.ts";
+import { decodeTextRecord, encodeTextRecord, firstRecordOf } from "../text-record.ts";
+import { isDamage, type RaftKvError } from "../../../base/errors.ts";
 
 /** The unit that a disk writes completely or not at all, in bytes. */
 export const SECTOR_BYTES = 512;
@@ -72,6 +70,17 @@ export function encodeLogFileHeader(owner: LogOwner, firstIndex: LogIndex, previ
  * "failedPrecondition" for a log file of another format, cluster or server.
  */
 export function readLogFile(path: string, file: Buffer, owner: LogOwner): LogFileContent {
+  const { damage, ...content } = readIntactPart(path, file, owner);
+  if (damage !== null) throw damage;
+  return content;
+}
+
+/** Reads a log file up to its first damaged record. The rest counts as `tornBytes`. Throws as readLogFile for the header. */
+export function readIntactPart(
+  path: string,
+  file: Buffer,
+  owner: LogOwner,
+): LogFileContent & { readonly damage: RaftKvError | null } {
   const bytes = withoutPadding(file);
   const { header, headerEnd } = readHeader(path, bytes);
   const { clusterId, serverId } = header;
@@ -83,14 +92,21 @@ export function readLogFile(path: string, file: Buffer, owner: LogOwner): LogFil
   }
   const entries: Entry[] = [];
   const offsets: number[] = [];
-  const end = readEntries(path, bytes, headerEnd, header, (entry, offset) => {
-    entries.push(entry);
-    offsets.push(offset);
-  });
-  if (bytes.length < file.length && lacksOnlyEnd(bytes, end)) {
-    throw corrupted(path, end, `the end of entry ${header.firstIndex + entries.length} is damaged`);
+  let damage: RaftKvError | null = null;
+  try {
+    readEntries(path, bytes, headerEnd, header, (entry, offset) => {
+      entries.push(entry);
+      offsets.push(offset);
+    });
+  } catch (error) {
+    if (!isDamage(error)) throw error;
+    damage = error;
   }
+  const end = offsets.length === 0 ? headerEnd : bytes.indexOf(END, offsets.at(-1)) + 1;
+  if (bytes.length < file.length && lacksOnlyEnd(bytes, end))
+    damage ??= corrupted(path, end, `the end of entry ${header.firstIndex + entries.length} is damaged`);
   return {
+    damage,
     header,
     entries,
     offsets,
@@ -109,8 +125,7 @@ export function scanLogFile(path: string, file: Buffer, onEntry: (entry: Entry) 
 
 /** Returns whether the first MAX_HEADER_BYTES of a log file begin with a header. */
 export function hasIntactHeader(start: Uint8Array): boolean {
-  const bytes = Buffer.from(start);
-  return decodeTextRecord(bytes, 0, bytes.indexOf(NEWLINE)) !== null;
+  return firstRecordOf(start) !== null;
 }
 
 /** Returns a log file without the NULs at its end. */
@@ -130,14 +145,13 @@ function readHeader(
   return { header, headerEnd };
 }
 
-/** Returns where the last entry ends. */
 function readEntries(
   path: string,
   bytes: Buffer,
   start: number,
   { firstIndex, previousTerm }: LogFileHeader,
   onEntry: (entry: Entry, offset: number) => void,
-): number {
+): void {
   let index = firstIndex;
   let term = previousTerm;
   let offset = start;
@@ -155,7 +169,6 @@ function readEntries(
     term = entry.term;
     offset = end + 1;
   }
-  return offset;
 }
 
 /** Throws unless the record at `offset`, which should contain entry `index` and cannot be read, is a torn write. */

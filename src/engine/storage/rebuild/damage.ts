@@ -6,9 +6,19 @@ import type { FileSystem } from "../fs/file-system.ts";
 import { isFormat1Data } from "../legacy/format1-names.ts";
 import { COMMIT_HINT } from "../log/commit-files.ts";
 import { readServer } from "../recovery/server-recovery.ts";
-import { CORRUPT_MARK, DAMAGE_MARK, isLogFile, isServerData, type ServerFiles } from "../server-files.ts";
+import {
+  CORRUPT_MARK,
+  DAMAGE_MARK,
+  isLogFile,
+  isServerData,
+  type ServerFiles,
+  RETIRED_MARK,
+  STATE_COPY,
+} from "../server-files.ts";
 import { closeSegments } from "../snapshot/checkpoint-loading.ts";
 import { decodeStateFile, encodeStateFile } from "../state-file.ts";
+import { outcomeOf } from "../read-outcome.ts";
+import { removeFile } from "../fs/removal.ts";
 
 /** Trying every bit of a larger state file would take more than a few seconds. */
 const MAX_CORRECTED_BYTES = 8 * 1024;
@@ -24,6 +34,16 @@ export class NeedsRebuildError extends RaftKvError {
   }
 }
 
+/** Ends a member whose cluster has a later incarnation of it (P18). */
+export class RetiredFilesError extends RaftKvError {
+  constructor(id: ServerId) {
+    super(
+      "failedPrecondition",
+      `server ${id} has rejoined its cluster since it last used these files, so they may lack votes and writes`,
+    );
+  }
+}
+
 export interface Damage {
   /** Why a start refuses the files. */
   readonly error: RaftKvError;
@@ -35,18 +55,28 @@ export interface Damage {
 export async function findDamage(fs: FileSystem, files: ServerFiles, id: ServerId): Promise<Damage | null> {
   const names = await fs.listDirectory(files.directory);
   if (names?.some((name) => name === CORRUPT_MARK || isFormat1Data(name)) === true) return null;
-  try {
-    // A member repairs damaged values while it runs, unless it has had to end for that.
-    const isMarked = isMarkedDamaged(fs, files);
-    await closeSegments((await readServer(fs, files, id, isMarked ? Infinity : 0, !isMarked)).segments);
-    return null;
-  } catch (error) {
-    if (!(error instanceof RaftKvError)) throw error;
-    const name = names?.find((each) => error.message.startsWith(`${files.directory}/${each}:`));
-    const path = name === undefined ? files.stateFile : `${files.directory}/${name}`;
-    const lacksDirectory = names === null && fs.exists(files.stateFile);
-    return isDamage(error) || lacksDirectory || (await hasDamagedState(fs, files)) ? { error, path } : null;
-  }
+  // A member repairs damaged values while it runs, unless it has had to end for that.
+  const isMarked = isMarkedDamaged(fs, files);
+  const found = await outcomeOf(async () =>
+    closeSegments((await readServer(fs, files, id, isMarked ? Infinity : 0, !isMarked)).segments),
+  );
+  if (found.kind === "intact" || found.kind === "unreadable") return null;
+  const { error } = found;
+  const name = names?.find((each) => error.message.startsWith(`${files.directory}/${each}:`));
+  const path = name === undefined ? files.stateFile : `${files.directory}/${name}`;
+  const lacksDirectory = names === null && fs.exists(files.stateFile);
+  return found.kind === "damaged" || lacksDirectory || (await hasDamagedState(fs, files))
+    ? { error, path }
+    : null;
+}
+
+/** The mark only spares the next start from finding out again, so it is not synced. */
+export function markRetired(fs: FileSystem, { directory }: ServerFiles): Promise<void> {
+  return fs.writeFile(`${directory}/${RETIRED_MARK}`, new Uint8Array());
+}
+
+export function isMarkedRetired(fs: FileSystem, { directory }: ServerFiles): boolean {
+  return fs.exists(`${directory}/${RETIRED_MARK}`);
 }
 
 export function markDamaged(fs: FileSystem, { directory }: ServerFiles): Promise<void> {
@@ -58,7 +88,7 @@ export function isMarkedDamaged(fs: FileSystem, { directory }: ServerFiles): boo
 }
 
 export async function unmarkDamaged(fs: FileSystem, files: ServerFiles): Promise<void> {
-  if (isMarkedDamaged(fs, files)) await fs.removeFile(`${files.directory}/${DAMAGE_MARK}`);
+  if (isMarkedDamaged(fs, files)) await removeFile(fs, `${files.directory}/${DAMAGE_MARK}`, "noData");
 }
 
 /** Resolves to whether a member has run with these files, and its state file is damaged or missing. */
@@ -71,7 +101,10 @@ export async function hasDamagedState(
   const bytes = await fs.readFile(stateFile);
   // An interrupted restore leaves a snapshot alone.
   if (bytes === null)
-    return names.some(isLogFile) || (names.includes(COMMIT_HINT) && names.some(isServerData));
+    return (
+      names.some(isLogFile) ||
+      ([COMMIT_HINT, STATE_COPY].some((name) => names.includes(name)) && names.some(isServerData))
+    );
   try {
     decodeStateFile(stateFile, bytes);
     return false;

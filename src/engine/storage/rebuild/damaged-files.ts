@@ -6,7 +6,8 @@
 import { basename } from "node:path";
 import type { FileSystem } from "../fs/file-system.ts";
 import { damagedCopyName, damagedCopyNumber, type CopySeries, type ServerFiles } from "../server-files.ts";
-import { nullIfExpected } from "./file-source.ts";
+import { nullIfExpected } from "../../../base/errors.ts";
+import { removeFile } from "../fs/removal.ts";
 
 const KEPT_FILES = 3;
 const MAX_KEPT_BYTES = 32 * 1024 * 1024;
@@ -60,7 +61,7 @@ async function writeCopy(
   const number = (await lastNumber(fs, directory, series)) + 1;
   for (const each of (await fs.listDirectory(directory)) ?? []) {
     if ((damagedCopyNumber(each, series) ?? number) <= number - KEPT_FILES)
-      await fs.removeFile(`${directory}/${each}`);
+      await removeFile(fs, `${directory}/${each}`, "covered");
   }
   const path = `${directory}/${damagedCopyName(number, name, series)}`;
   await fs

@@ -1,7 +1,7 @@
 /** Reads the files of a member for a rebuild. That needs only its disk, so a member that is damaged itself can help another one. */
-import { RaftKvError } from "../../../base/errors.ts";
+import { RaftKvError, nullIfExpected } from "../../../base/errors.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { isServerData, type ServerFiles } from "../server-files.ts";
+import { isServerData, type ServerFiles, STATE_COPY } from "../server-files.ts";
 
 /** The name under which a source has its state file. */
 export const STATE_FILE = "state";
@@ -13,7 +13,7 @@ export type FileSource = (name: string, offset: number) => Promise<Uint8Array>;
 
 export function localSource(fs: FileSystem, { stateFile, directory }: ServerFiles): FileSource {
   return async (name, offset) => {
-    if (name !== STATE_FILE && !isServerData(name))
+    if (name !== STATE_FILE && name !== STATE_COPY && !isServerData(name))
       throw new RaftKvError("invalidArgument", `${JSON.stringify(name)} is no file of a member`);
     const file = await fs.openRead(name === STATE_FILE ? stateFile : `${directory}/${name}`);
     return file === null ? new Uint8Array() : file.read(offset, CHUNK_BYTES).finally(() => file.close());
@@ -34,8 +34,11 @@ export async function readFrom(source: FileSource, name: string, maxBytes = Infi
   return Buffer.concat(chunks, Math.min(size, maxBytes));
 }
 
-/** Returns null for an operating error, and throws a bug again. */
-export function nullIfExpected(error: unknown): null {
-  if (error instanceof RaftKvError) return null;
-  throw error;
+/** Yields a whole file. Throws as `source`. */
+export async function* chunksOf(source: FileSource, name: string): AsyncGenerator<Uint8Array> {
+  for (let offset = 0; ; offset += CHUNK_BYTES) {
+    const chunk = await source(name, offset);
+    yield chunk;
+    if (chunk.length < CHUNK_BYTES) return;
+  }
 }

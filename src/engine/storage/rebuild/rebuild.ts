@@ -1,12 +1,12 @@
 /**
  * Rebuilds the damaged files of a stopped member, so that it forgets nothing (P14). This is protocol-aware recovery (Alagappan et al.,
- * FAST 2018). It needs the member's state file and the end of its log, but no leader and no majority:
+ * FAST 2018). It needs the member's state file and must know where its log ended, but needs no leader and no majority:
  *
  *   1. Put the log together, backwards from its end, from the log files of all members (log-fragment.ts).
  *   2. Find a snapshot that reaches that log: its own, or that of any member. A snapshot has only committed entries, so it may
  *      replace a log that is shorter or contradicts it, as one from a leader does. If all are damaged, mend one (snapshot-copy.ts).
  *   3. Write the files of that snapshot that are missing or damaged here (segment-copy.ts), and the entries after it.
- *   4. Replace the state file.
+ *   4. Replace the state file. If another member's snapshot takes the place of the files, set them aside.
  *
  * The member then has every entry that it has acknowledged, and votes at once. Step 3 replaces a file only by one that has all its
  * content, so after a crash before step 4 the next start has at least as much to work with.
@@ -29,25 +29,25 @@ import {
   snapshotName,
   valueFileName,
   type ServerFiles,
+  RETIRED_MARK,
+  STATE_COPY,
 } from "../server-files.ts";
 import { loadSnapshot } from "../snapshot/snapshot-file.ts";
 import { decodeStateFile, encodeStateFile, type ServerState } from "../state-file.ts";
 import type { Identity, SnapshotContent } from "../storage.ts";
 import { isMarkedDamaged } from "./damage.ts";
-import { localSource, nullIfExpected, readFrom, STATE_FILE, type FileSource } from "./file-source.ts";
-import {
-  correctEnd,
-  provenSuffix,
-  readFragment,
-  recogniseRecords,
-  type LogFragment,
-  type LogSuffix,
-} from "./log-fragment.ts";
+import { localSource, readFrom, STATE_FILE, type FileSource } from "./file-source.ts";
+import { provenSuffix, readFragment, type LogFragment, type LogSuffix } from "./log-fragment.ts";
 import { lastIndexBeforeDamage, type Remains } from "./remains.ts";
 import { hasSum, intactCopy } from "./segment-copy.ts";
 import { mendedSnapshots } from "./snapshot-copy.ts";
+import { beginSetAside, setAside } from "./set-aside.ts";
+import { unnamedFiles } from "../recovery/left-overs.ts";
+import { removeFile, renameOver } from "../fs/removal.ts";
+import { EndMark } from "../log/end-mark.ts";
+import { nullIfExpected } from "../../../base/errors.ts";
 
-/** A member whose state file could be read. */
+/** A member whose state file, or the copy of it, could be read. */
 interface Donor {
   readonly source: FileSource;
   readonly state: ServerState;
@@ -73,17 +73,22 @@ export async function rebuildFiles(
   remains: Remains,
   others: readonly FileSource[],
 ): Promise<boolean> {
-  const { state, log, snapshotPosition } = remains;
+  const { state, log, snapshotPosition, synced } = remains;
   if (state === null) return false;
   const own = { source: localSource(fs, files), state };
-  const found = await Promise.all(others.map((source) => donorOf(source, state).catch(nullIfExpected)));
+  const found = await Promise.all(
+    others.map((source) =>
+      donorOf(source, STATE_FILE, state)
+        .catch(() => donorOf(source, STATE_COPY, state))
+        .catch(nullIfExpected),
+    ),
+  );
   const donors = [own, ...found.filter((donor) => donor !== null)];
   const fragments = (await Promise.all(donors.slice(1).map(fragmentsOf))).flat();
-  for (const fragment of log) recogniseRecords(fragment, fragments);
-  for (const fragment of log.slice(-1)) correctEnd(fragment);
   const lastIndex = lastIndexBeforeDamage(remains);
   if (lastIndex === null) return false;
-  const suffix = provenSuffix(lastIndex, [...log, ...anchorAt(snapshotPosition)], fragments);
+  const anchors = [...anchorAt(snapshotPosition), ...anchorAt(synced?.isExact === true ? synced : null)];
+  const suffix = provenSuffix(lastIndex, [...log, ...anchors], fragments);
   // A member that has ended for a damaged value would meet it again, so it first looks for a state without it (G11).
   const rebuild = { fs, files, own, donors, keepsDamage: !isMarkedDamaged(fs, files) };
   for (const donor of donors)
@@ -94,21 +99,26 @@ export async function rebuildFiles(
   return rebuildFromMended(lenient, suffix);
 }
 
-/** Gives the member no data, and the hard state of one that rejoins (P9). Its next start deletes the other files. */
+/** Sets the files of a member aside, and gives it the state of one that rejoins (P9). */
 export async function emptyFiles(
   fs: FileSystem,
   files: ServerFiles,
   identity: Identity,
   hardState: HardState,
 ): Promise<void> {
-  await makeDirectoryDurably(fs, files.directory);
   const raisedAt = raisedTo(identity.firstVersion ?? FIRST_VERSION, 0);
   const state = { identity, hardState, snapshot: null, log: [], raisedAt };
+  await removeFile(fs, `${files.directory}/${RETIRED_MARK}`, "noData");
+  await beginSetAside(fs, files, state);
+  // The copy may have a later term, of an election that the earlier incarnation has not won.
+  await removeFile(fs, `${files.directory}/${STATE_COPY}`, "noData");
+  await fs.syncDirectory(files.directory);
   await replaceFile(fs, files.stateFile, encodeStateFile(state));
+  await setAside(fs, files, await unnamedFiles(fs, files, state));
 }
 
-async function donorOf(source: FileSource, { identity }: ServerState): Promise<Donor | null> {
-  const state = decodeStateFile(STATE_FILE, await readFrom(source, STATE_FILE));
+async function donorOf(source: FileSource, name: string, { identity }: ServerState): Promise<Donor | null> {
+  const state = decodeStateFile(name, await readFrom(source, name));
   return state.identity.clusterId === identity.clusterId ? { source, state } : null;
 }
 
@@ -124,11 +134,11 @@ async function fragmentsOf({ source, state }: Donor): Promise<readonly LogFragme
   return fragments;
 }
 
-/** The last entry of the member's snapshot belongs to its log, also if no log file has it. */
+/** The last entry of the member's snapshot, and the marked one, belong to its log, also if no log file has them. */
 function anchorAt(position: SnapshotPosition | null): readonly LogFragment[] {
   if (position === null) return [];
   const terms = new Map([[position.index, position.term]]);
-  return [{ entries: new Map(), terms, gaps: new Map(), lastIndex: position.index }];
+  return [{ entries: new Map(), terms, hasDamagedEnd: false, lastIndex: position.index }];
 }
 
 function indexOf({ state }: Donor): LogIndex | null {
@@ -182,7 +192,10 @@ async function rebuildFrom(
   const kept = own.state.hardState;
   const hardState = currentTerm > kept.currentTerm ? { ...kept, currentTerm, votedFor: null } : kept;
   const state = { identity, hardState, snapshot, log, raisedAt, segments };
+  if (donor !== own) await beginSetAside(fs, files, state);
   await replaceFile(fs, files.stateFile, encodeStateFile(state));
+  // The snapshot may have contradicted the marked entry.
+  await (await EndMark.open(fs, files.directory, identity.clusterId, entries.at(-1) ?? position)).close();
   return true;
 }
 
@@ -235,7 +248,7 @@ async function gatherSegments(
   } finally {
     for (const number of isComplete ? [] : numbers.filter((each) => each >= firstNew))
       for (const part of SEGMENT_PARTS)
-        await fs.removeFile(`${files.directory}/${valueFileName(number, part)}`);
+        await removeFile(fs, `${files.directory}/${valueFileName(number, part)}`, "neverUsed");
   }
 }
 
@@ -272,15 +285,15 @@ async function writeLog(
 async function writeWhole({ fs, files: { directory } }: Rebuild, name: string, bytes: Buffer): Promise<void> {
   const temporary = `${directory}/${receivedSnapshotName(1)}`;
   await makeDirectoryDurably(fs, directory);
-  await fs.removeFile(temporary);
+  await removeFile(fs, temporary, "noData");
   try {
     await fs.writeFile(temporary, bytes);
   } catch (error) {
-    await fs.removeFile(temporary);
+    await removeFile(fs, temporary, "noData");
     throw error;
   }
   await fs.syncFile(temporary);
-  await fs.rename(temporary, `${directory}/${name}`);
+  await renameOver(fs, temporary, `${directory}/${name}`, "verifiedCopy");
   await fs.syncDirectory(directory);
 }
 

@@ -1,5 +1,5 @@
 /** What the damaged files of a member still tell. Reading them changes nothing. */
-import { isDamage } from "../../../base/errors.ts";
+import { isDamage, nullIfExpected } from "../../../base/errors.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 import type { LogIndex, ServerId } from "../../raft/entry.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
@@ -8,10 +8,13 @@ import { COMMIT_HINT } from "../log/commit-files.ts";
 import { readLogFile } from "../log/log-file.ts";
 import { unusable } from "../refusal.ts";
 import { isLogFile, snapshotIndexOf, type ServerFiles } from "../server-files.ts";
-import { decodeStateFile, type ServerState } from "../state-file.ts";
+import { decodeStateFile, type ServerState, isOlderThanCopy, readStateCopy } from "../state-file.ts";
 import { decodeTextRecord } from "../text-record.ts";
-import { localSource, readFrom, STATE_FILE } from "./file-source.ts";
+import { localSource, readFrom } from "./file-source.ts";
 import { hasIntactEnd, readFragment, type LogFragment } from "./log-fragment.ts";
+import { readSyncedEnd } from "../recovery/log-recovery.ts";
+import type { SyncedEnd } from "../log/end-mark.ts";
+import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
 
 const HEADER_BYTES = 64 * 1024;
 
@@ -24,6 +27,10 @@ export interface Remains {
   readonly configuration: Configuration;
   /** One for each file of the log, in order. */
   readonly log: readonly LogFragment[];
+  /** Whether the snapshot is readable, and has authentication enabled. */
+  readonly snapshotHasUsers: boolean;
+  /** null: the files do not tell. */
+  readonly synced: SyncedEnd | null;
   /** From the first line of the snapshot, if that is intact. */
   readonly snapshotPosition: SnapshotPosition | null;
 }
@@ -36,24 +43,35 @@ interface Header {
   readonly configuration?: Configuration;
 }
 
-/** Rejects with RaftKvError "failedPrecondition" for files of another member, cluster or format. */
+/** Rejects with RaftKvError "failedPrecondition" for files of another member, cluster or format, and "io" for unreadable ones. */
 export async function readRemains(fs: FileSystem, files: ServerFiles, id: ServerId): Promise<Remains> {
   const source = localSource(fs, files);
-  const state = stateOrNull(files.stateFile, await readFrom(source, STATE_FILE));
+  const state = stateOrNull(files.stateFile, (await fs.readFile(files.stateFile)) ?? new Uint8Array());
+  const copy = await readStateCopy(fs, files.directory);
+  const { identity } = state ?? copy ?? {};
+  if (identity !== undefined && identity.serverId !== id)
+    throw unusable(files.directory, `belongs to server ${identity.serverId}, not to server ${id}`);
+  const synced = state === null ? null : await readSyncedEnd(fs, files.directory, state);
   const names = (await fs.listDirectory(files.directory)) ?? [];
   const snapshot = state === null ? names.find((name) => snapshotIndexOf(name) !== null) : state.snapshot;
   const snapshotHeader = snapshot ? headerOf(await readFrom(source, snapshot, HEADER_BYTES)) : {};
   const hint = Buffer.from((await fs.readFile(`${files.directory}/${COMMIT_HINT}`)) ?? []);
-  let clusterId = state?.identity.clusterId ?? snapshotHeader.clusterId;
+  let clusterId = state?.identity.clusterId ?? snapshotHeader.clusterId ?? identity?.clusterId;
   const fragments = new Map<string, LogFragment>();
   for (const name of new Set([...names.filter(isLogFile), ...(state?.log ?? [])].toSorted())) {
     const path = `${files.directory}/${name}`;
     // Not `readFrom`: after a failed read, a part of the log would pass for all of it.
     const bytes = Buffer.from((await fs.readFile(path)) ?? []);
     clusterId ??= headerOf(bytes).clusterId;
-    const isNamed = state?.log.includes(name) ?? true;
-    const end = isNamed ? intactEnd(path, bytes, clusterId ?? "", id) : bytes.length;
-    fragments.set(name, readFragment(name, bytes.subarray(0, end)));
+    // A left-over file may be from before --force-new-cluster.
+    if (
+      identity?.formerClusters?.includes(headerOf(bytes).clusterId ?? "") === true &&
+      !state?.log.includes(name)
+    )
+      continue;
+    const untorn = readFragment(name, bytes.subarray(0, intactEnd(path, bytes, clusterId ?? "", id)));
+    // What was synced is no torn write.
+    fragments.set(name, untorn.lastIndex < (synced?.index ?? 0) ? readFragment(name, bytes) : untorn);
   }
   if ((snapshotHeader.clusterId ?? clusterId) !== clusterId)
     throw unusable(`${files.directory}/${snapshot}`, `belongs to another cluster than ${clusterId}`);
@@ -65,23 +83,30 @@ export async function readRemains(fs: FileSystem, files: ServerFiles, id: Server
   const isLatest =
     state !== null &&
     (snapshotPosition?.term ?? 0) <= state.hardState.currentTerm &&
+    !isOlderThanCopy(state, copy) &&
     !isOlderCopy(state, names, fragments);
+  const content = snapshot
+    ? await readSnapshotFile(fs, `${files.directory}/${snapshot}`).catch(nullIfExpected)
+    : null;
   return {
+    snapshotHasUsers: content?.state.auth.isEnabled === true,
     state: isLatest ? state : null,
     clusterId: clusterId ?? headerOf(hint).clusterId ?? null,
-    configuration: changes.at(-1) ?? snapshotHeader.configuration ?? state?.identity.members ?? [],
+    configuration: changes.at(-1) ?? snapshotHeader.configuration ?? identity?.members ?? [],
+    synced,
     log,
     snapshotPosition,
   };
 }
 
 /** Returns the index at which the log ended before the damage; null if the member may have forgotten later entries. */
-export function lastIndexBeforeDamage({ state, log }: Remains): LogIndex | null {
+export function lastIndexBeforeDamage({ state, log, synced }: Remains): LogIndex | null {
   if (state === null) return null;
   const [last, snapshotIndex] = [log.at(-1), snapshotIndexOf(state.snapshot ?? "") ?? 0];
-  if (last === undefined) return snapshotIndex;
   const lastIndex = Math.max(snapshotIndex, ...log.map((fragment) => fragment.lastIndex));
-  return hasIntactEnd(last) && last.lastIndex === lastIndex ? lastIndex : null;
+  if (synced?.isExact === true && synced.index >= lastIndex) return synced.index;
+  if (synced !== null && synced.index > lastIndex) return null;
+  return last === undefined || (hasIntactEnd(last) && last.lastIndex === lastIndex) ? lastIndex : null;
 }
 
 /** Returns null for a damaged file. Throws as decodeStateFile for another format. */

@@ -4,7 +4,7 @@
  *   1. Apply the whole log, which appends its values to new segments. The segments of the checkpoint stay as they are.
  *   2. Sync the new segments, and write a checkpoint with the new cluster id and this server as the only voter.
  *   3. Replace the state file: it names that checkpoint and no log.
- *   4. Delete the old snapshot and the log.
+ *   4. Delete the old snapshot and the log, or set them aside if the log has lost its end.
  *
  * After a crash before step 3 the server is the old member, and after it the new one. The files of the other one are left over, and
  * a start deletes them. Every message between servers names its cluster, so old members and the new one refuse each other.
@@ -17,24 +17,25 @@ import type { Member, ServerId } from "../../raft/entry.ts";
 import { defined } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
-import { STOP_MARK } from "../log/commit-files.ts";
 import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { migrateFormat1 } from "../legacy/format1-migration.ts";
 import { unusable } from "../refusal.ts";
 import { MAX_BUMPED_REVISION, withOwnTokenKey } from "./restored-state.ts";
-import { isServerData, serverFiles, snapshotName, valueFileName, type ServerFiles } from "../server-files.ts";
-import { readNamed, requireServer } from "./server-recovery.ts";
+import { serverFiles, snapshotName, type ServerFiles, RETIRED_MARK } from "../server-files.ts";
+import { requireServer } from "./server-recovery.ts";
 import { takeLock } from "../server-storage.ts";
 import type { SnapshotHeader } from "../snapshot/snapshot-file.ts";
 import { SnapshotFileWriter } from "../snapshot/snapshot-writer.ts";
-import { decodeStateFile, encodeStateFile } from "../state-file.ts";
+import { encodeStateFile, writeStateCopy } from "../state-file.ts";
 import { applyWholeLog, readStoppedServer, type StoppedServer } from "./stopped-server.ts";
 import { saveUsers } from "../users-file.ts";
 import { ValueFiles } from "../values/value-files.ts";
-import { SEGMENT_PARTS } from "../../kv/store/value-segment.ts";
 import { forcedIds } from "../member-ids.ts";
 import { raisedTo } from "../raised-format.ts";
+import { beginSetAside } from "../rebuild/set-aside.ts";
+import { clearLeftOvers, unnamedFiles } from "./left-overs.ts";
+import { removeFile } from "../fs/removal.ts";
 
 export interface FormerCluster {
   readonly clusterId: string;
@@ -54,6 +55,8 @@ export interface ForcedCluster {
   readonly former: FormerCluster;
   /** The last entry of the former cluster that the server had. */
   readonly last: SnapshotPosition;
+  /** See StoppedServer. */
+  readonly lostEnd: string | null;
   /** Whether the server was still catching up after it had started with an empty disk. */
   readonly wasCatchingUp: boolean;
   readonly keys: number;
@@ -90,13 +93,15 @@ async function force(
   valueFiles: ValueFiles,
   { clusterId, bump, check }: Forcing,
 ): Promise<ForcedCluster> {
-  const { files, last, configurations } = server;
+  const { files, last, lostEnd, configurations } = server;
   const { serverId, formerClusters = [] } = server.identity;
-  const members = [{ ...ownMember(server), voter: true }];
+  const members = [{ id: serverId, address: ownMember(server).address, voter: true }];
   const others = (configurations[0] ?? []).filter(({ id }) => id !== serverId);
   const former = { clusterId: server.identity.clusterId, others };
   await check(former);
-  await removeUnnamed(fs, files);
+  // New segments take the numbers of left-over ones.
+  await clearLeftOvers(fs, files, server.leftOvers);
+  await removeFile(fs, `${files.directory}/${RETIRED_MARK}`, "noData");
   const old = await applyWholeLog(fs, server, (segments) => valueFiles.spill(segments));
   const state = forcedState(old, serverId, clusterId, bump);
   // One entry further, as after an election: the checkpoint gets a name of its own, also if the log is empty.
@@ -113,12 +118,18 @@ async function force(
   };
   const hardState = { currentTerm: position.term, votedFor: null, abstainsUntil: null };
   const content = { identity, hardState, ...named, log: [], raisedAt: raisedTo(version, position.index) };
+  if (lostEnd !== null) await beginSetAside(fs, files, content);
   await replaceFile(fs, files.stateFile, encodeStateFile(content));
   if (!state.auth.isInitial) await saveUsers(fs, files.stateDir, identity, state.auth);
-  await removeUnnamed(fs, files);
+  await writeStateCopy(fs, files.directory, content);
+  await clearLeftOvers(fs, files, {
+    names: await unnamedFiles(fs, files, content),
+    areCovered: lostEnd === null,
+  });
+  await fs.syncDirectory(files.directory);
   const { size: keys, revision } = state.store;
   const wasCatchingUp = server.hardState.abstainsUntil !== null;
-  return { former, last, wasCatchingUp, keys, revision, endedAlarms: old.clusterInfo.alarms };
+  return { former, last, lostEnd, wasCatchingUp, keys, revision, endedAlarms: old.clusterInfo.alarms };
 }
 
 /** A server whose removal is in its log is found in an earlier configuration. */
@@ -177,17 +188,4 @@ async function writeCheckpoint(
   } finally {
     frozen.release();
   }
-}
-
-/** Deletes what the state file does not name. New segments take the numbers of such files. */
-async function removeUnnamed(fs: FileSystem, { stateDir, stateFile, directory }: ServerFiles): Promise<void> {
-  // The previous process may have been killed between replacing the state file and making its name durable.
-  await fs.syncDirectory(stateDir);
-  const { snapshot, log, segments = [] } = decodeStateFile(stateFile, await readNamed(fs, stateFile));
-  const values = segments.flatMap((number) => SEGMENT_PARTS.map((part) => valueFileName(number, part)));
-  const named = new Set([snapshot, ...log, ...values, STOP_MARK]);
-  for (const name of (await fs.listDirectory(directory)) ?? []) {
-    if (isServerData(name) && !named.has(name)) await fs.removeFile(`${directory}/${name}`);
-  }
-  await fs.syncDirectory(directory);
 }

@@ -17,13 +17,19 @@ export const UNBUMPED_RISK =
 /** Returns what each server of a restored cluster starts with. The old cluster's member attributes and alarms are left out. */
 export function restoredBeginning(
   { info: { position }, state }: { readonly info: Pick<SnapshotInfo, "position">; readonly state: KvState },
-  { clusterId, members, longIds }: Pick<Identity, "clusterId" | "members" | "longIds">,
+  {
+    clusterId,
+    members,
+    longIds,
+    firstVersion = 0,
+  }: Pick<Identity, "clusterId" | "members" | "longIds" | "firstVersion">,
 ): Required<Beginning> {
   const auth = withOwnTokenKey(state.auth, clusterId);
   // An earlier program would answer with small ids, and could not read stamps or limits.
   const { limits } = state.clusterInfo;
   const isNew = longIds || state.store.stamps.timeMs > 0 || limits.length > 0;
-  const clusterInfo = new ClusterInfo(new Map(), [], isNew ? LONG_IDS_VERSION : SEGMENTS_VERSION, limits);
+  const version = Math.max(firstVersion, isNew ? LONG_IDS_VERSION : SEGMENTS_VERSION);
+  const clusterInfo = new ClusterInfo(new Map(), [], version, limits);
   return {
     hardState: { currentTerm: position.term, votedFor: null, abstainsUntil: null },
     snapshot: { position, configuration: members, state: { ...state, auth, clusterInfo } },

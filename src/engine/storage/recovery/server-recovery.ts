@@ -1,27 +1,18 @@
 /** Reads the files of a server and decides whether it can start with them. Changes nothing. */
-import { RaftKvError } from "../../../base/errors.ts";
-import type { Entry, ServerId, Term } from "../../raft/entry.ts";
-import { ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { ServerId } from "../../raft/entry.ts";
+import { ORIGIN } from "../../raft/snapshot-position.ts";
 import { refuseCorrupt } from "./corrupt-mark.ts";
-import { STOP_MARK } from "../log/commit-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { ADVICE, corrupted, missing, unusable } from "../refusal.ts";
-import { readLogFile } from "../log/log-file.ts";
-import type { LogContent, LogFile } from "../log/disk-log.ts";
-import {
-  isLogFile,
-  isServerData,
-  isValueFile,
-  logFileName,
-  valueFileName,
-  type ServerFiles,
-} from "../server-files.ts";
+import { isServerData, isValueFile, type ServerFiles } from "../server-files.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
-import { decodeStateFile, type ServerState } from "../state-file.ts";
-import type { Identity, SnapshotContent } from "../storage.ts";
+import { decodeStateFile, type ServerState, isOlderThanCopy, readStateCopy } from "../state-file.ts";
+import type { SnapshotContent, Recovered } from "../storage.ts";
 import { loadCheckpoint } from "../snapshot/checkpoint-loading.ts";
 import type { OpenSegment } from "../values/value-files.ts";
-import { SEGMENT_PARTS } from "../../kv/store/value-segment.ts";
+import { lostEndError, readLog, readNamed, requireKnownTerm, type RecoveredLog } from "./log-recovery.ts";
+import { findLeftOvers, type LeftOvers } from "./left-overs.ts";
+import type { Configuration } from "../../raft/configuration.ts";
 
 /** A start checks the newest values. Reading all would take as long as the store is large: the scrubber does that later. */
 const VERIFIED_BYTES = 64 * 1024 * 1024;
@@ -32,9 +23,8 @@ export interface ServerContent {
   readonly snapshot: SnapshotContent | null;
   /** Open: the caller must close them. */
   readonly segments: readonly OpenSegment[];
-  readonly log: LogContent;
-  /** Paths of this server's files that the state file does not name. A start deletes them. */
-  readonly leftOvers: readonly string[];
+  readonly log: RecoveredLog;
+  readonly leftOvers: LeftOvers;
   /** What a start changes, one line for each change. */
   readonly repairs: readonly string[];
 }
@@ -50,31 +40,68 @@ export async function readServer(
   verifiedBytes: number = VERIFIED_BYTES,
   repairsValues = false,
 ): Promise<ServerContent> {
+  const content = await readWithoutSegments(fs, { ...files, serverId });
+  if (content.log.lostEnd !== null) throw lostEndError(content.log.lostEnd);
+  return withSegments(fs, files, content, verifiedBytes, repairsValues);
+}
+
+/** Completes the result of `readWithoutSegments`. Rejects as `loadCheckpoint`. */
+export async function withSegments(
+  fs: FileSystem,
+  { directory }: ServerFiles,
+  content: Omit<ServerContent, "segments">,
+  verifiedBytes: number = VERIFIED_BYTES,
+  repairsValues: boolean = false,
+): Promise<ServerContent> {
+  const { snapshot, state } = content;
+  if (snapshot === null) return { ...content, segments: [] };
+  const numbers = state.segments ?? [];
+  return {
+    ...content,
+    segments: await loadCheckpoint(fs, directory, snapshot, numbers, verifiedBytes, repairsValues, true),
+  };
+}
+
+/** Rejects as `readServer`, except for a log that has lost its end. */
+export async function readWithoutSegments(
+  fs: FileSystem,
+  files: ServerFiles,
+): Promise<Omit<ServerContent, "segments">> {
+  const { serverId } = files;
   await requireServer(fs, files, serverId);
   refuseCorrupt(fs, files, serverId);
+  const copy = await readStateCopy(fs, files.directory);
   const state = await readState(fs, files, serverId);
   const snapshot = await readSnapshot(fs, files, state);
   const log = await readLog(fs, files, state, snapshot?.info.position ?? ORIGIN);
-  const numbers = state.segments ?? [];
-  const valueFiles = numbers.flatMap((number) => SEGMENT_PARTS.map((part) => valueFileName(number, part)));
-  const used = new Set([state.snapshot, ...state.log, ...valueFiles, STOP_MARK]);
-  const names = (await fs.listDirectory(files.directory)) ?? [];
-  const unused = names.filter((name) => isServerData(name) && !used.has(name));
-  await requireLatestState(fs, files, state, log, unused.filter(isLogFile));
-  const leftOvers = unused.map((name) => `${files.directory}/${name}`);
-  const repairs = unused
+  const leftOvers = await findLeftOvers(fs, files, state, log);
+  if (isOlderThanCopy(state, copy))
+    throw corrupted(files.stateFile, null, "it is an older copy, and lacks the latest term or vote");
+  const fate = leftOvers.areCovered ? "removed" : "set aside";
+  const repairs = leftOvers.names
     // Segments that were begun after the checkpoint are left by every stop.
     .filter((name) => !isValueFile(name))
-    .map((name) => `${files.directory}/${name}: removed a file that was left over`);
+    .map((name) => `${files.directory}/${name}: ${fate} a file that was left over`);
   if (log.tornBytes > 0) {
     const path = `${files.directory}/${state.log.at(-1)}`;
     repairs.push(`${path}: byte ${log.end}: cut off a torn write of ${log.tornBytes} bytes`);
   }
-  const segments =
-    snapshot === null
-      ? []
-      : await loadCheckpoint(fs, files.directory, snapshot, numbers, verifiedBytes, repairsValues, true);
-  return { state, snapshot, segments, log, leftOvers, repairs };
+  return { state, snapshot, log, leftOvers, repairs };
+}
+
+/** Returns the members as the files have them last. */
+export function latestConfiguration({
+  identity,
+  snapshot,
+  log,
+}: Pick<Recovered, "identity" | "snapshot" | "log">): Configuration {
+  const from = snapshot?.info.position.index ?? identity.membersFrom ?? 0;
+  const change = log.entries.findLast(
+    ({ index, payload }) => index > from && payload.kind === "configuration",
+  )?.payload;
+  return change?.kind === "configuration"
+    ? change.configuration
+    : (snapshot?.configuration ?? identity.members);
 }
 
 /** Rejects with RaftKvError "failedPrecondition" unless the server's state file and its directory exist. */
@@ -114,96 +141,4 @@ async function readSnapshot(
   }
   requireKnownTerm(path, content.info.position, hardState.currentTerm);
   return content;
-}
-
-async function readLog(
-  fs: FileSystem,
-  { directory }: ServerFiles,
-  { identity, hardState, log: names }: ServerState,
-  snapshot: SnapshotPosition,
-): Promise<LogContent> {
-  const logFiles: LogFile[] = [];
-  const entries: Entry[] = [];
-  let base = snapshot;
-  let last = snapshot;
-  let [end, tornBytes, paddingBytes] = [0, 0, 0];
-  for (const name of names) {
-    const path = `${directory}/${name}`;
-    const logFile = readLogFile(path, await readNamed(fs, path), identity);
-    const { firstIndex, previousTerm } = logFile.header;
-    if (logFiles.length === 0) base = last = { index: firstIndex - 1, term: previousTerm };
-    if (name !== logFileName(last.index + 1) || firstIndex !== last.index + 1 || previousTerm !== last.term) {
-      const end = `the log before it ends with entry ${last.index} of term ${last.term}`;
-      throw corrupted(path, 0, `begins with entry ${firstIndex} after term ${previousTerm}, but ${end}`);
-    }
-    const terms = logFile.entries.map(({ term }) => term);
-    last = { index: last.index + terms.length, term: terms.at(-1) ?? previousTerm };
-    requireKnownTerm(path, last, hardState.currentTerm);
-    ({ end, tornBytes, paddingBytes } = logFile);
-    if (tornBytes > 0 && name !== names.at(-1)) {
-      throw corrupted(path, end, "the file is cut short, but it is not the last one of the log");
-    }
-    logFiles.push({ name, firstIndex, previousTerm, offsets: [...logFile.offsets], terms });
-    for (const entry of logFile.entries) entries.push(entry);
-  }
-  const { index, term } = snapshot;
-  const found = index === base.index ? base.term : entries[index - base.index - 1]?.term;
-  if (found !== term) {
-    const path = `${directory}/${names.at(-1)}`;
-    throw corrupted(
-      path,
-      end,
-      `the log lacks entry ${index} of term ${term}, which the snapshot proves to be durable`,
-    );
-  }
-  return { base, entries, logFiles, end, tornBytes, paddingBytes };
-}
-
-/**
- * Refuses an older copy of the state file, which does not name the log that was written since. Otherwise the start would
- * delete it. Files that a crash left over look different: entries leave the end of the log only when a later leader
- * replaces them, so their terms are before currentTerm.
- */
-async function requireLatestState(
-  fs: FileSystem,
-  { stateFile, directory }: ServerFiles,
-  { identity, hardState }: ServerState,
-  { base, entries }: LogContent,
-  unusedLogFiles: readonly string[],
-): Promise<void> {
-  const lastIndex = base.index + entries.length;
-  // Those before the log can be gigabytes: see kept-log.ts.
-  for (const name of unusedLogFiles.filter((each) => each > logFileName(base.index))) {
-    const path = `${directory}/${name}`;
-    const last = readLastEntry(path, await readNamed(fs, path), identity);
-    if (last === null || last.index <= lastIndex || last.term < hardState.currentTerm) continue;
-    throw corrupted(
-      stateFile,
-      null,
-      `it is an older copy, and does not name the log after entry ${lastIndex} (${name})`,
-    );
-  }
-}
-
-/** Returns null if there is no entry, or the file cannot be read as a part of this server's log. */
-function readLastEntry(path: string, bytes: Buffer, identity: Identity): Entry | null {
-  try {
-    return readLogFile(path, bytes, identity).entries.at(-1) ?? null;
-  } catch (error) {
-    if (error instanceof RaftKvError) return null;
-    throw error;
-  }
-}
-
-/** Refuses a file that is newer than the state file. */
-export function requireKnownTerm(path: string, { term }: SnapshotPosition, currentTerm: Term): void {
-  if (term <= currentTerm) return;
-  throw corrupted(path, null, `contains term ${term}, but the state file has only seen term ${currentTerm}`);
-}
-
-/** Reads a file that the state file names, or the state file itself. */
-export async function readNamed(fs: FileSystem, path: string): Promise<Buffer> {
-  const bytes = await fs.readFile(path);
-  if (bytes !== null) return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
-  throw missing(path);
 }

@@ -22,10 +22,11 @@ import type { FileSystem } from "../fs/file-system.ts";
 import { readFormat1Server } from "../legacy/format1-server.ts";
 import { unusable } from "../refusal.ts";
 import { serverFiles, stateFileServer, type ServerFiles } from "../server-files.ts";
-import { readServer } from "./server-recovery.ts";
+import { readWithoutSegments, withSegments } from "./server-recovery.ts";
 import type { Identity, SnapshotContent } from "../storage.ts";
 import { latestUsers } from "../users-file.ts";
 import type { OpenSegment } from "../values/value-files.ts";
+import type { LeftOvers } from "./left-overs.ts";
 
 export interface StoppedServer {
   readonly files: ServerFiles;
@@ -38,18 +39,23 @@ export interface StoppedServer {
   readonly entries: readonly Entry[];
   /** The end of the log. */
   readonly last: SnapshotPosition;
+  /** Describes the entries that the log has lost after `last`; null if it has lost none. */
+  readonly lostEnd: string | null;
+  readonly leftOvers: LeftOvers;
   /** All that the server knows, the latest first. */
   readonly configurations: readonly Configuration[];
 }
 
-/** Reads files of any format, and changes nothing. Rejects as readServer. */
+/** Reads files of any format, and changes nothing. Rejects as readServer, except for a log that has lost its end. */
 export async function readStoppedServer(
   fs: FileSystem,
   stateDir: string,
   id: ServerId,
 ): Promise<StoppedServer> {
   const files = serverFiles(stateDir, id);
-  const content = (await readFormat1Server(fs, files, id)) ?? (await readServer(fs, files, id));
+  const content =
+    (await readFormat1Server(fs, files, id)) ??
+    (await withSegments(fs, files, await readWithoutSegments(fs, files)));
   const { state, snapshot } = content;
   const base = snapshot?.info.position ?? ORIGIN;
   const [log, segments] = "log" in content ? [content.log.entries, content.segments] : [content.entries, []];
@@ -68,6 +74,8 @@ export async function readStoppedServer(
     segments,
     entries,
     last: { index, term },
+    leftOvers: "log" in content ? content.leftOvers : { names: [], areCovered: true },
+    lostEnd: "log" in content ? (content.log.lostEnd?.what ?? null) : null,
     configurations: configurations.filter(({ length }) => length > 0).toReversed(),
   };
 }

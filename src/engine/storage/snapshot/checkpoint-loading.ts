@@ -11,7 +11,6 @@ import { corrupted } from "../refusal.ts";
 import {
   BlockingReader,
   type FilePart,
-  isUnreadable,
   loadSegment,
   openPart,
   spoolFileOf,
@@ -20,17 +19,24 @@ import {
 import { valueFileName } from "../server-files.ts";
 import type { SnapshotContent } from "../storage.ts";
 import type { OpenSegment } from "../values/value-files.ts";
+import { needsReplacement } from "../read-outcome.ts";
+import { isDamage, RaftKvError } from "../../../base/errors.ts";
 
+/** A missing file may come back, so its values count as unreadable, and not as damaged. */
 const NO_FILE: ReadFile = {
   size: 0,
   read: async () => new Uint8Array(0),
-  readInto: () => 0,
+  readInto() {
+    const how = "put it back, or create it empty to give its values up, and restart the server";
+    throw new RaftKvError("io", `the file is missing: ${how}`);
+  },
   close: async () => {},
 };
 
 /**
  * Completes the store of a snapshot with the segments that have these numbers in a server's directory. The values of the newest
- * segments are checked, up to `verifiedBytes`. With `repairsValues`, a damaged values file only marks its segment.
+ * segments are checked, up to `verifiedBytes`. With `repairsValues`, a damaged values file only marks its segment. One that
+ * cannot be opened is refused all the same.
  * `mayBlock`: the process has nothing else to do, so each file is read and the keys are sorted in one turn, which is quicker.
  * The caller must close the result. Rejects with RaftKvError "corruption" or "io".
  */
@@ -67,12 +73,13 @@ export async function loadCheckpoint(
       const keys = await openPart(fs, keysPath, info.keys.size);
       const segment = await load(info, keys).finally(() => keys.file.close());
       const mark = (error: unknown): void => {
-        if (!repairsValues || !isUnreadable(error)) throw error;
+        if (!repairsValues || !needsReplacement(error)) throw error;
         segment.markDamaged(error.message);
       };
       const values = await openPart(fs, valuesPath, info.values.size, true).catch(async (error: unknown) => {
+        if (!isDamage(error)) throw error;
         mark(error);
-        const rest = await fs.openRead(valuesPath, true).catch(() => null);
+        const rest = await fs.openRead(valuesPath, true);
         return { path: valuesPath, file: rest ?? NO_FILE, start: 0 };
       });
       segment.values.file = spoolFileOf(values);

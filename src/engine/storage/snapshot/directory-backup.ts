@@ -17,6 +17,8 @@ export interface DirectoryBackup extends AsyncDisposable {
   readonly clusterId: string;
   readonly position: SnapshotPosition;
   readonly keys: number;
+  /** See StoppedServer. */
+  readonly lostEnd: string | null;
   /** Yields the bytes of the backup. Throws RaftKvError "corruption" at a damaged segment. */
   chunks(): AsyncGenerator<Uint8Array>;
 }
@@ -37,6 +39,7 @@ export async function openDirectoryBackup(
       clusterId: server.identity.clusterId,
       position: server.last,
       keys: state.store.size,
+      lostEnd: server.lostEnd,
       chunks: () => chunksOf(fs, server, state),
       [Symbol.asyncDispose]: close,
     };

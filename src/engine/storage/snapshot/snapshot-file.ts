@@ -43,7 +43,14 @@ const headerShape = z.object({
   clusterId: z.string(),
   position: z.object({ index: z.int().min(1), term: z.int().min(1) }),
   configuration: z
-    .array(z.object({ id: z.int().min(0), address: z.string(), voter: z.boolean() }))
+    .array(
+      z.object({
+        id: z.int().min(0),
+        address: z.string(),
+        voter: z.boolean(),
+        incarnation: z.int().min(1).exactOptional(),
+      }),
+    )
     .min(1)
     .refine((members) => members.every(({ id }, at) => at === 0 || id > (members[at - 1]?.id ?? id))),
 });

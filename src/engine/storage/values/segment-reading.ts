@@ -8,6 +8,7 @@ import type { FileSum, SegmentInfo, ValueSegment } from "../../kv/store/value-se
 import type { Revision } from "../../kv/key-version.ts";
 import type { FileSystem, ReadFile } from "../fs/file-system.ts";
 import { corrupted, missing } from "../refusal.ts";
+import { UnreadableError } from "../../kv/damaged-values.ts";
 
 /** The keys of one such piece take a few milliseconds to load. */
 const KEYS_BYTES = 128 * 1024;
@@ -32,11 +33,6 @@ export async function openPart(
   if (file.size >= size) return { path, file, start: 0 };
   await file.close();
   throw corrupted(path, file.size, `the file is cut short: the checkpoint names ${size} bytes`);
-}
-
-/** Returns whether a read has failed because of the file, and not for lack of descriptors. */
-export function isUnreadable(error: unknown): error is RaftKvError {
-  return error instanceof RaftKvError && (error.code === "corruption" || error.code === "io");
 }
 
 /** Checks the bytes of a file as they come. */
@@ -164,7 +160,7 @@ export function spoolFileOf({ path, file, start }: FilePart): SpoolFile {
         count = file.readInto(target, at, length, start + offset);
       } catch (error) {
         if (!(error instanceof RaftKvError)) throw error;
-        throw corrupted(path, start + offset, error.message);
+        throw new UnreadableError(`${path}: byte ${start + offset}: ${error.message}`);
       }
       if (count < length) throw corrupted(path, start + offset + count, "the file is cut short");
     },

@@ -3,6 +3,7 @@
  * before a checkpoint, because the log has the same data until then.
  *
  * The files of a number are deleted when the state file does not name it, no store has a segment with it, and nothing holds it.
+ * They are set aside instead if they were collected without a copy of each value (P15).
  */
 import { assert } from "../../../base/assert.ts";
 import { holdSegments, type FrozenSegment } from "../../kv/store/frozen-store.ts";
@@ -16,8 +17,10 @@ import {
 } from "../../kv/store/value-segment.ts";
 import { DraftFile } from "../fs/draft-file.ts";
 import type { AppendFile, FileSystem } from "../fs/file-system.ts";
-import { isUnreadable, openPart, PIECE_BYTES, spoolFileOf, type FilePart } from "./segment-reading.ts";
+import { openPart, PIECE_BYTES, spoolFileOf, type FilePart, verifyPart } from "./segment-reading.ts";
 import { valueFileName } from "../server-files.ts";
+import { needsReplacement, outcomeOf } from "../read-outcome.ts";
+import { removeFile } from "../fs/removal.ts";
 
 /** A segment that was loaded from a server's directory. */
 export interface OpenSegment {
@@ -39,6 +42,9 @@ export class ValueFiles {
   readonly #directory: string;
   readonly #filed = new Map<ValueSegment, Filed>();
   readonly #onDisk: Set<number>;
+  readonly #setAside: ((names: readonly string[]) => Promise<unknown>) | null;
+  /** The numbers of collected segments whose damage has cost a value. */
+  readonly #unreplaced = new Set<number>();
   #named: readonly number[];
   readonly #holds = new Set<{ readonly numbers: readonly number[] }>();
   #nextNumber: number;
@@ -46,8 +52,14 @@ export class ValueFiles {
   /** Never rejects. */
   #lastStep: Promise<unknown> = Promise.resolve();
 
-  /** `named` are all that the directory has. */
-  constructor(fs: FileSystem, directory: string, named: readonly OpenSegment[]) {
+  /** `named` are all that the directory has. `setAside` is null for a store that collects nothing. */
+  constructor(
+    fs: FileSystem,
+    directory: string,
+    named: readonly OpenSegment[],
+    setAside: ((names: readonly string[]) => Promise<unknown>) | null = null,
+  ) {
+    this.#setAside = setAside;
     this.#fs = fs;
     this.#directory = directory;
     this.#named = named.map(({ number }) => number);
@@ -71,7 +83,7 @@ export class ValueFiles {
 
   /** Returns whether `error` means that a file of a segment is damaged. The segment is then collected, unless it has been already. */
   reportDamage(path: string, error: unknown): boolean {
-    if (!isUnreadable(error)) return false;
+    if (!needsReplacement(error)) return false;
     for (const [segment, { number }] of this.#filed) {
       const part = SEGMENT_PARTS.find((each) => this.pathOf(number, each) === path);
       if (part !== undefined) segment.markDamaged(error.message, part);
@@ -201,6 +213,8 @@ export class ValueFiles {
   async #close(segments: readonly ValueSegment[]): Promise<void> {
     for (const segment of segments) {
       const filed = this.#filed.get(segment);
+      if (filed?.values && segment.hasLostValues && !(await isAsWritten(segment, filed.values)))
+        this.#unreplaced.add(filed.number);
       this.#filed.delete(segment);
       for (const file of [filed?.values?.file, ...Object.values(filed?.appenders ?? {})]) await file?.close();
     }
@@ -211,10 +225,17 @@ export class ValueFiles {
     const held = [...this.#holds].flatMap(({ numbers }) => numbers);
     const used = new Set([...this.#named, ...held, ...[...this.#filed.values()].map(({ number }) => number)]);
     for (const number of [...this.#onDisk].filter((each) => !used.has(each))) {
-      for (const part of SEGMENT_PARTS) await this.#fs.removeFile(this.pathOf(number, part));
+      if (this.#unreplaced.has(number))
+        await this.#setAside?.(SEGMENT_PARTS.map((part) => valueFileName(number, part)));
+      else for (const part of SEGMENT_PARTS) await removeFile(this.#fs, this.pathOf(number, part), "covered");
       this.#onDisk.delete(number);
     }
   }
+}
+
+/** Resolves to whether a values file is intact. Its lost values are then remains from an earlier segment. */
+async function isAsWritten({ values }: ValueSegment, part: FilePart): Promise<boolean> {
+  return (await outcomeOf(() => verifyPart(part, values))).kind === "intact";
 }
 
 /** A file of a sealed segment, which a restore has written for a new server. */

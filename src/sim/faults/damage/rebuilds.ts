@@ -1,7 +1,7 @@
 /** Members with damaged files rebuild them from each other, without an operator (P14). */
 import { defined } from "../../../base/assert.ts";
 import { correctStateFile, findDamage, unmarkDamaged } from "../../../engine/storage/rebuild/damage.ts";
-import { localSource, nullIfExpected } from "../../../engine/storage/rebuild/file-source.ts";
+import { localSource } from "../../../engine/storage/rebuild/file-source.ts";
 import { rebuildFiles } from "../../../engine/storage/rebuild/rebuild.ts";
 import { readRemains } from "../../../engine/storage/rebuild/remains.ts";
 import { readServer } from "../../../engine/storage/recovery/server-recovery.ts";
@@ -12,6 +12,7 @@ import { STATE_DIRECTORY } from "../../world/disk.ts";
 import type { SimServer } from "../../world/server.ts";
 import { runNow } from "../file-damage.ts";
 import type { HealedCluster } from "../healed-cluster.ts";
+import { nullIfExpected } from "../../../base/errors.ts";
 
 /** Time for a few attempts of each damaged server. */
 const REBUILD_US = 10_000_000;

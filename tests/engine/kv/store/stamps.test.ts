@@ -91,7 +91,7 @@ test("G6: a damaged block is replaced by the copy of another member, and a lost 
   };
   const damaged = damage(100);
   expect(() => stamps.at(100)).toThrow(damaged);
-  segments.mend(damaged, other.store.copyOf(damaged.value) ?? Buffer.alloc(0));
+  segments.mend(damaged, other.store.copyOf(damaged.value) as Buffer);
   damage(200).search = "lost";
   while (machine.store.tidy(true) !== null);
   expect(segments.damaged.missing.size).toBe(0);

@@ -231,6 +231,6 @@ test("appends and reads are complete although the operating system transfers thr
 
 test("P10: a lock does not count if its file is replaced meanwhile", async () => {
   let ino = 0;
-  using _ = spyOn(promises, "stat").mockImplementation((async () => ({ ino: ino++ })) as never);
+  using _ = spyOn(nodeFs, "statSync").mockImplementation((() => ({ ino: ino++ })) as never);
   expect((await refusal(fs.lock(`${directory}/replaced`))).message).toContain("keeps replacing");
 });

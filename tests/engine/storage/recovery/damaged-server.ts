@@ -51,6 +51,8 @@ export async function server(): Promise<FileSystem> {
     MIDDLE,
     LAST,
     SNAPSHOT,
+    `${DIRECTORY}/state-copy.json`,
+    `${DIRECTORY}/synced-end`,
   ]);
   return fs;
 }

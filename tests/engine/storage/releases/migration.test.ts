@@ -4,9 +4,9 @@ import { RaftKvError } from "../../../../src/base/errors.ts";
 import { readBackupFile } from "../../../../src/backup/backup-file.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import { Format1Retries } from "../../../../src/engine/storage/legacy/format1-retries.ts";
-import { readNamed } from "../../../../src/engine/storage/recovery/server-recovery.ts";
 import { checksumText, encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 import { recordedDisk, replay } from "./recorded.ts";
+import { readNamed } from "../../../../src/engine/storage/recovery/log-recovery.ts";
 
 const DISK = await recordedDisk("d319305");
 const SERVER = "/snapshots/server_3";

@@ -1,6 +1,7 @@
 /**
- * Runs the background check of all files except segments (storage/file-scrubber.ts), and reports their repairs. The snapshot taker
- * replaces most damaged files with a checkpoint. The member votes and serves meanwhile, because its state in memory is intact.
+ * Paces the background checks of a member's files, and reports their repairs. Segments (storage/values/scrubber.ts) have a pass of their
+ * own, because it can take hours. The snapshot taker replaces most other damaged files (storage/file-scrubber.ts) with a checkpoint. The
+ * member votes and serves meanwhile, because its state in memory is intact.
  */
 import { isDiskFull } from "../../../base/errors.ts";
 import type { FileScrubber } from "../../storage/file-scrubber.ts";
@@ -13,35 +14,47 @@ const PAUSE_MS = 250;
 const MIN_REST_MS = 10_000;
 const REST_FACTOR = 5;
 
-export class FileMender {
+/** After a step that has found no free descriptor. */
+const RETRY_MS = 500;
+
+interface Pass {
+  /** Checks the next piece. Resolves to whether it was the last. */
+  readonly step: () => Promise<boolean>;
+  timer?: Timer;
+  running?: Promise<void>;
+}
+
+export class ScrubScheduler {
   readonly #node: NodeContext;
   readonly #scrubber: FileScrubber | undefined;
-  #nextStep: Timer | null = null;
-  #step: Promise<void> | null = null;
+  readonly #passes: Pass[];
   /** Set while a damaged file waits for a checkpoint: a member without peers has no other turns. */
   #reminder: Timer | null = null;
   #isStopped = false;
 
   constructor(node: NodeContext) {
     this.#node = node;
-    this.#scrubber = node.storage.fileScrubber;
-    if (this.#scrubber === undefined) return;
-    this.#scrubber.onDamage = ({ path }) => {
+    const scrubber = node.storage.fileScrubber;
+    this.#scrubber = scrubber;
+    this.#passes = [{ step: () => node.storage.scrub() }];
+    if (scrubber === undefined) return;
+    this.#passes.push({ step: () => scrubber.step() });
+    scrubber.onDamage = ({ path }) => {
       node.onEvent({ kind: "fileDamaged", path });
       this.#remind();
     };
   }
 
   start(): void {
-    this.#plan(MIN_REST_MS, 0);
+    for (const pass of this.#passes) this.#plan(pass, MIN_REST_MS, 0);
   }
 
   /** Resolves when this object no longer uses the storage. */
   async stop(): Promise<void> {
     this.#isStopped = true;
-    this.#nextStep?.cancel();
+    for (const { timer } of this.#passes) timer?.cancel();
     this.#reminder?.cancel();
-    await this.#step;
+    await Promise.all(this.#passes.map(({ running }) => running));
   }
 
   /** Called in every turn. */
@@ -60,18 +73,17 @@ export class FileMender {
     });
   }
 
-  #plan(delayMs: number, pieces: number): void {
-    const scrubber = this.#scrubber;
-    if (this.#isStopped || scrubber === undefined) return;
+  #plan(pass: Pass, delayMs: number, pieces: number): void {
+    if (this.#isStopped) return;
     const { clock, fail } = this.#node;
-    this.#nextStep = clock.setTimer(delayMs, () => {
+    pass.timer = clock.setTimer(delayMs, () => {
       const restMs = Math.max(MIN_REST_MS, REST_FACTOR * pieces * PAUSE_MS);
-      this.#step = scrubber.step().then(
+      pass.running = pass.step().then(
         (isOver) => {
-          if (scrubber.hasDamage) this.#remind();
-          return isOver ? this.#plan(restMs, 0) : this.#plan(PAUSE_MS, pieces + 1);
+          if (this.#scrubber?.hasDamage === true) this.#remind();
+          return isOver ? this.#plan(pass, restMs, 0) : this.#plan(pass, PAUSE_MS, pieces + 1);
         },
-        (error: unknown) => (isDiskFull(error) ? this.#plan(restMs, 0) : fail(error)),
+        (error: unknown) => (isDiskFull(error) ? this.#plan(pass, RETRY_MS, pieces) : fail(error)),
       );
     });
   }

@@ -1,0 +1,60 @@
+import { RaftKvError } from "../../../base/errors.ts";
+import type { FileSystem } from "./file-system.ts";
+
+/** The path of a member's directory no longer leads to it. No file at that path may be used. */
+export class ReplacedDirectoryError extends RaftKvError {
+  constructor(path: string) {
+    super(
+      "io",
+      `${path} was deleted, moved or replaced while the server was running, for example by a mount. ` +
+        "The server leaves the files that are there now alone: check that they are the right ones, and start it again",
+    );
+  }
+}
+
+export interface PinnedFileSystem extends FileSystem {
+  /** Throws ReplacedDirectoryError. */
+  requireInPlace(): void;
+}
+
+/**
+ * Returns a view of `fs` that refuses every call by path once one of the `directories` is no longer the one that it has first seen
+ * there (P16). Open files stay usable, because they are still the member's own.
+ */
+export function pinnedFileSystem(fs: FileSystem, directories: readonly string[]): PinnedFileSystem {
+  const pinned = new Map<string, string>();
+  let replaced: string | null = null;
+  const requireInPlace = (): void => {
+    for (const path of directories) {
+      const identity = fs.identityOf(path);
+      if ((pinned.get(path) ?? identity) !== identity) replaced ??= path;
+      else if (identity !== null) pinned.set(path, identity);
+    }
+    if (replaced !== null) throw new ReplacedDirectoryError(replaced);
+  };
+  const checked = async <T>(call: () => Promise<T>): Promise<T> => {
+    requireInPlace();
+    const result = await call();
+    // The mount may have come during the call, which has then read or opened a foreign file.
+    requireInPlace();
+    return result;
+  };
+  return {
+    requireInPlace,
+    bootId: () => fs.bootId(),
+    exists: (path) => fs.exists(path),
+    identityOf: (path) => fs.identityOf(path),
+    readFile: (path) => checked(() => fs.readFile(path)),
+    writeFile: (path, data) => checked(() => fs.writeFile(path, data)),
+    syncFile: (path) => checked(() => fs.syncFile(path)),
+    rename: (from, to) => checked(() => fs.rename(from, to)),
+    removeFile: (path) => checked(() => fs.removeFile(path)),
+    removeDirectory: (path) => checked(() => fs.removeDirectory(path).then(() => void pinned.delete(path))),
+    makeDirectory: (path) => checked(() => fs.makeDirectory(path)),
+    listDirectory: (path) => checked(() => fs.listDirectory(path)),
+    syncDirectory: (path) => checked(() => fs.syncDirectory(path)),
+    openRead: (path, staysOnDisk) => checked(() => fs.openRead(path, staysOnDisk)),
+    openAppend: (path, paddingBytes) => checked(() => fs.openAppend(path, paddingBytes)),
+    lock: (path) => checked(() => fs.lock(path)),
+  };
+}

@@ -1,0 +1,52 @@
+/**
+ * The only module that removes, shortens or replaces the files of a member (P15). `tests/architecture.test.ts` enforces that. Each
+ * caller names its evidence that no acknowledged data goes with the bytes. Files without such evidence are set aside
+ * (rebuild/set-aside.ts). A member calls this with a file system that is pinned to its directory (pinned-file-system.ts).
+ */
+import { basename } from "node:path";
+import { assert } from "../../../base/assert.ts";
+import type { AppendFile, FileSystem } from "./file-system.ts";
+
+export type Evidence =
+  /** The file is a mark, a lock or a reserve, or has a temporary name. Or the bytes were read, and contain no record. */
+  | "noData"
+  /** The caller has written the bytes itself, and no state file has named them. */
+  | "neverUsed"
+  /** The bytes are a torn write, or entries that a leader has replaced. */
+  | "uncommitted"
+  /** The state file durably names a checkpoint and a log that have the data. */
+  | "covered"
+  /** A durable copy of the data has passed its checksums. */
+  | "verifiedCopy"
+  /** An operator has asked for it. */
+  | "requested";
+
+const DATA_FILE = /^(?:log-\d+\.bin|snapshot-[\d-]+\.jsonl|segment-\d+\.(?:keys|values)|server_\d+\.json)$/;
+
+/** Does nothing if the file does not exist. Not durable. */
+export function removeFile(fs: FileSystem, path: string, evidence: Evidence): Promise<void> {
+  requireFit(path, evidence);
+  return fs.removeFile(path);
+}
+
+/** Gives the complete and durable file `from` the name `path`, which another file may have. Not durable. */
+export function renameOver(fs: FileSystem, from: string, path: string, evidence: Evidence): Promise<void> {
+  requireFit(path, evidence);
+  return fs.rename(from, path);
+}
+
+/** Gives a file a name that is not in use. Not durable. */
+export function moveFile(fs: FileSystem, from: string, to: string): Promise<void> {
+  assert(!fs.exists(to), `${to} would be replaced`);
+  return fs.rename(from, to);
+}
+
+/** Cuts a file to `size` bytes. Not durable. */
+export function cutFile(file: AppendFile, size: number, evidence: Evidence): Promise<void> {
+  assert(size <= file.size, `a cut of bytes that are ${evidence} would extend the file`);
+  return file.truncate(size);
+}
+
+function requireFit(path: string, evidence: Evidence): void {
+  assert(evidence !== "noData" || !DATA_FILE.test(basename(path)), `${path} has data`);
+}

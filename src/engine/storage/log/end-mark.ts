@@ -1,0 +1,120 @@
+/**
+ * The file `synced-end` says how far the log was synced, so that a start can tell a lost end from a torn write (P17). It is one text record,
+ * padded with spaces, that stays within a sector:
+ *
+ *   <crc> {"cluster":<CRC-32 of its id>,"index":812,"term":7,"bootId":"…"}
+ *
+ * The mark is overwritten after each sync of the log, before the entries are acknowledged. It is synced about once a second, and before
+ * entries leave the end of the log. So it is never ahead, and lags only after a power loss, which changes the boot id. A clean stop
+ * syncs a mark without a boot id.
+ */
+import { crc32 } from "node:zlib";
+import { isDiskFull } from "../../../base/errors.ts";
+import { type SnapshotPosition, endsBefore } from "../../raft/snapshot-position.ts";
+import { orClose, type AppendFile, type FileSystem } from "../fs/file-system.ts";
+import { cutFile } from "../fs/removal.ts";
+import { END_MARK } from "../server-files.ts";
+import { encodeTextRecord, firstRecordOf } from "../text-record.ts";
+
+const JSON_LENGTH = 140;
+
+export interface SyncedEnd extends SnapshotPosition {
+  /** Whether the member has acknowledged no later entry. */
+  readonly isExact: boolean;
+}
+
+interface Fields extends SnapshotPosition {
+  readonly cluster: number;
+  readonly bootId: string;
+}
+
+/** Resolves to null if the mark is missing, damaged, or of another cluster. Rejects if it cannot be read. */
+export async function readEndMark(
+  fs: FileSystem,
+  directory: string,
+  clusterId: string,
+): Promise<SyncedEnd | null> {
+  const json = firstRecordOf(await fs.readFile(`${directory}/${END_MARK}`));
+  const { cluster, index, term, bootId }: Fields = JSON.parse(json ?? "{}");
+  if (cluster !== crc32(clusterId)) return null;
+  return { index, term, isExact: bootId === "" || bootId === fs.bootId() };
+}
+
+export class EndMark {
+  readonly #file: AppendFile;
+  readonly #cluster: number;
+  #bootId: string;
+  #end: SnapshotPosition;
+  #syncing: Promise<void> = Promise.resolve();
+
+  private constructor(file: AppendFile, clusterId: string, bootId: string, end: SnapshotPosition) {
+    this.#file = file;
+    this.#cluster = crc32(clusterId);
+    this.#bootId = bootId;
+    this.#end = end;
+  }
+
+  /** The log must be durable up to `end`. The sync keeps the mark of a clean stop from returning after a power loss. */
+  static async open(
+    fs: FileSystem,
+    directory: string,
+    clusterId: string,
+    end: SnapshotPosition,
+  ): Promise<EndMark> {
+    const file = await fs.openAppend(`${directory}/${END_MARK}`);
+    const mark = new EndMark(file, clusterId, fs.bootId(), end);
+    mark.#write();
+    await orClose(file, () => mark.sync());
+    return mark;
+  }
+
+  /** Records that the log is durable up to `end`. On a full disk that copies on write, the mark stays as it is. */
+  advance(end: SnapshotPosition): void {
+    this.#end = end;
+    this.#write();
+  }
+
+  /** Records durably that entries after `end` may be removed. */
+  async retreat(end: SnapshotPosition): Promise<void> {
+    if (!endsBefore(end, this.#end)) return;
+    this.#end = end;
+    if (!this.#write()) await cutFile(this.#file, 0, "noData");
+    await this.sync();
+  }
+
+  /** Writes the mark again, which repairs damage. */
+  refresh(): void {
+    this.#write();
+  }
+
+  /** May be called at any time before `close`. */
+  sync(): Promise<void> {
+    this.#syncing = this.#syncing.then(() => this.#file.sync());
+    return this.#syncing;
+  }
+
+  /** Records durably that nothing more is acknowledged. */
+  seal(): Promise<void> {
+    this.#bootId = "";
+    this.#write();
+    return this.sync();
+  }
+
+  async close(): Promise<void> {
+    await this.#syncing.catch(() => {});
+    await this.#file.close();
+  }
+
+  /** Returns false if the disk is full. */
+  #write(): boolean {
+    const { index, term } = this.#end;
+    const fields: Fields = { cluster: this.#cluster, index, term, bootId: this.#bootId };
+    try {
+      this.#file.overwrite(encodeTextRecord(JSON.stringify(fields).padEnd(JSON_LENGTH)));
+      return true;
+    } catch (error) {
+      if (isDiskFull(error)) return false;
+      throw error;
+    }
+  }
+}

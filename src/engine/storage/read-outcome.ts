@@ -1,0 +1,41 @@
+/** The four outcomes of reading a member's file. Only damage proves that the bytes on the disk are wrong (P4). */
+import { RaftKvError } from "../../base/errors.ts";
+import { ReplacedDirectoryError } from "./fs/pinned-file-system.ts";
+
+export type ReadOutcome<T> = { readonly kind: "intact"; readonly value: T } | ReadFault;
+
+export interface ReadFault {
+  readonly kind:
+    /** The bytes were read, and fail their check. */
+    | "damaged"
+    /** The system has returned an error. The file may be replaced from a verified copy, but never counts as empty. */
+    | "unreadable"
+    /** The file is valid, but of another cluster, member or format. It is never changed. */
+    | "foreign";
+  readonly error: RaftKvError;
+}
+
+/** Resolves to the outcome of `read`, which checks what it reads. Rejects only for a bug. */
+export function outcomeOf<T>(read: () => Promise<T>): Promise<ReadOutcome<T>> {
+  return read().then((value) => ({ kind: "intact", value }), faultOf);
+}
+
+/** Returns what the error of a read means. Throws a bug again. */
+export function faultOf(error: unknown): ReadFault {
+  if (!(error instanceof RaftKvError)) throw error;
+  if (error.code === "corruption") return { kind: "damaged", error };
+  const isForeign = error.code === "failedPrecondition" || error instanceof ReplacedDirectoryError;
+  return { kind: isForeign ? "foreign" : "unreadable", error };
+}
+
+/** Returns whether a running member writes a file anew after this error. A lack of descriptors is not the fault of the file. */
+export function needsReplacement(error: unknown): error is RaftKvError {
+  return error instanceof RaftKvError && error.code !== "diskFull" && faultOf(error).kind !== "foreign";
+}
+
+/** Resolves to false if `read` finds that a file needs a replacement. Rejects with its other errors. */
+export async function succeeds(read: () => Promise<unknown>): Promise<boolean> {
+  const outcome = await outcomeOf(read);
+  if (outcome.kind !== "intact" && !needsReplacement(outcome.error)) throw outcome.error;
+  return outcome.kind === "intact";
+}

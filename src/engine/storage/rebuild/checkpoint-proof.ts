@@ -1,0 +1,68 @@
+/**
+ * Reads every value of a member's checkpoint, as the evidence for deleting other copies (P15). The checksums of the files are not enough,
+ * because a segment may carry the remains of a lost value (G11).
+ */
+import { isCopy, type ValueName } from "../../kv/damaged-values.ts";
+import type { FileSum, SegmentInfo } from "../../kv/store/value-segment.ts";
+import { valueFileName } from "../server-files.ts";
+import { loadSnapshot } from "../snapshot/snapshot-file.ts";
+import { decodeStateFile } from "../state-file.ts";
+import { SumCheck } from "../values/segment-reading.ts";
+import { chunksOf, readFrom, STATE_FILE, type FileSource } from "./file-source.ts";
+import { keyRecordsOf } from "./key-records.ts";
+
+/**
+ * Resolves to the damaged values of the first segment that has any; empty if the checkpoint is intact. Rejects with RaftKvError for other
+ * damage, and if a running member has replaced a file meanwhile. `proven` gets the intact segments, which the next attempt skips.
+ */
+export async function damagedValuesOf(
+  source: FileSource,
+  proven: Set<string> = new Set(),
+): Promise<readonly ValueName[]> {
+  const { snapshot, segments: numbers = [] } = decodeStateFile(
+    STATE_FILE,
+    await readFrom(source, STATE_FILE),
+  );
+  if (snapshot === null) return [];
+  const { segmentList } = await loadSnapshot(snapshot, chunksOf(source, snapshot));
+  for (const [at, info] of (segmentList?.segments ?? []).entries()) {
+    const number = numbers[at] ?? 0;
+    const id = `${number} ${info.keys.checksum} ${info.values.checksum}`;
+    const damaged = proven.has(id) ? [] : await checkSegment(source, number, info);
+    if (damaged.length > 0) return damaged;
+    proven.add(id);
+  }
+  return [];
+}
+
+async function checkSegment(
+  source: FileSource,
+  number: number,
+  info: SegmentInfo,
+): Promise<readonly ValueName[]> {
+  const values = chunksOf(source, valueFileName(number, "values"));
+  const damaged: ValueName[] = [];
+  let [unchecked, record] = [Buffer.alloc(0), 0];
+  for await (const records of keyRecordsOf(checkedChunks(source, valueFileName(number, "keys"), info.keys))) {
+    for (const name of records) {
+      while (unchecked.length < name.valueLength) {
+        const next = await values.next();
+        if (next.done === true) break;
+        unchecked = Buffer.concat([unchecked, next.value]);
+      }
+      const isDead = ((info.dead[record >>> 3] ?? 0) & (1 << (record & 7))) !== 0;
+      if (!isDead && !isCopy(name, unchecked.subarray(0, name.valueLength))) damaged.push(name);
+      [unchecked, record] = [unchecked.subarray(name.valueLength), record + 1];
+    }
+  }
+  return damaged;
+}
+
+/** Throws as SumCheck. */
+async function* checkedChunks(source: FileSource, name: string, sum: FileSum): AsyncGenerator<Uint8Array> {
+  for (const check = new SumCheck(name, sum); check.missingBytes > 0;) {
+    const chunk = (await source(name, check.size)).subarray(0, check.missingBytes);
+    check.add(chunk);
+    yield chunk;
+  }
+}

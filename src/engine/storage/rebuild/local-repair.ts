@@ -1,0 +1,56 @@
+/** The repairs that a stopped member makes without other members. Each resolves to whether it has changed a file. The caller holds the lock. */
+import { defined } from "../../../base/assert.ts";
+import { votersOf } from "../../raft/configuration.ts";
+import { hardStateAfterLostEnd } from "../../raft/hard-state.ts";
+import { endsBefore } from "../../raft/snapshot-position.ts";
+import { replaceFile } from "../fs/durable-files.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import { cutFile } from "../fs/removal.ts";
+import { EndMark } from "../log/end-mark.ts";
+import { outcomeOf } from "../read-outcome.ts";
+import { latestConfiguration, readWithoutSegments, type ServerContent } from "../recovery/server-recovery.ts";
+import { STATE_COPY, type ServerFiles } from "../server-files.ts";
+import { encodeStateFile } from "../state-file.ts";
+
+/** Replaces the state file of the only voter with its copy, if that fits the other files. Any other member may have voted since. */
+export async function restoreStateFile(fs: FileSystem, files: ServerFiles): Promise<boolean> {
+  const copy = { ...files, stateFile: `${files.directory}/${STATE_COPY}` };
+  const found = await outcomeOf(() => readWithoutSegments(fs, copy));
+  if (found.kind !== "intact" || !isOnlyVoter(found.value) || found.value.log.lostEnd !== null) return false;
+  const bytes = encodeStateFile(found.value.state);
+  if (
+    !found.value.leftOvers.areCovered ||
+    Buffer.from((await fs.readFile(files.stateFile)) ?? []).equals(bytes)
+  )
+    return false;
+  await replaceFile(fs, files.stateFile, bytes);
+  return true;
+}
+
+/**
+ * Lets a member whose log has lost its end start with the rest, and abstain until it has the lost entries again (P17). The file keeps its
+ * name, so an intact copy can be put back. The only voter has no leader to get the entries from.
+ */
+export async function cutLostEnd(fs: FileSystem, files: ServerFiles): Promise<boolean> {
+  const found = await outcomeOf(() => readWithoutSegments(fs, files));
+  if (found.kind !== "intact") return false;
+  const { state, log } = found.value;
+  if (log.lostEnd?.canBeCut !== true) return false;
+  const { acknowledged } = log.lostEnd;
+  if (acknowledged === null || endsBefore(log.last, acknowledged)) {
+    if (isOnlyVoter(found.value)) return false;
+    const hardState = hardStateAfterLostEnd(state.hardState, acknowledged);
+    await replaceFile(fs, files.stateFile, encodeStateFile({ ...state, hardState }));
+  }
+  const file = await fs.openAppend(`${files.directory}/${defined(state.log.at(-1), "a file can be cut")}`);
+  await cutFile(file, log.end, "noData")
+    .then(() => file.sync())
+    .finally(() => file.close());
+  await (await EndMark.open(fs, files.directory, state.identity.clusterId, log.last)).close();
+  return true;
+}
+
+function isOnlyVoter({ state: { identity }, snapshot, log }: Omit<ServerContent, "segments">): boolean {
+  const voters = votersOf(latestConfiguration({ identity, snapshot, log }));
+  return voters.length === 1 && voters[0] === identity.serverId;
+}

@@ -1,0 +1,95 @@
+/**
+ * Keeps files that a member no longer uses, but cannot prove to be replaced (P15). Each `server_<i>/set-aside-<number>/` is laid out as a
+ * state directory, so `raftkv inspect` and `raftkv salvage` read it. The member takes copies of values from it (spare-copies.ts).
+ *
+ * A member gives up the files that its state file names in three steps:
+ *   1. Create the directory, with a copy of the state file, and the next state file as `next-state`.
+ *   2. Replace the state file.
+ *   3. Move the files that are no longer named into the directory, and delete `next-state`.
+ *
+ * A start that finds its own state file as `next-state` repeats step 3.
+ */
+import { basename } from "node:path";
+import { makeDirectoryDurably } from "../fs/durable-files.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import { moveFile, removeFile, type Evidence } from "../fs/removal.ts";
+import { serverFiles, setAsideName, setAsideNumber, STATE_COPY, type ServerFiles } from "../server-files.ts";
+import { encodeStateFile, type ServerState } from "../state-file.ts";
+
+const NEXT_STATE = "next-state";
+
+/** Resolves to the directories of set-aside files, the oldest first. */
+export async function listSetAside(fs: FileSystem, files: ServerFiles): Promise<readonly ServerFiles[]> {
+  const numbers = ((await fs.listDirectory(files.directory)) ?? []).flatMap(
+    (name) => setAsideNumber(name) ?? [],
+  );
+  return numbers.toSorted((a, b) => a - b).map((number) => numbered(files, number));
+}
+
+/** Does step 1. */
+export async function beginSetAside(fs: FileSystem, files: ServerFiles, next: ServerState): Promise<void> {
+  const aside = await openDirectory(fs, files);
+  const contents: readonly (readonly [string, Uint8Array | null])[] = [
+    [nextStatePath(aside), encodeStateFile(next)],
+    [aside.stateFile, await fs.readFile(files.stateFile)],
+    [`${aside.directory}/${STATE_COPY}`, await fs.readFile(`${files.directory}/${STATE_COPY}`)],
+  ];
+  for (const [path, bytes] of contents) {
+    if (bytes === null) continue;
+    await fs.writeFile(path, bytes);
+    await fs.syncFile(path);
+  }
+  await fs.syncDirectory(aside.stateDir);
+}
+
+/** Resolves to whether step 3 is still to be done for this state. */
+export async function isSettingAside(
+  fs: FileSystem,
+  files: ServerFiles,
+  state: ServerState,
+): Promise<boolean> {
+  const newest = (await listSetAside(fs, files)).at(-1);
+  const next = newest === undefined ? null : await fs.readFile(nextStatePath(newest));
+  return next !== null && Buffer.compare(next, encodeStateFile(state)) === 0;
+}
+
+/** Does step 3, also without the steps before it. */
+export async function setAside(fs: FileSystem, files: ServerFiles, names: readonly string[]): Promise<void> {
+  const aside = await openDirectory(fs, files, names);
+  for (const name of names.filter((each) => fs.exists(`${files.directory}/${each}`)))
+    await moveFile(fs, `${files.directory}/${name}`, `${aside.directory}/${name}`);
+  await fs.syncDirectory(aside.directory);
+  await fs.syncDirectory(files.directory);
+  await removeFile(fs, nextStatePath(aside), "noData");
+  await fs.syncDirectory(aside.stateDir);
+}
+
+/** Deletes one of the directories of `listSetAside`. */
+export async function discardSetAside(fs: FileSystem, aside: ServerFiles, evidence: Evidence): Promise<void> {
+  for (const name of (await fs.listDirectory(aside.directory)) ?? [])
+    await removeFile(fs, `${aside.directory}/${name}`, evidence);
+  for (const path of [aside.stateFile, nextStatePath(aside)]) await removeFile(fs, path, evidence);
+  for (const path of [aside.directory, aside.stateDir]) await fs.removeDirectory(path);
+}
+
+/** Resolves to the directory of step 1 if none of the `names` is taken there, or else to a new one. */
+async function openDirectory(
+  fs: FileSystem,
+  files: ServerFiles,
+  names: readonly string[] = [],
+): Promise<ServerFiles> {
+  const newest = (await listSetAside(fs, files)).at(-1) ?? numbered(files, 0);
+  const isOpen =
+    fs.exists(nextStatePath(newest)) && !names.some((name) => fs.exists(`${newest.directory}/${name}`));
+  const aside = isOpen ? newest : numbered(files, (setAsideNumber(basename(newest.stateDir)) ?? 0) + 1);
+  await makeDirectoryDurably(fs, aside.directory);
+  return aside;
+}
+
+function numbered({ directory, serverId }: ServerFiles, number: number): ServerFiles {
+  return serverFiles(`${directory}/${setAsideName(number)}`, serverId);
+}
+
+function nextStatePath({ stateDir }: ServerFiles): string {
+  return `${stateDir}/${NEXT_STATE}`;
+}

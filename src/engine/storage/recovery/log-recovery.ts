@@ -1,0 +1,171 @@
+/** Reads the log files that a state file names, and finds out whether the log has lost its end (P3, P17). Changes nothing. */
+import { isDamage, RaftKvError } from "../../../base/errors.ts";
+import type { Entry, Term } from "../../raft/entry.ts";
+import { endsAbstention } from "../../raft/hard-state.ts";
+import { endsBefore, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import { readCommitHint } from "../log/commit-files.ts";
+import type { LogContent, LogFile } from "../log/disk-log.ts";
+import { readEndMark, type SyncedEnd } from "../log/end-mark.ts";
+import { readIntactPart, readLogFile, type LogFileContent } from "../log/log-file.ts";
+import { readFragment } from "../rebuild/log-fragment.ts";
+import { corrupted, missing, withoutAdvice } from "../refusal.ts";
+import { logFileName, type ServerFiles } from "../server-files.ts";
+import type { ServerState } from "../state-file.ts";
+
+const HOW_TO_ACCEPT =
+  "Put an intact copy of the file back, or start the other members. Otherwise restore a backup, or accept the loss: " +
+  "start once with --force-new-cluster --bump-revision 1000000000 --mark-compacted";
+
+/** Damage that begins after the last readable entry of a log. */
+export interface LostEnd {
+  /** Names the file, and the entries that are missing. */
+  readonly what: string;
+  /** The last entry that the member may have acknowledged; null if that is not known. */
+  readonly acknowledged: SnapshotPosition | null;
+  /** Whether a start accepts the log once its last file is cut. */
+  readonly canBeCut: boolean;
+}
+
+export interface RecoveredLog extends LogContent {
+  /** The last readable entry. */
+  readonly last: SnapshotPosition;
+  readonly lostEnd: LostEnd | null;
+}
+
+/** What is readable of the last log file. */
+interface LastFile {
+  /** null: not even its header. */
+  readonly content: LogFileContent | null;
+  readonly damage: RaftKvError | null;
+  /** Whether there is a readable entry after the damage or the torn write. */
+  readonly goesOn: boolean;
+}
+
+export function lostEndError({ what }: LostEnd): RaftKvError {
+  return new RaftKvError("corruption", `${what}. ${HOW_TO_ACCEPT}`);
+}
+
+/** Rejects with RaftKvError: "corruption" for damage other than a lost end, and "failedPrecondition" for a foreign file. */
+export async function readLog(
+  fs: FileSystem,
+  { directory, stateFile }: ServerFiles,
+  state: ServerState,
+  snapshot: SnapshotPosition,
+): Promise<RecoveredLog> {
+  // The mark is read first, because `raftkv inspect` reads the files of running members.
+  const synced = await readSyncedEnd(fs, directory, state);
+  const name = state.log.at(-1);
+  const path = name === undefined ? stateFile : `${directory}/${name}`;
+  const contents: LogFileContent[] = [];
+  for (const each of state.log.slice(0, -1).map((earlier) => `${directory}/${earlier}`))
+    contents.push(readLogFile(each, await readNamed(fs, each), state.identity));
+  const tail = name === undefined ? null : await readLastFile(fs, directory, name, state);
+  if (tail?.content) contents.push(tail.content);
+  const log = joined(directory, state, contents, snapshot);
+
+  const isShort = synced !== null && endsBefore(log.last, synced) && endsAbstention(state.hardState, synced);
+  const beforeSnapshot = lackOfSnapshotEntry(path, log, snapshot);
+  const damage = tail?.damage ?? beforeSnapshot;
+  if (damage === null && !isShort) return { ...log, lostEnd: null };
+  const error = damage ?? corrupted(path, log.end, "the log has lost its end");
+  if (tail?.goesOn === true) throw error;
+  const lack = isShort
+    ? `. It is readable up to entry ${log.last.index}, but was synced up to entry ${synced.index}`
+    : "";
+  // A release without the mark may have written the entries after it.
+  const acknowledged = synced?.isExact === true && !endsBefore(synced, log.last) ? synced : null;
+  const lostEnd: LostEnd = {
+    what: `${withoutAdvice(error.message)}${lack}`,
+    acknowledged: acknowledged && { index: acknowledged.index, term: acknowledged.term },
+    canBeCut: Boolean(tail?.content) && log.last.index >= snapshot.index,
+  };
+  return { ...log, lostEnd };
+}
+
+/** Without a mark, as in the files of earlier releases, the commit hint shows how long the log was at least. */
+export async function readSyncedEnd(
+  fs: FileSystem,
+  directory: string,
+  { identity: { clusterId } }: ServerState,
+): Promise<SyncedEnd | null> {
+  const mark = await readEndMark(fs, directory, clusterId);
+  const hint = mark === null ? await readCommitHint(fs, directory, clusterId) : null;
+  return hint === null ? mark : { ...hint, isExact: false };
+}
+
+async function readLastFile(
+  fs: FileSystem,
+  directory: string,
+  name: string,
+  { identity }: ServerState,
+): Promise<LastFile> {
+  const path = `${directory}/${name}`;
+  let bytes: Buffer = Buffer.alloc(0);
+  try {
+    bytes = await readNamed(fs, path);
+    const { damage, ...content } = readIntactPart(path, bytes, identity);
+    const goesOn = content.tornBytes > 0 && readFragment(name, bytes).entries.size > content.entries.length;
+    return { content, damage, goesOn };
+  } catch (error) {
+    if (!isDamage(error)) throw error;
+    return { content: null, damage: error, goesOn: readFragment(name, bytes).entries.size > 0 };
+  }
+}
+
+/** Throws RaftKvError "corruption" unless the files follow each other. */
+function joined(
+  directory: string,
+  { hardState, log: names }: ServerState,
+  contents: readonly LogFileContent[],
+  snapshot: SnapshotPosition,
+): Omit<RecoveredLog, "lostEnd"> {
+  const logFiles: LogFile[] = [];
+  const entries: Entry[] = [];
+  let [base, last] = [snapshot, snapshot];
+  for (const [at, logFile] of contents.entries()) {
+    const name = names[at] ?? "";
+    const path = `${directory}/${name}`;
+    const { firstIndex, previousTerm } = logFile.header;
+    if (at === 0) base = last = { index: firstIndex - 1, term: previousTerm };
+    if (name !== logFileName(last.index + 1) || firstIndex !== last.index + 1 || previousTerm !== last.term) {
+      const end = `the log before it ends with entry ${last.index} of term ${last.term}`;
+      throw corrupted(path, 0, `begins with entry ${firstIndex} after term ${previousTerm}, but ${end}`);
+    }
+    const terms = logFile.entries.map(({ term }) => term);
+    last = { index: last.index + terms.length, term: terms.at(-1) ?? previousTerm };
+    requireKnownTerm(path, last, hardState.currentTerm);
+    if (logFile.tornBytes > 0 && name !== names.at(-1))
+      throw corrupted(path, logFile.end, "the file is cut short, but it is not the last one of the log");
+    logFiles.push({ name, firstIndex, previousTerm, offsets: [...logFile.offsets], terms });
+    for (const entry of logFile.entries) entries.push(entry);
+  }
+  const { end = 0, tornBytes = 0, paddingBytes = 0 } = contents.at(-1) ?? {};
+  return { base, last, entries, logFiles, end, tornBytes, paddingBytes };
+}
+
+/** Returns the error for a log that ends before the snapshot. Throws it for one that lacks the snapshot's last entry otherwise. */
+function lackOfSnapshotEntry(
+  path: string,
+  { base, last, entries, end }: Omit<RecoveredLog, "lostEnd">,
+  { index, term }: SnapshotPosition,
+): RaftKvError | null {
+  const found = index === base.index ? base.term : entries[index - base.index - 1]?.term;
+  if (found === term) return null;
+  const what = `the log lacks entry ${index} of term ${term}, which the snapshot proves to be durable`;
+  if (last.index < index) return corrupted(path, end, what);
+  throw corrupted(path, end, what);
+}
+
+/** Refuses a file that is newer than the state file. */
+export function requireKnownTerm(path: string, { term }: SnapshotPosition, currentTerm: Term): void {
+  if (term <= currentTerm) return;
+  throw corrupted(path, null, `contains term ${term}, but the state file has only seen term ${currentTerm}`);
+}
+
+/** Reads a file that the state file names, or the state file itself. */
+export async function readNamed(fs: FileSystem, path: string): Promise<Buffer> {
+  const bytes = await fs.readFile(path);
+  if (bytes !== null) return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
+  throw missing(path);
+}

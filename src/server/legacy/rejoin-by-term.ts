@@ -1,0 +1,32 @@
+/**
+ * How a member rejoins below cluster version 4, which has no incarnations (start/rejoin.ts).
+ *
+ * All other voters must be voting, with equal configurations. M is their highest term. The new files get currentTerm = M + 1 and
+ * votedFor = the member itself, and abstain until the log has an entry of term M + 1 or later.
+ *
+ * Why this is safe: a candidate saves its term before it asks for votes, so the old server neither gave nor received a vote in a term
+ * after M. So the leader of a later term is elected by other members alone, and has every committed entry (Raft §5.4.1). Nothing keeps
+ * the old files from voting if they come back.
+ */
+import { isSameConfiguration } from "../../engine/raft/configuration.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import { hardStateAfterLoss, type HardState } from "../../engine/raft/hard-state.ts";
+import type { ServerStatus } from "../../net/wire/wire.ts";
+
+/** `statuses` are those of all other voters. Returns why the member cannot rejoin now, if it cannot. */
+export function rejoinByTerm(
+  id: ServerId,
+  statuses: readonly ServerStatus[],
+): { readonly hardState: HardState; readonly membersFrom: number } | string {
+  // A majority could otherwise consist of servers that have forgotten entries.
+  const abstaining = statuses.find(({ abstains }) => abstains);
+  if (abstaining !== undefined)
+    return `server ${abstaining.id} was replaced and is still catching up: try again later`;
+  // A configuration that every other voter has cannot be undone.
+  if (!statuses.every(({ members }) => isSameConfiguration(members, statuses[0]?.members ?? [])))
+    return "a membership change is in progress: try again";
+  return {
+    hardState: hardStateAfterLoss(Math.max(...statuses.map(({ term }) => term)), id),
+    membersFrom: Math.max(...statuses.map(({ configurationIndex }) => configurationIndex)),
+  };
+}

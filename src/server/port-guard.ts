@@ -1,0 +1,29 @@
+/** The guard of a member's ports. It is the same whether the member serves, is being created, or waits for a rebuild. */
+import { forClients, forJsonClients, type Guard, type GuardOptions } from "../auth/guard.ts";
+import { acceptsOnlyCertificates, acceptsOnlyTls, type TlsPorts } from "../net/tls.ts";
+
+export interface PortPolicy {
+  /** Whether other machines can connect without TLS. Their servers have no way to prove that they are. */
+  readonly isOpen: boolean;
+  /** Whether every admitted client may manage the cluster until authentication is enabled. Otherwise, with TLS, only root may. */
+  readonly trustsClients: boolean;
+}
+
+/** `ports` are those for the other servers. */
+export function guardRules(
+  ports: TlsPorts,
+  { isOpen, trustsClients }: PortPolicy,
+): Required<Pick<GuardOptions, "isEncrypted" | "arePeersProven">> {
+  return {
+    isEncrypted: !trustsClients && acceptsOnlyTls(ports),
+    arePeersProven: acceptsOnlyCertificates(ports) || !isOpen,
+  };
+}
+
+export function clientPortGuard(
+  guard: Guard,
+  port: { readonly serves: string; readonly trustsServerCertificates: boolean },
+): Pick<Guard, "check"> {
+  const checks = port.trustsServerCertificates ? guard : forClients(guard);
+  return port.serves === "http" ? forJsonClients(checks) : checks;
+}

@@ -1,0 +1,86 @@
+/** Checks that a member is the process which responds at its listed address. The listed address wins over any other (P19). */
+import type { Trust } from "../../auth/identity.ts";
+import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
+import type { Addresses } from "../../client/addresses.ts";
+import { pause, type Clock } from "../../engine/node/clock.ts";
+import type { Node } from "../../engine/node/node.ts";
+import { memberOf } from "../../engine/raft/configuration.ts";
+import type { Member, ServerId } from "../../engine/raft/entry.ts";
+import { askStatus, callOnce } from "../../net/probe.ts";
+import type { ServerStatus } from "../../net/wire/wire.ts";
+
+const POLL_MS = 500;
+const TIMEOUT_MS = 1000;
+
+/** Ends a process whose member is running elsewhere. */
+export class DuplicateError extends RaftKvError {
+  constructor(id: ServerId, address: string) {
+    super(
+      "failedPrecondition",
+      `this process is a duplicate of server ${id}: it is already running at ${address}, its listed address`,
+    );
+  }
+}
+
+interface ListedMember {
+  readonly clock: Clock;
+  readonly node: Pick<Node, "status">;
+  readonly addresses: Addresses;
+  readonly trust: Trust;
+  readonly clusterId: string;
+  readonly processId: string;
+}
+
+/** Resolves when `stop` is aborted. Rejects with RaftKvError if this process is a duplicate, or runs at the address of another member. */
+export async function watchOwnAddress(member: ListedMember, stop: AbortSignal): Promise<void> {
+  const { clock, node, addresses, trust, clusterId, processId } = member;
+  /** While this process listens there, no other one can. */
+  let confirmed: string | null = null;
+  for (; !stop.aborted; await pause(clock, confirmed === null ? POLL_MS : 10 * POLL_MS)) {
+    const { id, configuration } = node.status();
+    const self = memberOf(configuration, id);
+    // A copy of a cluster of one disturbs no other member.
+    if (self === null || configuration.length === 1 || addresses.reached(self) === confirmed) continue;
+    const address = addresses.reached(self);
+    const found = await statusAt(member, self);
+    confirmed = found?.processId === processId ? address : null;
+    if (confirmed !== null || stop.aborted) continue;
+    if (found?.id === id) {
+      await callOnce(trust.asServer, address, "Claim", { clusterId, id }, TIMEOUT_MS).catch(nullIfExpected);
+      throw new DuplicateError(id, address);
+    }
+    await refuseOtherAddress(
+      member,
+      self,
+      configuration.filter((each) => each !== self),
+    );
+  }
+}
+
+async function refuseOtherAddress(
+  member: ListedMember,
+  self: Member,
+  others: readonly Member[],
+): Promise<void> {
+  const { addresses, processId } = member;
+  const statuses = await Promise.all(others.map((other) => statusAt(member, other)));
+  const owner = others.find((_, at) => statuses[at]?.processId === processId);
+  if (owner === undefined) return;
+  const address = addresses.advertised(owner);
+  // The cluster may have given this member the address while it was down.
+  if (statuses.some((status) => memberOf(status?.members ?? [], self.id)?.address === address)) return;
+  throw new RaftKvError(
+    "failedPrecondition",
+    `this process has the files of server ${self.id}, but runs at ${address}, the address of server ${owner.id}. The cluster lists ` +
+      `server ${self.id} at ${addresses.advertised(self)}: check whether their data directories or their addresses are swapped`,
+  );
+}
+
+/** Resolves to null unless a member of the cluster responds. */
+async function statusAt(
+  { addresses, trust, clusterId }: ListedMember,
+  member: Member,
+): Promise<ServerStatus | null> {
+  const status = await askStatus(trust.dialer, addresses.reached(member), TIMEOUT_MS);
+  return status instanceof RaftKvError || status.clusterId !== clusterId ? null : status;
+}
