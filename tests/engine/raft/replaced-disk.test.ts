@@ -1,9 +1,10 @@
 import { describe, expect, test } from "bun:test";
-import { hardStateAfterLoss } from "../../../src/engine/raft/hard-state.ts";
+import { hardStateAfterLoss, hardStateAfterLostEnd } from "../../../src/engine/raft/hard-state.ts";
 import { TestServer } from "./harness.ts";
 import {
   accepted,
   appendEntries,
+  hardState,
   installReply,
   installSnapshot,
   refused,
@@ -125,3 +126,29 @@ describe("P9: a server with a replaced disk", () => {
     cluster.runUntil(() => cluster.leader !== null, 200);
   });
 });
+
+/** Its log ended with entry 3 of term 4. */
+const withLostEnd = () =>
+  new TestServer({ hardState: hardStateAfterLostEnd(hardState(4), { index: 3, term: 4 }) });
+
+test("P17: a server that has lost the end of its log votes as if it had that end, and does not stand", () => {
+  const server = withLostEnd();
+  server.tick(100);
+  expect(server.takeSent()).toEqual([]);
+  expect(server.answerTo(requestVote(5, 2, [2, 4], { preVote: true }))).toEqual(voteReply(4, false));
+  expect(server.answerTo(requestVote(5, 2, [9, 3]))).toEqual(voteReply(5, false));
+  server.restart();
+  expect(server.answerTo(requestVote(5, 2, [2, 4]))).toEqual(voteReply(5, false));
+  expect(server.answerTo(requestVote(5, 1, [3, 4]))).toEqual(voteReply(5, true));
+});
+
+test.each([[[4, 4]], [[5]]])(
+  "P17: it stands again with the lost entries, or with one of a later leader: %p",
+  (terms) => {
+    const server = withLostEnd();
+    server.answerTo(appendEntries(5, [0, 0], { terms: [4] }));
+    expect(server.status.abstains).toBe(true);
+    server.answerTo(appendEntries(5, [1, 4], { terms }));
+    expect(server.disk.hardState).toEqual(hardState(5));
+  },
+);

@@ -3,7 +3,7 @@ import { RaftKvError } from "../../../../src/base/errors.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { singleKey } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
-import { DamagedValue } from "../../../../src/engine/kv/damaged-values.ts";
+import { DamagedValue, UnreadableError } from "../../../../src/engine/kv/damaged-values.ts";
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import type { PutOperation, Transaction } from "../../../../src/engine/kv/txn/transaction.ts";
 import { fill, ledByServer0, put, type NodeCluster } from "../node-cluster.ts";
@@ -146,3 +146,26 @@ test("G11: it does not wait for a member that is down, if a majority has applied
   expect(cluster.failures).toMatchObject([{ code: "corruption" }]);
   expect(read(cluster, 3, "done")).toBeUndefined();
 });
+
+test.each([1, 3])(
+  "G12: a value is not given up while its only copy is unreadable, with %d members",
+  async (size) => {
+    const cluster = await filled(size, 3);
+    let isFailing = true;
+    for (const { values } of cluster.machines.get(0)?.store.segments.all() ?? []) {
+      const readInto = values.readInto.bind(values);
+      values.readInto = (...args) => {
+        if (isFailing) throw new UnreadableError("EIO");
+        readInto(...args);
+      };
+    }
+    const ids = [...cluster.nodes.keys()];
+    for (const id of ids.slice(1)) damage(cluster, id, isK1);
+    const found = ids.map((id) => read(cluster, id, "k1") as DamagedValue);
+    await cluster.until(() => found.every(({ hasNoCopy }) => hasNoCopy));
+    expect(found.map(({ search }) => search)).toEqual(ids.map(() => "unreadable"));
+    isFailing = false;
+    await cluster.until(() => ids.every((id) => read(cluster, id, "k1") === valueOf("k1")));
+    expect(cluster.failures).toEqual([]);
+  },
+);

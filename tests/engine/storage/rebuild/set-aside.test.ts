@@ -1,0 +1,137 @@
+import { expect, test } from "bun:test";
+import { crc32 } from "node:zlib";
+import { hardStateOfIncarnation } from "../../../../src/engine/raft/hard-state.ts";
+import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
+import {
+  pinnedFileSystem,
+  ReplacedDirectoryError,
+} from "../../../../src/engine/storage/fs/pinned-file-system.ts";
+import { damagedValuesOf } from "../../../../src/engine/storage/rebuild/checkpoint-proof.ts";
+import { findDamage } from "../../../../src/engine/storage/rebuild/damage.ts";
+import { localSource } from "../../../../src/engine/storage/rebuild/file-source.ts";
+import { emptyFiles } from "../../../../src/engine/storage/rebuild/rebuild.ts";
+import { SpareCopies } from "../../../../src/engine/storage/rebuild/spare-copies.ts";
+import { valueFileName } from "../../../../src/engine/storage/server-files.ts";
+import { eraseServer } from "../../../../src/engine/storage/server-storage.ts";
+import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
+import { putMany } from "../../kv/command-arbitrary.ts";
+import { flip, read, STATE } from "../recovery/damaged-server.ts";
+import { contents, IDENTITY, readServer, refusal } from "../sample-log.ts";
+import { FILES, Member, RAISE, STATE_DIR } from "../sample-member.ts";
+
+const KEYS = [..."abcdefghijkl"];
+const VALUES = KEYS.map((key) => key.repeat(60));
+const FIRST_VALUES = `${FILES.directory}/${valueFileName(1, "values")}`;
+
+/** Eight values are only in segments, and four only in the log. */
+async function filledDisk() {
+  const disk = new MemoryDisk();
+  const member = await Member.create(disk.mount());
+  await member.write(RAISE);
+  for (const key of KEYS) {
+    await member.write(putMany([[key, key.repeat(60)]]));
+    if (key === "h") await member.checkpoint();
+  }
+  disk.killAll();
+  return disk;
+}
+
+const rejoin = (fs: FileSystem) =>
+  emptyFiles(fs, FILES, { ...IDENTITY, incarnation: 20 }, hardStateOfIncarnation({ index: 20, term: 1 }, 1));
+
+/** A search in memory ends before the next turn of the event loop. */
+async function copiesIn(spares: SpareCopies, keys = KEYS) {
+  const lookUp = () =>
+    keys.map((key) =>
+      spares.lookUp({ key, modRevision: 1, valueLength: 60, valueChecksum: crc32(key.repeat(60)) }),
+    );
+  await new Promise(setImmediate);
+  lookUp();
+  await new Promise(setImmediate);
+  return lookUp().map((copy) => (typeof copy === "string" ? copy : Buffer.from(copy).toString()));
+}
+
+test("P15, G12: a member without a state file supplies all its values, before and after it rejoins", async () => {
+  const fs = (await filledDisk()).mount();
+  await fs.writeFile(STATE, Buffer.alloc(500));
+  expect(await copiesIn(new SpareCopies(fs, FILES, true))).toEqual(VALUES);
+  await rejoin(fs);
+  expect((await readServer(fs, STATE_DIR)).log.entries).toEqual([]);
+  expect(await copiesIn(new SpareCopies(fs, FILES, false), [...KEYS, "z"])).toEqual([...VALUES, "none"]);
+  await eraseServer(fs, STATE_DIR, 1);
+  expect(await fs.listDirectory(STATE_DIR)).toEqual([]);
+});
+
+test("P15: set-aside files are a state directory", async () => {
+  const fs = (await filledDisk()).mount();
+  await rejoin(fs);
+  const { machine } = await Member.start(fs, undefined, `${FILES.directory}/set-aside-1`);
+  expect(KEYS.map((key) => machine.get(key))).toEqual(VALUES);
+});
+
+test.each([true, false])(
+  "P15: a crash at any step of a rejoin loses no value (unsynced writes stay: %p)",
+  async (keeps) => {
+    for (let step = 0, isDone = false; !isDone; step++) {
+      const disk = await filledDisk();
+      const dying = disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null));
+      isDone = await rejoin(dying).then(
+        () => true,
+        () => false,
+      );
+      disk.crash(() => keeps);
+      await readServer(disk.mount(), STATE_DIR);
+      expect([step, await copiesIn(new SpareCopies(disk.mount(), FILES, true))]).toEqual([step, VALUES]);
+    }
+  },
+);
+
+test("P4, G12: an unreadable file is neither damaged nor without a copy", async () => {
+  const disk = await filledDisk();
+  let isDenied = true;
+  const fs = disk.mount(({ path }) =>
+    isDenied && path === FIRST_VALUES ? { kind: "refuse", message: "EACCES" } : null,
+  );
+  const before = await contents(disk.mount(), STATE_DIR);
+  expect((await refusal(readServer(fs, STATE_DIR))).message).toBe(`${FIRST_VALUES}: EACCES`);
+  expect([await findDamage(fs, FILES, 1), await contents(disk.mount(), STATE_DIR)]).toEqual([null, before]);
+  const spares = new SpareCopies(fs, FILES, true);
+  expect(await copiesIn(spares, ["a"])).toEqual(["unknown"]);
+  isDenied = false;
+  expect(await copiesIn(spares)).toEqual(VALUES);
+});
+
+test("P15: the proof of a checkpoint names damaged values, and fails for a damaged keys file", async () => {
+  const fs = (await filledDisk()).mount();
+  const prove = () => damagedValuesOf(localSource(fs, FILES));
+  expect(await prove()).toEqual([]);
+  await fs.writeFile(FIRST_VALUES, flip(70)(await read(fs, FIRST_VALUES)));
+  expect(await prove()).toMatchObject([{ key: "b" }]);
+  await fs.removeFile(FIRST_VALUES.replace("values", "keys"));
+  expect((await refusal(prove())).code).toBe("corruption");
+});
+
+test("P15: older files that are copied over a directory do not cost its later checkpoint", async () => {
+  const fs = (await filledDisk()).mount();
+  const older = await contents(fs, STATE_DIR);
+  const member = await Member.start(fs);
+  await member.write(putMany([["z", "z".repeat(60)]]));
+  await member.checkpoint();
+  await member.storage.close();
+  for (const [path, text] of Object.entries(older)) await fs.writeFile(path, Buffer.from(text, "latin1"));
+  expect((await readServer(fs, STATE_DIR)).repairs).toEqual([expect.stringContaining("set aside")]);
+  expect(await copiesIn(new SpareCopies(fs, FILES, false), ["z"])).toEqual(["z".repeat(60)]);
+});
+
+test("P16: a member touches nothing in a directory that has taken the place of its own", async () => {
+  const fs = (await filledDisk()).mount();
+  const volume = await contents(fs, STATE_DIR);
+  await fs.rename(STATE_DIR, "volume");
+  const member = await Member.create(pinnedFileSystem(fs, [STATE_DIR]));
+  await member.write(RAISE);
+  await fs.rename(STATE_DIR, "hidden");
+  await fs.rename("volume", STATE_DIR);
+  expect(await refusal(member.checkpoint())).toBeInstanceOf(ReplacedDirectoryError);
+  await member.storage.close();
+  expect(await contents(fs, STATE_DIR)).toEqual(volume);
+});

@@ -1,0 +1,126 @@
+import { expect, test } from "bun:test";
+import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
+import { cutLostEnd, restoreStateFile } from "../../../../src/engine/storage/rebuild/local-repair.ts";
+import { forceServerStorage } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
+import { END_MARK, logFileName } from "../../../../src/engine/storage/server-files.ts";
+import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
+import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
+import { append, contents, group, IDENTITY, puts, readServer, term, truncate } from "../sample-log.ts";
+import { FILES, STATE_DIR } from "../sample-member.ts";
+import { expectRefused, FIRST, read, recordStart, STATE } from "./damaged-server.ts";
+
+const END = { index: 10, term: 2 };
+
+/** A member writes ten entries, and its mark is last synced at the eighth. */
+async function ended(how: "stop" | "kill" | "powerCut", voters = [0, 1, 2]) {
+  const disk = new MemoryDisk();
+  await createServerStorage(disk.mount(), STATE_DIR, { ...IDENTITY, members: initialConfiguration(voters) });
+  const { storage } = await openServerStorage(disk.mount(), STATE_DIR, 1);
+  await storage.persist(group(term(2, 0), append(...puts(1, 8, 2))));
+  await storage.saveCommitted({ index: 8, term: 2 }, false);
+  await storage.persist(group(null, append(...puts(9, 2, 2))));
+  if (how === "stop") await storage.saveCommitted(END, true);
+  if (how === "kill") disk.killAll();
+  else disk.crash();
+  const fs = disk.mount();
+  const intact = await read(fs, FIRST);
+  const loseFrom = (index: number, fill = 0) =>
+    fs.writeFile(FIRST, Buffer.from(intact).fill(fill, recordStart(intact, index)));
+  return { disk, fs, intact, loseFrom };
+}
+
+test.each([
+  ["stop", 0],
+  ["kill", 0],
+  ["kill", 0xff],
+] as const)(
+  "P17: after a %s, a log whose end is filled with %d abstains until it has that end again",
+  async (how, fill) => {
+    const { disk, fs, loseFrom } = await ended(how);
+    await loseFrom(7, fill);
+    await expectRefused(fs, "corruption", FIRST, "readable up to entry 6", "synced up to entry 10");
+    expect(await cutLostEnd(fs, FILES)).toBe(true);
+    disk.crash();
+    const { hardState, log } = await readServer(disk.mount(), STATE_DIR);
+    expect([hardState, log.entries]).toEqual([
+      { ...term(2, 0), abstainsUntil: END, hasLostEnd: true },
+      puts(1, 6, 2),
+    ]);
+  },
+);
+
+test("P17: with a mark that may lag, or with only the commit hint, the member waits for a later term", async () => {
+  const [afterPowerCut, withoutMark] = [await ended("powerCut"), await ended("kill")];
+  await withoutMark.fs.removeFile(`${FILES.directory}/${END_MARK}`);
+  for (const { fs, loseFrom } of [afterPowerCut, withoutMark]) {
+    await loseFrom(7);
+    expect(await cutLostEnd(fs, FILES)).toBe(true);
+    expect((await readServer(fs, STATE_DIR)).hardState).toMatchObject({
+      currentTerm: 3,
+      abstainsUntil: { term: 3 },
+    });
+  }
+});
+
+test("P17: garbage after the marked end costs nothing, also at the only voter", async () => {
+  const { fs, intact } = await ended("stop", [1]);
+  await fs.writeFile(
+    FIRST,
+    Buffer.concat([intact.subarray(0, recordStart(intact, 11)), Buffer.alloc(99, 0xff)]),
+  );
+  expect(await cutLostEnd(fs, FILES)).toBe(true);
+  expect(await readServer(fs, STATE_DIR)).toMatchObject({
+    hardState: term(2, 0),
+    log: { entries: puts(1, 10, 2) },
+  });
+});
+
+test("P17: entries that a leader has removed are not missed after a power loss", async () => {
+  const { disk, fs } = await ended("stop");
+  const { storage } = await openServerStorage(fs, STATE_DIR, 1);
+  await storage.persist(group(term(3), truncate(9)));
+  disk.crash();
+  expect((await readServer(disk.mount(), STATE_DIR)).log.entries).toHaveLength(8);
+});
+
+test("P17: the only voter changes nothing until the loss is accepted, and then keeps the damaged log", async () => {
+  const { fs, loseFrom } = await ended("stop", [1]);
+  await loseFrom(7);
+  const [before, damaged] = [await contents(fs, STATE_DIR), await read(fs, FIRST)];
+  expect([
+    await cutLostEnd(fs, FILES),
+    await restoreStateFile(fs, FILES),
+    await contents(fs, STATE_DIR),
+  ]).toEqual([false, false, before]);
+  await expectRefused(fs, "corruption", "--force-new-cluster");
+  const forced = await forceServerStorage(fs, STATE_DIR, 1, {
+    clusterId: "b",
+    bump: 0,
+    check: async () => {},
+  });
+  expect(forced).toMatchObject({ keys: 6, lostEnd: expect.stringContaining("synced up to entry 10") });
+  expect(await read(fs, `${FILES.directory}/set-aside-1/server_1/${logFileName(1)}`)).toEqual(damaged);
+  expect((await readServer(fs, STATE_DIR)).identity.clusterId).toBe("b");
+});
+
+test("P9: only the only voter takes its state file from the copy", async () => {
+  for (const voters of [[1], [0, 1, 2]]) {
+    const { fs } = await ended("kill", voters);
+    const intact = await read(fs, STATE);
+    await fs.writeFile(STATE, Buffer.alloc(intact.length));
+    expect([await restoreStateFile(fs, FILES), intact.equals(await read(fs, STATE))]).toEqual(
+      Array(2).fill(voters.length === 1),
+    );
+  }
+});
+
+test("E1: a state file from before a vote is refused", async () => {
+  const { fs } = await ended("kill");
+  const { storage } = await openServerStorage(fs, STATE_DIR, 1);
+  await storage.persist(group(term(3)));
+  const older = await read(fs, STATE);
+  await storage.persist(group(term(3, 2)));
+  await storage.close();
+  await fs.writeFile(STATE, older);
+  await expectRefused(fs, "corruption", "older copy");
+});
