@@ -35,7 +35,7 @@ function optionalFlag(help: string): Parameter<boolean | null> {
 export const OWN_FLAGS = {
   insecure: flag("Not in etcd: let other machines connect without a certificate"),
   rejoin: flag(
-    "Not in etcd: create the files of this member again after its disk was lost, while all others are running",
+    "Not in etcd: create the files of this member again after its disk was lost, while a majority is running",
   ),
   "no-accounting": flag('Not in etcd: do not count the load of clients and prefixes for "raftkv top"'),
   "auto-rejoin": flag(
