@@ -280,7 +280,7 @@ test("only main.ts ends the process", () => {
 });
 
 test("only the list of cluster versions names a release by its commit", () => {
-  const commit = /\b(?!0b)(?=[0-9a-f]*[a-f])(?=[0-9a-f]*\d)[0-9a-f]{7}\b/;
+  const commit = /\b(?!0b|ed25519)(?=[0-9a-f]*[a-f])(?=[0-9a-f]*\d)[0-9a-f]{7}\b/;
   const naming = modules.filter(({ text }) => commit.test(text));
   expect(naming.map(({ path }) => path)).toEqual(["engine/kv/cluster-version.ts"]);
 });

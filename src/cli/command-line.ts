@@ -174,8 +174,8 @@ function optionsBeforeCommand(args: readonly string[]): readonly string[] {
   for (let at = 0; at < args.length; at++) {
     const arg = args[at] ?? "";
     if (!arg.startsWith("-")) return args.slice(0, at);
-    if (CONNECTION_OPTIONS.includes(arg)) at += 1;
-    else if (![...CONNECTION_OPTIONS, "--json"].includes(arg.replace(/=.*/s, ""))) break;
+    if (CONNECTION_OPTIONS.get(arg)?.hasValue === true) at += 1;
+    else if (![...CONNECTION_OPTIONS.keys(), "--json"].includes(arg.replace(/=.*/s, ""))) break;
   }
   return [];
 }

@@ -8,6 +8,7 @@ import { connect } from "node:tls";
 import type * as Grpc from "@grpc/grpc-js";
 import type * as ProtoLoader from "@grpc/proto-loader";
 import { serverRefusal, type ClientTls } from "../net/grpc/client/client-socket.ts";
+import { libraryError } from "../net/grpc/tls/tls-socket.ts";
 
 export function grpcJs(): typeof Grpc {
   const library = require("@grpc/grpc-js") as typeof Grpc;
@@ -62,7 +63,8 @@ async function secured(plain: Socket, host: string, tls: ClientTls): Promise<Soc
   socket.on("error", () => {});
   await once(socket, "secureConnect");
   if (socket.destroyed) throw socket.errored ?? new Error("the connection was closed");
-  const refusal = serverRefusal(socket.getPeerCertificate(true), socket.authorized, host, tls);
+  const error = libraryError(socket.authorized, socket.authorizationError);
+  const refusal = serverRefusal(socket.getPeerCertificate(true), error, host, tls);
   if (refusal === null) return socket;
   socket.destroy();
   throw new Error(refusal);

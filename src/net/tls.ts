@@ -8,22 +8,28 @@ export interface TlsOptions extends Pick<ServerTls, "allowedNames" | "revoked" |
   readonly protocol?: TlsProtocol;
   /** Also open, or accept, connections without TLS if the other process does not use it. */
   readonly allowsPlain: boolean;
+  /** Also accept the weak certificates that releases up to 0.3 accepted. */
+  readonly allowsWeak?: boolean;
   /** Called when the files have changed and cannot be used any more. */
   readonly onProblem: (problem: string) => void;
 }
 
 /** `onFailure` is called when a connection fails because of TLS. Throws RaftKvError "failedPrecondition" if the files cannot be used. */
 export function clientTls(
-  { files, protocol, onProblem, ...options }: TlsOptions & Pick<ClientTls, "trustsAnyServer">,
+  { files, protocol, onProblem, allowsWeak, ...options }: TlsOptions & Pick<ClientTls, "trustsAnyServer">,
   onFailure: (address: string, problem: string) => void = () => {},
 ): ClientTls {
-  return { ...options, credentials: new TlsCredentials(files, onProblem, protocol), onFailure };
+  return { ...options, credentials: new TlsCredentials(files, onProblem, protocol, allowsWeak), onFailure };
 }
 
 /** `needsClientCertificate`: serve only clients with a certificate of a trusted CA. Throws as `clientTls`. */
 export function serverTls(options: TlsOptions, needsClientCertificate: boolean): ServerTls {
-  const { files, protocol, onProblem, ...others } = options;
-  return { ...others, credentials: new TlsCredentials(files, onProblem, protocol), needsClientCertificate };
+  const { files, protocol, onProblem, allowsWeak, ...others } = options;
+  return {
+    ...others,
+    credentials: new TlsCredentials(files, onProblem, protocol, allowsWeak),
+    needsClientCertificate,
+  };
 }
 
 /** A port, and further ones that serve the same. null: without TLS. */

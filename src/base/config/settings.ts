@@ -66,6 +66,7 @@ export const SETTINGS = {
     peer_ca: setting("", optionalPath),
     mode: setting("required", inAnyCase(oneOf(["required", "optional"]))),
     insecure: setting("false", truth),
+    allow_weak_certificates: setting("false", truth),
   },
   Auth: {
     token_lifetime_ms: setting("86400000", integer(1000, 31_536_000_000)),

@@ -23,6 +23,8 @@ export interface TlsConfig {
   readonly isOptional: boolean;
   /** Whether ports without TLS may be open to other machines. */
   readonly isInsecure: boolean;
+  /** Also accept the weak certificates that releases up to 0.3 accepted. */
+  readonly allowsWeak: boolean;
 }
 
 /** Throws RaftKvError "invalidArgument" if a path is missing. */
@@ -35,6 +37,7 @@ export function tlsConfigOf({ TLS }: SettingValues, path: string): TlsConfig {
     clientAuth: TLS.client_auth,
     isOptional: TLS.mode === "optional",
     isInsecure: TLS.insecure,
+    allowsWeak: TLS.allow_weak_certificates,
   };
 }
 

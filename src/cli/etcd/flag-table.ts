@@ -34,6 +34,9 @@ function optionalFlag(help: string): Parameter<boolean | null> {
 /** The flags that RaftKV adds. They also count beside --config-file, so that etcd's file can stay as it is. */
 export const OWN_FLAGS = {
   insecure: flag("Not in etcd: let other machines connect without a certificate"),
+  "allow-weak-certificates": flag(
+    "Not in etcd: accept certificates with SHA-1 or short keys, as release 0.3 did",
+  ),
   rejoin: flag(
     "Not in etcd: create the files of this member again after its disk was lost, while a majority is running",
   ),

@@ -75,6 +75,7 @@ export async function tlsOptions(flags: Flags, side: Side, directory: string): P
     allowedNames: allowedNames(flags, side),
     revoked: crl === null ? undefined : new RevocationList(crl),
     allowsPlain: false,
+    allowsWeak: flags["allow-weak-certificates"],
     onProblem: (problem) => log.error("new certificates are not used", { problem }),
   };
 }

@@ -21,6 +21,7 @@ import {
   type Parameters,
   type ValuesOf,
 } from "./command.ts";
+import { ALLOW_WEAK } from "./options.ts";
 import { withLogin, type Login } from "./password.ts";
 import { UsageError } from "./result.ts";
 import { filePath, reachableAddresses, seconds, utf8Text } from "./values.ts";
@@ -44,6 +45,7 @@ export function connectionOptions(timeoutSeconds: number) {
       filePath,
       "Use TLS, with the files ca.crt, tls.crt and tls.key in this directory",
     ),
+    "allow-weak-certificates": ALLOW_WEAK,
     user: option(
       "NAME[:PASSWORD]",
       utf8Text,
@@ -62,8 +64,11 @@ export function connectionOptions(timeoutSeconds: number) {
 }
 
 /** The options that may also stand before the name of the command. */
-export const CONNECTION_OPTIONS: readonly string[] = Object.keys(connectionOptions(0)).map(
-  (name) => `--${name}`,
+export const CONNECTION_OPTIONS: ReadonlyMap<string, { readonly hasValue: boolean }> = new Map(
+  Object.entries(connectionOptions(0)).map(([name, { placeholder }]) => [
+    `--${name}`,
+    { hasValue: placeholder !== null },
+  ]),
 );
 
 export type ConnectionOptions = ReturnType<typeof connectionOptions>;
@@ -125,9 +130,15 @@ async function prepare(
 }
 
 /** Calls as a server if the certificate or the secret proves that. */
-export function dialerOf({ tls, secret }: ValuesOf<ConnectionOptions>): Dialer {
+export function dialerOf({
+  tls,
+  secret,
+  "allow-weak-certificates": allowsWeak,
+}: ValuesOf<ConnectionOptions>): Dialer {
   const files = tls === null ? null : clientFilesIn(tls);
-  const dialer = new Dialer(files && clientTls({ files, allowsPlain: false, onProblem: () => {} }));
+  const dialer = new Dialer(
+    files && clientTls({ files, allowsPlain: false, allowsWeak, onProblem: () => {} }),
+  );
   const cert = files?.cert ?? null;
   const trust = new Trust({ dialer, secretPath: secret });
   if (cert !== null && isForServers(new X509Certificate(readFileSync(cert)))) return trust.asServer;

@@ -20,6 +20,7 @@ interface Options extends ValuesOf<typeof TLS_OPTIONS> {
   readonly "client-auth"?: "true" | "false" | null;
   /** The option --insecure. */
   readonly insecure: boolean;
+  readonly "allow-weak-certificates": boolean;
   readonly httpsOption: string | null;
 }
 
@@ -58,6 +59,7 @@ export function clientPortTls({ tls }: Config): ServerTls | null {
 function tlsOptionsOf(role: Role, tls: TlsConfig): Omit<TlsOptions, "files"> {
   return {
     allowsPlain: tls.isOptional,
+    allowsWeak: tls.allowsWeak,
     onProblem: (problem) => createLogger(role, "tls").error("new certificates are not used", { problem }),
   };
 }
@@ -73,6 +75,7 @@ function withOptions(loaded: TlsConfig, options: Options): TlsConfig {
     servers: filesOf(options, "peer-") ?? (hasPeerFiles ? tls.servers : clients),
     clientAuth: (options["client-auth"] ?? String(tls.clientAuth)) === "true",
     isInsecure: tls.isInsecure || options.insecure,
+    allowsWeak: tls.allowsWeak || options["allow-weak-certificates"],
   };
 }
 

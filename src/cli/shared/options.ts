@@ -51,3 +51,6 @@ export const MEMBER = argument(
   givenMember,
   'ID, NAME or ETCD ID of the server in "raftkv member list". A number is its ID',
 );
+
+/** For servers, frontends and the commands that call them. */
+export const ALLOW_WEAK = flag("Accept certificates with SHA-1 or short keys, as release 0.3 did");

@@ -13,6 +13,7 @@ const KILL_AFTER_MS = 15_000;
 export interface AgentTls {
   readonly files: CertificateFiles | null;
   readonly allowsPlain: boolean;
+  readonly allowsWeak: boolean;
 }
 
 export class AgentProcess {

@@ -38,7 +38,14 @@ const DEFAULTS: Config = {
   slow: { callMs: 300, applyMs: 100 },
   tokenLifetimeMs: 86_400_000,
   frontEnd: { port: 8001, requestTimeoutMs: 5000 },
-  tls: { clients: null, servers: null, clientAuth: true, isOptional: false, isInsecure: false },
+  tls: {
+    clients: null,
+    servers: null,
+    clientAuth: true,
+    isOptional: false,
+    isInsecure: false,
+    allowsWeak: false,
+  },
   logLevel: "info",
 };
 
@@ -158,6 +165,7 @@ describe("a valid file", () => {
       peer_key = b.key
       peer_ca = b-ca.crt
       mode = optional
+      allow_weak_certificates = true
       [Log]
       level = debug`;
     const six = {
@@ -200,6 +208,7 @@ describe("a valid file", () => {
         clientAuth: false,
         isOptional: true,
         isInsecure: false,
+        allowsWeak: true,
       },
       logLevel: "debug",
     });
@@ -220,6 +229,7 @@ describe("a valid file", () => {
       clientAuth: true,
       isOptional: false,
       isInsecure: false,
+      allowsWeak: false,
     });
   });
 

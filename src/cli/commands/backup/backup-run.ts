@@ -75,7 +75,7 @@ export const backupRunCommand = command({
   },
 });
 
-function frontendDialer({ files, allowsPlain }: AgentTls, secretPath: string): Dialer {
-  const dialer = new Dialer(files && clientTls({ files, allowsPlain, onProblem: () => {} }));
+function frontendDialer({ files, allowsPlain, allowsWeak }: AgentTls, secretPath: string): Dialer {
+  const dialer = new Dialer(files && clientTls({ files, allowsPlain, allowsWeak, onProblem: () => {} }));
   return new Trust({ dialer, secretPath }).asServer;
 }

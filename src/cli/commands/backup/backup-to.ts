@@ -22,7 +22,7 @@ export async function agentCommandOf(
     return null;
   }
   await openArchiveObjects(archive, values, "write");
-  const agentTls: AgentTls = { files: tls.servers, allowsPlain: tls.isOptional };
+  const agentTls: AgentTls = { files: tls.servers, allowsPlain: tls.isOptional, allowsWeak: tls.allowsWeak };
   return [
     ...selfCommand(),
     "backup",

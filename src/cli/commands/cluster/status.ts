@@ -67,8 +67,10 @@ export async function clusterStatus(
   tls: string | null,
 ): Promise<ClusterStatus> {
   return frontend.call("Status", {}).catch(async (error: unknown) => {
-    const why =
-      error instanceof RaftKvError && error.code === "unavailable" ? await askWhyWaiting(address, tls) : null;
+    // The second request lacks our checks of certificates, so it must not reach a server that they have refused.
+    const isSilent =
+      error instanceof RaftKvError && error.code === "unavailable" && !error.message.includes(" with TLS: ");
+    const why = isSilent ? await askWhyWaiting(address, tls) : null;
     throw why === null ? error : new RaftKvError("unavailable", why, { cause: error });
   });
 }

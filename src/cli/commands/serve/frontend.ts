@@ -19,6 +19,7 @@ import { agentCommandOf } from "../backup/backup-to.ts";
 import { command, flag, option } from "../../shared/command.ts";
 import { checkReach, configure } from "../../shared/configuration.ts";
 import {
+  ALLOW_WEAK,
   CLIENT_BASE_PORT,
   DEFAULT_ADDRESS,
   INSECURE,
@@ -74,6 +75,7 @@ export const frontendCommand = command({
     ),
     secret: SHARED_SECRET,
     insecure: INSECURE,
+    "allow-weak-certificates": ALLOW_WEAK,
   },
   examples: ["--start 3", "put greeting hello", "get greeting", "status"],
   async run({ start, servers, secret, "client-base-port": clientPort, ...values }) {
@@ -105,6 +107,7 @@ export const frontendCommand = command({
       ...files.flatMap(([name, path]) => (path === null ? [] : [`--${name}`, resolve(path)])),
       ...(clientPort === null ? [] : ["--client-base-port", String(clientPort)]),
       ...(values.insecure ? ["--insecure"] : []),
+      ...(values["allow-weak-certificates"] ? ["--allow-weak-certificates"] : []),
     ];
     return supervising({ ...base, agentCommand }, [...selfCommand(), ...args], start, forced);
   },
@@ -179,6 +182,7 @@ function announcement(config: Config, { servers, examples, end }: Announcement):
   const options = [
     ...(address === DEFAULT_ADDRESS ? [] : ["--address", address]),
     ...(clients === null ? [] : ["--tls", dirname(clients.ca)]),
+    ...(config.tls.allowsWeak ? ["--allow-weak-certificates"] : []),
   ];
   const [host = ""] = listenHosts(config.baseAddress);
   const bound = formatAddress({ host, port: config.frontEnd.port });

@@ -26,7 +26,7 @@ import type { ArchiveSource } from "../../../backup/restore-source.ts";
 import { RESTORE_OPTIONS, restoredArchiveOf } from "../../shared/archive/restore-options.ts";
 import { command, flag, option } from "../../shared/command.ts";
 import { checkReach, clientPortTls, configure } from "../../shared/configuration.ts";
-import { CLIENT_BASE_PORT, INSECURE, SHARED_SECRET, TLS_OPTIONS } from "../../shared/options.ts";
+import { ALLOW_WEAK, CLIENT_BASE_PORT, INSECURE, SHARED_SECRET, TLS_OPTIONS } from "../../shared/options.ts";
 import { hiddenNameWarning } from "../../shared/own-name.ts";
 import { UsageError, type Output } from "../../shared/result.ts";
 import { BUMP_OPTIONS, bumpOf } from "../../shared/revision-bump.ts";
@@ -113,6 +113,7 @@ export const serverCommand = command({
     ...TLS_OPTIONS,
     secret: SHARED_SECRET,
     insecure: INSECURE,
+    "allow-weak-certificates": ALLOW_WEAK,
     ...OLD_SERVER_OPTIONS,
   },
   examples: [

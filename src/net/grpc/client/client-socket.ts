@@ -7,7 +7,7 @@ import { connectTcp, isSocketPath, raise, type ByteStream, type TcpSocket } from
 import { isForHost, nameRefusal, type AllowedNames, type RevocationList } from "../tls/tls-admission.ts";
 import { presentedChain, verifiedChain } from "../tls/tls-chain.ts";
 import type { TlsCredentials } from "../tls/tls-credentials.ts";
-import { breaksProtocol, hasLeft, peerCertificate } from "../tls/tls-socket.ts";
+import { breaksProtocol, hasLeft, libraryError, peerCertificate } from "../tls/tls-socket.ts";
 
 export interface ClientTls {
   readonly credentials: TlsCredentials;
@@ -73,7 +73,12 @@ function tlsHandler(address: string, tls: ClientTls): SocketHandler<TcpSocket> {
       // Bun also reports a complete handshake as a failure, if it finds the name of the server wrong.
       if (!isAccepted && (error === null || hasLeft(error))) return socket.data.destroy();
       if (error !== null && breaksProtocol(error)) return fail(socket.data, error);
-      const refusal = serverRefusal(peerCertificate(socket), socket.authorized, certifiedHost(address), tls);
+      const refusal = serverRefusal(
+        peerCertificate(socket),
+        libraryError(socket.authorized, error),
+        certifiedHost(address),
+        tls,
+      );
       if (refusal === null) socket.data.connected();
       else fail(socket.data, new Error(refusal));
     },
@@ -87,23 +92,23 @@ function tlsHandler(address: string, tls: ClientTls): SocketHandler<TcpSocket> {
   };
 }
 
-/** Returns why a server for `host` is not called; null: it is. `isTrusted`: the TLS library has verified its chain. */
+/** Returns why a server for `host` is not called; null: it is. `error` is from `libraryError`. */
 export function serverRefusal(
   certificate: DetailedPeerCertificate | undefined,
-  isTrusted: boolean,
+  error: string | null,
   host: string,
   tls: ClientTls,
 ): string | null {
   if (tls.trustsAnyServer === true) return null;
   const presented = presentedChain(certificate);
-  const chain = isTrusted ? presented : verifiedChain(presented, tls.credentials.trusted, "server");
+  const chain = verifiedChain(presented, error, tls.credentials, "server");
   if (typeof chain === "string") return chain;
   const [leaf] = chain;
   if (leaf === undefined || certificate === undefined) return "there was no certificate";
   const mismatch = checkServerIdentity(host, certificate);
   if (mismatch !== undefined) return mismatch.message;
   // `checkServerIdentity` also takes the common name, which `verifiedChain` has not compared with name constraints.
-  if (!isTrusted && !isForHost(leaf, host)) return `the certificate lacks the alternative name ${host}`;
+  if (error !== null && !isForHost(leaf, host)) return `the certificate lacks the alternative name ${host}`;
   return nameRefusal(leaf, tls.allowedNames) ?? tls.revoked?.refusal(chain) ?? null;
 }
 

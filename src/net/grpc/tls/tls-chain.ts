@@ -1,13 +1,15 @@
 /**
- * Verifies the certificates that Bun's TLS library has refused (RFC 5280 §6). That library tries only the first CA with the right name,
- * and knows neither name constraints for IP addresses nor `anyExtendedKeyUsage`. Go, and so etcd, accepts all three.
+ * Corrects the verdict of Bun's TLS library on a chain where Go, and so etcd, has another one.
  *
- * Whatever could restrict a certificate and is not understood here refuses it.
+ * The library accepts weak keys and signatures, which are refused here. It tries only the first CA with the right name, and knows neither
+ * name constraints for IP addresses nor `anyExtendedKeyUsage`. Only in these three cases is a refused chain verified again (RFC 5280 §6).
+ * Whatever could restrict such a chain and is not understood here refuses it.
  */
 import { X509Certificate } from "node:crypto";
 import type { DetailedPeerCertificate } from "node:tls";
 import { HOW_TO_ALLOW_SIGNATURES, UNTRUSTED } from "../socket-problem.ts";
-import { constraintProblem } from "./tls-constraints.ts";
+import { algorithmProblem } from "./tls-algorithms.ts";
+import { constrainsAddresses, constraintProblem } from "./tls-constraints.ts";
 import { childrenOf, EXTENSION, fieldsOf, forbidsSignatures, type CertificateFields } from "./tls-der.ts";
 
 /** What the other side of the connection is. */
@@ -15,6 +17,12 @@ export type Purpose = "server" | "client";
 
 /** A certificate, followed by its issuers. */
 export type Chain = readonly X509Certificate[];
+
+export interface ChainPolicy {
+  readonly trusted: Chain;
+  /** Accept weak keys and signatures, and verify every chain again that the library refuses. Releases up to 0.3 did that. */
+  readonly allowsWeak: boolean;
+}
 
 /** Object identifiers in hexadecimal DER. */
 const PURPOSES: Readonly<Record<Purpose, string>> = {
@@ -25,9 +33,18 @@ const ANY_PURPOSE = "551d2500";
 const UNDERSTOOD: ReadonlySet<string> = new Set(Object.values(EXTENSION));
 /** policyMappings, policyConstraints and inhibitAnyPolicy restrict a chain also if they are not critical. */
 const POLICY_RULES: ReadonlySet<string> = new Set(["551d21", "551d24", "551d36"]);
-/** The start of an AlgorithmIdentifier: ECDSA, RSA or RSA-PSS with SHA-256, SHA-384 or SHA-512, or Ed25519. */
-const STRONG_SIGNATURE =
-  /^(?:06082a8648ce3d04030[234]|06092a864886f70d01010[bcd]|06092a864886f70d01010a30..a0..30..060960864801650304020[123]|06032b6570)/;
+/** What the TLS library reports when it has taken the wrong one of two CAs with the same name. */
+const WRONG_CA: ReadonlySet<string> = new Set([
+  "CERT_SIGNATURE_FAILURE",
+  "CERT_HAS_EXPIRED",
+  "CERT_NOT_YET_VALID",
+  "SELF_SIGNED_CERT_IN_CHAIN",
+  "UNABLE_TO_GET_ISSUER_CERT_LOCALLY",
+]);
+/** The TLS library has verified the chain. Callers compare the host themselves. */
+const WRONG_HOST = "ERR_TLS_CERT_ALTNAME_INVALID";
+
+const HOW_TO_ALLOW = "until it is replaced, give the refusing process --allow-weak-certificates";
 
 /** Anybody can send certificates, so these limit the work for one handshake. */
 const MAX_PRESENTED = 8;
@@ -42,29 +59,85 @@ export function presentedChain(certificate: DetailedPeerCertificate | undefined)
   return Array.from(links, ({ raw }) => new X509Certificate(raw));
 }
 
-/** Returns a valid chain from the first of `presented` to one of `trusted`, or why there is none. */
-export function verifiedChain(presented: Chain, trusted: Chain, purpose: Purpose): Chain | string {
-  const [leaf, ...intermediates] = presented.slice(0, MAX_PRESENTED);
-  if (leaf === undefined) return "there was no certificate";
-  let signatures = 0;
-  const extend = (chain: Chain, last: X509Certificate): Chain | string => {
-    if (trusted.some(({ raw }) => raw.equals(last.raw))) return chainProblem(chain, purpose) ?? chain;
-    let problem = UNTRUSTED;
-    for (const issuer of [...trusted, ...intermediates]) {
-      if (issuer.subject !== last.issuer || chain.some(({ raw }) => raw.equals(issuer.raw))) continue;
-      signatures += 1;
-      if (signatures > MAX_SIGNATURES || !last.verify(issuer.publicKey)) continue;
-      const result = extend([...chain, issuer], issuer);
-      if (typeof result !== "string") return result;
-      if (problem === UNTRUSTED) problem = result;
-    }
-    return problem;
-  };
+/**
+ * Returns the chain by which the first of `presented` is trusted, or why there is none. `libraryError` is the code with which the TLS
+ * library has refused it; null: the library has accepted it.
+ */
+export function verifiedChain(
+  presented: Chain,
+  libraryError: string | null,
+  { trusted, allowsWeak }: ChainPolicy,
+  purpose: Purpose,
+): Chain | string {
+  if (presented.length === 0) return "there was no certificate";
+  const isAccepted = libraryError === null || libraryError === WRONG_HOST;
+  if (isAccepted && allowsWeak) return presented;
   try {
-    return extend([leaf], leaf);
+    const considered = isAccepted ? presented : presented.slice(0, MAX_PRESENTED);
+    const { chains, deadEnd } = signedChains(considered, trusted);
+    const weakness = chains.map(algorithmProblem).find((problem) => problem !== null);
+    // The library does not tell which chain it has verified. If one is weak, another one must pass all checks here.
+    if (isAccepted && chains.length > 0 && weakness === undefined) return presented;
+    const problems = chains.map((chain) => chainProblem(chain, purpose));
+    const valid = chains.filter((_, at) => problems[at] === null);
+    if (!isAccepted && valid.length === 0) return problems[0] ?? deadEnd;
+    const isAllowed = (chain: Chain): boolean =>
+      algorithmProblem(chain) === null &&
+      (isAccepted || isLibraryGap(libraryError, chain, [...trusted, ...considered]));
+    const cause =
+      weakness ?? (isAccepted ? deadEnd : `the TLS library refuses the certificate (${libraryError})`);
+    return valid.find((chain) => allowsWeak || isAllowed(chain)) ?? `${cause}; ${HOW_TO_ALLOW}`;
   } catch {
-    return "a certificate is malformed";
+    return `a certificate is malformed${isAccepted ? `; ${HOW_TO_ALLOW}` : ""}`;
   }
+}
+
+/** Returns the chains of correct signatures from the first of `presented` to one of `trusted`, and the reason if there is none. */
+function signedChains(
+  [leaf, ...intermediates]: Chain,
+  trusted: Chain,
+): { readonly chains: readonly Chain[]; readonly deadEnd: string } {
+  let signatures = 0;
+  let deadEnd = UNTRUSTED;
+  const issuers = [...trusted, ...intermediates.filter((each) => !includes(trusted, each))];
+  const extend = (chain: Chain, last: X509Certificate): readonly Chain[] => {
+    if (includes(trusted, last)) return [chain];
+    return issuers.flatMap((issuer) => {
+      // `checkIssued` ignores letter case and spacing in names, as the library does.
+      if (!(issuer.subject === last.issuer || last.checkIssued(issuer)) || includes(chain, issuer)) return [];
+      signatures += 1;
+      if (signatures > MAX_SIGNATURES) return [];
+      if (isSignedBy(last, issuer)) return extend([...chain, issuer], issuer);
+      deadEnd = algorithmProblem([last, issuer]) ?? deadEnd;
+      return [];
+    });
+  };
+  const chains = leaf === undefined ? [] : extend([leaf], leaf);
+  return { chains, deadEnd };
+}
+
+function includes(certificates: Chain, { raw }: X509Certificate): boolean {
+  return certificates.some((each) => each.raw.equals(raw));
+}
+
+function isSignedBy(certificate: X509Certificate, issuer: X509Certificate): boolean {
+  try {
+    return certificate.verify(issuer.publicKey);
+  } catch {
+    // The library does not know the kind of key.
+    return false;
+  }
+}
+
+/** Returns whether the chain has one of the three features that the TLS library lacks, and the library's error is the one for it. */
+function isLibraryGap(libraryError: string, chain: Chain, known: Chain): boolean {
+  if (libraryError === "INVALID_PURPOSE")
+    return chain.some((each) => usagesOf(fieldsOf(each))?.has(ANY_PURPOSE) === true);
+  // Errors about name constraints have no code.
+  if (libraryError === "UNSPECIFIED") return chain.map(fieldsOf).some(constrainsAddresses);
+  const hasNamesake = ({ subject, raw }: X509Certificate): boolean =>
+    known.some((other) => other.subject === subject && !other.raw.equals(raw));
+  return WRONG_CA.has(libraryError) && chain.slice(1).some(hasNamesake);
 }
 
 /** Each certificate of `chain` is signed by the next one, and the last one is trusted. */
@@ -72,8 +145,6 @@ function chainProblem(chain: Chain, purpose: Purpose): string | null {
   const all = chain.map(fieldsOf);
   for (const [at, certificate] of chain.entries()) {
     const fields = fieldsOf(certificate);
-    if (at < chain.length - 1 && !STRONG_SIGNATURE.test(fields.algorithm))
-      return "a certificate is signed with a weak algorithm: issue it again with SHA-256";
     if (at === 0 && forbidsSignatures(certificate)) return HOW_TO_ALLOW_SIGNATURES;
     const problem =
       timeProblem(certificate) ??
@@ -96,11 +167,17 @@ function extensionProblem({ extensions }: CertificateFields, purpose: Purpose): 
     if (POLICY_RULES.has(id) || (isCritical && !UNDERSTOOD.has(id)))
       return "a certificate has policy constraints or an unknown critical extension: issue it again without them";
   }
-  const usages = extensions.get(EXTENSION.extendedKeyUsage);
-  if (usages === undefined) return null;
-  const ids = new Set(childrenOf(usages.value).map(({ content }) => content.toString("hex")));
-  if (ids.has(PURPOSES[purpose]) || ids.has(ANY_PURPOSE)) return null;
+  const ids = usagesOf({ extensions });
+  if (ids === null || ids.has(PURPOSES[purpose]) || ids.has(ANY_PURPOSE)) return null;
   return `unsupported certificate purpose: the extended key usage lacks ${purpose}Auth`;
+}
+
+/** Returns the extended key usages; null: the certificate does not limit them. */
+function usagesOf({ extensions }: Pick<CertificateFields, "extensions">): ReadonlySet<string> | null {
+  const usages = extensions.get(EXTENSION.extendedKeyUsage);
+  return usages === undefined
+    ? null
+    : new Set(childrenOf(usages.value).map(({ content }) => content.toString("hex")));
 }
 
 /** `casBelow` is the number of CAs between this one and the leaf. */

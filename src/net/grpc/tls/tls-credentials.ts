@@ -3,7 +3,8 @@ import { readFileSync } from "node:fs";
 import { createSecureContext, type SecureContext, type SecureContextOptions } from "node:tls";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { HOW_TO_ALLOW_SIGNATURES } from "../socket-problem.ts";
-import type { Chain } from "./tls-chain.ts";
+import { HANDSHAKE_SIGNATURES } from "./tls-algorithms.ts";
+import type { Chain, ChainPolicy } from "./tls-chain.ts";
 import { forbidsSignatures } from "./tls-der.ts";
 
 /** The paths of PEM files. */
@@ -17,7 +18,10 @@ export interface TlsFiles {
 }
 
 /** Default: TLS 1.2 and later, with the ciphers of the runtime. `ciphers` concerns only TLS 1.2. */
-export type TlsProtocol = Pick<SecureContextOptions, "minVersion" | "maxVersion" | "ciphers" | "ecdhCurve">;
+export type TlsProtocol = Pick<
+  SecureContextOptions,
+  "minVersion" | "maxVersion" | "ciphers" | "ecdhCurve" | "sigalgs"
+>;
 
 export interface CertificateEnd {
   readonly file: string;
@@ -34,7 +38,8 @@ const PEM_CERTIFICATES = /^-----BEGIN CERTIFICATE-----[^-]*-----END CERTIFICATE-
  * The certificate of this process and the CAs that it trusts. New connections use the present content of the files, so
  * renewed certificates and CAs need no restart.
  */
-export class TlsCredentials {
+export class TlsCredentials implements ChainPolicy {
+  readonly allowsWeak: boolean;
   readonly #files: TlsFiles;
   readonly #onProblem: (message: string) => void;
   readonly #protocol: TlsProtocol;
@@ -51,12 +56,18 @@ export class TlsCredentials {
    * Throws RaftKvError "failedPrecondition" if the files cannot be used. If that happens to later versions of them, the last
    * good ones stay in use, and `onProblem` is called.
    */
-  constructor(files: TlsFiles, onProblem: (message: string) => void, protocol: TlsProtocol = {}) {
+  constructor(
+    files: TlsFiles,
+    onProblem: (message: string) => void,
+    protocol: TlsProtocol = {},
+    allowsWeak: boolean = false,
+  ) {
+    this.allowsWeak = allowsWeak;
     this.#files = files;
-    this.#protocol = protocol;
+    this.#protocol = allowsWeak ? protocol : { sigalgs: HANDSHAKE_SIGNATURES, ...protocol };
     this.#onProblem = onProblem;
     this.#texts = readTexts(files);
-    this.#context = contextOf(files, this.#texts, protocol);
+    this.#context = contextOf(files, this.#texts, this.#protocol);
     this.#nextReadAtMs = performance.now() + READ_INTERVAL_MS;
   }
 

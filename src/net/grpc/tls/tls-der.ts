@@ -33,6 +33,8 @@ export interface CertificateFields {
   readonly algorithm: string;
   /** As `RevokedSerials.issuer`. */
   readonly issuer: string;
+  /** The SubjectPublicKeyInfo. */
+  readonly publicKey: Element | undefined;
   readonly extensions: ReadonlyMap<string, Extension>;
 }
 
@@ -47,7 +49,7 @@ export interface RevokedSerials {
 /** Throws if the certificate is malformed. */
 export function fieldsOf({ raw }: X509Certificate): CertificateFields {
   const fields = signedFields(elementsOf(raw)[0]);
-  const [algorithm, issuer] = fields.filter(({ tag }) => tag === SEQUENCE);
+  const [algorithm, issuer, , , publicKey] = fields.filter(({ tag }) => tag === SEQUENCE);
   const [list] = childrenOf(fields.find(({ tag }) => tag === EXTENSIONS));
   const extensions = new Map<string, Extension>();
   for (const [id, ...rest] of childrenOf(list).map(childrenOf)) {
@@ -61,7 +63,12 @@ export function fieldsOf({ raw }: X509Certificate): CertificateFields {
       },
     });
   }
-  return { algorithm: algorithm?.content.toString("hex") ?? "", issuer: nameKey(issuer), extensions };
+  return {
+    algorithm: algorithm?.content.toString("hex") ?? "",
+    issuer: nameKey(issuer),
+    publicKey,
+    extensions,
+  };
 }
 
 /** Returns whether a certificate has a key usage, and `digitalSignature` is not part of it. */

@@ -3,9 +3,9 @@ import type { X509Certificate } from "node:crypto";
 import type { Socket, SocketHandler, TCPSocketListener, TLSOptions, TLSUpgradeOptions } from "bun";
 import { listenTcp, raise, TcpSocket, type ByteStream } from "../tcp-socket.ts";
 import { nameRefusal, type AllowedNames, type RevocationList } from "./tls-admission.ts";
-import { presentedChain, verifiedChain, type Chain } from "./tls-chain.ts";
+import { presentedChain, verifiedChain } from "./tls-chain.ts";
 import type { TlsCredentials } from "./tls-credentials.ts";
-import { breaksProtocol, hasLeft, peerCertificate } from "./tls-socket.ts";
+import { breaksProtocol, hasLeft, libraryError, peerCertificate } from "./tls-socket.ts";
 import { TurnQueue } from "../server/turn-queue.ts";
 
 export interface ServerTls {
@@ -181,19 +181,10 @@ function admit(socket: Socket<TcpSocket>, tls: ServerTls): void {
 function admittedCertificate(socket: Socket<TcpSocket>, tls: ServerTls): X509Certificate | string {
   const certificate = socket.getPeerX509Certificate();
   if (certificate === undefined) return "there was none";
-  const verified = socket.authorized
-    ? null
-    : verifiedChain(chainOf(socket), tls.credentials.trusted, "client");
+  const error = libraryError(socket.authorized, socket.getAuthorizationError());
+  const verified = verifiedChain(presentedChain(peerCertificate(socket)), error, tls.credentials, "client");
   if (typeof verified === "string") return verified;
   // A resumed session keeps the verdict of its first handshake.
   if (Date.parse(certificate.validTo) < Date.now()) return "certificate has expired";
-  return (
-    nameRefusal(certificate, tls.allowedNames) ??
-    tls.revoked?.refusal(verified ?? chainOf(socket)) ??
-    certificate
-  );
-}
-
-function chainOf(socket: Socket<TcpSocket>): Chain {
-  return presentedChain(peerCertificate(socket));
+  return nameRefusal(certificate, tls.allowedNames) ?? tls.revoked?.refusal(verified) ?? certificate;
 }

@@ -21,3 +21,9 @@ export function peerCertificate(socket: Socket<unknown>): DetailedPeerCertificat
   // `node:tls` uses the parameter, too. The types of Bun do not have it.
   return (socket as unknown as WithChain).getPeerCertificate(false);
 }
+
+/** Returns the code with which the TLS library has refused the other side's certificate; null: it has accepted it. */
+export function libraryError(isAuthorized: boolean, error: Error | string | null): string | null {
+  if (isAuthorized) return null;
+  return String(error instanceof Error && "code" in error ? error.code : error);
+}

@@ -4,18 +4,15 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { afterAll, afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import { ExtendedKeyUsageExtension, Extension, KeyUsageFlags } from "../../../../src/cli/shared/x509.ts";
-import { openTls } from "../../../../src/net/grpc/client/client-socket.ts";
-import { GrpcServer } from "../../../../src/net/grpc/server/server.ts";
 import { RevocationList } from "../../../../src/net/grpc/tls/tls-admission.ts";
-import { TlsCredentials } from "../../../../src/net/grpc/tls/tls-credentials.ts";
-import { listenTls } from "../../../../src/net/grpc/tls/tls-port.ts";
 import {
   issue,
   revocationList,
   type Issued,
   type Profile,
 } from "../../../cluster/harness/issued-certificates.ts";
-import { call, closeAll, ECHO, newClient, onCleanUp, serverOptions } from "../serving.ts";
+import { closeAll } from "../serving.ts";
+import { verdictsOn } from "./verdicts.ts";
 
 setDefaultTimeout(60_000);
 
@@ -39,21 +36,7 @@ async function verdicts(
 ): Promise<readonly string[]> {
   const ca = join(directory, `trusted${files++}`);
   await Bun.write(ca, trusted.map(({ certificate }) => certificate.toString("pem")).join("\n"));
-  const credentials = new TlsCredentials({ ca, cert: leaf.path, key: leaf.path }, () => {});
-  const tls = { credentials, allowsPlain: false, revoked };
-  const verdict = async (isClientJudged: boolean): Promise<string> => {
-    const server = new GrpcServer(serverOptions());
-    const listener = listenTls("127.0.0.1", 0, (socket) => server.serve(socket), {
-      ...tls,
-      needsClientCertificate: isClientJudged,
-    });
-    onCleanUp(() => listener.stop(true));
-    const client = newClient(listener.port, {
-      open: (address) => openTls(address, { ...tls, trustsAnyServer: isClientJudged }),
-    });
-    return (await call(client, ECHO)).error?.message ?? "accepted";
-  };
-  return [await verdict(true), await verdict(false)];
+  return verdictsOn({ ca, cert: leaf.path, key: leaf.path }, { revoked });
 }
 
 function both(text: string): readonly string[] {
@@ -72,6 +55,9 @@ function constraints(list: "permits" | "excludes", ...bases: readonly Buffer[]):
   return { extensions: [new Extension("2.5.29.30", true, new Uint8Array(der(0x30, subtrees)))] };
 }
 
+const extension = (oid: string, value: Buffer): Profile => ({
+  extensions: [new Extension(oid, false, new Uint8Array(value))],
+});
 const usage = (id: string): Profile => ({ extensions: [new ExtendedKeyUsageExtension([id])] });
 const ANY = usage("2.5.29.37.0");
 const withHost = (host: string): Profile => ({ hosts: ["127.0.0.1", host] });
@@ -155,4 +141,28 @@ test.each([{}, ANY])("a revoked leaf does not revoke the CAs with its serial num
   expect(await verdicts([root], await newLeaf(branch, profile), new RevocationList(path))).toEqual(
     both("is revoked"),
   );
+});
+
+test("any other refusal of the TLS library stands, unless weak certificates are allowed", async () => {
+  // The leaf names another key id than its CA has.
+  const root = await newCa(extension("2.5.29.14", der(0x04, Buffer.of(1))));
+  const { path } = await newLeaf(root, extension("2.5.29.35", der(0x30, der(0x80, Buffer.of(2)))));
+  const paths = { ca: root.path, cert: path, key: path };
+  expect(await verdictsOn(paths)).toEqual(both("--allow-weak-certificates"));
+  expect(await verdictsOn(paths, { allowsWeak: true })).toEqual(both("accepted"));
+});
+
+test("the CAs of a chain may come in any order, and twice", async () => {
+  const root = await newCa();
+  const upper = await newCa({ issuer: root });
+  const lower = await newCa({ issuer: upper });
+  const leaf = await newLeaf(lower);
+  const cert = join(directory, "unordered");
+  await Bun.write(
+    cert,
+    [leaf, leaf, root, upper, await newCa(), lower]
+      .map(({ certificate }) => certificate.toString("pem"))
+      .join("\n"),
+  );
+  expect(await verdictsOn({ ca: root.path, cert, key: leaf.path })).toEqual(both("accepted"));
 });

@@ -245,6 +245,7 @@ test("handshakes that arrive together do not all run in one turn of the event lo
       Bun.sleepSync(6);
       return own.context;
     },
+    trusted: own.trusted,
   };
   const { port } = await listen({ credentials: slow as TlsCredentials });
   const answers = await Promise.all(Array.from({ length: 8 }, () => echo(port, own)));

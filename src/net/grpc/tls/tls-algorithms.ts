@@ -1,0 +1,91 @@
+/** The keys and signatures that Go 1.26, and so etcd 3.7, accepts in certificates. Bun's TLS library accepts more. */
+import type { X509Certificate } from "node:crypto";
+import { childrenOf, fieldsOf, type Element } from "./tls-der.ts";
+
+/** For the handshake. By default, the TLS library also takes SHA-1 in TLS 1.2. */
+export const HANDSHAKE_SIGNATURES: string = [
+  ...["SHA256", "SHA384", "SHA512"].flatMap((hash) =>
+    ["ECDSA", "RSA-PSS", "RSA"].map((key) => `${key}+${hash}`),
+  ),
+  "ed25519",
+].join(":");
+
+/** All patterns are for the content of an AlgorithmIdentifier, in hexadecimal DER. */
+const SIGNATURES: readonly RegExp[] = [
+  // ECDSA and RSA with SHA-256, SHA-384 or SHA-512, and Ed25519.
+  /^(?:06082a8648ce3d04030[234]|06092a864886f70d01010[bcd]|06032b6570$)/,
+  // RSA-PSS with one of these hashes, the same hash in the mask, and a salt of the hash's length.
+  ...[1, 2, 3].map((n) => {
+    const hash = `30..060960864801650304020${n}(?:0500)?`;
+    return new RegExp(
+      `^06092a864886f70d01010a30..a0..${hash}a1..30..06092a864886f70d010108${hash}a2030201${n + 1}0`,
+    );
+  }),
+];
+const RSA_KEY = /^06092a864886f70d010101/;
+/** P-256, P-224, P-384 and P-521. */
+const NIST_KEY = /^06072a8648ce3d0201(?:06082a8648ce3d030107|06052b8104002[123])$/;
+const ED25519_KEY = /^06032b6570$/;
+
+const REFUSED_NAMES: Readonly<Record<string, RegExp>> = {
+  MD5: /^06092a864886f70d010104/,
+  "SHA-1": /^(?:06092a864886f70d010105|06072a8648ce3d0401|06052b0e03021d)/,
+  "SHA-224": /^(?:06092a864886f70d01010e|06082a8648ce3d040301)/,
+  "SHA-3": /^06096086480165030403(?:0[9a-f]|10)/,
+  DSA: /^(?:06072a8648ce3804|060960864801650304030[1-8])/,
+  Ed448: /^06032b6571/,
+  "an unsupported form of RSA-PSS": /^06092a864886f70d01010a/,
+  "an unsupported curve": /^06072a8648ce3d0201/,
+};
+
+const MIN_RSA_BITS = 1024;
+/** Larger keys make a handshake expensive. The limit does not apply to trusted CAs. */
+const MAX_RSA_BITS = 8192;
+const MAX_EXPONENT_BITS = 31;
+const UNCOMPRESSED_POINT = 4;
+
+/**
+ * Returns which key or signature of a chain is refused; null: none. The last certificate is trusted as it is, so the signature on it
+ * does not count. Throws if a certificate is malformed.
+ */
+export function algorithmProblem(chain: readonly X509Certificate[]): string | null {
+  for (const [at, certificate] of chain.entries()) {
+    const { algorithm, publicKey } = fieldsOf(certificate);
+    const isTrusted = at === chain.length - 1;
+    const key = refusedKey(publicKey, isTrusted && at > 0 ? Infinity : MAX_RSA_BITS);
+    if (key !== null)
+      return `${titleOf(certificate)} has ${key}: issue it again with a key for P-256 or RSA-2048`;
+    if (!isTrusted && !SIGNATURES.some((pattern) => pattern.test(algorithm)))
+      return `${titleOf(certificate)} is signed with ${nameOf(algorithm)}: issue it again with SHA-256 and RSA or ECDSA`;
+  }
+  return null;
+}
+
+/** Returns a description of a key that is refused. It reads the DER, because `node:crypto` throws on the keys that it does not know. */
+function refusedKey(publicKey: Element | undefined, maxRsaBits: number): string | null {
+  const [identifier, bitString] = childrenOf(publicKey);
+  const algorithm = identifier?.content.toString("hex") ?? "";
+  const content = bitString?.content.subarray(1) ?? Buffer.alloc(0);
+  if (ED25519_KEY.test(algorithm)) return null;
+  if (NIST_KEY.test(algorithm)) return content[0] === UNCOMPRESSED_POINT ? null : "a compressed ECDSA key";
+  if (!RSA_KEY.test(algorithm)) return `a key for ${nameOf(algorithm)}`;
+  const [bits = 0, exponentBits = 0] = childrenOf(childrenOf({ tag: 0, content })[0]).map(bitLength);
+  if (bits < MIN_RSA_BITS || bits > maxRsaBits) return `an RSA key of ${bits} bits`;
+  return exponentBits > MAX_EXPONENT_BITS ? `an RSA key with an exponent of ${exponentBits} bits` : null;
+}
+
+function bitLength({ content }: Element): number {
+  const first = content.findIndex((byte) => byte !== 0);
+  return first < 0 ? 0 : 8 * (content.length - first - 1) + 32 - Math.clz32(content.readUInt8(first));
+}
+
+function nameOf(algorithm: string): string {
+  return (
+    Object.entries(REFUSED_NAMES).find(([, pattern]) => pattern.test(algorithm))?.[0] ??
+    "an unknown algorithm"
+  );
+}
+
+function titleOf({ subject = "" }: X509Certificate): string {
+  return `the certificate ${JSON.stringify(subject.replaceAll("\n", ", ").slice(0, 200))}`;
+}

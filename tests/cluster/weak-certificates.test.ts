@@ -1,0 +1,61 @@
+/** The setting for weak certificates reaches every kind of process. */
+import { setDefaultTimeout, test } from "bun:test";
+import { $ } from "bun";
+import { HAS_OPENSSL, issueChain } from "../net/grpc/tls/openssl-chains.ts";
+import { Deployment, EXECUTABLE } from "./harness/deployment.ts";
+import { EtcdMembers } from "./harness/etcd-members.ts";
+import { waitFor } from "./harness/waiting.ts";
+
+setDefaultTimeout(120_000);
+
+const ALLOW = "--allow-weak-certificates";
+const SHA_1 = { leaf: { signature: "-sha1" } };
+const REFUSAL = /signed with SHA-1.*--allow-weak-certificates/;
+
+function run(directory: string, address: string, ...args: readonly string[]): Promise<string> {
+  return $`${EXECUTABLE} ${args} --address ${address} --tls ${directory} --timeout 60 2>&1`.nothrow().text();
+}
+
+test.skipIf(!HAS_OPENSSL)(
+  "members with etcd's flags and commands accept SHA-1 only with the flag",
+  async () => {
+    await using members = await EtcdMembers.create("https");
+    const { cert, key, ca } = await issueChain(members.directory, SHA_1);
+    const flags = ["", "peer-"].flatMap((side) => [
+      `--${side}cert-file=${cert}`,
+      `--${side}key-file=${key}`,
+      `--${side}trusted-ca-file=${ca}`,
+    ]);
+    const command = (...args: readonly string[]): Promise<string> =>
+      run(members.directory, members.clientAddress(0), ...args);
+    members.launch(0, [0, 1], ...flags, ALLOW);
+    const strict = members.launch(1, [0, 1], ...flags);
+    await waitFor("m1 logs why it refuses m0", () => REFUSAL.test(strict.output()));
+    await waitFor("the command refuses m0", async () => REFUSAL.test(await command("status")));
+    strict.signal("SIGKILL");
+    await strict.ended;
+    await members.start(1, [0, 1], ...flags, ALLOW);
+    await waitFor("the command puts a key", async () => (await command(ALLOW, "put", "a", "b")) === "OK\n");
+  },
+);
+
+test.skipIf(!HAS_OPENSSL).each([
+  ["config.ini", "[TLS]\nallow_weak_certificates = true\n", []],
+  ["the flag", "", [ALLOW]],
+])("a frontend, its member and its backup accept SHA-1 with %s", async (_, settings, flags) => {
+  const cluster = await Deployment.create(settings);
+  try {
+    const { directory, frontendAddress } = cluster;
+    await issueChain(directory, SHA_1);
+    Bun.spawn([EXECUTABLE, "--start=1", "--tls=.", "--backup-to=archive", ...flags], {
+      cwd: directory,
+      stdout: "ignore",
+      stderr: "ignore",
+    });
+    await waitFor("the backup runs", async () =>
+      (await run(directory, frontendAddress, "status", ALLOW)).includes("the archive has every write"),
+    );
+  } finally {
+    await cluster.close();
+  }
+});
