@@ -63,8 +63,10 @@ export class EndMark {
   ): Promise<EndMark> {
     const file = await fs.openAppend(`${directory}/${END_MARK}`);
     const mark = new EndMark(file, clusterId, fs.bootId(), end);
-    mark.#write();
-    await orClose(file, () => mark.sync());
+    await orClose(file, () => {
+      mark.#write();
+      return mark.sync();
+    });
     return mark;
   }
 
