@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { connect } from "node:http2";
+import { NO_TRUST } from "../../../src/auth/identity.ts";
 import { NO_SITES } from "../../../src/api/http/other-sites.ts";
 import { holdingPort, type NewServer } from "../../../src/server/start/new-server.ts";
 import { failureLine } from "../../cli/command-answer.ts";
@@ -23,6 +24,7 @@ test("a server that waits for its cluster is alive on all ports, and its clients
   });
   const server: Partial<NewServer> = {
     system: OS_SYSTEM,
+    trust: NO_TRUST,
     id: 0,
     hosts,
     port,

@@ -97,7 +97,9 @@ export class GrpcServer {
     this.#turns = options.turns ?? new TurnQueue();
     const limit = options.connectionLimit ?? processConnectionLimit();
     this.#admission = new PortConnections(limit, (socket, reason) => this.#refused(socket, reason));
-    this.#listener = new Listener(this.#admission, options.tls ?? null, (socket) => this.serve(socket));
+    this.#listener = new Listener(this.#admission, options.tls ?? null, (socket) =>
+      this.#serve(socket, options.speaksLast ?? false),
+    );
   }
 
   /** What connections make the server hold at the moment; see `maxHeldBytes`. */
@@ -110,8 +112,12 @@ export class GrpcServer {
     return this.#listener.listen(hosts, port);
   }
 
-  /** Serves a connection that was accepted elsewhere, plain or TLS. */
+  /** Serves a connection that was accepted elsewhere, plain or TLS. `speaksLast` does not apply, because the JSON gateway would wait. */
   serve(socket: ByteStream): void {
+    this.#serve(socket, false);
+  }
+
+  #serve(socket: ByteStream, speaksLast: boolean): void {
     const giveUp = (): void => socket.destroy();
     let timer = setTimeout(giveUp, HANDSHAKE_MS);
     const closeAfter = (delayMs: number | null): void => {
@@ -119,7 +125,7 @@ export class GrpcServer {
       if (delayMs !== null && !socket.destroyed) timer = setTimeout(giveUp, delayMs);
     };
     const undetected = { drain: giveUp };
-    if (this.#options.speaksLast === true) this.#keepUntilClosed(socket, undetected);
+    if (speaksLast) this.#keepUntilClosed(socket, undetected);
     socket.once("close", () => clearTimeout(timer));
     const failed = (error: Error): void => this.#refused(socket, socketProblem(error));
     socket.on("error", failed);
@@ -127,10 +133,7 @@ export class GrpcServer {
     let start: Buffer = Buffer.alloc(0);
     const detectProtocol = (bytes: Buffer): void => {
       const received = Buffer.concat([start, bytes]);
-      if (
-        received.length < HTTP2_START.length ||
-        (this.#options.speaksLast === true && awaitsServer(received))
-      ) {
+      if (received.length < HTTP2_START.length || (speaksLast && awaitsServer(received))) {
         start = received;
         return;
       }
