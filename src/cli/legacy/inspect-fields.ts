@@ -12,7 +12,16 @@ import { FORMAT_1_RESERVE, isFormat1LogFile } from "../../engine/storage/legacy/
 import { scanFormat1LogFile, type Format1LogFile } from "../../engine/storage/legacy/format1-log-file.ts";
 import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
 import { readLogFile, type LogOwner } from "../../engine/storage/log/log-file.ts";
-import { isServerData, isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
+import {
+  CLAIMED_MARK,
+  END_MARK,
+  isServerData,
+  isValueFile,
+  RETIRED_MARK,
+  serverFiles,
+  setAsideNumber,
+  STATE_COPY,
+} from "../../engine/storage/server-files.ts";
 import { readSnapshotFile } from "../../engine/storage/snapshot/snapshot-file.ts";
 import type { ServerState } from "../../engine/storage/state-file.ts";
 import type { DirectoryInspection } from "../../frontend/supervisor/inspection.ts";
@@ -41,9 +50,18 @@ async function oldServer(fs: FileSystem, stateDir: string, server: ServerInspect
   const owner = content?.kind === "state" ? content.state.identity : null;
   const files: object[] = [];
   for (const file of server.files) files.push(await oldFile(fs, file, owner));
-  const known = new Set([basename(lock), COMMIT_HINT, STOP_MARK, FORMAT_1_RESERVE]);
+  const known = new Set([
+    basename(lock),
+    COMMIT_HINT,
+    STOP_MARK,
+    END_MARK,
+    STATE_COPY,
+    RETIRED_MARK,
+    CLAIMED_MARK,
+    FORMAT_1_RESERVE,
+  ]);
   const listed = await fs.listDirectory(directory).catch(nullIfExpected);
-  const names = (listed ?? []).filter((name) => !known.has(name));
+  const names = (listed ?? []).filter((name) => !known.has(name) && setAsideNumber(name) === null);
   const path = (name: string): string => `${directory}/${name}`;
   const leftOvers = names.filter((name) => isServerData(name) && TEMPORARY.test(name)).map(path);
   if (fs.exists(stateFileTemporary)) leftOvers.unshift(stateFileTemporary);

@@ -5,21 +5,39 @@ import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { HIDDEN } from "../../../backup/inspection.ts";
 import { decodeFormat1State } from "../../../engine/storage/legacy/format1-state.ts";
 import { corrupted } from "../../../engine/storage/refusal.ts";
-import { CORRUPT_MARK, isValueFile, stateFileServer } from "../../../engine/storage/server-files.ts";
+import {
+  CLAIMED_MARK,
+  CORRUPT_MARK,
+  END_MARK,
+  isValueFile,
+  RETIRED_MARK,
+  STATE_COPY,
+  stateFileServer,
+} from "../../../engine/storage/server-files.ts";
 import { chunksOf, readLines } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { decodeStateFile } from "../../../engine/storage/state-file.ts";
 import { decodeTextRecord } from "../../../engine/storage/text-record.ts";
 import { segmentRecords, stampsIn } from "./segment-records.ts";
 import { readNamed } from "../../../engine/storage/recovery/log-recovery.ts";
 
+const TEXT_FILES = new Set([
+  COMMIT_HINT,
+  STOP_MARK,
+  END_MARK,
+  CORRUPT_MARK,
+  RETIRED_MARK,
+  CLAIMED_MARK,
+  "lock",
+  "frontend.lock",
+]);
+
 /** Returns the records of a file; null for a log, a snapshot or an unknown name. They end with RaftKvError at damage. */
 export function fileRecords(fs: FileSystem, path: string): AsyncIterable<object> | null {
   const name = basename(path);
   if (isValueFile(name)) return segmentRecords(fs, path);
-  if (stateFileServer(name) !== null || name === "cluster.json") return jsonFile(fs, path);
-  const hasText =
-    [COMMIT_HINT, STOP_MARK, CORRUPT_MARK, "lock", "frontend.lock"].includes(name) ||
-    /^users_\d+\.jsonl$/.test(name);
+  if (stateFileServer(name) !== null || name === STATE_COPY || name === "cluster.json")
+    return jsonFile(fs, path);
+  const hasText = TEXT_FILES.has(name) || /^users_\d+\.jsonl$/.test(name);
   return hasText ? textRecords(fs, path) : null;
 }
 
