@@ -37,7 +37,7 @@ test("F1, P10: a server started by hand replaces a killed one, and keeps other p
   expect([code, output]).toEqual([1, expect.stringContaining("another process")]);
 });
 
-test("P5: a server whose files are deleted acknowledges no more writes, ends, and names the file", async () => {
+test("P5: a server whose files are deleted acknowledges no more writes, ends, and names what is gone", async () => {
   const server = cluster.launch(0, bootstrapFlags(1));
   await waitFor("a write succeeds", async () => (await cluster.putOn(0, "k", "1")).success);
   await rm(cluster.stateDirectory, { recursive: true });
@@ -47,5 +47,6 @@ test("P5: a server whose files are deleted acknowledges no more writes, ends, an
   expect(reply.success).toBeFalse();
   const { code, output } = await server.ended;
   expect(code).not.toBe(0);
-  expect(output).toContain("server_0/log-0000000000000001.bin was deleted");
+  // The check of the directories (P16) and the sync of the log race to notice it.
+  expect(output).toMatch(/raft_state(\/server_0(\/log-0000000000000001\.bin)?)? was deleted/);
 });

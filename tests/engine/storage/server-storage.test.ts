@@ -48,7 +48,7 @@ onBothFileSystems((fresh) => {
       repairs: [],
     });
     expect(await fs.listDirectory(stateDir)).toEqual(["server_1", "server_1.json"]);
-    expect(await fs.listDirectory(`${stateDir}/server_1`)).toEqual(["lock"]);
+    expect(await fs.listDirectory(`${stateDir}/server_1`)).toEqual(["lock", "state-copy.json", "synced-end"]);
   });
 
   test("P1: a restart finds what was persisted, across segments and truncations", async () => {
@@ -227,11 +227,16 @@ test("P5: after a failed write or sync, the storage writes nothing more", async 
   const calls = operations.map(({ name }) => name);
   expect(calls).toContain("append.sync");
   expect(calls).toContain("syncDirectory");
-  for (const at of calls.keys()) {
+  for (const [at, { path }] of operations.entries()) {
     let counted = 0;
     let armed = false;
     const failing = await watched(() => (armed && counted++ === at ? "EIO: input/output error" : null));
     armed = true;
+    if (path.endsWith("/state-copy.json")) {
+      // The copy may lag, so its failure stops nothing.
+      await failing.storage.persist(GROUP);
+      continue;
+    }
     const first = await refusal(failing.storage.persist(GROUP));
     expect([first.code, first.message]).toEqual(["io", expect.stringContaining("EIO")]);
     const before = failing.operations.length;
@@ -271,32 +276,26 @@ test("P5, P6: a server that was killed on a full disk starts with everything ack
   }
 });
 
-test("a group costs one write and one sync, however long the log is", async () => {
+test("a group costs one write, one sync and the unsynced mark, however long the log is", async () => {
   const { storage, operations } = await watched(() => null, {});
   for (const first of [4, 14, 24]) {
     operations.length = 0;
     await storage.persist(group(null, append(...puts(first, 10, 1))));
-    expect(operations.map(({ name }) => name)).toEqual(["append.append", "append.sync"]);
+    expect(textOf(operations)).toBe("append 1, sync 1, overwrite mark");
   }
 });
 
 test("the hard state is durable before the log changes", async () => {
   const { storage, operations } = await watched(() => null);
   await storage.persist(group(term(2, 1), append(noop(4, 2))));
-  expect(operations.map(({ name }) => name)).toEqual([
-    "writeFile",
-    "syncFile",
-    "rename",
-    "syncDirectory",
-    "append.append",
-    "append.pad",
-    "append.sync",
-  ]);
+  expect(textOf(operations)).toBe(`${REPLACE_STATE}, append 1, pad 1, sync 1, overwrite mark`);
 });
 
 /** Returns the operations as text, for example "sync 4": the segment that begins with entry 4. */
 function textOf(operations: readonly FileOperation[]): string {
   const words = operations.map(({ name, path }) => {
+    if (path.endsWith("/synced-end")) return `${name.replace("append.", "")} mark`;
+    if (path.endsWith("/state-copy.json")) return `${name} copy`;
     const firstIndex = /log-0*([0-9]+)/.exec(path)?.[1];
     return firstIndex === undefined ? name : `${name.replace("append.", "")} ${firstIndex}`;
   });
@@ -314,14 +313,15 @@ test("P5: creating or opening a storage that fails at any operation leaves no fi
       else if (name === "openAppend") open++;
       return null;
     });
-    failed = await createServerStorage(fs, "raft_state", IDENTITY)
+    await createServerStorage(fs, "raft_state", IDENTITY)
       .then(() => fs.writeFile("raft_state/server_1/snapshot-3.jsonl.tmp", Buffer.of(1)))
       .then(() => fs.writeFile("raft_state/server_1.json.tmp", Buffer.of(1)))
       .then(() => openServerStorage(fs, "raft_state", 1))
       .then(
-        ({ storage }) => storage.close().then(() => false),
-        () => true,
+        ({ storage }) => storage.close(),
+        () => {},
       );
+    failed = number > failing;
     expect([failing, open]).toEqual([failing, 0]);
   }
 });
@@ -339,13 +339,13 @@ test("P2: the directories of a new server are durable, even if a killed process 
   }
 });
 
-const REPLACE_STATE = "writeFile, syncFile, rename, syncDirectory";
+const REPLACE_STATE = "writeFile, syncFile, rename, syncDirectory, writeFile copy";
 
 test("P2: a new segment is durable before the state file names it, and is named before it gets an entry", async () => {
   const { storage, operations } = await watched(() => null, { maxLogFileBytes: 1 });
   await storage.persist(group(null, append(...puts(4, 1, 1))));
   const created = "openAppend 4, append 4, sync 4, syncDirectory";
-  expect(textOf(operations)).toBe(`${created}, ${REPLACE_STATE}, close 1, append 4, sync 4`);
+  expect(textOf(operations)).toBe(`${created}, ${REPLACE_STATE}, close 1, append 4, sync 4, overwrite mark`);
 });
 
 test("P2: a truncation removes segments from the state file before it deletes them", async () => {
@@ -354,7 +354,7 @@ test("P2: a truncation removes segments from the state file before it deletes th
   operations.length = 0;
   await storage.persist(group(null, truncate(2)));
   const cut = "close 5, openAppend 1, removeFile 4, removeFile 5, truncate 1, sync 1";
-  expect(textOf(operations)).toBe(`${REPLACE_STATE}, ${cut}`);
+  expect(textOf(operations)).toBe(`overwrite mark, sync mark, ${REPLACE_STATE}, ${cut}, overwrite mark`);
 });
 
 test("E1: an assertion fails on a changed vote, a lower term or a gap in the log", async () => {

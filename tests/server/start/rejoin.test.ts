@@ -114,11 +114,11 @@ test("P9: only one server is replaced at a time", async () => {
 
 test("P10: a server of another cluster, or of another id, at a member's address is refused", async () => {
   zero.status = { ...zero.status, clusterId: "other" };
-  const message = /server 0 of cluster other runs at .*, not server 0 of cluster c$/;
+  const message = /server 0 of cluster other runs at .*, not server 0 of cluster c;/;
   await expectRefusal(lostServer(), "failedPrecondition", message);
   zero.status = { ...zero.status, clusterId: CLUSTER_ID };
   two.status = { ...two.status, id: 3 };
-  await expectRefusal(lostServer(), "failedPrecondition", /not server 2 of cluster c$/);
+  await expectRefusal(lostServer(), "failedPrecondition", /not server 2 of cluster c;/);
 });
 
 test("P9: a server cannot be replaced in a cluster of fewer than three voters", async () => {

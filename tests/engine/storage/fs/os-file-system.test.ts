@@ -49,7 +49,12 @@ test("P1, P10: a killed process releases the lock, and its entries can be read",
   }
   const found = await readServer(fs, stateDir);
   expect(found.log.entries).toEqual(puts(1, 3, 1));
-  expect(await fs.listDirectory(`${stateDir}/server_1`)).toEqual(["lock", "log-0000000000000001.bin"]);
+  expect(await fs.listDirectory(`${stateDir}/server_1`)).toEqual([
+    "lock",
+    "log-0000000000000001.bin",
+    "state-copy.json",
+    "synced-end",
+  ]);
 }, 60_000);
 
 test("only the owner can read the state directory and its files", async () => {
@@ -64,6 +69,8 @@ test("only the owner can read the state directory and its files", async () => {
     "server_1.json",
     "server_1/lock",
     "server_1/log-0000000000000001.bin",
+    "server_1/state-copy.json",
+    "server_1/synced-end",
   ]);
   for (const path of ["", ...paths]) {
     const { mode } = await promises.stat(join(stateDir, path));

@@ -58,6 +58,7 @@ async function runWith(fails: (number: number) => "refuse" | number | null) {
   let number = 0;
   let isPersisting = false;
   let waits = 0;
+  let failedCopies = 0;
   const opened = new Set<string>();
   const mount = disk.mount(({ name, path }) => {
     // An existing file can be opened while the disk is full.
@@ -70,6 +71,7 @@ async function runWith(fails: (number: number) => "refuse" | number | null) {
       if (name === "openAppend") opened.add(path);
       return null;
     }
+    if (path.endsWith("/state-copy.json")) failedCopies++;
     const message = "ENOSPC: no space left";
     return name === "append.append" && how !== "refuse"
       ? { kind: "short", bytes: how, message }
@@ -87,7 +89,7 @@ async function runWith(fails: (number: number) => "refuse" | number | null) {
   });
   disk.crash();
   const found = await readServer(disk.mount(), "raft_state", OPTIONS);
-  return { found: { ...found, snapshot: digestOf(found.snapshot) }, waits, operations: number };
+  return { found: { ...found, snapshot: digestOf(found.snapshot) }, waits, failedCopies, operations: number };
 }
 
 test("P6: a write that fails on a full disk is undone and repeated", async () => {
@@ -96,8 +98,9 @@ test("P6: a write that fails on a full disk is undone and repeated", async () =>
   expect(expected.operations).toBeGreaterThan(20);
   for (let failing = 0; failing < expected.operations; failing++) {
     for (const how of ["refuse", 0, 1, 50, 400] as const) {
-      const { found, waits } = await runWith((number) => (number === failing ? how : null));
-      expect(waits).toBe(1);
+      const { found, waits, failedCopies } = await runWith((number) => (number === failing ? how : null));
+      // The copy of the state file may lag, so no write waits for it.
+      expect(waits).toBe(1 - failedCopies);
       expect(found).toEqual(expected.found);
     }
   }

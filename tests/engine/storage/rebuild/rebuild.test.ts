@@ -7,7 +7,7 @@ import { countRebuilds, keepDamagedFile } from "../../../../src/engine/storage/r
 import { localSource } from "../../../../src/engine/storage/rebuild/file-source.ts";
 import { rebuildFiles } from "../../../../src/engine/storage/rebuild/rebuild.ts";
 import { readRemains } from "../../../../src/engine/storage/rebuild/remains.ts";
-import { valueFileName } from "../../../../src/engine/storage/server-files.ts";
+import { END_MARK, valueFileName } from "../../../../src/engine/storage/server-files.ts";
 import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { putMany } from "../../kv/command-arbitrary.ts";
@@ -122,9 +122,15 @@ test("an entry of another leader does not fill a gap", async () => {
   await expectWaits(fs, await withLog([...ENTRIES.slice(0, 7), ...puts(8, 3, 1, 60)]));
 });
 
-test("a member that may have lost the end of its log is not rebuilt", async () => {
-  for (const change of [garble(3), cutAt(20), () => null])
-    await expectWaits(await serverWith(LAST, change), await server());
+test("a member that has lost the end of its log is rebuilt only if its mark says where the log ended", async () => {
+  for (const change of [garble(3), cutAt(20), () => null]) {
+    const [marked, unmarked] = [await serverWith(LAST, change), await serverWith(LAST, change)];
+    await unmarked.removeFile(`${DIRECTORY}/${END_MARK}`);
+    await expectWaits(unmarked, await server());
+    await expectWaits(marked, await server(9));
+    expect(await rebuild(marked, await server())).toBe(true);
+    await expectWhole(marked);
+  }
 });
 
 test("a snapshot that does not reach the log is not used", async () => {
@@ -189,12 +195,14 @@ test("two copies of a checkpoint that are damaged in different lines give an int
   await expectAllKeys(fs);
 });
 
-test("a flipped bit anywhere in a checkpoint is corrected if no member has an intact one", async () => {
+test("a flipped bit anywhere in a checkpoint is not guessed: the member waits for an intact one", async () => {
+  const intact = (await diskWith(12, checkpointOf(12), (bytes) => bytes)).mount();
   const other = (await diskWith(8, checkpointOf(8), zero(20))).mount();
   const { length } = await read((await diskWith(12, checkpointOf(12), zero(20))).mount(), checkpointOf(12));
   for (let at = length - 1; at >= 0; at -= 17) {
     const fs = (await diskWith(12, checkpointOf(12), flip(at, 1 << (at % 8)))).mount();
-    expect([at, await rebuild(fs, other)]).toEqual([at, true]);
+    await expectWaits(fs, other);
+    expect([at, await rebuild(fs, other, intact)]).toEqual([at, true]);
     await expectAllKeys(fs);
   }
 });

@@ -53,9 +53,8 @@ test("P5: whichever operation fails, every file is closed and the lock is releas
     let [open, count] = [0, 0];
     const fs = disk.mount(({ name, path }) => {
       if (name.endsWith(".close")) open--;
-      // A start repairs values that it cannot read (G6).
-      else if (path.endsWith(".values") && (name === "openRead" || name === "read.read"))
-        open += Number(name === "openRead");
+      // The copy of the state file may lag, so a failed write of it stops nothing.
+      else if (name === "writeFile" && path.endsWith("/state-copy.json")) return null;
       else if (count++ === at) return { kind: "refuse", message: "EIO" };
       else if (name.startsWith("open")) open++;
       return null;
@@ -139,7 +138,9 @@ test("P1, P3: what a start has found and repaired survives a power loss", async 
   expect((await readServer(fs, "raft_state")).repairs).toHaveLength(2);
   const repaired = await contents(fs, "raft_state");
   disk.crash();
-  expect(await contents(disk.mount(), "raft_state")).toEqual(repaired);
+  // The copy of the state file is never synced.
+  const copy = { [`${DIRECTORY}/state-copy.json`]: expect.any(String) };
+  expect(await contents(disk.mount(), "raft_state")).toEqual({ ...repaired, ...copy });
 });
 
 test("P6: a start neither waits for disk space nor needs any to keep an intact log", async () => {

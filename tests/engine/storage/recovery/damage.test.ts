@@ -170,7 +170,8 @@ test("P3: the last write, cut anywhere, is cut off and the server starts", async
   const whole = await read(await server(), LAST);
   const start = recordStart(whole, 3);
   for (let length = start + 1; length < whole.length; length++) {
-    const fs = await serverWith(LAST, cutAt(length));
+    const fs = await server(9);
+    await fs.writeFile(LAST, whole.subarray(0, length));
     await expectRepaired(fs, 9, LAST, `byte ${start}`, `${length - start} bytes`);
   }
 });
@@ -179,8 +180,9 @@ test("P3: a last write with sectors that were never written is cut off, with eve
   // Sector 0 also holds the durable entries before the write.
   for (const lost of [0, 1, 2, 3, 4]) {
     const last = puts(4, 5, 1, 500);
-    const fs = await killedServer([group(term(1), append(...puts(1, 3, 1))), group(null, append(...last))]);
-    const bytes = await read(fs, FIRST);
+    const synced = group(term(1), append(...puts(1, 3, 1)));
+    const fs = await killedServer([synced]);
+    const bytes = await read(await killedServer([synced, group(null, append(...last))]), FIRST);
     const from = Math.max(lost * SECTOR_BYTES, recordStart(bytes, 4));
     await fs.writeFile(FIRST, bytes.fill(0, from, (lost + 1) * SECTOR_BYTES));
     const found = await readServer(fs, "raft_state");

@@ -31,8 +31,8 @@ export const LAST = `${DIRECTORY}/${logFileName(8)}`;
 /** The snapshot covers entries 1 to 3, which are also still in the log. */
 export const SNAPSHOT = `${DIRECTORY}/snapshot-3.jsonl`;
 
-/** Returns the files of a server that was killed after it had written ENTRIES and a snapshot. */
-export async function server(): Promise<FileSystem> {
+/** Returns the files of a server that was killed after it had written a snapshot, and ENTRIES up to `lastIndex`. */
+export async function server(lastIndex: 9 | 10 = 10): Promise<FileSystem> {
   const disk = new MemoryDisk();
   const mount = disk.mount();
   await createServerStorage(mount, "raft_state", IDENTITY);
@@ -41,7 +41,7 @@ export async function server(): Promise<FileSystem> {
   await prepareSnapshot(storage, { index: 3, term: 1 }, ENTRIES);
   await storage.persist(group(null, compact(3, 1, 0)));
   await storage.persist(group(term(2), append(...ENTRIES.slice(7, 9))));
-  await storage.persist(group(null, append(...ENTRIES.slice(9))));
+  if (lastIndex === 10) await storage.persist(group(null, append(...ENTRIES.slice(9))));
   disk.kill(mount);
   const fs = disk.mount();
   const names = (await fs.listDirectory(DIRECTORY)) ?? [];

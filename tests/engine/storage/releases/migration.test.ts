@@ -16,8 +16,11 @@ const FOOTER = encodeTextRecord('{"sealed":true,"nextIndex":28}');
 
 const start = (fs: FileSystem): ReturnType<typeof replay> => replay(fs, "/snapshots", 3);
 
+/** Every start writes these files. They are not part of the conversion. */
+const OF_EVERY_START = new Set(["lock", "state-copy.json", "synced-end"]);
+
 async function filesOf(fs: FileSystem): Promise<Record<string, string>> {
-  const names = ((await fs.listDirectory(SERVER)) ?? []).filter((name) => name !== "lock");
+  const names = ((await fs.listDirectory(SERVER)) ?? []).filter((name) => !OF_EVERY_START.has(name));
   const files: Record<string, string> = {};
   for (const path of [`${SERVER}.json`, ...names.map((name) => `${SERVER}/${name}`)]) {
     files[path] = (await readNamed(fs, path)).toString("latin1");

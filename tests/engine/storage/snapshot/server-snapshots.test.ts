@@ -80,7 +80,13 @@ onBothFileSystems((fresh) => {
     await storage.persist(group(null, install(info), append(...puts(41, 2, 3))));
     expect(storage.snapshotInfo).toEqual(info);
     await storage.close();
-    expect(await names()).toEqual(["lock", "log-0000000000000041.bin", "snapshot-40.jsonl"]);
+    expect(await names()).toEqual([
+      "lock",
+      "log-0000000000000041.bin",
+      "snapshot-40.jsonl",
+      "state-copy.json",
+      "synced-end",
+    ]);
     const { snapshot, log, repairs } = await readServer(fs, directory, SMALL);
     expect(snapshot?.info).toEqual(info);
     expect(log).toEqual({ base: info.position, entries: puts(41, 2, 3) });
@@ -109,13 +115,13 @@ onBothFileSystems((fresh) => {
     const before = await names();
     const writer = await prepareSnapshot(storage, { index: 12, term: 1 }, ENTRIES);
     const { incoming } = await receive(storage, { index: 30, term: 2 });
-    expect(await names()).toEqual([...before, "snapshot-12.jsonl.tmp", "snapshot-30.jsonl.part"]);
+    expect(await names()).toEqual([...before, "snapshot-12.jsonl.tmp", "snapshot-30.jsonl.part"].toSorted());
     for (let times = 0; times < 2; times++) await Promise.all([writer.abandon(), incoming.abandon()]);
     expect(await names()).toEqual(before);
     await prepareSnapshot(storage, { index: 12, term: 1 }, ENTRIES);
     await storage.persist(group(null, compact(12, 1, 0)));
     await storage.close();
-    expect(await names()).toEqual([...before, "snapshot-12.jsonl"]);
+    expect(await names()).toEqual([...before, "snapshot-12.jsonl"].toSorted());
   });
 
   test("S5: a received snapshot that differs from the announced one is refused, and the store goes on", async () => {
@@ -201,13 +207,15 @@ async function watched(plan: (operation: FileOperation) => string | null = () =>
 /** Returns the operations as text, for example "sync log 5": the segment or snapshot with index 5. */
 function textOf(operations: readonly FileOperation[]): string {
   const words = operations.map(({ name, path }) => {
+    if (path.endsWith("/synced-end")) return `${name.replace("append.", "")} mark`;
+    if (path.endsWith("/state-copy.json")) return `${name} copy`;
     const [, kind, index, ending = ""] = /(log|snapshot)-0*([0-9]+)\.(?:bin|jsonl?)(.*)/.exec(path) ?? [];
     return kind === undefined ? name : `${name.replace("append.", "")} ${kind} ${index}${ending}`;
   });
   return words.join(", ");
 }
 
-const REPLACE_STATE = "writeFile, syncFile, rename, syncDirectory";
+const REPLACE_STATE = "writeFile, syncFile, rename, syncDirectory, writeFile copy";
 
 test("P2, S2: a snapshot and its name are durable before the state file names it; old files are deleted after that", async () => {
   const { storage, operations } = await watched();
@@ -220,7 +228,7 @@ test("P2, S2: a snapshot and its name are durable before the state file names it
   await storage.persist(group(null, compact(3, 1)));
   const expected = [
     `rename snapshot 3.tmp, syncDirectory, ${REPLACE_STATE}, removeFile snapshot 1`,
-    `${REPLACE_STATE}, removeFile log 2, removeFile log 3`,
+    `${REPLACE_STATE}, removeFile log 2, removeFile log 3, overwrite mark`,
   ];
   expect(textOf(operations)).toBe(expected.join(", "));
 });
@@ -240,7 +248,7 @@ test("P2, S2: an install replaces the names of the log by that of the snapshot, 
   const { info } = await receive(storage, { index: 9, term: 2 });
   operations.length = 0;
   await storage.persist(group(null, install(info)));
-  const expected = `rename snapshot 9.part, syncDirectory, ${REPLACE_STATE}, close log 1, removeFile log 1`;
+  const expected = `rename snapshot 9.part, syncDirectory, ${REPLACE_STATE}, close log 1, removeFile log 1, overwrite mark`;
   expect(textOf(operations)).toBe(expected);
 });
 
