@@ -72,9 +72,9 @@ function applied({ server }: MemberStatus): number {
 }
 
 /** Returns null if the server is not the leader any more. */
-async function takeSnapshotOf(
+export async function takeSnapshotOf(
   dialer: Dialer,
-  { id, address }: MemberStatus,
+  { id, address }: Pick<MemberStatus, "id" | "address">,
   request: { readonly anyServer: boolean; readonly withoutLeader: boolean },
   timeoutMs: number,
 ): Promise<LeaderSnapshot | null> {

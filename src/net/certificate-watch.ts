@@ -38,6 +38,8 @@ export class CertificateWatch {
 
   /** Checks now, and then regularly until the returned function is called. */
   start(): () => void {
+    // The timer would keep every simulated process in memory.
+    if (this.#users.every(({ tls }) => tls === null)) return () => {};
     this.check();
     const timer = setInterval(() => this.check(), CHECK_MS).unref();
     return () => clearInterval(timer);

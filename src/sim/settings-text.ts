@@ -3,6 +3,10 @@ import type { SimulationSettings } from "./settings.ts";
 
 /** Returns a few lines for a person: sizes first, then the faults. */
 export function describeSettings(settings: SimulationSettings): readonly string[] {
+  if (settings.lifecycle !== null) {
+    const faults = ["outages", ...settings.lifecycle].join(", ");
+    return [`the lifecycle of ${count(settings.servers, "member")}`, `faults: ${faults}`];
+  }
   const { servers, spares, clients, keys, thinkTimeUs, batchShare, clockDrift } = settings;
   const { maxBatchEntries, maxInflight, maxSegmentBytes } = settings;
   const cluster = spares === 0 ? count(servers, "server") : `${count(servers, "server")} and ${spares} spare`;

@@ -9,7 +9,12 @@ import type { StoreTuning } from "../engine/kv/store/tuning.ts";
 import type { HistoryOptions } from "../engine/node/node-parts.ts";
 import {
   FAULT_KINDS,
+  LIFECYCLE_FAULTS,
+  OUTAGES,
   PARTITIONS,
+  ROUND_ENDS,
+  type LifecycleFault,
+  type LifecycleKind,
   RANDOM_FAULTS,
   type FaultKind,
   type RandomFault,
@@ -17,6 +22,8 @@ import {
 
 /** Times are in microseconds. Probabilities are from 0 to 1; 0 disables a fault. */
 export interface SimulationSettings {
+  /** The faults of a lifecycle run, which uses only the sizes and latencies of the other settings. null: an engine run. */
+  readonly lifecycle: readonly LifecycleFault[] | null;
   /** The members of the new cluster. */
   readonly servers: number;
   /** More servers, which operators may add to the cluster. */
@@ -131,11 +138,28 @@ const RETENTIONS: readonly [Retention, Retention] = [
 
 /** Returns the settings that a seed draws. */
 export function settingsOf(seed: number): SimulationSettings {
+  return seed % 4 === 0 ? lifecycleSettingsOf(seed) : engineSettingsOf(seed);
+}
+
+export function lifecycleSettingsOf(seed: number): SimulationSettings {
+  const drawn = engineSettingsOf(seed);
+  const random = new Random(seed, 3);
+  return {
+    ...drawn,
+    lifecycle: LIFECYCLE_FAULTS,
+    servers: random.pick([1, 3, 3, 3, 3, 5]),
+    disk: { ...drawn.disk, latencyMaxUs: random.pick([500, 3000]) },
+    store: { ...drawn.store, segmentBytes: random.pick([4000, 20_000, 100_000]) },
+  };
+}
+
+export function engineSettingsOf(seed: number): SimulationSettings {
   const random = new Random(seed, 1);
   const servers = random.pick([1, 2, 3, 3, 3, 4, 5, 5, 6, 7]);
   const faults = random.some(RANDOM_FAULTS, random.pick([0, 0.25, 0.5, 0.8]));
   const maybe = (probability: number): number => (random.chance(0.5) ? probability : 0);
   return {
+    lifecycle: null,
     servers,
     spares: random.pick([0, 0, 1, 2]),
     clients: random.int(1, 6),
@@ -208,12 +232,13 @@ export function firstVersionOf({ upgradeAtUs }: SimulationSettings): { readonly 
 
 /** Returns everything that can happen with these settings, and so must happen in some of many seeds. */
 export function enabledFaults(settings: SimulationSettings): readonly FaultKind[] {
+  if (settings.lifecycle !== null) return [...settings.lifecycle, ...OUTAGES, ...ROUND_ENDS];
   const { network, disk, faults, clockDrift, servers, snapshot } = settings;
   const membership = faults.includes("membership");
   const transfer = faults.includes("transfer");
   const hasCheckpoints = settings.upgradeAtUs < NEVER_US;
   const many = servers > 1;
-  const others: Readonly<Record<Exclude<FaultKind, RandomFault>, boolean>> = {
+  const others: Readonly<Record<Exclude<FaultKind, RandomFault | LifecycleKind>, boolean>> = {
     messageLost: network.loss > 0 && many,
     messageDuplicated: network.duplication > 0 && many,
     messageDelayed: network.delay > 0 && many,

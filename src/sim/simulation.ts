@@ -8,13 +8,15 @@
  *   4. All servers must have the same state, and the clients' history must be linearizable.
  *
  * The properties in checks/ are checked after every event. The first violation ends the run.
+ *
+ * Every fourth seed is a run of another kind, which lifecycle/lifecycle.ts describes.
  */
 import { drainMicrotasks } from "bun:jsc";
 import { defined } from "../base/assert.ts";
 import { Random } from "../base/random.ts";
 import { withThresholds } from "../engine/kv/store/tuning.ts";
-import { check, Violation } from "./checks/violation.ts";
-import { FaultCounter, type FaultKind } from "./faults/fault-kinds.ts";
+import { check, Violation, violationOf } from "./checks/violation.ts";
+import { FaultCounter } from "./faults/fault-kinds.ts";
 import { HealedCluster } from "./faults/healed-cluster.ts";
 import { RandomFaults } from "./faults/random-faults.ts";
 import { injectTargetedFaults } from "./faults/targeted-faults.ts";
@@ -37,6 +39,8 @@ import { SimWatcher } from "./world/clients/watcher.ts";
 import { SMALL_THRESHOLDS } from "./world/small-thresholds.ts";
 import { removeLimits } from "./faults/targeted/limits.ts";
 import { startTenants } from "./world/clients/tenants/workload.ts";
+import { LifecycleRun } from "./lifecycle/lifecycle.ts";
+import type { SimulationResult } from "./result.ts";
 
 /** No run needs nearly as many. */
 const MAX_EVENTS = 3_000_000;
@@ -51,22 +55,6 @@ export interface SimulationOptions {
   readonly onTrace?: (event: TraceEvent) => void;
   /** Called after every scheduled action and injected fault, before the checks. It must not change the cluster. */
   readonly onStep?: (cluster: SimCluster) => void;
-}
-
-export interface SimulationResult {
-  readonly seed: number;
-  readonly settings: SimulationSettings;
-  /** Identifies everything that happened. */
-  readonly hash: string;
-  readonly events: number;
-  readonly virtualUs: number;
-  readonly elections: number;
-  /** The outcomes of the clients' operations. */
-  readonly operations: { readonly done: number; readonly unknown: number; readonly failed: number };
-  readonly enabled: readonly FaultKind[];
-  readonly faults: FaultCounter;
-  /** null: every property held. */
-  readonly violation: Violation | null;
 }
 
 /** Each is as likely as it is frequent here. */
@@ -89,8 +77,9 @@ const CLIENT_KINDS: readonly [ClientKind, ...ClientKind[]] = [
 
 /** Runs one seed to its end or to the first violation. */
 export function simulate(options: SimulationOptions): SimulationResult {
-  const { hasSmallThresholds } = options.settings ?? settingsOf(options.seed);
-  return withThresholds(hasSmallThresholds ? SMALL_THRESHOLDS : {}, () => {
+  const { seed, settings = settingsOf(seed), onTrace = null } = options;
+  return withThresholds(settings.hasSmallThresholds ? SMALL_THRESHOLDS : {}, () => {
+    if (settings.lifecycle !== null) return new LifecycleRun(seed, settings, onTrace).run();
     const simulation = new Simulation(options);
     return simulation.result(simulation.run());
   });
@@ -164,9 +153,7 @@ class Simulation {
       this.#checkEnd();
       return null;
     } catch (error) {
-      if (error instanceof Violation) return error;
-      const message = error instanceof Error ? (error.stack ?? error.message) : String(error);
-      return new Violation("No crash", message);
+      return violationOf(error);
     }
   }
 

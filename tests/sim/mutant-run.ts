@@ -3,7 +3,7 @@
  *
  *   RAFTKV_MUTANT=<name> bun --preload ./tests/sim/mutant-loader.ts tests/sim/mutant-run.ts <max seeds> [focused]
  */
-import { settingsOf } from "../../src/sim/settings.ts";
+import { engineSettingsOf, lifecycleSettingsOf, settingsOf } from "../../src/sim/settings.ts";
 import { simulate } from "../../src/sim/simulation.ts";
 import type { HuntOutcome } from "./mutant-hunt.ts";
 import { mutantNamed } from "./mutants/all.ts";
@@ -11,10 +11,12 @@ import { mutantNamed } from "./mutants/all.ts";
 const [maxSeeds, focused] = process.argv.slice(2);
 const mutant = mutantNamed(Bun.env["RAFTKV_MUTANT"] ?? "");
 const focus = focused === undefined ? {} : (mutant.focus ?? {});
+const drawFocused = focus.lifecycle ? lifecycleSettingsOf : engineSettingsOf;
+const draw = focused === undefined ? settingsOf : drawFocused;
 
 function run(max: number): HuntOutcome {
   for (let seed = 1; seed <= max; seed += 1) {
-    const { violation } = simulate({ seed, settings: { ...settingsOf(seed), ...focus } });
+    const { violation } = simulate({ seed, settings: { ...draw(seed), ...focus } });
     if (violation !== null) {
       // The mutant uses a name that no longer exists in the source. That is a bug in the mutant.
       if (violation.message.startsWith("ReferenceError")) return { found: false, seeds: seed };

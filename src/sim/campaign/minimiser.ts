@@ -84,7 +84,8 @@ const PROBABILITIES: ReadonlySet<string> = new Set(["loss", "duplication", "dela
 
 const REDUCTIONS: readonly Reduction[] = [
   (settings) => withEach(settings, "faultPhaseUs", shorter(settings.faultPhaseUs)),
-  (settings) => withEach(settings, "faults", fewerFaults(settings)),
+  (settings) => withEach(settings, "faults", fewerFaults(settings.faults)),
+  (settings) => withEach(settings, "lifecycle", fewerFaults(settings.lifecycle ?? [])),
   (settings) => withEach(settings, "faultsAtOnce", lower(settings.faultsAtOnce)),
   (settings) => withEach(settings, "servers", lower(settings.servers)),
   (settings) => withEach(settings, "spares", settings.spares === 0 ? [] : [0, ...lower(settings.spares)]),
@@ -138,7 +139,7 @@ function zero(probability: number): readonly number[] {
 }
 
 /** Returns no faults, then each fault alone, then all but one. */
-function fewerFaults({ faults }: SimulationSettings): readonly SimulationSettings["faults"][] {
+function fewerFaults<T>(faults: readonly T[]): readonly (readonly T[])[] {
   if (faults.length === 0) return [];
   const alone = faults.length > 1 ? faults.map((fault) => [fault]) : [];
   const allButOne = faults.length > 2 ? faults.map((fault) => faults.filter((each) => each !== fault)) : [];

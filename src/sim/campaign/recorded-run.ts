@@ -1,7 +1,8 @@
 import type { SimulationSettings } from "../settings.ts";
 import { settingsOf } from "../settings.ts";
 import { settingsDifference } from "../settings-text.ts";
-import { simulate, type SimulationResult } from "../simulation.ts";
+import type { SimulationResult } from "../result.ts";
+import { simulate } from "../simulation.ts";
 import { describeEvent, isRoutine } from "../trace-text.ts";
 import { PHASE, type TraceEvent } from "../trace.ts";
 

@@ -2,7 +2,7 @@
 import { hash } from "node:crypto";
 import type { Property } from "../checks/violation.ts";
 import { FAULT_KINDS, FAULT_PAIRS, type FaultKind, type FaultPair } from "../faults/fault-kinds.ts";
-import type { SimulationResult } from "../simulation.ts";
+import type { SimulationResult } from "../result.ts";
 
 /** What is kept of one run, in a form that can be sent between processes. */
 export interface SeedReport {

@@ -22,6 +22,10 @@ export type Property =
   | "Full disk"
   | "Damage is found"
   | "Damage is repaired"
+  | "Last copy is kept"
+  | "Foreign files are untouched"
+  | "Everything is served again"
+  | "One cluster"
   | "Linearizable reads"
   | "Linearizability"
   | "Revisions"
@@ -53,6 +57,12 @@ export class Violation extends Error {
     super(message);
     this.property = property;
   }
+}
+
+/** Returns what a thrown error violates. */
+export function violationOf(error: unknown): Violation {
+  if (error instanceof Violation) return error;
+  return new Violation("No crash", error instanceof Error ? (error.stack ?? error.message) : String(error));
 }
 
 /** Throws a Violation if the property does not hold. */

@@ -39,6 +39,38 @@ export const RANDOM_FAULTS = [
 
 export type RandomFault = (typeof RANDOM_FAULTS)[number];
 
+/** The faults of lifecycle/disk-faults.ts. */
+export const DISK_FAULTS = [
+  "zeroedBlock",
+  "staleBlock",
+  "misdirectedBlock",
+  "shortFile",
+  "missingFile",
+  "EIO",
+  "EACCES",
+  "EROFS",
+  "EMFILE",
+  "ENOSPC",
+] as const;
+/** The faults of lifecycle/mistakes.ts. Every lifecycle run has the outages. */
+export const MISTAKES = [
+  "missingVolume",
+  "emptiedVolume",
+  "olderCopy",
+  "clonedVolume",
+  "swappedVolumes",
+] as const;
+export const OUTAGES = ["memberDown", "powerCut", "memberCutOff"] as const;
+export const LIFECYCLE_FAULTS = [...DISK_FAULTS, ...MISTAKES, "forcedCluster", "repeatedRestore"] as const;
+/** How a round ends: with a healthy cluster, or with a loss that the model allows. */
+export const ROUND_ENDS = ["recovered", "beyondRepair"] as const;
+
+export type DiskFault = (typeof DISK_FAULTS)[number];
+export type Mistake = (typeof MISTAKES)[number];
+export type Outage = (typeof OUTAGES)[number];
+export type LifecycleFault = (typeof LIFECYCLE_FAULTS)[number];
+export type LifecycleKind = LifecycleFault | Outage | (typeof ROUND_ENDS)[number];
+
 /** The faults that cut links. */
 export const PARTITIONS: readonly RandomFault[] = ["partition", "oneWayPartition", "partialPartition"];
 
@@ -90,6 +122,9 @@ export const FAULT_KINDS = [
   /** A limit refused a write: by its quota, or because its rate had delayed the write until the deadline. */
   "refusedByQuota",
   "refusedByRate",
+  ...LIFECYCLE_FAULTS,
+  ...OUTAGES,
+  ...ROUND_ENDS,
 ] as const;
 
 export type FaultKind = (typeof FAULT_KINDS)[number];

@@ -199,14 +199,14 @@ type OnOpen = () => () => void;
 type Sync = (path: string, sync: () => Promise<void>) => Promise<void>;
 
 /** A file system whose operations take time. Each takes effect as a whole, at its end. */
-class DelayedFileSystem implements FileSystem {
+export class DelayedFileSystem implements FileSystem {
   readonly #inner: FileSystem;
   readonly #delayed: Delay;
   readonly #sync: Sync;
   readonly #onOpen: OnOpen;
-  readonly #onRead: () => void;
+  readonly #onRead: (path: string) => void;
 
-  constructor(inner: FileSystem, delayed: Delay, sync: Sync, onOpen: OnOpen, onRead: () => void) {
+  constructor(inner: FileSystem, delayed: Delay, sync: Sync, onOpen: OnOpen, onRead: (path: string) => void) {
     this.#inner = inner;
     this.#delayed = delayed;
     this.#sync = sync;
@@ -263,7 +263,7 @@ class DelayedFileSystem implements FileSystem {
       size: file.size,
       read: (offset, maxBytes) => delayed(() => file.read(offset, maxBytes)),
       readInto: (target, at, maxBytes, offset) => {
-        this.#onRead();
+        this.#onRead(path);
         return file.readInto(target, at, maxBytes, offset);
       },
       close: () => delayed(() => file.close()).finally(onClose),

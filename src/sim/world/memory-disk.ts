@@ -63,7 +63,7 @@ export class MemoryFile {
 
   truncate(size: number): void {
     if (size === this.#size) return;
-    this.#cached = this.#cached.slice(0, size);
+    this.#cached = grown(this.#cached.slice(0, Math.min(size, this.#size)), size);
     this.#size = size;
     this.#dirtyFrom = Math.min(this.#dirtyFrom, size);
   }

@@ -13,6 +13,7 @@ import { assert } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import {
   buffersOf,
+  VanishedFileError,
   type AppendFile,
   type FileSystem,
   type Lock,
@@ -25,6 +26,8 @@ export interface FileOperation {
   readonly number: number;
   readonly name: keyof FileSystem | `append.${keyof AppendFile}` | `read.${keyof ReadFile}`;
   readonly path: string;
+  /** The new name of a rename. */
+  readonly target?: string;
 }
 
 type Fault =
@@ -171,7 +174,7 @@ export class MemoryFileSystem implements FileSystem {
   }
 
   async rename(from: string, to: string): Promise<void> {
-    this.#run("rename", from, () => {
+    const move = (): void => {
       const source = this.#parentOf(from);
       const target = this.#parentOf(to);
       const node = this.#find(from);
@@ -179,7 +182,8 @@ export class MemoryFileSystem implements FileSystem {
       if (target.directory.get(target.name) === null) this.#requireFreeByte(to);
       target.directory.set(target.name, file);
       source.directory.remove(source.name);
-    });
+    };
+    this.#run("rename", from, move, undefined, { target: to });
   }
 
   async removeFile(path: string): Promise<void> {
@@ -250,19 +254,24 @@ export class MemoryFileSystem implements FileSystem {
 
   async openAppend(path: string, oldPaddingBytes = 0): Promise<AppendFile> {
     const file = this.#run("openAppend", path, () => this.#fileAt(path));
-    let paddingBytes = oldPaddingBytes;
+    // As in os-file-system.ts, writes go to this offset, also if damage has cut the file short.
+    let end = file.size - oldPaddingBytes;
+    const paddingBytes = (): number => {
+      if (file.size < end) file.append(new Uint8Array(end - file.size));
+      return file.size - end;
+    };
     const write = (bytes: Uint8Array): void => {
-      const overwritten = Math.min(paddingBytes, bytes.length);
+      const overwritten = Math.min(paddingBytes(), bytes.length);
       if (overwritten > 0 && this.#disk.overwritesNeedSpace) this.#requireFreeByte(path);
-      file.overwrite(file.size - paddingBytes, bytes.subarray(0, overwritten));
-      paddingBytes -= overwritten;
-      this.#append(path, file, bytes.subarray(overwritten));
+      file.overwrite(end, bytes.subarray(0, overwritten));
+      try {
+        this.#append(path, file, bytes.subarray(overwritten));
+      } finally {
+        end = Math.min(file.size, end + bytes.length);
+      }
     };
-    const pad = (byteLength: number): void => {
-      const added = Math.max(0, Math.min(byteLength - paddingBytes, this.#disk.freeBytes));
-      file.append(new Uint8Array(added));
-      paddingBytes += added;
-    };
+    const pad = (byteLength: number): void =>
+      file.append(new Uint8Array(Math.max(0, Math.min(byteLength - paddingBytes(), this.#disk.freeBytes))));
     let open = true;
     const run = (name: keyof AppendFile, effect: () => void, short?: (bytes: number) => void) => {
       assert(open, `${path} is open`);
@@ -270,7 +279,7 @@ export class MemoryFileSystem implements FileSystem {
     };
     return {
       get size() {
-        return file.size - paddingBytes;
+        return end;
       },
       async append(data) {
         const bytes = data instanceof Uint8Array ? data : Buffer.concat(buffersOf(data));
@@ -292,18 +301,18 @@ export class MemoryFileSystem implements FileSystem {
           if (this.#disk.overwritesNeedSpace) this.#requireFreeByte(path);
           file.overwrite(0, data.subarray(0, file.size));
           this.#append(path, file, data.subarray(file.size));
+          end = Math.max(end, data.length);
         }),
       sync: async () =>
         run("sync", () => {
           file.sync();
-          if (this.#find(path) !== file)
-            throw ioError(path, "was deleted, moved or replaced while it was open");
+          if (this.#find(path) !== file) throw new VanishedFileError(path);
         }),
       truncate: async (size) =>
         run("truncate", () => {
           if (this.#disk.copiesOnWrite) this.#requireFreeByte(path);
           file.truncate(size);
-          paddingBytes = 0;
+          end = size;
         }),
       close: async () => run("close", () => (open = false)),
     };
@@ -323,9 +332,15 @@ export class MemoryFileSystem implements FileSystem {
     });
   }
 
-  #run<T>(name: FileOperation["name"], path: string, effect: () => T, short?: (bytes: number) => void): T {
+  #run<T>(
+    name: FileOperation["name"],
+    path: string,
+    effect: () => T,
+    short?: (bytes: number) => void,
+    more?: Pick<FileOperation, "target">,
+  ): T {
     if (!this.#alive) throw ioError(path, "the process has died");
-    const fault = this.#plan({ number: this.#operations++, name, path });
+    const fault = this.#plan({ number: this.#operations++, name, path, ...more });
     if (fault === null) return effect();
     if (fault.kind === "refuse") throw refusal(name, path, fault.message);
     if (fault.kind === "short") {

@@ -5,7 +5,7 @@ import {
   RANDOM_FAULTS,
   type FaultPair,
 } from "../../../src/sim/faults/fault-kinds.ts";
-import { settingsOf } from "../../../src/sim/settings.ts";
+import { engineSettingsOf } from "../../../src/sim/settings.ts";
 
 test("faults form a pair if one follows the other within half a second, in either order", () => {
   const timeline = { nowUs: 0 };
@@ -24,7 +24,7 @@ test("faults form a pair if one follows the other within half a second, in eithe
 test("in 300 seeds, any two random faults can begin together in at least 20", () => {
   const counts = new Map<FaultPair, number>();
   for (let seed = 1; seed <= 300; seed += 1) {
-    const { faults, faultsAtOnce } = settingsOf(seed);
+    const { faults, faultsAtOnce } = engineSettingsOf(seed);
     if (faultsAtOnce === 1) continue;
     for (const [i, first] of faults.entries()) {
       for (const second of faults.slice(i + 1)) {

@@ -49,6 +49,10 @@ export const simulateCommand = command({
     }
     const runSettings = settings === null ? settingsOf(seed) : parseSimulationSettings(seed, settings);
     const run = { seed, settings: runSettings, trace, replay, minimise };
+    if (open && runSettings.lifecycle !== null)
+      throw new UsageError(
+        `--open cannot play a lifecycle run: use --trace, or --settings '{"lifecycle":null}'`,
+      );
     if (open) return playbackService(run);
     return { kind: "job", run: async (signal) => resultOf(await runSingleSeed(run, signal)) };
   },

@@ -1,0 +1,114 @@
+/** Clients that judge a cluster only by its answers. Each key is written once, so every later linearizable read must return it. */
+import { nullIfExpected } from "../../base/errors.ts";
+import { pathsWhere } from "../../net/methods.ts";
+import { RpcClient } from "../../net/rpc-client.ts";
+import { services } from "../../net/wire/definition.ts";
+import { check } from "../checks/violation.ts";
+import { keyValueOf, request } from "../world/clients/etcd-messages.ts";
+import { valueOf } from "./ledger.ts";
+import type { Machine } from "./machine.ts";
+import type { Site } from "./site.ts";
+
+const MAX_PAUSE_MS = 400;
+/** A member without files knows no users, and accepts a Claim from any caller. */
+const FOR_MEMBERS = pathsWhere(({ rights }, path) => rights === "raft" && !path.endsWith("/Claim"));
+
+export interface Outcomes {
+  done: number;
+  unknown: number;
+  failed: number;
+}
+
+export class Clients {
+  /** An idle cluster keeps the end of its log, and takes no checkpoints. */
+  areWriting = true;
+  readonly #site: Site;
+  readonly #outcomes: Outcomes;
+  #writes = 0;
+
+  constructor(site: Site, outcomes: Outcomes) {
+    this.#site = site;
+    this.#outcomes = outcomes;
+  }
+
+  /** Calls random members until the site is closed. */
+  async run(): Promise<never> {
+    const site = this.#site;
+    const { random, fail } = site.environment;
+    for (;;) {
+      await site.sleep(this.areWriting ? random.skewed(5, MAX_PAUSE_MS) : MAX_PAUSE_MS);
+      const machine = random.pick(site.machines);
+      const { acknowledged } = site.ledger;
+      const write = acknowledged.at(-1 - random.skewed(0, acknowledged.length));
+      if (random.chance(0.5)) {
+        if (this.areWriting) this.put(machine).catch(fail);
+      } else if (random.chance(0.3)) {
+        // Overwritten values make segments worth collecting.
+        if (this.areWriting) void site.call(machine, request("KV/Put", [1, "churn"], [2, "x".repeat(600)]));
+      } else if (write !== undefined) this.#read(machine, [write], keyOf(write), "").catch(fail);
+      if (site.hasUsers && random.chance(machine.isServing ? 0.02 : 0.1))
+        this.#callAsStranger(machine).catch(fail);
+    }
+  }
+
+  /** Resolves to whether a new key was acknowledged. */
+  async put(machine: Machine): Promise<boolean> {
+    const write = (this.#writes += 1);
+    const answer = await this.#site.call(machine, request("KV/Put", [1, keyOf(write)], [2, valueOf(write)]));
+    const isDone = this.#site.isGenuine(answer);
+    this.#outcomes[isDone ? "done" : "unknown"] += 1;
+    if (isDone) this.#site.ledger.acknowledged.push(write);
+    return isDone;
+  }
+
+  /** Resolves to whether the member has returned every acknowledged value that faults have left a copy of. */
+  async readAll(machine: Machine): Promise<boolean> {
+    const { acknowledged, destroyed } = this.#site.ledger;
+    if (destroyed.size === 0) return this.#read(machine, [...acknowledged], "key", "kez");
+    const writes = acknowledged.filter((write) => !destroyed.has(write));
+    return (await Promise.all(writes.map((write) => this.#read(machine, [write], keyOf(write), "")))).every(
+      Boolean,
+    );
+  }
+
+  async #read(machine: Machine, expected: readonly number[], key: string, end: string): Promise<boolean> {
+    const answer = await this.#site.call(machine, request("KV/Range", [1, key], [2, end]));
+    const isDone = this.#site.isGenuine(answer);
+    this.#outcomes[isDone ? "done" : "failed"] += 1;
+    if (!isDone) return false;
+    const found = new Map(
+      answer
+        .messages(2)
+        .map(keyValueOf)
+        .map((pair) => [pair.key, pair.value]),
+    );
+    const missing = expected.filter((write) => found.get(keyOf(write)) !== valueOf(write));
+    check("Linearizable reads", missing.length === 0, () => {
+      return `a read at ${machine.host} lacks the acknowledged writes ${missing.join(", ")}`;
+    });
+    return true;
+  }
+
+  /** Makes every call between members, and a read, without a login. None may succeed, whatever state the member is in. */
+  async #callAsStranger(machine: Machine): Promise<void> {
+    const site = this.#site;
+    const { clusterId, trust } = site;
+    const client = new RpcClient("KeyValueStore", machine.address, trust.dialer);
+    const fields = { clusterId, to: site.machines.indexOf(machine), name: "state" };
+    const calls = Object.entries(services.KeyValueStore).filter(([, { path }]) => FOR_MEMBERS.has(path));
+    for (const [method] of calls) {
+      const answer = await client.call(method as "ReadFile", fields, 1000).catch(nullIfExpected);
+      check("Users", answer === null, () => `${machine.host} answers ${method} without a login`);
+    }
+    const read = await site.call(machine, request("KV/Range", [1, "key"], [2, "kez"], [7, 1]), trust.dialer);
+    check(
+      "Users",
+      !site.isGenuine(read) || read.messages(2).length === 0,
+      () => `${machine.host} returns keys without a login`,
+    );
+  }
+}
+
+function keyOf(write: number): string {
+  return `key${write}`;
+}

@@ -1,0 +1,129 @@
+/** Disks that fail by blocks and by errors, under a running or a stopped member. */
+import type { Random } from "../../base/random.ts";
+import { END_MARK } from "../../engine/storage/server-files.ts";
+import type { DiskFault } from "../faults/fault-kinds.ts";
+import type { DriveError } from "./drive.ts";
+import type { Harm } from "./exposure.ts";
+import { halt, type Fault, type FaultContext } from "./fault.ts";
+import type { Machine } from "./machine.ts";
+import type { VolumeFile } from "./volume.ts";
+
+const VALUES = /\.values$/;
+const LOG = /log-\d+\.bin$/;
+const ANY = /./;
+/** Each is as likely as it is frequent here. */
+const FILE_KINDS = [
+  VALUES,
+  VALUES,
+  VALUES,
+  LOG,
+  LOG,
+  /\.keys$/,
+  /snapshot-/,
+  /server_\d+\.json$/,
+  ANY,
+] as const;
+
+interface Block extends VolumeFile {
+  readonly offset: number;
+  readonly length: number;
+}
+
+export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, Fault>> = {
+  zeroedBlock: damage("zeroes", (block) => fill(block, undefined)),
+  staleBlock: damage("loses the writes to", (block, { backups }, machine) => {
+    const former = backups
+      .get(machine)
+      ?.files()
+      .find(({ path }) => path === block.path);
+    fill(block, former?.file.read(block.offset, block.length));
+  }),
+  misdirectedBlock: damage("writes another block over", (block, { random }, machine) => {
+    const source = pickBlock(random, machine);
+    fill(block, source?.file.read(source.offset, block.length));
+  }),
+  shortFile: damage("cuts off", ({ file, offset }) => file.truncate(offset)),
+  missingFile: damage("loses the file with", ({ parent, name }) => {
+    parent.remove(name);
+    parent.sync();
+  }),
+  EIO: failing("EIO"),
+  EACCES: failing("EACCES"),
+  EROFS: failing("EROFS"),
+  EMFILE: failing("EMFILE"),
+  ENOSPC: runningOrStopped(async ({ site, random }, { host, drive: { disk, volume } }) => {
+    // Another program may have taken whatever the reserve has released.
+    const hasReserve = random.chance(0.7);
+    for (const { name, file } of volume.files()) if (name === "reserve" && !hasReserve) file.truncate(0);
+    site.record(`the disk of ${host} is full${hasReserve ? "" : ", and its reserve is used up"}`);
+    disk.capacityBytes = disk.usedBytes;
+    return () => void (disk.capacityBytes = Infinity);
+  }),
+};
+
+function runningOrStopped(fault: Fault): Fault {
+  return async (context, machine) => {
+    if (context.random.chance(0.4)) return fault(context, machine);
+    await halt(context, machine);
+    const undo = await fault(context, machine);
+    if (context.random.chance(0.8)) machine.start();
+    return undo;
+  };
+}
+
+function failing(code: DriveError["code"]): Fault {
+  return runningOrStopped(async ({ site, random }, { host, drive }) => {
+    const error = { code, paths: code === "EIO" || code === "EACCES" ? random.pick(FILE_KINDS) : ANY };
+    site.record(`${host} gets ${code} for ${error.paths}`);
+    drive.errors.add(error);
+    return () => void drive.errors.delete(error);
+  });
+}
+
+function damage(
+  verb: string,
+  change: (block: Block, context: FaultContext, machine: Machine) => void,
+): Fault {
+  return runningOrStopped(async (context, machine) => {
+    const { site, random, exposure, displaced } = context;
+    const block = pickBlock(random, machine);
+    if (block === null || displaced.has(machine)) return null;
+    site.record(
+      `the disk of ${machine.host} ${verb} ${block.path} at ${block.offset}+${block.length} of ${block.file.size}`,
+    );
+    exposure.add(machine, ...harmsOf(block));
+    site.ledger.damage(machine.drive.volume, block, () => change(block, context, machine));
+    block.file.sync();
+    return () => {};
+  });
+}
+
+function harmsOf({ name }: Block): readonly Harm[] {
+  if (VALUES.test(name)) return ["values"];
+  if (name === END_MARK) return ["markBehind"];
+  return LOG.test(name) ? ["impaired", "logDamaged"] : ["impaired"];
+}
+
+/** Prefers the first and the last written block of a kind of file, so that the faults of several members often hit the same data. */
+function pickBlock(random: Random, { drive }: Machine): Block | null {
+  const kind = random.pick(FILE_KINDS);
+  const files = drive.volume.dataFiles().filter(({ name }) => kind.test(name));
+  const share = kind === ANY ? null : random.pick([0, 1, kind === LOG ? 1 : 0, null]);
+  const place = (last: number): number => (share === null ? random.int(0, last) : share * last);
+  const found = files[place(files.length - 1)];
+  if (found === undefined) return null;
+  const blockBytes = random.pick([512, 4096]);
+  const lastByte = Math.max(
+    0,
+    found.file.read().findLastIndex((byte) => byte !== 0),
+  );
+  const offset = place(Math.floor(lastByte / blockBytes)) * blockBytes;
+  return { ...found, offset, length: Math.min(blockBytes, found.file.size - offset) };
+}
+
+/** Replaces the block by `content`, followed by zeros. */
+function fill({ file, offset, length }: Block, content: Uint8Array | undefined): void {
+  const bytes = new Uint8Array(length);
+  bytes.set(content ?? []);
+  file.overwrite(offset, bytes);
+}

@@ -1,0 +1,98 @@
+/** The storage of a machine: the volume that is mounted at the data directory, and the errors that come and go. */
+import { RaftKvError } from "../../base/errors.ts";
+import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
+import { Violation } from "../checks/violation.ts";
+import type { Environment } from "../environment.ts";
+import { DelayedFileSystem } from "../world/disk.ts";
+import { MemoryDirectory } from "../world/memory-disk.ts";
+import { MemoryDisk, type FileOperation } from "../world/memory-file-system.ts";
+import type { SimProcess } from "../world/process.ts";
+import type { Ledger } from "./ledger.ts";
+import { Volume } from "./volume.ts";
+
+const MOUNT_POINT = "data";
+export const DATA_DIRECTORY = "/data";
+
+/** The operations that fail with each error. Like the owner of a file, EACCES does not prevent its removal or replacement. */
+const FAILING = {
+  EIO: /^(?:readFile|read\.read)/,
+  EACCES: /^(?:readFile|writeFile|open|lock)/,
+  EROFS: /^(?:writeFile|rename|remove|openAppend|lock|append\.(?:append|pad|overwrite|truncate))/,
+  EMFILE: /^(?:readFile|writeFile|open|lock|listDirectory)/,
+} as const;
+
+/** These change the file that has the path now, and not one that was opened earlier. */
+const CHANGING = /^(?:writeFile|rename|removeFile|openAppend)$/;
+const DESTROYING = /^(?:writeFile|rename|removeFile|append\.truncate)$/;
+
+export interface DriveError {
+  readonly code: keyof typeof FAILING;
+  readonly paths: RegExp;
+}
+
+export class Drive {
+  readonly errors: Set<DriveError> = new Set();
+  readonly disk: MemoryDisk;
+  readonly #root = new MemoryDirectory();
+  readonly #environment: Environment;
+  readonly #ledger: Ledger;
+  #volume = new Volume();
+
+  constructor(environment: Environment, ledger: Ledger) {
+    this.#environment = environment;
+    this.#ledger = ledger;
+    this.disk = new MemoryDisk(this.#root);
+    this.mount(this.#volume);
+  }
+
+  get volume(): Volume {
+    return this.#volume;
+  }
+
+  /** Open files stay on the former volume. */
+  mount(volume: Volume): void {
+    this.#volume.sync();
+    this.#volume = volume;
+    this.#ledger.volumes.add(volume);
+    this.#root.set(MOUNT_POINT, volume.root);
+    this.#root.sync();
+  }
+
+  /**
+   * Returns the file system for one start. An operation takes effect when it is called, and an fsync when it ends. So no volume is
+   * mounted between a member's check of its directory and the operation: no program can prevent that with paths.
+   */
+  fileSystemOf(subject: string, clock: SimProcess): FileSystem {
+    const { random, settings, fail } = this.#environment;
+    const latency = (): Promise<void> =>
+      new Promise((resolve) => {
+        clock.input(random.skewed(settings.disk.latencyMinUs, settings.disk.latencyMaxUs), resolve);
+      });
+    let own: Volume | null = null;
+    const files = this.disk.mount(({ name, path, target = path }) => {
+      this.#throwError(name, path);
+      const what = `${subject} calls ${name} for ${target}`;
+      if (CHANGING.test(name) && (own ??= this.#volume) !== this.#volume)
+        fail(new Violation("Foreign files are untouched", `${what} on a volume that was mounted later`));
+      if (DESTROYING.test(name))
+        this.#ledger.destroying(this.#volume, target.slice(DATA_DIRECTORY.length + 1), what);
+      return null;
+    });
+    return new DelayedFileSystem(
+      files,
+      (operation) => operation().finally(latency),
+      (_, sync) => latency().then(sync),
+      () => () => {},
+      (path) => this.#throwError("read.readInto", path),
+    );
+  }
+
+  #throwError(name: FileOperation["name"], path: string): void {
+    for (const { code, paths } of this.errors) {
+      if (!FAILING[code].test(name) || !paths.test(path)) continue;
+      if (name.startsWith("read") && !this.#volume.files().some((file) => path.endsWith(file.path))) continue;
+      const cause = Object.assign(new Error(code), { code });
+      throw new RaftKvError(code === "EMFILE" ? "diskFull" : "io", `cannot use ${path}: ${code}`, { cause });
+    }
+  }
+}

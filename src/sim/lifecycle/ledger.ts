@@ -1,0 +1,92 @@
+/**
+ * Knows the acknowledged writes, and where their copies are. Each value names its write and has a fixed form, so a search of the bytes
+ * of a volume finds the intact copies without any code of the storage.
+ */
+import { Violation } from "../checks/violation.ts";
+import type { Environment } from "../environment.ts";
+import type { MemoryFile } from "../world/memory-disk.ts";
+import type { Volume, VolumeFile } from "./volume.ts";
+
+const VALUE = /<(\d+)=+\1>/g;
+
+export function valueOf(write: number): string {
+  return `<${write}${"=".repeat(1 + ((write * 37) % 200))}${write}>`;
+}
+
+export class Ledger {
+  /** The numbers of the writes, in the order of their acknowledgements. */
+  acknowledged: number[] = [];
+  /** The volumes that are mounted, or that the operator will mount again. */
+  readonly volumes: Set<Volume> = new Set();
+  /** Writes whose value faults have hit on every volume that had it. Their reads may fail, but their keys must exist. */
+  readonly destroyed: Set<number> = new Set();
+  /** A member may drop its log before it notices that the same value is damaged in a segment. So the other copy does not count. */
+  readonly #hit = new Map<Volume, ReadonlySet<number>>();
+  readonly #environment: Environment;
+
+  constructor(environment: Environment) {
+    this.#environment = environment;
+  }
+
+  /** Runs `change`, which damages a file of the volume. */
+  damage(volume: Volume, { parent, name, file }: VolumeFile, change: () => void): void {
+    const before = copiesIn(file);
+    change();
+    // A copy that has moved is of no use: records name their values by offset.
+    const after = parent.get(name) === null ? null : copiesIn(file);
+    const hit = [...before]
+      .filter(([offset, write]) => after?.get(offset) !== write)
+      .map(([, write]) => write);
+    this.#hit.set(volume, new Set([...(this.#hit.get(volume) ?? []), ...hit]));
+    this.#noteDestroyed(hit);
+  }
+
+  /** Notes that the volume is gone for good. */
+  discard(volume: Volume): void {
+    this.volumes.delete(volume);
+    this.#noteDestroyed([...writesOn(volume)]);
+  }
+
+  /** Notes that all members have intact copies again. */
+  repaired(): void {
+    this.#hit.clear();
+  }
+
+  /** Must be called before a member removes, cuts or replaces a file. Checks afterwards that no last copy was in it. */
+  destroying(volume: Volume, path: string, what: string): void {
+    if (!/\.(?:values|bin)$/.test(path) || !this.volumes.has(volume)) return;
+    const found = volume.files().find((each) => each.path === path);
+    const writes = found === undefined ? [] : [...copiesIn(found.file).values()];
+    if (writes.length === 0) return;
+    this.#environment.timeline.schedule(0, () => {
+      let missing = new Set(writes).intersection(new Set(this.acknowledged)).difference(this.destroyed);
+      missing = missing.difference(this.#hit.get(volume) ?? new Set());
+      for (const each of this.volumes) if (missing.size > 0) missing = missing.difference(writesOn(each));
+      if (missing.size === 0) return;
+      const message = `${what}, which has the last copy of the writes ${[...missing].join(", ")}`;
+      this.#environment.fail(new Violation("Last copy is kept", message));
+    });
+  }
+
+  #noteDestroyed(writes: readonly number[]): void {
+    let left = new Set(writes);
+    for (const volume of this.volumes)
+      left = left.difference(writesOn(volume).difference(this.#hit.get(volume) ?? new Set()));
+    for (const write of left) this.destroyed.add(write);
+  }
+}
+
+function writesOn(volume: Volume): ReadonlySet<number> {
+  const files = volume.dataFiles().filter(({ name }) => /^(?:segment-.*\.values|log-.*\.bin)$/.test(name));
+  return new Set(files.values().flatMap(({ file }) => copiesIn(file).values()));
+}
+
+/** Returns the writes whose values the file has, by offset. */
+function copiesIn(file: MemoryFile): ReadonlyMap<number, number> {
+  const copies = new Map<number, number>();
+  for (const { 0: text, 1: write, index } of Buffer.from(file.read().buffer)
+    .toString("latin1")
+    .matchAll(VALUE))
+    if (text === valueOf(Number(write))) copies.set(index, Number(write));
+  return copies;
+}

@@ -1,0 +1,121 @@
+/**
+ * A run in which members live their whole life: `startServer` itself runs on simulated machines, with an operator who makes mistakes
+ * and disks that fail. These faults break the assumptions of the checks in checks/, so the run is judged from outside: by the answers
+ * (clients.ts) and by the bytes on the volumes (ledger.ts). exposure.ts knows which combinations may lose writes.
+ */
+import { drainMicrotasks } from "bun:jsc";
+import { defined } from "../../base/assert.ts";
+import { Random } from "../../base/random.ts";
+import { type Violation, violationOf, type Property } from "../checks/violation.ts";
+import type { Environment } from "../environment.ts";
+import { FaultCounter } from "../faults/fault-kinds.ts";
+import { enabledFaults, type SimulationSettings } from "../settings.ts";
+import type { SimulationResult } from "../result.ts";
+import { PHASE, Trace, type TraceEvent } from "../trace.ts";
+import { Timeline } from "../world/timeline.ts";
+import { Clients, type Outcomes } from "./clients.ts";
+import { forceCluster, restoreCluster } from "./disasters.ts";
+import { Round } from "./round.ts";
+import { Site } from "./site.ts";
+
+/** A run has one round for each such part of its `faultPhaseUs`. */
+const ROUND_US = 4_000_000;
+/** What follows when a majority forgets writes. Members that notice it stop at an assertion. */
+const CONSEQUENCES_OF_LOSS: ReadonlySet<Property> = new Set([
+  "Linearizable reads",
+  "Last copy is kept",
+  "No crash",
+]);
+
+export class LifecycleRun {
+  readonly #seed: number;
+  readonly #trace: Trace;
+  readonly #environment: Environment;
+  readonly #operations: Outcomes = { done: 0, unknown: 0, failed: 0 };
+  #roundsLeft: number;
+  #round: Round | null = null;
+  #failure: Violation | null = null;
+  #events = 0;
+  #elections = 0;
+
+  constructor(seed: number, settings: SimulationSettings, onTrace: ((event: TraceEvent) => void) | null) {
+    const timeline = new Timeline();
+    this.#seed = seed;
+    this.#trace = new Trace(onTrace);
+    this.#roundsLeft = Math.ceil(settings.faultPhaseUs / ROUND_US);
+    this.#environment = {
+      timeline,
+      settings,
+      random: new Random(seed, 2),
+      faults: new FaultCounter(timeline),
+      record: (event) => {
+        if (event.what === "becameLeader") this.#elections += 1;
+        if (this.#failure === null) this.#trace.add(timeline.nowUs, event);
+      },
+      fail: (error) => {
+        const violation = violationOf(error);
+        const isExpected =
+          this.#round?.exposure.mayLoseWrites && CONSEQUENCES_OF_LOSS.has(violation.property);
+        if (!isExpected) this.#failure ??= violation;
+      },
+    };
+  }
+
+  run(): SimulationResult {
+    const { timeline, settings, faults, fail } = this.#environment;
+    let isOver = false;
+    void this.#runClusters().finally(() => (isOver = true));
+    const goesOn = (): boolean => !isOver && this.#failure === null;
+    for (drainMicrotasks(); goesOn(); drainMicrotasks()) {
+      const action = defined(timeline.next(), "the operator always has a timer");
+      this.#events += 1;
+      try {
+        action();
+      } catch (error) {
+        fail(error);
+      }
+    }
+    return {
+      seed: this.#seed,
+      settings,
+      hash: this.#trace.hash,
+      events: this.#events,
+      virtualUs: timeline.nowUs,
+      elections: this.#elections,
+      operations: this.#operations,
+      enabled: enabledFaults(settings),
+      faults,
+      violation: this.#failure,
+    };
+  }
+
+  /** A new cluster takes the place of one that the faults have ruined. */
+  async #runClusters(): Promise<void> {
+    while (this.#roundsLeft > 0 && this.#failure === null) {
+      const site = new Site(this.#environment);
+      await this.#runRounds(site).catch(this.#environment.fail);
+      site.close();
+      this.#round = null;
+    }
+  }
+
+  async #runRounds(site: Site): Promise<void> {
+    const { random, settings, faults, record, fail } = this.#environment;
+    record({ subject: PHASE, what: "an operator creates a cluster" });
+    await site.create();
+    const clients = new Clients(site, this.#operations);
+    clients.run().catch(fail);
+    await site.sleep(2000);
+    while (this.#roundsLeft > 0) {
+      this.#roundsLeft -= 1;
+      record({ subject: PHASE, what: "disks fail, and the operator makes mistakes" });
+      if (settings.lifecycle?.includes("forcedCluster") && random.chance(0.1))
+        await forceCluster(site, (survivor) => clients.readAll(survivor));
+      if (settings.lifecycle?.includes("repeatedRestore") && random.chance(0.1)) await restoreCluster(site);
+      this.#round = new Round(site, clients);
+      const isHealthy = await this.#round.run();
+      faults.count(isHealthy ? "recovered" : "beyondRepair");
+      if (!isHealthy) return;
+    }
+  }
+}

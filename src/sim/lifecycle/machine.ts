@@ -1,0 +1,204 @@
+/** A machine whose service manager runs one member with etcd's flags, and starts it again whenever it exits. */
+import { defaultConfig, type Config } from "../../base/config/config.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
+import { PeerUrls } from "../../net/peer-urls.ts";
+import { DEFAULT_OPTIONS, type ServerOptions } from "../../server/options.ts";
+import { startServer, type RunningServer } from "../../server/server.ts";
+import { startOrRejoin } from "../../server/start/auto-rejoin.ts";
+import {
+  findAddedMember,
+  findLostMember,
+  serverIn,
+  type LocatedMember,
+} from "../../server/start/locating.ts";
+import type { SimulationSettings } from "../settings.ts";
+import { SimProcess } from "../world/process.ts";
+import { DATA_DIRECTORY, Drive } from "./drive.ts";
+import type { Ledger } from "./ledger.ts";
+import { SimDialer, type RpcNetwork } from "./rpc-network.ts";
+import { simulatedSystem } from "./system.ts";
+
+const PORT = 2380;
+/** After an exit, and after a member has asked for its own restart. */
+const RESTART_US = 2_000_000;
+const REBUILD_US = 500_000;
+/** From SIGTERM to SIGKILL. */
+const STOP_MS = 3000;
+
+export interface Flags {
+  /** The addresses in --initial-cluster. */
+  initialCluster: readonly string[];
+  /** --initial-cluster-state, or --rejoin. */
+  state: "new" | "existing" | "rejoin";
+  autoRejoin: boolean;
+  forceNewCluster: boolean;
+  /** The path of a backup. */
+  restore?: string;
+}
+
+interface MemberProcess {
+  readonly clock: SimProcess;
+  readonly stopping: AbortController;
+  readonly exited: PromiseWithResolvers<void>;
+  server: RunningServer | null;
+}
+
+export class Machine {
+  readonly host: string;
+  readonly address: string;
+  readonly drive: Drive;
+  flags: Flags = { initialCluster: [], state: "new", autoRejoin: false, forceNewCluster: false };
+  /** Why the last process that ended by itself did. */
+  lastError = "";
+  readonly #network: RpcNetwork;
+  #process: MemberProcess | null = null;
+  #isEnabled = false;
+
+  constructor(host: string, network: RpcNetwork, ledger: Ledger) {
+    this.host = host;
+    this.address = `${host}:${PORT}`;
+    this.drive = new Drive(network.environment, ledger);
+    this.#network = network;
+  }
+
+  /** Whether a process has opened its files and ports. */
+  get isServing(): boolean {
+    return Boolean(this.#process?.server);
+  }
+
+  start(): void {
+    this.#isEnabled = true;
+    if (this.#process !== null) return;
+    const clock = new SimProcess(this.#network.environment.timeline, 1, () => {});
+    const member: MemberProcess = {
+      clock,
+      stopping: new AbortController(),
+      exited: Promise.withResolvers(),
+      server: null,
+    };
+    this.#process = member;
+    this.#record("starts");
+    const run = async (): Promise<void> => {
+      member.server = await startMember(this.#options(member), this.address, { ...this.flags });
+      await member.server.stopped;
+    };
+    run().then(
+      () => this.#exit(member, null),
+      (error: unknown) => this.#exit(member, error),
+    );
+  }
+
+  /** Sends SIGTERM, and resolves when the process has ended. */
+  async stop(): Promise<void> {
+    this.#isEnabled = false;
+    const member = this.#process;
+    if (member === null) return;
+    this.#record("is asked to stop");
+    member.stopping.abort();
+    member.server?.stop().catch((error: unknown) => this.#exit(member, error));
+    member.clock.setTimer(STOP_MS, () => this.kill());
+    await member.exited.promise;
+  }
+
+  kill(): void {
+    this.#isEnabled = false;
+    if (this.#process === null) return;
+    this.#record("is killed");
+    this.#exit(this.#process, null);
+  }
+
+  losePower(): void {
+    const { random } = this.#network.environment;
+    const share = random.pick([0, 0.5, 1]);
+    this.kill();
+    this.#record("loses power");
+    this.drive.disk.crash(() => random.chance(share));
+  }
+
+  #exit(member: MemberProcess, error: unknown): void {
+    if (this.#process !== member) return;
+    const { timeline, fail } = this.#network.environment;
+    if (error instanceof RaftKvError) {
+      this.lastError = error.message;
+      this.#record(`exits: ${error.message}`);
+    } else if (error !== null) fail(error);
+    this.#process = null;
+    member.clock.kill();
+    this.drive.disk.killAll();
+    this.#network.processEnded(member.clock);
+    member.exited.resolve();
+    timeline.schedule(error instanceof NeedsRebuildError ? REBUILD_US : RESTART_US, () => {
+      if (this.#isEnabled) this.start();
+    });
+  }
+
+  #options({ clock, stopping }: MemberProcess): Options {
+    const { host, flags } = this;
+    const urls = new PeerUrls([], false, false, [{ host, port: PORT, isTls: false }]);
+    return {
+      ...DEFAULT_OPTIONS,
+      system: simulatedSystem(this.#network, { host, clock }, this.drive),
+      dialer: new SimDialer(this.#network, { host, clock }, urls),
+      config: configOf(this.#network.environment.settings),
+      stateDirectory: DATA_DIRECTORY,
+      listening: { hosts: [host], port: PORT, byDefault: false, tls: null },
+      contacts: flags.initialCluster.filter((address) => address !== this.address),
+      description: { name: host, clientUrls: [`http://${this.address}`] },
+      forced: flags.forceNewCluster ? { bump: 0 } : null,
+      autoRejoins: flags.autoRejoin,
+      trustsClients: true,
+      stopsWhenRemoved: true,
+      version: "simulated",
+      pages: async () => null,
+      stop: stopping.signal,
+    };
+  }
+
+  #record(what: string): void {
+    this.#network.environment.record({ subject: this.host, what });
+  }
+}
+
+type Options = Omit<ServerOptions, keyof LocatedMember>;
+
+/** Turns flags into calls of server/start/, as cli/commands/serve/etcd.ts does. */
+function startMember(options: Options, address: string, flags: Flags): Promise<RunningServer> {
+  const { system } = options;
+  const existing = (): Promise<number | null> => serverIn(system.fileSystem(), DATA_DIRECTORY);
+  const hasData = async (): Promise<boolean> => (await existing()) !== null;
+  const search = { ...options, clock: system.clock, own: [address], hasData };
+  const locate = async (): Promise<LocatedMember> => {
+    const found = await existing();
+    if (found !== null) return { id: found, creation: null };
+    if (flags.state !== "new") return (flags.state === "rejoin" ? findLostMember : findAddedMember)(search);
+    const members = flags.initialCluster.map((each, id) => ({ id, address: each, voter: true }));
+    const origin = { token: null, backupPath: flags.restore ?? null, bump: 0 };
+    return {
+      id: flags.initialCluster.indexOf(address),
+      creation: {
+        kind: "bootstrap",
+        members,
+        origin,
+        sharedFlags: "flags",
+        howToReplace: () => "use --rejoin",
+      },
+    };
+  };
+  const start = async (known: LocatedMember | null): Promise<RunningServer> =>
+    startServer({ ...options, ...(known ?? (await locate())) });
+  return flags.autoRejoin ? startOrRejoin(search, start) : start(null);
+}
+
+function configOf({ snapshot, history }: SimulationSettings): Config {
+  const config = defaultConfig();
+  const entries = Math.max(10, snapshot.everyEntries || config.snapshot.entries);
+  return {
+    ...config,
+    // Half as many heartbeats as by default: they are most of the events of a run.
+    raft: { tickMs: 100, heartbeatMs: 200, electionTimeoutMinMs: 400, electionTimeoutMaxMs: 700 },
+    hasAccounting: false,
+    history: { ...config.history, revisions: Math.max(30, history.revisions) },
+    snapshot: { ...config.snapshot, entries, keepEntries: snapshot.keepEntries },
+  };
+}

@@ -1,0 +1,66 @@
+/** What must hold while faults last, as long as they have hit only a minority of the members. */
+import { check } from "../checks/violation.ts";
+import type { Clients } from "./clients.ts";
+import type { FaultContext } from "./fault.ts";
+import type { Machine } from "./machine.ts";
+import type { ServerStatus } from "../../net/wire/wire.ts";
+
+/** Far more than all other files of a simulated member. */
+const AMPLE_RESERVE_BYTES = 2 * 1024 * 1024;
+const NOTICE_MS = 20_000;
+
+/** Rejects with Violation. */
+export async function checkDuringFaults(context: FaultContext, clients: Clients): Promise<void> {
+  const { site, exposure } = context;
+  if (exposure.isMajorityDisturbed) return;
+  for (const machine of site.machines) {
+    if (!exposure.has(machine, "disturbed")) {
+      await site.require(`${machine.host} accepts a write during the faults`, () => clients.put(machine));
+    } else if (!site.network.cutOff.has(machine.host) && machine.drive.errors.size === 0) {
+      await checkOneCluster(context, machine);
+      await checkReserveIsUsed(context, machine);
+    }
+  }
+}
+
+/** Neither a rebuild nor a rejoin of a follower costs an election. `before` has the status of each machine before the faults. */
+export async function checkStableLeader(
+  { site, exposure }: FaultContext,
+  before: readonly (ServerStatus | null)[],
+): Promise<void> {
+  const at = before.findIndex((status) => status?.role === "leader");
+  const leader = site.machines[at];
+  if (leader === undefined || exposure.isMajorityDisturbed || exposure.has(leader, "disturbed")) return;
+  const status = await site.statusOf(leader);
+  check(
+    "Stable leader",
+    status?.term === before[at]?.term,
+    () => `${leader.host} has lost its term without a fault`,
+  );
+}
+
+/** Without --auto-rejoin, a member that lists only itself creates a cluster, as in etcd. */
+async function checkOneCluster({ site }: FaultContext, machine: Machine): Promise<void> {
+  if (!machine.flags.autoRejoin) return;
+  const hasNoOther = async (): Promise<boolean> =>
+    ["", site.clusterId].includes((await site.statusOf(machine))?.clusterId ?? "");
+  check("One cluster", await site.until(hasNoOther, NOTICE_MS), () => {
+    return `${machine.host} serves a second cluster beside the running one`;
+  });
+}
+
+async function checkReserveIsUsed(
+  { site, exposure, displaced }: FaultContext,
+  machine: Machine,
+): Promise<void> {
+  const { disk, volume } = machine.drive;
+  const areOthersWell = site.machines.every((each) => each === machine || !exposure.has(each, "disturbed"));
+  if (disk.capacityBytes === Infinity || displaced.size > 0 || !areOthersWell) return;
+  const hasReserve = (): boolean =>
+    volume.files().some(({ name, file }) => name === "reserve" && file.size > AMPLE_RESERVE_BYTES);
+  await machine.stop();
+  machine.start();
+  check("Full disk", await site.until(() => machine.isServing || !hasReserve()), () => {
+    return `${machine.host} stays down beside its reserve: ${machine.lastError}`;
+  });
+}

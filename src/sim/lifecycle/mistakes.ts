@@ -1,0 +1,124 @@
+/** What an operator does wrong, and the outages during which it happens. */
+import type { Mistake, Outage } from "../faults/fault-kinds.ts";
+import { halt, type Fault, type FaultContext } from "./fault.ts";
+import type { Machine } from "./machine.ts";
+import { Volume } from "./volume.ts";
+
+/** The other members elect a leader and replicate their logs meanwhile. */
+const COPYING_MS = 2000;
+
+export const OUTAGE_ACTIONS: Readonly<Record<Outage, Fault>> = {
+  async memberDown(context, machine) {
+    await halt(context, machine);
+    return () => machine.start();
+  },
+  async powerCut({ exposure }, machine) {
+    exposure.add(machine, "markBehind");
+    machine.losePower();
+    return () => machine.start();
+  },
+  async memberCutOff({ site }, { host }) {
+    site.network.cutOff.add(host);
+    return () => void site.network.cutOff.delete(host);
+  },
+};
+
+export const MISTAKE_ACTIONS: Readonly<Record<Mistake, Fault>> = {
+  /** The member starts without its volume, which is mounted later: under the running member, or before its next start. */
+  missingVolume: displacing(async (context, machine) => {
+    const { site, random, exposure } = context;
+    const [own, mountPoint] = [machine.drive.volume, new Volume()];
+    await restartWith(context, machine, mountPoint);
+    return async () => {
+      if (random.chance(0.5)) await halt(context, machine);
+      const mayRejoin = machine.flags.autoRejoin || machine.flags.state === "rejoin";
+      if (mayRejoin && site.machines.length > 1) exposure.add(machine, "impaired", "formerIncarnation");
+      machine.drive.mount(own);
+      site.ledger.discard(mountPoint);
+      machine.start();
+    };
+  }),
+
+  /** The volume is replaced by an empty one. The operator adds --rejoin later, and leaves it in. */
+  emptiedVolume: displacing(async (context, machine) => {
+    const { site, exposure } = context;
+    if (site.machines.length === 1) return null;
+    exposure.add(machine, "impaired");
+    site.ledger.discard(await restartWith(context, machine, new Volume()));
+    return async () => {
+      if (await site.votes(machine)) return;
+      machine.flags.state = "rejoin";
+      machine.flags.initialCluster = site.machines.map(({ address }) => address);
+      site.ledger.discard(await restartWith(context, machine, new Volume()));
+    };
+  }),
+
+  olderCopy: displacing(async (context, machine) => {
+    const { site, exposure, backups } = context;
+    const backup = backups.get(machine);
+    if (backup === undefined || exposure.isMajorityDisturbed) return null;
+    await halt(context, machine);
+    await site.sleep(COPYING_MS);
+    exposure.add(machine, "impaired", "rolledBack");
+    site.ledger.discard(await restartWith(context, machine, backup.copy()));
+    return () => {};
+  }),
+
+  /** A copy of the member starts at another address, beside the original or before it. The round removes it after the recovery. */
+  clonedVolume: displacing(async (context, machine) => {
+    const { site, random, exposure, displaced } = context;
+    const { spare } = site;
+    if (site.machines.length === 1 || displaced.has(spare)) return null;
+    displaced.add(spare);
+    if (random.chance(0.5)) await halt(context, machine);
+    // Whenever the original does not answer, the clone passes for a member that has moved. Each then lacks the other's writes.
+    exposure.add(machine, "impaired", "rolledBack");
+    spare.drive.mount(machine.drive.volume.copy());
+    site.ledger.volumes.delete(spare.drive.volume);
+    spare.flags = { ...machine.flags };
+    spare.start();
+    return () => machine.start();
+  }),
+
+  /** With etcd's flags the files decide which member a process is, so this also swaps the addresses of two members. */
+  swappedVolumes: displacing(async (context, machine) => {
+    const { site, random, exposure, displaced } = context;
+    const other = random.pick(site.machines);
+    if (displaced.has(other) || other.flags.forceNewCluster !== machine.flags.forceNewCluster) return null;
+    displaced.add(other);
+    exposure.add(other);
+    const swap = async (): Promise<void> => {
+      await halt(context, other);
+      const volume = await restartWith(context, machine, other.drive.volume);
+      await restartWith(context, other, volume);
+    };
+    await swap();
+    return () => swap().then(() => void displaced.delete(other));
+  }),
+};
+
+function displacing(fault: Fault): Fault {
+  return async (context, machine) => {
+    const { displaced } = context;
+    if (displaced.has(machine)) return null;
+    displaced.add(machine);
+    const undo = await fault(context, machine);
+    if (undo === null) displaced.delete(machine);
+    return (
+      undo &&
+      (async () => {
+        await undo();
+        displaced.delete(machine);
+      })
+    );
+  };
+}
+
+/** Resolves to the former volume. */
+async function restartWith(context: FaultContext, machine: Machine, volume: Volume): Promise<Volume> {
+  const former = machine.drive.volume;
+  await halt(context, machine);
+  machine.drive.mount(volume);
+  machine.start();
+  return former;
+}

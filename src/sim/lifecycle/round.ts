@@ -1,0 +1,123 @@
+/** One round: random faults hit a healthy cluster, the operator takes back what can be taken back, and everything must be served again. */
+import { DISK_FAULTS, MISTAKES, OUTAGES } from "../faults/fault-kinds.ts";
+import type { Clients } from "./clients.ts";
+import { DISK_FAULT_ACTIONS } from "./disk-faults.ts";
+import { Exposure } from "./exposure.ts";
+import { halt, type FaultContext, type Undo } from "./fault.ts";
+import type { Machine } from "./machine.ts";
+import { MISTAKE_ACTIONS, OUTAGE_ACTIONS } from "./mistakes.ts";
+import type { Site } from "./site.ts";
+import { checkDuringFaults, checkStableLeader } from "./minority-checks.ts";
+
+const ACTIONS = { ...DISK_FAULT_ACTIONS, ...MISTAKE_ACTIONS, ...OUTAGE_ACTIONS };
+/** The longest lets the scrubbers find damage, and members act on it. */
+const PAUSES_MS = [0, 0, 0, 300, 1500, 1500, 4000, 16_000] as const;
+/** How long a cluster that may stay down is watched. */
+const GRACE_MS = 15_000;
+
+export class Round {
+  readonly exposure: Exposure;
+  readonly #site: Site;
+  readonly #clients: Clients;
+  readonly #context: FaultContext;
+  readonly #undos: Undo[] = [];
+
+  constructor(site: Site, clients: Clients) {
+    this.exposure = new Exposure(site.machines.length);
+    this.#site = site;
+    this.#clients = clients;
+    this.#context = {
+      site,
+      random: site.environment.random,
+      exposure: this.exposure,
+      backups: new Map(site.machines.map((machine) => [machine, machine.drive.volume.copy()])),
+      displaced: new Set(),
+    };
+  }
+
+  /** Resolves to whether the cluster is healthy again. Rejects with Violation. */
+  async run(): Promise<boolean> {
+    const site = this.#site;
+    const { random, settings } = site.environment;
+    const enabled = [...DISK_FAULTS, ...MISTAKES].filter((kind) => settings.lifecycle?.includes(kind));
+    const [first = "memberDown", ...kinds] = random.shuffle(enabled).slice(0, random.int(1, 3));
+    await site.sleep(random.int(500, 3000));
+    const victims = random.chance(0.3) ? ([random.pick(site.machines)] as const) : site.machines;
+    const before = await Promise.all(site.machines.map((machine) => site.statusOf(machine)));
+    for (let left = random.int(1, 3 + site.machines.length); left > 0; left--) {
+      await this.#inject(random.pick(random.chance(0.3) ? OUTAGES : [first, ...kinds]), random.pick(victims));
+      await this.#pause();
+      if (random.chance(0.2)) await this.#undoOne();
+    }
+    await checkDuringFaults(this.#context, this.#clients);
+    if (random.chance(0.4)) await this.#restartInTurn();
+    while (this.#undos.length > 0) await this.#undoOne();
+    const isHealthy = await this.#recover();
+    await checkStableLeader(this.#context, before);
+    return isHealthy;
+  }
+
+  async #inject(kind: keyof typeof ACTIONS, machine: Machine): Promise<void> {
+    const site = this.#site;
+    site.record(`${kind} at ${machine.host}`);
+    this.exposure.add(machine);
+    const undo = await ACTIONS[kind](this.#context, machine);
+    if (undo === null) return;
+    site.environment.faults.count(kind);
+    this.#undos.push(() => {
+      site.record(`ends ${kind} at ${machine.host}`);
+      return undo();
+    });
+  }
+
+  /** Stops all members. They return in a random order, so that any majority may have to decide alone. */
+  async #restartInTurn(): Promise<void> {
+    for (const machine of this.#site.machines) await this.#inject("memberDown", machine);
+  }
+
+  async #undoOne(): Promise<void> {
+    const { random } = this.#context;
+    await this.#undos.splice(random.int(0, this.#undos.length - 1), 1)[0]?.();
+    await this.#site.sleep(random.pick([0, 0, 1500]));
+  }
+
+  async #pause(): Promise<void> {
+    const { random } = this.#context;
+    const pauseMs = random.pick(PAUSES_MS);
+    this.#clients.areWriting = random.chance(pauseMs > 5000 ? 0.3 : 0.9);
+    await this.#site.sleep(pauseMs);
+  }
+
+  async #recover(): Promise<boolean> {
+    const [site, { exposure }] = [this.#site, this];
+    this.#clients.areWriting = false;
+    for (const machine of site.machines) machine.start();
+    if (!(await this.#awaitService())) return false;
+    site.spare.kill();
+    // A start finds the damage that a running member has not noticed yet.
+    const damaged = site.machines.filter(
+      (each) => exposure.has(each, "impaired") || exposure.has(each, "values"),
+    );
+    for (const machine of damaged) {
+      await halt(this.#context, machine);
+      machine.start();
+    }
+    if (!(await this.#awaitService())) return false;
+    site.ledger.repaired();
+    this.#clients.areWriting = true;
+    return !exposure.mayLoseWrites && site.ledger.destroyed.size === 0;
+  }
+
+  /** Resolves to false if the cluster stays down, and the model allows that. */
+  async #awaitService(): Promise<boolean> {
+    const [site, clients] = [this.#site, this.#clients];
+    const mayStayDown = this.exposure.mayStayDown || this.exposure.mayLoseWrites;
+    for (const machine of site.machines) {
+      const serves = async (): Promise<boolean> =>
+        (await site.votes(machine)) && (await clients.readAll(machine)) && clients.put(machine);
+      if (!mayStayDown) await site.require(`${machine.host} votes, and serves all writes`, serves);
+      else if (!(await site.until(serves, GRACE_MS))) return false;
+    }
+    return true;
+  }
+}

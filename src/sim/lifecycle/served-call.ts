@@ -1,0 +1,99 @@
+import type { Content } from "../../net/grpc/http2/stream.ts";
+import { PREFIX_BYTES, prefixOf } from "../../net/grpc/message.ts";
+import type { Metadata } from "../../net/grpc/metadata.ts";
+import type { LongMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
+import type { GrpcServerOptions } from "../../net/grpc/server/server.ts";
+import { callErrorOf, GrpcError, STATUS } from "../../net/grpc/status.ts";
+
+export interface UnaryRequest {
+  readonly path: string;
+  readonly message: Buffer;
+  readonly metadata: Metadata;
+  /** null: the server is not told. */
+  readonly timeoutMs: number | null;
+}
+
+/** The server's end of a unary call without HTTP/2: what the guard and the handlers use of ServerCall. */
+export class ServedCall {
+  readonly connection: object;
+  readonly remainingMs: number | null;
+  readonly isDrained = true;
+  isOver = false;
+  readonly #request: UnaryRequest;
+  readonly #answer: (outcome: Buffer | GrpcError) => void;
+  readonly #sent: Buffer[] = [];
+
+  constructor(connection: object, request: UnaryRequest, answer: (outcome: Buffer | GrpcError) => void) {
+    this.connection = connection;
+    this.remainingMs = request.timeoutMs;
+    this.#request = request;
+    this.#answer = answer;
+  }
+
+  serve({ methods, authorize }: GrpcServerOptions): void {
+    const { path, message } = this.#request;
+    const call = this as unknown as ServerCall;
+    this.#orFail(() => {
+      const method = methods.get(path);
+      if (method === undefined) throw new GrpcError(STATUS.unimplemented, `unknown method ${path}`);
+      authorize?.(call, path);
+      const handler = method(call);
+      handler.message(message);
+      handler.ended();
+    });
+  }
+
+  header(name: string): string | null {
+    const { path, metadata } = this.#request;
+    return name === ":path" ? path : (metadata.find(([key]) => key === name)?.[1].toString() ?? null);
+  }
+
+  send(content: Content): void {
+    this.#sent.push(Buffer.from(typeof content === "function" ? content() : content));
+  }
+
+  sendLong({ byteLength, pieces, release }: LongMessage): void {
+    this.send(prefixOf(byteLength));
+    this.#orFail(() => {
+      for (const piece of pieces) this.send(piece);
+    });
+    release?.();
+  }
+
+  reply(message: Uint8Array): void {
+    this.#end(Buffer.from(message));
+  }
+
+  end(): void {
+    this.#end(Buffer.concat(this.#sent).subarray(PREFIX_BYTES));
+  }
+
+  fail(error: GrpcError): void {
+    this.#end(error);
+  }
+
+  beginWork(): void {}
+  allowMore(): void {}
+  keepArrival(): void {}
+  hold(): void {}
+  stepAside(): void {}
+  async roomForAnswer(): Promise<void> {}
+  claim(): boolean {
+    return true;
+  }
+
+  #end(outcome: Buffer | GrpcError): void {
+    if (!this.isOver) this.#answer(outcome);
+    this.isOver = true;
+  }
+
+  #orFail(work: () => void): void {
+    try {
+      work();
+    } catch (error) {
+      const known = callErrorOf(error);
+      if (known === null) throw error;
+      this.fail(known);
+    }
+  }
+}

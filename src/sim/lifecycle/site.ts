@@ -1,0 +1,188 @@
+/** The machines of one cluster, and what its operator does on purpose: create it, add members, and enable authentication. */
+import { Trust } from "../../auth/identity.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import { pause } from "../../engine/node/clock.ts";
+import type { Dialer } from "../../net/dialer.ts";
+import { frameMessage } from "../../net/grpc/message.ts";
+import { callUnary } from "../../net/grpc/server/unary-call.ts";
+import { askStatus } from "../../net/probe.ts";
+import { RpcClient } from "../../net/rpc-client.ts";
+import type { ServerStatus } from "../../net/wire/wire.ts";
+import { Violation } from "../checks/violation.ts";
+import type { Environment } from "../environment.ts";
+import { Fields, nested, request, type EtcdRequest } from "../world/clients/etcd-messages.ts";
+import { range } from "../world/cluster.ts";
+import { SimProcess } from "../world/process.ts";
+import { Ledger } from "./ledger.ts";
+import { Machine } from "./machine.ts";
+import { RpcNetwork, SimDialer } from "./rpc-network.ts";
+import { SECRET } from "./system.ts";
+
+const CALL_MS = 2000;
+const POLL_MS = 250;
+/** For a rebuild or a rejoin of each member in turn, and a pass of the scrubbers. */
+const RECOVERY_MS = 90_000;
+
+export class Site {
+  readonly environment: Environment;
+  readonly network: RpcNetwork;
+  readonly ledger: Ledger;
+  readonly machines: readonly [Machine, ...Machine[]];
+  /** For a clone. */
+  readonly spare: Machine;
+  /** Of the operator and the clients. */
+  readonly clock: SimProcess;
+  readonly trust: Trust;
+  clusterId = "";
+  hasUsers = false;
+  #etcdClusterId = 0n;
+
+  constructor(environment: Environment) {
+    this.environment = environment;
+    this.network = new RpcNetwork(environment);
+    this.ledger = new Ledger(environment);
+    const machine = (host: string): Machine => new Machine(host, this.network, this.ledger);
+    this.machines = [
+      machine("m0"),
+      ...range(environment.settings.servers - 1).map((at) => machine(`m${at + 1}`)),
+    ];
+    this.spare = machine("spare");
+    this.clock = new SimProcess(environment.timeline, 1, () => {});
+    const dialer = new SimDialer(this.network, { host: "operator", clock: this.clock }, null);
+    this.trust = new Trust({ dialer, secretPath: null }, SECRET);
+  }
+
+  /** Bootstraps all members together, or only the first, to which it adds the others as kubeadm does. */
+  async create(): Promise<void> {
+    const { random } = this.environment;
+    const [first] = this.machines;
+    const founders = random.chance(0.4) ? [first] : this.machines;
+    const autoRejoin = random.chance(0.7);
+    this.record(`bootstraps ${founders.length} of the members${autoRejoin ? ", with --auto-rejoin" : ""}`);
+    for (const machine of this.machines) machine.flags.autoRejoin = autoRejoin;
+    for (const machine of founders) {
+      machine.flags.initialCluster = founders.map(({ address }) => address);
+      machine.start();
+    }
+    await this.adopt(first);
+    await this.grow(founders);
+    if (random.chance(0.4)) await this.#enableAuthentication();
+  }
+
+  /** Waits until the machine serves, and takes its cluster for the real one. */
+  async adopt(machine: Machine): Promise<void> {
+    await this.require(`${machine.host} serves`, async () => {
+      const answer = await this.call(machine, request("KV/Range", [1, "any"]));
+      const status = await this.statusOf(machine);
+      if (typeof answer === "string" || status === null) return false;
+      [this.clusterId, this.#etcdClusterId] = [status.clusterId, clusterOf(answer)];
+      return true;
+    });
+  }
+
+  /** Ignores the answers of the present cluster from now on. */
+  disown(): void {
+    this.#etcdClusterId = 0n;
+  }
+
+  /** Adds all other machines to the cluster of `founders`, one at a time. */
+  async grow(founders: readonly Machine[]): Promise<void> {
+    const members = [...founders];
+    const [first = this.machines[0]] = founders;
+    for (const machine of this.machines.filter((each) => !founders.includes(each))) {
+      this.record(`adds ${machine.host}`);
+      await this.#change(first, request("Cluster/MemberAdd", [1, `http://${machine.address}`]));
+      members.push(machine);
+      machine.flags.initialCluster = members.map(({ address }) => address);
+      machine.flags.state = "existing";
+      machine.start();
+      await this.require(`${machine.host} votes`, () => this.votes(machine));
+    }
+  }
+
+  async #enableAuthentication(): Promise<void> {
+    const [first] = this.machines;
+    this.record("enables authentication");
+    await this.#change(first, request("Auth/UserAdd", [1, "root"], nested(3, [1, 1])));
+    await this.#change(first, request("Auth/UserGrantRole", [1, "root"], [2, "root"]));
+    await this.#change(first, request("Auth/AuthEnable"));
+    await this.sleep(1000);
+    this.hasUsers = true;
+  }
+
+  #change(machine: Machine, change: EtcdRequest): Promise<void> {
+    return this.require(`${change.method} succeeds`, async () => {
+      const answer = await this.call(machine, change);
+      return typeof answer !== "string" || answer.includes("already exist");
+    });
+  }
+
+  /** Resolves to the response of etcd's API, or to the text of the error. */
+  call(
+    { address }: Machine,
+    { method, body }: EtcdRequest,
+    dialer: Dialer = this.trust.asServer,
+  ): Promise<Fields | string> {
+    const { grpc } = new RpcClient("KeyValueStore", address, dialer);
+    return new Promise((resolve) => {
+      callUnary(
+        grpc,
+        `/etcdserverpb.${method}`,
+        frameMessage(body),
+        { timeoutMs: CALL_MS },
+        (answer, { error }) => resolve(answer === null ? (error?.message ?? "") : new Fields(answer)),
+      );
+    });
+  }
+
+  /** Returns whether a call has succeeded at the real cluster, and not at one that a member without files has created. */
+  isGenuine(answer: Fields | string): answer is Fields {
+    return typeof answer !== "string" && clusterOf(answer) === this.#etcdClusterId;
+  }
+
+  async statusOf({ address }: Machine): Promise<ServerStatus | null> {
+    const status = await askStatus(this.trust.dialer, address, CALL_MS);
+    return status instanceof RaftKvError ? null : status;
+  }
+
+  async votes(machine: Machine): Promise<boolean> {
+    const status = await this.statusOf(machine);
+    if (status === null || status.clusterId !== this.clusterId || status.abstains) return false;
+    return status.members.some(({ id, voter }) => id === status.id && voter);
+  }
+
+  /** Resolves to whether the condition has held in time. */
+  async until(holds: () => Promise<boolean> | boolean, timeoutMs: number = RECOVERY_MS): Promise<boolean> {
+    for (const endMs = this.clock.nowMs() + timeoutMs; !(await holds()); await this.sleep(POLL_MS))
+      if (this.clock.nowMs() > endMs) return false;
+    return true;
+  }
+
+  /** Rejects with Violation if the condition does not hold in time. */
+  async require(what: string, holds: () => Promise<boolean> | boolean): Promise<void> {
+    if (await this.until(holds)) return;
+    const down = this.machines.filter(({ isServing }) => !isServing);
+    const reasons = down.map(({ host, lastError }) => `${host} does not serve. Its last exit: ${lastError}`);
+    throw new Violation(
+      "Everything is served again",
+      [`timed out waiting until ${what}`, ...reasons].join("\n"),
+    );
+  }
+
+  sleep(ms: number): Promise<void> {
+    return pause(this.clock, ms);
+  }
+
+  record(what: string): void {
+    this.environment.record({ subject: "operator", what });
+  }
+
+  close(): void {
+    for (const machine of [...this.machines, this.spare]) machine.kill();
+    this.clock.kill();
+  }
+}
+
+function clusterOf(response: Fields): bigint {
+  return response.messages(1)[0]?.bigInteger(1) ?? 0n;
+}

@@ -1,0 +1,19 @@
+import type { Violation } from "./checks/violation.ts";
+import type { FaultCounter, FaultKind } from "./faults/fault-kinds.ts";
+import type { SimulationSettings } from "./settings.ts";
+
+export interface SimulationResult {
+  readonly seed: number;
+  readonly settings: SimulationSettings;
+  /** Identifies everything that happened. */
+  readonly hash: string;
+  readonly events: number;
+  readonly virtualUs: number;
+  readonly elections: number;
+  /** The outcomes of the clients' operations. */
+  readonly operations: { readonly done: number; readonly unknown: number; readonly failed: number };
+  readonly enabled: readonly FaultKind[];
+  readonly faults: FaultCounter;
+  /** null: every property held. */
+  readonly violation: Violation | null;
+}
