@@ -17,7 +17,7 @@ import { freeDiskBytes, logFileBytes } from "./disk-sizes.ts";
 import { pinnedFileSystem, type PinnedFileSystem } from "../engine/storage/fs/pinned-file-system.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { countRebuilds } from "../engine/storage/rebuild/damaged-files.ts";
-import { unmarkDamaged } from "../engine/storage/rebuild/damage.ts";
+import { unmarkDamaged, hasDamagedState } from "../engine/storage/rebuild/damage.ts";
 import { removeFile } from "../engine/storage/fs/removal.ts";
 import { rebuild, replaceRetired } from "./start/rebuilding.ts";
 import { chooseStart, gatherFacts } from "./start/start-plan.ts";
@@ -55,6 +55,11 @@ export async function openFiles(server: ServerProcess): Promise<MemberFiles> {
   metrics.repairs.recallRebuilds(await countRebuilds(fs, files));
   if (step === "rejoin") await replaceRetired(damaged);
   if (step === "rebuild") await rebuild(damaged);
+  if (step === "force" && (await hasDamagedState(fs, files))) await rebuild(damaged, true);
+  if (step === "force" && facts.isRetired)
+    server.log.warn(
+      "forcing a cluster from retired files: the files with which this member has rejoined have later writes",
+    );
   await unmarkDamaged(fs, files);
   return createAndOpen(server, fs, reserve).catch(async (error: unknown) => {
     const mayRebuild =
@@ -111,5 +116,10 @@ function logRecovered(log: Logger, { identity, hardState, snapshot, log: found, 
     clusterId: identity.clusterId,
   });
   const { abstainsUntil } = hardState;
-  if (abstainsUntil !== null) log.warn("does not vote until the log has caught up", { abstainsUntil });
+  if (hardState.hasLostEnd === true)
+    log.error(
+      "the log has lost its end: this member abstains until a leader has sent those entries again. Start all members",
+      { abstainsUntil },
+    );
+  else if (abstainsUntil !== null) log.warn("does not vote until the log has caught up", { abstainsUntil });
 }

@@ -24,7 +24,6 @@ import { reading, type Rights } from "../../auth/rights.ts";
 import { DamagedValue } from "../../engine/kv/damaged-values.ts";
 import { untilChanged } from "../etcd/damaged-value.ts";
 import { UNCLAIMED_BYTES } from "../etcd/kv/answer-size.ts";
-import type { Addresses } from "../../client/addresses.ts";
 import { peerHandlers, type PeerContext } from "../peer/peer-service.ts";
 import { membershipHandlers } from "./membership-service.ts";
 import type { Vitals } from "../../net/wire/vitals.ts";
@@ -37,7 +36,6 @@ import { incarnationField } from "../../engine/raft/configuration.ts";
 export interface ServiceContext extends WriteContext, PeerContext {
   readonly rights: Rights;
   readonly snapshots: OpenSnapshots;
-  readonly addresses: Addresses;
   /** Whether the port for servers serves only clients with TLS. */
   readonly isEncrypted: boolean;
   readonly limits: Limits;

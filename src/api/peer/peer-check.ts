@@ -6,6 +6,7 @@ import type { Trust } from "../../auth/identity.ts";
 import type { PeerCheck } from "../../net/wire/wire.ts";
 import type { Addresses } from "../../client/addresses.ts";
 import { callOnce } from "../../net/probe.ts";
+import type { Member } from "../../engine/raft/entry.ts";
 
 const ANSWER_TIMEOUT_MS = 3000;
 
@@ -37,6 +38,29 @@ export async function checkPeers(
       if (check?.refusesCaller) throw refusal(`cannot recognise the others: ${HOW_TO_SHARE}`);
     }),
   );
+}
+
+/** Tells the process at a member's address that the cluster lists it (server/start/claims.ts). Resolves to whether one has responded. */
+export async function sendClaim(
+  { trust, addresses }: { readonly trust: Trust; readonly addresses: Addresses },
+  clusterId: string,
+  configuration: Configuration,
+  member: Member,
+): Promise<boolean> {
+  const members = Array.from(configuration, (each) => ({ ...each, address: addresses.advertised(each) }));
+  try {
+    await callOnce(
+      trust.asServer,
+      addresses.reached(member),
+      "Claim",
+      { clusterId, id: member.id, members },
+      ANSWER_TIMEOUT_MS,
+    );
+    return true;
+  } catch (error) {
+    if (error instanceof RaftKvError) return error.code === "permissionDenied";
+    throw error;
+  }
 }
 
 /** Rejects with RaftKvError if the server does not respond. */

@@ -20,6 +20,10 @@ import type { LeaderDesk } from "../../routing/leader-desk.ts";
 import { isDescription, type Members } from "../members.ts";
 import { notLeader, otherLeader, changeRefusal } from "../native/refusal.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
+import { sendClaim } from "./peer-check.ts";
+import type { Addresses } from "../../client/addresses.ts";
+import { memberOf } from "../../engine/raft/configuration.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
 
 export interface PeerContext {
   readonly node: Node;
@@ -27,6 +31,7 @@ export interface PeerContext {
   readonly members: Members;
   readonly identity: Identity;
   readonly trust: Trust;
+  readonly addresses: Addresses;
   readonly onTooOld: (call: CallContext, why: string) => void;
   readonly onClaim: (claim: ClaimArgs, sender: string) => Promise<void>;
   readonly readFile: Handlers<"KeyValueStore">["ReadFile"];
@@ -130,6 +135,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
           "failedPrecondition",
           `cluster version ${node.clusterVersion} has no incarnations`,
         );
+      await requireAtListedAddress(context, id);
       const outcome = node.changeConfiguration({ kind: "reincarnate", id });
       // An accepted change is the latest configuration at once.
       const { configuration: members, configurationIndex: index, currentTerm: term } = node.status();
@@ -166,6 +172,21 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
 
     CheckPeer: async (_, call) => context.checkPeer(call),
   };
+}
+
+/** Keeps a process that this server could not send the log to, such as a copy, from retiring the files of the member (P19). */
+async function requireAtListedAddress(
+  { node, identity, ...caller }: PeerContext,
+  id: ServerId,
+): Promise<void> {
+  const { configuration } = node.status();
+  const member = memberOf(configuration, id);
+  if (member === null || (await sendClaim(caller, identity.clusterId, configuration, member))) return;
+  const address = caller.addresses.advertised(member);
+  throw new RaftKvError(
+    "failedPrecondition",
+    `the leader cannot reach server ${id} at ${address}, its listed address`,
+  );
 }
 
 /**

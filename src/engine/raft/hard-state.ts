@@ -16,7 +16,7 @@ export interface HardState {
    */
   readonly abstainsUntil: SnapshotPosition | null;
   /**
-   * The server knows its votes, but has lost the end of a log that was at most as up to date as `abstainsUntil`. It does not stand, and
+   * The server knows its votes, but has lost the end of a log whose last entry was `abstainsUntil`. It does not stand, and
    * votes only for a candidate that it would have voted for with that log (P17).
    */
   readonly hasLostEnd?: true;
@@ -52,15 +52,9 @@ export function hardStateOfIncarnation(entry: SnapshotPosition, id: ServerId): H
   return { currentTerm: entry.term, votedFor: id, abstainsUntil: entry };
 }
 
-/**
- * Returns the state of a server that has lost the end of its log. `end` is its last acknowledged entry. If that is not known, only a leader
- * of a later term certainly has all committed entries, and the new term brings about its election.
- */
-export function hardStateAfterLostEnd(before: HardState, end: SnapshotPosition | null): HardState {
-  if (end !== null)
-    return endsAbstention(before, end) ? { ...before, abstainsUntil: end, hasLostEnd: true } : before;
-  const currentTerm = before.currentTerm + 1;
-  return { currentTerm, votedFor: null, abstainsUntil: { index: 1, term: currentTerm }, hasLostEnd: true };
+/** Returns the state of a server that has lost the end of its log. `end` is its last acknowledged entry. */
+export function hardStateAfterLostEnd(before: HardState, end: SnapshotPosition): HardState {
+  return endsAbstention(before, end) ? { ...before, abstainsUntil: end, hasLostEnd: true } : before;
 }
 
 /** Returns whether a server with a log that ends at `end` would take part in elections. */

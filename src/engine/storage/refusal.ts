@@ -4,9 +4,13 @@ import { RaftKvError } from "../../base/errors.ts";
 /** An older copy of a server's file lacks entries that the server has acknowledged, or its last vote. */
 export const ADVICE = "Restore a copy that is up to date, or see raftkv replace and raftkv salvage.";
 
-/** Returns the message of an error without ADVICE, for damage that needs no operator. */
+export const LOST_END_ADVICE =
+  "Put an intact copy of the file back, or start the other members. Otherwise restore a backup, or accept the loss: " +
+  "start once with --force-new-cluster --bump-revision 1000000000 --mark-compacted";
+
+/** Returns the message of an error without its advice, for damage that needs no operator. */
 export function withoutAdvice(message: string): string {
-  return message.replace(`. ${ADVICE}`, "");
+  return message.replace(`. ${ADVICE}`, "").replace(`. ${LOST_END_ADVICE}`, "");
 }
 
 /** Returns the error for a damaged file. `offset` is in bytes; null if the damage is not at one place. */

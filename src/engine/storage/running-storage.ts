@@ -156,7 +156,8 @@ export class RunningStorage implements Storage {
 
   async saveCommitted(position: SnapshotPosition, coversServed: boolean): Promise<void> {
     const { commitFiles, endMark } = this.#parts;
-    await commitFiles.save(position, coversServed);
+    // A stop on a full disk may have applied entries that the log lacks. The next start would take them for lost.
+    if (!endsBefore(endMark.end, position)) await commitFiles.save(position, coversServed);
     await (coversServed ? endMark.seal() : endMark.sync());
   }
 

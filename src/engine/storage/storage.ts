@@ -27,6 +27,8 @@ export interface Identity {
   readonly membersFrom?: LogIndex;
   /** The clusters that this server has survived (forced-cluster.ts), the oldest first; absent if there are none. */
   readonly formerClusters?: readonly string[];
+  /** The server has bootstrapped an empty cluster of one with --auto-rejoin, maybe for lack of its files (server/start/claims.ts). */
+  readonly yieldsToClaims?: true;
   /** See member-ids.ts. Absent: the members have small ids. */
   readonly longIds?: LongIds;
   /** The cluster version before the first entry of the log, and so the same at all members. Absent: 1. A snapshot has its own. */

@@ -29,7 +29,6 @@ import type { Member, ServerId } from "../../engine/raft/entry.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { Handlers } from "../../api/rpc-server.ts";
 import type { BootstrapArgs, ServerStatus } from "../../net/wire/wire.ts";
-import { makeDirectoryDurably } from "../../engine/storage/fs/durable-files.ts";
 import { restoredBeginning } from "../../engine/storage/recovery/restored-state.ts";
 import type { ArchiveSource, RestoreSource } from "../../backup/restore-source.ts";
 import { isServerData, serverFiles } from "../../engine/storage/server-files.ts";
@@ -37,12 +36,11 @@ import { createServerStorage, eraseServer, type Beginning } from "../../engine/s
 import { type Identity, NEW_CLUSTER } from "../../engine/storage/storage.ts";
 import { askStatus } from "../../net/probe.ts";
 import { logRestored, openBackup, sameStateAdvice } from "./restoring.ts";
-import { holdingPort, type NewServer } from "./new-server.ts";
+import { holdingPort, type NewServer, checkDisk } from "./new-server.ts";
 import { MIN_VOTERS } from "./rejoin.ts";
 import { fetchSecret } from "../shared-secret.ts";
 import { SUPPORTED_VERSION, reportedVersion, LONG_IDS_VERSION } from "../../engine/kv/cluster-version.ts";
 import { ClaimListener } from "./claims.ts";
-import { removeFile } from "../../engine/storage/fs/removal.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
 const CREATE_TIMEOUT_MS = 10_000;
@@ -118,15 +116,6 @@ async function createOrLeaveNothing(
     if (wasEmpty && !fs.exists(stateFile)) await eraseServer(fs, stateDirectory, id).catch(() => {});
     throw error;
   }
-}
-
-/** A server that cannot write must fail now: once the others have created the cluster, it could not join them. */
-async function checkDisk({ fs, stateDirectory, id }: NewServer): Promise<void> {
-  const { stateFileTemporary } = serverFiles(stateDirectory, id);
-  await makeDirectoryDurably(fs, stateDirectory);
-  await fs.writeFile(stateFileTemporary, Buffer.alloc(4096));
-  await fs.syncFile(stateFileTemporary);
-  await removeFile(fs, stateFileTemporary, "noData");
 }
 
 /** Returns the other members that are not waiting for the new cluster. */
@@ -301,11 +290,13 @@ class WaitingServer {
   #create({ clusterId, hasLongIds, firstVersion = LONG_IDS_VERSION }: DrawnIds): Promise<void> {
     const { id, addresses } = this.#server;
     const lowest = defined(this.#members[0], "a cluster has members");
-    const identity = {
+    const mayBeSecond = this.#claims !== null && this.#members.length === 1 && this.#backup === null;
+    const identity: Identity = {
       clusterId,
       serverId: id,
       members: this.#members,
       ...(hasLongIds ? { ...NEW_CLUSTER, firstVersion } : {}),
+      ...(mayBeSecond ? { yieldsToClaims: true } : {}),
     };
     const beginning = this.#backup === null ? {} : restoredBeginning(this.#backup, identity);
     this.#creation = fetchSecret(this.#server, addresses.reached(lowest)).then(() =>

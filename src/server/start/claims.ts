@@ -106,8 +106,7 @@ export function claimHandler({
       log.error("a duplicate of this member was running at another address, and stops", { sender });
     if (clusterId === identity.clusterId || identity.formerClusters?.includes(clusterId) === true) return;
     report(sender, `server ${id} of cluster ${clusterId}`);
-    if (!autoRejoins || identity.formerClusters !== undefined || node.status().configuration.length !== 1)
-      return;
+    if (!autoRejoins || identity.yieldsToClaims !== true || node.status().configuration.length !== 1) return;
     await fs.writeFile(`${files.directory}/${CLAIMED_MARK}`, new Uint8Array()).catch(nullIfExpected);
     end(secondClusterError(files));
   };

@@ -5,9 +5,9 @@ import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Member } from "../../engine/raft/entry.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
-import { probe, callOnce } from "../../net/probe.ts";
+import { probe } from "../../net/probe.ts";
 import { ForceMark, forceNewCluster, type ForcedStart } from "../../client/forcing.ts";
-import { checkPeer } from "../../api/peer/peer-check.ts";
+import { checkPeer, sendClaim } from "../../api/peer/peer-check.ts";
 import type { Addresses } from "../../client/addresses.ts";
 import { createServer, type Creation } from "./creation.ts";
 import type { NewServer } from "./new-server.ts";
@@ -76,12 +76,7 @@ async function refuseSurvivor(
   if ((await probe(trust.dialer, address, member.id, clusterId, STATUS_TIMEOUT_MS)).kind !== "other") return;
   const answer = await checkPeer(trust, address).catch(nullIfExpected);
   if (answer?.formerClusters?.includes(clusterId) !== true) {
-    const members = Array.from(node.status().configuration, (each) => ({
-      ...each,
-      address: addresses.advertised(each),
-    }));
-    const claim = { clusterId, id: member.id, members };
-    await callOnce(trust.asServer, address, "Claim", claim, STATUS_TIMEOUT_MS).catch(nullIfExpected);
+    await sendClaim({ trust, addresses }, clusterId, node.status().configuration, member);
     return;
   }
   throw new RaftKvError(

@@ -19,6 +19,9 @@ import { LONG_IDS_VERSION, reportedVersion } from "../../engine/kv/cluster-versi
 import type { ServerStatus } from "../../net/wire/wire.ts";
 import type { System } from "../system.ts";
 import { clientPortGuard, guardRules, type PortPolicy } from "../port-guard.ts";
+import { makeDirectoryDurably } from "../../engine/storage/fs/durable-files.ts";
+import { removeFile } from "../../engine/storage/fs/removal.ts";
+import { serverFiles } from "../../engine/storage/server-files.ts";
 
 /** A server whose files do not exist yet. */
 export interface NewServer extends TlsPorts {
@@ -100,7 +103,11 @@ export async function holdingPort<T>(
     { hosts, tls, serves: "all", trustsServerCertificates: true },
     false,
   );
-  rpcServer.add("KeyValueStore", { ...refusals("KeyValueStore"), ...handlers } as Handlers<"KeyValueStore">);
+  rpcServer.add("KeyValueStore", {
+    ...refusals("KeyValueStore"),
+    Claim: async () => ({}),
+    ...handlers,
+  } as Handlers<"KeyValueStore">);
   await rpcServer.listen(hosts, port);
   try {
     // As at etcd, clients of gRPC go on waiting for these ports, or use another member.
@@ -110,6 +117,17 @@ export async function holdingPort<T>(
   } finally {
     await Promise.all(rpcServers.map((server) => server.close()));
   }
+}
+
+/** Rejects if the server cannot write. That must be known before the other members count on its new files. */
+export async function checkDisk({ fs, stateDirectory, id }: NewServer): Promise<void> {
+  const { stateFileTemporary } = serverFiles(stateDirectory, id);
+  await makeDirectoryDurably(fs, stateDirectory);
+  // After a power loss during a rename, the name may still belong to the state file.
+  await removeFile(fs, stateFileTemporary, "noData");
+  await fs.writeFile(stateFileTemporary, Buffer.alloc(4096));
+  await fs.syncFile(stateFileTemporary);
+  await removeFile(fs, stateFileTemporary, "noData");
 }
 
 /**

@@ -43,8 +43,10 @@ const FIRST_PAUSE_MS = 250;
 const LAST_PAUSE_MS = 4000;
 /** Of the free disk space, for the copy of a damaged file. */
 const MAX_KEPT_SHARE = 0.1;
+const RETIRED =
+  "the files of this member are retired. It rejoins as soon as a majority of the voters runs without it: start all members";
 const WAITING =
-  "and stay as they are until other members can supply the data. Start all members. " +
+  "the files of this member are damaged, and stay as they are until other members can supply the data. Start all members. " +
   'If they are lost for good, see "A lost majority" in the manual, or raftkv salvage';
 
 export interface DamagedServer extends NewServer {
@@ -61,8 +63,8 @@ export async function replaceRetired(server: DamagedServer): Promise<void> {
   );
 }
 
-/** Resolves to false if the files have no damage. Rejects with the damage if no other member can have the data. */
-export async function rebuild(server: DamagedServer): Promise<boolean> {
+/** Resolves to false if the files have no damage. Rejects with the damage if no other member can have the data, or `isAlone`. */
+export async function rebuild(server: DamagedServer, isAlone: boolean = false): Promise<boolean> {
   const { fs, files, id, process } = server;
   const damage = await findDamage(fs, files, id);
   if (damage === null) return false;
@@ -73,6 +75,7 @@ export async function rebuild(server: DamagedServer): Promise<boolean> {
     let left: Damage | null = damage;
     for (const repair of [correctStateFile, restoreStateFile, cutLostEnd])
       if (left !== null && (await repair(fs, files))) left = await findDamage(fs, files, id);
+    if (left !== null && isAlone) throw left.error;
     if (left !== null) await rebuildFromOthers(server, left);
     const room = ((await freeDiskBytes(server.system, files.directory)) ?? Infinity) * MAX_KEPT_SHARE;
     const kept = await keepDamagedFile(fs, files, { ...damaged, bytes: damaged.bytes.subarray(0, room) });
@@ -103,8 +106,7 @@ async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise
     for (let pauseMs = FIRST_PAUSE_MS; ; pauseMs = Math.min(2 * pauseMs, LAST_PAUSE_MS)) {
       const obstacle = await attempt(server, remains, clusterId, contacts, isRetired);
       if (obstacle === null) return;
-      if (obstacle !== reason)
-        process.log.error(`the files of this member are ${fault}, ${WAITING}`, { reason: obstacle });
+      if (obstacle !== reason) process.log.error(isRetired ? RETIRED : WAITING, { reason: obstacle });
       reason = obstacle;
       await Promise.race([pause(server.system.clock, pauseMs), once(process.options.stop, "abort")]);
       if (process.options.stop.aborted) throw damage.error;
@@ -149,6 +151,18 @@ async function attempt(
   try {
     if (!isRetired && (await rebuildFiles(fs, files, remains, sources).catch(falseIfDiskFull))) return null;
     if (latest === undefined) return "no other member is running with intact files";
+    const isVouchedFor =
+      members.length === 2 &&
+      latest.id !== id &&
+      memberOf(members, latest.id)?.voter === true &&
+      !latest.abstains;
+    if (
+      !isRetired &&
+      isVouchedFor &&
+      (await cutLostEnd(fs, files, true)) &&
+      (await findDamage(fs, files, id)) === null
+    )
+      return null;
     const voters = members.filter(({ voter }) => voter);
     const { identity, hardState } = await planRejoin(server, { clusterId, members: voters });
     const { formerClusters } = remains.state?.identity ?? {};
@@ -175,7 +189,7 @@ async function contactsOf(server: DamagedServer, configuration: Configuration): 
   return [...new Set([...known, ...(isKnown && known.length === 0 ? [] : process.options.contacts)])];
 }
 
-/** Beginning empty needs no disk space. */
+/** Beginning empty needs less disk space. */
 function falseIfDiskFull(error: unknown): false {
   if (isDiskFull(error)) return false;
   throw error;

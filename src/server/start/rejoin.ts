@@ -28,7 +28,7 @@ import type { ServerStatus } from "../../net/wire/wire.ts";
 import { createServerStorage } from "../../engine/storage/server-storage.ts";
 import { probe, callOnce } from "../../net/probe.ts";
 import { fetchUsers } from "./first-users.ts";
-import { holdingPort, type NewServer } from "./new-server.ts";
+import { holdingPort, type NewServer, checkDisk } from "./new-server.ts";
 import { fetchSecret } from "../shared-secret.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { pause } from "../../engine/node/clock.ts";
@@ -123,6 +123,7 @@ async function reincarnate(server: NewServer, leader: Voter): Promise<NewState |
   const { id, trust } = server;
   const { clusterId, address } = leader;
   checkVoters(id, leader.members, leader.members);
+  await checkDisk(server);
   await fetchSecret(server, address);
   await fetchUsers(server, clusterId, address);
   try {

@@ -41,16 +41,26 @@ export async function readEndMark(
 }
 
 export class EndMark {
-  readonly #file: AppendFile;
+  readonly #fs: FileSystem;
+  readonly #path: string;
+  #file: AppendFile;
   readonly #cluster: number;
   #bootId: string;
   #end: SnapshotPosition;
   #syncing: Promise<void> = Promise.resolve();
 
-  private constructor(file: AppendFile, clusterId: string, bootId: string, end: SnapshotPosition) {
+  private constructor(
+    fs: FileSystem,
+    path: string,
+    file: AppendFile,
+    clusterId: string,
+    end: SnapshotPosition,
+  ) {
+    this.#fs = fs;
+    this.#path = path;
     this.#file = file;
     this.#cluster = crc32(clusterId);
-    this.#bootId = bootId;
+    this.#bootId = fs.bootId();
     this.#end = end;
   }
 
@@ -61,13 +71,18 @@ export class EndMark {
     clusterId: string,
     end: SnapshotPosition,
   ): Promise<EndMark> {
-    const file = await fs.openAppend(`${directory}/${END_MARK}`);
-    const mark = new EndMark(file, clusterId, fs.bootId(), end);
+    const path = `${directory}/${END_MARK}`;
+    const file = await fs.openAppend(path);
+    const mark = new EndMark(fs, path, file, clusterId, end);
     await orClose(file, () => {
       mark.#write();
       return mark.sync();
     });
     return mark;
+  }
+
+  get end(): SnapshotPosition {
+    return this.#end;
   }
 
   /** Records that the log is durable up to `end`. On a full disk that copies on write, the mark stays as it is. */
@@ -91,7 +106,10 @@ export class EndMark {
 
   /** May be called at any time before `close`. */
   sync(): Promise<void> {
-    this.#syncing = this.#syncing.then(() => this.#file.sync());
+    this.#syncing = this.#syncing.then(async () => {
+      if (!this.#fs.exists(this.#path)) await this.#createAgain();
+      return this.#file.sync();
+    });
     return this.#syncing;
   }
 
@@ -105,6 +123,13 @@ export class EndMark {
   async close(): Promise<void> {
     await this.#syncing.catch(() => {});
     await this.#file.close();
+  }
+
+  async #createAgain(): Promise<void> {
+    const deleted = this.#file;
+    this.#file = await this.#fs.openAppend(this.#path);
+    this.#write();
+    await deleted.close();
   }
 
   /** Returns false if the disk is full. */

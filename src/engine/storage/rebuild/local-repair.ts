@@ -5,12 +5,14 @@ import { hardStateAfterLostEnd } from "../../raft/hard-state.ts";
 import { endsBefore } from "../../raft/snapshot-position.ts";
 import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { cutFile } from "../fs/removal.ts";
+import { cutFile, removeFile } from "../fs/removal.ts";
 import { EndMark } from "../log/end-mark.ts";
 import { outcomeOf } from "../read-outcome.ts";
 import { latestConfiguration, readWithoutSegments, type ServerContent } from "../recovery/server-recovery.ts";
 import { STATE_COPY, type ServerFiles } from "../server-files.ts";
 import { encodeStateFile } from "../state-file.ts";
+import { COMMIT_HINT } from "../log/commit-files.ts";
+import type { ServerId } from "../../raft/entry.ts";
 
 /** Replaces the state file of the only voter with its copy, if that fits the other files. Any other member may have voted since. */
 export async function restoreStateFile(fs: FileSystem, files: ServerFiles): Promise<boolean> {
@@ -29,16 +31,22 @@ export async function restoreStateFile(fs: FileSystem, files: ServerFiles): Prom
 
 /**
  * Lets a member whose log has lost its end start with the rest, and abstain until it has the lost entries again (P17). The file keeps its
- * name, so an intact copy can be put back. The only voter has no leader to get the entries from.
+ * name, so an intact copy can be put back. That takes a known end, and at least three voters: with fewer, no leader might ever
+ * be elected. `isVouchedFor`: the other member of a cluster of two is a voter with intact files. It has every committed entry, and every
+ * leader needs its vote, so this one need not abstain.
  */
-export async function cutLostEnd(fs: FileSystem, files: ServerFiles): Promise<boolean> {
+export async function cutLostEnd(
+  fs: FileSystem,
+  files: ServerFiles,
+  isVouchedFor: boolean = false,
+): Promise<boolean> {
   const found = await outcomeOf(() => readWithoutSegments(fs, files));
   if (found.kind !== "intact") return false;
   const { state, log } = found.value;
   if (log.lostEnd?.canBeCut !== true) return false;
   const { acknowledged } = log.lostEnd;
-  if (acknowledged === null || endsBefore(log.last, acknowledged)) {
-    if (isOnlyVoter(found.value)) return false;
+  if (!isVouchedFor && (acknowledged === null || endsBefore(log.last, acknowledged))) {
+    if (acknowledged === null || votersIn(found.value).length < 3) return false;
     const hardState = hardStateAfterLostEnd(state.hardState, acknowledged);
     await replaceFile(fs, files.stateFile, encodeStateFile({ ...state, hardState }));
   }
@@ -46,11 +54,21 @@ export async function cutLostEnd(fs: FileSystem, files: ServerFiles): Promise<bo
   await cutFile(file, log.end, "noData")
     .then(() => file.sync())
     .finally(() => file.close());
+  await removeFile(fs, `${files.directory}/${COMMIT_HINT}`, "noData");
+  await fs.syncDirectory(files.directory);
   await (await EndMark.open(fs, files.directory, state.identity.clusterId, log.last)).close();
   return true;
 }
 
-function isOnlyVoter({ state: { identity }, snapshot, log }: Omit<ServerContent, "segments">): boolean {
-  const voters = votersOf(latestConfiguration({ identity, snapshot, log }));
-  return voters.length === 1 && voters[0] === identity.serverId;
+function votersIn({
+  state: { identity },
+  snapshot,
+  log,
+}: Omit<ServerContent, "segments">): readonly ServerId[] {
+  return votersOf(latestConfiguration({ identity, snapshot, log }));
+}
+
+function isOnlyVoter(content: Omit<ServerContent, "segments">): boolean {
+  const voters = votersIn(content);
+  return voters.length === 1 && voters[0] === content.state.identity.serverId;
 }

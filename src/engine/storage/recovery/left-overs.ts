@@ -6,7 +6,6 @@ import { SEGMENT_PARTS } from "../../kv/store/value-segment.ts";
 import type { LogIndex } from "../../raft/entry.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { STOP_MARK } from "../log/commit-files.ts";
-import { MAX_HEADER_BYTES } from "../log/log-file.ts";
 import { readFragment } from "../rebuild/log-fragment.ts";
 import { isSettingAside, listSetAside, setAside } from "../rebuild/set-aside.ts";
 import { corrupted, unusable } from "../refusal.ts";
@@ -23,6 +22,9 @@ import type { ServerState } from "../state-file.ts";
 import { firstRecordOf } from "../text-record.ts";
 import { readNamed, type RecoveredLog } from "./log-recovery.ts";
 import { removeFile } from "../fs/removal.ts";
+
+/** The first line of a snapshot lists the members. */
+const HEADER_BYTES = 16 * 1024;
 
 export interface LeftOvers {
   readonly names: readonly string[];
@@ -55,6 +57,10 @@ export async function findLeftOvers(
     if ((await isOfThisCluster(fs, `${files.directory}/${name}`, state)) && name > logFileName(base.index))
       await refuseLaterLog(fs, files, state, name, last.index);
   }
+  // A crash during --force-new-cluster leaves a checkpoint of the new cluster at this index.
+  const forcedIndex = Math.max(last.index, snapshotIndexOf(state.snapshot ?? "") ?? 0) + 1;
+  for (const name of names.filter((each) => (snapshotIndexOf(each) ?? forcedIndex) !== forcedIndex))
+    await isOfThisCluster(fs, `${files.directory}/${name}`, state);
   const hasLaterState = names.some((name) => (snapshotIndexOf(name) ?? 0) > last.index);
   return { names, areCovered: !hasLaterState && !(await hasReturnedSegment(fs, files, state, names)) };
 }
@@ -71,18 +77,19 @@ export async function clearLeftOvers(
   else for (const name of names) await removeFile(fs, `${files.directory}/${name}`, "covered");
 }
 
-/** Resolves to false for a log file from before --force-new-cluster. Rejects for a foreign one. */
+/** Resolves to false for a log file or a snapshot from before --force-new-cluster. Rejects for a foreign one. */
 async function isOfThisCluster(fs: FileSystem, path: string, { identity }: ServerState): Promise<boolean> {
   const file = await fs.openRead(path);
-  const start = file === null ? null : await file.read(0, MAX_HEADER_BYTES).finally(() => file.close());
+  const start = file === null ? null : await file.read(0, HEADER_BYTES).finally(() => file.close());
   const { clusterId = identity.clusterId, serverId = identity.serverId } = JSON.parse(
     firstRecordOf(start) ?? "{}",
   );
   if (identity.formerClusters?.includes(clusterId) === true) return false;
   if (clusterId === identity.clusterId && serverId === identity.serverId) return true;
+  const owner = clusterId === identity.clusterId ? `server ${serverId}` : `cluster ${clusterId}`;
   throw unusable(
     path,
-    `belongs to server ${serverId} of cluster ${clusterId}: move the files of that server away`,
+    `belongs to ${owner}: move its files away, with the segments that the state file does not name`,
   );
 }
 

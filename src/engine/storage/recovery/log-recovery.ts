@@ -9,13 +9,9 @@ import type { LogContent, LogFile } from "../log/disk-log.ts";
 import { readEndMark, type SyncedEnd } from "../log/end-mark.ts";
 import { readIntactPart, readLogFile, type LogFileContent } from "../log/log-file.ts";
 import { readFragment } from "../rebuild/log-fragment.ts";
-import { corrupted, missing, withoutAdvice } from "../refusal.ts";
+import { corrupted, missing, withoutAdvice, LOST_END_ADVICE } from "../refusal.ts";
 import { logFileName, type ServerFiles } from "../server-files.ts";
 import type { ServerState } from "../state-file.ts";
-
-const HOW_TO_ACCEPT =
-  "Put an intact copy of the file back, or start the other members. Otherwise restore a backup, or accept the loss: " +
-  "start once with --force-new-cluster --bump-revision 1000000000 --mark-compacted";
 
 /** Damage that begins after the last readable entry of a log. */
 export interface LostEnd {
@@ -43,7 +39,7 @@ interface LastFile {
 }
 
 export function lostEndError({ what }: LostEnd): RaftKvError {
-  return new RaftKvError("corruption", `${what}. ${HOW_TO_ACCEPT}`);
+  return new RaftKvError("corruption", `${what}. ${LOST_END_ADVICE}`);
 }
 
 /** Rejects with RaftKvError: "corruption" for damage other than a lost end, and "failedPrecondition" for a foreign file. */
@@ -83,15 +79,15 @@ export async function readLog(
   return { ...log, lostEnd };
 }
 
-/** Without a mark, as in the files of earlier releases, the commit hint shows how long the log was at least. */
+/** If the mark is missing or outdated, as after an earlier release has run, the commit hint shows how long the log was at least. */
 export async function readSyncedEnd(
   fs: FileSystem,
   directory: string,
   { identity: { clusterId } }: ServerState,
 ): Promise<SyncedEnd | null> {
+  const hint = await readCommitHint(fs, directory, clusterId);
   const mark = await readEndMark(fs, directory, clusterId);
-  const hint = mark === null ? await readCommitHint(fs, directory, clusterId) : null;
-  return hint === null ? mark : { ...hint, isExact: false };
+  return hint === null || (mark !== null && !endsBefore(mark, hint)) ? mark : { ...hint, isExact: false };
 }
 
 async function readLastFile(

@@ -15,7 +15,8 @@ import { valueFileName } from "../../../../src/engine/storage/server-files.ts";
 import { eraseServer } from "../../../../src/engine/storage/server-storage.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { putMany } from "../../kv/command-arbitrary.ts";
-import { flip, read, STATE } from "../recovery/damaged-server.ts";
+import { leaderSnapshot } from "../sample-snapshot.ts";
+import { expectRefused, flip, read, STATE } from "../recovery/damaged-server.ts";
 import { contents, IDENTITY, readServer, refusal } from "../sample-log.ts";
 import { FILES, Member, RAISE, STATE_DIR } from "../sample-member.ts";
 
@@ -121,6 +122,13 @@ test("P15: older files that are copied over a directory do not cost its later ch
   for (const [path, text] of Object.entries(older)) await fs.writeFile(path, Buffer.from(text, "latin1"));
   expect((await readServer(fs, STATE_DIR)).repairs).toEqual([expect.stringContaining("set aside")]);
   expect(await copiesIn(new SpareCopies(fs, FILES, false), ["z"])).toEqual(["z".repeat(60)]);
+});
+
+test("P10: a snapshot of another cluster is no left-over file", async () => {
+  const fs = (await filledDisk()).mount();
+  const { bytes } = await leaderSnapshot({ index: 3, term: 1 }, "cluster-b");
+  await fs.writeFile(`${FILES.directory}/snapshot-3.jsonl`, bytes);
+  await expectRefused(fs, "failedPrecondition", "belongs to cluster cluster-b");
 });
 
 test("P16: a member touches nothing in a directory that has taken the place of its own", async () => {

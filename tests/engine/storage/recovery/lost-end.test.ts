@@ -8,6 +8,7 @@ import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { append, contents, group, IDENTITY, puts, readServer, term, truncate } from "../sample-log.ts";
 import { FILES, STATE_DIR } from "../sample-member.ts";
 import { expectRefused, FIRST, read, recordStart, STATE } from "./damaged-server.ts";
+import { EndMark, readEndMark } from "../../../../src/engine/storage/log/end-mark.ts";
 
 const END = { index: 10, term: 2 };
 
@@ -49,17 +50,38 @@ test.each([
   },
 );
 
-test("P17: with a mark that may lag, or with only the commit hint, the member waits for a later term", async () => {
-  const [afterPowerCut, withoutMark] = [await ended("powerCut"), await ended("kill")];
+test("P17: with a mark that may lag, is missing or is outdated, the files stay as they are", async () => {
+  const [afterPowerCut, withoutMark, withOldMark] = [
+    await ended("powerCut"),
+    await ended("kill"),
+    await ended("kill"),
+  ];
   await withoutMark.fs.removeFile(`${FILES.directory}/${END_MARK}`);
-  for (const { fs, loseFrom } of [afterPowerCut, withoutMark]) {
+  await (
+    await EndMark.open(withOldMark.fs, FILES.directory, IDENTITY.clusterId, { index: 2, term: 2 })
+  ).seal();
+  for (const { fs, intact, loseFrom } of [afterPowerCut, withoutMark, withOldMark]) {
     await loseFrom(7);
-    expect(await cutLostEnd(fs, FILES)).toBe(true);
-    expect((await readServer(fs, STATE_DIR)).hardState).toMatchObject({
-      currentTerm: 3,
-      abstainsUntil: { term: 3 },
-    });
+    expect(await cutLostEnd(fs, FILES)).toBe(false);
+    await expectRefused(fs, "corruption", "synced up to entry 8");
+    await fs.writeFile(FIRST, intact);
+    expect((await readServer(fs, STATE_DIR)).hardState).toEqual(term(2, 0));
   }
+});
+
+test("P17: one of two voters goes on only when the other one vouches for the lost entries", async () => {
+  const { fs, loseFrom } = await ended("kill", [0, 1]);
+  await loseFrom(7);
+  expect([await cutLostEnd(fs, FILES), await cutLostEnd(fs, FILES, true)]).toEqual([false, true]);
+  expect((await readServer(fs, STATE_DIR)).hardState).toEqual(term(2, 0));
+});
+
+test("P17: a mark that is deleted while the member runs is written again", async () => {
+  const { fs } = await ended("kill");
+  const { storage } = await openServerStorage(fs, STATE_DIR, 1);
+  await fs.removeFile(`${FILES.directory}/${END_MARK}`);
+  await storage.saveCommitted(END, false);
+  expect(await readEndMark(fs, FILES.directory, IDENTITY.clusterId)).toEqual({ ...END, isExact: true });
 });
 
 test("P17: garbage after the marked end costs nothing, also at the only voter", async () => {
