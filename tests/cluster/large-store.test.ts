@@ -9,13 +9,15 @@ import { EtcdMembers } from "./harness/etcd-members.ts";
 setDefaultTimeout(300_000);
 
 const VALUE = Buffer.alloc(1_000_000, "v");
+const VICTIM = Buffer.alloc(1_000_000, "w");
 const FLAGS = ["--heartbeat-interval=20", "--election-timeout=100"];
 
 test("results beyond 32 MiB, the quota and its recovery, and a damaged value", async () => {
   await using members = await EtcdMembers.create();
-  const member = await members.start(0, [0], ...FLAGS, "--quota-backend-bytes=40500000");
+  const original = await members.start(0, [0], ...FLAGS, "--quota-backend-bytes=40500000");
   const api = new EtcdApi(members.clientAddress(0));
-  using _ = { [Symbol.dispose]: () => api.close() };
+  using cleanup = new DisposableStack();
+  cleanup.defer(() => api.close());
   const put = (key: string) => api.call("KV/Put", { key: bytes(key), value: VALUE });
   for (let n = 0; n < 40; n++) await put(`k${n}`);
   const success = [
@@ -39,16 +41,27 @@ test("results beyond 32 MiB, the quota and its recovery, and a damaged value", a
   await api.call("Maintenance/Defragment");
   await api.call("Maintenance/Alarm", { action: "DEACTIVATE", memberID: 1, alarm: "NOSPACE" });
   for (const key of ["intact", "last"]) await put(key);
-  await api.call("KV/Put", { key: bytes("victim"), value: Buffer.alloc(1_000_000, "w") });
+  await api.call("KV/Put", { key: bytes("victim"), value: VICTIM });
   await put("later");
   const backup = join(members.directory, "backup");
   expect((await raftkv(["snapshot", "save", backup, "--address", members.clientAddress(0)])).exitCode).toBe(
     0,
   );
 
-  const stateDirectory = join(members.directory, "m0.etcd");
+  // The log still has a copy of the value.
+  await damageValue(join(members.directory, "m0.etcd", "server_0"), "wwww");
+  const { kvs } = await api.call("KV/Range", { key: bytes("victim") });
+  expect(kvs[0]?.value.equals(VICTIM)).toBe(true);
+  original.signal("SIGTERM");
+  await original.ended;
+
+  // The log of a restored member has no copy.
+  const member = await members.start(1, [1], ...FLAGS, "--restore", backup);
+  const restored = new EtcdApi(members.clientAddress(1));
+  cleanup.defer(() => restored.close());
+  const stateDirectory = join(members.directory, "m1.etcd");
   await damageValue(join(stateDirectory, "server_0"), "wwww");
-  const get = (key: string) => api.call("KV/Range", { key: bytes(key) });
+  const get = (key: string) => restored.call("KV/Range", { key: bytes(key) });
   // A long response that has begun can only be reset, in a way that lets clients repeat the read.
   expect(await get("victim").catch(String)).toMatch(/^(?:Error: )?1[45] /);
   expect(await get("victim").catch(String)).toMatch(/15 the value of key "victim" .* no member has a copy/);
@@ -62,6 +75,8 @@ test("results beyond 32 MiB, the quota and its recovery, and a damaged value", a
   const inspected = JSON.parse((await raftkv(["inspect", stateDirectory, "--json"])).stdout);
   expect(inspected).toMatchObject({ sound: false, servers: [{ strangers: [] }] });
   const directory = join(stateDirectory, "server_0");
+  for (const name of ["synced-end", "state-copy.json"])
+    expect([name, (await raftkv(["inspect", join(directory, name)])).exitCode]).toEqual([name, 0]);
   const paths = (await readdir(directory))
     .filter((name) => name.endsWith(".values"))
     .map((name) => join(directory, name));

@@ -171,11 +171,14 @@ test("a server with another secret cannot rejoin", async () => {
   await Bun.write(join(directory, "secret"), "0".repeat(64));
   const listen = `127.0.0.1:${await freePorts(1)}`;
   const flags = ["--rejoin", "--cluster-id", clusterId, "--peers", "0,1,2", "--listen", listen];
+  // While server 2 runs, the new process is refused as a duplicate.
+  await cluster.kill([2]);
   const server = cluster.launch(2, flags, directory);
   await waitFor("it is refused", () => server.output().includes("does not recognise this server")).finally(
     () => server.signal("SIGKILL"),
   );
   await server.ended;
+  await succeeds("start-server", "2");
 });
 
 test("a server is added while authentication is enabled", async () => {

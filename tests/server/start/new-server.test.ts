@@ -46,7 +46,9 @@ test("a server that waits for its cluster is alive on all ports, and its clients
     const { isUnseen } = await call(newClient(client), "/etcdserverpb.KV/Put", "", { timeoutMs: 100 });
     expect(isUnseen).toBe(true);
     for (const each of [port, client]) {
-      const line = await failureLine(["status", "--address", `127.0.0.1:${each}`, "--timeout", "0.3"]);
+      // At the client port, the command asks over HTTP when its timeout has passed.
+      const timeout = each === client ? "0.3" : "60";
+      const line = await failureLine(["status", "--address", `127.0.0.1:${each}`, "--timeout", timeout]);
       expect(line).toBe("server 0 is being created: its log tells what it waits for");
     }
     expect(await failureLine(["get", "k", "--address", `127.0.0.1:${client}`, "--timeout", "0.3"])).toEndWith(
