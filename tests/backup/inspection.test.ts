@@ -103,14 +103,16 @@ test("P4: all damaged and missing files are listed", async () => {
   ]);
 });
 
-test("P4: a flipped bit in any file is found", async () => {
+test("P4: a flipped bit in any file that a start needs is found", async () => {
   const fs = await server();
   for (const path of Object.keys(await contents(fs, DIR))) {
     if (path.endsWith("/lock")) continue;
+    // A start ignores damage in these files, as in the commit hint, and writes them again.
+    const isOptional = path.endsWith("/state-copy.json") || path.endsWith("/synced-end");
     const before = Buffer.from((await fs.readFile(path)) ?? []);
     for (let offset = 0; offset < before.length; offset += 5) {
       await flipBit(fs, path, offset);
-      expect([path, offset, isSound(await inspect(fs))]).toEqual([path, offset, false]);
+      expect([path, offset, isSound(await inspect(fs))]).toEqual([path, offset, isOptional]);
       await fs.writeFile(path, before);
     }
   }
