@@ -52,9 +52,21 @@ const PARTS: Readonly<Record<string, Part>> = {
     command: ["env", "TEST_SEED=random", BUN, "test", "--timeout", "1800000", ...propertyTests()],
   },
   torture: {
-    what: "killed servers, damaged files and full disks",
-    minutes: 30,
+    what: "killed servers, damaged files, full disks and mistakes of operators",
+    minutes: 40,
     command: [BUN, "tests/torture/torture.ts"],
+  },
+  samples: {
+    what: "known mistakes of operators at real members, and very large keys in certificates",
+    minutes: 3,
+    command: [
+      "env",
+      "RAFTKV_LONG_TESTS=1",
+      BUN,
+      "test",
+      "tests/cluster/mistakes.test.ts",
+      "tests/net/grpc/tls/tls-algorithms.test.ts",
+    ],
   },
   "archive-seeds": {
     what: "agents of a backup and members under faults, in virtual time",

@@ -1,0 +1,288 @@
+/** Mistakes of operators and faults of disks after which release 0.3 lost data. Most run only with RAFTKV_LONG_TESTS=1. */
+import { chownSync, readFileSync } from "node:fs";
+import { join } from "node:path";
+import { describe, expect, setDefaultTimeout, test } from "bun:test";
+import { PLAIN_DIALER } from "../../src/net/dialer.ts";
+import { RpcClient } from "../../src/net/rpc-client.ts";
+import { zeroBlock } from "./harness/blocks.ts";
+import { CAN_INJECT, failCalls } from "./harness/failing-disk.ts";
+import { ALL_KEYS, OperatedCluster, SPARE, type FileKind } from "./harness/operated-cluster.ts";
+import { CAN_MOUNT } from "./harness/small-disk.ts";
+import { waitFor } from "./harness/waiting.ts";
+
+setDefaultTimeout(300_000);
+
+const IS_SHORT = !process.env["RAFTKV_LONG_TESTS"];
+const long = test.skipIf(IS_SHORT);
+const SIGNALS = ["SIGTERM", "SIGKILL"] as const;
+/** Two election timeouts and more. On a slow machine, a test may miss a fault in this time, but never fails for it. */
+const WATCH_MS = 4000;
+const PAIRS = Array.from({ length: 100 }, (_, at) => ({
+  key: `key-${100 + at}`,
+  value: `${at}-`.repeat(40),
+}));
+
+async function write(cluster: OperatedCluster, n: number): Promise<void> {
+  for (let at = 0; at < PAIRS.length; at += 10) await cluster.putAll(n, PAIRS.slice(at, at + 10));
+}
+
+/** Starts the cluster, with all values in segments. */
+async function fill(cluster: OperatedCluster): Promise<void> {
+  await cluster.bootstrap();
+  await write(cluster, 0);
+  for (const n of cluster.members) await cluster.checkpoint(n);
+}
+
+async function read(cluster: OperatedCluster, n: number, timeoutMs?: number): Promise<typeof PAIRS> {
+  const { kvs = [] } = await cluster.call(n, "kv/range", ALL_KEYS, timeoutMs);
+  return kvs.map(({ key, value = "" }) => ({ key: atob(key), value: atob(value) }));
+}
+
+/** Starts the members that are down, and expects all keys at every member. */
+async function expectRecovery(cluster: OperatedCluster): Promise<void> {
+  for (const n of cluster.members) if (!cluster.isRunning(n)) cluster.launch(n);
+  await cluster.untilServing();
+  for (const n of cluster.members)
+    expect(await waitFor(`m${n} serves all keys`, () => read(cluster, n))).toEqual(PAIRS);
+}
+
+/** The members may refuse reads, but an answer must have all keys. */
+async function expectNoWrongAnswer(
+  cluster: OperatedCluster,
+  members: readonly number[],
+  forMs: number = WATCH_MS,
+): Promise<void> {
+  await cluster.untilStarted(members);
+  for (const endMs = Date.now() + forMs; Date.now() < endMs; await Bun.sleep(100)) {
+    for (const n of members) expect(await read(cluster, n, 500).catch(() => PAIRS)).toEqual(PAIRS);
+  }
+}
+
+/** Resolves to the output of a member that must exit with an error. */
+async function refusalOf(cluster: OperatedCluster, n: number): Promise<string> {
+  await waitFor(`m${n} exits`, () => !cluster.isRunning(n));
+  const { code, output } = await cluster.process(n).ended;
+  expect(code).toBeGreaterThan(0);
+  return output;
+}
+
+function newest(cluster: OperatedCluster, n: number, kind: FileKind): string {
+  return cluster.path(n, cluster.files(n, kind).at(-1));
+}
+
+describe("nothing is deleted before its replacement is verified", () => {
+  test.skipIf(!CAN_MOUNT)("values that belong to another user are back after chown", async () => {
+    await using cluster = await OperatedCluster.create(1);
+    await fill(cluster);
+    await cluster.stop([0]);
+    const path = newest(cluster, 0, "values");
+    const values = readFileSync(path);
+    chownSync(path, 0, 0);
+    cluster.launch(0);
+    expect(await refusalOf(cluster, 0)).toMatch(/\.values.*(?:EACCES|permission denied)/i);
+    expect(readFileSync(path)).toEqual(values);
+    await cluster.volumes.restoreRights(cluster.volume(0));
+    await expectRecovery(cluster);
+  });
+
+  test.skipIf(IS_SHORT || !CAN_INJECT)(
+    "the values of a single member are back after seconds of EIO",
+    async () => {
+      await using cluster = await OperatedCluster.create(1);
+      await fill(cluster);
+      await cluster.stop([0]);
+      cluster.launch(0);
+      await cluster.untilServing();
+      const paths = cluster.files(0, "values").map((name) => join(cluster.dataDirectory(0), name));
+      const end = await failCalls(cluster.process(0).pid, { calls: "reads", code: "EIO", paths });
+      await expectNoWrongAnswer(cluster, [0], 12_000);
+      expect(await end()).toBeGreaterThan(0);
+      await expectRecovery(cluster);
+    },
+  );
+
+  long.each(["its state file", "its state file and marks"])(
+    "a member with zeros in %s supplies the last copy of values",
+    async (what) => {
+      await using cluster = await OperatedCluster.create(3);
+      await cluster.bootstrap();
+      await cluster.stop([2]);
+      await write(cluster, 0);
+      // The logs must not have the values any more, so their first file has to fill up.
+      for (let count = 0; count < 18; count++)
+        await cluster.putAll(0, [{ key: "ballast", value: "x".repeat(1_000_000) }]);
+      await waitFor("the ballast is deleted", () =>
+        cluster.call(0, "kv/deleterange", { key: btoa("ballast") }),
+      );
+      for (const n of [0, 1]) await cluster.checkpoint(n);
+      await cluster.stop([0, 1]);
+      zeroBlock(cluster.path(1, cluster.files(1, "values")[0]), "first");
+      for (const name of [
+        ...cluster.files(0, "state"),
+        ...(what.endsWith("marks") ? cluster.files(0, "marks") : []),
+      ])
+        zeroBlock(cluster.path(0, name), "first");
+      await expectRecovery(cluster);
+    },
+  );
+
+  test.skipIf(IS_SHORT || !CAN_MOUNT)(
+    "a member with a full disk rebuilds a keys file in its reserve",
+    async () => {
+      await using cluster = await OperatedCluster.create(3);
+      await fill(cluster);
+      await cluster.stop([1]);
+      zeroBlock(newest(cluster, 1, "keys"), "last");
+      await cluster.volumes.fill(cluster.volume(1));
+      await expectRecovery(cluster);
+    },
+  );
+});
+
+describe("a member knows whose files it has", () => {
+  test("it exits when its volume is mounted late, and leaves the volume as it is", async () => {
+    await using cluster = await OperatedCluster.create(1);
+    await fill(cluster);
+    await cluster.stop([0]);
+    const volume = await cluster.exchange(0);
+    const contents = cluster.volumes.contents(volume);
+    cluster.launch(0);
+    await cluster.putAll(0, [{ key: "stray", value: "" }]);
+    await cluster.volumes.mount(cluster.dataDirectory(0), volume);
+    await refusalOf(cluster, 0);
+    expect(cluster.volumes.contents(volume)).toEqual(contents);
+    await expectRecovery(cluster);
+  });
+
+  long("files from before a rejoin do not vote", async () => {
+    await using cluster = await OperatedCluster.create(3);
+    await cluster.bootstrap();
+    await cluster.stop([1]);
+    const volume = await cluster.exchange(1);
+    cluster.launch(1, "--auto-rejoin");
+    await cluster.untilServing();
+    await cluster.stop([2]);
+    await write(cluster, 1);
+    await cluster.stop([0, 1]);
+    await cluster.exchange(1, volume);
+    for (const n of [1, 2]) cluster.launch(n, "--auto-rejoin");
+    await expectNoWrongAnswer(cluster, [1, 2]);
+    await expectRecovery(cluster);
+  });
+
+  long("a first member that lists only itself rejoins, and serves no second cluster", async () => {
+    await using cluster = await OperatedCluster.create(3);
+    await cluster.bootstrapOneByOne();
+    await write(cluster, 0);
+    await cluster.stop([0]);
+    await cluster.exchange(0);
+    cluster.launch(0, "--auto-rejoin");
+    await expectRecovery(cluster);
+  });
+
+  long("a copy that starts first at another peer URL does not displace the member", async () => {
+    await using cluster = await OperatedCluster.create(3);
+    await fill(cluster);
+    await cluster.stop([2]);
+    await cluster.exchange(SPARE, await cluster.volumes.add(cluster.volume(2)));
+    cluster.launch(SPARE, "--name=m2");
+    await expectNoWrongAnswer(cluster, [SPARE]);
+    await expectRecovery(cluster);
+    const { members = [] } = await cluster.call(0, "cluster/member/list", {});
+    expect(members.flatMap(({ peerURLs }) => peerURLs)).toContain(cluster.peerUrl(2));
+    const report = new RegExp(`(?:"warn"|"error"|raftkv: ).*${new URL(cluster.peerUrl(SPARE)).host}`);
+    await waitFor("the duplicate is reported", () =>
+      [...cluster.members, SPARE].some((n) => report.test(cluster.process(n).output())),
+    );
+  });
+
+  long("two members that swap their addresses refuse to start, or work", async () => {
+    await using cluster = await OperatedCluster.create(3);
+    await fill(cluster);
+    await cluster.stop([1, 2]);
+    for (const n of [1, 2]) cluster.launch(n, ...cluster.peerFlags(3 - n));
+    for (const n of [1, 2]) {
+      await waitFor(`m${n} exits or serves`, async () => !cluster.isRunning(n) || cluster.serves(n));
+      if (!cluster.isRunning(n))
+        expect(await refusalOf(cluster, n)).toContain(new URL(cluster.peerUrl(n)).host);
+    }
+    await cluster.stop([1, 2]);
+    await expectRecovery(cluster);
+  });
+});
+
+describe("a member that may have forgotten does not vote", () => {
+  long.each([...SIGNALS])("it abstains until it has the end of its log again, after %s", async (signal) => {
+    await using cluster = await OperatedCluster.create(3);
+    await cluster.bootstrap();
+    await cluster.stop([2]);
+    await write(cluster, 0);
+    await cluster.stop([0, 1], signal);
+    zeroBlock(newest(cluster, 1, "log"), "last");
+    // The second start must still know of the loss.
+    for (let start = 0; start < 2; start++) {
+      for (const n of [1, 2]) cluster.launch(n);
+      await expectNoWrongAnswer(cluster, [1, 2]);
+      await cluster.stop([1, 2], "SIGKILL");
+    }
+    await expectRecovery(cluster);
+  });
+
+  test.each([...SIGNALS])(
+    "a single member names the flag that accepts a lost end, after %s",
+    async (signal) => {
+      await using cluster = await OperatedCluster.create(1);
+      await cluster.bootstrap();
+      await write(cluster, 0);
+      await cluster.stop([0], signal);
+      zeroBlock(newest(cluster, 0, "log"), "last");
+      cluster.launch(0);
+      expect(await refusalOf(cluster, 0)).toContain("--force-new-cluster");
+      cluster.launch(0, "--force-new-cluster");
+      await cluster.untilServing();
+      const left = await read(cluster, 0);
+      expect(left.length).toBeGreaterThan(PAIRS.length / 2);
+      expect(left).toEqual(PAIRS.slice(0, left.length));
+    },
+  );
+
+  long("a rejoin does not make the cluster wait for an election timeout", async () => {
+    await using cluster = await OperatedCluster.create(3);
+    await fill(cluster);
+    // With this timeout, no member would campaign by itself while the test waits.
+    const patient = "--election-timeout=50000";
+    for (const n of cluster.members) {
+      await cluster.stop([n]);
+      cluster.launch(n, patient);
+      await cluster.untilServing();
+    }
+    await cluster.stop([2]);
+    await cluster.exchange(2);
+    cluster.launch(2, patient, "--auto-rejoin");
+    await waitFor("m2 votes again", () => cluster.serves(2), 45_000);
+  });
+});
+
+long("a member that waits for its rebuild gives its files to no caller without a login", async () => {
+  await using cluster = await OperatedCluster.create(3);
+  await fill(cluster);
+  const clusterId = (await waitFor("m0 responds", () => cluster.status(0))).clusterId;
+  await cluster.call(0, "auth/user/add", { name: "root", password: "example" });
+  await cluster.call(0, "auth/user/grant", { user: "root", role: "root" });
+  await cluster.call(0, "auth/enable", {});
+  await cluster.stop(cluster.members);
+  zeroBlock(newest(cluster, 0, "log"), "first");
+  cluster.launch(0);
+  await cluster.untilStarted([0]);
+  const client = new RpcClient("KeyValueStore", new URL(cluster.peerUrl(0)).host, PLAIN_DIALER);
+  const outcome = await waitFor("m0 answers", () =>
+    client.call("ReadFile", { clusterId, name: "state", offset: 0 }, 10_000).then(
+      () => "served",
+      (error: unknown) =>
+        /permission|user name|log in|only .*servers/i.test(`${Object(error).code} ${String(error)}`)
+          ? "refused"
+          : Promise.reject(error),
+    ),
+  ).finally(() => client.close());
+  expect(outcome).toBe("refused");
+});
