@@ -78,7 +78,7 @@ mutants: install ## Change the engine in 200 places and count what the tests fin
 soak: build ## Run all long tests, for two and a half hours; do it after every change of the engine
 	$(BUN) tests/soak.ts
 
-torture: build ## Kill real servers, damage their files and fill their disks, for half an hour
+torture: build ## Kill real servers, let their disks fail and make the mistakes of operators, for forty minutes
 	$(BUN) tests/torture/torture.ts
 
 chaos: build ## Run real clusters under faults and check what clients saw, for an hour; needs Go

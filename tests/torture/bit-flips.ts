@@ -10,6 +10,7 @@ import { waitFor } from "../cluster/harness/waiting.ts";
 import { flipBit } from "./flipper.ts";
 import { GatewayLoad } from "./gateway-load.ts";
 import { Reader } from "./reader.ts";
+import { listed, tally } from "./tally.ts";
 import { TortureRun, type TortureTest } from "./torture-run.ts";
 import { Writers } from "./writers.ts";
 
@@ -150,15 +151,4 @@ async function endOfLog(deployment: Deployment, id: number): Promise<string> {
 async function repairs(deployment: Deployment): Promise<readonly string[]> {
   const logs = await Promise.all(SERVERS.map((id) => logOf(deployment, id)));
   return [...logs.join("").matchAll(/damage was repaired.*?"what":"(\w+)"/g)].map(([, what = ""]) => what);
-}
-
-function tally(kinds: readonly string[]): string {
-  const groups = Object.entries(Object.groupBy(kinds.toSorted(), (kind) => kind));
-  return listed(Object.fromEntries(groups.map(([kind, all = []]) => [kind, all.length])));
-}
-
-function listed(counts: Readonly<Record<string, number>>): string {
-  return Object.entries(counts)
-    .map(([name, count]) => `${count} ${name}`)
-    .join(", ");
 }

@@ -1,4 +1,4 @@
-/** A few rounds of each test that `make torture` runs for half an hour. */
+/** A few rounds of tests that `make torture` runs hundreds of times. */
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { truncate } from "node:fs/promises";
 import { join } from "node:path";

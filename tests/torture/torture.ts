@@ -14,6 +14,7 @@ import { crashPoints } from "./crash-points.ts";
 import { damageFiles } from "./damage.ts";
 import { fillDisks } from "./disk-full.ts";
 import { killAll } from "./kill-all.ts";
+import { makeMistakes } from "./mistakes/mistakes.ts";
 import { fillWithStore } from "./store-full.ts";
 import type { TortureTest } from "./torture-run.ts";
 
@@ -26,6 +27,7 @@ const TESTS: Readonly<Record<string, readonly [what: string, rounds: number, run
   "disk-full": ["fill one disk, then all disks", 20, fillDisks],
   "store-full": ["let the store fill the disks, then delete and compact", 10, fillWithStore],
   "crash-points": ["kill a single server while it changes its files", 100, crashPoints],
+  mistakes: ["make a mistake of an operator, or let a disk fail", 200, makeMistakes],
 };
 
 const { values, positionals } = parseArgs({
