@@ -65,28 +65,11 @@ const DIRECTORY_CHECK_MS = 1000;
  * the state cannot be used, "io" when a file or the port cannot be opened, and with the errors of createServer.
  */
 export async function startServer(options: ServerOptions): Promise<RunningServer> {
-  const { config, id, stateDirectory, version, listening, system } = options;
+  const { id, stateDirectory, version, listening, system } = options;
   const { clock } = system;
-  const log = system.createLogger("server", String(id));
-  const secretPath = resolve(options.secretPath ?? clusterSecretPath(stateDirectory));
-  const trust = new Trust({ ...options, secretPath }, system.secretFile.open(secretPath));
   const ended = Promise.withResolvers<void>();
-  const server = {
-    processId: system.randomId(),
-    end: ended.reject,
-    system,
-    trust,
-    secretPath,
-    options,
-    log,
-    metrics: new ServerMetrics(new Repairs(log, clock)),
-    syncs: new SyncWatch(log, clock),
-    certificates: new CertificateWatch(
-      [listening, ...(listening.further ?? []), ...options.clientPorts, options.dialer],
-      log,
-    ),
-    addresses: new Addresses(config, options.via),
-  };
+  const server = newProcess(options, ended.reject);
+  const { log, trust } = server;
   // Before the files: with an expired certificate, a start may wait for other members without end.
   const unwatchCertificates = server.certificates.start();
   let isStartingOver = false;
@@ -175,6 +158,30 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       await ports.close();
       ended.resolve();
     },
+  };
+}
+
+export function newProcess(options: ServerOptions, end: ServerProcess["end"]): ServerProcess {
+  const { config, id, stateDirectory, listening, system } = options;
+  const { clock } = system;
+  const log = system.createLogger("server", String(id));
+  const secretPath = resolve(options.secretPath ?? clusterSecretPath(stateDirectory));
+  const trust = new Trust({ ...options, secretPath }, system.secretFile.open(secretPath));
+  return {
+    processId: system.randomId(),
+    end,
+    system,
+    trust,
+    secretPath,
+    options,
+    log,
+    metrics: new ServerMetrics(new Repairs(log, clock)),
+    syncs: new SyncWatch(log, clock),
+    certificates: new CertificateWatch(
+      [listening, ...(listening.further ?? []), ...options.clientPorts, options.dialer],
+      log,
+    ),
+    addresses: new Addresses(config, options.via),
   };
 }
 

@@ -123,6 +123,7 @@ class Simulation {
       onRan: (server) => (this.#lastRun = server),
       onCrashPoint: (server, point) => this.#randomFaults?.reached(server, point),
       onRefused: (server) => this.#randomFaults?.refused(server),
+      onReplaced: (server) => this.#randomFaults?.replaced(server),
       onCaughtUp: (server) => this.#randomFaults?.caughtUp(server),
     });
   }

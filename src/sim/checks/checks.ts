@@ -93,6 +93,20 @@ export class Checks {
     if (snapshot !== null) this.snapshotContains(id, snapshot.info.position, snapshot.configuration);
   }
 
+  /** Server `id` is about to start with the files that a rebuild or a rejoin has left. Returns which of the two it was. */
+  repaired(id: ServerId, { hardState, snapshot, log }: Recovered): "rebuilt" | "rejoined" {
+    const isEmpty = snapshot === null && log.entries.length === 0;
+    // In a cluster without any election so far, a server that rejoins does not abstain.
+    const isNew =
+      hardState.abstainsUntil !== null || (hardState.currentTerm === 1 && hardState.votedFor === id);
+    if (isEmpty && isNew && hardState.hasLostEnd !== true) {
+      this.replaced(id, hardState);
+      return "rejoined";
+    }
+    this.diskOf(id).rebuilt(hardState, snapshot?.info.position);
+    return "rebuilt";
+  }
+
   /** Server `id` has lost its disk and gets new files under its old id. */
   replaced(id: ServerId, hardState: HardState): void {
     this.configurations.forget(id);

@@ -1,7 +1,7 @@
 import type { LogWrite, Persist } from "../../engine/raft/batch.ts";
 import type { LogIndex, Term } from "../../engine/raft/entry.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../../engine/raft/hard-state.ts";
-import { ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import { endsBefore, ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { Recovered } from "../../engine/storage/storage.ts";
 import { entryKey } from "./raft/log-matching.ts";
 import { check } from "./violation.ts";
@@ -206,8 +206,21 @@ export class ExpectedDisk {
   rebuilt(hardState: HardState, snapshot: SnapshotPosition = ORIGIN): void {
     // A term or vote that was only requested has not left the server, and may be gone.
     if (hardState.currentTerm > this.#hardState.currentTerm) this.#requestedHardState = hardState;
+    if (hardState.hasLostEnd === true) this.#cutEnd(hardState);
     const { index, term } = snapshot;
     if ((this.termAt(index) || term) !== term) this.#installing = index;
+  }
+
+  /** P17: a server that has cut off a damaged end abstains until its log is as up to date as it was. */
+  #cutEnd({ currentTerm, abstainsUntil }: HardState): void {
+    const end = { index: this.lastIndex, term: this.lastTerm };
+    check("Recovery", abstainsUntil !== null && !endsBefore(abstainsUntil, end), () => {
+      return `the log ended at ${JSON.stringify(end)}, but the server abstains only until ${JSON.stringify(abstainsUntil)}`;
+    });
+    this.#hardState = { ...this.#hardState, abstainsUntil };
+    if (this.#requestedHardState.currentTerm === currentTerm)
+      this.#requestedHardState = { ...this.#requestedHardState, abstainsUntil };
+    this.lostLogEnd();
   }
 
   /** The disk was lost, and the server got new files with this hard state. */

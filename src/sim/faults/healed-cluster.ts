@@ -5,7 +5,7 @@ import { majority } from "../../engine/raft/quorum.ts";
 import { describeConfiguration } from "../checks/raft/configurations.ts";
 import { check } from "../checks/violation.ts";
 import { NOSPACE } from "../model/store-model.ts";
-import type { DiskSettings, NetworkSettings } from "../settings.ts";
+import { MIN_SERVERS_TO_REPLACE_ONE, type DiskSettings, type NetworkSettings } from "../settings.ts";
 import { PHASE } from "../trace.ts";
 import { ETCD_ATTEMPT_MAX_US, type SimClient } from "../world/clients/client.ts";
 import type { SimCluster } from "../world/cluster.ts";
@@ -97,10 +97,22 @@ export class HealedCluster {
     this.converge("after the leases have ended");
   }
 
-  /** Replaces the servers that refused to start with damaged files. */
+  /** Lets the members that have refused their files rebuild them or rejoin. Below cluster version 4, two of them wait for each other. */
   replaceRefused(): void {
-    for (const server of this.cluster.servers) {
-      if (this.#parts.randomFaults.replace(server)) this.converge(`after server ${server.id} was replaced`);
+    for (const { id } of this.configuration) {
+      const server = this.cluster.servers[id];
+      if (server?.state.kind !== "refused") continue;
+      const voters = votersOf(this.configuration);
+      const mustSucceed =
+        voters.length >= MIN_SERVERS_TO_REPLACE_ONE &&
+        this.voters.length === voters.filter((voter) => voter !== id).length;
+      void server.repair();
+      this.runUntil(CONVERGENCE_US + this.catchUpUs, () => !server.recovery.isRunning);
+      check("Damage is repaired", !mustSucceed || server.state.kind !== "refused", () => {
+        return `server ${id} neither rebuilds its files nor rejoins: ${this.describe()}`;
+      });
+      server.recovery.end();
+      this.converge(`after server ${id} was replaced`);
     }
   }
 

@@ -6,7 +6,6 @@
  *   a server is removed while it is down, or soon after it was replaced
  *   a leader is lost during a change, and the next leader makes another one
  */
-import type { Node } from "../../engine/node/node.ts";
 import type { ChangeOutcome } from "../../engine/node/pending-proposals.ts";
 import {
   memberOf,
@@ -15,7 +14,6 @@ import {
   type ConfigurationChange,
 } from "../../engine/raft/configuration.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
-import { hardStateOfJoiner, type HardState } from "../../engine/raft/hard-state.ts";
 import type { SimCluster } from "../world/cluster.ts";
 import { spareAddress } from "../world/network.ts";
 import type { SimServer } from "../world/server.ts";
@@ -168,12 +166,7 @@ export class MembershipActions {
     const { id } = server;
     if (this.#cluster.checks.configurations.mayBecomeMember(id)) return false;
     server.removeFiles();
-    const answer = await this.#leaders.ask(async (_, node) => {
-      const hardState = await hardStateToJoinWith(node, id);
-      return { hardState, committed: node.appliedIndex };
-    });
-    if (answer === null || answer.hardState === null || server.state.kind !== "empty") return false;
-    server.join(answer.hardState, answer.committed);
+    if (!(await server.join())) return false;
     this.#damaged.delete(id);
     if (this.#removed.has(id)) this.#removed.set(id, "newFiles");
     return true;
@@ -273,21 +266,4 @@ function changed(configuration: Configuration, { kind, id }: Change): Configurat
   if (kind === "add") return configuration;
   if (kind === "remove") return configuration.filter((member) => member.id !== id);
   return configuration.map((member) => (member.id === id ? { ...member, voter: true } : member));
-}
-
-/**
- * Returns the state with which server `id` may join, as a leader gives it to `raftkv --join`; null if this node is not
- * confirmed as the leader, or if the server is a member or may become one.
- */
-export async function hardStateToJoinWith(node: Node, id: ServerId): Promise<HardState | null> {
-  const before = node.status();
-  const read = await node.read();
-  const after = node.status();
-  const leads =
-    before.role === "leader" && after.role === "leader" && before.currentTerm === after.currentTerm;
-  const { appliedIndex } = node;
-  if (read.kind !== "ready" || !leads || after.configurationIndex > appliedIndex) return null;
-  return memberOf(after.configuration, id) === null
-    ? hardStateOfJoiner(after.currentTerm, id, appliedIndex)
-    : null;
 }

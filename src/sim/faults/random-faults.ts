@@ -17,7 +17,6 @@ import {
   type Damage,
 } from "./file-damage.ts";
 import { OperatorActions } from "./operator-actions.ts";
-import { rebuild } from "./damage/rebuilds.ts";
 
 /** How long a fault lasts. */
 const MIN_DURATION_US = 50_000;
@@ -53,6 +52,8 @@ export class RandomFaults {
     this.#operator.end();
     this.#cluster.network.heal();
     for (const server of this.#cluster.servers) {
+      // HealedCluster lets them try again when it expects the changes.
+      server.recovery.end();
       server.disk.freeSpace();
       server.resume();
       server.start();
@@ -64,15 +65,16 @@ export class RandomFaults {
     return this.#operator.isBusy;
   }
 
-  /** Lets a server with damaged files rebuild them, or else rejoin. Returns false if that is impossible now, or unnecessary. */
-  replace(server: SimServer): boolean {
-    return rebuild(this.#cluster, server) || this.#operator.replace(server);
+  replaced(server: SimServer): void {
+    this.#operator.replaced(server);
   }
 
   /** A server refused to start with its damaged files. It tries again and again to get usable ones. */
   refused(server: SimServer): void {
     this.#later(() => {
-      if (!this.replace(server)) this.refused(server);
+      if (server.state.kind !== "refused") return;
+      void server.repair();
+      this.refused(server);
     });
   }
 

@@ -17,7 +17,6 @@ import { check } from "../checks/violation.ts";
 import { spareAddress } from "../world/network.ts";
 import type { SimServer } from "../world/server.ts";
 import { CONVERGENCE_US, type HealedCluster, type NodeOfServer } from "./healed-cluster.ts";
-import { hardStateToJoinWith } from "./membership-actions.ts";
 
 /** Several election timeouts. */
 const WAIT_US = 1_200_000;
@@ -201,9 +200,8 @@ function addServer(healed: HealedCluster, leader: NodeOfServer, server: SimServe
   const { id } = server;
   if (server.state.kind === "empty" || healed.cluster.random.chance(0.5)) {
     server.removeFiles();
-    const hardState = healed.outcomeOf(hardStateToJoinWith(leader.node, id));
-    check("Membership", hardState !== null, () => `server ${id} cannot join: ${healed.describe()}`);
-    if (hardState !== null) server.join(hardState, leader.node.appliedIndex);
+    const hasJoined = healed.outcomeOf(server.join()) === true;
+    check("Membership", hasJoined, () => `server ${id} cannot join: ${healed.describe()}`);
   } else {
     server.start();
   }

@@ -3,7 +3,7 @@ import { defaultConfig, type Config } from "../../base/config/config.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { PeerUrls } from "../../net/peer-urls.ts";
-import { DEFAULT_OPTIONS, type ServerOptions } from "../../server/options.ts";
+import type { ServerOptions } from "../../server/options.ts";
 import { startServer, type RunningServer } from "../../server/server.ts";
 import { startOrRejoin } from "../../server/start/auto-rejoin.ts";
 import {
@@ -16,10 +16,9 @@ import type { SimulationSettings } from "../settings.ts";
 import { SimProcess } from "../world/process.ts";
 import { DATA_DIRECTORY, Drive } from "./drive.ts";
 import type { Ledger } from "./ledger.ts";
-import { SimDialer, type RpcNetwork } from "./rpc-network.ts";
-import { simulatedSystem } from "./system.ts";
+import type { RpcNetwork } from "../world/rpc/rpc-network.ts";
+import { PORT, simulatedOptions } from "../world/rpc/system.ts";
 
-const PORT = 2380;
 /** After an exit, and after a member has asked for its own restart. */
 const RESTART_US = 2_000_000;
 const REBUILD_US = 500_000;
@@ -134,23 +133,22 @@ export class Machine {
   }
 
   #options({ clock, stopping }: MemberProcess): Options {
-    const { host, flags } = this;
+    const { host, flags, drive } = this;
     const urls = new PeerUrls([], false, false, [{ host, port: PORT, isTls: false }]);
+    const storage = {
+      fileSystem: () => drive.fileSystemOf(host, clock),
+      freeBytes: () => drive.disk.freeBytes,
+    };
     return {
-      ...DEFAULT_OPTIONS,
-      system: simulatedSystem(this.#network, { host, clock }, this.drive),
-      dialer: new SimDialer(this.#network, { host, clock }, urls),
+      ...simulatedOptions(this.#network, { host, clock }, storage, urls),
       config: configOf(this.#network.environment.settings),
       stateDirectory: DATA_DIRECTORY,
-      listening: { hosts: [host], port: PORT, byDefault: false, tls: null },
       contacts: flags.initialCluster.filter((address) => address !== this.address),
       description: { name: host, clientUrls: [`http://${this.address}`] },
       forced: flags.forceNewCluster ? { bump: 0 } : null,
       autoRejoins: flags.autoRejoin,
       trustsClients: true,
       stopsWhenRemoved: true,
-      version: "simulated",
-      pages: async () => null,
       stop: stopping.signal,
     };
   }

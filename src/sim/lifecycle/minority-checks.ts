@@ -16,7 +16,7 @@ export async function checkDuringFaults(context: FaultContext, clients: Clients)
   for (const machine of site.machines) {
     if (!exposure.has(machine, "disturbed")) {
       await site.require(`${machine.host} accepts a write during the faults`, () => clients.put(machine));
-    } else if (!site.network.cutOff.has(machine.host) && machine.drive.errors.size === 0) {
+    } else if (!site.cutOff.has(machine.host) && machine.drive.errors.size === 0) {
       await checkOneCluster(context, machine);
       await checkReserveIsUsed(context, machine);
     }

@@ -6,6 +6,7 @@ import { Volume } from "./volume.ts";
 
 /** The other members elect a leader and replicate their logs meanwhile. */
 const COPYING_MS = 2000;
+const STARTING_MS = 1000;
 
 export const OUTAGE_ACTIONS: Readonly<Record<Outage, Fault>> = {
   async memberDown(context, machine) {
@@ -18,8 +19,8 @@ export const OUTAGE_ACTIONS: Readonly<Record<Outage, Fault>> = {
     return () => machine.start();
   },
   async memberCutOff({ site }, { host }) {
-    site.network.cutOff.add(host);
-    return () => void site.network.cutOff.delete(host);
+    site.cutOff.add(host);
+    return () => void site.cutOff.delete(host);
   },
 };
 
@@ -93,6 +94,12 @@ export const MISTAKE_ACTIONS: Readonly<Record<Mistake, Fault>> = {
       await restartWith(context, other, volume);
     };
     await swap();
+    if (random.chance(0.5) && site.cutOff.size === 0) {
+      await site.sleep(STARTING_MS);
+      const worksOrExits = async (): Promise<boolean> =>
+        !machine.isServing || (await site.statusOf(machine))?.leaderId !== undefined;
+      await site.require(`${machine.host} follows a leader or exits`, worksOrExits);
+    }
     return () => swap().then(() => void displaced.delete(other));
   }),
 };

@@ -93,6 +93,7 @@ export class Round {
     this.#clients.areWriting = false;
     for (const machine of site.machines) machine.start();
     if (!(await this.#awaitService())) return false;
+    if (!exposure.mayLoseWrites) await site.require("the duplicate exits", () => !site.spare.isServing);
     site.spare.kill();
     // A start finds the damage that a running member has not noticed yet.
     const damaged = site.machines.filter(

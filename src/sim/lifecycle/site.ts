@@ -15,8 +15,8 @@ import { range } from "../world/cluster.ts";
 import { SimProcess } from "../world/process.ts";
 import { Ledger } from "./ledger.ts";
 import { Machine } from "./machine.ts";
-import { RpcNetwork, SimDialer } from "./rpc-network.ts";
-import { SECRET } from "./system.ts";
+import { RpcNetwork, SimDialer } from "../world/rpc/rpc-network.ts";
+import { SECRET } from "../world/rpc/system.ts";
 
 const CALL_MS = 2000;
 const POLL_MS = 250;
@@ -33,13 +33,15 @@ export class Site {
   /** Of the operator and the clients. */
   readonly clock: SimProcess;
   readonly trust: Trust;
+  /** Hosts whose packets are dropped. */
+  readonly cutOff: Set<string> = new Set();
   clusterId = "";
   hasUsers = false;
   #etcdClusterId = 0n;
 
   constructor(environment: Environment) {
     this.environment = environment;
-    this.network = new RpcNetwork(environment);
+    this.network = new RpcNetwork(environment, (...hosts) => hosts.some((host) => this.cutOff.has(host)));
     this.ledger = new Ledger(environment);
     const machine = (host: string): Machine => new Machine(host, this.network, this.ledger);
     this.machines = [

@@ -5,6 +5,8 @@ import type { Environment } from "../environment.ts";
 import { firstVersionOf } from "../settings.ts";
 import { SimNetwork } from "./network.ts";
 import { SimServer, type ServerHooks } from "./server.ts";
+import { serverAt } from "./file-recovery.ts";
+import { RpcNetwork } from "./rpc/rpc-network.ts";
 
 /** The simulated cluster, as clients, operators and faults use it. */
 export interface SimCluster extends Environment {
@@ -37,10 +39,14 @@ export function createCluster(environment: Environment, hooks: ServerHooks): Sim
     const server = servers.get(id);
     return server === undefined || server.node === null ? null : server;
   });
+  const rpc = new RpcNetwork(environment, (from, to) => {
+    const [a, b] = [serverAt(from), serverAt(to)];
+    return !network.connects(a, b) || !network.connects(b, a);
+  });
   const newServer = (id: ServerId): SimServer => {
     const clockRate = 1 + (settings.clockDrift * random.int(-100, 100)) / 100;
     if (clockRate !== 1) faults.count("clockDrift");
-    const server = new SimServer(id, clockRate, { ...environment, ...hooks, network, checks, config });
+    const server = new SimServer(id, clockRate, { ...environment, ...hooks, network, rpc, checks, config });
     servers.set(id, server);
     return server;
   };

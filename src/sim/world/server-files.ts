@@ -1,17 +1,17 @@
 /** What the files of a simulated server begin with, and what a start finds in them. */
 import type { Configuration } from "../../engine/raft/configuration.ts";
-import type { LogIndex, ServerId } from "../../engine/raft/entry.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Identity, Recovered } from "../../engine/storage/storage.ts";
 import { firstVersionOf, type SimulationSettings } from "../settings.ts";
+
+export const CLUSTER_ID = "simulated";
 
 export function simulatedIdentity(
   serverId: ServerId,
   settings: SimulationSettings,
   members: Configuration,
-  membersFrom: LogIndex = 0,
 ): Identity {
-  const from = membersFrom === 0 ? {} : { membersFrom };
-  return { clusterId: "simulated", serverId, members, ...from, ...firstVersionOf(settings) };
+  return { clusterId: CLUSTER_ID, serverId, members, ...firstVersionOf(settings) };
 }
 
 /** Returns the detail for the trace. */

@@ -6,7 +6,7 @@
  *   down      files, but no process
  *   starting  the process recovers its files
  *   running
- *   refused   its files are damaged or missing; it waits until it is rebuilt (faults/damage/), or can rejoin
+ *   refused   its files are damaged or missing; it waits until it is rebuilt or has rejoined (file-recovery.ts)
  */
 import { drainMicrotasks } from "bun:jsc";
 import { RaftKvError } from "../../base/errors.ts";
@@ -16,14 +16,12 @@ import type { Node } from "../../engine/node/node.ts";
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import { votersOf } from "../../engine/raft/configuration.ts";
-import type { LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
-import { hardStateAfterLoss, type HardState } from "../../engine/raft/hard-state.ts";
+import type { ServerId, Term } from "../../engine/raft/entry.ts";
 import { Reserve } from "../../engine/storage/fs/reserve.ts";
 import { DamagedValue } from "../../engine/kv/damaged-values.ts";
-import { markDamaged } from "../../engine/storage/rebuild/damage.ts";
+import { markDamaged, markRetired, RetiredFilesError } from "../../engine/storage/rebuild/damage.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
-import { createServerStorage, eraseServer, openServerStorage } from "../../engine/storage/server-storage.ts";
-import type { Identity } from "../../engine/storage/storage.ts";
+import { createServerStorage, openServerStorage } from "../../engine/storage/server-storage.ts";
 import type { LeaderDesk } from "../../routing/leader-desk.ts";
 import { type Engine, type EngineParts, createEngine } from "../../server/engine.ts";
 import { BoundedQueues } from "../checks/bounded-queues.ts";
@@ -44,6 +42,10 @@ import { startServices } from "./services.ts";
 import { countEvent, checkPowerLoss } from "./server-checks.ts";
 import { PeerRequests } from "./peer-requests.ts";
 import { countPendingClients, type PendingClient, type RunningServer } from "./running-server.ts";
+import { readNamed } from "../../engine/storage/recovery/log-recovery.ts";
+import { decodeStateFile } from "../../engine/storage/state-file.ts";
+import { FileRecovery } from "./file-recovery.ts";
+import type { RpcNetwork } from "./rpc/rpc-network.ts";
 
 /** How long a process that ended by itself stays down. */
 const RESTART_DELAY_US = 500_000;
@@ -54,12 +56,15 @@ export interface ServerHooks {
   /** The server is at a moment at which a crash is most likely to show a bug. */
   readonly onCrashPoint: (server: SimServer, point: CrashPoint) => void;
   readonly onRefused: (server: SimServer) => void;
+  /** The server starts with new files in place of lost or damaged ones. */
+  readonly onReplaced: (server: SimServer) => void;
   /** The server has caught up since it got new files, and takes part in elections again. */
   readonly onCaughtUp: (server: SimServer) => void;
 }
 
 export interface ServerParts extends Environment, ServerHooks, Pick<EngineParts, "config"> {
   readonly network: SimNetwork;
+  readonly rpc: RpcNetwork;
   readonly checks: Checks;
 }
 
@@ -75,6 +80,7 @@ type ServerState =
 export class SimServer implements Endpoint {
   readonly id: ServerId;
   readonly disk: SimDisk;
+  readonly recovery: FileRecovery;
   readonly #parts: ServerParts;
   readonly #clockRate: number;
   readonly #served = new ServedStates();
@@ -85,6 +91,8 @@ export class SimServer implements Endpoint {
   reserveUnitBytes: number | null = null;
   /** The server has new files and has not caught up yet. */
   #isCatchingUp = false;
+  /** A rebuild or a rejoin may have changed the files since the server last ran. */
+  #isRepaired = false;
   /** How many snapshots of leaders it has installed. */
   installs = 0;
   /** How often it has started an election. */
@@ -101,6 +109,7 @@ export class SimServer implements Endpoint {
       onOperation: (operation) => this.#atCrashPoint(crashPointOfOperation(operation)),
       onStateReplaced: () => checkPowerLoss(this, this.#parts),
     });
+    this.recovery = new FileRecovery(id, this.disk, parts.rpc, parts.checks);
   }
 
   get state(): ServerState {
@@ -165,19 +174,11 @@ export class SimServer implements Endpoint {
     this.#state = { kind: "down" };
   }
 
-  /**
-   * Replaces the files of a member and starts it, as ReplaceServer does. `highestTerm` is the highest term of the other
-   * members. All of them use the configuration `members` from entry `membersFrom` on.
-   */
-  replace(highestTerm: Term, members: Configuration, membersFrom: LogIndex): void {
-    const hardState = hardStateAfterLoss(highestTerm, this.id);
-    this.#recreate(hardState, simulatedIdentity(this.id, this.#parts.settings, members, membersFrom));
-    this.#record("is replaced", hardState);
-    this.#parts.checks.replaced(this.id, hardState);
-    this.start();
-  }
-
-  rebuilt(): void {
+  /** Lets a server that has refused its files rebuild them or rejoin, unless it is doing so. Then it starts. */
+  async repair(): Promise<void> {
+    if (this.#state.kind !== "refused" || this.recovery.isRunning) return;
+    this.#isRepaired = true;
+    if (!(await this.recovery.repair())) return;
     this.#state = { kind: "down" };
     this.start();
   }
@@ -191,27 +192,20 @@ export class SimServer implements Endpoint {
     this.#record("loses its files");
   }
 
-  /**
-   * Creates the files of a server that is to be added to the cluster, and starts it. A leader has confirmed that the server
-   * is no member, so its earlier votes and entries no longer count. Everything up to `committed` was committed then.
-   */
-  join(hardState: HardState, committed: LogIndex): void {
-    this.#recreate(hardState, simulatedIdentity(this.id, this.#parts.settings, []));
+  /** Gives a server without files those with which it can be added to the cluster, and starts it. Resolves to whether it has. */
+  async join(): Promise<boolean> {
+    const { checks } = this.#parts;
+    const committed = checks.answers.acknowledgedIndex;
+    if (!(await this.recovery.join())) return false;
+    const { stateFile } = serverFiles(STATE_DIRECTORY, this.id);
+    const { hardState } = decodeStateFile(stateFile, await readNamed(this.disk.files, stateFile));
     this.#record("joins with new files", hardState);
-    this.#parts.checks.joined(this.id, hardState, committed);
-    this.start();
-  }
-
-  #recreate(hardState: HardState, identity: Identity): void {
-    this.disk.freeSpace();
-    eraseServer(this.disk.files, STATE_DIRECTORY, this.id)
-      .then(() => createServerStorage(this.disk.files, STATE_DIRECTORY, identity, { hardState }))
-      .catch(this.#parts.fail);
-    drainMicrotasks();
-    this.disk.processDied();
-    this.isDamaged = false;
+    checks.joined(this.id, hardState, committed);
+    this.isDamaged = this.#isRepaired = false;
     this.#isCatchingUp = true;
     this.#state = { kind: "down" };
+    this.start();
+    return true;
   }
 
   /** Starts the process, if the server is down. */
@@ -242,6 +236,10 @@ export class SimServer implements Endpoint {
   #run(process: SimProcess, { diskSpace, reserve, storage, recovered }: OpenFiles): void {
     const { checks, network, settings } = this.#parts;
     this.#record("recovered", describeRecovered(recovered));
+    if (this.#isRepaired && checks.repaired(this.id, recovered) === "rejoined")
+      process.defer(() => this.#parts.onReplaced(this));
+    this.#isCatchingUp ||= recovered.hardState.abstainsUntil !== null;
+    this.#isRepaired = false;
     checks.started(this.id, recovered, this.isDamaged);
     this.isDamaged &&= recovered.snapshot?.state.store.segments.hasDamagedSegment === true;
     const queues = new BoundedQueues(this.id, settings);
@@ -277,6 +275,7 @@ export class SimServer implements Endpoint {
     this.#state = { kind: "running", ...running, pendingClients: new Set(), stopping: false };
     checks.timeouts.started(this.id);
     this.#requests = new PeerRequests(this, this.#parts);
+    this.recovery.serve(process, engine, recovered.identity);
     void node.replay();
     engine.start();
   }
@@ -322,10 +321,16 @@ export class SimServer implements Endpoint {
 
   /** Ends the process, as a real server does. What could not be written is gone from the page cache too. */
   #diskFailed(error: unknown): void {
-    if (this.isDamaged && error instanceof RaftKvError && error.code === "corruption") {
+    if (error instanceof RetiredFilesError) {
+      // A rejoin was interrupted after its entry, and a rebuild has succeeded since.
+      this.#record("ends because its files are retired");
+      this.kill();
+      this.isDamaged = true;
+      this.#awaitRebuild(markRetired);
+    } else if (this.isDamaged && error instanceof RaftKvError && error.code === "corruption") {
       this.#record("ends because a file is damaged", { error: error.message });
       this.kill();
-      if (error instanceof DamagedValue) this.#awaitRebuild();
+      if (error instanceof DamagedValue) this.#awaitRebuild(markDamaged);
       else this.#restartLater();
     } else if (!(error instanceof RaftKvError) || (error.code !== "io" && error.code !== "diskFull")) {
       this.#parts.fail(error);
@@ -339,10 +344,10 @@ export class SimServer implements Endpoint {
     }
   }
 
-  /** A start would not notice the damage, and wait for the value again. */
-  #awaitRebuild(): void {
-    // On a full disk the mark is missing, and the server rejoins instead.
-    markDamaged(this.disk.files, serverFiles(STATE_DIRECTORY, this.id)).catch(() => {});
+  /** Without the mark, a start would not notice what is wrong with the files. */
+  #awaitRebuild(mark: typeof markDamaged): void {
+    // On a full disk the mark is missing, and the server ends again.
+    mark(this.disk.files, serverFiles(STATE_DIRECTORY, this.id)).catch(() => {});
     this.#state = { kind: "refused" };
     this.#parts.onRefused(this);
   }
@@ -377,8 +382,10 @@ export class SimServer implements Endpoint {
 
   /** Sends SIGKILL. Unsynced writes stay in the page cache. */
   kill(): void {
+    this.recovery.end();
     if ("process" in this.#state) {
       this.#state.process.kill();
+      this.#parts.rpc.processEnded(this.#state.process);
       this.#state = { kind: "down" };
     }
     this.disk.processDied();

@@ -1,5 +1,6 @@
 import type { Mutant } from "./mutant.ts";
 import { LOST_DISKS } from "./focus.ts";
+import { NEVER_US } from "../../../src/sim/settings.ts";
 
 /** Rule P9: servers that lost their disk. */
 export const rejoinMutants: readonly Mutant[] = [
@@ -52,11 +53,10 @@ export const rejoinMutants: readonly Mutant[] = [
     name: "replaced-in-old-term",
     rule: "P9",
     what: "A replaced server starts in a term that is not above those of all others.",
-    file: "src/sim/faults/operator-actions.ts",
-    find: "const highestTerm = Math.max(...others.map(({ currentTerm }) => currentTerm));",
-    replace:
-      "const highestTerm = Math.max(0, Math.min(...others.map(({ currentTerm }) => currentTerm)) - 2);",
-    focus: LOST_DISKS,
+    file: "src/server/legacy/rejoin-by-term.ts",
+    find: "Math.max(...statuses.map(({ term }) => term))",
+    replace: "Math.max(0, Math.min(...statuses.map(({ term }) => term)) - 2)",
+    focus: { ...LOST_DISKS, upgradeAtUs: NEVER_US },
   },
   {
     name: "wiped-disk-starts-fresh",

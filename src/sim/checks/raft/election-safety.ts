@@ -86,14 +86,20 @@ export class ElectionSafety {
     const { lastIndex } = disk;
     // The disk does not know the term of an entry that only a snapshot contains, but such an entry is committed.
     const lastTerm = disk.termAt(lastIndex) || (this.#committed.termAt(lastIndex) ?? 0);
-    check("No vote before catching up", lastIndex >= index && lastTerm >= term, () => {
+    const hasCaughtUp =
+      (lastIndex >= index && lastTerm >= term) || (disk.hardState.hasLostEnd === true && lastTerm > term);
+    check("No vote before catching up", hasCaughtUp, () => {
       return `server ${id} abstains until ${index}(${term}) and votes again at ${lastIndex}(${lastTerm})`;
     });
   }
 
   /** Server `id` sends its vote for `candidate`, or asks for votes as the candidate itself. */
-  voting(id: ServerId, { term, preVote }: RequestVote, candidate: ServerId): void {
-    this.#checkMayVote(id, preVote);
+  voting(id: ServerId, { term, preVote, lastLogIndex, lastLogTerm }: RequestVote, candidate: ServerId): void {
+    // P17: a server that has lost only the end of its log may vote for a candidate that has at least as much.
+    const { hasLostEnd, abstainsUntil: end } = this.#diskOf(id).hardState;
+    const hasEnd =
+      end !== null && (lastLogTerm === end.term ? lastLogIndex >= end.index : lastLogTerm > end.term);
+    if (hasLostEnd !== true || !hasEnd) this.#checkMayVote(id, preVote);
     if (!preVote) this.#checkVote(id, term, candidate);
   }
 

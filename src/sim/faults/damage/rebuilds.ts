@@ -1,54 +1,16 @@
 /** Members with damaged files rebuild them from each other, without an operator (P14). */
 import { defined } from "../../../base/assert.ts";
-import { correctStateFile, findDamage, unmarkDamaged } from "../../../engine/storage/rebuild/damage.ts";
-import { localSource } from "../../../engine/storage/rebuild/file-source.ts";
-import { rebuildFiles } from "../../../engine/storage/rebuild/rebuild.ts";
-import { readRemains } from "../../../engine/storage/rebuild/remains.ts";
 import { readServer } from "../../../engine/storage/recovery/server-recovery.ts";
 import { serverFiles } from "../../../engine/storage/server-files.ts";
 import { check } from "../../checks/violation.ts";
-import type { SimCluster } from "../../world/cluster.ts";
 import { STATE_DIRECTORY } from "../../world/disk.ts";
 import type { SimServer } from "../../world/server.ts";
 import { runNow } from "../file-damage.ts";
 import type { HealedCluster } from "../healed-cluster.ts";
-import { nullIfExpected } from "../../../base/errors.ts";
 
 /** Time for a few attempts of each damaged server. */
 const REBUILD_US = 10_000_000;
 const ATTEMPT_US = 250_000;
-
-/**
- * Does what a server does before it falls back to rejoining (server/start/rebuilding.ts), in no time. Returns whether it has started.
- * Its start checks that it has forgotten no entry.
- */
-export function rebuild({ servers, checks }: SimCluster, server: SimServer): boolean {
-  if (server.state.kind !== "refused") return false;
-  const { id, disk } = server;
-  const [fs, files] = [disk.files, serverFiles(STATE_DIRECTORY, id)];
-  const sources = servers
-    .filter(
-      (other) => other !== server && !other.isPaused && ["running", "refused"].includes(other.state.kind),
-    )
-    .map((other) => localSource(other.disk.files, serverFiles(STATE_DIRECTORY, other.id)));
-  const attempt = async (): Promise<boolean> => {
-    if ((await findDamage(fs, files, id)) === null) return false;
-    if ((await correctStateFile(fs, files)) && (await findDamage(fs, files, id)) === null) return true;
-    return rebuildFiles(fs, files, await readRemains(fs, files, id), sources);
-  };
-  if (runNow(() => attempt().catch(nullIfExpected)) !== true) return false;
-  runNow(() => unmarkDamaged(fs, files));
-  const content = runNow(() => readServer(fs, files, id, 0, true).catch(String));
-  check(
-    "Damage is repaired",
-    typeof content !== "string",
-    () => `server ${id} was rebuilt, but ${String(content)}`,
-  );
-  if (typeof content !== "string")
-    checks.diskOf(id).rebuilt(content.state.hardState, content.snapshot?.info.position);
-  server.rebuilt();
-  return true;
-}
 
 /** One voter falls behind. All other voters crash, and each has another record damaged, or its snapshot. */
 export function damageMajority(healed: HealedCluster): void {
@@ -87,10 +49,7 @@ export function damageMajority(healed: HealedCluster): void {
       waitedUs < REBUILD_US + healed.catchUpUs,
       () => `no rebuild: ${healed.describe()}`,
     );
-    for (const victim of victims) rebuild(cluster, victim);
-    // The others may have compacted the entry that would prove the end of its log. Then a real member rejoins by itself.
-    const waiting = victims.filter(({ state }) => state.kind === "refused");
-    if (waiting.length === 1 && healed.leader !== null) healed.replaceRefused();
+    for (const victim of victims) void victim.repair();
   }
   healed.converge("after a majority was rebuilt");
 }

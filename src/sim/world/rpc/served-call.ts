@@ -1,9 +1,9 @@
-import type { Content } from "../../net/grpc/http2/stream.ts";
-import { PREFIX_BYTES, prefixOf } from "../../net/grpc/message.ts";
-import type { Metadata } from "../../net/grpc/metadata.ts";
-import type { LongMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
-import type { GrpcServerOptions } from "../../net/grpc/server/server.ts";
-import { callErrorOf, GrpcError, STATUS } from "../../net/grpc/status.ts";
+import type { Content } from "../../../net/grpc/http2/stream.ts";
+import { PREFIX_BYTES, prefixOf } from "../../../net/grpc/message.ts";
+import type { Metadata } from "../../../net/grpc/metadata.ts";
+import type { LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
+import type { GrpcServerOptions } from "../../../net/grpc/server/server.ts";
+import { callErrorOf, GrpcError, STATUS } from "../../../net/grpc/status.ts";
 
 export interface UnaryRequest {
   readonly path: string;

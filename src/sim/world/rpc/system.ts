@@ -1,12 +1,15 @@
 /** What a simulated machine gives to the real start of a member. */
-import type { SecretProofs } from "../../auth/cluster-secret.ts";
-import type { LogFields } from "../../base/observability/log-line.ts";
-import { KvStateMachine } from "../../engine/kv/state-machine.ts";
-import { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
-import { createEngine } from "../../server/engine.ts";
-import type { System } from "../../server/system.ts";
-import type { Drive } from "./drive.ts";
-import type { Endpoint, RpcNetwork } from "./rpc-network.ts";
+import type { SecretProofs } from "../../../auth/cluster-secret.ts";
+import type { LogFields } from "../../../base/observability/log-line.ts";
+import { KvStateMachine } from "../../../engine/kv/state-machine.ts";
+import { TurnQueue } from "../../../net/grpc/server/turn-queue.ts";
+import { createEngine } from "../../../server/engine.ts";
+import type { PeerUrls } from "../../../net/peer-urls.ts";
+import { DEFAULT_OPTIONS, type ServerOptions } from "../../../server/options.ts";
+import type { System } from "../../../server/system.ts";
+import { SimDialer, type Endpoint, type RpcNetwork } from "./rpc-network.ts";
+
+export const PORT = 2380;
 
 const GIB = 1024 ** 3;
 const FIRST_DAY_MS = 1_700_000_000_000;
@@ -19,7 +22,28 @@ const THROTTLED = /^(?:call|server|connection) refused|slow/;
 /** All members and the operator have the secret of the cluster. */
 export const SECRET: SecretProofs = { proofFor: () => "proof", isProven: (proof) => proof === "proof" };
 
-export function simulatedSystem(network: RpcNetwork, owner: Endpoint, drive: Drive): System {
+interface Storage extends Pick<System, "fileSystem"> {
+  readonly freeBytes: () => number;
+}
+
+/** Returns the options that all simulated members have in common. */
+export function simulatedOptions(
+  network: RpcNetwork,
+  owner: Endpoint,
+  storage: Storage,
+  urls: PeerUrls | null,
+): Omit<ServerOptions, "config" | "id" | "stateDirectory" | "creation" | "stop"> {
+  return {
+    ...DEFAULT_OPTIONS,
+    system: simulatedSystem(network, owner, storage),
+    dialer: new SimDialer(network, owner, urls),
+    listening: { hosts: [owner.host], port: PORT, byDefault: false, tls: null },
+    version: "simulated",
+    pages: async () => null,
+  };
+}
+
+function simulatedSystem(network: RpcNetwork, owner: Endpoint, { fileSystem, freeBytes }: Storage): System {
   const { random, timeline, settings, record } = network.environment;
   const { host, clock } = owner;
   const randomNumber = (): number => random.int(1, 2 ** 31);
@@ -34,10 +58,10 @@ export function simulatedSystem(network: RpcNetwork, owner: Endpoint, drive: Dri
     newSecret: () => String(randomNumber()).padStart(43, "s"),
     newRouterId: randomNumber,
     createLogger: () => ({ debug: () => {}, info: log, warn: log, error: log }),
-    fileSystem: () => drive.fileSystemOf(host, clock),
+    fileSystem,
     diskSize: async () => ({
       totalBytes: LOG_FILES_PER_DISK * Math.max(MIN_LOG_FILE_BYTES, settings.maxSegmentBytes),
-      freeBytes: Math.min(GIB, drive.disk.freeBytes),
+      freeBytes: Math.min(GIB, freeBytes()),
     }),
     // Files of a few kB would never be worth giving up for a snapshot (server/start/outgrown-disk.ts).
     directoryBytes: async () => GIB,

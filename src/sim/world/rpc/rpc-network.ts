@@ -1,23 +1,23 @@
 /** Carries the encoded messages of any unary call between simulated processes, in place of sockets and HTTP/2. */
-import type { GrpcPort } from "../../api/rpc-server.ts";
-import { ByteChain } from "../../base/byte-chain.ts";
-import { RaftKvError } from "../../base/errors.ts";
-import { pause } from "../../engine/node/clock.ts";
-import type { Credentials } from "../../net/credentials.ts";
-import { Dialer } from "../../net/dialer.ts";
-import type { CallOptions, ResponseHandler } from "../../net/grpc/client/client-call.ts";
-import type { GrpcClient, GrpcClientOptions } from "../../net/grpc/client/client.ts";
-import type { SharedContent } from "../../net/grpc/http2/stream.ts";
-import { MemorySocket } from "../../net/grpc/memory-socket.ts";
-import { PREFIX_BYTES } from "../../net/grpc/message.ts";
-import type { HoldEnd } from "../../net/grpc/server/client-hold.ts";
-import type { GrpcServerOptions } from "../../net/grpc/server/server.ts";
-import { GrpcError, STATUS } from "../../net/grpc/status.ts";
-import type { PeerUrls } from "../../net/peer-urls.ts";
-import type { Environment } from "../environment.ts";
-import type { SimProcess } from "../world/process.ts";
+import type { GrpcPort } from "../../../api/rpc-server.ts";
+import { ByteChain } from "../../../base/byte-chain.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import { pause } from "../../../engine/node/clock.ts";
+import type { Credentials } from "../../../net/credentials.ts";
+import { Dialer } from "../../../net/dialer.ts";
+import type { CallOptions, ResponseHandler } from "../../../net/grpc/client/client-call.ts";
+import type { GrpcClient, GrpcClientOptions } from "../../../net/grpc/client/client.ts";
+import type { SharedContent } from "../../../net/grpc/http2/stream.ts";
+import { MemorySocket } from "../../../net/grpc/memory-socket.ts";
+import { PREFIX_BYTES } from "../../../net/grpc/message.ts";
+import type { HoldEnd } from "../../../net/grpc/server/client-hold.ts";
+import type { GrpcServerOptions } from "../../../net/grpc/server/server.ts";
+import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
+import type { PeerUrls } from "../../../net/peer-urls.ts";
+import type { Environment } from "../../environment.ts";
+import type { SimProcess } from "../process.ts";
 import { ServedCall } from "./served-call.ts";
-import type { Metadata } from "../../net/grpc/metadata.ts";
+import type { Metadata } from "../../../net/grpc/metadata.ts";
 
 /** How long calls in flight may take to end when their port closes. */
 const CLOSE_GRACE_MS = 20;
@@ -43,11 +43,12 @@ export class RpcNetwork {
   readonly environment: Environment;
   /** By address. */
   readonly ports: Map<string, OpenPort> = new Map();
-  /** Hosts whose packets are dropped. */
-  readonly cutOff: Set<string> = new Set();
+  /** Returns whether packets between two hosts are dropped. */
+  readonly isCut: (from: string, to: string) => boolean;
 
-  constructor(environment: Environment) {
+  constructor(environment: Environment, isCut: RpcNetwork["isCut"]) {
     this.environment = environment;
+    this.isCut = (from, to) => from !== to && isCut(from, to);
   }
 
   newServer(owner: Endpoint, options: GrpcServerOptions): GrpcPort {
@@ -76,10 +77,6 @@ export class RpcNetwork {
       this.ports.delete(port.address);
       for (const closed of port.onClose) closed();
     }
-  }
-
-  isCut(from: string, to: string): boolean {
-    return from !== to && (this.cutOff.has(from) || this.cutOff.has(to));
   }
 
   latencyUs(): number {

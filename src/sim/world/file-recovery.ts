@@ -1,0 +1,172 @@
+/**
+ * Gives a server of an engine run usable files, with the real code of server/start/: it joins, rebuilds or rejoins by calling the real
+ * handlers of the other servers. Its file operations take no time here. Lifecycle runs interrupt them.
+ */
+import { serverHealth } from "../../api/http/member-health.ts";
+import { Members } from "../../api/members.ts";
+import { serverStatus, type ServiceContext } from "../../api/native/key-value-service.ts";
+import { readFileHandler } from "../../api/peer/member-files.ts";
+import { peerHandlers } from "../../api/peer/peer-service.ts";
+import { RpcServer, type Handlers } from "../../api/rpc-server.ts";
+import { defaultConfig } from "../../base/config/config.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import { isMarkedRetired, unmarkDamaged } from "../../engine/storage/rebuild/damage.ts";
+import { serverFiles } from "../../engine/storage/server-files.ts";
+import { eraseServer } from "../../engine/storage/server-storage.ts";
+import type { Identity } from "../../engine/storage/storage.ts";
+import type { Engine } from "../../server/engine.ts";
+import { newProcess } from "../../server/server.ts";
+import { join } from "../../server/start/joining.ts";
+import { rebuild, replaceRetired, type DamagedServer } from "../../server/start/rebuilding.ts";
+import { rejoin } from "../../server/start/rejoin.ts";
+import type { Checks } from "../checks/checks.ts";
+import { STATE_DIRECTORY, type SimDisk } from "./disk.ts";
+import { SimProcess } from "./process.ts";
+import type { RpcNetwork } from "./rpc/rpc-network.ts";
+import { PORT, simulatedOptions } from "./rpc/system.ts";
+import { CLUSTER_ID } from "./server-files.ts";
+
+const CONFIG = defaultConfig();
+
+function hostOf(id: ServerId): string {
+  return `server ${id}`;
+}
+
+export function serverAt(host: string): ServerId {
+  return Number(host.split(" ")[1]);
+}
+
+export class FileRecovery {
+  readonly #id: ServerId;
+  readonly #disk: SimDisk;
+  readonly #network: RpcNetwork;
+  readonly #checks: Checks;
+  #attempt: { readonly clock: SimProcess; readonly resolve: (hasFiles: boolean) => void } | null = null;
+
+  constructor(id: ServerId, disk: SimDisk, network: RpcNetwork, checks: Checks) {
+    this.#id = id;
+    this.#disk = disk;
+    this.#network = network;
+    this.#checks = checks;
+  }
+
+  get isRunning(): boolean {
+    return this.#attempt !== null;
+  }
+
+  /** Opens the port at which a running server answers those that recover. */
+  serve(clock: SimProcess, { node, machine, capacity }: Engine, identity: Identity): void {
+    const { addresses, trust, fs, files, system } = this.#newServer(clock);
+    const context = {
+      node,
+      identity,
+      addresses,
+      trust,
+      clock,
+      members: new Members(node, machine, addresses, {}, identity),
+      health: () => serverHealth(node, machine, capacity),
+      usage: () => null,
+      vitals: () => null,
+      readFile: readFileHandler(fs, files, CLUSTER_ID),
+      checkPeer: () => ({}),
+    } as unknown as ServiceContext;
+    const port = new RpcServer({
+      transport: system.newGrpcServer,
+      queue: system.newTurnQueue(),
+    });
+    const handlers: Partial<Handlers<"KeyValueStore">> = {
+      ...peerHandlers(context),
+      Status: async () => serverStatus(context),
+    };
+    port.add("KeyValueStore", handlers as Handlers<"KeyValueStore">);
+    port.listen([], PORT).catch(this.#network.environment.fail);
+  }
+
+  /** Resolves to whether the server has files to be added with. */
+  join(): Promise<boolean> {
+    return this.#run((server) => {
+      const { contacts, stop } = server.process.options;
+      return join(server, contacts, stop);
+    });
+  }
+
+  /** Resolves to whether the server has usable files. If they tell too little for a rebuild, an operator erases them and sets --rejoin. */
+  repair(): Promise<boolean> {
+    return this.#run(async (server) => {
+      const { fs, files, id } = server;
+      if (isMarkedRetired(fs, files)) return replaceRetired(server);
+      const needsOperator = await rebuild(server).then(
+        () => !fs.exists(files.stateFile),
+        (error: unknown) => {
+          if (error instanceof RaftKvError && error.code !== "diskFull") return true;
+          throw error;
+        },
+      );
+      if (!needsOperator) return unmarkDamaged(fs, files);
+      await eraseServer(fs, STATE_DIRECTORY, id);
+      const members = this.#checks.configurations.committed.filter(({ voter }) => voter);
+      return rejoin(server, { clusterId: CLUSTER_ID, members });
+    });
+  }
+
+  /** Kills the process that recovers, if there is one. */
+  end(hasFiles: boolean = false): void {
+    if (this.#attempt === null) return;
+    const { clock, resolve } = this.#attempt;
+    this.#attempt = null;
+    clock.kill();
+    this.#network.processEnded(clock);
+    this.#disk.processDied();
+    resolve(hasFiles);
+  }
+
+  #run(work: (server: DamagedServer) => Promise<void>): Promise<boolean> {
+    const { timeline, record, fail } = this.#network.environment;
+    const clock = new SimProcess(timeline, 1, () => {});
+    const { promise, resolve } = Promise.withResolvers<boolean>();
+    this.end();
+    this.#attempt = { clock, resolve };
+    const failed = (error: unknown): void => {
+      if (!(error instanceof RaftKvError)) fail(error);
+      record({
+        subject: hostOf(this.#id),
+        what: "has no usable files yet",
+        detail: { error: String(error) },
+      });
+      this.end();
+    };
+    clock.defer(() => void work(this.#newServer(clock)).then(() => this.end(true), failed));
+    return promise;
+  }
+
+  #newServer(clock: SimProcess): DamagedServer {
+    const [id, fs, stateDirectory] = [this.#id, this.#disk.files, STATE_DIRECTORY];
+    const { servers, spares } = this.#network.environment.settings;
+    const via = Array.from({ length: servers + spares }, (_, each) => ({
+      id: each,
+      address: `${hostOf(each)}:${PORT}`,
+    }));
+    const storage = { fileSystem: () => fs, freeBytes: () => this.#disk.freeBytes };
+    const options = {
+      ...simulatedOptions(this.#network, { host: hostOf(id), clock }, storage, null),
+      config: CONFIG,
+      id,
+      stateDirectory,
+      creation: null,
+      via,
+      contacts: via.filter((each) => each.id !== id).map(({ address }) => address),
+      stop: new AbortController().signal,
+    };
+    const started = newProcess(options, () => {});
+    return {
+      ...started,
+      ...options.listening,
+      fs,
+      files: serverFiles(stateDirectory, id),
+      id,
+      stateDirectory,
+      process: started,
+    };
+  }
+}
