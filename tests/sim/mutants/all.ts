@@ -3,6 +3,7 @@ import { damagedValueMutants } from "./damaged-values.ts";
 import { diskMutants } from "./disk.ts";
 import { electionMutants } from "./election.ts";
 import { fullDiskMutants } from "./full-disk.ts";
+import { lifecycleMutants } from "./lifecycle.ts";
 import { membershipMutants } from "./membership.ts";
 import type { Mutant } from "./mutant.ts";
 import { operationMutants } from "./operations.ts";
@@ -22,6 +23,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...replicationMutants,
   ...diskMutants,
   ...fullDiskMutants,
+  ...lifecycleMutants,
   ...rejoinMutants,
   ...snapshotMutants,
   ...readMutants,

@@ -15,8 +15,8 @@ export const diskMutants: readonly Mutant[] = [
     rule: "P1",
     what: "Entries are reported as durable while they are in the page cache only.",
     file: "src/engine/storage/running-storage.ts",
-    find: "    await this.#parts.log.sync();\n    this.#requireNextFile();",
-    replace: "    this.#requireNextFile();",
+    find: "    await log.sync();\n    endMark",
+    replace: "    endMark",
   },
   {
     name: "recovered-tail-not-synced",
@@ -31,9 +31,9 @@ export const diskMutants: readonly Mutant[] = [
     name: "recovered-state-not-synced",
     rule: "P1",
     what: "A renamed state file counts as durable although the process died before it synced the directory.",
-    file: "src/engine/storage/server-storage.ts",
-    find: "    await fs.syncDirectory(stateDir);\n    const { directory }",
-    replace: "    const { directory }",
+    file: "src/engine/storage/recovery/left-overs.ts",
+    find: "  await fs.syncDirectory(files.stateDir);\n",
+    replace: "",
     focus: CRASHES,
   },
   {
@@ -65,8 +65,8 @@ export const diskMutants: readonly Mutant[] = [
     rule: "P2",
     what: "The directory is not synced after the state file was renamed.",
     file: "src/engine/storage/fs/durable-files.ts",
-    find: "  await fs.rename(temporary, path);\n  await fs.syncDirectory(dirname(path));\n",
-    replace: "  await fs.rename(temporary, path);\n",
+    find: '"covered");\n  await fs.syncDirectory(dirname(path));',
+    replace: '"covered");',
   },
   {
     name: "temporary-not-synced",
@@ -152,8 +152,8 @@ export const diskMutants: readonly Mutant[] = [
     rule: "P3",
     what: "A start does not delete a segment whose creation a crash interrupted.",
     file: "src/engine/storage/server-storage.ts",
-    find: "    for (const path of leftOvers) await fs.removeFile(path);\n",
-    replace: "",
+    find: "clearLeftOvers(fs, files, leftOvers)",
+    replace: "clearLeftOvers(fs, files, { ...leftOvers, names: [] })",
     focus: ROLLING_POWER_LOSSES,
   },
   {
@@ -161,8 +161,8 @@ export const diskMutants: readonly Mutant[] = [
     rule: "P3",
     what: "A torn write is not cut off, and the next entries are appended after it.",
     file: "src/engine/storage/log/disk-log.ts",
-    find: "      if (tornBytes > 0) await file.truncate(end);\n",
-    replace: "",
+    find: "if (tornBytes > 0) await",
+    replace: "if (false) await",
     focus: POWER_LOSSES,
   },
   {
@@ -231,10 +231,9 @@ export const diskMutants: readonly Mutant[] = [
     name: "empty-log-file-loses-one",
     rule: "P8",
     what: "A log with an empty last segment is recovered without its last entry.",
-    file: "src/engine/storage/recovery/server-recovery.ts",
-    find: "  return { base, entries, logFiles, end, tornBytes, paddingBytes };",
-    replace:
-      "  if (logFiles.at(-1)?.terms.length === 0) entries.pop();\n  return { base, entries, logFiles, end, tornBytes, paddingBytes };",
+    file: "src/engine/storage/recovery/log-recovery.ts",
+    find: "  return { base, last, entries,",
+    replace: "  if (logFiles.at(-1)?.terms.length === 0) entries.pop();\n  return { base, last, entries,",
   },
   {
     name: "recovered-entry-not-applied",
@@ -256,9 +255,16 @@ export const diskMutants: readonly Mutant[] = [
     name: "log-ends-before-snapshot",
     rule: "P4",
     what: "A server starts although its log ends before its snapshot, so that it has lost its end.",
-    file: "src/engine/storage/recovery/server-recovery.ts",
-    find: "  if (found !== term) {\n",
-    replace: "  if (found !== undefined && found !== term) {\n",
+    file: "src/engine/storage/recovery/log-recovery.ts",
+    find: "if (found === term) return",
+    replace: "if (found === undefined || found === term) return",
+    also: [
+      {
+        file: "src/engine/storage/recovery/log-recovery.ts",
+        find: "if (damage === null && !isShort)",
+        replace: "if (damage === null)",
+      },
+    ],
     focus: LOST_LOG_ENDS,
   },
   {
@@ -266,15 +272,15 @@ export const diskMutants: readonly Mutant[] = [
     rule: "P4",
     what: "A server that stops notes its last entry, and later refuses to start without it, although it was truncated.",
     file: "src/engine/storage/running-storage.ts",
-    find: "    const { log, lock, valueFiles } = this.#parts;",
+    find: "    const { log, endMark, lock, valueFiles } = this.#parts;",
     replace:
-      "    const { log, lock, valueFiles, stateFile } = this.#parts;\n    const identity = { ...stateFile.current.identity, lastEntry: [log.lastIndex, log.lastTerm] };\n    await stateFile.save({ identity }).catch(() => {});",
+      "    const { log, endMark, lock, valueFiles, stateFile } = this.#parts;\n    const identity = { ...stateFile.current.identity, lastEntry: [log.lastIndex, log.lastTerm] };\n    await stateFile.save({ identity }).catch(() => {});",
     also: [
       {
-        file: "src/engine/storage/recovery/server-recovery.ts",
-        find: "  const { index, term } = snapshot;\n",
+        file: "src/engine/storage/recovery/log-recovery.ts",
+        find: "  const isShort =",
         replace:
-          '  const { index, term } = snapshot;\n  const [lastIndex, lastTerm] = identity.lastEntry ?? [0, 0];\n  if (lastIndex > base.index && entries[lastIndex - base.index - 1]?.term !== lastTerm)\n    throw corrupted(`${directory}/${names.at(-1)}`, end, "the log has lost its end");\n',
+          '  const [lastIndex, lastTerm] = state.identity.lastEntry ?? [0, 0];\n  if (lastIndex > log.base.index && log.entries[lastIndex - log.base.index - 1]?.term !== lastTerm)\n    throw corrupted(path, log.end, "the log has lost its end");\n  const isShort =',
       },
     ],
   },
@@ -307,9 +313,16 @@ export const diskMutants: readonly Mutant[] = [
     name: "older-state-accepted",
     rule: "P4",
     what: "A server starts with an older copy of its state file, and deletes the log that it does not name.",
-    file: "src/engine/storage/recovery/server-recovery.ts",
+    file: "src/engine/storage/recovery/left-overs.ts",
     find: "last.term < hardState.currentTerm",
     replace: "last.term <= hardState.currentTerm",
+    also: [
+      {
+        file: "src/engine/storage/recovery/log-recovery.ts",
+        find: "if (damage === null && !isShort)",
+        replace: "if (damage === null)",
+      },
+    ],
     focus: { servers: 5, faults: ["diskLost"], maxSegmentBytes: 300 },
   },
 ];

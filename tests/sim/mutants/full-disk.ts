@@ -74,8 +74,8 @@ export const fullDiskMutants: readonly Mutant[] = [
     rule: "P6",
     what: "A server ends when its disk fills up after it has written a snapshot and before it uses it.",
     file: "src/engine/storage/running-storage.ts",
-    find: "    await patientFs.rename(path,",
-    replace: "    await this.#parts.fs.rename(path,",
+    find: "renameOver(patientFs, path,",
+    replace: "renameOver(this.#parts.fs, path,",
     focus: FULL_AT_CRASH_POINTS,
   },
   {

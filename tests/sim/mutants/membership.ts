@@ -180,8 +180,8 @@ export const membershipMutants: readonly Mutant[] = [
     rule: "M5",
     what: "A new server votes from the start.",
     file: "src/engine/raft/membership.ts",
-    find: "{ id, address: change.address, voter: false }",
-    replace: "{ id, address: change.address, voter: true }",
+    find: "address: change.address, voter: false",
+    replace: "address: change.address, voter: true",
   },
   {
     name: "new-member-gets-nothing",

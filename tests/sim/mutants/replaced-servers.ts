@@ -9,8 +9,8 @@ export const rejoinMutants: readonly Mutant[] = [
     rule: "P9",
     what: "A server that lost its votes with its disk votes.",
     file: "src/engine/raft/election.ts",
-    find: "if (state.abstains || request.term !== state.currentTerm) return false;",
-    replace: "if (request.term !== state.currentTerm) return false;",
+    find: "if (state.abstainsFor(",
+    replace: "if (false && state.abstainsFor(",
     focus: LOST_DISKS,
   },
   {
@@ -27,8 +27,8 @@ export const rejoinMutants: readonly Mutant[] = [
     rule: "P9",
     what: "A server that must abstain votes again after a restart.",
     file: "src/engine/raft/state.ts",
-    find: "this.#abstainsUntil = hardState.abstainsUntil;",
-    replace: "this.#abstainsUntil = null;",
+    find: "this.#abstention = abstention;",
+    replace: "this.#abstention = { abstainsUntil: null };",
     focus: LOST_DISKS,
   },
   {
@@ -36,8 +36,8 @@ export const rejoinMutants: readonly Mutant[] = [
     rule: "P9",
     what: "A server that lost its disk votes again when it has any entry.",
     file: "src/engine/raft/state.ts",
-    find: "if (durableIndex < index || (this.log.termAt(durableIndex) ?? 0) < term) return;",
-    replace: "if (durableIndex < index || (this.log.termAt(durableIndex) ?? 0) < Math.min(term, 1)) return;",
+    find: "if (!endsAbstention(this.#abstention, { index,",
+    replace: "if (index === 0 && !endsAbstention(this.#abstention, { index,",
     focus: LOST_DISKS,
   },
   {
@@ -45,8 +45,8 @@ export const rejoinMutants: readonly Mutant[] = [
     rule: "P9",
     what: "A server that has caught up does not vote again.",
     file: "src/engine/raft/state.ts",
-    find: "if (durableIndex < index || (this.log.termAt(durableIndex) ?? 0) < term) return;",
-    replace: "if (durableIndex < index + term || term > 0) return;",
+    find: "if (!this.abstains) return;",
+    replace: "return;",
     focus: LOST_DISKS,
   },
   {

@@ -53,8 +53,8 @@ export const restartMutants: readonly Mutant[] = [
     rule: "P14",
     what: "A rebuild takes the last readable entry for the end of the log.",
     file: "src/engine/storage/rebuild/rebuild.ts",
-    find: "for (const fragment of log) recogniseRecords(fragment, fragments);",
-    replace: "for (const fragment of log) fragment.gaps.clear();",
+    find: "const lastIndex = lastIndexBeforeDamage(remains);",
+    replace: "const lastIndex = log.at(-1)?.lastIndex ?? null;",
   },
   {
     name: "rebuild-drops-log",

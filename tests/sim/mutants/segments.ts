@@ -225,9 +225,9 @@ export const segmentMutants: readonly Mutant[] = [
     name: "never-scrubbed",
     rule: "G7",
     what: "Damage in data that nobody reads is not found.",
-    file: "src/engine/node/upkeep/store-upkeep.ts",
-    find: "    this.#planScrub(MIN_SCRUB_REST_MS, 0);\n",
-    replace: "",
+    file: "src/engine/node/repair/scrub-scheduler.ts",
+    find: "[{ step: () => node.storage.scrub() }]",
+    replace: "[]",
     focus: DAMAGE,
   },
   {
