@@ -23,6 +23,7 @@ import { LIMITS } from "../world/node-options.ts";
 import { valueFilePaths } from "./file-damage.ts";
 import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
 import { reclaimSpace } from "./reclaimed-space.ts";
+import { commit } from "./targeted/limits.ts";
 
 /** Several election timeouts. */
 const WAIT_US = 1_200_000;
@@ -173,6 +174,9 @@ function checkRetention(healed: HealedCluster, retention: Retention): void {
 
 /** No call waits, so each server must accept as many as its limits allow. */
 function checkCapacity(healed: HealedCluster): void {
+  // With authentication, each message of a watcher waits for a read.
+  if (healed.cluster.checks.stateMachine.model.present.users.isEnabled)
+    commit(healed, { kind: "auth", change: { kind: "disable" } });
   const refusals = repeatWhileAny(healed, (attempt) => [
     ...refusedReads(healed),
     ...refusedWrites(healed, attempt),

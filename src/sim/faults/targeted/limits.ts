@@ -164,7 +164,7 @@ function textOf(limits: readonly Limit[]): string {
   return JSON.stringify(limits, ["scope", "name", "isDryRun", ...MEASURES]);
 }
 
-function commit(healed: HealedCluster, content: CommandContent): void {
+export function commit(healed: HealedCluster, content: CommandContent): void {
   const outcome = healed.outcomeOf(healed.leader?.node.execute({ ...content, request: null, routed: null }));
   check("Convergence", outcome?.kind === "done", () => {
     return `a ${content.kind} ends as ${outcome?.kind}: ${healed.describe()}`;
