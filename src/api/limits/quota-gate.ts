@@ -107,7 +107,7 @@ export class QuotaGate implements ProposalGate {
     const { node, machine, usage } = this.#parts;
     const { store } = machine;
     const most = grossGrowth(store, limit.name, possible.puts)[quota];
-    if (most === 0) return "admitted";
+    if (most === 0) return this.#mayUndoCredit(possible, limit, quota) ? "later" : "admitted";
     const used = usage.of(limit.name, quota);
     // A new leader does not know the writes of earlier terms until it has applied them.
     if (used === null || node.termAt(node.appliedIndex) !== node.status().currentTerm) return "later";
@@ -124,6 +124,14 @@ export class QuotaGate implements ProposalGate {
     // It fits only by its comparisons, or by what it frees, and a write in flight can change both.
     const relied = [...possible.compared, ...likely.deletes, ...likely.puts.keys().map(singleKey)];
     return relied.some((range) => this.#isChanging(range)) ? "later" : "admitted";
+  }
+
+  /** Returns whether a write in flight may fit only because it shrinks or deletes a key that `effect` puts again. */
+  #mayUndoCredit({ puts }: Effect, limit: Limit, quota: Quota): boolean {
+    const reserved = this.#reservedUnder(limit)[quota];
+    if (reserved === 0) return false;
+    const room = (limit[quota] ?? Infinity) - (this.#parts.usage.of(limit.name, quota) ?? 0);
+    return reserved > room && puts.keys().some((key) => this.#isChanging(singleKey(key)));
   }
 
   #reservedUnder(limit: Limit): Growth {

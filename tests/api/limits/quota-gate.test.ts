@@ -136,6 +136,22 @@ test("Q2: concurrent transactions neither spend one deletion twice, nor count on
   expect(machine.size).toBe(1);
 });
 
+test("Q2: a put does not take back what a transaction in flight has freed and spent", async () => {
+  for (const [quota, freeing] of [
+    [{ keys: 1 }, remove("a/1")],
+    [{ bytes: 8 }, put("a/1")],
+  ] as const) {
+    const { write } = await limited({ name: "a/", ...quota });
+    await write(put("a/1", "12345"));
+    expect(await write(txn([], [freeing, put("a/2")]), put("b"), put("b"), put("a/1", "12345"))).toEqual([
+      "done",
+      "done",
+      "done",
+      REFUSED,
+    ]);
+  }
+});
+
 test("nested quotas all hold, and a dry run only counts", async () => {
   const { write, machine, tally } = await limited(
     { name: "", keys: 0, isDryRun: true },
