@@ -37,7 +37,7 @@ import type { SimServer } from "./world/server.ts";
 import { Timeline } from "./world/timeline.ts";
 import { SimWatcher } from "./world/clients/watcher.ts";
 import { SMALL_THRESHOLDS } from "./world/small-thresholds.ts";
-import { removeLimits } from "./faults/targeted/limits.ts";
+import { serveTenants } from "./faults/targeted/tenants.ts";
 import { startTenants } from "./world/clients/tenants/workload.ts";
 import { LifecycleRun } from "./lifecycle/lifecycle.ts";
 import type { SimulationResult } from "./result.ts";
@@ -149,7 +149,7 @@ class Simulation {
         runUntil: (durationUs, isDone) => this.#runUntil(durationUs, isDone),
       });
       healed.heal();
-      removeLimits(healed);
+      serveTenants(healed);
       injectTargetedFaults(healed);
       this.#checkEnd();
       return null;

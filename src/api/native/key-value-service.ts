@@ -135,7 +135,7 @@ export function serverStatus({
 }
 
 export async function getValue(
-  context: ServiceContext,
+  context: Pick<ServiceContext, "node" | "rights" | "limits" | "valueLength" | "isEncrypted" | "clock">,
   request: StringArg,
   call: CallContext,
 ): Promise<Outgoing<KeyValue>> {

@@ -24,6 +24,7 @@ import type { Environment } from "../environment.ts";
 import { LINK_TIMEOUT_MS } from "./leader-link.ts";
 import type { SimProcess } from "./process.ts";
 import { TOKEN_LIFETIME_MS } from "../model/rights.ts";
+import { nativeGet } from "./native-get.ts";
 
 /** Mostly so little that a watch which is behind sends several messages, and that a revision has several fragments. */
 const SLICE_BYTES = [100, 100, 3000] as const;
@@ -129,5 +130,6 @@ export function startServices(
   engine.onApplied(follow);
   const gate = new RateGate({ rates, demands: demands(machine, DEFAULT_REQUEST_LIMITS), rights, clock });
   const methods = new Map(etcd.methods.map(([path, method]) => [path, gate.before(path, method, queue)]));
+  methods.set(...nativeGet({ node, rights, clock }, queue));
   return { routing, busyClock, methods };
 }

@@ -42,14 +42,6 @@ interface PutOptions {
   readonly routed?: RoutedCall;
 }
 
-/** Removes the limits that tenants have had, because they would refuse the writes of the targeted faults. */
-export function removeLimits(healed: HealedCluster): void {
-  for (const { scope, name } of healed.cluster.checks.stateMachine.model.present.limits) {
-    commit(healed, { kind: "clusterInfo", change: { kind: "noLimit", subject: { scope, name } } });
-    healed.converge("after a limit was removed");
-  }
-}
-
 export function reachLimits(healed: HealedCluster): void {
   if ((healed.leader?.node.clusterVersion ?? 0) < LIMITS_VERSION) return;
   healed.beginPhase("clients reach the quota and the rate of a prefix");

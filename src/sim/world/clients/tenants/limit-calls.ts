@@ -12,6 +12,7 @@ import { operationRequest } from "../operation-messages.ts";
 import { plainRange, RANGE_KEYS } from "../random-operations.ts";
 import { usageAt } from "./limit-check.ts";
 import type { Tenant } from "./tenant.ts";
+import type { Operation } from "../../../../engine/kv/txn/transaction.ts";
 
 const BURST_CALLS = 6;
 const BURST_VALUE_BYTES = 50;
@@ -98,7 +99,13 @@ export async function burst(tenant: Tenant): Promise<void> {
   const keys = random.shuffle(RANGE_KEYS.filter((key) => key.startsWith(prefix)));
   const operations = range(BURST_CALLS).map((n) => {
     const [key = prefix, value] = [keys[n], `${random.int(0, 2 ** 30)}b${beganUs}`.padEnd(BURST_VALUE_BYTES)];
-    return isWrite ? plainPut({ key, value }) : plainRange(singleKey(key));
+    const operation = isWrite ? plainPut({ key, value }) : plainRange(singleKey(key));
+    const never = { range: singleKey(key), field: "version", relation: "less", operand: 0 } as const;
+    return random.pick<Operation>([
+      operation,
+      { kind: "transaction", compare: [], success: [operation], failure: [] },
+      { kind: "transaction", compare: [never], success: [], failure: [operation] },
+    ]);
   });
   const answers = await Promise.all(
     operations.map((each) => tenant.call(operationRequest(each), each, server)),

@@ -28,6 +28,7 @@ const RIGHTS: Readonly<Record<string, (request: Fields) => readonly Right[]>> = 
   Proclaim: (request) =>
     toQueue(request.messages(1)[0]?.bytes(2) ?? "", request.messages(1)[0]?.bigInteger(4)),
   Resign: (request) => toQueue(request.messages(1)[0]?.bytes(2) ?? ""),
+  Get: (request) => [toKey("read", request.bytes(1))],
   Unlock: (request) => [toKey("write", request.bytes(1))],
   Leader: (request) => [{ kind: "read", range: keysWithPrefix(`${request.bytes(1)}/`) }],
   Changes: ({ encoded }) => [{ kind: "readPart", range: CHANGES.decodeRequest(encoded).range }],
@@ -38,7 +39,7 @@ const RIGHTS: Readonly<Record<string, (request: Fields) => readonly Right[]>> = 
 };
 
 /** A member checks these calls with the state that it has applied. */
-const LOCAL = /\/(Alarm|Defragment|Hash|HashKV|LeaseKeepAlive|LeaseLeases|ListLimits|MemberList|Status)$/;
+const LOCAL = /\/(Alarm|Defragment|Get|Hash|HashKV|LeaseKeepAlive|LeaseLeases|ListLimits|MemberList|Status)$/;
 
 export function requiredRights({ method, body, operation }: EtcdRequest): readonly Right[] {
   if (operation !== undefined) return rightsFor(operation);

@@ -15,9 +15,10 @@ import { readSome, writeSome } from "../range-client.ts";
 import { burst, changeLimit, listLimits } from "./limit-calls.ts";
 import { openStream } from "./streams.ts";
 import { Tenant } from "./tenant.ts";
+import type { SimServer } from "../../server.ts";
 
-const MAX_PAUSE_US = 150_000;
-const MAX_ROOT_PAUSE_US = 400_000;
+/** Root pauses so many times as long as a tenant. */
+const ROOT_PAUSES = 2;
 const USERS = ["ann", "bob"] as const;
 /** Each user begins with the role of the same name. */
 const ROLES = [...USERS, "reader"] as const;
@@ -37,23 +38,27 @@ const PROBES: readonly [EtcdRequest, ...EtcdRequest[]] = [
   ...["Alarm", "Status", "Hash", "HashKV", "Defragment"].map((name) => request(`Maintenance/${name}`)),
 ];
 
-export function startTenants(cluster: SimCluster): readonly DirectClient[] {
+export function startTenants(
+  cluster: SimCluster,
+  maxPauseUs: number = 300_000,
+  servers: readonly SimServer[] = cluster.servers,
+): readonly DirectClient[] {
   const { settings, fail } = cluster;
   if (settings.tenants === 0) return [];
-  const root = new DirectClient("root", cluster);
-  manage(root).catch(fail);
-  const tenants = range(settings.tenants).map((id) => new Tenant(`tenant ${id}`, cluster));
+  const root = new DirectClient("root", cluster, servers);
+  manage(root, ROOT_PAUSES * maxPauseUs).catch(fail);
+  const tenants = range(settings.tenants).map((id) => new Tenant(`tenant ${id}`, cluster, servers));
   for (const tenant of tenants) {
-    work(tenant).catch(fail);
+    work(tenant, maxPauseUs).catch(fail);
     if (cluster.random.chance(0.3)) contend(tenant).catch(fail);
   }
   return [root, ...tenants];
 }
 
-async function manage(root: DirectClient): Promise<void> {
+async function manage(root: DirectClient, maxPauseUs: number): Promise<void> {
   const { cluster } = root;
   const { random, fail } = cluster;
-  while (await root.sleep(random.int(1, MAX_ROOT_PAUSE_US))) {
+  while (await root.sleep(random.int(1, maxPauseUs))) {
     for (const change of missingSetup(cluster)) write(root, { kind: "auth", change }).catch(fail);
     if (random.chance(0.6)) write(root, { kind: "auth", change: randomChange(cluster) }).catch(fail);
     (random.chance(0.4) ? changeLimit(root, random.pick(USERS)) : listLimits(root)).catch(fail);
@@ -95,7 +100,7 @@ function randomChange(cluster: SimCluster): AuthChange {
   ]);
 }
 
-async function work(tenant: Tenant): Promise<void> {
+async function work(tenant: Tenant, maxPauseUs: number): Promise<void> {
   const { cluster, model } = tenant;
   const { random, settings } = cluster;
   const operations = new RandomOperations(cluster);
@@ -113,6 +118,7 @@ async function work(tenant: Tenant): Promise<void> {
       () => changeLimit(tenant, random.pick(USERS)),
       () => listLimits(tenant),
       () => askForLeader(tenant),
+      () => tenant.call(request("raft.KeyValueStore/Get", [1, random.pick(["k1", "r/a", "r/b"])]), {}),
     ])();
   const calls = [
     rare,
@@ -129,7 +135,7 @@ async function work(tenant: Tenant): Promise<void> {
         : openStream(tenant, random.chance(0.2) ? null : operations.anyRange()),
   ] as const;
   // Calls overlap, so that a lost message does not stop the tenant until its timeout.
-  while (await tenant.sleep(random.int(1, MAX_PAUSE_US))) {
+  while (await tenant.sleep(random.int(1, maxPauseUs))) {
     const logsIn = random.chance(tenant.needsLogin ? 0.6 : 0.04);
     (logsIn ? changeLogin(tenant) : random.pick(calls)()).catch(cluster.fail);
   }

@@ -1,0 +1,31 @@
+import { startTenants } from "../../world/clients/tenants/workload.ts";
+import { CONVERGENCE_US, type HealedCluster } from "../healed-cluster.ts";
+import { commit } from "./limits.ts";
+
+const DURATION_US = 2_500_000;
+const MAX_PAUSE_US = 40_000;
+
+/** Lets tenants work in a healthy cluster. Under heavy faults, few of their calls get as far as a check of rights or limits. */
+export function serveTenants(healed: HealedCluster): void {
+  if (healed.cluster.settings.tenants === 0) return;
+  healed.beginPhase("tenants work while root changes their rights and limits");
+  const clients = startTenants(
+    healed.cluster,
+    MAX_PAUSE_US,
+    healed.members.map(({ server }) => server),
+  );
+  healed.run(DURATION_US);
+  for (const client of clients) client.stop();
+  healed.runUntil(CONVERGENCE_US, () => clients.every(({ idle }) => idle));
+  healed.converge("after the tenants have stopped");
+  removeLimits(healed);
+  healed.endLeases();
+}
+
+/** Removes the limits that tenants have had, because they would refuse the writes of the targeted faults. */
+function removeLimits(healed: HealedCluster): void {
+  for (const { scope, name } of healed.cluster.checks.stateMachine.model.present.limits) {
+    commit(healed, { kind: "clusterInfo", change: { kind: "noLimit", subject: { scope, name } } });
+    healed.converge("after a limit was removed");
+  }
+}
