@@ -16,6 +16,7 @@ import { segmentMutants } from "./segments.ts";
 import { snapshotMutants } from "./snapshots.ts";
 import { stampMutants } from "./stamps.ts";
 import { storeMutants } from "./store.ts";
+import { tenantMutants } from "./tenants.ts";
 import { transferMutants } from "./transfer.ts";
 
 export const MUTANTS: readonly Mutant[] = [
@@ -37,6 +38,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...damagedValueMutants,
   ...operationMutants,
   ...routingMutants,
+  ...tenantMutants,
 ];
 
 /** Throws TypeError for a name that no mutant has. */
