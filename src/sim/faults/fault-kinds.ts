@@ -46,6 +46,7 @@ export const DISK_FAULTS = [
   "misdirectedBlock",
   "shortFile",
   "missingFile",
+  "lastCopy",
   "EIO",
   "EACCES",
   "EROFS",

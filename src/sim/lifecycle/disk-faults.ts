@@ -12,17 +12,7 @@ const VALUES = /\.values$/;
 const LOG = /log-\d+\.bin$/;
 const ANY = /./;
 /** Each is as likely as it is frequent here. */
-const FILE_KINDS = [
-  VALUES,
-  VALUES,
-  VALUES,
-  LOG,
-  LOG,
-  /\.keys$/,
-  /snapshot-/,
-  /server_\d+\.json$/,
-  ANY,
-] as const;
+const FILE_KINDS = [VALUES, VALUES, LOG, LOG, LOG, /\.keys$/, /snapshot-/, /server_\d+\.json$/, ANY] as const;
 
 interface Block extends VolumeFile {
   readonly offset: number;
@@ -47,6 +37,16 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, Fault>> = {
     parent.remove(name);
     parent.sync();
   }),
+  /** Zeroes the oldest values at all other members. */
+  async lastCopy(context, spared) {
+    for (const machine of context.site.machines.filter((each) => each !== spared)) {
+      const found = machine.drive.volume.dataFiles().find(({ name }) => VALUES.test(name));
+      if (found === undefined || context.displaced.has(machine)) continue;
+      const block = { ...found, offset: 0, length: Math.min(4096, found.file.size) };
+      apply(context, machine, "zeroes", block, () => fill(block, undefined));
+    }
+    return () => {};
+  },
   EIO: failing("EIO"),
   EACCES: failing("EACCES"),
   EROFS: failing("EROFS"),
@@ -73,7 +73,10 @@ function runningOrStopped(fault: Fault): Fault {
 
 function failing(code: DriveError["code"]): Fault {
   return runningOrStopped(async ({ site, random }, { host, drive }) => {
-    const error = { code, paths: code === "EIO" || code === "EACCES" ? random.pick(FILE_KINDS) : ANY };
+    const error = {
+      code,
+      paths: code === "EIO" || code === "EACCES" ? random.pick([VALUES, random.pick(FILE_KINDS)]) : ANY,
+    };
     site.record(`${host} gets ${code} for ${error.paths}`);
     drive.errors.add(error);
     return () => void drive.errors.delete(error);
@@ -85,17 +88,25 @@ function damage(
   change: (block: Block, context: FaultContext, machine: Machine) => void,
 ): Fault {
   return runningOrStopped(async (context, machine) => {
-    const { site, random, exposure, displaced } = context;
-    const block = pickBlock(random, machine);
-    if (block === null || displaced.has(machine)) return null;
-    site.record(
-      `the disk of ${machine.host} ${verb} ${block.path} at ${block.offset}+${block.length} of ${block.file.size}`,
-    );
-    exposure.add(machine, ...harmsOf(block));
-    site.ledger.damage(machine.drive.volume, block, () => change(block, context, machine));
-    block.file.sync();
+    const block = pickBlock(context.random, machine);
+    if (block === null || context.displaced.has(machine)) return null;
+    apply(context, machine, verb, block, () => change(block, context, machine));
     return () => {};
   });
+}
+
+function apply(
+  { site, exposure }: FaultContext,
+  machine: Machine,
+  verb: string,
+  block: Block,
+  change: () => void,
+): void {
+  const { path, offset, length, file } = block;
+  site.record(`the disk of ${machine.host} ${verb} ${path} at ${offset}+${length} of ${file.size}`);
+  exposure.add(machine, ...harmsOf(block));
+  site.ledger.damage(machine.drive.volume, block, change);
+  file.sync();
 }
 
 function harmsOf({ name }: Block): readonly Harm[] {

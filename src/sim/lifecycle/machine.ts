@@ -50,6 +50,8 @@ export class Machine {
   flags: Flags = { initialCluster: [], state: "new", autoRejoin: false, forceNewCluster: false };
   /** Why the last process that ended by itself did. */
   lastError = "";
+  /** Whether `start` has no effect. */
+  isMasked = false;
   readonly #network: RpcNetwork;
   #process: MemberProcess | null = null;
   #isEnabled = false;
@@ -68,7 +70,7 @@ export class Machine {
 
   start(): void {
     this.#isEnabled = true;
-    if (this.#process !== null) return;
+    if (this.#process !== null || this.isMasked) return;
     const clock = new SimProcess(this.#network.environment.timeline, 1, () => {});
     const member: MemberProcess = {
       clock,

@@ -69,7 +69,7 @@ export const MISTAKE_ACTIONS: Readonly<Record<Mistake, Fault>> = {
   clonedVolume: displacing(async (context, machine) => {
     const { site, random, exposure, displaced } = context;
     const { spare } = site;
-    if (site.machines.length === 1 || displaced.has(spare)) return null;
+    if (site.machines.length === 1 || displaced.has(spare) || exposure.isMajorityDisturbed) return null;
     displaced.add(spare);
     if (random.chance(0.5)) await halt(context, machine);
     // Whenever the original does not answer, the clone passes for a member that has moved. Each then lacks the other's writes.

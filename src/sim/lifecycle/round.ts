@@ -11,9 +11,11 @@ import { checkDuringFaults, checkStableLeader } from "./minority-checks.ts";
 
 const ACTIONS = { ...DISK_FAULT_ACTIONS, ...MISTAKE_ACTIONS, ...OUTAGE_ACTIONS };
 /** The longest lets the scrubbers find damage, and members act on it. */
-const PAUSES_MS = [0, 0, 0, 300, 1500, 1500, 4000, 16_000] as const;
+const PAUSES_MS = [0, 0, 0, 300, 1500, 1500, 4000, 12_000] as const;
 /** How long a cluster that may stay down is watched. */
-const GRACE_MS = 15_000;
+const GRACE_MS = 10_000;
+/** For an election and a few calls. */
+const TURN_MS = 2000;
 
 export class Round {
   readonly exposure: Exposure;
@@ -41,16 +43,25 @@ export class Round {
     const { random, settings } = site.environment;
     const enabled = [...DISK_FAULTS, ...MISTAKES].filter((kind) => settings.lifecycle?.includes(kind));
     const [first = "memberDown", ...kinds] = random.shuffle(enabled).slice(0, random.int(1, 3));
-    await site.sleep(random.int(500, 3000));
-    const victims = random.chance(0.3) ? ([random.pick(site.machines)] as const) : site.machines;
+    const victim = random.pick(site.machines);
+    const pickVictim = (): Machine => (random.chance(0.75) ? victim : random.pick(site.machines));
+    await site.sleep(random.int(500, 2000));
     const before = await Promise.all(site.machines.map((machine) => site.statusOf(machine)));
-    for (let left = random.int(1, 3 + site.machines.length); left > 0; left--) {
-      await this.#inject(random.pick(random.chance(0.3) ? OUTAGES : [first, ...kinds]), random.pick(victims));
+    const endsCold = random.chance(0.5);
+    for (let left = random.int(0, 3) + (endsCold ? 0 : 1); left > 0; left--) {
+      if (random.chance(0.25)) await this.#inject(random.pick(OUTAGES), random.pick(site.machines));
+      await this.#inject(random.pick([first, ...kinds]), pickVictim());
       await this.#pause();
       if (random.chance(0.2)) await this.#undoOne();
     }
     await checkDuringFaults(this.#context, this.#clients);
-    if (random.chance(0.4)) await this.#restartInTurn();
+    if (endsCold) {
+      await this.#stopInTurn();
+      for (const kind of random.some(enabled, 2.5 / enabled.length)) await this.#inject(kind, pickVictim());
+      if (enabled.includes("lastCopy") && random.chance(0.4)) await this.#inject("lastCopy", victim);
+      while (this.#undos.length > 0 && random.chance(0.8)) await this.#undoOne();
+      await this.#startInTurn();
+    }
     while (this.#undos.length > 0) await this.#undoOne();
     const isHealthy = await this.#recover();
     await checkStableLeader(this.#context, before);
@@ -70,9 +81,25 @@ export class Round {
     });
   }
 
-  /** Stops all members. They return in a random order, so that any majority may have to decide alone. */
-  async #restartInTurn(): Promise<void> {
-    for (const machine of this.#site.machines) await this.#inject("memberDown", machine);
+  /** Stops all members under load, so that the first ones are behind. No member can repair the faults that follow at once. */
+  async #stopInTurn(): Promise<void> {
+    this.#clients.areWriting = true;
+    for (const [at, machine] of this.#context.random.shuffle(this.#site.machines).entries()) {
+      this.exposure.add(machine);
+      machine.isMasked = true;
+      await halt(this.#context, machine);
+      if (2 * (at + 1) < this.#site.machines.length) await this.#site.sleep(TURN_MS);
+    }
+    this.#clients.areWriting = false;
+  }
+
+  /** Any majority may have to decide without the other members. */
+  async #startInTurn(): Promise<void> {
+    for (const machine of this.#context.random.shuffle(this.#site.machines)) {
+      machine.isMasked = false;
+      machine.start();
+      await this.#site.sleep(TURN_MS);
+    }
   }
 
   async #undoOne(): Promise<void> {
