@@ -44,6 +44,7 @@ import { SetAsideKeeper } from "./set-aside-keeper.ts";
 import { watchOwnAddress } from "./start/own-address.ts";
 import { faultOf } from "../engine/storage/read-outcome.ts";
 import { ReplacedDirectoryError } from "../engine/storage/fs/pinned-file-system.ts";
+import { PeerHint } from "./peer-hint.ts";
 
 export interface RunningServer {
   /** Resolves after `stop`, and after a removal with `stopsWhenRemoved`. Rejects after a fatal error, such as a failed fsync. */
@@ -124,6 +125,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   untilLeftBehind(membership, stopping.signal).catch(ended.reject);
   watchOwnAddress({ ...membership, processId: server.processId }, stopping.signal).catch(ended.reject);
   watchDirectory(files, clock, stopping.signal).catch(ended.reject);
+  keepPeerHint(server, files, node, stopping.signal).catch(ended.reject);
   new SetAsideKeeper(server, files, engine).run(stopping.signal).catch(ended.reject);
   const published =
     Object.keys(options.description).length > 0 || mayDiffer ? publish(membership, stopping.signal) : null;
@@ -183,6 +185,23 @@ export function newProcess(options: ServerOptions, end: ServerProcess["end"]): S
     ),
     addresses: new Addresses(config, options.via),
   };
+}
+
+/** Resolves when `stop` is aborted, and at once if the state file names other members. */
+async function keepPeerHint(
+  { options: { id, stateDirectory }, addresses, system }: ServerProcess,
+  { fs, identity }: MemberFiles,
+  node: Node,
+  stop: AbortSignal,
+): Promise<void> {
+  if (identity.members.length > 1) return;
+  const peers = (): readonly string[] =>
+    node.status().configuration.flatMap((member) => (member.id === id ? [] : [addresses.reached(member)]));
+  await new PeerHint(fs, serverFiles(stateDirectory, id).directory, identity.clusterId).follow(
+    peers,
+    system.clock,
+    stop,
+  );
 }
 
 /** Rejects when another directory has taken the place of the member's, which an idle member would not notice (P16). */

@@ -117,6 +117,9 @@ export function receivedSnapshotName(index: LogIndex): string {
   return `${snapshotName(index)}.part`;
 }
 
+/** See server/peer-hint.ts. */
+export const PEER_HINT = "peer-hint";
+
 /** See corrupt-mark.ts. */
 export const CORRUPT_MARK = "corrupt";
 

@@ -77,6 +77,7 @@ import {
   END_MARK,
   RETIRED_MARK,
   STATE_COPY,
+  PEER_HINT,
   CLAIMED_MARK,
 } from "./server-files.ts";
 import { readServer, requireServer } from "./recovery/server-recovery.ts";
@@ -93,7 +94,7 @@ import { discardSetAside, listSetAside, setAside } from "./rebuild/set-aside.ts"
 import { clearLeftOvers } from "./recovery/left-overs.ts";
 
 /** The small files that describe a server's other files. They must not outlive them. */
-const MARKS: readonly string[] = [CLAIMED_MARK, COMMIT_HINT, END_MARK, RETIRED_MARK, STATE_COPY];
+const MARKS: readonly string[] = [PEER_HINT, CLAIMED_MARK, COMMIT_HINT, END_MARK, RETIRED_MARK, STATE_COPY];
 
 /** What a new server starts with. By default it has never taken part in anything, and its state is empty. */
 export interface Beginning {

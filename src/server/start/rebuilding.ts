@@ -36,6 +36,7 @@ import { planRejoin } from "./rejoin.ts";
 import { cutLostEnd, restoreStateFile } from "../../engine/storage/rebuild/local-repair.ts";
 import { DuplicateError } from "./own-address.ts";
 import { mayNeedLogin } from "./saved-users.ts";
+import { PeerHint } from "../peer-hint.ts";
 
 const STATUS_TIMEOUT_MS = 2000;
 /** The pause between two attempts doubles, because each may read the logs of all members. */
@@ -97,7 +98,8 @@ async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise
   let remains = await readRemains(fs, files, id);
   if (!isRetired && (await rebuildFiles(fs, files, remains, []).catch(falseIfDiskFull))) return;
   const { clusterId, configuration } = remains;
-  const contacts = await contactsOf(server, configuration);
+  const hinted = await new PeerHint(fs, files.directory, clusterId ?? "").read();
+  const contacts = [...new Set([...(await contactsOf(server, configuration)), ...hinted])];
   if (clusterId === null || contacts.length === 0) throw damage.error;
   process.log.warn(`the files of this member are ${fault}: rebuilding them`, { why: causeOf(damage) });
   const authority = { ...NO_USERS, isEnabled: await mayNeedLogin(server, remains, contacts) };
