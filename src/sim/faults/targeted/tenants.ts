@@ -1,6 +1,8 @@
 import { startTenants } from "../../world/clients/tenants/workload.ts";
 import { CONVERGENCE_US, type HealedCluster } from "../healed-cluster.ts";
 import { commit } from "./limits.ts";
+import { DirectClient } from "../../world/clients/direct-client.ts";
+import { listLimits } from "../../world/clients/tenants/limit-calls.ts";
 
 const DURATION_US = 2_500_000;
 const MAX_PAUSE_US = 40_000;
@@ -14,10 +16,17 @@ export function serveTenants(healed: HealedCluster): void {
     MAX_PAUSE_US,
     healed.members.map(({ server }) => server),
   );
-  healed.run(DURATION_US);
+  healed.run(DURATION_US / 2);
+  // The follower may then get its users, limits and the usage of its quotas from a snapshot.
+  const picked = healed.pickFollower();
+  if (picked !== null) healed.isolate(picked.follower.server);
+  healed.run(DURATION_US / 2);
+  healed.cluster.network.heal();
   for (const client of clients) client.stop();
   healed.runUntil(CONVERGENCE_US, () => clients.every(({ idle }) => idle));
   healed.converge("after the tenants have stopped");
+  for (const { server } of healed.members)
+    healed.outcomeOf(listLimits(new DirectClient("root", healed.cluster, [server])));
   removeLimits(healed);
   healed.endLeases();
 }

@@ -1,5 +1,5 @@
 /** Calls that set limits, list them, and run into their rates. */
-import { singleKey } from "../../../../engine/kv/key-range.ts";
+import { keysWithPrefix, singleKey } from "../../../../engine/kv/key-range.ts";
 import { isQuota, MEASURES, type Limit } from "../../../../engine/kv/limits.ts";
 import { LIST_LIMITS, REMOVE_LIMIT, SET_LIMIT } from "../../../../net/wire/limit-codec.ts";
 import { check } from "../../../checks/violation.ts";
@@ -18,6 +18,8 @@ const BURST_CALLS = 6;
 const BURST_VALUE_BYTES = 50;
 /** An unused rate is saved up for so long. */
 const SAVED_SECONDS = 0.2;
+/** Earlier calls can give back what they have taken from a rate, until their timeout. */
+const REFUNDED_SECONDS = 1;
 
 /** Sets or removes a limit. Quotas are near the present usage, so that the next writes reach them. */
 export async function changeLimit(client: DirectClient, user: string): Promise<void> {
@@ -129,6 +131,33 @@ export async function burst(tenant: Tenant): Promise<void> {
       return `${passed.length} calls pass ${textOf([limit])} in ${seconds} s`;
     });
   }
+}
+
+/** Lists a prefix that has a rate of read bytes, twice at one member. The second list must wait until the first is paid for (Q3). */
+export async function listTwice(root: DirectClient): Promise<void> {
+  const { timeline, checks, settings } = root.cluster;
+  const { model } = checks.stateMachine;
+  const server = root.pickServer();
+  const [{ node }, beganUs] = [server, timeline.nowUs];
+  const limit = model
+    .pointsFrom(node?.appliedIndex ?? 0)[0]
+    .limits.find((each) => each.scope === "prefix" && each.readBytesPerSecond && !each.isDryRun);
+  if (limit === undefined) return;
+  const list = operationRequest(plainRange(keysWithPrefix("r/")));
+  const [first, second] = [await root.call(list, {}, server), await root.call(list, {}, server)];
+  if (
+    !(first instanceof Fields && second instanceof Fields) ||
+    server.node !== node ||
+    !model.present.limits.includes(limit)
+  )
+    return;
+  const seconds =
+    ((timeline.nowUs - beganUs) / 1e6 + REFUNDED_SECONDS) * (1 + settings.clockDrift) + SAVED_SECONDS;
+  check(
+    "Limits",
+    first.encoded.length <= seconds * (limit.readBytesPerSecond ?? 0),
+    () => `a list of ${first.encoded.length} bytes does not count for ${textOf([limit])}`,
+  );
 }
 
 function textOf(limits: readonly Limit[]): string {

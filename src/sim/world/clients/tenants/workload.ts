@@ -12,7 +12,7 @@ import { operate, write } from "../judged-calls.ts";
 import { grantUnnamed, listLeases, renew, timeToLive } from "../leaseholder.ts";
 import { RandomOperations } from "../random-operations.ts";
 import { readSome, writeSome } from "../range-client.ts";
-import { burst, changeLimit, listLimits } from "./limit-calls.ts";
+import { burst, changeLimit, listLimits, listTwice } from "./limit-calls.ts";
 import { openStream } from "./streams.ts";
 import { Tenant } from "./tenant.ts";
 import type { SimServer } from "../../server.ts";
@@ -61,7 +61,10 @@ async function manage(root: DirectClient, maxPauseUs: number): Promise<void> {
   while (await root.sleep(random.int(1, maxPauseUs))) {
     for (const change of missingSetup(cluster)) write(root, { kind: "auth", change }).catch(fail);
     if (random.chance(0.6)) write(root, { kind: "auth", change: randomChange(cluster) }).catch(fail);
-    (random.chance(0.4) ? changeLimit(root, random.pick(USERS)) : listLimits(root)).catch(fail);
+    (random.chance(0.4)
+      ? changeLimit(root, random.pick(USERS))
+      : random.pick([listLimits, listLimits, listTwice])(root)
+    ).catch(fail);
   }
 }
 
