@@ -34,6 +34,8 @@ import { majority } from "../../engine/raft/quorum.ts";
 import { pause } from "../../engine/node/clock.ts";
 import { rejoinByTerm } from "../legacy/rejoin-by-term.ts";
 import { DuplicateError } from "./own-address.ts";
+import { fetchValuesHandler } from "../../api/peer/member-files.ts";
+import { serverFiles } from "../../engine/storage/server-files.ts";
 
 /** With fewer voters, the others may not have every committed entry. */
 export const MIN_VOTERS = 3;
@@ -63,9 +65,14 @@ export interface DamagedCluster {
  */
 export async function rejoin(server: NewServer, cluster: DamagedCluster): Promise<void> {
   checkVoterCount(server.id, cluster.members.length);
-  await holdingPort(server, async () => {
+  const { fs, stateDirectory, id } = server;
+  const create = async (): Promise<void> => {
     const { identity, hardState } = await planRejoin(server, cluster);
-    await createServerStorage(server.fs, server.stateDirectory, identity, { hardState });
+    await createServerStorage(fs, stateDirectory, identity, { hardState });
+  };
+  // A leader with a damaged value sends no checkpoint until every member has answered, and may commit nothing before that (G11).
+  await holdingPort(server, create, {
+    FetchValues: fetchValuesHandler(fs, serverFiles(stateDirectory, id), cluster.clusterId),
   });
 }
 

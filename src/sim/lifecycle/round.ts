@@ -139,11 +139,7 @@ export class Round {
   /** Resolves to false if the cluster stays down, and the model allows that. */
   async #awaitService(): Promise<boolean> {
     const [site, clients] = [this.#site, this.#clients];
-    const { exposure } = this;
-    // A value is given up only when all members have answered. Until then the leader cannot send its checkpoint, which a rejoin may need.
-    const mayAwaitCopy =
-      site.ledger.destroyed.size > 0 && site.machines.some((each) => exposure.has(each, "impaired"));
-    const mayStayDown = exposure.mayStayDown || exposure.mayLoseWrites || mayAwaitCopy;
+    const mayStayDown = this.exposure.mayStayDown || this.exposure.mayLoseWrites;
     for (const machine of site.machines) {
       const serves = async (): Promise<boolean> =>
         (await site.votes(machine)) && (await clients.readAll(machine)) && clients.put(machine);
