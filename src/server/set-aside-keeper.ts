@@ -58,7 +58,7 @@ export class SetAsideKeeper {
       this.#isComplete = false;
     }
     const { abstains, configuration, leaderId } = this.#engine.node.status();
-    const needsSpace = diskSpace.isFull || diskSpace.isTight || diskSpace.hasRefusedSnapshot;
+    const needsSpace = diskSpace.isFull || diskSpace.isShort || diskSpace.hasRefusedSnapshot;
     const isOld = ({ stateDir }: ServerFiles): boolean =>
       nowMs - (this.#seenMs.get(stateDir) ?? nowMs) >= KEPT_MS;
     const unwanted =
