@@ -16,6 +16,7 @@ import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { CLAIMED_MARK, type ServerFiles } from "../../engine/storage/server-files.ts";
 import type { Identity } from "../../engine/storage/storage.ts";
 import type { ClaimArgs, Recipient } from "../../net/wire/wire.ts";
+import { invalid } from "../../base/received.ts";
 
 /** A running cluster calls a restarted member within one second (F6). */
 const LISTEN_MS = 3000;
@@ -52,6 +53,9 @@ export class ClaimListener {
       throw new RaftKvError("unavailable", "the server is being created");
     };
     const Claim = async (claim: ClaimArgs): Promise<Record<string, never>> => {
+      const { id, members } = claim;
+      if (members.length < 2 || !members.some((member) => member.id === id))
+        throw invalid("a claim lists the claimed member and its sender");
       this.#claim = claim;
       return {};
     };
