@@ -116,11 +116,16 @@ export async function inspectServer(
   serverId: ServerId,
   isRunning: boolean,
 ): Promise<ServerInspection> {
+  const readState = async (): Promise<Buffer> =>
+    Buffer.from((await fs.readFile(serverFiles(stateDir, serverId).stateFile).catch(nullIfExpected)) ?? []);
   for (let attempt = 1; ; attempt++) {
+    const before = await readState();
     const files = await inspectFiles(fs, stateDir, serverId);
     const start: StartOutcome = isRunning ? { kind: "running" } : await predictStart(fs, stateDir, serverId);
     const inspection = { serverId, files, start };
-    if (!isRunning || attempt === MAX_ATTEMPTS || isSound(inspection)) return inspection;
+    if (attempt === MAX_ATTEMPTS || isSound(inspection)) return inspection;
+    // The process table does not show members with etcd's flags, or in containers.
+    if (!isRunning && before.equals(await readState())) return inspection;
   }
 }
 
