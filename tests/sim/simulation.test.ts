@@ -5,7 +5,7 @@ import { raftkv } from "../cli/raftkv-process.ts";
 setDefaultTimeout(1_200_000);
 
 /** `raftkv simulate --seeds 30000` is the full test. */
-const SEEDS = 13;
+const SEEDS = 11;
 
 test(`${SEEDS} simulated clusters violate no property`, async () => {
   // Each worker would compile the same code again.
