@@ -5,7 +5,7 @@ import type { SimulationSettings } from "./settings.ts";
 export function describeSettings(settings: SimulationSettings): readonly string[] {
   if (settings.lifecycle !== null) {
     const faults = ["outages", ...settings.lifecycle].join(", ");
-    return [`the lifecycle of ${count(settings.servers, "member")}`, `faults: ${faults}`];
+    return [`the lifecycle of a single member, and of a cluster of ${settings.servers}`, `faults: ${faults}`];
   }
   const { servers, spares, clients, keys, thinkTimeUs, batchShare, clockDrift } = settings;
   const { maxBatchEntries, maxInflight, maxSegmentBytes } = settings;

@@ -148,7 +148,7 @@ export function lifecycleSettingsOf(seed: number): SimulationSettings {
     ...drawn,
     lifecycle: LIFECYCLE_FAULTS,
     snapshot: { ...drawn.snapshot, everyEntries: random.pick([0, 20, 20, 50]) },
-    servers: random.pick([1, 3, 3, 3, 3, 5]),
+    servers: random.pick([3, 3, 3, 3, 5]),
     disk: { ...drawn.disk, latencyMaxUs: random.pick([500, 3000]) },
     store: { ...drawn.store, segmentBytes: random.pick([4000, 20_000, 100_000]) },
   };

@@ -47,6 +47,7 @@ export const DISK_FAULTS = [
   "shortFile",
   "missingFile",
   "lastCopy",
+  "lostWrites",
   "EIO",
   "EACCES",
   "EROFS",

@@ -10,6 +10,8 @@ import type { VolumeFile } from "./volume.ts";
 
 const VALUES = /\.values$/;
 const LOG = /log-\d+\.bin$/;
+const OWN_LOG = /^server_\d+\/log-/;
+const SECTOR_BYTES = 512;
 const ANY = /./;
 /** Each is as likely as it is frequent here. */
 const FILE_KINDS = [VALUES, VALUES, LOG, LOG, LOG, /\.keys$/, /snapshot-/, /server_\d+\.json$/, ANY] as const;
@@ -37,6 +39,16 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, Fault>> = {
     parent.remove(name);
     parent.sync();
   }),
+  /** The last sectors of the log were synced, but never reached the disk. */
+  lostWrites: runningOrStopped(async (context, machine) => {
+    const found = machine.drive.volume.dataFiles().findLast(({ path }) => OWN_LOG.test(path));
+    if (found === undefined || context.displaced.has(machine)) return null;
+    const sector = Math.floor(lastWrittenByte(found) / SECTOR_BYTES) - context.random.int(0, 3);
+    const offset = Math.min(found.file.size, Math.max(1, sector) * SECTOR_BYTES);
+    const block = { ...found, offset, length: found.file.size - offset };
+    apply(context, machine, "zeroes", block, () => fill(block, undefined));
+    return () => {};
+  }),
   /** Zeroes the oldest values at all other members. */
   async lastCopy(context, spared) {
     for (const machine of context.site.machines.filter((each) => each !== spared)) {
@@ -57,6 +69,8 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, Fault>> = {
     for (const { name, file } of volume.files()) if (name === "reserve" && !hasReserve) file.truncate(0);
     site.record(`the disk of ${host} is full${hasReserve ? "" : ", and its reserve is used up"}`);
     disk.capacityBytes = disk.usedBytes;
+    // The round frees the space when the member has shown that it can start with its reserve.
+    if (hasReserve) return () => {};
     return () => void (disk.capacityBytes = Infinity);
   }),
 };
@@ -123,13 +137,16 @@ function pickBlock(random: Random, { drive }: Machine): Block | null {
   const place = (last: number): number => (share === null ? random.int(0, last) : share * last);
   const found = files[place(files.length - 1)];
   if (found === undefined) return null;
-  const blockBytes = random.pick([512, 4096]);
-  const lastByte = Math.max(
-    0,
-    found.file.read().findLastIndex((byte) => byte !== 0),
-  );
-  const offset = place(Math.floor(lastByte / blockBytes)) * blockBytes;
+  const blockBytes = random.pick([SECTOR_BYTES, 4096]);
+  const offset = place(Math.floor(lastWrittenByte(found) / blockBytes)) * blockBytes;
   return { ...found, offset, length: Math.min(blockBytes, found.file.size - offset) };
+}
+
+function lastWrittenByte({ file }: VolumeFile): number {
+  return Math.max(
+    0,
+    file.read().findLastIndex((byte) => byte !== 0),
+  );
 }
 
 /** Replaces the block by `content`, followed by zeros. */

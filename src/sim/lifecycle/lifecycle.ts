@@ -18,7 +18,7 @@ import { forceCluster, restoreCluster } from "./disasters.ts";
 import { Round } from "./round.ts";
 import { Site } from "./site.ts";
 
-/** A run has one round for each such part of its `faultPhaseUs`. */
+/** For each such part of its `faultPhaseUs`, a run has one round with a single member, and one with its `servers`. */
 const ROUND_US = 4_000_000;
 /** What follows when a majority forgets writes. Members that notice it stop at an assertion. */
 const CONSEQUENCES_OF_LOSS: ReadonlySet<Property> = new Set([
@@ -32,7 +32,7 @@ export class LifecycleRun {
   readonly #trace: Trace;
   readonly #environment: Environment;
   readonly #operations: Outcomes = { done: 0, unknown: 0, failed: 0 };
-  #roundsLeft: number;
+  #roundsLeft = 0;
   #round: Round | null = null;
   #failure: Violation | null = null;
   #events = 0;
@@ -42,7 +42,6 @@ export class LifecycleRun {
     const timeline = new Timeline();
     this.#seed = seed;
     this.#trace = new Trace(onTrace);
-    this.#roundsLeft = Math.ceil(settings.faultPhaseUs / ROUND_US);
     this.#environment = {
       timeline,
       settings,
@@ -64,7 +63,10 @@ export class LifecycleRun {
   run(): SimulationResult {
     const { timeline, settings, faults, fail } = this.#environment;
     let isOver = false;
-    void this.#runClusters().finally(() => (isOver = true));
+    const rounds = Math.ceil(settings.faultPhaseUs / ROUND_US);
+    void this.#runClusters(1, rounds)
+      .then(() => this.#runClusters(settings.servers, rounds))
+      .finally(() => (isOver = true));
     const goesOn = (): boolean => !isOver && this.#failure === null;
     for (drainMicrotasks(); goesOn(); drainMicrotasks()) {
       const action = defined(timeline.next(), "the operator always has a timer");
@@ -90,9 +92,10 @@ export class LifecycleRun {
   }
 
   /** A new cluster takes the place of one that the faults have ruined. */
-  async #runClusters(): Promise<void> {
+  async #runClusters(members: number, rounds: number): Promise<void> {
+    this.#roundsLeft = rounds;
     while (this.#roundsLeft > 0 && this.#failure === null) {
-      const site = new Site(this.#environment);
+      const site = new Site(this.#environment, members);
       await this.#runRounds(site).catch(this.#environment.fail);
       site.close();
       this.#round = null;

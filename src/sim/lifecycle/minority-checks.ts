@@ -7,6 +7,7 @@ import type { ServerStatus } from "../../net/wire/wire.ts";
 
 /** Far more than all other files of a simulated member. */
 const AMPLE_RESERVE_BYTES = 2 * 1024 * 1024;
+const STARTING_MS = 1000;
 const NOTICE_MS = 20_000;
 
 /** Rejects with Violation. */
@@ -18,7 +19,6 @@ export async function checkDuringFaults(context: FaultContext, clients: Clients)
       await site.require(`${machine.host} accepts a write during the faults`, () => clients.put(machine));
     } else if (!site.cutOff.has(machine.host) && machine.drive.errors.size === 0) {
       await checkOneCluster(context, machine);
-      await checkReserveIsUsed(context, machine);
     }
   }
 }
@@ -40,8 +40,9 @@ export async function checkStableLeader(
 }
 
 /** Without --auto-rejoin, a member that lists only itself creates a cluster, as in etcd. */
-async function checkOneCluster({ site }: FaultContext, machine: Machine): Promise<void> {
-  if (!machine.flags.autoRejoin) return;
+async function checkOneCluster({ site, displaced }: FaultContext, machine: Machine): Promise<void> {
+  if (!machine.flags.autoRejoin || !displaced.has(machine)) return;
+  await site.sleep(STARTING_MS);
   const hasNoOther = async (): Promise<boolean> =>
     ["", site.clusterId].includes((await site.statusOf(machine))?.clusterId ?? "");
   check("One cluster", await site.until(hasNoOther, NOTICE_MS), () => {
@@ -49,17 +50,13 @@ async function checkOneCluster({ site }: FaultContext, machine: Machine): Promis
   });
 }
 
-async function checkReserveIsUsed(
-  { site, exposure, displaced }: FaultContext,
-  machine: Machine,
-): Promise<void> {
-  const { disk, volume } = machine.drive;
-  const areOthersWell = site.machines.every((each) => each === machine || !exposure.has(each, "disturbed"));
-  if (disk.capacityBytes === Infinity || displaced.size > 0 || !areOthersWell) return;
+/** A member starts, or rebuilds its files, if its full disk is the only fault that is left. */
+export async function checkReserveIsUsed({ site }: FaultContext): Promise<void> {
+  const [machine, ...others] = site.machines.filter(({ drive }) => drive.disk.capacityBytes !== Infinity);
+  if (machine === undefined || others.length > 0) return;
+  const { volume } = machine.drive;
   const hasReserve = (): boolean =>
     volume.files().some(({ name, file }) => name === "reserve" && file.size > AMPLE_RESERVE_BYTES);
-  await machine.stop();
-  machine.start();
   check("Full disk", await site.until(() => machine.isServing || !hasReserve()), () => {
     return `${machine.host} stays down beside its reserve: ${machine.lastError}`;
   });

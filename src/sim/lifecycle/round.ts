@@ -7,9 +7,12 @@ import { halt, type FaultContext, type Undo } from "./fault.ts";
 import type { Machine } from "./machine.ts";
 import { MISTAKE_ACTIONS, OUTAGE_ACTIONS } from "./mistakes.ts";
 import type { Site } from "./site.ts";
-import { checkDuringFaults, checkStableLeader } from "./minority-checks.ts";
+import { checkDuringFaults, checkReserveIsUsed, checkStableLeader } from "./minority-checks.ts";
 
 const ACTIONS = { ...DISK_FAULT_ACTIONS, ...MISTAKE_ACTIONS, ...OUTAGE_ACTIONS };
+/** These do harm mostly together with other faults, so they are three times as likely. */
+const FREQUENT = ["lostWrites", "lastCopy", "missingVolume", "ENOSPC", "EIO", "EACCES"] as const;
+const KINDS = [...DISK_FAULTS, ...MISTAKES, ...FREQUENT, ...FREQUENT];
 /** The longest lets the scrubbers find damage, and members act on it. */
 const PAUSES_MS = [0, 0, 0, 300, 1500, 1500, 4000, 12_000] as const;
 /** How long a cluster that may stay down is watched. */
@@ -22,12 +25,15 @@ export class Round {
   readonly #site: Site;
   readonly #clients: Clients;
   readonly #context: FaultContext;
+  /** Gets most faults. Often it is the first machine, whose flags may differ from those of the others. */
+  readonly #victim: Machine;
   readonly #undos: Undo[] = [];
 
   constructor(site: Site, clients: Clients) {
     this.exposure = new Exposure(site.machines.length);
     this.#site = site;
     this.#clients = clients;
+    this.#victim = site.environment.random.pick([site.machines[0], ...site.machines]);
     this.#context = {
       site,
       random: site.environment.random,
@@ -40,32 +46,34 @@ export class Round {
   /** Resolves to whether the cluster is healthy again. Rejects with Violation. */
   async run(): Promise<boolean> {
     const site = this.#site;
-    const { random, settings } = site.environment;
-    const enabled = [...DISK_FAULTS, ...MISTAKES].filter((kind) => settings.lifecycle?.includes(kind));
-    const [first = "memberDown", ...kinds] = random.shuffle(enabled).slice(0, random.int(1, 3));
-    const victim = random.pick(site.machines);
-    const pickVictim = (): Machine => (random.chance(0.75) ? victim : random.pick(site.machines));
+    const { random } = this.#context;
     await site.sleep(random.int(500, 2000));
     const before = await Promise.all(site.machines.map((machine) => site.statusOf(machine)));
-    const endsCold = random.chance(0.5);
-    for (let left = random.int(0, 3) + (endsCold ? 0 : 1); left > 0; left--) {
-      if (random.chance(0.25)) await this.#inject(random.pick(OUTAGES), random.pick(site.machines));
-      await this.#inject(random.pick([first, ...kinds]), pickVictim());
+    for (let left = random.int(1, 3); left > 0; left--) {
+      if (random.chance(0.15)) await this.#inject(random.pick(OUTAGES), random.pick(site.machines));
+      await this.#injectAny();
       await this.#pause();
-      if (random.chance(0.2)) await this.#undoOne();
+      if (random.chance(0.15)) await this.#undoOne();
     }
     await checkDuringFaults(this.#context, this.#clients);
-    if (endsCold) {
-      await this.#stopInTurn();
-      for (const kind of random.some(enabled, 2.5 / enabled.length)) await this.#inject(kind, pickVictim());
-      if (enabled.includes("lastCopy") && random.chance(0.4)) await this.#inject("lastCopy", victim);
-      while (this.#undos.length > 0 && random.chance(0.8)) await this.#undoOne();
-      await this.#startInTurn();
+    // After a rollback, a restart of all members may lose writes, and little could be checked.
+    if (random.chance(this.exposure.has(this.#victim, "rolledBack") ? 0.1 : 0.65)) {
+      const order = await this.#stopInTurn();
+      for (let left = random.int(0, 3); left > 0; left--) await this.#injectAny();
+      while (this.#undos.length > 0 && random.chance(0.85)) await this.#undoOne();
+      await this.#startInTurn(random.chance(0.7) ? order : random.shuffle(order));
     }
     while (this.#undos.length > 0) await this.#undoOne();
     const isHealthy = await this.#recover();
     await checkStableLeader(this.#context, before);
     return isHealthy;
+  }
+
+  #injectAny(): Promise<void> {
+    const { random, settings } = this.#site.environment;
+    const [first = "memberDown", ...others] = KINDS.filter((kind) => settings.lifecycle?.includes(kind));
+    const machine = random.chance(0.75) ? this.#victim : random.pick(this.#site.machines);
+    return this.#inject(random.pick([first, ...others]), machine);
   }
 
   async #inject(kind: keyof typeof ACTIONS, machine: Machine): Promise<void> {
@@ -81,21 +89,27 @@ export class Round {
     });
   }
 
-  /** Stops all members under load, so that the first ones are behind. No member can repair the faults that follow at once. */
-  async #stopInTurn(): Promise<void> {
+  /**
+   * Stops all members under load, so that no member can repair the faults that follow at once. Resolves to their order. The victim is in
+   * the middle: the members before it are behind, and form a majority with it.
+   */
+  async #stopInTurn(): Promise<readonly Machine[]> {
+    const others = this.#context.random.shuffle(this.#site.machines.filter((each) => each !== this.#victim));
+    const order = others.toSpliced(others.length >> 1, 0, this.#victim);
     this.#clients.areWriting = true;
-    for (const [at, machine] of this.#context.random.shuffle(this.#site.machines).entries()) {
+    for (const [at, machine] of order.entries()) {
       this.exposure.add(machine);
       machine.isMasked = true;
       await halt(this.#context, machine);
       if (2 * (at + 1) < this.#site.machines.length) await this.#site.sleep(TURN_MS);
     }
     this.#clients.areWriting = false;
+    return order;
   }
 
   /** Any majority may have to decide without the other members. */
-  async #startInTurn(): Promise<void> {
-    for (const machine of this.#context.random.shuffle(this.#site.machines)) {
+  async #startInTurn(order: readonly Machine[]): Promise<void> {
+    for (const machine of order) {
       machine.isMasked = false;
       machine.start();
       await this.#site.sleep(TURN_MS);
@@ -119,6 +133,8 @@ export class Round {
     const [site, { exposure }] = [this.#site, this];
     this.#clients.areWriting = false;
     for (const machine of site.machines) machine.start();
+    if (!this.#mayStayDown) await checkReserveIsUsed(this.#context);
+    for (const { drive } of site.machines) drive.disk.capacityBytes = Infinity;
     if (!(await this.#awaitService())) return false;
     if (!exposure.mayLoseWrites) await site.require("the duplicate exits", () => !site.spare.isServing);
     site.spare.kill();
@@ -136,14 +152,17 @@ export class Round {
     return !exposure.mayLoseWrites && site.ledger.destroyed.size === 0;
   }
 
+  get #mayStayDown(): boolean {
+    return this.exposure.mayStayDown || this.exposure.mayLoseWrites;
+  }
+
   /** Resolves to false if the cluster stays down, and the model allows that. */
   async #awaitService(): Promise<boolean> {
     const [site, clients] = [this.#site, this.#clients];
-    const mayStayDown = this.exposure.mayStayDown || this.exposure.mayLoseWrites;
     for (const machine of site.machines) {
       const serves = async (): Promise<boolean> =>
         (await site.votes(machine)) && (await clients.readAll(machine)) && clients.put(machine);
-      if (!mayStayDown) await site.require(`${machine.host} votes, and serves all writes`, serves);
+      if (!this.#mayStayDown) await site.require(`${machine.host} votes, and serves all writes`, serves);
       else if (!(await site.until(serves, GRACE_MS))) return false;
     }
     return true;

@@ -39,15 +39,12 @@ export class Site {
   hasUsers = false;
   #etcdClusterId = 0n;
 
-  constructor(environment: Environment) {
+  constructor(environment: Environment, members: number) {
     this.environment = environment;
     this.network = new RpcNetwork(environment, (...hosts) => hosts.some((host) => this.cutOff.has(host)));
     this.ledger = new Ledger(environment);
     const machine = (host: string): Machine => new Machine(host, this.network, this.ledger);
-    this.machines = [
-      machine("m0"),
-      ...range(environment.settings.servers - 1).map((at) => machine(`m${at + 1}`)),
-    ];
+    this.machines = [machine("m0"), ...range(members - 1).map((at) => machine(`m${at + 1}`))];
     this.spare = machine("spare");
     this.clock = new SimProcess(environment.timeline, 1, () => {});
     const dialer = new SimDialer(this.network, { host: "operator", clock: this.clock }, null);
@@ -58,8 +55,8 @@ export class Site {
   async create(): Promise<void> {
     const { random } = this.environment;
     const [first] = this.machines;
-    const founders = random.chance(0.4) ? [first] : this.machines;
-    const autoRejoin = random.chance(0.7);
+    const founders = random.chance(0.5) ? [first] : this.machines;
+    const autoRejoin = random.chance(0.8);
     this.record(`bootstraps ${founders.length} of the members${autoRejoin ? ", with --auto-rejoin" : ""}`);
     for (const machine of this.machines) machine.flags.autoRejoin = autoRejoin;
     for (const machine of founders) {
