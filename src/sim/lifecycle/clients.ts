@@ -46,8 +46,11 @@ export class Clients {
         // Overwritten values make segments worth collecting.
         if (this.areWriting) void site.call(machine, request("KV/Put", [1, "churn"], [2, "x".repeat(600)]));
       } else if (write !== undefined) this.#read(machine, [write], keyOf(write), "").catch(fail);
-      const waiting = site.machines.find(({ isServing, address }) => !isServing && site.network.ports.has(address));
-      if (site.hasUsers && random.chance(waiting ? 0.3 : 0.01)) this.#callAsStranger(waiting ?? machine).catch(fail);
+      const waiting = site.machines.find(
+        ({ isServing, address }) => !isServing && site.network.ports.has(address),
+      );
+      if (site.hasUsers && random.chance(waiting ? 0.3 : 0.01))
+        this.#callAsStranger(waiting ?? machine).catch(fail);
     }
   }
 
@@ -96,10 +99,12 @@ export class Clients {
     const client = new RpcClient("KeyValueStore", machine.address, trust.dialer);
     const fields = { clusterId, to: site.machines.indexOf(machine), name: "state" };
     const calls = Object.entries(services.KeyValueStore).filter(([, { path }]) => FOR_MEMBERS.has(path));
-    await Promise.all(calls.map(async ([method]) => {
-      const answer = await client.call(method as "ReadFile", fields, 1000).catch(nullIfExpected);
-      check("Users", answer === null, () => `${machine.host} answers ${method} without a login`);
-    }));
+    await Promise.all(
+      calls.map(async ([method]) => {
+        const answer = await client.call(method as "ReadFile", fields, 1000).catch(nullIfExpected);
+        check("Users", answer === null, () => `${machine.host} answers ${method} without a login`);
+      }),
+    );
     const read = await site.call(machine, request("KV/Range", [1, "key"], [2, "kez"], [7, 1]), trust.dialer);
     check(
       "Users",

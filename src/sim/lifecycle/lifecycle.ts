@@ -6,7 +6,7 @@
 import { drainMicrotasks } from "bun:jsc";
 import { defined } from "../../base/assert.ts";
 import { Random } from "../../base/random.ts";
-import { type Violation, violationOf, type Property } from "../checks/violation.ts";
+import { check, type Violation, violationOf, type Property } from "../checks/violation.ts";
 import type { Environment } from "../environment.ts";
 import { FaultCounter } from "../faults/fault-kinds.ts";
 import { enabledFaults, type SimulationSettings } from "../settings.ts";
@@ -20,6 +20,8 @@ import { Site } from "./site.ts";
 
 /** For each such part of its `faultPhaseUs`, a run has one round with a single member, and one with its `servers`. */
 const ROUND_US = 4_000_000;
+/** No run needs nearly as many. */
+const MAX_EVENTS = 1_000_000;
 /** What follows when a majority forgets writes. Members that notice it stop at an assertion. */
 const CONSEQUENCES_OF_LOSS: ReadonlySet<Property> = new Set([
   "Linearizable reads",
@@ -72,6 +74,11 @@ export class LifecycleRun {
       const action = defined(timeline.next(), "the operator always has a timer");
       this.#events += 1;
       try {
+        check(
+          "Convergence",
+          this.#events < MAX_EVENTS,
+          () => `more than ${MAX_EVENTS} events: a member spins`,
+        );
         action();
       } catch (error) {
         fail(error);

@@ -202,7 +202,8 @@ export class SimDialer extends Dialer {
     const message = framed.subarray(PREFIX_BYTES);
     const request = { path, message, metadata, timeoutMs: hidesTimeout ? null : timeoutMs };
     port.clock.input(latencyUs, () => {
-      if (this.#isOpen(connection)) new ServedCall(connection, request, answer).serve(port.options);
+      if (this.#isOpen(connection))
+        new ServedCall(port.clock, connection, request, answer).serve(port.options);
       else answer(REFUSED);
     });
   }

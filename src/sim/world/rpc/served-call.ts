@@ -1,9 +1,12 @@
+import type { Clock } from "../../../engine/node/clock.ts";
 import type { Content } from "../../../net/grpc/http2/stream.ts";
 import { PREFIX_BYTES, prefixOf } from "../../../net/grpc/message.ts";
 import type { Metadata } from "../../../net/grpc/metadata.ts";
 import type { LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import type { GrpcServerOptions } from "../../../net/grpc/server/server.ts";
 import { callErrorOf, GrpcError, STATUS } from "../../../net/grpc/status.ts";
+
+const PAUSE_MS = 5;
 
 export interface UnaryRequest {
   readonly path: string;
@@ -22,8 +25,16 @@ export class ServedCall {
   readonly #request: UnaryRequest;
   readonly #answer: (outcome: Buffer | GrpcError) => void;
   readonly #sent: Buffer[] = [];
+  readonly #clock: Clock;
+  #isSendingLong = false;
 
-  constructor(connection: object, request: UnaryRequest, answer: (outcome: Buffer | GrpcError) => void) {
+  constructor(
+    clock: Clock,
+    connection: object,
+    request: UnaryRequest,
+    answer: (outcome: Buffer | GrpcError) => void,
+  ) {
+    this.#clock = clock;
     this.connection = connection;
     this.remainingMs = request.timeoutMs;
     this.#request = request;
@@ -54,10 +65,21 @@ export class ServedCall {
 
   sendLong({ byteLength, pieces, release }: LongMessage): void {
     this.send(prefixOf(byteLength));
-    this.#orFail(() => {
-      for (const piece of pieces) this.send(piece);
-    });
-    release?.();
+    const rest = pieces[Symbol.iterator]();
+    const sendRest = (): void => {
+      this.#orFail(() => {
+        for (let piece = rest.next(); piece.done !== true; piece = rest.next()) {
+          // An empty piece asks for a pause, for example until a damaged value is repaired.
+          if (piece.value.length === 0) return void this.#clock.setTimer(PAUSE_MS, sendRest);
+          this.send(piece.value);
+        }
+        this.#isSendingLong = false;
+        this.end();
+      });
+      if (this.isOver) release?.();
+    };
+    this.#isSendingLong = true;
+    sendRest();
   }
 
   reply(message: Uint8Array): void {
@@ -65,7 +87,7 @@ export class ServedCall {
   }
 
   end(): void {
-    this.#end(Buffer.concat(this.#sent).subarray(PREFIX_BYTES));
+    if (!this.#isSendingLong) this.#end(Buffer.concat(this.#sent).subarray(PREFIX_BYTES));
   }
 
   fail(error: GrpcError): void {
