@@ -141,6 +141,9 @@ function readHeader(
   const json = headerEnd === 0 ? null : decodeTextRecord(bytes, 0, headerEnd - 1);
   if (json === null) throw corrupted(path, 0, "the log file's header is damaged");
   const header: LogFileHeader = JSON.parse(json);
+  // A misdirected write can put the first line of a mark or a snapshot here, with a valid checksum.
+  if (header.format === undefined || "position" in header)
+    throw corrupted(path, 0, "this is not the header of a log file");
   if (header.format !== FORMAT) throw wrongFormat(path, header.format, FORMAT);
   return { header, headerEnd };
 }

@@ -6,6 +6,7 @@ import {
   SECTOR_BYTES,
 } from "../../../../src/engine/storage/log/log-file.ts";
 import { encodeLogRecord, IDENTITY, noop } from "../sample-log.ts";
+import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 
 const HEADER = encodeLogFileHeader(IDENTITY, 1, 0);
 const REST_OF_SECTOR = SECTOR_BYTES - HEADER.length;
@@ -33,4 +34,13 @@ test.each([
   ["a later record that follows a sync", [nuls(REST_OF_SECTOR), end, record(false), record(true)], "proves"],
 ])("P4: a record is corrupt with %s", (_, parts, why) => {
   expect(() => readLogFile("", Buffer.concat([HEADER, ...parts]), IDENTITY)).toThrow(why);
+});
+
+test.each([
+  ["a snapshot", { format: 7, position: { index: 1, term: 1 } }, "corruption"],
+  ["a mark", { index: 1, term: 1 }, "corruption"],
+  ["a later release", { format: 99 }, "failedPrecondition"],
+])("P4: a log file with the first line of %s is refused with its cause", (_, header, code) => {
+  const file = encodeTextRecord(JSON.stringify(header));
+  expect(() => readLogFile("log", file, IDENTITY)).toThrow(expect.objectContaining({ code }));
 });
