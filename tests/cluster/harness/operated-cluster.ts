@@ -22,6 +22,8 @@ export const SPARE = 5;
 export const ALL_KEYS = { key: "AA==", range_end: "AA==" };
 const MACHINES = SPARE + 1;
 const CALL_MS = 10_000;
+/** As in `make test`: members live for seconds, and would spend much of that time in the JIT compiler. */
+const LATE_JIT = ["BUN_JSC_thresholdForJITAfterWarmUp=3000", "BUN_JSC_thresholdForOptimizeAfterWarmUp=10000"];
 
 export const FILES = {
   values: /^server_\d+\/segment-\d+\.values$/,
@@ -182,6 +184,8 @@ export class OperatedCluster implements AsyncDisposable {
     const command = [
       ...this.volumes.asMember,
       ...wrapper,
+      "env",
+      ...LATE_JIT,
       `${this.directory}/raftkv`,
       "etcd",
       `--name=m${n}`,

@@ -9,6 +9,8 @@ import { defined } from "../../../src/base/assert.ts";
 import { CAN_MOUNT } from "./small-disk.ts";
 
 const NOBODY = 65_534;
+/** A tmpfs takes memory only for its files. */
+const SIZE = "4g";
 const OWNER = CAN_MOUNT ? `${NOBODY}:${NOBODY}` : `${process.getuid?.()}:${process.getgid?.()}`;
 
 export class Volumes implements AsyncDisposable {
@@ -45,7 +47,8 @@ export class Volumes implements AsyncDisposable {
   async add(original?: string): Promise<string> {
     const volume = join(this.#directory, `volume-${this.#count++}`);
     await $`mkdir ${volume}`;
-    if (CAN_MOUNT) await $`${this.#inside} mount -t tmpfs -o size=96m,mode=700,uid=${NOBODY} tmpfs ${volume}`;
+    if (CAN_MOUNT)
+      await $`${this.#inside} mount -t tmpfs -o size=${SIZE},mode=700,uid=${NOBODY} tmpfs ${volume}`;
     if (original !== undefined) await $`cp -a ${this.path(original)}/. ${this.path(volume)}`;
     return volume;
   }
@@ -94,8 +97,9 @@ export class Volumes implements AsyncDisposable {
   /** Uses all free space, and resolves to a function that frees it. Needs `CAN_MOUNT`. */
   async fill(volume: string): Promise<() => Promise<unknown>> {
     const filler = join(this.path(volume), "filler");
-    await $`dd if=/dev/zero of=${filler} bs=1M count=96`.nothrow().quiet();
-    return () => $`rm ${filler}`;
+    await $`${this.#inside} mount -o remount,size=128m ${volume}`;
+    await $`dd if=/dev/zero of=${filler} bs=1M count=128`.nothrow().quiet();
+    return () => $`rm ${filler} && ${this.#inside} mount -o remount,size=${SIZE} ${volume}`;
   }
 
   /** Gives all files back to the user of the members. */

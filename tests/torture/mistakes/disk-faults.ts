@@ -1,5 +1,5 @@
 /** Disks that fail by blocks and by errors. */
-import { existsSync, readFileSync, renameSync, rmSync, truncateSync } from "node:fs";
+import { existsSync, readFileSync, renameSync, rmSync, truncateSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { $ } from "bun";
 import { BLOCK, overwrite, writtenLength, zeroBlock } from "../../cluster/harness/blocks.ts";
@@ -60,9 +60,12 @@ function damageFile(round: Round, n: number, how: Damage, earlier: ReadonlyMap<s
     overwrite(path, offset, block);
   }
   cluster.note(n, `${name}: ${how}${how === "missing" ? "" : ` at ${offset} of ${length}`}`);
+  round.damaged.add(n);
   return () => {
-    if (how === "missing" && !existsSync(path)) renameSync(cluster.path(n, LOST), path);
-    else if (existsSync(path)) overwrite(path, 0, original);
+    if (existsSync(path)) overwrite(path, 0, original);
+    else if (how === "missing") renameSync(cluster.path(n, LOST), path);
+    else if (FILES.values.test(name)) writeFileSync(path, original);
+    return cluster.volumes.restoreRights(cluster.volume(n));
   };
 }
 
@@ -88,7 +91,7 @@ async function damage(round: Round, how: Damage): Promise<void> {
     await cluster.stop(members, "SIGKILL");
     await cluster.run("inspect", cluster.dataDirectory(victim)).catch(() => {
       cluster.note(victim, "gets the damaged bytes back");
-      undo?.();
+      return undo?.();
     });
   } else if (random.chance(0.5)) await round.stop(members);
   for (const n of members) rmSync(cluster.path(n, LOST), { force: true });
@@ -106,6 +109,7 @@ async function lostLogEnd(round: Round): Promise<void> {
   await leaveMinorityBehind(round);
   const log = cluster.files(victim, "log").at(-1);
   zeroBlock(cluster.path(victim, log), "last");
+  round.damaged.add(victim);
   cluster.note(victim, `${log}: the end is zeroed`);
   await round.start([victim, ...minority]);
   await round.endure([victim, ...minority], 2500);
@@ -121,6 +125,7 @@ async function lastCopy(round: Round): Promise<void> {
   await round.stop(round.shuffled);
   for (const n of others) zeroBlock(cluster.path(n, cluster.files(n, "values").at(-1)), "last");
   zeroBlock(cluster.path(victim, cluster.files(victim, "state")[0]), "first");
+  for (const n of [victim, ...others]) round.damaged.add(n);
   cluster.note(victim, `has a zeroed state file, and members ${others.join()} have zeroed values`);
 }
 
@@ -197,8 +202,12 @@ function noDescriptors(round: Round): Promise<void> {
     const limit = (await $`${prlimit} --nofile --output=SOFT --noheadings`.text()).trim();
     await $`${prlimit} --nofile=3:`;
     cluster.note(n, "can open no file");
-    // The member may have exited.
-    return () => $`${prlimit} --nofile=${limit}:`.nothrow().quiet();
+    return async () => {
+      await cluster.status(n);
+      if (!cluster.isRunning(n))
+        throw new Error(`m${n} has exited: ${cluster.process(n).output().slice(-600)}`);
+      await $`${prlimit} --nofile=${limit}:`;
+    };
   });
 }
 

@@ -16,7 +16,7 @@ const KEYS = 200;
 /** Written once, so that their values stay in old segments. */
 const COLD_KEYS = 120;
 const VALUE_BYTES = 300;
-const PAUSE_MS = 15;
+const PAUSE_MS = 25;
 const FAILURE_PAUSE_MS = 150;
 const KEPT_REVISIONS = 500;
 

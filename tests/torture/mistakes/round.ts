@@ -25,6 +25,8 @@ export class Round {
   /** The members in a random order. */
   readonly shuffled: readonly number[];
   readonly victim: number;
+  /** The members whose files `raftkv inspect` has yet to find intact. */
+  readonly damaged = new Set<number>();
   readonly #faulty = new Set<number>();
   readonly #windows: Omit<FaultWindow, "toMs">[] = [];
 
@@ -116,7 +118,6 @@ export class Round {
   async #recover(): Promise<void> {
     const { cluster, load } = this;
     const starts: number[] = [];
-    const unchecked = new Set(this.#faulty);
     const outcome = await waitFor("everything is served again", async () => {
       for (const n of cluster.members.filter((each) => !cluster.isRunning(each))) {
         if (!this.#faulty.has(n) || starts.filter((each) => each === n).length === MAX_STARTS)
@@ -126,12 +127,12 @@ export class Round {
       }
       await Bun.sleep(100);
       for (const n of cluster.members) if (!(await cluster.serves(n))) throw new Error(`m${n} does not vote`);
-      for (const n of unchecked) {
-        await load.audit(n);
+      for (const n of this.#faulty) await load.audit(n);
+      for (const n of this.damaged) {
         await cluster
           .run("inspect", cluster.dataDirectory(n))
           .catch((error: unknown) => Bun.sleep(1000).then(() => Promise.reject(error)));
-        unchecked.delete(n);
+        this.damaged.delete(n);
       }
       for (const n of cluster.members) {
         // A new lease needs free disk space, and changes no key.
