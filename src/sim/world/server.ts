@@ -237,7 +237,7 @@ export class SimServer implements Endpoint {
     const { checks, network, settings } = this.#parts;
     this.#record("recovered", describeRecovered(recovered));
     if (this.#isRepaired && checks.repaired(this.id, recovered) === "rejoined")
-      process.defer(() => this.#parts.onReplaced(this));
+      process.input(0, () => this.#parts.onReplaced(this));
     this.#isCatchingUp ||= recovered.hardState.abstainsUntil !== null;
     this.#isRepaired = false;
     checks.started(this.id, recovered, this.isDamaged);
