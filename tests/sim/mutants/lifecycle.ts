@@ -159,4 +159,13 @@ export const lifecycleMutants: readonly Mutant[] = [
     replace: "NO_USERS",
     focus: among(3, "zeroedBlock"),
   },
+  {
+    name: "first-member-feels-alone",
+    rule: "P14",
+    what: "A damaged member that began alone asks no other member.",
+    file: "src/server/start/rebuilding.ts",
+    find: ", ...hinted]",
+    replace: "]",
+    focus: among(3, "zeroedBlock"),
+  },
 ];
