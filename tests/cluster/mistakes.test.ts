@@ -271,7 +271,8 @@ long("a member that waits for its rebuild gives its files to no caller without a
   await cluster.call(0, "auth/user/grant", { user: "root", role: "root" });
   await cluster.call(0, "auth/enable", {});
   await cluster.stop(cluster.members);
-  zeroBlock(newest(cluster, 0, "log"), "first");
+  // With only its log damaged, the member might repair that alone, and not wait.
+  for (const kind of ["log", "checkpoint"] as const) zeroBlock(newest(cluster, 0, kind), "first");
   cluster.launch(0);
   await cluster.untilStarted([0]);
   const client = new RpcClient("KeyValueStore", new URL(cluster.peerUrl(0)).host, PLAIN_DIALER);
