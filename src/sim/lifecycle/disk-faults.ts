@@ -43,7 +43,7 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, Fault>> = {
   lostWrites: runningOrStopped(async (context, machine) => {
     const found = machine.drive.volume.dataFiles().findLast(({ path }) => OWN_LOG.test(path));
     if (found === undefined || context.displaced.has(machine)) return null;
-    const sector = Math.floor(lastWrittenByte(found) / SECTOR_BYTES) - context.random.int(0, 3);
+    const sector = Math.floor(lastWrittenByte(found) / SECTOR_BYTES) - context.random.int(0, 7);
     const offset = Math.min(found.file.size, Math.max(1, sector) * SECTOR_BYTES);
     const block = { ...found, offset, length: found.file.size - offset };
     apply(context, machine, "zeroes", block, () => fill(block, undefined));
@@ -87,7 +87,9 @@ function runningOrStopped(fault: Fault): Fault {
 
 function failing(code: DriveError["code"]): Fault {
   return runningOrStopped(async ({ site, random }, { host, drive }) => {
+    const existing = new Set(drive.volume.files().map(({ file }) => file));
     const error = {
+      existing,
       code,
       paths: code === "EIO" || code === "EACCES" ? random.pick([VALUES, random.pick(FILE_KINDS)]) : ANY,
     };

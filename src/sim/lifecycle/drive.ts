@@ -4,7 +4,7 @@ import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { Violation } from "../checks/violation.ts";
 import type { Environment } from "../environment.ts";
 import { DelayedFileSystem } from "../world/disk.ts";
-import { MemoryDirectory } from "../world/memory-disk.ts";
+import { MemoryDirectory, type MemoryFile } from "../world/memory-disk.ts";
 import { MemoryDisk, type FileOperation } from "../world/memory-file-system.ts";
 import type { SimProcess } from "../world/process.ts";
 import type { Ledger } from "./ledger.ts";
@@ -28,6 +28,8 @@ const DESTROYING = /^(?:writeFile|rename|removeFile|append\.truncate)$/;
 export interface DriveError {
   readonly code: keyof typeof FAILING;
   readonly paths: RegExp;
+  /** The files that existed when the error began. A chown does not affect those that the member creates later. */
+  readonly existing: ReadonlySet<MemoryFile>;
 }
 
 export class Drive {
@@ -88,9 +90,11 @@ export class Drive {
   }
 
   #throwError(name: FileOperation["name"], path: string): void {
-    for (const { code, paths } of this.errors) {
+    for (const { code, paths, existing } of this.errors) {
       if (!FAILING[code].test(name) || !paths.test(path)) continue;
-      if (name.startsWith("read") && !this.#volume.files().some((file) => path.endsWith(file.path))) continue;
+      const file = this.#volume.files().find((each) => path === `${DATA_DIRECTORY}/${each.path}`)?.file;
+      if (name.startsWith("read") && file === undefined) continue;
+      if (code === "EACCES" && (file === undefined || !existing.has(file))) continue;
       const cause = Object.assign(new Error(code), { code });
       throw new RaftKvError(code === "EMFILE" ? "diskFull" : "io", `cannot use ${path}: ${code}`, { cause });
     }

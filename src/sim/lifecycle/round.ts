@@ -101,7 +101,8 @@ export class Round {
       this.exposure.add(machine);
       machine.isMasked = true;
       await halt(this.#context, machine);
-      if (2 * (at + 1) < this.#site.machines.length) await this.#site.sleep(TURN_MS);
+      if (2 * (at + 1) < this.#site.machines.length)
+        await this.#site.sleep(this.#context.random.pick([300, TURN_MS]));
     }
     this.#clients.areWriting = false;
     return order;
