@@ -5,6 +5,7 @@ import type { Machine } from "./machine.ts";
 import type { Site } from "./site.ts";
 import { Volume } from "./volume.ts";
 
+const SYNC_MS = 500;
 const BACKUP_PATH = "/backup";
 /** Longer than the timeout of a client. */
 const CALLS_END_MS = 3000;
@@ -21,6 +22,8 @@ export async function forceCluster(
   // Later writes may be only at the other members.
   const kept = [...ledger.acknowledged];
   await site.require(`${survivor.host} has all writes`, () => hasRead(survivor));
+  // A member can serve a committed write before its own disk has it.
+  await site.sleep(SYNC_MS);
   site.record(`forces a new cluster at ${survivor.host}`);
   environment.faults.count("forcedCluster");
   await abandon(site, kept);
