@@ -121,7 +121,7 @@ export const lifecycleMutants: readonly Mutant[] = [
     file: "src/engine/storage/recovery/log-recovery.ts",
     find: "if (damage === null && !isShort)",
     replace: "if (damage === null)",
-    focus: among(3, "zeroedBlock", "shortFile"),
+    focus: among(3, "lostWrites"),
   },
   {
     name: "mark-only-at-stop",
@@ -130,7 +130,7 @@ export const lifecycleMutants: readonly Mutant[] = [
     file: "src/engine/storage/log/end-mark.ts",
     find: "    this.#end = end;\n    this.#write();",
     replace: "    this.#end = end;",
-    focus: among(1, "zeroedBlock", "shortFile"),
+    focus: among(1, "lostWrites"),
   },
   {
     name: "lost-end-votes",
@@ -139,7 +139,7 @@ export const lifecycleMutants: readonly Mutant[] = [
     file: "src/engine/raft/state.ts",
     find: "!endsAbstention(this.#abstention, end) :",
     replace: "false :",
-    focus: among(3, "zeroedBlock", "shortFile"),
+    focus: among(3, "lostWrites"),
   },
   {
     name: "rejoin-deposes-leader",
