@@ -97,7 +97,7 @@ export class Clients {
     const site = this.#site;
     const { clusterId, trust } = site;
     // A member without files knows no users, and takes these calls for those of its cluster.
-    if (!machine.drive.volume.files().some(({ path }) => /^server_\d+\//.test(path))) return;
+    if (!machine.drive.volume.hasMember || !(machine.hasStartedWithFiles || machine.isServing)) return;
     const client = new RpcClient("KeyValueStore", machine.address, trust.dialer);
     const fields = { clusterId, to: site.machines.indexOf(machine), name: "state" };
     const calls = Object.entries(services.KeyValueStore).filter(([, { path }]) => FOR_MEMBERS.has(path));

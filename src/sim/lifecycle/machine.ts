@@ -52,6 +52,7 @@ export class Machine {
   lastError = "";
   /** Whether `start` has no effect. */
   isMasked = false;
+  hasStartedWithFiles = false;
   readonly #network: RpcNetwork;
   #process: MemberProcess | null = null;
   #isEnabled = false;
@@ -79,6 +80,7 @@ export class Machine {
       server: null,
     };
     this.#process = member;
+    this.hasStartedWithFiles = this.drive.volume.hasMember;
     this.#record("starts");
     const run = async (): Promise<void> => {
       member.server = await startMember(this.#options(member), this.address, { ...this.flags });

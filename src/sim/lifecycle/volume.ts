@@ -16,6 +16,10 @@ export class Volume {
     this.root = root;
   }
 
+  get hasMember(): boolean {
+    return this.files().some(({ path }) => /^server_\d+\//.test(path));
+  }
+
   files(): readonly VolumeFile[] {
     return filesIn(this.root, "");
   }
