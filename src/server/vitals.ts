@@ -5,6 +5,7 @@ import { processConnectionLimit } from "../net/grpc/server/connection-limit.ts";
 import type { Vitals } from "../net/wire/vitals.ts";
 import type { Engine } from "./engine.ts";
 import type { ServerProcess } from "./options.ts";
+import { residentBytes } from "../base/observability/metrics.ts";
 
 /** Returns null until the member has measured its machine. */
 export function vitalsOf(
@@ -19,7 +20,7 @@ export function vitalsOf(
   const { first } = certificates;
   const { count, max } = processConnectionLimit();
   return {
-    memoryBytes: process.memoryUsage.rss(),
+    memoryBytes: residentBytes(),
     memoryLimitBytes: resources.memoryBytes,
     indexBytes: Math.round(machine.store.memoryBytes),
     indexLimitBytes: capacity.maxIndexBytes,

@@ -129,13 +129,25 @@ export async function metricsResponse(metrics: readonly Metric[]): Promise<Respo
   return new Response(await registry.metrics(), { headers: { "content-type": registry.contentType } });
 }
 
+let lastResidentBytes = 0;
+
+/** Returns the memory of the process, or the last result while it cannot be measured. */
+export function residentBytes(): number {
+  try {
+    lastResidentBytes = process.memoryUsage.rss();
+  } catch {
+    // On Linux, the measurement needs a free file descriptor.
+  }
+  return lastResidentBytes;
+}
+
 /** Every process has these, whatever it does. */
 export function processMetrics(): readonly Metric[] {
   const { user, system } = process.cpuUsage();
   const startSeconds = epochSeconds() - process.uptime();
   return [
     counter("process_cpu_seconds_total", "CPU time of the process.", (user + system) / 1e6),
-    gauge("process_resident_memory_bytes", "Memory of the process.", process.memoryUsage.rss()),
+    gauge("process_resident_memory_bytes", "Memory of the process.", residentBytes()),
     gauge("process_start_time_seconds", "When the process started, since the epoch.", startSeconds),
     ...openFiles(),
   ];
