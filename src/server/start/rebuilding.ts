@@ -37,6 +37,8 @@ import { cutLostEnd, restoreStateFile } from "../../engine/storage/rebuild/local
 import { DuplicateError } from "./own-address.ts";
 import { mayNeedLogin } from "./saved-users.ts";
 import { PeerHint } from "../peer-hint.ts";
+import { removeFile } from "../../engine/storage/fs/removal.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
 
 const STATUS_TIMEOUT_MS = 2000;
 /** The pause between two attempts doubles, because each may read the logs of all members. */
@@ -69,6 +71,7 @@ export async function rebuild(server: DamagedServer, isAlone: boolean = false): 
   const { fs, files, id, process } = server;
   const damage = await findDamage(fs, files, id);
   if (damage === null) return false;
+  const hadDirectory = (await fs.listDirectory(files.directory)) !== null;
   await makeDirectoryDurably(fs, files.directory);
   const lock = await takeLock(fs, files, id);
   try {
@@ -85,6 +88,13 @@ export async function rebuild(server: DamagedServer, isAlone: boolean = false): 
     const why = isCopy ? `${causeOf(damage)}. A copy is in ${kept}` : causeOf(damage);
     process.metrics.repairs.record({ what: "rebuild", why });
     return true;
+  } catch (error) {
+    // Otherwise `mv` would put the missing directory inside of this one.
+    if (!hadDirectory) {
+      await removeFile(fs, files.lock, "noData");
+      await fs.removeDirectory(files.directory);
+    }
+    throw error;
   } finally {
     await lock.release();
   }
@@ -140,10 +150,11 @@ async function attempt(
 ): Promise<string | null> {
   const { fs, files, id, trust, addresses } = server;
   const answers = await Promise.all(contacts.map((at) => askStatus(trust.dialer, at, STATUS_TIMEOUT_MS)));
-  const [latest] = answers
+  const running = answers
     .filter((answer): answer is ServerStatus => !(answer instanceof RaftKvError))
     .filter((status) => status.clusterId === clusterId)
     .toSorted((a, b) => b.lastApplied - a.lastApplied);
+  const [latest] = running;
   const members = latest?.members ?? remains.configuration;
   const others = members.filter((member) => member.id !== id).map((member) => addresses.reached(member));
   using connections = new DisposableStack();
@@ -153,11 +164,9 @@ async function attempt(
   try {
     if (!isRetired && (await rebuildFiles(fs, files, remains, sources).catch(falseIfDiskFull))) return null;
     if (latest === undefined) return "no other member is running with intact files";
-    const isVouchedFor =
-      members.length === 2 &&
-      latest.id !== id &&
-      memberOf(members, latest.id)?.voter === true &&
-      !latest.abstains;
+    const voters = members.filter(({ voter }) => voter);
+    if (voters.length === 1 && voters[0]?.id === id) return onlyVoterAdvice(latest);
+    const isVouchedFor = voters.length <= 2 && running.some((other) => vouchesFor(id, other));
     if (
       !isRetired &&
       isVouchedFor &&
@@ -165,7 +174,6 @@ async function attempt(
       (await findDamage(fs, files, id)) === null
     )
       return null;
-    const voters = members.filter(({ voter }) => voter);
     const { identity, hardState } = await planRejoin(server, { clusterId, members: voters });
     const { formerClusters } = remains.state?.identity ?? {};
     await emptyFiles(fs, files, { ...identity, ...(formerClusters ? { formerClusters } : {}) }, hardState);
@@ -175,6 +183,20 @@ async function attempt(
       return error.message;
     throw error;
   }
+}
+
+/** Returns whether `other` has every committed entry, because no majority is without it. */
+function vouchesFor(id: ServerId, other: ServerStatus): boolean {
+  const voters = other.members.filter((member) => member.voter && member.id !== id);
+  return voters.length === 1 && voters[0]?.id === other.id && !other.abstains;
+}
+
+function onlyVoterAdvice(learner: ServerStatus): string {
+  return (
+    `this member is the only voter, and no learner can prove that it has every write. Server ${learner.id} has applied the entries up to ` +
+    `${learner.lastApplied}. Put an intact copy of the file back, or stop all members and start the one with the most entries once with ` +
+    "--force-new-cluster --bump-revision 1000000000 --mark-compacted"
+  );
 }
 
 /** Returns the addresses of the other members: as the files have them, or else as the flags or the state directory do. */
