@@ -1,6 +1,7 @@
 /**
  * Deletes the files that a member has set aside, when it has read every value of their replacement (P15). They stay for a day, so that an
- * operator can take a repair back, unless their space is needed. The only voter never deletes them: no majority vouches for its state.
+ * operator can take a repair back, unless their space is needed. The only voter deletes only collected segments: no majority vouches that it
+ * has every write.
  */
 import { remoteSource } from "../api/peer/member-files.ts";
 import { nullIfExpected } from "../base/errors.ts";
@@ -8,7 +9,7 @@ import { pause } from "../engine/node/clock.ts";
 import { memberOf, votersOf } from "../engine/raft/configuration.ts";
 import { damagedValuesOf } from "../engine/storage/rebuild/checkpoint-proof.ts";
 import { localSource } from "../engine/storage/rebuild/file-source.ts";
-import { discardSetAside, listSetAside } from "../engine/storage/rebuild/set-aside.ts";
+import { discardSetAside, listSetAside, hasOnlyCollected } from "../engine/storage/rebuild/set-aside.ts";
 import { serverFiles, type ServerFiles } from "../engine/storage/server-files.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
@@ -61,10 +62,9 @@ export class SetAsideKeeper {
     const needsSpace = diskSpace.isFull || diskSpace.isShort || diskSpace.hasRefusedSnapshot;
     const isOld = ({ stateDir }: ServerFiles): boolean =>
       nowMs - (this.#seenMs.get(stateDir) ?? nowMs) >= KEPT_MS;
-    const unwanted =
-      votersOf(configuration).length < 2
-        ? []
-        : all.filter((each, at) => needsSpace || at < all.length - KEPT_DIRECTORIES || isOld(each));
+    const unwanted = all
+      .filter((each, at) => needsSpace || at < all.length - KEPT_DIRECTORIES || isOld(each))
+      .filter((each) => votersOf(configuration).length > 1 || hasOnlyCollected(fs, each));
     if (leaderId === null || (abstains && !needsSpace) || (unwanted.length === 0 && this.#isComplete))
       return POLL_MS;
     const isProven = await (abstains

@@ -153,7 +153,7 @@ export const diskMutants: readonly Mutant[] = [
     what: "A start does not delete a segment whose creation a crash interrupted.",
     file: "src/engine/storage/server-storage.ts",
     find: "clearLeftOvers(fs, files, leftOvers)",
-    replace: "clearLeftOvers(fs, files, { ...leftOvers, names: [] })",
+    replace: "clearLeftOvers(fs, files, { ...leftOvers, names: [], collected: [] })",
     focus: ROLLING_POWER_LOSSES,
   },
   {

@@ -17,6 +17,7 @@ import { serverFiles, setAsideName, setAsideNumber, STATE_COPY, type ServerFiles
 import { encodeStateFile, type ServerState } from "../state-file.ts";
 
 const NEXT_STATE = "next-state";
+const COLLECTED_MARK = "collected";
 
 /** Resolves to the directories of set-aside files, the oldest first. */
 export async function listSetAside(fs: FileSystem, files: ServerFiles): Promise<readonly ServerFiles[]> {
@@ -62,6 +63,23 @@ export async function setAside(fs: FileSystem, files: ServerFiles, names: readon
   await fs.syncDirectory(files.directory);
   await removeFile(fs, nextStatePath(aside), "noData");
   await fs.syncDirectory(aside.stateDir);
+}
+
+/** Sets segments aside that an intact checkpoint replaces. */
+export async function setCollectedAside(
+  fs: FileSystem,
+  files: ServerFiles,
+  names: readonly string[],
+): Promise<void> {
+  const before = await listSetAside(fs, files);
+  await setAside(fs, files, names);
+  const created = (await listSetAside(fs, files))[before.length];
+  if (created !== undefined) await fs.writeFile(`${created.directory}/${COLLECTED_MARK}`, new Uint8Array());
+}
+
+/** Returns whether `setCollectedAside` has filled the directory. */
+export function hasOnlyCollected(fs: FileSystem, aside: ServerFiles): boolean {
+  return fs.exists(`${aside.directory}/${COLLECTED_MARK}`);
 }
 
 /** Deletes one of the directories of `listSetAside`. */

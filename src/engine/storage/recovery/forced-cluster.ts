@@ -4,10 +4,10 @@
  *   1. Apply the whole log, which appends its values to new segments. The segments of the checkpoint stay as they are.
  *   2. Sync the new segments, and write a checkpoint with the new cluster id and this server as the only voter.
  *   3. Replace the state file: it names that checkpoint and no log.
- *   4. Delete the old snapshot and the log, or set them aside if the log has lost its end.
+ *   4. Delete the old snapshot and the log, or set them aside if the log has lost its end or a value is damaged.
  *
  * After a crash before step 3 the server is the old member, and after it the new one. The files of the other one are left over, and
- * a start deletes them. Every message between servers names its cluster, so old members and the new one refuse each other.
+ * a start sets them aside. Every message between servers names its cluster, so old members and the new one refuse each other.
  */
 import { ClusterInfo, type Alarm } from "../../kv/cluster-info.ts";
 import { SEGMENTS_VERSION } from "../../kv/cluster-version.ts";
@@ -78,7 +78,7 @@ export async function forceServerStorage(
   let valueFiles: ValueFiles | null = null;
   try {
     await migrateFormat1(fs, files, id);
-    const server = await readStoppedServer(fs, stateDir, id);
+    const server = await readStoppedServer(fs, stateDir, id, true);
     valueFiles = new ValueFiles(fs, files.directory, server.segments);
     return await force(fs, server, valueFiles, forcing);
   } finally {
@@ -118,14 +118,12 @@ async function force(
   };
   const hardState = { currentTerm: position.term, votedFor: null, abstainsUntil: null };
   const content = { identity, hardState, ...named, log: [], raisedAt: raisedTo(version, position.index) };
-  if (lostEnd !== null) await beginSetAside(fs, files, content);
+  const areCovered = lostEnd === null && server.segments.every(({ segment }) => segment.damage === null);
+  if (!areCovered) await beginSetAside(fs, files, content);
   await replaceFile(fs, files.stateFile, encodeStateFile(content));
   if (!state.auth.isInitial) await saveUsers(fs, files.stateDir, identity, state.auth);
   await writeStateCopy(fs, files.directory, content);
-  await clearLeftOvers(fs, files, {
-    names: await unnamedFiles(fs, files, content),
-    areCovered: lostEnd === null,
-  });
+  await clearLeftOvers(fs, files, { names: await unnamedFiles(fs, files, content), areCovered });
   await fs.syncDirectory(files.directory);
   const { size: keys, revision } = state.store;
   const wasCatchingUp = server.hardState.abstainsUntil !== null;

@@ -7,7 +7,7 @@ import type { LogIndex } from "../../raft/entry.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { STOP_MARK } from "../log/commit-files.ts";
 import { readFragment } from "../rebuild/log-fragment.ts";
-import { isSettingAside, listSetAside, setAside } from "../rebuild/set-aside.ts";
+import { isSettingAside, setAside, setCollectedAside } from "../rebuild/set-aside.ts";
 import { corrupted, unusable } from "../refusal.ts";
 import {
   isLogFile,
@@ -30,6 +30,8 @@ export interface LeftOvers {
   readonly names: readonly string[];
   /** Whether the named files have all their acknowledged data. Otherwise a start sets them aside. */
   readonly areCovered: boolean;
+  /** Those of segments from before the checkpoint. It covers them only if it has lost no value, which a start does not take the time to prove. */
+  readonly collected?: readonly string[];
 }
 
 /** Resolves to the names of the data files that `state` does not name. */
@@ -48,33 +50,52 @@ export async function findLeftOvers(
   fs: FileSystem,
   files: ServerFiles,
   state: ServerState,
-  { base, last }: RecoveredLog,
+  { base, last, lostEnd }: RecoveredLog,
 ): Promise<LeftOvers> {
   const names = await unnamedFiles(fs, files, state);
   if (await isSettingAside(fs, files, state)) return { names, areCovered: false };
+  // The segments that were begun after the checkpoint have values of lost entries.
+  let areCovered = lostEnd === null && state.hardState.hasLostEnd !== true;
   for (const name of names.filter(isLogFile)) {
+    if (!(await isOfThisCluster(fs, `${files.directory}/${name}`, state))) areCovered = false;
     // Those before the log can be gigabytes: see kept-log.ts.
-    if ((await isOfThisCluster(fs, `${files.directory}/${name}`, state)) && name > logFileName(base.index))
-      await refuseLaterLog(fs, files, state, name, last.index);
+    else if (name > logFileName(base.index)) await refuseLaterLog(fs, files, state, name, last.index);
   }
   // A crash during --force-new-cluster leaves a checkpoint of the new cluster at this index.
   const forcedIndex = Math.max(last.index, snapshotIndexOf(state.snapshot ?? "") ?? 0) + 1;
   for (const name of names.filter((each) => (snapshotIndexOf(each) ?? forcedIndex) !== forcedIndex))
-    await isOfThisCluster(fs, `${files.directory}/${name}`, state);
-  const hasLaterState = names.some((name) => (snapshotIndexOf(name) ?? 0) > last.index);
-  return { names, areCovered: !hasLaterState && !(await hasReturnedSegment(fs, files, state, names)) };
+    if (!(await isOfThisCluster(fs, `${files.directory}/${name}`, state))) areCovered = false;
+  if (names.some((name) => (snapshotIndexOf(name) ?? 0) > last.index)) areCovered = false;
+  const newest = (state.segments ?? []).reduce((a, b) => Math.max(a, b), 0);
+  const collected = names.filter((name) => isValueFile(name) && name < valueFileName(newest, "keys"));
+  return { names, areCovered: areCovered || names.length === 0, collected };
+}
+
+/** Returns a line for each file that `clearLeftOvers` changes, except for the segments that every stop leaves. */
+export function describeLeftOvers(
+  { directory }: ServerFiles,
+  { names, areCovered, collected = [] }: LeftOvers,
+): string[] {
+  const isKept = (name: string): boolean => !areCovered || collected.includes(name);
+  return names
+    .filter((name) => !isValueFile(name) || collected.includes(name))
+    .map(
+      (name) => `${directory}/${name}: ${isKept(name) ? "set aside" : "removed"} a file that was left over`,
+    );
 }
 
 /** Deletes the files, or sets them aside. The caller holds the lock. */
 export async function clearLeftOvers(
   fs: FileSystem,
   files: ServerFiles,
-  { names, areCovered }: LeftOvers,
+  { names, areCovered, collected = [] }: LeftOvers,
 ): Promise<void> {
   // The previous process may have been killed between replacing the state file and making its name durable.
   await fs.syncDirectory(files.stateDir);
-  if (!areCovered) await setAside(fs, files, names);
-  else for (const name of names) await removeFile(fs, `${files.directory}/${name}`, "covered");
+  if (!areCovered) return setAside(fs, files, names);
+  if (collected.length > 0) await setCollectedAside(fs, files, collected);
+  for (const name of names.filter((each) => !collected.includes(each)))
+    await removeFile(fs, `${files.directory}/${name}`, "covered");
 }
 
 /** Resolves to false for a log file or a snapshot from before --force-new-cluster. Rejects for a foreign one. */
@@ -109,20 +130,4 @@ async function refuseLaterLog(
     null,
     `it is an older copy, and does not name the log after entry ${lastIndex} (${name})`,
   );
-}
-
-/** Resolves to whether an operator may have put back a segment whose values the member has given up as lost. */
-async function hasReturnedSegment(
-  fs: FileSystem,
-  files: ServerFiles,
-  { segments = [] }: ServerState,
-  names: readonly string[],
-): Promise<boolean> {
-  const newest = valueFileName(
-    segments.reduce((a, b) => Math.max(a, b), 0),
-    "keys",
-  );
-  const older = names.filter((name) => isValueFile(name) && name < newest);
-  const aside = older.length === 0 ? [] : await listSetAside(fs, files);
-  return aside.some(({ directory }) => older.some((name) => fs.exists(`${directory}/${name}`)));
 }

@@ -4,14 +4,14 @@ import { ORIGIN } from "../../raft/snapshot-position.ts";
 import { refuseCorrupt } from "./corrupt-mark.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { ADVICE, corrupted, missing, unusable } from "../refusal.ts";
-import { isServerData, isValueFile, type ServerFiles } from "../server-files.ts";
+import { isServerData, type ServerFiles } from "../server-files.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
 import { decodeStateFile, type ServerState, isOlderThanCopy, readStateCopy } from "../state-file.ts";
 import type { SnapshotContent, Recovered } from "../storage.ts";
 import { loadCheckpoint } from "../snapshot/checkpoint-loading.ts";
 import type { OpenSegment } from "../values/value-files.ts";
 import { lostEndError, readLog, readNamed, requireKnownTerm, type RecoveredLog } from "./log-recovery.ts";
-import { findLeftOvers, type LeftOvers } from "./left-overs.ts";
+import { findLeftOvers, type LeftOvers, describeLeftOvers } from "./left-overs.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 
 /** A start checks the newest values. Reading all would take as long as the store is large: the scrubber does that later. */
@@ -77,11 +77,7 @@ export async function readWithoutSegments(
   const leftOvers = await findLeftOvers(fs, files, state, log);
   if (isOlderThanCopy(state, copy))
     throw corrupted(files.stateFile, null, "it is an older copy, and lacks the latest term or vote");
-  const fate = leftOvers.areCovered ? "removed" : "set aside";
-  const repairs = leftOvers.names
-    // Segments that were begun after the checkpoint are left by every stop.
-    .filter((name) => !isValueFile(name))
-    .map((name) => `${files.directory}/${name}: ${fate} a file that was left over`);
+  const repairs = describeLeftOvers(files, leftOvers);
   if (log.tornBytes > 0) {
     const path = `${files.directory}/${state.log.at(-1)}`;
     repairs.push(`${path}: byte ${log.end}: cut off a torn write of ${log.tornBytes} bytes`);

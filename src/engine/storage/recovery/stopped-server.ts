@@ -51,11 +51,12 @@ export async function readStoppedServer(
   fs: FileSystem,
   stateDir: string,
   id: ServerId,
+  repairsValues: boolean = false,
 ): Promise<StoppedServer> {
   const files = serverFiles(stateDir, id);
   const content =
     (await readFormat1Server(fs, files, id)) ??
-    (await withSegments(fs, files, await readWithoutSegments(fs, files)));
+    (await withSegments(fs, files, await readWithoutSegments(fs, files), undefined, repairsValues));
   const { state, snapshot } = content;
   const base = snapshot?.info.position ?? ORIGIN;
   const [log, segments] = "log" in content ? [content.log.entries, content.segments] : [content.entries, []];

@@ -19,6 +19,7 @@ import { leaderSnapshot } from "../sample-snapshot.ts";
 import { expectRefused, flip, read, STATE } from "../recovery/damaged-server.ts";
 import { contents, IDENTITY, readServer, refusal } from "../sample-log.ts";
 import { FILES, Member, RAISE, STATE_DIR } from "../sample-member.ts";
+import { forceServerStorage } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
 
 const KEYS = [..."abcdefghijkl"];
 const VALUES = KEYS.map((key) => key.repeat(60));
@@ -142,4 +143,27 @@ test("P16: a member touches nothing in a directory that has taken the place of i
   expect(await refusal(member.checkpoint())).toBeInstanceOf(ReplacedDirectoryError);
   await member.storage.close();
   expect(await contents(fs, STATE_DIR)).toEqual(volume);
+});
+
+test("P15: a start keeps a segment from before the checkpoint, which may have values that were given up", async () => {
+  const fs = (await filledDisk()).mount();
+  const returned = valueFileName(0, "values");
+  await fs.writeFile(`${FILES.directory}/${returned}`, Buffer.from("last copy"));
+  expect((await readServer(fs, STATE_DIR)).repairs).toEqual([
+    expect.stringContaining(`${returned}: set aside`),
+  ]);
+  expect(String(await read(fs, `${FILES.directory}/set-aside-1/server_1/${returned}`))).toBe("last copy");
+});
+
+test("P15, B5: a damaged value does not stop a forced start, which keeps the log", async () => {
+  const fs = (await filledDisk()).mount();
+  await fs.writeFile(FIRST_VALUES, flip(70)(await read(fs, FIRST_VALUES)));
+  const forced = await forceServerStorage(fs, STATE_DIR, 1, {
+    clusterId: "b",
+    bump: 0,
+    check: async () => {},
+  });
+  expect(forced.keys).toBe(KEYS.length);
+  expect(await damagedValuesOf(localSource(fs, FILES))).toMatchObject([{ key: "b" }]);
+  expect(await copiesIn(new SpareCopies(fs, FILES, false), ["l"])).toEqual(["l".repeat(60)]);
 });

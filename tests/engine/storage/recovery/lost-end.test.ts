@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
 import { cutLostEnd, restoreStateFile } from "../../../../src/engine/storage/rebuild/local-repair.ts";
 import { forceServerStorage } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
-import { END_MARK, logFileName } from "../../../../src/engine/storage/server-files.ts";
+import { END_MARK, logFileName, valueFileName } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { append, contents, group, IDENTITY, puts, readServer, term, truncate } from "../sample-log.ts";
@@ -145,4 +145,17 @@ test("E1: a state file from before a vote is refused", async () => {
   await storage.close();
   await fs.writeFile(STATE, older);
   await expectRefused(fs, "corruption", "older copy");
+});
+
+test("P15: accepting a lost end keeps later segments, and the intact log when it is put back afterwards", async () => {
+  const { fs, intact, loseFrom } = await ended("kill", [1]);
+  await loseFrom(7);
+  await fs.writeFile(`${FILES.directory}/${valueFileName(1, "values")}`, Buffer.from("lost values"));
+  await forceServerStorage(fs, STATE_DIR, 1, { clusterId: "b", bump: 0, check: async () => {} });
+  await fs.writeFile(FIRST, intact);
+  await readServer(fs, STATE_DIR);
+  const aside = (number: number, name: string) =>
+    read(fs, `${FILES.directory}/set-aside-${number}/server_1/${name}`);
+  expect(String(await aside(1, valueFileName(1, "values")))).toBe("lost values");
+  expect(await aside(3, logFileName(1))).toEqual(intact);
 });
