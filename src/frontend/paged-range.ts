@@ -41,8 +41,9 @@ async function sendPages(read: ReadRange, stream: ServerStream, request: Buffer)
   let [start, revision, maxKeys] = ["", operation.revision, FIRST_CHUNK_KEYS];
   let first: Page | null = null;
   for (;;) {
-    await stream.call.roomForAnswer(CHUNK_BYTES);
+    // In this order: a chunk that leaves releases the call's claim, also one that still waits.
     await stream.room();
+    await stream.call.roomForAnswer(CHUNK_BYTES);
     // Of a field that occurs twice, the last one counts.
     const changed = encodeMessage([
       [RANGE_REQUEST.key, start],

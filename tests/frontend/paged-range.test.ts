@@ -1,0 +1,32 @@
+import { afterEach, expect, test } from "bun:test";
+import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
+import { KEY_VALUE, RANGE_REQUEST, RANGE_RESPONSE } from "../../src/engine/kv/txn/etcd-fields.ts";
+import { pagedRange } from "../../src/frontend/paged-range.ts";
+import { ClientStream } from "../../src/net/grpc/client/client-stream.ts";
+import { frameMessage } from "../../src/net/grpc/message.ts";
+import { closeAll, newClient, startServer } from "../net/grpc/serving.ts";
+
+afterEach(closeAll);
+
+test("streams that wait for room on one connection get all their pages", async () => {
+  const path = "/test.Service/Pages";
+  const page = encodeMessage([
+    [RANGE_RESPONSE.kvs, encodeMessage([[KEY_VALUE.key, "k"]])],
+    [RANGE_RESPONSE.more, 1],
+  ]);
+  const { port } = await startServer(
+    { [path]: pagedRange(async () => page) },
+    { maxHeldBytes: 16 * 2 ** 20 },
+  );
+  const client = newClient(port);
+  const request = encodeMessage([
+    [RANGE_REQUEST.key, "a"],
+    [RANGE_REQUEST.limit, 5],
+  ]);
+  const counts = Array.from({ length: 20 }, async () => {
+    const stream = new ClientStream(client, path, { timeoutMs: Infinity });
+    await stream.send(frameMessage(request));
+    return (await Array.fromAsync(stream)).length;
+  });
+  expect(await Promise.all(counts)).toEqual(Array(20).fill(5));
+});
