@@ -23,6 +23,7 @@ import {
   possibleEffect,
   type Effect,
   type Growth,
+  wholeSize,
 } from "./write-effect.ts";
 
 export interface GateParts {
@@ -112,10 +113,11 @@ export class QuotaGate implements ProposalGate {
     // A new leader does not know the writes of earlier terms until it has applied them.
     if (used === null || node.termAt(node.appliedIndex) !== node.status().currentTerm) return "later";
     const room = (limit[quota] ?? Infinity) - used;
+    // The use lacks the keys that a running entry has deleted, but the store still shows them. So each put counts as a new key.
+    if (machine.isApplying)
+      return wholeSize(limit.name, [possible, ...this.#inFlight])[quota] <= room ? "admitted" : "later";
     const unreserved = room - this.#reservedUnder(limit)[quota];
     if (most <= unreserved) return "admitted";
-    // The use includes a part of the running entry.
-    if (machine.isApplying) return "later";
     const likely = likelyEffect(store, command, possible);
     const growth = netGrowth(store, limit.name, likely)[quota];
     if (growth > 0 && growth > room) return "refused";

@@ -79,6 +79,12 @@ export function grossGrowth(
   return sum;
 }
 
+/** Returns what the puts would add if none of their keys existed. */
+export function wholeSize(prefix: ByteString, effects: readonly Effect[]): Growth {
+  const puts = effects.flatMap((effect) => [...effect.puts]).filter(([key]) => key.startsWith(prefix));
+  return { keys: puts.length, bytes: puts.reduce((sum, [, bytes]) => sum + bytes, 0) };
+}
+
 /** Returns what the puts add, less what the write frees. */
 export function netGrowth(store: StoreReader, prefix: ByteString, { puts, deletes }: Effect): Growth {
   const after = new Map(puts);
