@@ -206,7 +206,11 @@ export class ExpectedDisk {
   rebuilt(hardState: HardState, snapshot: SnapshotPosition = ORIGIN): void {
     // A term or vote that was only requested has not left the server, and may be gone.
     if (hardState.currentTerm > this.#hardState.currentTerm) this.#requestedHardState = hardState;
-    if (hardState.hasLostEnd === true) this.#cutEnd(hardState);
+    // A server that has rejoined may abstain beyond its lost end already.
+    const isCatchingUp =
+      (hardState.abstainsUntil?.index ?? 0) > this.lastIndex &&
+      (hardState.abstainsUntil?.term ?? 0) >= this.lastTerm;
+    if (hardState.hasLostEnd === true || isCatchingUp) this.#cutEnd(hardState);
     const { index, term } = snapshot;
     if ((this.termAt(index) || term) !== term) this.#installing = index;
   }

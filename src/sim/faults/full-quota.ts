@@ -7,10 +7,12 @@ import { plainPut } from "../model/store-model.ts";
 import { DirectClient } from "../world/clients/direct-client.ts";
 import { operationRequest } from "../world/clients/operation-messages.ts";
 import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
+import { blockStartOf } from "../../engine/kv/store/stamp-block.ts";
 
 const VALUE_BYTES = 400;
 /** What the quota has left at first. */
 const ROOM_BYTES = 3 * VALUE_BYTES;
+const PHASE_REVISIONS = 8;
 
 export function fillQuota(healed: HealedCluster): void {
   const { cluster, leader, voters } = healed;
@@ -27,6 +29,13 @@ export function fillQuota(healed: HealedCluster): void {
     );
   const commit = (content: CommandContent): unknown =>
     healed.outcomeOf(leader.node.execute({ ...content, request: null, routed: null }));
+  // A block of stamps counts against the quota when it is full, and can be larger than the room.
+  while (blockStartOf(model.revision + PHASE_REVISIONS) > model.revision) {
+    const { revision } = model;
+    commit({ kind: "put", key: "quota stamps", value: `stamp ${revision}` });
+    healed.converge("before the quota is set");
+    if (model.revision === revision) return;
+  }
   const sizes = servers.map(({ state }) => (state.kind === "running" ? state.machine.store.byteLength : 0));
   const quotaBytes = Math.max(...sizes) + ROOM_BYTES;
   cluster.space.quotaBytes = quotaBytes;

@@ -80,9 +80,13 @@ async function damage(round: Round, how: Damage): Promise<void> {
   const isStopped = random.chance(0.6);
   round.affect(members);
   if (isStopped) await round.stop(members);
+  // A member that lags may have written nothing since. Before any write, its blocks were empty.
+  let attempts = 0;
   const [undo] = await Promise.all(
     members.map((n, at) =>
-      waitFor(`a file of m${n} is damaged`, () => damageFile(round, n, how, earlier[at] ?? new Map())),
+      waitFor(`a file of m${n} is damaged`, () =>
+        damageFile(round, n, how, (attempts++ < 50 && earlier[at]) || new Map()),
+      ),
     ),
   );
   if (isStopped) await round.start(members);

@@ -11,6 +11,7 @@ import type { SimCluster } from "../../cluster.ts";
 import type { EtcdRequest } from "../etcd-messages.ts";
 import { requiredRights } from "./required-rights.ts";
 import type { TenantCall } from "./tenant.ts";
+import { possibleEffect } from "../../../../api/limits/write-effect.ts";
 
 const BY_QUOTA = /prefix "(.*)" is (\d+) (keys|bytes), and (\S+) are in use. The write would add (-?\d+)/;
 const BY_RATE = /limit of (\d+) (.*) per second for the (\w+) "(.*)" has delayed/;
@@ -71,6 +72,7 @@ export class LimitCheck {
 
   /** A prefix can be above its quota when that is set. A write that adds nothing at some point of its call is then admitted. */
   #checkAdmitted(limit: Limit, entry: ModelEntry, points: readonly ModelPoint[]): void {
+    if (this.#comparesUngatedPut(entry, points[0]?.index ?? 0)) return;
     for (const quota of QUOTAS) {
       const used = ({ revision }: ModelPoint): number => usageAt(this.#model, limit.name, quota, revision);
       const after = used(entry);
@@ -83,6 +85,19 @@ export class LimitCheck {
         () => `entry ${entry.index} brings ${limit.name} to ${after} of ${limit[quota]} ${quota}`,
       );
     }
+  }
+
+  /** Some simulated clients propose their puts directly, so the leader's gate cannot know that they will change a comparison. */
+  #comparesUngatedPut(entry: ModelEntry, after: LogIndex): boolean {
+    const { compared } = possibleEffect(entry.command);
+    return this.#model.entries.some(
+      ({ index, command }) =>
+        after < index &&
+        index < entry.index &&
+        command.kind === "put" &&
+        command.author === undefined &&
+        compared.some((range) => contains(range, command.key)),
+    );
   }
 
   #exceedsQuota(message: string, { operation }: EtcdRequest, { limits, revision }: ModelPoint): boolean {
