@@ -11,7 +11,13 @@ afterEach(closeAll);
 test("streams that wait for room on one connection get all their pages", async () => {
   const path = "/test.Service/Pages";
   const page = encodeMessage([
-    [RANGE_RESPONSE.kvs, encodeMessage([[KEY_VALUE.key, "k"]])],
+    [
+      RANGE_RESPONSE.kvs,
+      encodeMessage([
+        [KEY_VALUE.key, "k"],
+        [KEY_VALUE.value, "v".repeat(500_000)],
+      ]),
+    ],
     [RANGE_RESPONSE.more, 1],
   ]);
   const { port } = await startServer(
