@@ -57,7 +57,7 @@ const PARTS: Readonly<Record<string, Part>> = {
     command: [BUN, "tests/torture/torture.ts"],
   },
   samples: {
-    what: "known mistakes of operators at real members, and very large keys in certificates",
+    what: "known mistakes of operators at real members, very large keys in certificates, and a minimised campaign",
     minutes: 3,
     command: [
       "env",
@@ -65,6 +65,7 @@ const PARTS: Readonly<Record<string, Part>> = {
       BUN,
       "test",
       "tests/cluster/mistakes.test.ts",
+      "tests/sim/campaign/minimiser.test.ts",
       "tests/net/grpc/tls/tls-algorithms.test.ts",
     ],
   },

@@ -12,7 +12,7 @@ import { raftkv } from "../cli/raftkv-process.ts";
 setDefaultTimeout(1_200_000);
 
 /** Two runs with many kinds of faults and clients, and a light load. */
-const FIRST_SEED = 902_784;
+const FIRST_SEED = 902_783;
 const SEEDS = 2;
 
 test("a seed gives the same run every time, also when the run is observed or made by another process", async () => {

@@ -125,7 +125,9 @@ const PLANTED: RunOptions = {
   },
 };
 
-test("a campaign reports a planted bug with a smaller run, whose command shows the bug again", async () => {
+const long = test.skipIf(!process.env["RAFTKV_LONG_TESTS"]);
+
+long("a campaign reports a planted bug with a smaller run, whose command shows the bug again", async () => {
   const campaign = await raftkv(["simulate", "--seeds", "2", "--json"], PLANTED);
   expect(campaign.exitCode).toBe(1);
   const { property, events, smaller }: Failed = JSON.parse(campaign.stdout).firstViolation;
