@@ -220,7 +220,7 @@ async function watchDirectory({ fs }: MemberFiles, clock: Clock, stop: AbortSign
 function endAfter(
   failure: unknown,
   { options, log, system }: ServerProcess,
-  { fs }: MemberFiles,
+  { fs, storage }: MemberFiles,
   node: Node,
   ports: Ports,
   end: (failure: unknown) => void,
@@ -246,7 +246,11 @@ function endAfter(
     const prepareRebuild = async (): Promise<unknown> => {
       await ports.close();
       fs.requireInPlace();
-      if (node.status().configuration.every(({ id }) => id === options.id)) return failure;
+      if (node.status().configuration.every(({ id }) => id === options.id)) {
+        // That writes a deleted log back.
+        if (failure instanceof VanishedFileError) await storage.close(true);
+        return failure;
+      }
       const files = serverFiles(options.stateDirectory, options.id);
       // Intact files in place of the member's own may be an older copy.
       if (failure instanceof VanishedFileError && (await findDamage(fs, files, options.id)) === null)

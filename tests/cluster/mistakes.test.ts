@@ -1,5 +1,5 @@
 /** Mistakes of operators and faults of disks after which release 0.3 lost data. Most run only with RAFTKV_LONG_TESTS=1. */
-import { chownSync, readFileSync } from "node:fs";
+import { chownSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { describe, expect, setDefaultTimeout, test } from "bun:test";
 import { PLAIN_DIALER } from "../../src/net/dialer.ts";
@@ -71,6 +71,20 @@ function newest(cluster: OperatedCluster, n: number, kind: FileKind): string {
 }
 
 describe("nothing is deleted before its replacement is verified", () => {
+  test.each(["a stop", "a write"])("a single member writes its deleted log back at %s", async (when) => {
+    await using cluster = await OperatedCluster.create(1);
+    await cluster.bootstrap();
+    await write(cluster, 0);
+    rmSync(newest(cluster, 0, "log"));
+    const again = { key: btoa("key-100"), value: btoa("0-".repeat(40)) };
+    if (when === "a stop") await cluster.stop([0]);
+    await waitFor("m0 exits", async () => {
+      await cluster.call(0, "kv/put", again).catch(() => null);
+      return !cluster.isRunning(0);
+    });
+    await expectRecovery(cluster);
+  });
+
   test.skipIf(!CAN_MOUNT)("values that belong to another user are back after chown", async () => {
     await using cluster = await OperatedCluster.create(1);
     await fill(cluster);

@@ -16,6 +16,7 @@ import { argument, command } from "../../shared/command.ts";
 import { UsageError } from "../../shared/result.ts";
 import { filePath } from "../../shared/values.ts";
 import { readNamed, readSyncedEnd } from "../../../engine/storage/recovery/log-recovery.ts";
+import { corrupted } from "../../../engine/storage/refusal.ts";
 
 export const salvageCommand = command({
   name: "salvage",
@@ -66,6 +67,7 @@ export const salvageCommand = command({
 /** Resolves to the copy of a state file that is damaged. */
 async function readState(fs: FileSystem, path: string, directory: string): Promise<ServerState> {
   try {
+    if (!fs.exists(path)) throw corrupted(path, null, "there is no such file, and no copy of it");
     return decodeStateFile(path, await readNamed(fs, path));
   } catch (error) {
     const copy = isDamage(error) ? await readStateCopy(fs, directory) : null;

@@ -92,6 +92,8 @@ export interface AppendFile {
   pad(byteLength: number): Promise<void>;
   /** Replaces the first bytes of the file in the page cache, at once. May be called during a `sync`. Throws as `append` rejects. */
   overwrite(data: Uint8Array): void;
+  /** Resolves to the content of a file that was deleted while it was open; to null if it still has a name. */
+  readIfDeleted?(): Promise<Uint8Array | null>;
   /**
    * Makes everything durable that was appended before the call. Also rejects if the file was deleted, moved or replaced
    * since it was opened, and at least 5 ms ago: a restart would not find the data.

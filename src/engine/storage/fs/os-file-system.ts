@@ -53,7 +53,7 @@ const MAX_WRITE_BUFFERS = 1024;
 /** Without O_NONBLOCK, opening a named pipe would wait until another process writes to it. */
 const READ = constants.O_RDONLY | constants.O_NONBLOCK;
 /** Without O_APPEND, which would put every write behind the padding. */
-const WRITE = constants.O_WRONLY | constants.O_CREAT;
+const WRITE = constants.O_RDWR | constants.O_CREAT;
 
 /** The C library of macOS; null on other systems. See flushDriveCache. */
 const MACOS =
@@ -247,6 +247,12 @@ class OsAppendFile implements AppendFile {
       throw new VanishedFileError(this.#path);
     }
     this.#checkedMs = endMs;
+  }
+
+  readIfDeleted(): Promise<Uint8Array | null> {
+    return attempt(`cannot read ${this.#path}`, async () =>
+      (await this.#handle.stat()).nlink === 0 ? this.#handle.readFile() : null,
+    );
   }
 
   async truncate(size: number): Promise<void> {

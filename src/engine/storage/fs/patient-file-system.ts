@@ -49,6 +49,7 @@ function patientFile(file: AppendFile, repeat: Repeat): AppendFile {
     append: (data) => repeat(() => appendOrUndo(file, data, truncate)),
     pad: (byteLength) => file.pad(byteLength),
     overwrite: (data) => file.overwrite(data),
+    readIfDeleted: async () => (await file.readIfDeleted?.()) ?? null,
     sync: () => file.sync(),
     truncate,
     close: () => file.close(),

@@ -25,6 +25,8 @@ import { encodeLogFileHeader, type LogOwner } from "./log-file.ts";
 import { logFileName } from "../server-files.ts";
 import { cutFile, removeFile } from "../fs/removal.ts";
 import { needsReplacement } from "../read-outcome.ts";
+import { nullIfExpected } from "../../../base/errors.ts";
+import { replaceFile } from "../fs/durable-files.ts";
 
 const DEFAULT_MAX_LOG_FILE_BYTES = 16 * 1024 * 1024;
 /** The padding is as long as the log file so far, up to this. It pays only if it lasts for several appends. */
@@ -256,8 +258,17 @@ export class DiskLog {
   }
 
   async close(): Promise<void> {
+    await this.#restoreDeleted().catch(nullIfExpected);
     await this.#file?.close();
     await this.kept.keep(Infinity, 0);
+  }
+
+  /** If an operator has deleted the open file, closing it may drop the last copy of its entries (P15). */
+  async #restoreDeleted(): Promise<void> {
+    const [last, bytes] = [this.logFiles.at(-1), await this.#file?.readIfDeleted?.()];
+    if (last === undefined || !bytes) return;
+    const [fs, path] = [this.#parts.readingFs ?? this.#parts.fs, pathOf(this.#parts, last)];
+    if (!fs.exists(path)) await replaceFile(fs, path, bytes);
   }
 
   get #needsLogFile(): boolean {

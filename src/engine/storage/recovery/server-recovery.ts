@@ -108,7 +108,10 @@ export async function requireServer(fs: FileSystem, files: ServerFiles, serverId
     throw unusable(files.directory, `the directory is missing, but the state file exists. ${ADVICE}`);
   }
   if (names?.some(isServerData) === true) {
-    throw unusable(files.stateFile, `the state file is missing, but the server's log exists. ${ADVICE}`);
+    throw unusable(
+      files.stateFile,
+      `the state file is missing, but the server has other data files. ${ADVICE}`,
+    );
   }
   throw unusable(
     files.stateFile,
