@@ -246,15 +246,14 @@ function endAfter(
     const prepareRebuild = async (): Promise<unknown> => {
       await ports.close();
       fs.requireInPlace();
-      if (node.status().configuration.every(({ id }) => id === options.id)) {
-        // That writes a deleted log back.
-        if (failure instanceof VanishedFileError) await storage.close(true);
-        return failure;
-      }
+      const isAlone = node.status().configuration.every(({ id }) => id === options.id);
       const files = serverFiles(options.stateDirectory, options.id);
-      // Intact files in place of the member's own may be an older copy.
-      if (failure instanceof VanishedFileError && (await findDamage(fs, files, options.id)) === null)
-        return failure;
+      if (failure instanceof VanishedFileError) {
+        // Closing writes a deleted log back. Intact files in place of the member's own may be an older copy.
+        const damage = await findDamage(fs, files, options.id).finally(() => storage.close(true));
+        if (damage === null || isAlone) return failure;
+      }
+      if (isAlone) return failure;
       await markDamaged(fs, files);
       return new NeedsRebuildError(failure);
     };

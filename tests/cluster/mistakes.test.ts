@@ -71,6 +71,18 @@ function newest(cluster: OperatedCluster, n: number, kind: FileKind): string {
 }
 
 describe("nothing is deleted before its replacement is verified", () => {
+  long("three members write their deleted logs back", async () => {
+    await using cluster = await OperatedCluster.create(3);
+    await cluster.bootstrap();
+    await write(cluster, 0);
+    for (const n of cluster.members) rmSync(newest(cluster, n, "log"));
+    const again = { key: btoa("key-100"), value: btoa("0-".repeat(40)) };
+    for (let count = 0; count < 20; count++)
+      await waitFor("a put", () => cluster.call(0, "kv/put", again, 1000));
+    await cluster.stop(cluster.members);
+    await expectRecovery(cluster);
+  });
+
   test.each(["a stop", "a write"])("a single member writes its deleted log back at %s", async (when) => {
     await using cluster = await OperatedCluster.create(1);
     await cluster.bootstrap();

@@ -88,7 +88,7 @@ test("P4: a running server whose log is deleted rebuilds itself", async () => {
   for (const name of before) if (name.startsWith("log-")) await rm(join(directory, name));
   await waitFor(`server ${id} is rebuilt`, async () => {
     await cluster.put("after the deletion", "value");
-    return (await readdir(directory)).some((name) => /^damaged-\d/.test(name) && !before.includes(name));
+    return (await readdir(directory)).some((name) => name.startsWith("log-"));
   });
   await cluster.hasCaughtUp(id, 3);
   expect(await cluster.getOn(id, "before the deletion")).toBe("value");

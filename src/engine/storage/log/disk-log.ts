@@ -268,7 +268,7 @@ export class DiskLog {
     const [last, bytes] = [this.logFiles.at(-1), await this.#file?.readIfDeleted?.()];
     if (last === undefined || !bytes) return;
     const [fs, path] = [this.#parts.readingFs ?? this.#parts.fs, pathOf(this.#parts, last)];
-    if (!fs.exists(path)) await replaceFile(fs, path, bytes);
+    await replaceFile(fs, fs.exists(path) ? `${this.#parts.directory}/deleted-${last.name}` : path, bytes);
   }
 
   get #needsLogFile(): boolean {
