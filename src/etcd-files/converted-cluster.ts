@@ -14,6 +14,7 @@ import type { Beginning } from "../engine/storage/server-storage.ts";
 import type { Identity } from "../engine/storage/storage.ts";
 import { notConverted, type EtcdDirectory } from "./data-directory.ts";
 import type { LongIds } from "../engine/storage/member-ids.ts";
+import { NO_LINEAGE } from "../engine/kv/state/lineage.ts";
 
 /** Members that are stopped one after the other have equal data at different indexes and terms. So the log begins again. */
 export const FIRST_POSITION = { index: 1, term: 1 } as const;
@@ -81,6 +82,7 @@ export function convertedCluster(
   const state = {
     ...imported,
     appliedIndex: FIRST_POSITION.index,
+    lineage: NO_LINEAGE,
     clusterInfo: new ClusterInfo(attributes, [], imported.clusterInfo.version, imported.clusterInfo.limits),
     retries: new RetryWindow(imported.retries.capacity),
   };

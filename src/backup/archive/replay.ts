@@ -102,8 +102,8 @@ export class Replay implements AsyncDisposable {
   }
 
   get state(): KvState {
-    const { appliedIndex, store, retries, auth, clusterInfo } = this.machine;
-    return { appliedIndex, store, retries, auth, clusterInfo };
+    const { appliedIndex, store, retries, auth, clusterInfo, lineage } = this.machine;
+    return { appliedIndex, store, retries, auth, clusterInfo, lineage };
   }
 
   /** Applies entries up to the point. Resolves to false if the intact objects end before it is known to be reached. */
@@ -116,6 +116,7 @@ export class Replay implements AsyncDisposable {
         const command = entry.payload.kind === "command" ? decodeForApplying(entry.payload.command) : null;
         if (point.kind === "time" && (command?.timeMs ?? 0) > point.timeMs) return true;
         this.#apply(entry, command);
+        machine.record(entry);
         if (this.#isAt(point)) return true;
       }
       this.#file.spill(machine.store.segments);

@@ -1,4 +1,4 @@
-/** What is known of a cluster beyond Raft's configuration: the names and URLs of members, alarms, limits, and its version. */
+/** What is known of a cluster beyond Raft's configuration: the names and URLs of members, alarms, limits, archives, and its version. */
 import type { ByteString } from "../../base/byte-string.ts";
 import { FIRST_VERSION } from "./cluster-version.ts";
 import { isLimit, isSubject, withLimit, type Limit, type LimitSubject } from "./limits.ts";
@@ -40,6 +40,8 @@ export type InfoChange =
   /** Replaces the limit of the same subject. Like "noLimit", from cluster version 3 on. */
   | { readonly kind: "limit"; readonly limit: Limit }
   | { readonly kind: "noLimit"; readonly subject: LimitSubject }
+  /** From cluster version 4 on. */
+  | { readonly kind: "archive"; readonly name: string; readonly isExpected: boolean }
   | { readonly kind: "version"; readonly version: number };
 
 /** Immutable, so a snapshot needs no copy. */
@@ -51,6 +53,8 @@ export class ClusterInfo {
   readonly version: number;
   /** The array is replaced only when a limit changes. */
   readonly limits: readonly Limit[];
+  /** The names of those that an agent must keep up to date, in UTF-8. The array is replaced only when one changes. */
+  readonly archives: readonly string[];
   readonly isOutOfSpace: boolean;
   /** Whether an alarm CORRUPT refuses all changes of keys and leases (D4). Entries of version 1 take effect in spite of it. */
   readonly isCorrupt: boolean;
@@ -60,7 +64,9 @@ export class ClusterInfo {
     alarms: readonly Alarm[] = [],
     version: number = FIRST_VERSION,
     limits: readonly Limit[] = [],
+    archives: readonly string[] = [],
   ) {
+    this.archives = archives;
     this.limits = limits;
     this.version = version;
     this.members = members;
@@ -70,19 +76,19 @@ export class ClusterInfo {
   }
 
   after(change: InfoChange): ClusterInfo {
-    const { members, alarms, version, limits } = this;
-    if (change.kind === "version")
-      return new ClusterInfo(members, alarms, Math.max(version, change.version), limits);
-    if (change.kind === "member") {
-      const attributes = { ...members.get(change.id), ...change.attributes };
-      return new ClusterInfo(new Map(members).set(change.id, attributes), alarms, version, limits);
-    }
-    if (change.kind === "limit")
-      return new ClusterInfo(members, alarms, version, withLimit(limits, change.limit, change.limit));
-    if (change.kind === "noLimit")
-      return new ClusterInfo(members, alarms, version, withLimit(limits, change.subject, null));
-    const others = alarms.filter((alarm) => !isSameAlarm(alarm, change.alarm));
-    return new ClusterInfo(members, change.isActive ? [...others, change.alarm] : others, version, limits);
+    let { members, alarms, version, limits, archives } = this;
+    if (change.kind === "version") version = Math.max(version, change.version);
+    else if (change.kind === "member")
+      members = new Map(members).set(change.id, { ...members.get(change.id), ...change.attributes });
+    else if (change.kind === "limit") limits = withLimit(limits, change.limit, change.limit);
+    else if (change.kind === "noLimit") limits = withLimit(limits, change.subject, null);
+    else if (change.kind === "archive")
+      archives = archives.filter((name) => name !== change.name).concat(change.isExpected ? change.name : []);
+    else
+      alarms = alarms
+        .filter((alarm) => !isSameAlarm(alarm, change.alarm))
+        .concat(change.isActive ? change.alarm : []);
+    return new ClusterInfo(members, alarms, version, limits, archives);
   }
 
   /** Returns changes that lead from an empty ClusterInfo to this one. */
@@ -92,6 +98,7 @@ export class ClusterInfo {
       ...Array.from(this.members, ([id, attributes]) => ({ kind: "member", id, attributes }) as const),
       ...this.alarms.map((alarm) => ({ kind: "alarm", alarm, isActive: true }) as const),
       ...this.limits.map((limit) => ({ kind: "limit", limit }) as const),
+      ...this.archives.map((name) => ({ kind: "archive", name, isExpected: true }) as const),
     ];
   }
 }
@@ -121,6 +128,8 @@ function isValid(change: InfoChange): boolean {
     return Number.isSafeInteger(change.version) && change.version > FIRST_VERSION;
   if (change.kind === "limit") return isLimit(change.limit);
   if (change.kind === "noLimit") return isSubject(change.subject);
+  if (change.kind === "archive")
+    return typeof change.name === "string" && typeof change.isExpected === "boolean";
   if (change.kind === "alarm") {
     const { member, type } = change.alarm;
     const isMember = typeof member === "string" && /^\d{1,20}$/.test(member);

@@ -7,7 +7,7 @@
  *       snapshots are checkpoints, and can have a bumped revision; leaders save the remaining time of leases; requests can exceed
  *       etcd's default limits
  *   3   release 0.3 (aa9af30c): HashKV is etcd's number, revisions have times and authors, and prefixes and users can have limits
- *   4   release 0.4: members have incarnations
+ *   4   release 0.4: members have incarnations, states have a lineage, and the cluster remembers its archives
  */
 import { RaftKvError } from "../../base/errors.ts";
 
@@ -34,6 +34,9 @@ export const SHARED_RENEWALS_VERSION = 3;
 
 /** From here on, configurations have the incarnations of the members (P18). */
 export const INCARNATIONS_VERSION = 4;
+
+/** From here on, a state has a lineage (state/lineage.ts), and entries can name archives. */
+export const LINEAGE_VERSION = 4;
 
 /** The highest cluster version that this program understands. */
 export const SUPPORTED_VERSION = 4;

@@ -4,7 +4,7 @@ import type { AuthChange } from "./auth/auth-change.ts";
 import { AuthState } from "./auth/auth-state.ts";
 import { change, type ChangeOutcome } from "./commands/change.ts";
 import { ClusterInfo } from "./cluster-info.ts";
-import { STAMPS_VERSION } from "./cluster-version.ts";
+import { STAMPS_VERSION, LINEAGE_VERSION } from "./cluster-version.ts";
 import {
   changesStore,
   needsSpace,
@@ -28,6 +28,8 @@ import { textOfValue } from "./store/stored-version.ts";
 import { RevisionStore } from "./store/revision-store.ts";
 import { DEFAULT_TUNING, type StoreTuning } from "./store/tuning.ts";
 import type { OperationResult } from "./txn/transaction.ts";
+import { LineageRecorder, type Lineage } from "./state/lineage.ts";
+import type { Entry } from "../raft/entry.ts";
 
 /** The result of a command. For the client, the first two are success. */
 export type CommandResult =
@@ -54,6 +56,7 @@ export class KvStateMachine {
   #auth = new AuthState();
   #clusterInfo = new ClusterInfo();
   #appliedIndex = 0;
+  #lineage = new LineageRecorder();
   readonly #tuning: StoreTuning;
   /** The entry after `#appliedIndex`, if it takes more steps. */
   #running: { readonly command: Command; readonly steps: Steps<ChangeOutcome> } | null = null;
@@ -96,6 +99,10 @@ export class KvStateMachine {
   /** The users and roles. */
   get auth(): AuthState {
     return this.#auth;
+  }
+
+  get lineage(): Lineage {
+    return this.#lineage.present;
   }
 
   get retries(): RetryWindow {
@@ -183,6 +190,11 @@ export class KvStateMachine {
     this.#appliedIndex = index;
   }
 
+  /** Adds the entry that was applied or skipped last to the lineage. */
+  record(entry: Entry): void {
+    if (this.#clusterInfo.version >= LINEAGE_VERSION) this.#lineage.add(entry, this.#store.revision);
+  }
+
   /** See `freezeState`. */
   freeze(): FrozenState {
     return freezeState(this.#settledState());
@@ -206,6 +218,7 @@ export class KvStateMachine {
       retries: this.#retries,
       auth: this.#auth,
       clusterInfo: this.#clusterInfo,
+      lineage: this.lineage,
     };
   }
 
@@ -230,6 +243,7 @@ export class KvStateMachine {
     this.#retries = retries;
     this.#auth = auth;
     this.#clusterInfo = clusterInfo;
+    this.#lineage = new LineageRecorder(state.lineage);
     this.#appliedIndex = appliedIndex;
   }
 

@@ -8,6 +8,7 @@ type Readable =
   | "size"
   | "auth"
   | "clusterInfo"
+  | "lineage"
   | "isApplying"
   | "isRepetition"
   | "freezeWithHistory"

@@ -80,6 +80,7 @@ export class Applier {
       const applied = this.#step(entry);
       if (applied === "running") return;
       this.#done += 1;
+      this.#node.machine.record(entry);
       if (!this.#onApplied(entry, applied)) return;
       // Reads get their turn between two long entries.
       if (wasRunning && this.#done < batch.length) return;

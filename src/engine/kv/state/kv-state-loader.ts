@@ -10,6 +10,7 @@ import { RECORD_HEAD_BYTES, type SegmentInfo } from "../store/value-segment.ts";
 import type { KvState } from "./kv-state.ts";
 import { isFingerprint, RetryWindow } from "../retries/retry-window.ts";
 import { RevisionStore } from "../store/revision-store.ts";
+import { lineageOf, NO_LINEAGE } from "./lineage.ts";
 
 /** The sections after the first one, in their order. */
 const KINDS = [
@@ -25,6 +26,7 @@ const KINDS = [
   "routedCalls",
   "sessions",
   "clusterInfo",
+  "lineage",
   ...AUTH_SECTIONS,
 ] as const;
 
@@ -39,6 +41,7 @@ export class KvStateLoader {
   readonly #store = new RevisionStore();
   readonly #auth = new AuthLoader();
   #clusterInfo = new ClusterInfo();
+  #lineage = NO_LINEAGE;
   #revision: Revision = 0;
   #compactedRevision: Revision = 0;
   /** null before the revisions, and if the keys are in segments. */
@@ -93,6 +96,7 @@ export class KvStateLoader {
       retries: this.#retries,
       auth,
       clusterInfo: this.#clusterInfo,
+      lineage: this.#lineage,
     };
   }
 
@@ -157,6 +161,9 @@ export class KvStateLoader {
           if (change !== null) this.#clusterInfo = this.#clusterInfo.after(change);
           return change !== null;
         });
+      case "lineage":
+        this.#lineage = (values.every(isCount) ? lineageOf(values) : null) ?? NO_LINEAGE;
+        return this.#lineage !== NO_LINEAGE;
       default:
         return this.#auth.add(kind, values);
     }

@@ -17,6 +17,7 @@
  *                                            refused; 0 and "": no answer is known
  *   {"sessions":["4",7,0]}                   each frontend's `pending` and `forgotten`, least recently used first
  *   {"clusterInfo":["<JSON>"]}               cluster version, attributes of members and alarms, if any: see cluster-info.ts
+ *   {"lineage":[<crc>,0,44,<crc>]}           from cluster version 4 on: see lineage.ts
  *   {"auth":[9,"<key>"]}                     users and roles, if there ever were any: see auth/auth-sections.ts
  *
  * A section is about SECTION_LENGTH characters long. There are any number of sections of each kind from the third on, in
@@ -33,6 +34,7 @@ import { pack, stampFields, type Scalar } from "./sections.ts";
 import { FrozenStore, type FrozenSegment } from "../store/frozen-store.ts";
 import type { FrozenRetries, RetryWindow } from "../retries/retry-window.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
+import { lineageFields, NO_LINEAGE, type Lineage } from "./lineage.ts";
 
 export interface KvState {
   /** The log index of the last entry that the state contains. */
@@ -41,6 +43,7 @@ export interface KvState {
   readonly retries: RetryWindow;
   readonly auth: AuthState;
   readonly clusterInfo: ClusterInfo;
+  readonly lineage?: Lineage;
 }
 
 /** The input of encodeSections, which iterates over each part once. */
@@ -49,6 +52,7 @@ export interface StateParts extends FrozenRetries {
   readonly store: FrozenStore;
   readonly auth: AuthState;
   readonly clusterInfo: ClusterInfo;
+  readonly lineage?: Lineage;
 }
 
 /** The state at one moment, to be written to a snapshot while the state machine continues. */
@@ -87,8 +91,11 @@ export function freezeState(state: KvState): FrozenState {
 }
 
 /** Freezes the rest of a state whose store is `frozen`. */
-export function partsOf({ retries, auth, clusterInfo }: KvState, frozen: FrozenStore): StateParts {
-  return { retryCapacity: retries.capacity, store: frozen, auth, clusterInfo, ...retries.freeze() };
+export function partsOf(
+  { retries, auth, clusterInfo, lineage = NO_LINEAGE }: KvState,
+  frozen: FrozenStore,
+): StateParts {
+  return { retryCapacity: retries.capacity, store: frozen, auth, clusterInfo, lineage, ...retries.freeze() };
 }
 
 /** Yields the sections that the state would have if its store were empty. */
@@ -140,6 +147,7 @@ function* sectionsAfterStore(parts: StateParts): Generator<string, void, undefin
     forgotten,
   ]);
   yield* pack("clusterInfo", parts.clusterInfo.changes(), (change) => [JSON.stringify(change)]);
+  if (parts.lineage?.checksum) yield JSON.stringify({ lineage: lineageFields(parts.lineage) });
   for (const [name, items] of authItems(parts.auth)) yield* pack(name, items, (item) => item);
 }
 

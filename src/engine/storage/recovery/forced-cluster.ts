@@ -36,6 +36,7 @@ import { raisedTo } from "../raised-format.ts";
 import { beginSetAside } from "../rebuild/set-aside.ts";
 import { clearLeftOvers, unnamedFiles } from "./left-overs.ts";
 import { removeFile } from "../fs/removal.ts";
+import { LineageRecorder } from "../../kv/state/lineage.ts";
 
 export interface FormerCluster {
   readonly clusterId: string;
@@ -149,8 +150,13 @@ function forcedState(old: KvState, id: ServerId, clusterId: string, bump: number
   // The attributes of the lost members stay, so that no new member gets one of their ids.
   const members = new Map(old.clusterInfo.members);
   if (members.has(id)) members.set(id, { ...members.get(id), isLearner: false });
+  // The former cluster may have another entry at the index that this one skips.
+  const recorder = new LineageRecorder(old.lineage);
+  if (old.lineage?.checksum)
+    recorder.add({ index: old.appliedIndex + 1, term: 0, payload: { kind: "noop" } }, 0);
   return {
     ...old,
+    lineage: recorder.present,
     appliedIndex: old.appliedIndex + 1,
     auth: withOwnTokenKey(old.auth, clusterId),
     clusterInfo: new ClusterInfo(
@@ -158,6 +164,7 @@ function forcedState(old: KvState, id: ServerId, clusterId: string, bump: number
       [],
       Math.max(SEGMENTS_VERSION, old.clusterInfo.version),
       old.clusterInfo.limits,
+      old.clusterInfo.archives,
     ),
   };
 }

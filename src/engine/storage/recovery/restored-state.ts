@@ -2,7 +2,7 @@
 import { createHmac } from "node:crypto";
 import { AuthState, NO_TOKEN_KEY } from "../../kv/auth/auth-state.ts";
 import { ClusterInfo } from "../../kv/cluster-info.ts";
-import { LONG_IDS_VERSION, SEGMENTS_VERSION } from "../../kv/cluster-version.ts";
+import { LONG_IDS_VERSION, SEGMENTS_VERSION, LINEAGE_VERSION } from "../../kv/cluster-version.ts";
 import type { KvState } from "../../kv/state/kv-state.ts";
 import type { Beginning } from "../server-storage.ts";
 import type { Identity, SnapshotInfo } from "../storage.ts";
@@ -28,7 +28,11 @@ export function restoredBeginning(
   // An earlier program would answer with small ids, and could not read stamps or limits.
   const { limits } = state.clusterInfo;
   const isNew = longIds || state.store.stamps.timeMs > 0 || limits.length > 0;
-  const version = Math.max(firstVersion, isNew ? LONG_IDS_VERSION : SEGMENTS_VERSION);
+  const version = Math.max(
+    firstVersion,
+    isNew ? LONG_IDS_VERSION : SEGMENTS_VERSION,
+    state.lineage?.checksum ? LINEAGE_VERSION : 0,
+  );
   const clusterInfo = new ClusterInfo(new Map(), [], version, limits);
   return {
     hardState: { currentTerm: position.term, votedFor: null, abstainsUntil: null },

@@ -93,9 +93,11 @@ export async function applyWholeLog(
   const state = snapshot?.state ?? emptyState(identity);
   const machine = new KvStateMachine();
   machine.restore(state);
-  for (const { index, payload } of entries) {
+  for (const entry of entries) {
+    const { index, payload } = entry;
     if (payload.kind === "command") machine.apply(index, decodeCommand(payload.command));
     else machine.skip(index);
+    machine.record(entry);
     const unsupported = tooOld(machine.clusterInfo.version);
     if (unsupported !== null) throw unsupported;
     if (state.store.segments.needsStorage) await spill(state.store.segments);
@@ -103,7 +105,13 @@ export async function applyWholeLog(
   // A server may apply and save a change of the users before its own log has it. A damaged file only repeats the log.
   const saved = await latestUsers(fs, files.stateDir, identity.clusterId).catch(() => machine.auth);
   const auth = saved.revision > machine.auth.revision ? saved : machine.auth;
-  return { ...state, appliedIndex: machine.appliedIndex, auth, clusterInfo: machine.clusterInfo };
+  return {
+    ...state,
+    appliedIndex: machine.appliedIndex,
+    auth,
+    clusterInfo: machine.clusterInfo,
+    lineage: machine.lineage,
+  };
 }
 
 function emptyState({ firstVersion }: Identity): KvState {
