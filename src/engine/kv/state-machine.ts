@@ -28,8 +28,7 @@ import { textOfValue } from "./store/stored-version.ts";
 import { RevisionStore } from "./store/revision-store.ts";
 import { DEFAULT_TUNING, type StoreTuning } from "./store/tuning.ts";
 import type { OperationResult } from "./txn/transaction.ts";
-import { LineageRecorder, type Lineage } from "./state/lineage.ts";
-import type { Entry } from "../raft/entry.ts";
+import { LineageRecorder, type Lineage, type SummedEntry } from "./state/lineage.ts";
 
 /** The result of a command. For the client, the first two are success. */
 export type CommandResult =
@@ -191,7 +190,7 @@ export class KvStateMachine {
   }
 
   /** Adds the entry that was applied or skipped last to the lineage. */
-  record(entry: Entry): void {
+  record(entry: SummedEntry): void {
     if (this.#clusterInfo.version >= LINEAGE_VERSION) this.#lineage.add(entry, this.#store.revision);
   }
 

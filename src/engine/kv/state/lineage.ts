@@ -6,13 +6,22 @@
  * waypoint. A state therefore knows whether an entry is in its past, long after the log is gone.
  */
 import { crc32 } from "node:zlib";
-import type { Entry, LogIndex } from "../../raft/entry.ts";
 
 /** About half as many terms. */
 const MAX_WAYPOINTS = 512;
 
+/** What the checksum covers of an entry of raft/. */
+export interface SummedEntry {
+  readonly index: number;
+  readonly term: number;
+  readonly payload:
+    | { readonly kind: "noop" }
+    | { readonly kind: "configuration"; readonly configuration: readonly { readonly id: number }[] }
+    | { readonly kind: "command"; readonly command: Buffer };
+}
+
 export interface Waypoint {
-  readonly index: LogIndex;
+  readonly index: number;
   /** The running checksum after the entry. */
   readonly checksum: number;
 }
@@ -29,14 +38,14 @@ export interface Lineage {
 export const NO_LINEAGE: Lineage = { checksum: 0, waypoints: [], isOpen: true };
 
 /** Returns the running checksum after an entry. It is never 0. */
-export function checksumAfter(checksum: number, { index, term, payload }: Entry): number {
+export function checksumAfter(checksum: number, { index, term, payload }: SummedEntry): number {
   if (payload.kind === "command") return crc32(payload.command, checksum) || 1;
   const ids = payload.kind === "configuration" ? payload.configuration.map(({ id }) => id) : [];
   return crc32(`${index} ${term} ${ids.join()}`, checksum) || 1;
 }
 
 /** Returns the checksum of the last waypoint at or before an applied entry; 0 if that is not known. */
-export function waypointAt(waypoints: readonly Waypoint[], index: LogIndex): number {
+export function waypointAt(waypoints: readonly Waypoint[], index: number): number {
   return waypoints.findLast((each) => each.index <= index)?.checksum ?? 0;
 }
 
@@ -54,7 +63,7 @@ export class LineageRecorder {
   }
 
   /** `revision` stands for what a state had before its first entry. */
-  add(entry: Entry, revision: number): void {
+  add(entry: SummedEntry, revision: number): void {
     this.#checksum = checksumAfter(this.#checksum || revision % 2 ** 32, entry);
     const isCommand = entry.payload.kind === "command";
     if (isCommand && !this.#isOpen) return;
