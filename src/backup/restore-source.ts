@@ -9,6 +9,7 @@ import type { Mark } from "./archive/layout.ts";
 import type { ArchiveReading } from "./archive/replay.ts";
 import { bumpRevision, readBumpedBackup } from "./backup-file.ts";
 import type { ObjectStore } from "./objects/object-store.ts";
+import { historyId } from "./archive/coverage-text.ts";
 
 export interface ArchiveSource {
   /** Called only if there is something to restore: a member that has data must start without the archive. */
@@ -52,7 +53,7 @@ export async function openArchiveSource(
   const source = {
     info: { position: replay.header.position },
     state: replay.state,
-    name: `entry ${archived.index} (revision ${archived.revision}) of archived cluster ${archived.clusterId}`,
+    name: `entry ${archived.index} (revision ${archived.revision}) of archived cluster ${historyId(replay.base)}`,
     archived,
     warnings,
     [Symbol.asyncDispose]: () => replay[Symbol.asyncDispose](),

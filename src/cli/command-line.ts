@@ -64,6 +64,8 @@ import {
 import { limitListCommand, limitRemoveCommand, limitSetCommand } from "./commands/limits/limit.ts";
 import { versionCommand } from "./commands/version.ts";
 import { watchCommand } from "./commands/keys/watch.ts";
+import { backupForgetCommand } from "./commands/backup/backup-forget.ts";
+import { backupProveCommand } from "./commands/backup/backup-prove.ts";
 
 /** All commands that `raftkv --help` lists. */
 const COMMANDS: CommandGroups = {
@@ -120,6 +122,7 @@ const COMMANDS: CommandGroups = {
     backupRunCommand,
     backupStatusCommand,
     backupVerifyCommand,
+    backupForgetCommand,
     inspectCommand,
     salvageCommand,
   ],
@@ -131,7 +134,11 @@ const COMMANDS: CommandGroups = {
   ],
 };
 
-const ALL_COMMANDS: readonly CliCommand[] = [...Object.values(COMMANDS).flat(), simulateWorkerCommand];
+const ALL_COMMANDS: readonly CliCommand[] = [
+  ...Object.values(COMMANDS).flat(),
+  simulateWorkerCommand,
+  backupProveCommand,
+];
 
 /** Runs what the arguments of the process ask for. Rejects with UsageError, and as the command does. */
 export async function runCommandLine(typed: readonly string[]): Promise<CommandResult> {

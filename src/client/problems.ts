@@ -6,6 +6,7 @@ import { majority } from "../engine/raft/quorum.ts";
 import { leaderOf } from "../net/wire/leader-of.ts";
 import type { MemberStatus, ServerStatus } from "../net/wire/wire.ts";
 import { vitalWarnings } from "./health/vital-warnings.ts";
+import { archivesOf, archiveWarnings } from "./health/archives.ts";
 
 /** The most severe first. An error means that writes fail, at one server or at all. */
 const KINDS = {
@@ -28,6 +29,8 @@ const KINDS = {
   indexLow: { severity: "warning", title: "Memory almost full" },
   memoryLow: { severity: "warning", title: "Memory almost full" },
   descriptorsLow: { severity: "warning", title: "Many connections" },
+  backupFailing: { severity: "warning", title: "Backup failing" },
+  backupSilent: { severity: "warning", title: "No backup agent" },
   backupBehind: { severity: "warning", title: "Backup behind" },
   unreachable: { severity: "warning", title: "Degraded" },
   cutOff: { severity: "warning", title: "Degraded" },
@@ -71,9 +74,6 @@ export type ServerHealth = Pick<
 
 /** The members report at different moments, so under load they differ by fewer entries than this. */
 const BEHIND_ENTRIES = 10_000;
-
-/** A working agent stays within a second or two. */
-const BACKUP_BEHIND_MS = 10_000;
 
 /** Returns how a sentence names a server. */
 type Naming = (id: number) => string;
@@ -122,7 +122,9 @@ export function clusterProblems(members: readonly MemberStatus[]): readonly Prob
     ...(servers.some(({ vitals }) => vitals?.hasRefusingQuota)
       ? [problem("limitRefuses", null, LIMIT_REFUSES)]
       : []),
-    ...backupProblems(backupLagOf(members)),
+    ...archivesOf(members)
+      .flatMap(archiveWarnings)
+      .map(([kind, text]) => problem(kind, null, text)),
     ...versionProblems(servers),
     ...members.flatMap(memberProblems),
   ]);
@@ -138,21 +140,10 @@ export function clusterNotes(members: readonly MemberStatus[]): readonly string[
   return members.some(({ server }) => server?.vitals?.hasDelayingRate) ? [RATE_DELAYS] : [];
 }
 
-/**
- * Returns the age of the oldest write that the archive lacks: 0 if it has all, and null if no member knows of an agent. Members
- * without a leader count last, because they may miss both writes and reports.
- */
+/** Returns the age of the oldest write that an archive lacks: 0 if each has all, and null if there is no archive. */
 export function backupLagOf(members: readonly MemberStatus[]): number | null {
-  const told = members.flatMap(({ server }) => (server?.backupLagMs === undefined ? [] : [server]));
-  const connected = told.filter(({ leaderId }) => leaderId !== undefined);
-  const lags = (connected.length > 0 ? connected : told).map(({ backupLagMs = 0 }) => backupLagMs);
+  const lags = archivesOf(members).map(({ lagMs }) => lagMs);
   return lags.length === 0 ? null : Math.max(...lags);
-}
-
-function backupProblems(lagMs: number | null): readonly Problem[] {
-  if (lagMs === null || lagMs < BACKUP_BEHIND_MS) return [];
-  const text = `The archive lacks the writes of the last ${Math.floor(lagMs / 1000)} s. Start "raftkv backup run", or read its log.`;
-  return [problem("backupBehind", null, text)];
 }
 
 function versionProblems(servers: readonly ServerStatus[]): readonly Problem[] {

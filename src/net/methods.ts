@@ -114,6 +114,8 @@ const SERVICES: Readonly<Record<string, Readonly<Record<string, MethodRow>>>> = 
     TakeBase: { rights: "cluster", frontend: "own", untimed: true, harmless: true },
     ReadBase: { rights: "cluster", frontend: "own", harmless: true },
     ReadHash: { rights: "cluster", frontend: "own", untimed: true, harmless: true },
+    ReadLineage: { rights: "keys", frontend: "own", harmless: true },
+    ForgetArchive: { rights: "cluster", frontend: "own" },
     ReportArchived: { rights: "cluster", frontend: "own", untimed: true, harmless: true },
   },
   "raft.Load": {

@@ -13,6 +13,12 @@ groups:
         labels: { severity: warning }
         annotations:
           description: "The archive lacks writes that {{ $labels.instance }} has. Start raftkv backup run, or read its log."
+      - alert: RaftKVBackupFailing
+        expr: raftkv_backup_healthy == 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          description: "An archive of {{ $labels.instance }} has no agent, is behind or is not proven. Run raftkv check."
       - alert: RaftKVCertificateExpires
         expr: raftkv_certificate_expiry_timestamp_seconds - time() < 30 * 86400
         labels: { severity: warning }

@@ -207,7 +207,9 @@ spec:
           volumeMounts:
             - { name: archive, mountPath: /var/lib/raftkv }
             - { name: tls, mountPath: /run/raftkv-tls, readOnly: true }
+            - { name: proofs, mountPath: /var/tmp }
       volumes:
+        - { name: proofs, emptyDir: {} }
         - name: tls
           secret: { secretName: raftkv-tls, defaultMode: 288 } # 0440
   volumeClaimTemplates:

@@ -189,3 +189,16 @@ tests:
           expr: 'count(ALERTS{alertname="RaftKVLogLinesDropped",alertstate="firing"})',
           exp_samples: [{ value: 1 }],
         }
+  - input_series:
+      - { series: 'raftkv_backup_healthy{archive="a"}', values: 1x10 0x20 }
+    promql_expr_test:
+      - {
+          expr: 'count(ALERTS{alertname="RaftKVBackupFailing",alertstate="firing"})',
+          eval_time: 15m,
+          exp_samples: [],
+        }
+      - {
+          expr: 'count(ALERTS{alertname="RaftKVBackupFailing",alertstate="firing"})',
+          eval_time: 25m,
+          exp_samples: [{ value: 1 }],
+        }

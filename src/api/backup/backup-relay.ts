@@ -23,6 +23,8 @@ export function relayedBackup(current: CurrentCluster): Handlers<"Backup"> {
     TakeBase: relayed("TakeBase"),
     ReadBase: relayed("ReadBase"),
     ReadHash: relayed("ReadHash"),
+    ReadLineage: relayed("ReadLineage"),
+    ForgetArchive: relayed("ForgetArchive"),
     ReportArchived: async (args, call) => {
       const outcomes = await tellMembers(current, args, call, null);
       const refusal = outcomes.find((outcome) => outcome.status === "rejected");

@@ -18,11 +18,14 @@ import { snapshotInfoFromWire, snapshotInfoToWire } from "../../net/wire/snapsho
 import type { Members } from "../members.ts";
 import type { OpenSnapshots } from "../native/open-snapshots.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
+import { LINEAGE_VERSION } from "../../engine/kv/cluster-version.ts";
+import { MAX_ARCHIVES } from "../../engine/node/feed/archive-progress.ts";
 
 /** A member that takes longer to catch up with the leader answers with what it has, so that the agent can ask another one. */
 const CONFIRM_MS = 150;
 const MAX_WAIT_MS = 10_000;
 const MAX_AGENT_ID_LENGTH = 64;
+const MAX_TEXT_LENGTH = 4096;
 
 export interface BackupContext {
   readonly node: Node;
@@ -41,6 +44,11 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
     if (clusterId === identity.clusterId && to === identity.serverId) return;
     const what = `this is server ${identity.serverId} of cluster ${identity.clusterId}`;
     throw new RaftKvError("failedPrecondition", `${what}, and the call is for another one`);
+  };
+  let isAdding = false;
+  const expectArchive = (archive: string, isExpected: boolean): ReturnType<Node["execute"]> => {
+    const change = { kind: "archive", name: Buffer.from(archive).toString("latin1"), isExpected } as const;
+    return node.execute({ kind: "clusterInfo", change, request: null, routed: null });
   };
   return {
     ReadLog: async (args, call) => {
@@ -68,18 +76,56 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
 
     ReadHash: async (args) => {
       checkTarget(args);
-      return node.feed.hash();
+      return { ...(await node.feed.hash()), waypoints: node.feed.waypoints };
+    },
+
+    ReadLineage: async () => {
+      if ((await node.read()).kind !== "ready")
+        throw new RaftKvError("unavailable", "the cluster has no leader");
+      return {
+        clusterId: identity.clusterId,
+        appliedIndex: node.appliedIndex,
+        waypoints: node.feed.waypoints,
+      };
+    },
+
+    ForgetArchive: async (args) => {
+      checkTarget(args);
+      if (node.clusterVersion < LINEAGE_VERSION)
+        throw new RaftKvError(
+          "failedPrecondition",
+          "until all members are upgraded, each forgets its archives when it restarts",
+        );
+      await expectArchive(args.archive.slice(0, MAX_TEXT_LENGTH), false);
+      if (node.feed.archive.isExpected(args.archive))
+        throw new RaftKvError(
+          "unavailable",
+          "the archive may not be forgotten yet: stop its agent, and try again",
+        );
+      return {};
     },
 
     ReportArchived: async (args, call) => {
       checkTarget(args);
       if (args.agentId.length > MAX_AGENT_ID_LENGTH)
         throw invalid(`agentId has more than ${MAX_AGENT_ID_LENGTH} characters`);
-      node.feed.archive.report({
-        agentId: args.agentId,
+      const { archive = "", fault = "" } = args;
+      if (archive.length > MAX_TEXT_LENGTH)
+        throw invalid(`the name of the archive has more than ${MAX_TEXT_LENGTH} characters`);
+      const isTaken = node.feed.archive.report({
+        ...args,
+        fault: fault.slice(0, MAX_TEXT_LENGTH),
         archivedIndex: counter("archivedIndex", args.archivedIndex),
         neededIndex: counter("neededIndex", args.neededIndex),
       });
+      if (!isTaken)
+        throw invalid(`a cluster has at most ${MAX_ARCHIVES} archives: see "raftkv backup forget"`);
+      const isNew =
+        archive !== "" && !node.feed.archive.isExpected(archive) && node.clusterVersion >= LINEAGE_VERSION;
+      if (isNew && !isAdding && node.status().role === "leader") {
+        isAdding = true;
+        void expectArchive(archive, true).then(() => (isAdding = false));
+      }
       // A turn deletes the log files that the agent no longer needs.
       node.wake();
       if (args.to === undefined) await tellOthers(args, call);
@@ -102,6 +148,9 @@ async function readLog(context: BackupContext, args: ReadLogArgs): Promise<Parti
     entries: entriesToWire(batch?.entries ?? []),
     revision: batch?.mark?.revision ?? 0,
     timeMs: batch?.mark?.timeMs ?? 0,
+    keys: batch?.mark?.keys ?? 0,
+    runningChecksum: batch?.mark?.runningChecksum ?? 0,
+    waypoints: feed.waypoints,
     appliedIndex: node.appliedIndex,
     isGone: batch === null,
     isCurrent,
@@ -129,5 +178,5 @@ async function takeBase({ node, snapshots }: BackupContext): Promise<BaseReply> 
   const mark = source === null ? null : node.feed.markAt(source.info.position.index);
   if (source === null || mark === null)
     throw new RaftKvError("unavailable", "the snapshot was replaced; retry");
-  return { ...snapshotInfoToWire(source.info), revision: mark.revision, timeMs: mark.timeMs };
+  return { ...snapshotInfoToWire(source.info), ...mark, waypoints: node.feed.waypoints };
 }

@@ -7,12 +7,14 @@ import type { Node } from "../../engine/node/node.ts";
 import { REPAIR_KINDS, type Repairs } from "../../engine/node/repair/repairs.ts";
 import type { LeaseClock } from "../../engine/lease/lease-clock.ts";
 import type { WatchHub } from "../../engine/watch/watch-hub.ts";
-import { counter, gauge, type Metric } from "../../base/observability/metrics.ts";
+import { counter, gauge, type Metric, epochSeconds, type Sample } from "../../base/observability/metrics.ts";
 import { ETCD_VERSION } from "../etcd/header.ts";
 import { CallMetrics } from "./call-metrics.ts";
 import { PeerMetrics } from "./peer-metrics.ts";
 import { WorkMetrics } from "./work-metrics.ts";
 import { hexIdOf, type ClusterIds } from "../../engine/storage/member-ids.ts";
+import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
+import { archiveWarnings } from "../../client/health/archives.ts";
 
 /** What counts watches and leases. */
 interface Services {
@@ -95,7 +97,7 @@ export class ServerMetrics {
         "Damage that was repaired.",
         REPAIR_KINDS.map((kind) => [{ kind }, this.repairs.countOf(kind)]),
       ),
-      ...backupLag(node.feed.archive.lagMs),
+      ...archiveMetrics(node.feed.archive.statuses()),
       ...activity(machine, services),
       ...services.limitTally.metrics(),
       ...this.work.read(),
@@ -116,9 +118,34 @@ function resourceMetrics({ resources }: Capacity): readonly Metric[] {
   ];
 }
 
-function backupLag(lagMs: number | null): readonly Metric[] {
-  const help = "The age of the oldest write that the archive lacks. 0: it has all.";
-  return lagMs === null ? [] : [gauge("raftkv_backup_lag_seconds", help, lagMs / 1000)];
+function archiveMetrics(archives: readonly ArchiveStatus[]): readonly Metric[] {
+  if (archives.length === 0) return [];
+  const each = (valueOf: (archive: ArchiveStatus) => number): readonly Sample<number>[] =>
+    archives.map((archive) => [{ archive: archive.name }, valueOf(archive)]);
+  return [
+    gauge(
+      "raftkv_backup_lag_seconds",
+      "The highest lag of an archive.",
+      Math.max(...archives.map(({ lagMs }) => lagMs)) / 1000,
+    ),
+    gauge(
+      "raftkv_backup_archive_lag_seconds",
+      "The age of the oldest write that the archive cannot restore. 0: there is none.",
+      each(({ lagMs }) => lagMs / 1000),
+    ),
+    gauge(
+      "raftkv_backup_healthy",
+      "1 if the archive has an agent, is proven and is not behind.",
+      each((archive) => Number(archiveWarnings(archive).length === 0)),
+    ),
+    gauge(
+      "raftkv_backup_last_proof_timestamp_seconds",
+      "When the archive was last restored and compared. 0: not known.",
+      each(({ proofAgeMs }) =>
+        proofAgeMs === undefined ? 0 : Math.round(epochSeconds() - proofAgeMs / 1000),
+      ),
+    ),
+  ];
 }
 
 function activity(

@@ -127,7 +127,7 @@ export function serverStatus({
     configurationIndex: more.configurationIndex,
     usage: usage(),
     vitals: vitals(),
-    ...(backupLagMs === null ? {} : { backupLagMs }),
+    ...(backupLagMs === null ? {} : { backupLagMs, archives: node.feed.archive.statuses() }),
     unstarted: members.unstarted(),
     ...sharedIdentity(identity),
     names: members.list().map(({ id, name }) => ({ id, name: Buffer.from(name, "latin1").toString() })),

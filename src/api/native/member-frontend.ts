@@ -7,7 +7,7 @@ import type { MemberStatus, ServerStatus } from "../../net/wire/wire.ts";
 import { CurrentCluster } from "../../client/current-cluster.ts";
 import { Membership } from "../../client/membership.ts";
 import type { ReportArgs } from "../../net/wire/backup-wire.ts";
-import { tellMembers } from "../backup/backup-relay.ts";
+import { tellMembers, relayedBackup } from "../backup/backup-relay.ts";
 import { backupService } from "../backup/backup-service.ts";
 import { loadService, type OwnLoad } from "../load/load-service.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
@@ -51,7 +51,15 @@ export class MemberFrontEnd {
       if (!hasMembers(current, context)) void current.refresh();
       return tellMembers(current, report, call, context.identity.serverId);
     });
-    this.backup = backupService({ ...context, tellOthers });
+    const backup = backupService({ ...context, tellOthers });
+    const forgetAtLeader = this.#connected(relayedBackup(current).ForgetArchive);
+    this.backup = {
+      ...backup,
+      ForgetArchive: (args, call) =>
+        (args.to === undefined && context.node.status().role !== "leader"
+          ? forgetAtLeader
+          : backup.ForgetArchive)(args, call),
+    };
     const load = loadService(current, { ...context, names: () => serverStatus(context).names ?? [] });
     this.load = {
       Top: this.#connected(async (args, call) => {

@@ -1,4 +1,4 @@
-/** The agent of a continuous backup. It archives whichever cluster runs at its addresses, each into a folder of its own. */
+/** The agent of a continuous backup. It archives whichever cluster runs at its addresses, each history into a folder of its own. */
 import { RaftKvError } from "../../base/errors.ts";
 import { ClusterBackup, type AgentParts } from "./cluster-backup.ts";
 import { Trouble } from "./trouble.ts";
@@ -17,6 +17,7 @@ export class Agent {
   readonly #waits: Waits;
   /** The last one is that of the present cluster. The others still upload what they have read. */
   readonly #backups = new Set<ClusterBackup>();
+  readonly #refuted = new Set<string>();
   #stopped: Promise<void> | null = null;
 
   constructor(parts: AgentParts) {
@@ -39,7 +40,7 @@ export class Agent {
     await this.#waits.until(() => this.#backups.size > 0, SEARCH_TIMEOUT_MS);
   }
 
-  /** Archives the writes that were acknowledged before the call, and ends. Rejects with RaftKvError if the archive has not taken them. */
+  /** Archives the writes that were acknowledged before the call, and ends. Rejects with RaftKvError unless the archive has them for certain. */
   stop(): Promise<void> {
     this.#stopped ??= this.#stop();
     return this.#stopped;
@@ -47,13 +48,13 @@ export class Agent {
 
   async #stop(): Promise<void> {
     await this.untilFound();
-    const finished = await Promise.all(this.#backups.values().map((backup) => backup.finish(FLUSH_MS)));
+    const doubts = await Promise.all(this.#backups.values().map((backup) => backup.finish(FLUSH_MS)));
     this.end();
-    if (finished.includes(false))
-      throw new RaftKvError(
-        "unavailable",
-        `${this.#parts.store.location} lacks the last writes: the next agent adds them`,
-      );
+    const doubt =
+      doubts.length === 0
+        ? "may lack writes, because the agent has not found its cluster"
+        : doubts.findLast(Boolean);
+    if (doubt) throw new RaftKvError("unavailable", `${this.#parts.store.location} ${doubt}`);
   }
 
   /** Gives up at once. */
@@ -67,18 +68,24 @@ export class Agent {
     let clusterId = await this.#findCluster();
     while (clusterId !== null && !this.#waits.hasEnded()) {
       log.info("archiving", { cluster: clusterId, archive: store.location });
-      const backup = new ClusterBackup(this.#parts, clusterId);
+      const backup = new ClusterBackup(this.#parts, clusterId, this.#refuted);
       this.#backups.add(backup);
       this.#waits.changed();
       const successor = await backup.run();
-      if (successor !== null) void this.#retire(backup, clusterId, successor);
+      const retired = successor === null ? null : this.#retire(backup, clusterId, successor);
+      // The next listing must show where this history ends.
+      if (successor === clusterId) await retired;
       clusterId = successor;
     }
     await this.#waits.until(() => false);
   }
 
   async #retire(backup: ClusterBackup, cluster: string, successor: string): Promise<void> {
-    this.#parts.log.warn("another cluster has replaced this one, and gets a folder of its own", {
+    const what =
+      cluster === successor
+        ? "the cluster has returned with another history"
+        : "another cluster has replaced this one, and gets a folder of its own";
+    this.#parts.log.warn(what, {
       cluster,
       successor,
     });

@@ -1,28 +1,40 @@
 /**
- * The backup of one cluster into its folder. These tasks run beside each other, so that a large base delays no entry:
+ * The backup of one history of a cluster into its folder. These tasks run beside each other, so that a large base delays no entry:
  *
  *   read     the log, into a bounded queue (log-reader.ts)
  *   upload   the queue (log-queue.ts)
- *   tend     the folder: find where it ends, and add bases and hashes
+ *   list     the folder: find where to continue (continuation.ts), and notice objects that are lost
+ *   tend     the folder: add bases and hashes
+ *   prove    that it can be restored (prover.ts)
  *   tidy     the archive: remove old objects, and merge small ones (../upkeep/)
  *   report   to all members what is archived
  *
  * Each object is complete by itself, and the listing says where to continue. So the agent has no state to lose.
  */
-import { defined } from "../../base/assert.ts";
-import { isDamage, nullIfExpected, RaftKvError } from "../../base/errors.ts";
-import type { Logger } from "../../base/observability/logger.ts";
+import { crc32 } from "node:zlib";
+import { isDiskFull, nullIfExpected, RaftKvError } from "../../base/errors.ts";
+import { waypointAt } from "../../engine/kv/state/lineage.ts";
 import type { Clock } from "../../engine/node/clock.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { readClusterCatalogue, writeBase, writeHash } from "../archive/archive-objects.ts";
+import { checksumText } from "../../engine/storage/text-record.ts";
+import { kinshipOf } from "../archive/ancestry.ts";
+import {
+  readCatalogue,
+  readClusterCatalogue,
+  writeBase,
+  writeHash,
+  writeNote,
+} from "../archive/archive-objects.ts";
 import { sizesSinceBase, type Span } from "../archive/catalogue.ts";
-import { ChunkReader } from "../objects/chunk-reader.ts";
+import { formatObjectName, historyFolder, traced, type HistoryName } from "../archive/layout.ts";
 import { MissingKey } from "../objects/encryption.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import { ArchiveUpkeep } from "../upkeep/archive-upkeep.ts";
 import { baseChunks } from "./base-download.ts";
+import { currentState, findContinuation } from "./continuation.ts";
 import { LogQueue } from "./log-queue.ts";
 import { LogReader } from "./log-reader.ts";
+import { Prover, type ProofParts } from "./prover.ts";
 import type { Source, Sources } from "./sources.ts";
 import { Trouble } from "./trouble.ts";
 import { Waits } from "./waits.ts";
@@ -36,53 +48,73 @@ const MIN_LOG_BYTES = 1024 * 1024;
 const TIDY_PAUSE_MS = 120_000;
 /** How long a base or a hash waits for the reader to find a follower. */
 const FOLLOWER_MS = 300;
-/** While writes arrive, the folder is listed at least so often, which finds objects that were deleted. */
-const LIST_EVERY_MS = 600_000;
 /** While writes arrive, a hash is stored so often, unless hashing would take more than HASH_SHARE of a member's time. */
 const HASH_EVERY_MS = 60_000;
 const HASH_SHARE = 1 / 200;
 const LAST_HASH_MS = 1000;
 /** An agent that stops gives up a cluster that has not served for so long. */
 const SILENCE_MS = 1000;
+/** For so long, an agent waits for its first proof before it says how far the archive reaches. */
+const UNSURE_MS = 3000;
 
-export interface AgentParts {
+export interface AgentParts extends ProofParts {
   readonly store: ObjectStore;
+  /** Under which the cluster remembers the archive. */
+  readonly name: string;
   readonly sources: Sources;
   readonly clock: Clock;
-  readonly log: Logger;
+  /** Returns the time of day, which may be wrong. */
+  readonly wallMs: () => number;
   /** Random. */
   readonly agentId: string;
   /** The period that stays restorable. */
   readonly keepMs: number;
+  /** From the start of one upload to that of the next. With the time of an upload, this is what a disaster loses. */
+  readonly intervalMs: number;
+  readonly listEveryMs: number;
   /** Only tests change it. */
   readonly minLogBytes?: number;
 }
 
 export class ClusterBackup {
   readonly #parts: AgentParts;
-  readonly #clusterId: string;
+  readonly #refuted: Set<string>;
   readonly #waits: Waits;
   readonly #queue: LogQueue;
   readonly #reader: LogReader;
-  /** Whether the folder has a base from which its log leads to the queue. */
-  #hasBase = false;
+  readonly #prover: Prover;
+  readonly #listing: Trouble;
+  readonly #tending: Trouble;
+  readonly #startMs: number;
+  /** It has a branch once the archive is listed. */
+  #history: HistoryName;
+  /** The name of the newest base from which the log leads to the queue. */
+  #base: string | null = null;
   /** Without such a base: the last entry that the folder can restore. */
   #restorableIndex: LogIndex = 0;
   /** A base at this entry or later connects to the queue. */
   #runStart: LogIndex = 0;
   #isBaseDue = false;
-  /** The folder is listed again at this time, or when the queue has uploaded so much. */
-  #nextListing = { atMs: -Infinity, uploadedBytes: 0 };
+  /** The folder is listed early when the queue has uploaded so much. */
+  #listAtBytes = 0;
+  /** The size and the time of each object of the last listing. */
+  #listed = new Map<string, string>();
   /** The next hash is due with the first upload after this time. */
   #nextHashMs = 0;
   #owesHash = false;
   #hashedBytes = 0;
 
-  constructor(parts: AgentParts, clusterId: string) {
+  /** `refuted` gets the folder if the running checksum shows that the cluster does not continue it. */
+  constructor(parts: AgentParts, clusterId: string, refuted: Set<string>) {
     this.#parts = parts;
-    this.#clusterId = clusterId;
+    this.#history = { clusterId };
+    this.#refuted = refuted;
+    this.#startMs = parts.clock.nowMs();
     this.#waits = new Waits(parts.clock);
-    this.#queue = new LogQueue(this.#waits);
+    this.#queue = new LogQueue(this.#waits, parts.intervalMs);
+    this.#prover = new Prover(parts, this.#waits);
+    this.#listing = this.#trouble("list the archive");
+    this.#tending = this.#trouble("bring the archive up to date");
     this.#reader = new LogReader(
       this.#waits,
       parts.sources,
@@ -94,54 +126,70 @@ export class ClusterBackup {
 
   /** The archive can restore every write up to this entry. */
   get archivedIndex(): LogIndex {
-    if (this.#reader.isAhead) return 0;
-    return this.#hasBase ? this.#queue.writtenIndex : this.#restorableIndex;
+    if (this.#reader.successor !== null || this.#prover.damage !== null || this.#listing.cause !== null)
+      return 0;
+    return this.#base === null ? this.#restorableIndex : this.#queue.writtenIndex;
   }
 
-  /** Resolves to the cluster that has replaced this one, or to null after `end`. Rejects with RaftKvError if it cannot go on. */
+  get #isUnsure(): boolean {
+    return !this.#prover.hasVerdict && this.#parts.clock.nowMs() < this.#startMs + UNSURE_MS;
+  }
+
+  /** What follows "The archive". null: nothing is wrong. */
+  get #fault(): string | null {
+    if (this.#reader.successor !== null) return "has another history than the cluster";
+    if (this.#listing.cause !== null) return `cannot be listed: ${this.#listing.cause}`;
+    if (this.#base === null)
+      return `waits for a base${this.#tending.cause === null ? "" : `: ${this.#tending.cause}`}`;
+    return this.#prover.fault;
+  }
+
+  /**
+   * Resolves to the cluster that has replaced this one, which has the same id if only its history differs; to null after `end`. Rejects
+   * with RaftKvError if it cannot go on.
+   */
   async run(): Promise<string | null> {
     const reader = this.#reader;
-    const tasks = Promise.all([
-      reader.run(),
-      this.#queue.upload(this.#parts.store, this.#clusterId, this.#trouble("write to the archive")),
-      this.#tend(),
-      this.#tidy(),
-      this.#watchForGaps(),
-      this.#keepReporting(),
-    ]);
-    await Promise.race([tasks, this.#waits.until(() => reader.successor !== null || reader.isAhead)]);
-    if (!reader.isAhead) return reader.successor;
-    this.end();
-    throw new RaftKvError(
-      "failedPrecondition",
-      `${this.#parts.store.location} has more of cluster ${this.#clusterId} than the cluster itself, whose files must have been ` +
-        "replaced by older copies. Use another archive, so that this one keeps the lost writes",
-    );
+    const tasks = Promise.all([reader.run(), this.#keepListing(), this.#keepReporting(), this.#write()]);
+    await Promise.race([tasks, this.#waits.until(() => reader.successor !== null)]);
+    if (reader.isRefuted) this.#refuted.add(historyFolder(this.#history));
+    return reader.successor;
   }
 
-  /** Archives every write that was acknowledged before the call, as far as a member serves them. Resolves to whether that is done. */
-  async finish(timeoutMs: number): Promise<boolean> {
-    const { clock } = this.#parts;
+  /** Archives every write that was acknowledged before the call. Resolves to what follows the archive's name if that is not certain. */
+  async finish(timeoutMs: number): Promise<string | null> {
+    const { clock, wallMs } = this.#parts;
     const [reader, queue] = [this.#reader, this.#queue];
-    const startMs = clock.nowMs();
+    const [startMs, timeMs] = [clock.nowMs(), Math.floor(wallMs())];
     const until = (holds: () => boolean): Promise<boolean> =>
       this.#waits.until(holds, startMs + timeoutMs - clock.nowMs());
+    const isReplaced = (): boolean => reader.successor !== null;
     const isSilent = (): boolean =>
-      reader.successor !== null || clock.nowMs() > Math.max(startMs, reader.servedMs) + SILENCE_MS;
-    const isRead = await until(() => reader.caughtUpMs >= startMs || isSilent());
-    const lastIndex = queue.nextIndex - 1;
+      isReplaced() || clock.nowMs() > Math.max(startMs, reader.servedMs) + SILENCE_MS;
+    await until(() => reader.caughtUpMs >= startMs || isSilent());
+    const [isRead, lastIndex] = [reader.caughtUpMs >= startMs, queue.nextIndex - 1];
     if (queue.writtenIndex < lastIndex) queue.flushThrough(lastIndex);
-    const isDone = await until(
-      () => (this.#hasBase && this.archivedIndex >= lastIndex) || (lastIndex < 0 && isSilent()),
-    );
-    if (isDone && !isSilent()) await this.#sayGoodbye();
+    await until(() => queue.writtenIndex >= lastIndex);
+    // Objects may have been lost since the last listing.
+    const listed = this.#listed;
+    this.#listAtBytes = 0;
+    this.#waits.changed();
+    const isArchived = (): boolean =>
+      this.#listed !== listed && this.#base !== null && !this.#isUnsure && this.archivedIndex >= lastIndex;
+    const isDone = isRead && !isReplaced() ? await until(isArchived) : queue.writtenIndex >= lastIndex;
+    if (isDone && isRead) await this.#sayGoodbye(timeMs);
     this.end();
-    return isRead && isDone;
+    if (!isDone) return "lacks the last writes: the next agent adds them";
+    return isRead ? null : "may lack the last writes, because the agent could not read them from a member";
   }
 
-  /** Uploads the writes that were read, however long that takes, and ends. */
+  /** Uploads the entries that were read, however long that takes, and ends. */
   async drain(): Promise<void> {
-    await this.#waits.until(() => this.#queue.writtenIndex >= this.#queue.nextIndex - 1);
+    const queue = this.#queue;
+    if (queue.writtenIndex < queue.nextIndex - 1) queue.flushThrough(queue.nextIndex - 1);
+    await this.#waits.until(
+      () => queue.isHeld || (queue.writtenIndex >= queue.nextIndex - 1 && !queue.isUploading),
+    );
     this.end();
   }
 
@@ -150,110 +198,213 @@ export class ClusterBackup {
     this.#waits.end();
   }
 
-  async #sayGoodbye(): Promise<void> {
-    const hashed =
-      this.#owesHash || this.#queue.uploadedBytes > this.#hashedBytes
-        ? this.#storeHash().catch(nullIfExpected)
-        : null;
-    await Promise.race([Promise.all([hashed, this.#report()]), this.#waits.pause(LAST_HASH_MS)]);
+  #isOver(): boolean {
+    return this.#waits.hasEnded() || this.#reader.successor !== null;
   }
 
-  async #tend(): Promise<void> {
-    const [waits, queue] = [this.#waits, this.#queue];
-    const trouble = this.#trouble("bring the archive up to date");
-    const mustList = (): boolean =>
-      waits.clock.nowMs() >= this.#nextListing.atMs || queue.uploadedBytes >= this.#nextListing.uploadedBytes;
-    const needsBase = (): boolean => !this.#hasBase || this.#isBaseDue;
-    let seenBytes = 0;
-    while (!waits.hasEnded()) {
+  async #sayGoodbye(timeMs: number): Promise<void> {
+    const note = { ...this.#history, kind: "quiet", index: this.#queue.neededIndex - 1, timeMs } as const;
+    const steps = [this.#report(), writeNote(this.#parts.store, note)];
+    if (this.#owesHash || this.#queue.uploadedBytes > this.#hashedBytes) steps.push(this.#storeHash());
+    await Promise.race([
+      Promise.all(steps.map((step) => step.catch(nullIfExpected))),
+      this.#waits.pause(LAST_HASH_MS),
+    ]);
+  }
+
+  async #write(): Promise<void> {
+    await this.#waits.until(() => this.#history.branch !== undefined);
+    const subject = { prepare: () => this.#prepareProof(), replaceBase: () => void (this.#isBaseDue = true) };
+    await Promise.all([
+      this.#queue.upload(this.#parts.store, this.#history, this.#trouble("write to the archive")),
+      this.#tend(),
+      this.#prover.run(subject),
+      this.#tidy(),
+      this.#watchForGaps(),
+    ]);
+  }
+
+  async #prepareProof(): Promise<string | null> {
+    this.#owesHash ||= this.#queue.uploadedBytes > this.#hashedBytes;
+    this.#waits.changed();
+    await this.#waits.until(() => this.#base !== null && !this.#owesHash);
+    return this.#isOver() ? null : this.#base;
+  }
+
+  async #keepListing(): Promise<void> {
+    const { listEveryMs, keepMs } = this.#parts;
+    while (!this.#isOver()) {
       try {
-        if (mustList()) await this.#list();
-        if (needsBase()) await this.#storeBase();
-        const hasUploaded = queue.uploadedBytes > seenBytes;
-        if (this.#owesHash || (hasUploaded && waits.clock.nowMs() >= this.#nextHashMs))
-          await this.#storeHash();
-        seenBytes = queue.uploadedBytes;
-        trouble.succeeded();
-        await waits.until(() => needsBase() || queue.uploadedBytes > seenBytes);
+        if (this.#history.branch === undefined) await this.#begin();
+        await this.#list();
+        this.#listing.succeeded();
+        this.#waits.changed();
+        await this.#waits.until(
+          () => this.#queue.uploadedBytes >= this.#listAtBytes,
+          Math.min(listEveryMs, keepMs / 4),
+        );
       } catch (error) {
         if (error instanceof MissingKey) throw error;
-        if (!waits.hasEnded()) await waits.pause(trouble.failed(error));
+        if (!this.#isOver()) await this.#waits.pause(this.#listing.failed(error));
       }
     }
   }
 
-  /** Finds where to continue, and whether a base is due. Another agent may have stored one. */
-  async #list(): Promise<void> {
-    const { store, clock, log, keepMs, minLogBytes = MIN_LOG_BYTES } = this.#parts;
-    const { neededIndex, uploadedBytes } = this.#queue;
-    const span = (await readClusterCatalogue(store, this.#clusterId)).spans.at(-1);
-    if (this.#nextListing.atMs === -Infinity && span !== undefined) {
-      await requireKey(store, span);
-      log.info("continuing the archive", { cluster: this.#clusterId, ...span.last });
-      this.#beginRun(span.last.index);
-      this.#hasBase = true;
-    } else if (this.#hasBase && (span?.last.index ?? 0) < neededIndex - 1) {
-      log.error("objects are missing from the archive; storing a new base", { cluster: this.#clusterId });
-      this.#restorableIndex = span?.last.index ?? 0;
-      this.#runStart = neededIndex - 1;
-      this.#hasBase = false;
+  /** Finds where to continue. Rejects with MissingKey if the agent would add objects without encryption to encrypted ones. */
+  async #begin(): Promise<void> {
+    const { store, sources, log } = this.#parts;
+    const { clusterId } = this.#history;
+    const histories = await readCatalogue(store);
+    const member = await currentState(await this.#source(), clusterId);
+    const { history, origins } = await findContinuation(histories, member, sources, this.#refuted);
+    const span = history.spans.at(-1);
+    const base = (span ?? histories.findLast((each) => each.clusterId === clusterId)?.spans.at(-1))?.bases.at(
+      -1,
+    );
+    const hasOtherKeys = base !== undefined && (await store.hasOtherKeys?.(base.name)) === true;
+    for (const origin of origins) await writeNote(store, origin);
+    this.#reader.adopt(member);
+    this.#history = { clusterId, branch: history.branch };
+    if (span === undefined || base === undefined) {
+      if (history.branch > 1)
+        log.error(
+          "the cluster is not proven to continue the archive, and gets a new history: were its files replaced by older ones?",
+          { history: historyFolder(history) },
+        );
+      return;
     }
+    log.info("continuing the archive", { cluster: clusterId, ...span.last });
+    if (hasOtherKeys) log.info("the keys have changed; storing a new base");
+    const end = [...span.bases, ...span.logs].find(
+      ({ index, trace }) => index === span.last.index && trace !== undefined,
+    );
+    this.#beginRun(span.last.index, end?.trace?.checksum ?? 0);
+    this.#base = hasOtherKeys ? null : base.name;
+    this.#owesHash = !history.objects.some(({ kind, index }) => kind === "hash" && index >= base.index);
+  }
+
+  /** Finds objects that are lost, altered or foreign, and whether a base is due. Another agent may have stored one. */
+  async #list(): Promise<void> {
+    const { store, log, keepMs, minLogBytes = MIN_LOG_BYTES } = this.#parts;
+    const [{ clusterId, branch }, { neededIndex, uploadedBytes }, base] = [
+      this.#history,
+      this.#queue,
+      this.#base,
+    ];
+    const { objects, spans } = await readClusterCatalogue(store, clusterId, branch);
+    const { lineage } = this.#reader;
+    // A clone of the cluster has an agent, too.
+    if (objects.some((each) => each.index <= lineage.appliedIndex && kinshipOf(each, lineage) === "foreign"))
+      this.#reader.part();
+    const span = spans.at(-1);
     const { baseBytes, logBytes } = span === undefined ? { baseBytes: 0, logBytes: 0 } : sizesSinceBase(span);
     const dueBytes = Math.max(baseBytes, minLogBytes);
-    this.#isBaseDue = logBytes >= dueBytes || (span !== undefined && timeSinceBase(span) > keepMs / 2);
     // The listing has compressed sizes, so a base is hardly due before this.
-    const untilDue = Math.max(dueBytes - logBytes, dueBytes / 4);
-    this.#nextListing = {
-      atMs: clock.nowMs() + Math.min(LIST_EVERY_MS, keepMs / 4),
-      uploadedBytes: uploadedBytes + untilDue,
-    };
+    this.#listAtBytes = uploadedBytes + Math.max(dueBytes - logBytes, dueBytes / 4);
+    const before = this.#listed;
+    this.#listed = new Map(objects.map(({ name, size, modifiedMs }) => [name, `${size} ${modifiedMs}`]));
+    if (base === null || base !== this.#base) return;
+    if (span === undefined || span.last.index < neededIndex - 1) {
+      log.error("objects are missing from the archive; storing a new base", { cluster: clusterId });
+      this.#restorableIndex = span?.last.index ?? 0;
+      this.#runStart = neededIndex - 1;
+      this.#base = null;
+      return;
+    }
+    if (!span.bases.some(({ name }) => name === base))
+      [this.#base, this.#owesHash] = [span.bases.at(-1)?.name ?? null, true];
+    const isAltered = objects.some(
+      ({ kind, name }) => kind !== "hash" && before.has(name) && before.get(name) !== this.#listed.get(name),
+    );
+    if (isAltered || base !== this.#base) this.#prover.request();
+    this.#isBaseDue ||= logBytes >= dueBytes || timeSinceBase(span) > keepMs / 2;
+  }
+
+  async #tend(): Promise<void> {
+    const [waits, queue] = [this.#waits, this.#queue];
+    const needsBase = (): boolean => this.#base === null || this.#isBaseDue;
+    let seenBytes = 0;
+    while (!this.#isOver()) {
+      try {
+        const isHashDue =
+          this.#owesHash || (queue.uploadedBytes > seenBytes && waits.clock.nowMs() >= this.#nextHashMs);
+        seenBytes = queue.uploadedBytes;
+        if (this.#base !== null && isHashDue) await this.#storeHash();
+        if (needsBase()) await this.#storeBase();
+        this.#tending.succeeded();
+        waits.changed();
+        await waits.until(() => needsBase() || this.#owesHash || queue.uploadedBytes > seenBytes);
+      } catch (error) {
+        // Log objects that no base leads to would take the space that the base needs.
+        if (this.#base === null && (queue.isHeld ||= isDiskFull(error))) this.#reader.continueAt(0, 0);
+        if (!this.#isOver()) await waits.pause(this.#tending.failed(error));
+      }
+    }
   }
 
   async #storeBase(): Promise<void> {
-    const { store, log } = this.#parts;
-    const [clusterId, queue] = [this.#clusterId, this.#queue];
+    const { store, log, agentId, clock } = this.#parts;
+    const [{ clusterId }, queue] = [this.#history, this.#queue];
     const source = await this.#source();
     const base = await source.call("TakeBase", { clusterId }, LONG_CALL_MS);
-    const { index, revision, timeMs, checksum } = base;
-    const isWanted = (): boolean => !this.#waits.hasEnded() && queue.nextIndex > 0 && index >= this.#runStart;
-    if (queue.nextIndex === 0 && index >= this.#runStart) this.#beginRun(index);
+    const { index, revision, timeMs, keys, runningChecksum, waypoints } = base;
+    this.#reader.follow({ appliedIndex: index, waypoints });
+    const isWanted = (): boolean => !this.#isOver() && queue.nextIndex > 0 && index >= this.#runStart;
+    if (queue.nextIndex === 0 && index >= this.#runStart) this.#beginRun(index, runningChecksum);
     // A base that the log has not reached would hide the entries in between from an agent that restarts.
     queue.flushThrough(index);
     await this.#waits.until(() => queue.neededIndex > index || !isWanted());
     if (!isWanted())
       throw new RaftKvError("unavailable", "the member's snapshot is older than the log that is read");
-    await writeBase(
-      store,
-      { clusterId, index, revision, timeMs, checksum },
-      baseChunks(source, clusterId, base, isWanted),
-    );
+    // The same snapshot may be there already, damaged or for another key, and no object is replaced.
+    const checksum = base.checksum + checksumText(crc32(`${agentId} ${clock.nowMs()}`));
+    const name = {
+      ...this.#history,
+      index,
+      revision,
+      timeMs,
+      checksum,
+      ...traced(keys, runningChecksum, waypointAt(waypoints, index)),
+    };
+    await writeBase(store, name, baseChunks(source, clusterId, base, isWanted));
     log.info("base stored", { cluster: clusterId, index, revision, bytes: base.totalBytes });
     if (!isWanted()) return;
-    this.#hasBase = true;
+    this.#base = formatObjectName({ ...name, kind: "base" });
     this.#isBaseDue = false;
     this.#owesHash = true;
-    this.#waits.changed();
+    queue.isHeld = false;
+    this.#prover.request();
   }
 
   async #storeHash(): Promise<void> {
-    const { store, clock } = this.#parts;
+    const { store, clock, intervalMs } = this.#parts;
+    const { clusterId, branch } = this.#history;
     const source = await this.#source();
+    // A member that is behind would hash a state from before the base.
+    await currentState(source, clusterId);
     const startMs = clock.nowMs();
-    const { index, hash } = await source.call("ReadHash", { clusterId: this.#clusterId }, LONG_CALL_MS);
+    const { index, hash, waypoints } = await source.call("ReadHash", { clusterId }, LONG_CALL_MS);
     const tookMs = clock.nowMs() - startMs;
+    this.#reader.follow({ appliedIndex: index, waypoints });
     this.#queue.flushThrough(index);
-    await this.#waits.until(() => this.#queue.neededIndex > index || !this.#hasBase);
-    if (this.#waits.hasEnded() || !this.#hasBase) return;
+    await this.#waits.until(() => this.#queue.neededIndex > index || this.#base === null);
+    if (this.#isOver() || this.#base === null) return;
     this.#hashedBytes = this.#queue.uploadedBytes;
-    await writeHash(store, this.#clusterId, index, hash);
+    await writeHash(store, clusterId, index, hash, branch);
     this.#owesHash = false;
-    this.#nextHashMs = clock.nowMs() + Math.max(HASH_EVERY_MS, tookMs / HASH_SHARE);
+    this.#nextHashMs = clock.nowMs() + Math.max(HASH_EVERY_MS, 10 * intervalMs, tookMs / HASH_SHARE);
+    this.#waits.changed();
   }
 
   async #tidy(): Promise<void> {
     const [waits, queue] = [this.#waits, this.#queue];
-    const { store, keepMs, log } = this.#parts;
-    const upkeep = new ArchiveUpkeep({ store, keepMs, log });
+    const { store, keepMs, log, wallMs, clock } = this.#parts;
+    const upkeep = new ArchiveUpkeep({
+      store,
+      keepMs,
+      log,
+      clock: { wallMs, steadyMs: () => clock.nowMs() },
+    });
     const trouble = this.#trouble("remove or merge old objects");
     const pauseMs = Math.min(TIDY_PAUSE_MS, keepMs / 4);
     while (!waits.hasEnded()) {
@@ -261,62 +412,69 @@ export class ClusterBackup {
       const { uploadedBytes } = queue;
       // A merge uploads, so it waits for a write.
       const merges = await waits.until(() => queue.uploadedBytes > uploadedBytes, pauseMs);
-      if (waits.hasEnded() || !this.#hasBase) continue;
-      try {
-        const { neededIndex } = queue;
-        // Nothing else lists the folder of a quiet cluster. The listing decides whether a base is really due.
-        if ((await upkeep.run(this.#clusterId, merges)) < neededIndex - 1) {
-          this.#nextListing.uploadedBytes = 0;
-          this.#isBaseDue = true;
-          waits.changed();
-        }
-        trouble.succeeded();
-      } catch (error) {
-        trouble.failed(error);
-      }
+      if (this.#isOver()) return;
+      const { faults } = upkeep;
+      await upkeep.run(this.#history.clusterId, merges, this.#history.branch).then(
+        () => trouble.succeeded(),
+        (error: unknown) => trouble.failed(error),
+      );
+      if (upkeep.faults > faults) this.#prover.request();
     }
   }
 
   async #watchForGaps(): Promise<void> {
     const [waits, queue, reader] = [this.#waits, this.#queue, this.#reader];
-    while ((await waits.until(() => reader.hasLostTrack)) && !waits.hasEnded()) {
+    while ((await waits.until(() => reader.hasLostTrack)) && !this.#isOver()) {
       const lostIndex = queue.nextIndex;
       queue.flushThrough(lostIndex - 1);
-      await waits.until(() => queue.neededIndex >= lostIndex);
+      await waits.until(() => queue.neededIndex >= lostIndex || queue.nextIndex === 0);
       if (waits.hasEnded() || !reader.hasLostTrack || queue.nextIndex !== lostIndex) continue;
       this.#parts.log.error(
         "the archive has a gap, because no member has the next entry any more; storing a new base",
         {
-          cluster: this.#clusterId,
+          cluster: this.#history.clusterId,
           firstMissingIndex: lostIndex,
         },
       );
       this.#restorableIndex = this.archivedIndex;
-      this.#hasBase = false;
+      this.#base = null;
       this.#runStart = lostIndex;
-      reader.continueAt(0);
+      reader.continueAt(0, 0);
       waits.changed();
     }
   }
 
-  #beginRun(index: LogIndex): void {
+  #beginRun(index: LogIndex, checksum: number): void {
     this.#runStart = index;
-    this.#reader.continueAt(index + 1);
+    this.#reader.continueAt(index + 1, checksum);
   }
 
   async #keepReporting(): Promise<void> {
-    while (!this.#waits.hasEnded()) {
-      await this.#report();
+    const trouble = this.#trouble("report to the members");
+    while (!this.#isOver()) {
+      // The reader logs it when no member can be reached.
+      await this.#report().catch((error: unknown) =>
+        error instanceof RaftKvError && error.code !== "invalidArgument" ? null : trouble.failed(error),
+      );
       await this.#waits.pause(REPORT_EVERY_MS);
     }
   }
 
-  /** The reader logs it when no member can be reached. */
   async #report(): Promise<void> {
-    const { archivedIndex } = this;
-    const { neededIndex } = this.#queue;
-    const report = { clusterId: this.#clusterId, agentId: this.#parts.agentId, archivedIndex, neededIndex };
-    await this.#reader.source?.call("ReportArchived", report, REPORT_TIMEOUT_MS).catch(nullIfExpected);
+    const { agentId, name, intervalMs, clock } = this.#parts;
+    const { provenMs } = this.#prover;
+    const report = {
+      clusterId: this.#history.clusterId,
+      agentId,
+      archive: name,
+      intervalMs: Math.ceil(intervalMs),
+      archivedIndex: this.archivedIndex,
+      neededIndex: this.#queue.neededIndex,
+      isUnsure: this.#isUnsure,
+      fault: this.#fault ?? "",
+      ...(provenMs !== null && { proofAgeMs: Math.ceil(clock.nowMs() - provenMs) }),
+    };
+    await this.#reader.source?.call("ReportArchived", report, REPORT_TIMEOUT_MS);
   }
 
   async #source(): Promise<Source> {
@@ -332,14 +490,6 @@ export class ClusterBackup {
   #trouble(task: string): Trouble {
     return new Trouble(this.#parts.clock, this.#parts.log, task);
   }
-}
-
-/** Rejects with MissingKey if the agent would add objects without encryption, or with a key that does not open their base. */
-async function requireKey(store: ObjectStore, { bases }: Span): Promise<void> {
-  await using base = new ChunkReader(store.get(defined(bases.at(-1), "a span has a base").name));
-  await base.read(1).catch((error: unknown) => {
-    if (!isDamage(error)) throw error;
-  });
 }
 
 /** Returns how much time the log after the newest base covers. Only a newer base lets that log expire. */

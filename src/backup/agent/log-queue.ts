@@ -6,9 +6,7 @@ import { LOG_OBJECT_BYTES, writeLog } from "../archive/archive-objects.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import type { Trouble } from "./trouble.ts";
 import type { Waits } from "./waits.ts";
-
-/** From the start of one upload to that of the next. With the time of an upload, this is what a disaster loses. */
-const UPLOAD_EVERY_MS = 400;
+import type { HistoryName, Trace } from "../archive/layout.ts";
 
 /** These limits count the memory of the entries. Beyond the first one, the log waits at the members. */
 const MAX_QUEUED_BYTES = 16 * 1024 * 1024;
@@ -22,6 +20,7 @@ export interface ReadEntries {
   readonly entries: readonly Entry[];
   readonly revision: number;
   readonly timeMs: number;
+  readonly trace?: Trace;
 }
 
 interface Batch extends ReadEntries {
@@ -35,12 +34,17 @@ export class LogQueue {
   nextIndex: LogIndex = 0;
   /** Of all entries that were uploaded, before compression. */
   uploadedBytes = 0;
+  /** Whether uploads wait for a base. */
+  isHeld = false;
+  isUploading = false;
   readonly #waits: Waits;
-  readonly #batches: Batch[] = [];
+  readonly #intervalMs: number;
+  #batches: Batch[] = [];
   #bytes = 0;
   #flushIndex: LogIndex = 0;
 
-  constructor(waits: Waits) {
+  constructor(waits: Waits, intervalMs: number) {
+    this.#intervalMs = intervalMs;
     this.#waits = waits;
   }
 
@@ -71,6 +75,11 @@ export class LogQueue {
     this.#waits.changed();
   }
 
+  /** Drops the entries that are not uploaded. */
+  continueAt(index: LogIndex): void {
+    [this.nextIndex, this.#batches, this.#bytes] = [index, [], 0];
+  }
+
   /** Has the entries up to `index` uploaded without a pause, also those that are no writes. */
   flushThrough(index: LogIndex): void {
     this.#flushIndex = Math.max(this.#flushIndex, index);
@@ -78,28 +87,31 @@ export class LogQueue {
   }
 
   /** Uploads until the waits end. */
-  async upload(store: ObjectStore, clusterId: string, trouble: Trouble): Promise<void> {
+  async upload(store: ObjectStore, history: HistoryName, trouble: Trouble): Promise<void> {
     const waits = this.#waits;
     const isUrgent = (): boolean =>
       this.#bytes >= OBJECT_BYTES || (this.#bytes > 0 && this.neededIndex <= this.#flushIndex);
     const isDue = (): boolean =>
       isUrgent() || this.#bytes >= MAX_IDLE_BYTES || this.writtenIndex < this.nextIndex - 1;
-    while ((await waits.until(isDue)) && !waits.hasEnded()) {
+    while ((await waits.until(() => !this.isHeld && isDue())) && !waits.hasEnded()) {
+      if (this.#batches.length === 0) continue;
       const startMs = waits.clock.nowMs();
       try {
-        await this.#uploadOne(store, clusterId);
+        this.isUploading = true;
+        await this.#uploadOne(store, history).finally(() => (this.isUploading = false));
+        waits.changed();
         trouble.succeeded();
-        await waits.until(isUrgent, startMs + UPLOAD_EVERY_MS - waits.clock.nowMs());
+        await waits.until(isUrgent, startMs + this.#intervalMs - waits.clock.nowMs());
       } catch (error) {
         await waits.pause(trouble.failed(error));
       }
     }
   }
 
-  async #uploadOne(store: ObjectStore, clusterId: string): Promise<void> {
+  async #uploadOne(store: ObjectStore, history: HistoryName): Promise<void> {
     const batches = this.#nextObject();
     const entries = batches.flatMap((batch) => batch.entries);
-    const { revision = 0, timeMs: knownMs = 0 } = batches.at(-1) ?? {};
+    const { revision = 0, timeMs: knownMs = 0, trace } = batches.at(-1) ?? {};
     const timeMs =
       revision > 0 ? knownMs : entries.reduce((latest, entry) => Math.max(latest, timeOf(entry)), 0);
     const firstTimeMs =
@@ -108,17 +120,18 @@ export class LogQueue {
         .map(timeOf)
         .find((each) => each > 0) ?? 0;
     await writeLog(store, {
-      clusterId,
+      ...history,
+      ...(trace !== undefined && { trace }),
       entries,
       revision,
       firstTimeMs: Math.min(firstTimeMs, timeMs),
       timeMs,
     });
+    if (this.#batches[0] !== batches[0]) return;
     this.#batches.splice(0, batches.length);
     const bytes = batches.reduce((sum, batch) => sum + batch.bytes, 0);
     this.#bytes -= bytes;
     this.uploadedBytes += bytes - entries.length * ENTRY_MEMORY_BYTES;
-    this.#waits.changed();
   }
 
   /** Returns the first batches. If possible, the last of them has a revision. */

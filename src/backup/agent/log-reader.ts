@@ -10,6 +10,10 @@ import type { LogQueue } from "./log-queue.ts";
 import type { Source, Sources } from "./sources.ts";
 import type { Trouble } from "./trouble.ts";
 import type { Waits } from "./waits.ts";
+import { checksumAfter, waypointAt } from "../../engine/kv/state/lineage.ts";
+import type { AppliedLineage } from "../archive/ancestry.ts";
+import { traced } from "../archive/layout.ts";
+import { currentState } from "./continuation.ts";
 
 /** How long a member waits for an entry, and when the next member is asked as well. */
 const WAIT_MS = 200;
@@ -32,10 +36,14 @@ export class LogReader {
   caughtUpMs = -Infinity;
   /** When a source has last served; at first, the start. */
   servedMs: number;
-  /** The cluster that now runs at the agent's addresses in place of this one. */
+  /** The cluster that now runs at the agent's addresses in place of this one. It has the same id if only its history differs. */
   successor: string | null = null;
-  /** A member that is up to date has a shorter log than the archive. */
-  isAhead = false;
+  /** Whether only the running checksum has shown that. */
+  isRefuted = false;
+  /** The history that is read, as far as any member has shown it. */
+  lineage: AppliedLineage = { appliedIndex: 0, waypoints: [] };
+  /** The running checksum before the queue's next entry. 0: unknown. */
+  #checksum = 0;
   readonly #waits: Waits;
   readonly #sources: Sources;
   readonly #queue: LogQueue;
@@ -63,17 +71,39 @@ export class LogReader {
     return isLate || this.#sources.all.every((source) => this.#lacking.has(source));
   }
 
-  /** Continues at another entry. With 0, it only keeps `source` up to date. The queue must be empty. */
-  continueAt(index: LogIndex): void {
-    this.#queue.nextIndex = index;
+  /** Continues at another entry. With 0, it only keeps `source` up to date. */
+  continueAt(index: LogIndex, checksum: number): void {
+    this.#queue.continueAt(index);
+    this.#checksum = checksum;
     this.#lacking.clear();
+  }
+
+  adopt({ appliedIndex, waypoints }: AppliedLineage): void {
+    this.lineage = { appliedIndex, waypoints };
+  }
+
+  /** Takes note of what a member has applied. Throws RaftKvError if that is another history. */
+  follow(member: AppliedLineage): void {
+    if (!this.#agreesWith(member)) throw new RaftKvError("unavailable", "a member has another history");
+    if (member.appliedIndex > this.lineage.appliedIndex) this.adopt(member);
+  }
+
+  /** Ends the reading, because the cluster has another history. */
+  part(): void {
+    this.successor ??= this.#clusterId;
+    this.#waits.changed();
+  }
+
+  #agreesWith({ appliedIndex, waypoints }: AppliedLineage): boolean {
+    const index = Math.min(appliedIndex, this.lineage.appliedIndex);
+    return waypointAt(waypoints, index) === waypointAt(this.lineage.waypoints, index);
   }
 
   /** Reads until the waits end. */
   async run(): Promise<void> {
     const waits = this.#waits;
     let source = this.#after(null);
-    while (!waits.hasEnded()) {
+    while (!waits.hasEnded() && this.successor === null) {
       const { reply } = await this.#overtakable(source);
       const nowMs = waits.clock.nowMs();
       const hasMore =
@@ -108,7 +138,8 @@ export class LogReader {
   /** Resolves to null if the source cannot serve. */
   async #read(source: Source): Promise<LogReply | null> {
     const queue = this.#queue;
-    const from = queue.hasRoom && !this.isAhead ? queue.nextIndex : 0;
+    const from = queue.hasRoom ? queue.nextIndex : 0;
+    const knownIndex = this.lineage.appliedIndex;
     const askedMs = this.#waits.clock.nowMs();
     const request = { clusterId: this.#clusterId, from, waitMs: WAIT_MS };
     try {
@@ -123,6 +154,11 @@ export class LogReader {
           this.successor = reply.clusterId;
         throw new RaftKvError("unavailable", `a member belongs to cluster ${reply.clusterId}`);
       }
+      // Only a member with a leader speaks for the cluster.
+      if (reply.isCurrent && reply.appliedIndex < knownIndex) this.part();
+      if (!this.#agreesWith(reply) && !this.#agreesWith(await currentState(source, this.#clusterId)))
+        this.part();
+      this.follow(reply);
       if (reply.isGone) {
         if (from === queue.nextIndex) this.#lacking.add(source);
         this.source ??= source;
@@ -142,14 +178,20 @@ export class LogReader {
     const entries = entriesFromWire(from, reply.entries);
     if (entries.length === 0 && !reply.isCurrent)
       throw new RaftKvError("unavailable", "the cluster has no leader");
-    if (reply.isCurrent && reply.appliedIndex < from - 1) this.isAhead = true;
     this.source = source;
     this.isAtLeader = reply.isLeader;
     this.servedMs = this.#waits.clock.nowMs();
-    if (from === 0 || from !== queue.nextIndex || this.isAhead) return;
+    if (from === 0 || from !== queue.nextIndex || this.successor !== null) return;
+    const { revision, timeMs, keys, runningChecksum, waypoints } = reply;
+    const checksum = this.#checksum === 0 ? runningChecksum : entries.reduce(checksumAfter, this.#checksum);
+    // A virtual machine that resumes with its memory writes other entries in the same term.
+    this.isRefuted = runningChecksum !== 0 && runningChecksum !== checksum;
+    if (this.isRefuted) return this.part();
+    this.#checksum = checksum;
+    const trace = traced(keys, checksum, waypointAt(waypoints, from + entries.length - 1));
     this.#lacking.clear();
     if (reply.isCurrent && from + entries.length > reply.appliedIndex) this.caughtUpMs = askedMs;
-    if (entries.length > 0) queue.add({ entries, revision: reply.revision, timeMs: reply.timeMs });
+    if (entries.length > 0) queue.add({ entries, revision, timeMs, ...trace });
   }
 
   #haveOthersFailed(source: Source): boolean {

@@ -8,6 +8,8 @@ const MAX_PAUSE_MS = 3000;
 
 /** Logs the failures of a task that is repeated: at most one a minute, and the recovery after each that was logged. */
 export class Trouble {
+  /** Why the task has failed twice in a row; null if it has not. */
+  cause: string | null = null;
   readonly #clock: Clock;
   readonly #log: Logger;
   readonly #task: string;
@@ -26,6 +28,7 @@ export class Trouble {
   failed(error: unknown): number {
     if (!(error instanceof RaftKvError)) throw error;
     this.#failures += 1;
+    if (this.#failures > 1) this.cause = error.message;
     if (this.#clock.nowMs() >= this.#quietUntilMs) {
       this.#quietUntilMs = this.#clock.nowMs() + REPEAT_MS;
       this.#isLogged = true;
@@ -41,5 +44,6 @@ export class Trouble {
     if (this.#isLogged) this.#log.info(`can ${this.#task} again`, { failures: this.#failures });
     this.#isLogged = false;
     this.#failures = 0;
+    this.cause = null;
   }
 }

@@ -1,5 +1,8 @@
 import type { Clock } from "../../engine/node/clock.ts";
 
+/** A longer timer would fire at once. */
+const MAX_TIMER_MS = 2 ** 31 - 1;
+
 /** Lets the tasks of an agent wait for each other and for time. No wait outlasts `end`. */
 export class Waits {
   readonly clock: Clock;
@@ -27,7 +30,8 @@ export class Waits {
       const test = (): void => {
         if (this.#hasEnded || holds()) settle();
       };
-      const timer = timeoutMs === Infinity ? null : this.clock.setTimer(timeoutMs, settle);
+      const timer =
+        timeoutMs === Infinity ? null : this.clock.setTimer(Math.min(timeoutMs, MAX_TIMER_MS), settle);
       this.#waiters.add(test);
     });
   }

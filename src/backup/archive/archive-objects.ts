@@ -20,7 +20,15 @@ import {
   type HashObject,
   type LogObject,
 } from "./catalogue.ts";
-import { folderOf, formatObjectName, type BaseName, type LogName } from "./layout.ts";
+import {
+  formatObjectName,
+  type BaseName,
+  type LogName,
+  historyFolder,
+  type HistoryName,
+  type NoteName,
+  type Trace,
+} from "./layout.ts";
 
 /** A reader holds several log objects in memory. So a writer ends one when its entries have reached this size. */
 export const LOG_OBJECT_BYTES = 16 * 1024 * 1024;
@@ -29,8 +37,8 @@ const ENTRIES = 1;
 
 export type ReadableStore = Pick<ObjectStore, "location" | "get" | "list">;
 
-export interface LogBatch {
-  readonly clusterId: string;
+export interface LogBatch extends HistoryName {
+  readonly trace?: Trace;
   /** Committed, consecutive, and at least one. */
   readonly entries: readonly Entry[];
   /** After the last entry; 0: unknown. */
@@ -49,9 +57,14 @@ export async function readCatalogue(store: ReadableStore): Promise<readonly Clus
 export async function readClusterCatalogue(
   store: ReadableStore,
   clusterId: string,
+  branch: number = 1,
 ): Promise<ClusterCatalogue> {
-  const [found] = catalogueOf(await store.list(`${folderOf(clusterId)}/`));
-  return found ?? clusterCatalogueOf(clusterId, []);
+  const [found] = catalogueOf(await store.list(`${historyFolder({ clusterId, branch })}/`));
+  return found ?? clusterCatalogueOf(clusterId, [], { branch, notes: [] });
+}
+
+export function writeNote(store: ObjectStore, note: NoteName): Promise<void> {
+  return store.put(formatObjectName(note), new Uint8Array());
 }
 
 /** Stores a snapshot with its segments (snapshot-stream.ts). `timeMs` is the latest time of an entry in it. */
@@ -77,14 +90,15 @@ export async function writeLog(store: ObjectStore, { entries, ...batch }: LogBat
   return name;
 }
 
-/** Stores a member's hash of its state after an entry. `raftkv backup verify` compares the restored state with it. */
+/** Stores a member's hash of its state after an entry. A restore compares its state with it. */
 export function writeHash(
   store: ObjectStore,
   clusterId: string,
   index: LogIndex,
   hash: string,
+  branch: number = 1,
 ): Promise<void> {
-  return store.put(formatObjectName({ kind: "hash", clusterId, index }), Buffer.from(hash));
+  return store.put(formatObjectName({ kind: "hash", clusterId, branch, index }), Buffer.from(hash));
 }
 
 /** Resolves when the whole object is checked. Rejects with RaftKvError "corruption" that names it, and as the store. */

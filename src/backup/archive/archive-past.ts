@@ -8,12 +8,13 @@ import { momentOf } from "../../engine/kv/history/moment.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
 import { complete } from "../../engine/kv/steps.ts";
 import type { ChangeBatch, KeysQuery, Past, StoredKey } from "../undo/past.ts";
-import { endWarning, intactPart, replayTo } from "./archived-state.ts";
+import { intactPart, replayTo, endsBeforeTime } from "./archived-state.ts";
 import type { ClusterCatalogue, Span } from "./catalogue.ts";
 import { baseFor, reaches, spanBefore, startTimeMs, type ArchivePoint } from "./choice.ts";
-import { missingText } from "./coverage-text.ts";
+import { missingText, markText } from "./coverage-text.ts";
 import type { DamagedObjects } from "./log-reading.ts";
 import { Replay, type ArchiveReading } from "./replay.ts";
+import { confirmUntraced } from "./confirmation.ts";
 
 const PAGE_KEYS = 4096;
 const PAGE_BYTES = 1024 * 1024;
@@ -57,8 +58,9 @@ export class ArchivePast implements Past, AsyncDisposable {
       this.#spanOf(point) === null
     )
       await this.#restore(point);
-    this.#tell(endWarning(this.#cluster, point, replay));
-    return moment;
+    if (!endsBeforeTime(this.#reading, this.#cluster, point, replay)) return moment;
+    this.#tell(`the archive ends at ${markText(replay.mark)}. It lacks any write that came later`);
+    return { ...moment, outcome: "future" };
   }
 
   async *keys({
@@ -140,7 +142,9 @@ export class ArchivePast implements Past, AsyncDisposable {
     const last = marks.at(-1);
     const gap = this.#cluster.gaps.find(({ before }) => before === null);
     if (gap !== undefined)
-      this.#tell(`the end of the archive cannot be read: ${missingText(this.#cluster.clusterId, gap)}`);
+      this.#tell(
+        `the end of the archive cannot be read: ${missingText(this.#cluster.clusterId, gap, this.#cluster.branch)}`,
+      );
     if (last?.revision !== 0 || last.index !== this.#cluster.spans.at(-1)?.last.index) return named;
     this.#end ??= (await this.#restore(null)).machine.revision;
     return this.#end;
@@ -170,7 +174,7 @@ export class ArchivePast implements Past, AsyncDisposable {
       const reached = current?.machine.revision ?? 0;
       if (isUsable && (isExact ? reached === point.revision : reached >= point.revision)) return current;
       if (isUsable && reached < point.revision && current.base === baseFor(span, point)) {
-        if (await current.advance(span.logs, point, this.#damaged)) return current;
+        if (await this.#advance(current, span, point)) return current;
       }
       return this.#restore(point);
     }
@@ -190,8 +194,17 @@ export class ArchivePast implements Past, AsyncDisposable {
     const span = this.#intact().spans.findLast(({ first }) => first.index <= replay.base.index);
     const next = span?.bases.find(({ index, revision }) => index > replay.base.index && revision >= from);
     const point = { kind: "revision", revision: Math.min(last, next?.revision ?? Infinity) } as const;
-    await replay.advance(span?.logs ?? [], point, this.#damaged);
+    if (span !== undefined) await this.#advance(replay, span, point);
     return Math.min(last, replay.machine.revision);
+  }
+
+  async #advance(replay: Replay, span: Span, point: KeyPoint): Promise<boolean> {
+    const isThere = await replay.advance(span.logs, point, this.#damaged);
+    await confirmUntraced(
+      { reading: this.#reading, history: this.#cluster, span, damaged: this.#damaged },
+      replay,
+    );
+    return isThere;
   }
 
   async #restore(point: KeyPoint | null): Promise<Replay> {

@@ -11,10 +11,12 @@ import {
   reaches,
   spanBefore,
   type ArchivePoint,
+  originOf,
 } from "./choice.ts";
 import { coverageText, markText, missingText } from "./coverage-text.ts";
 import type { DamagedObjects } from "./log-reading.ts";
 import { Replay, type ArchiveReading } from "./replay.ts";
+import { confirmBefore, confirmUntraced } from "./confirmation.ts";
 
 export interface ArchivedState extends AsyncDisposable {
   readonly replay: Replay;
@@ -33,39 +35,86 @@ export async function openArchivedState(
   point: ArchivePoint | null,
 ): Promise<ArchivedState> {
   const { store } = reading;
-  const cluster = chooseCluster(store.location, await readCatalogue(store), clusterId, point);
+  const histories = await readCatalogue(store);
+  const cluster = chooseCluster(store.location, histories, clusterId, point);
   const damaged: DamagedObjects = new Map();
   const replay = await replayTo(reading, cluster, point, damaged);
   const warnings = Array.from(damaged.values(), (why) => `${why}. Other objects were used instead`);
-  const end = endWarning(cluster, point, replay);
-  if (end !== null) warnings.push(end);
+  if (point !== null && endsBeforeTime(reading, cluster, point, replay)) {
+    await replay[Symbol.asyncDispose]();
+    const why = `the archive ends at ${markText(replay.mark)}, and cannot tell whether the cluster wrote more`;
+    throw new RaftKvError(
+      "failedPrecondition",
+      `${pointText(point)} cannot be restored from ${store.location}: ${why}. For its last state, use --at ${replay.mark.revision}`,
+    );
+  }
+  for (const parent of point === null && clusterId === null ? histories : [])
+    if ((originOf(cluster, parent)?.index ?? Infinity) < lastKnownIndex(parent))
+      warnings.push(
+        `this cluster was restored or forced without the last entries of another one: ${coverageText(parent)}`,
+      );
   return { replay, warnings, [Symbol.asyncDispose]: () => replay[Symbol.asyncDispose]() };
 }
 
-/** Returns null unless the point is a time after the last entry. The cluster may have been quiet since, or its agent dead. */
-export function endWarning(
-  cluster: ClusterCatalogue,
-  point: ArchivePoint | null,
+/** Returns whether the point is a time after the last entry, and no agent has seen the cluster quiet until then. */
+export function endsBeforeTime(
+  { wallMs = Date.now }: ArchiveReading,
+  history: ClusterCatalogue,
+  point: ArchivePoint,
   { mark }: Replay,
-): string | null {
-  if (point?.kind !== "time" || point.timeMs <= mark.timeMs || mark.index < lastKnownIndex(cluster))
-    return null;
-  return `the archive ends at ${markText(mark)}. It lacks any write that came later`;
+): boolean {
+  if (point.kind !== "time" || point.timeMs <= mark.timeMs || mark.index < lastKnownIndex(history))
+    return false;
+  // A note counts only as far as the clocks of its agent, of the storage and of this machine agree.
+  return !history.notes.some(
+    (note) =>
+      note.kind === "quiet" &&
+      note.timeMs <= wallMs() &&
+      point.timeMs <= Math.min(note.timeMs, note.modifiedMs ?? Infinity),
+  );
 }
 
 /** Returns what can be restored without the damaged objects. */
 export function intactPart(
-  { clusterId, objects }: ClusterCatalogue,
+  { clusterId, objects, ...rest }: ClusterCatalogue,
   damaged: DamagedObjects,
 ): ClusterCatalogue {
   return clusterCatalogueOf(
     clusterId,
     objects.filter(({ name }) => !damaged.has(name)),
+    rest,
   );
 }
 
-/** As openArchivedState, in a cluster that is chosen. */
+/** As openArchivedState, in a history that is chosen. An object that cannot be read is avoided like a damaged one. */
 export async function replayTo(
+  reading: ArchiveReading,
+  cluster: ClusterCatalogue,
+  asked: ArchivePoint | null,
+  damaged: DamagedObjects,
+): Promise<Replay> {
+  const { store } = reading;
+  const unreadable = new Map<string, RaftKvError>();
+  async function* get(name: string): AsyncGenerator<Uint8Array> {
+    try {
+      yield* store.get(name);
+    } catch (error) {
+      if (!(error instanceof RaftKvError) || error.code === "corruption") throw error;
+      unreadable.set(name, error);
+      throw new RaftKvError("corruption", error.message);
+    }
+  }
+  const avoiding = {
+    ...reading,
+    store: { location: store.location, get, list: (prefix: string) => store.list(prefix) },
+  };
+  return replayAround(avoiding, cluster, asked, damaged).catch((error: unknown) => {
+    // It may be readable later, so the error must not advise an earlier state.
+    throw unreadable.entries().find(([name]) => damaged.has(name))?.[1] ?? error;
+  });
+}
+
+async function replayAround(
   reading: ArchiveReading,
   cluster: ClusterCatalogue,
   asked: ArchivePoint | null,
@@ -84,9 +133,15 @@ export async function replayTo(
     }
     const known = damaged.size;
     const replay = await Replay.open(reading, baseFor(span, point), damaged);
+    const confirming = { reading, history: all, span, damaged };
     if (replay !== null) {
       const close = (): Promise<void> => replay[Symbol.asyncDispose]();
-      const isThere = await orClose({ close }, () => replay.advance(span.logs, point, damaged));
+      const isThere = await orClose({ close }, async () => {
+        await confirmBefore(confirming, replay, point);
+        const hasReached = await replay.advance(span.logs, point, damaged);
+        await confirmUntraced(confirming, replay);
+        return hasReached;
+      });
       if (isThere || (point.kind === "time" && replay.mark.index === span.last.index)) return replay;
       await close();
     }
@@ -101,10 +156,10 @@ async function listedAgain(
   before: ClusterCatalogue,
   damaged: DamagedObjects,
 ): Promise<ClusterCatalogue> {
-  const { objects } = await readClusterCatalogue(store, before.clusterId);
+  const { objects } = await readClusterCatalogue(store, before.clusterId, before.branch);
   const names = new Set(objects.map(({ name }) => name));
   const gone = before.objects.filter(({ name }) => damaged.has(name) && !names.has(name));
-  return clusterCatalogueOf(before.clusterId, [...objects, ...gone]);
+  return clusterCatalogueOf(before.clusterId, [...objects, ...gone], before);
 }
 
 /** `span` is the last intact one before the point. */
@@ -119,7 +174,11 @@ function refusalOf(
   const what = `${point === null ? "the latest state" : pointText(point)} cannot be restored from ${location}`;
   const gap = all.gaps.find(({ after }) => after?.index === span?.last.index);
   const causes =
-    damaged.size > 0 ? [...damaged.values()] : gap === undefined ? [] : [missingText(all.clusterId, gap)];
+    damaged.size > 0
+      ? [...damaged.values()]
+      : gap === undefined
+        ? []
+        : [missingText(all.clusterId, gap, all.branch)];
   if (causes.length === 0) return new RaftKvError("failedPrecondition", `${what}: ${coverageText(intact)}`);
   const next = intact.spans.find(({ first }) => first.index > (span?.last.index ?? 0));
   const ways = [

@@ -1,11 +1,21 @@
 /** What an archive can restore, from its listing alone (layout.ts). */
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { parseObjectName, type BaseName, type HashName, type LogName, type Mark } from "./layout.ts";
+import {
+  parseObjectName,
+  type BaseName,
+  type HashName,
+  type LogName,
+  type Mark,
+  historyFolder,
+  type NoteName,
+  type ObjectName,
+} from "./layout.ts";
 
 /** An object of the listing. `size` is in bytes, as stored. */
 export interface Listed {
   readonly name: string;
   readonly size: number;
+  readonly modifiedMs?: number;
 }
 
 export type BaseObject = BaseName & Listed;
@@ -35,8 +45,11 @@ export interface Gap {
   readonly stranded: readonly LogObject[];
 }
 
+/** One history of a cluster. */
 export interface ClusterCatalogue {
   readonly clusterId: string;
+  readonly branch: number;
+  readonly notes: readonly (NoteName & Listed)[];
   /** The oldest first. An agent continues after `last.index` of the last one. */
   readonly spans: readonly Span[];
   readonly gaps: readonly Gap[];
@@ -45,22 +58,33 @@ export interface ClusterCatalogue {
   readonly bytes: number;
 }
 
-/** Returns the clusters of a listing, the one that has ended first at the beginning. Throws NewerFormatError. */
+/** Returns the histories of a listing, the one that has ended first at the beginning. Throws NewerFormatError. */
 export function catalogueOf(listing: readonly Listed[]): readonly ClusterCatalogue[] {
-  const objects = listing.flatMap(({ name, size }): ArchiveObject[] => {
-    const parsed = parseObjectName(name);
-    return parsed === null ? [] : [{ ...parsed, name, size }];
+  const named = listing.flatMap((listed): (ObjectName & Listed)[] => {
+    const parsed = parseObjectName(listed.name);
+    return parsed === null ? [] : [{ ...parsed, ...listed }];
   });
   const endOf = ({ spans }: ClusterCatalogue): number => spans.at(-1)?.last.timeMs ?? 0;
-  return Array.from(
-    Map.groupBy(objects, ({ clusterId }) => clusterId),
-    ([clusterId, own]) => clusterCatalogueOf(clusterId, own),
-  ).toSorted((a, b) => endOf(a) - endOf(b));
+  const histories = Map.groupBy(named, historyFolder)
+    .values()
+    .flatMap((own) => {
+      const notes = own.filter((each) => each.kind === "origin" || each.kind === "quiet");
+      const objects = own.filter((each) => each.kind !== "origin" && each.kind !== "quiet");
+      const { clusterId = "", branch = 1 } = own[0] ?? {};
+      return [clusterCatalogueOf(clusterId, objects, { branch, notes })];
+    });
+  return [...histories].toSorted((a, b) => endOf(a) - endOf(b));
 }
 
 /** Returns what these objects of one cluster can restore. */
-export function clusterCatalogueOf(clusterId: string, unsorted: readonly ArchiveObject[]): ClusterCatalogue {
-  const objects = unsorted.toSorted((a, b) => a.index - b.index || (a.name < b.name ? -1 : 1));
+export function clusterCatalogueOf(
+  clusterId: string,
+  unsorted: readonly ArchiveObject[],
+  { branch, notes }: Pick<ClusterCatalogue, "branch" | "notes"> = { branch: 1, notes: [] },
+): ClusterCatalogue {
+  const objects = unsorted.toSorted(
+    (a, b) => a.index - b.index || (a.modifiedMs ?? 0) - (b.modifiedMs ?? 0) || (a.name < b.name ? -1 : 1),
+  );
   const logs = objects.filter((each) => each.kind === "log").toSorted((a, b) => a.firstIndex - b.firstIndex);
   const spans: Span[] = [];
   let bases = objects.filter((each) => each.kind === "base");
@@ -70,7 +94,18 @@ export function clusterCatalogueOf(clusterId: string, unsorted: readonly Archive
     bases = bases.slice(span.bases.length);
   }
   const bytes = objects.reduce((sum, { size }) => sum + size, 0);
-  return { clusterId, spans, gaps: gapsOf(spans, logs, objects.at(-1)?.index ?? 0), objects, bytes };
+  // Each base is followed by a hash. Without one, the log before the first base was uploaded beside a base that failed.
+  const hadBase = ({ index }: Mark): boolean =>
+    objects.some((each) => each.kind === "hash" && each.index < index);
+  const gaps = gapsOf(spans, logs, Math.max(objects.at(-1)?.index ?? 0, quietIndex(notes))).filter(
+    ({ after, before }) => after !== null || before === null || hadBase(before),
+  );
+  return { clusterId, branch, notes, spans, gaps, objects, bytes };
+}
+
+/** Returns the last entry that a stopping agent has seen in the archive. */
+export function quietIndex(notes: ClusterCatalogue["notes"]): LogIndex {
+  return notes.reduce((most, { kind, index }) => (kind === "quiet" ? Math.max(most, index) : most), 0);
 }
 
 function spanFrom(base: BaseObject, allBases: readonly BaseObject[], allLogs: readonly LogObject[]): Span {

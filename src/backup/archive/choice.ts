@@ -2,8 +2,9 @@
 import { RaftKvError } from "../../base/errors.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import type { BaseObject, ClusterCatalogue, Span } from "./catalogue.ts";
+import { type BaseObject, type ClusterCatalogue, type Span, quietIndex } from "./catalogue.ts";
 import { coverageText, timeText } from "./coverage-text.ts";
+import { historyFolder, type OriginName } from "./layout.ts";
 
 export type ArchivePoint =
   /** Right after the entry that has made this revision. */
@@ -18,12 +19,12 @@ export function pointText(point: ArchivePoint): string {
 }
 
 /** Returns the last entry of which any object shows that it was committed. */
-export function lastKnownIndex({ objects }: ClusterCatalogue): LogIndex {
-  return objects.at(-1)?.index ?? 0;
+export function lastKnownIndex({ objects, notes }: ClusterCatalogue): LogIndex {
+  return Math.max(objects.at(-1)?.index ?? 0, quietIndex(notes));
 }
 
 /**
- * Returns the cluster with this id, or else the only one that the point can mean. For null, that is the one which has followed all
+ * Returns the history with this id, or else the only one that the point can mean. For null, that is the one which has replaced all
  * others. Throws RaftKvError "failedPrecondition" if there is none, or if it is not clear.
  */
 export function chooseCluster(
@@ -40,20 +41,57 @@ export function chooseCluster(
       `${location} is not an archive, or has no backup yet${advice}`,
     );
   }
-  const found =
-    clusterId === null
-      ? candidatesOf(clusters, point)
-      : clusters.filter((each) => each.clusterId === clusterId);
+  const named = namedHistories(clusters, clusterId);
+  const found = candidatesOf(named, point);
   if (found[0] !== undefined && found.length === 1) return found[0];
   const what = point === null ? "the latest state" : pointText(point);
   const why =
     found.length > 0
       ? `has several clusters that ${what} can mean. Choose one with --from-cluster ID`
-      : clusterId === null
+      : named.length > 0
         ? `does not cover ${what}`
         : `has no cluster ${clusterId}`;
-  const list = (found.length > 0 ? found : clusters).map(coverageText).join("; ");
+  const hasBranches = (one: ClusterCatalogue): boolean =>
+    one.branch === 1 && namedHistories(clusters, one.clusterId).length > 1;
+  const list = (found.length > 0 ? found : clusters)
+    .map((each) => coverageText(hasBranches(each) ? { ...each, clusterId: `${each.clusterId}.1` } : each))
+    .join("; ");
   throw new RaftKvError("failedPrecondition", `${location} ${why}: ${list}`);
+}
+
+/** Returns the histories that an id means: all of a cluster, or one with its number, as in "ID.1". null means all. */
+export function namedHistories(
+  all: readonly ClusterCatalogue[],
+  id: string | null,
+): readonly ClusterCatalogue[] {
+  return all.filter(
+    ({ clusterId, branch }) => id === null || id === clusterId || id === `${clusterId}.${branch}`,
+  );
+}
+
+/** Returns where `child` has parted from `parent`. Of several records, the most cautious one counts. */
+export function originOf(child: ClusterCatalogue, parent: ClusterCatalogue): OriginName | undefined {
+  const origins = child.notes
+    .filter((each) => each.kind === "origin")
+    .filter((each) => each.parent === historyFolder(parent));
+  return origins.toSorted((a, b) => a.index - b.index)[0];
+}
+
+/** A history replaces one of which it has every entry. A restored or forced cluster also replaces its parent, unless that has gone on. */
+function replaces(child: ClusterCatalogue, parent: ClusterCatalogue): boolean {
+  const { index = 0, parentIndex = 0 } = originOf(child, parent) ?? {};
+  const isDeliberate = child.clusterId !== parent.clusterId;
+  return index > 0 && lastKnownIndex(parent) <= (isDeliberate ? parentIndex : index);
+}
+
+/** Returns whether the names show that a history has reached the point by this entry. */
+export function isBeforeEntry({ objects }: ClusterCatalogue, point: ArchivePoint, index: LogIndex): boolean {
+  if (point.kind === "entry") return point.index <= index;
+  const last = objects.filter((each) => each.kind !== "hash").findLast((each) => each.index <= index);
+  return (
+    last !== undefined &&
+    (point.kind === "time" ? point.timeMs <= last.timeMs : point.revision <= last.revision)
+  );
 }
 
 function candidatesOf(
@@ -61,16 +99,22 @@ function candidatesOf(
   point: ArchivePoint | null,
 ): readonly ClusterCatalogue[] {
   if (clusters.length === 1 || point?.kind === "entry") return clusters;
-  if (point?.kind === "revision") {
-    // A revision in a gap counts: that of another cluster is no substitute.
-    return clusters.filter((cluster) => {
-      const revisions = cluster.objects.flatMap((each) => (each.kind === "hash" ? [] : each.revision || []));
-      return (
-        revisions.some((each) => each <= point.revision) && revisions.some((each) => each >= point.revision)
-      );
-    });
+  if (point === null) {
+    const latest = clusters.filter((parent) => !clusters.some((child) => replaces(child, parent)));
+    return latest.length === 1 ? latest : clusters;
   }
-  const timeMs = point?.timeMs ?? Infinity;
+  if (point.kind === "revision") {
+    const reaching = clusters.filter((history) => hasRevision(history, (each) => each >= point.revision));
+    // A revision in a gap counts, and so does one before a history's first base: that of another history is no substitute.
+    const covering = reaching.filter((history) => hasRevision(history, (each) => each <= point.revision));
+    return reaching
+      .filter((history) => covering.some(({ clusterId }) => clusterId === history.clusterId))
+      .filter(
+        (child) =>
+          !covering.some((parent) => isBeforeEntry(parent, point, originOf(child, parent)?.index ?? 0)),
+      );
+  }
+  const { timeMs } = point;
   const lives = clusters.map(lifeOf).filter(({ fromMs }) => fromMs <= timeMs);
   const writing = lives.filter(({ writesFromMs, untilMs }) => writesFromMs <= timeMs && timeMs <= untilMs);
   const follows = ({ fromMs, writesFromMs }: Life, { untilMs }: Life): boolean =>
@@ -124,7 +168,7 @@ export function reaches({ last, logs }: Span, point: ArchivePoint, all: ClusterC
       point.revision <= last.revision ||
       logs.some(({ index, revision }) => index === last.index && revision === 0)
     );
-  // A quiet cluster uploads nothing, so the end of the archive is the state at every later time.
+  // For a time after the end of the archive, see `endsBeforeTime`.
   if (point.timeMs <= last.timeMs || last.index >= lastKnownIndex(all)) return true;
   return all.objects.some(
     (next) => next.kind === "log" && next.firstIndex === last.index + 1 && next.firstTimeMs > point.timeMs,
@@ -139,4 +183,8 @@ export function baseFor({ bases }: Span, point: ArchivePoint): BaseObject {
     return point.kind === "revision" ? revision < point.revision : timeMs <= point.timeMs;
   };
   return (bases.findLast(isBefore) ?? bases[0]) as BaseObject;
+}
+
+function hasRevision({ objects }: ClusterCatalogue, test: (revision: Revision) => boolean): boolean {
+  return objects.some((each) => each.kind !== "hash" && each.revision > 0 && test(each.revision));
 }

@@ -1,6 +1,6 @@
 /** How messages describe what an archive covers. Times are in UTC, in a form that --at accepts. */
 import type { ClusterCatalogue, Gap, Span } from "./catalogue.ts";
-import { folderOf, paddedIndex, type Mark } from "./layout.ts";
+import { paddedIndex, type Mark, historyFolder, type HistoryName } from "./layout.ts";
 
 export function timeText(timeMs: number): string {
   return new Date(timeMs).toISOString();
@@ -16,13 +16,28 @@ export function spanText({ first, last }: Span): string {
   return `${markText(first)} to ${markText(last)}`;
 }
 
-export function coverageText({ clusterId, spans }: ClusterCatalogue): string {
-  return `cluster ${clusterId} has ${spans.map(spanText).join(", and ") || "no base"}`;
+/** Returns how --from-cluster names a history. */
+export function historyId({ clusterId, branch = 1 }: HistoryName): string {
+  return branch === 1 ? clusterId : `${clusterId}.${branch}`;
+}
+
+/** Returns the number of keys in the last state that tells it; null in an archive of release 0.3. */
+export function keysOf({ objects }: ClusterCatalogue): number | null {
+  return (
+    objects.filter((each) => each.kind !== "hash").findLast(({ revision }) => revision > 0)?.trace?.keys ??
+    null
+  );
+}
+
+export function coverageText(history: ClusterCatalogue): string {
+  const keys = keysOf(history);
+  const spans = history.spans.map(spanText).join(", and ") || "no base";
+  return `cluster ${historyId(history)} has ${spans}${keys === null ? "" : `, with ${keys} keys at its end`}`;
 }
 
 /** Names what is missing, as far as the names of the other objects tell. */
-export function missingText(clusterId: string, { missing, stranded }: Gap): string {
-  const folder = folderOf(clusterId);
+export function missingText(clusterId: string, { missing, stranded }: Gap, branch: number = 1): string {
+  const folder = historyFolder({ clusterId, branch });
   if (missing === null) return `no base in ${folder}/base/ comes before ${stranded[0]?.name}`;
   const [first, last] = missing;
   return `${folder}/log/${paddedIndex(first)}-* is missing: no object has the entries ${first} to ${last}`;

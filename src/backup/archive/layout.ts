@@ -1,20 +1,42 @@
 /**
  * The objects of an archive. Their names say what they cover, so a listing is the whole catalogue:
  *
- *   <cluster id>/base/<index>-<revision>-<time>-<checksum>.v1            the state after an entry (snapshot-stream.ts)
- *   <cluster id>/log/<first>-<last>-<revision>-<first time>-<time>.v1    committed entries (archive-objects.ts)
- *   <cluster id>/hash/<index>.v1                                         a member's hash of the state after an entry
+ *   <history>/base/<index>-<revision>-<time>-<checksum>-<trace>.v2            the state after an entry (snapshot-stream.ts)
+ *   <history>/log/<first>-<last>-<revision>-<first time>-<time>-<trace>.v2    committed entries (archive-objects.ts)
+ *   <history>/hash/<index>.v1                                                 a member's hash of the state after an entry
+ *   <history>/origin/<index>-<parent index>-<parent>.v2                       empty: see OriginName
+ *   <history>/quiet/<index>-<time>.v2                                         empty: see QuietName
  *
+ * <history> is the id of the cluster, with ".2" for its second history. Without a trace, a base or log has the format 1.
  * Indexes have 16 digits, so that names sort in the order of the log. <revision> and <time> are those after the last entry. Times are
  * milliseconds since 1970. 0 means unknown. The number after "v" is the format. Every object is in an envelope (../objects/).
  *
- * Committed entries are the same at every member, so objects never contradict each other, and may overlap.
+ * Committed entries are the same at every member, so the objects of one history may overlap.
  */
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { wrongFormat } from "../../engine/storage/refusal.ts";
 
-const ARCHIVE_FORMAT = 1;
+const ARCHIVE_FORMAT = 2;
+
+export interface HistoryName {
+  readonly clusterId: string;
+  /** Counts the histories of the cluster. Absent: 1. */
+  readonly branch?: number;
+}
+
+/** The lineage (kv/state/lineage.ts) after the last entry of an object. */
+export interface Trace {
+  /** Known if the revision is. */
+  readonly keys: number;
+  readonly checksum: number;
+  readonly waypoint: number;
+}
+
+/** Returns the field of a name; nothing for a state without a lineage. */
+export function traced(keys: number, checksum: number, waypoint: number): { readonly trace?: Trace } {
+  return checksum === 0 || waypoint === 0 ? {} : { trace: { keys, checksum, waypoint } };
+}
 
 /** The state of a cluster after an entry. `revision` and `timeMs` are 0 if they are unknown. */
 export interface Mark {
@@ -23,48 +45,79 @@ export interface Mark {
   readonly timeMs: number;
 }
 
-export interface BaseName extends Mark {
+export interface BaseName extends Mark, HistoryName {
   readonly kind: "base";
-  readonly clusterId: string;
-  /** As in SnapshotInfo. It differs between members. */
+  readonly trace?: Trace;
+  /** Tells bases of one entry apart. */
   readonly checksum: string;
 }
 
 /** Its mark is that of its last entry. */
-export interface LogName extends Mark {
+export interface LogName extends Mark, HistoryName {
   readonly kind: "log";
-  readonly clusterId: string;
+  readonly trace?: Trace;
   readonly firstIndex: LogIndex;
   readonly firstTimeMs: number;
 }
 
-export interface HashName {
+export interface HashName extends HistoryName {
   readonly kind: "hash";
-  readonly clusterId: string;
   readonly index: LogIndex;
 }
 
-export type ObjectName = BaseName | LogName | HashName;
+/** The history has the entries up to `index` in common with the folder `parent`, which ended at `parentIndex` when this one began. */
+export interface OriginName extends HistoryName {
+  readonly kind: "origin";
+  readonly index: LogIndex;
+  readonly parent: string;
+  readonly parentIndex: LogIndex;
+}
 
-const NAME = /^([^/]+)\/([a-z]+)\/([^/]+)\.v(\d+)$/;
+/** When an agent stopped at this time, the cluster had no write after the entry. */
+export interface QuietName extends HistoryName {
+  readonly kind: "quiet";
+  readonly index: LogIndex;
+  readonly timeMs: number;
+}
+
+export type NoteName = OriginName | QuietName;
+export type ObjectName = BaseName | LogName | HashName | NoteName;
+
+const NAME = /^([\w-]+)(?:\.([2-9]|[1-9]\d+))?\/([a-z]+)\/(\d{16}[^/]*)\.v(\d+)$/;
 const FIELDS: Readonly<Record<string, RegExp>> = {
-  base: /^\d{16}-\d+-\d+-[0-9a-f]+$/,
-  log: /^\d{16}-\d{16}-\d+-\d+-\d+$/,
-  hash: /^\d{16}$/,
+  base1: /^\d{16}-\d+-\d+-[0-9a-f]+$/,
+  base2: /^\d{16}-\d+-\d+-[0-9a-f]+(?:-\d+){3}$/,
+  log1: /^\d{16}-\d{16}(?:-\d+){3}$/,
+  log2: /^\d{16}-\d{16}(?:-\d+){6}$/,
+  hash1: /^\d{16}$/,
+  origin2: /^\d{16}-\d+-.+$/,
+  quiet2: /^\d{16}-\d+$/,
 };
 
 /** Returns the folder of a cluster. Its id can be any text, so each unusual character is written as "_" and four hex digits. */
-export function folderOf(clusterId: string): string {
+function folderOf(clusterId: string): string {
   return clusterId.replaceAll(/[^A-Za-z0-9-]/g, (c) => `_${c.charCodeAt(0).toString(16).padStart(4, "0")}`);
 }
 
+export function historyFolder({ clusterId, branch = 1 }: HistoryName): string {
+  return folderOf(clusterId) + (branch === 1 ? "" : `.${branch}`);
+}
+
 export function formatObjectName(object: ObjectName): string {
-  return `${folderOf(object.clusterId)}/${object.kind}/${fieldsOf(object).join("-")}.v${ARCHIVE_FORMAT}`;
+  const trace = "trace" in object ? object.trace : undefined;
+  const fields = [
+    ...fieldsOf(object),
+    ...(trace === undefined ? [] : [trace.keys, trace.checksum, trace.waypoint]),
+  ];
+  const format = trace === undefined && `${object.kind}1` in FIELDS ? 1 : ARCHIVE_FORMAT;
+  return `${historyFolder(object)}/${object.kind}/${fields.join("-")}.v${format}`;
 }
 
 function fieldsOf(object: ObjectName): readonly (string | number)[] {
   const index = paddedIndex(object.index);
   if (object.kind === "hash") return [index];
+  if (object.kind === "origin") return [index, object.parentIndex, object.parent];
+  if (object.kind === "quiet") return [index, object.timeMs];
   if (object.kind === "base") return [index, object.revision, object.timeMs, object.checksum];
   return [paddedIndex(object.firstIndex), index, object.revision, object.firstTimeMs, object.timeMs];
 }
@@ -75,17 +128,24 @@ export function paddedIndex(index: LogIndex): string {
 
 /** Returns null for a name that is no part of an archive. Throws NewerFormatError for an object of a later release. */
 export function parseObjectName(name: string): ObjectName | null {
-  const [, folder = "", kind = "", text = "", format = "0"] = NAME.exec(name) ?? [];
+  const [, folder = "", branch, kind = "", text = "", format = "0"] = NAME.exec(name) ?? [];
   if (Number(format) > ARCHIVE_FORMAT) throw wrongFormat(name, Number(format), ARCHIVE_FORMAT);
-  if (Number(format) < 1 || !Object.hasOwn(FIELDS, kind) || FIELDS[kind]?.test(text) !== true) return null;
+  if (FIELDS[kind + format]?.test(text) !== true) return null;
   const clusterId = folder.replaceAll(/_([0-9a-f]{4})/g, (_, hex: string) =>
     String.fromCharCode(Number.parseInt(hex, 16)),
   );
   const fields = text.split("-");
   const [a = 0, b = 0, c = 0, d = 0, e = 0] = fields.map(Number);
-  if (kind === "hash") return { kind, clusterId, index: a };
+  const history = { clusterId, ...(branch !== undefined && { branch: Number(branch) }) };
+  if (kind === "hash") return { kind, ...history, index: a };
+  if (kind === "origin")
+    return { kind, ...history, index: a, parentIndex: b, parent: fields.slice(2).join("-") };
+  if (kind === "quiet") return { kind, ...history, index: a, timeMs: b };
+  const [keys = 0, checksum = 0, waypoint = 0] = format === "1" ? [] : fields.slice(-3).map(Number);
+  if (checksum >= 2 ** 32) return null;
+  const common = { ...history, ...traced(keys, checksum, waypoint) };
   if (kind === "base")
-    return { kind, clusterId, index: a, revision: b, timeMs: c, checksum: fields[3] ?? "" };
+    return { kind, ...common, index: a, revision: b, timeMs: c, checksum: fields[3] ?? "" };
   if (a > b) return null;
-  return { kind: "log", clusterId, firstIndex: a, index: b, revision: c, firstTimeMs: d, timeMs: e };
+  return { kind: "log", ...common, firstIndex: a, index: b, revision: c, firstTimeMs: d, timeMs: e };
 }

@@ -1,7 +1,8 @@
-import { isDamage } from "../../base/errors.ts";
+import { isDamage, RaftKvError } from "../../base/errors.ts";
 import type { Entry, LogIndex } from "../../engine/raft/entry.ts";
 import { readLog, type ReadableStore } from "./archive-objects.ts";
 import type { LogObject } from "./catalogue.ts";
+import { checksumAfter } from "../../engine/kv/state/lineage.ts";
 
 /** The names of the objects that have proved unusable, each with a message that says why. */
 export type DamagedObjects = Map<string, string>;
@@ -20,8 +21,9 @@ export async function* entriesAfter(
   logs: readonly LogObject[],
   index: LogIndex,
   damaged: DamagedObjects,
+  firstChecksum: number = 0,
 ): AsyncGenerator<readonly Entry[]> {
-  let reached = index;
+  let [reached, checksum] = [index, firstChecksum];
   let chain = chainOf(logs, reached, damaged);
   let ahead: { readonly log: LogObject; readonly entries: Promise<readonly Entry[]> }[] = [];
   const hasRoom = (): boolean =>
@@ -42,6 +44,8 @@ export async function* entriesAfter(
     let entries: readonly Entry[];
     try {
       entries = await next.entries;
+      if (!continues(next.log, entries, reached, checksum))
+        throw new RaftKvError("corruption", `${store.location}/${next.log.name} continues another history`);
     } catch (error) {
       if (!isDamage(error)) throw error;
       damaged.set(next.log.name, error.message);
@@ -49,8 +53,19 @@ export async function* entriesAfter(
       continue;
     }
     yield entries.slice(reached + 1 - next.log.firstIndex);
-    reached = next.log.index;
+    [reached, checksum] = [next.log.index, next.log.trace?.checksum ?? 0];
   }
+}
+
+/** Returns false if the running checksums show that the entries of `log` do not follow the state at `index`. 0: it has none. */
+export function continues(
+  log: LogObject,
+  entries: readonly Entry[],
+  index: LogIndex,
+  checksum: number = 0,
+): boolean {
+  if (checksum === 0 || log.trace === undefined) return true;
+  return entries.slice(index + 1 - log.firstIndex).reduce(checksumAfter, checksum) === log.trace.checksum;
 }
 
 /** Yields the fewest objects that continue the log after `index`. */

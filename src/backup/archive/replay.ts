@@ -28,6 +28,10 @@ export interface ArchiveReading {
   readonly directory: string;
   /** The values of the base get files that a new member takes over without a copy. A killed process leaves them in `directory`. */
   readonly movesSegments?: boolean;
+  /** The default is ScratchFile.create. */
+  readonly createScratch?: typeof ScratchFile.create;
+  /** Returns the time of day. The default is that of this machine. */
+  readonly wallMs?: () => number;
   /** Is told what is being read. May throw, which ends the reading. */
   readonly onProgress?: (text: string) => void;
 }
@@ -38,6 +42,8 @@ export class Replay implements AsyncDisposable {
   readonly base: BaseObject;
   /** The store has every change from this revision on. */
   readonly baseCompactedRevision: Revision;
+  /** The last entry at which a hash of the cluster has confirmed the replay; 0: none. */
+  confirmedIndex = 0;
   readonly #reading: ArchiveReading;
   /** Gets the values of the log. */
   readonly #file: ScratchFile;
@@ -74,7 +80,9 @@ export class Replay implements AsyncDisposable {
     const path = `${reading.store.location}/${base.name}`;
     await using files = new AsyncDisposableStack();
     const create = async (keepsName: boolean): Promise<ScratchFile> =>
-      files.adopt(await ScratchFile.create(reading.directory, keepsName), (file) => file.close());
+      files.adopt(await (reading.createScratch ?? ScratchFile.create)(reading.directory, keepsName), (file) =>
+        file.close(),
+      );
     const shared = await create(false);
     const createOwn = reading.movesSegments === true ? (): Promise<ScratchFile> => create(true) : null;
     try {
@@ -111,7 +119,13 @@ export class Replay implements AsyncDisposable {
     if (this.#isAt(point)) return true;
     const { machine } = this;
     machine.store.compact(this.#compactedRevision);
-    for await (const entries of entriesAfter(this.#reading.store, logs, machine.appliedIndex, damaged)) {
+    for await (const entries of entriesAfter(
+      this.#reading.store,
+      logs,
+      machine.appliedIndex,
+      damaged,
+      machine.lineage.checksum,
+    )) {
       for (const entry of entries) {
         const command = entry.payload.kind === "command" ? decodeForApplying(entry.payload.command) : null;
         if (point.kind === "time" && (command?.timeMs ?? 0) > point.timeMs) return true;

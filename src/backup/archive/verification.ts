@@ -34,7 +34,7 @@ export async function verifyCluster(
     const verifier = new Verifier(reading, cluster);
     const verification = await verifier.run();
     if (verifier.damaged.size === 0 || attempt === MAX_ATTEMPTS) return verification;
-    cluster = await readClusterCatalogue(reading.store, cluster.clusterId);
+    cluster = await readClusterCatalogue(reading.store, cluster.clusterId, cluster.branch);
     const names = new Set(cluster.objects.map(({ name }) => name));
     if (verifier.damaged.keys().every((name) => names.has(name))) return verification;
   }

@@ -95,6 +95,12 @@ export class ArchiveKey {
     return { start: emptyFile.subarray(0, -TAG_BYTES), fileKey };
   }
 
+  /** Returns whether a header names exactly these keys. */
+  isNamedIn(header: string): boolean {
+    const named = new RegExp(`\n-> ${FINGERPRINTS_STANZA} (.*)`).exec(header)?.[1]?.split(" ") ?? [];
+    return named.toSorted().join() === this.#recipients.map(fingerprintOf).toSorted().join();
+  }
+
   /** Returns the file key, or "otherKey" if the header names none of these keys. */
   async fileKeyOf(header: Uint8Array): Promise<Uint8Array | "otherKey" | "altered"> {
     const decrypter = new (await import("age-encryption")).Decrypter();
@@ -131,6 +137,21 @@ export async function isEncrypted(reader: ChunkReader): Promise<boolean> {
   return (await reader.peek(AGE_SIGNATURE.length)).toString("latin1") === AGE_SIGNATURE;
 }
 
+/** See ObjectStore.hasOtherKeys. */
+export async function isForOtherKeys(
+  key: ArchiveKey | null,
+  reader: ChunkReader,
+  path: string,
+): Promise<boolean> {
+  if (!(await isEncrypted(reader))) return key !== null;
+  if (key === null) throw noKey(path);
+  return !key.isNamedIn((await reader.peek(MAX_HEADER_BYTES)).toString("latin1"));
+}
+
+function noKey(path: string): MissingKey {
+  return new MissingKey(`${path} is encrypted: give its key with --archive-key FILE`);
+}
+
 export async function* encrypted(
   key: ArchiveKey,
   content: AsyncIterable<Uint8Array>,
@@ -149,9 +170,7 @@ export async function* decrypted(
   reader: ChunkReader,
   path: string,
 ): AsyncGenerator<Uint8Array> {
-  if (key === null) {
-    throw new MissingKey(`${path} is encrypted: give its key with --archive-key FILE`);
-  }
+  if (key === null) throw noKey(path);
   const refuse = (): never => {
     throw new RaftKvError("corruption", `${path} is truncated or altered: it cannot be decrypted`);
   };

@@ -12,7 +12,14 @@
 import { createHash } from "node:crypto";
 import { RaftKvError } from "../../base/errors.ts";
 import { ChunkReader } from "./chunk-reader.ts";
-import { decrypted, encrypted, isEncrypted, type ArchiveKey } from "./encryption.ts";
+import {
+  decrypted,
+  encrypted,
+  isEncrypted,
+  type ArchiveKey,
+  isForOtherKeys,
+  MissingKey,
+} from "./encryption.ts";
 import type { ObjectContent, ObjectStore, StoredObject } from "./object-store.ts";
 
 const SKIPPABLE_MAGIC = 0x184d2a5b;
@@ -57,6 +64,16 @@ export class EnvelopeStore implements ObjectStore {
       ? new ChunkReader(decrypted(this.#key, stored, path))
       : null;
     yield* unpacked(frames ?? stored, name, path);
+  }
+
+  async hasOtherKeys(name: string): Promise<boolean> {
+    try {
+      await using stored = new ChunkReader(this.#store.get(name));
+      return await isForOtherKeys(this.#key, stored, `${this.location}/${name}`);
+    } catch (error) {
+      if (error instanceof MissingKey || !(error instanceof RaftKvError)) throw error;
+      return false;
+    }
   }
 
   list(prefix: string): Promise<readonly StoredObject[]> {

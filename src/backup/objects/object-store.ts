@@ -32,6 +32,8 @@ export interface ObjectStore {
   list(prefix: string): Promise<readonly StoredObject[]>;
   /** Does nothing if there is no such object. */
   delete(name: string): Promise<void>;
+  /** Resolves to whether an object is known to be for other keys than a new one would be. Rejects with MissingKey if that would have none. */
+  hasOtherKeys?(name: string): Promise<boolean>;
 }
 
 /** It is damage, unless a new listing no longer has the object: agents merge and remove objects. */

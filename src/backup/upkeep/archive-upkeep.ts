@@ -4,15 +4,18 @@
  */
 import type { Logger } from "../../base/observability/logger.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { catalogueOf, type ArchiveObject } from "../archive/catalogue.ts";
+import { catalogueOf, type ArchiveObject, type Listed, clusterCatalogueOf } from "../archive/catalogue.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import { expiredObjects } from "./expiry.ts";
 import { coveredLogs, mergeLogs, type Merging } from "./merging.ts";
 import { ObjectChecks } from "./object-checks.ts";
+import { RaftKvError } from "../../base/errors.ts";
 
 /** Merged objects stay so long beside their copy, for readers that have listed the archive before the merge. */
 const GRACE_MS = 10 * 60_000;
 const DELETES_AT_ONCE = 8;
+/** Under a retention lock, every delete is refused. A round stops trying after so many in a row. */
+const MAX_REFUSALS = 64;
 
 export interface UpkeepOptions {
   /** It must add the envelope. */
@@ -41,6 +44,7 @@ export class ArchiveUpkeep {
   readonly #merging: Merging;
   readonly #storageClock = new WitnessedClock();
   readonly #clusterClock = new WitnessedClock();
+  #refusals = 0;
 
   constructor(options: UpkeepOptions) {
     this.#options = { clock: { wallMs: () => Date.now(), steadyMs: () => performance.now() }, ...options };
@@ -48,21 +52,29 @@ export class ArchiveUpkeep {
     this.#merging = { store, checks: new ObjectChecks(store, log), full: new Set() };
   }
 
+  /** How many damaged or unreadable objects it has met. */
+  get faults(): number {
+    return this.#merging.checks.faulty.size;
+  }
+
   /**
    * Runs one round for the cluster that the agent follows. Without `merges` it uploads nothing. Resolves to the last entry that the
-   * archive can restore of it; 0: none. Rejects as the store; the next round continues.
+   * archive can restore of it; 0: none. Rejects as the store, after doing what needs no object that has failed.
    */
-  async run(clusterId: string, merges: boolean): Promise<LogIndex> {
+  async run(clusterId: string, merges: boolean, branch: number = 1): Promise<LogIndex> {
     const { store, keepMs, clock, log } = this.#options;
     const listing = await store.list("");
     const clusters = catalogueOf(listing);
-    const own = clusters.find((each) => each.clusterId === clusterId);
-    if (own === undefined) return 0;
+    const own =
+      clusters.find((each) => each.clusterId === clusterId && each.branch === branch) ??
+      clusterCatalogueOf(clusterId, []);
 
     const written = new Map(listing.map(({ name, modifiedMs }) => [name, modifiedMs]));
     const writtenMs = ({ name }: ArchiveObject): number => written.get(name) ?? Infinity;
-    const storageMs = this.#storageClock.nowMs(own.objects.map(writtenMs), clock.steadyMs());
-    const clusterMs = this.#clusterClock.nowMs(own.objects.map(timeMsOf), clock.steadyMs());
+    // A full archive has no room for the first object of a new history.
+    const witnesses = own.objects.length > 0 ? own.objects : clusters.flatMap(({ objects }) => objects);
+    const storageMs = this.#storageClock.nowMs(witnesses.map(writtenMs), clock.steadyMs());
+    const clusterMs = this.#clusterClock.nowMs(witnesses.map(timeMsOf), clock.steadyMs());
     // One clock that is right prevents an early removal: that of the agent, of the storage or of the cluster.
     const isBeforePeriod = (timeMs: number, nowMs: number): boolean =>
       timeMs === 0 || timeMs <= Math.min(nowMs, clock.wallMs()) - keepMs;
@@ -70,11 +82,13 @@ export class ArchiveUpkeep {
       isBeforePeriod(writtenMs(each), storageMs) && isBeforePeriod(timeMsOf(each), clusterMs);
 
     const { checks } = this.#merging;
+    [checks.failure, this.#refusals] = [null, 0];
     const silent = clusters.filter((each) => each !== own && each.objects.every(isOld));
     const expired = new Set(await expiredObjects(own, silent, isOld, checks));
+    let isRemoved = true;
     for (const group of Map.groupBy(expired, ({ kind }) => kind === "base").values())
-      await this.#delete(group);
-    if (expired.size > 0) {
+      isRemoved &&= await this.#delete(group);
+    if (expired.size > 0 && isRemoved) {
       const ids = new Set(Array.from(expired, (each) => each.clusterId));
       log.info("removed old objects from the archive", { objects: expired.size, clusters: [...ids].join() });
     }
@@ -82,20 +96,31 @@ export class ArchiveUpkeep {
     const rest = { ...own, objects: own.objects.filter((each) => !expired.has(each)) };
     const isSettled = (each: ArchiveObject): boolean =>
       writtenMs(each) <= storageMs - Math.min(GRACE_MS, keepMs);
-    for await (const group of coveredLogs(checks, rest, isSettled)) await this.#delete(group);
+    for await (const group of coveredLogs(checks, rest, isSettled))
+      if (!(await this.#delete(group)) && this.#refusals >= MAX_REFUSALS) break;
+    await this.#delete(own.notes.filter(({ kind }) => kind === "quiet").slice(0, -1));
     if (merges) await mergeLogs(this.#merging, rest);
+    if (checks.failure !== null) throw checks.failure;
     return own.spans.at(-1)?.last.index ?? 0;
   }
 
-  async #delete(objects: readonly ArchiveObject[]): Promise<void> {
-    for (let at = 0; at < objects.length; at += DELETES_AT_ONCE) {
-      const names = objects.slice(at, at + DELETES_AT_ONCE).map(({ name }) => name);
-      const deletes = names.map((name) => this.#options.store.delete(name));
-      // No delete outlasts a round that fails.
-      await Promise.allSettled(deletes);
-      await Promise.all(deletes);
-      for (const name of names) this.#merging.full.delete(name);
-    }
+  /** Resolves to whether all are gone. */
+  async #delete(objects: readonly Listed[]): Promise<boolean> {
+    let deleted = 0;
+    const remove = async ({ name }: Listed): Promise<void> => {
+      try {
+        await this.#options.store.delete(name);
+        this.#merging.full.delete(name);
+        [deleted, this.#refusals] = [deleted + 1, 0];
+      } catch (error) {
+        if (!(error instanceof RaftKvError)) throw error;
+        this.#merging.checks.failure ??= error;
+        this.#refusals += 1;
+      }
+    };
+    for (let at = 0; at < objects.length && this.#refusals < MAX_REFUSALS; at += DELETES_AT_ONCE)
+      await Promise.all(objects.slice(at, at + DELETES_AT_ONCE).map(remove));
+    return deleted === objects.length;
   }
 }
 

@@ -20,7 +20,7 @@ export async function expiredObjects(
 ): Promise<readonly ArchiveObject[]> {
   const expired = [await expiredOf(own, isOld, checks)];
   // What cannot be read stays: another cluster may have another key.
-  for (const other of others) expired.push(await expiredOf(other, isOld, checks).catch(() => []));
+  for (const other of others) expired.push(await expiredOf(other, isOld, checks));
   // Bases go first. If the log went first, a base that is left would pass for the end of an earlier cluster.
   return expired.flat().toSorted((a, b) => Number(b.kind === "base") - Number(a.kind === "base"));
 }

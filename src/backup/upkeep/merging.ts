@@ -11,6 +11,7 @@ import type { ClusterCatalogue, LogObject } from "../archive/catalogue.ts";
 import { formatObjectName } from "../archive/layout.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import type { ObjectChecks } from "./object-checks.ts";
+import { continues } from "../archive/log-reading.ts";
 
 /** As stored. A larger object is left as it is. */
 const SMALL_BYTES = 2 * 1024 * 1024;
@@ -36,7 +37,7 @@ export async function mergeLogs(merging: Merging, cluster: ClusterCatalogue): Pr
       for (const [n, log] of logs.entries()) {
         const entries = contents[n] ?? null;
         const isFull = entries !== null && !merged.hasRoomFor(entries);
-        if (entries === null || isFull) {
+        if (entries === null || isFull || !merged.isContinuedBy(log, entries)) {
           await merged.write(merging, isFull);
           merged = new MergedLog();
         }
@@ -56,6 +57,16 @@ class MergedLog {
     return entries.reduce((sum, entry) => sum + entryByteLength(entry), this.#bytes) <= MERGED_BYTES;
   }
 
+  /** A merged object must not vouch for entries that had no running checksum, or are of another history. */
+  isContinuedBy(log: LogObject, entries: readonly Entry[]): boolean {
+    const last = this.#sources.at(-1);
+    if (last === undefined) return true;
+    return (
+      (last.trace === undefined) === (log.trace === undefined) &&
+      continues(log, entries, last.index, last.trace?.checksum)
+    );
+  }
+
   add(source: LogObject, entries: readonly Entry[]): void {
     const reached = this.#entries.at(-1)?.index ?? 0;
     this.#sources.push(source);
@@ -70,11 +81,10 @@ class MergedLog {
     if (last === undefined) return;
     let { name } = last;
     if (this.#sources.length > 1) {
-      const { clusterId, revision } = last;
       const firstTimeMs = this.#sources.find((each) => each.firstTimeMs > 0)?.firstTimeMs ?? 0;
       const timeMs = this.#sources.reduce((most, each) => Math.max(most, each.timeMs), 0);
       name = formatObjectName(
-        await writeLog(store, { clusterId, entries: this.#entries, revision, firstTimeMs, timeMs }),
+        await writeLog(store, { ...last, entries: this.#entries, firstTimeMs, timeMs }),
       );
       checks.forget(name);
     }
@@ -90,11 +100,11 @@ function dueRuns({ checks, full }: Merging, cluster: ClusterCatalogue): readonly
   for (const log of fewestLogs(logsOf(cluster).filter((each) => !checks.isDamaged(each)))) {
     const isSmall = log.size < SMALL_BYTES && !full.has(log.name);
     const previous = open.at(-1);
-    const continues =
+    const follows =
       previous !== undefined &&
       log.firstIndex <= previous.index + 1 &&
       !bases.some(({ index }) => previous.firstIndex <= index && index <= previous.index);
-    if (!isSmall || !continues) runs.push((open = []));
+    if (!isSmall || !follows) runs.push((open = []));
     if (isSmall) open.push(log);
   }
   return runs.map(withoutLargeHead).filter(({ length }) => length >= MIN_OBJECTS);
@@ -120,12 +130,32 @@ export async function* coveredLogs(
     return covers === null ? [] : [{ log, covers }];
   });
   for (const group of Map.groupBy(covered, ({ covers }) => covers.map(({ name }) => name).join()).values()) {
-    let isIntact = true;
+    let replaced = group.map(({ log }) => log);
     for (const cover of defined(group[0], "a group has a member").covers) {
-      isIntact &&= (await checks.entriesOf(cover)) !== null;
+      const entries = await checks.entriesOf(cover);
+      replaced = entries === null ? [] : ofSameHistory(replaced, cover, entries);
     }
-    if (isIntact) yield group.map(({ log }) => log);
+    if (replaced.length > 0) yield replaced;
   }
+}
+
+/** Leaves out the objects that end within `cover` with another running checksum. Each entry is summed about once. */
+function ofSameHistory(logs: readonly LogObject[], cover: LogObject, entries: readonly Entry[]): LogObject[] {
+  let later = cover;
+  return logs
+    .toSorted((a, b) => b.index - a.index)
+    .filter((log) => {
+      if (log.index > cover.index || log.trace === undefined) return true;
+      const between = entries.slice(log.index + 1 - cover.firstIndex, later.index + 1 - cover.firstIndex);
+      const isSame = continues(
+        { ...later, firstIndex: log.index + 1 },
+        between,
+        log.index,
+        log.trace.checksum,
+      );
+      if (isSame) later = log;
+      return isSame;
+    });
 }
 
 /** Returns objects of `kept` that have all entries of `log` and outrank it; null if there are none. */

@@ -1,12 +1,17 @@
-import { isDamage } from "../../base/errors.ts";
+import { RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Entry } from "../../engine/raft/entry.ts";
 import { readLog } from "../archive/archive-objects.ts";
 import type { BaseObject, Listed, LogObject } from "../archive/catalogue.ts";
 import { MissingObject, type ObjectStore } from "../objects/object-store.ts";
+import { MissingKey } from "../objects/encryption.ts";
 
-/** Reads objects before others are removed in their favour, and remembers the damaged ones. Its methods reject as the store. */
+/** Reads objects before others are removed in their favour, and remembers the damaged ones. */
 export class ObjectChecks {
+  /** The names of those that were damaged or unreadable. */
+  readonly faulty = new Set<string>();
+  /** Why an object could not be read. It is tried again in the next round. */
+  failure: RaftKvError | null = null;
   readonly #store: ObjectStore;
   readonly #log: Logger;
   readonly #damaged = new Set<string>();
@@ -25,7 +30,7 @@ export class ObjectChecks {
     this.#damaged.delete(name);
   }
 
-  /** Resolves to null if the object is damaged or gone. */
+  /** Resolves to null if the object is damaged, unreadable or gone. */
   entriesOf(log: LogObject): Promise<readonly Entry[] | null> {
     return this.#checked(log, () => readLog(this.#store, log));
   }
@@ -46,7 +51,12 @@ export class ObjectChecks {
     } catch (error) {
       // Another agent has removed it since the listing.
       if (error instanceof MissingObject) return null;
-      if (!isDamage(error)) throw error;
+      if (!(error instanceof RaftKvError)) throw error;
+      this.faulty.add(object.name);
+      if (error.code !== "corruption") {
+        if (!(error instanceof MissingKey)) this.failure ??= error;
+        return null;
+      }
       this.#damaged.add(object.name);
       this.#log.warn('the archive has a damaged object: run "raftkv backup verify"', {
         error: error.message,

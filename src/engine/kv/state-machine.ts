@@ -191,7 +191,7 @@ export class KvStateMachine {
 
   /** Adds the entry that was applied or skipped last to the lineage. */
   record(entry: SummedEntry): void {
-    if (this.#clusterInfo.version >= LINEAGE_VERSION) this.#lineage.add(entry, this.#store.revision);
+    if (this.#clusterInfo.version >= LINEAGE_VERSION) this.#lineage.add(entry);
   }
 
   /** See `freezeState`. */

@@ -4,6 +4,8 @@ import { MessageWriter } from "../../base/protobuf/message-writer.ts";
 import { decodeEntry, writeEntry } from "../../engine/raft/entry-codec.ts";
 import type { Entry, LogIndex } from "../../engine/raft/entry.ts";
 import type { Rpc, SnapshotData, WireSnapshotInfo } from "./wire.ts";
+import type { Waypoint } from "../../engine/kv/state/lineage.ts";
+import type { ArchiveReport } from "../../engine/node/feed/archive-progress.ts";
 
 const ENTRY = 1;
 
@@ -17,7 +19,13 @@ export interface ReadLogArgs extends BackupTarget {
   readonly waitMs: number;
 }
 
-export interface LogReply {
+interface Traced {
+  readonly keys: number;
+  readonly runningChecksum: number;
+  readonly waypoints: readonly Waypoint[];
+}
+
+export interface LogReply extends Traced {
   readonly clusterId: string;
   readonly entries: Buffer;
   readonly revision: number;
@@ -29,22 +37,27 @@ export interface LogReply {
   readonly clientUrls: readonly string[];
 }
 
-export interface BaseReply extends WireSnapshotInfo {
+export interface BaseReply extends WireSnapshotInfo, Traced {
   readonly revision: number;
   readonly timeMs: number;
 }
 
-export interface ReportArgs extends BackupTarget {
-  readonly agentId: string;
-  readonly archivedIndex: number;
-  readonly neededIndex: number;
+export type ReportArgs = BackupTarget & ArchiveReport;
+
+export interface ForgetArgs extends BackupTarget {
+  readonly archive: string;
 }
 
 export interface BackupRpcs {
   readonly ReadLog: Rpc<ReadLogArgs, LogReply>;
   readonly TakeBase: Rpc<BackupTarget, BaseReply>;
   readonly ReadBase: Rpc<BackupTarget & WireSnapshotInfo & { readonly offset: number }, SnapshotData>;
-  readonly ReadHash: Rpc<BackupTarget, { readonly index: number; readonly hash: string }>;
+  readonly ReadHash: Rpc<
+    BackupTarget,
+    { readonly index: number; readonly hash: string } & Pick<Traced, "waypoints">
+  >;
+  readonly ReadLineage: Rpc<BackupTarget, Pick<LogReply, "clusterId" | "appliedIndex" | "waypoints">>;
+  readonly ForgetArchive: Rpc<ForgetArgs, object>;
   readonly ReportArchived: Rpc<ReportArgs, object>;
 }
 

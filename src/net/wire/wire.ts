@@ -11,6 +11,7 @@ import type { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { LongIds } from "../../engine/storage/member-ids.ts";
 import type { BackupRpcs } from "./backup-wire.ts";
 import type { LoadRpcs } from "./load-wire.ts";
+import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
 
 export type WireCode =
   | "OK"
@@ -316,6 +317,7 @@ export interface ServerStatus {
   readonly longIds?: LongIds | null;
   readonly firstVersion?: number;
   readonly backupLagMs?: number;
+  readonly archives?: readonly ArchiveStatus[];
   readonly incarnation?: number;
   readonly processId?: string;
   readonly vitals?: Vitals | null;

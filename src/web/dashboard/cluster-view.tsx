@@ -1,10 +1,11 @@
-import { backupLagOf, clusterNotes, clusterProblems, nameSuffix } from "../../client/problems.ts";
+import { clusterNotes, clusterProblems, nameSuffix } from "../../client/problems.ts";
 import type { ClusterEvent } from "../../net/wire/wire.ts";
 import { Chart, type Series } from "./chart.tsx";
 import { formatMoment } from "./format.ts";
 import { healthOf, toneOf, type Tone } from "./health.ts";
 import { ServerCard, type ClusterProps } from "./server-card.tsx";
 import type { Sample } from "./traffic.ts";
+import { archivesOf, archiveText } from "../../client/health/archives.ts";
 
 const THROUGHPUT: readonly Series<keyof Sample>[] = [
   { label: "Writes", field: "writes", tone: "accent" },
@@ -37,7 +38,7 @@ export function ClusterView({ isStale, samples, ...cluster }: ClusterViewProps) 
   const source = memberId === undefined ? "this frontend" : `server ${memberId}`;
   const problems = isStale ? [] : clusterProblems(members);
   const notes = isStale ? [] : clusterNotes(members);
-  const backupLagMs = isStale ? null : backupLagOf(members);
+  const archives = isStale ? [] : archivesOf(members);
   const [tone, label, detail] = isStale
     ? ["muted", "Unknown", "This is the last known state."]
     : healthOf(members, problems);
@@ -55,12 +56,11 @@ export function ClusterView({ isStale, samples, ...cluster }: ClusterViewProps) 
         ))}
       </div>
       {/* Below the cards, so that a new problem moves no button under the pointer. */}
-      {backupLagMs !== null && (
-        <p>
-          <strong>Backup:</strong>{" "}
-          {backupLagMs === 0 ? "the archive has every write" : `${(backupLagMs / 1000).toFixed(1)} s behind`}
+      {archives.map((archive) => (
+        <p key={archive.name}>
+          <strong>Backup:</strong> {archiveText(archive)}
         </p>
-      )}
+      ))}
       {problems.length > 0 && (
         <section class="stack" aria-label="Problems">
           {problems.map((problem) => (

@@ -183,12 +183,6 @@ test("a cluster that replaces another gets its own folder, and what was read of 
   ]);
 });
 
-test("an agent refuses to continue an archive that is ahead of its cluster", async () => {
-  const [cluster, { ended }] = await archived();
-  await cluster.create("first");
-  expect(String(await cluster.finish(ended))).toContain("has more of cluster first than the cluster itself");
-});
-
 test("a quiet cluster whose objects were deleted is stored again", async () => {
   const cluster = new BackedCluster();
   await cluster.create("first");
@@ -205,9 +199,9 @@ test("an agent that lacks the key of the archive ends, and adds nothing", async 
   const [cluster, first] = await archived();
   first.kill();
   const refusal = new MissingKey("the base is encrypted");
-  cluster.store.before = (operation) => (operation === "get" ? Promise.reject(refusal) : undefined);
+  const store = Object.assign(cluster.store, { hasOtherKeys: () => Promise.reject(refusal) });
   await cluster.write(200);
   const names = [...cluster.store.objects.keys()];
-  expect(await cluster.finish(cluster.startAgent().ended)).toBe(refusal);
+  expect(await cluster.finish(cluster.startAgent(1e9, 1e9, { store }).ended)).toBe(refusal);
   expect([...cluster.store.objects.keys()]).toEqual(names);
 });

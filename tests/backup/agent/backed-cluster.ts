@@ -1,4 +1,5 @@
 /** Members with real storage on disks in memory, their service Backup, and agents, all in virtual time. */
+import { tmpdir } from "node:os";
 import { backupService } from "../../../src/api/backup/backup-service.ts";
 import { OpenSnapshots } from "../../../src/api/native/open-snapshots.ts";
 import type { CallContext } from "../../../src/api/rpc-server.ts";
@@ -25,6 +26,8 @@ import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { put } from "../../engine/node/node-cluster.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 import { FaultyStore } from "../objects/faulty-store.ts";
+import { proveArchive } from "../../../src/backup/archive/proof.ts";
+import type { AgentParts } from "../../../src/backup/agent/cluster-backup.ts";
 
 export const IDS = [0, 1, 2] as const;
 const CALL = { remainingMs: null } as CallContext;
@@ -75,6 +78,8 @@ export class BackedCluster {
   disks: readonly MemoryDisk[] = [];
   #clusterId = "";
   #agents = 0;
+  /** They use real files, so the virtual time waits for them. */
+  #proofs: Promise<unknown> = Promise.resolve();
 
   constructor(seed = 0) {
     this.store = new FaultyStore(seed);
@@ -171,7 +176,7 @@ export class BackedCluster {
     node.start();
   }
 
-  startAgent(minLogBytes = 1e9, keepMs = 1e9): RunningAgent {
+  startAgent(minLogBytes = 1e9, keepMs = 1e9, parts: Partial<AgentParts> = {}): RunningAgent {
     const clock = new Process(this.clock);
     const logAt = (level: string) => (message: string) => void this.lines.push(`${level}: ${message}`);
     const log = { debug: logAt("debug"), info: logAt("info"), warn: logAt("warn"), error: logAt("error") };
@@ -185,6 +190,17 @@ export class BackedCluster {
       agentId,
       minLogBytes,
       keepMs,
+      name: "archive",
+      wallMs: () => 1e12 + clock.nowMs(),
+      intervalMs: 400,
+      listEveryMs: 3000,
+      proveEveryMs: 1e9,
+      prove: (base) => {
+        const proof = proveArchive({ store: parts.store ?? this.store, directory: tmpdir() }, base);
+        this.#proofs = Promise.allSettled([this.#proofs, proof]);
+        return proof.finally(() => new Promise<void>((resolve) => clock.setTimer(10, resolve)));
+      },
+      ...parts,
     });
     const ended = agent.run().then(
       () => null,
@@ -213,6 +229,7 @@ export class BackedCluster {
   async pass(durationMs: number): Promise<void> {
     for (let ms = 0; ms < durationMs; ms += 10) {
       await this.clock.advance(10);
+      await this.#proofs;
       await new Promise(setImmediate);
     }
   }

@@ -62,7 +62,9 @@ test("keys, times and revisions are found in any order", async () => {
     const found = { outcome: "found", revision, timeMs: START_MS + 1000 * (2 * revision - 3) } as const;
     expect(await valuesAt(past, revision)).toBe(`${revision}`);
     expect(await past.moment({ revision })).toEqual(found);
-    expect(await past.moment({ timeMs: found.timeMs + 1999 })).toEqual(found);
+    expect(await past.moment({ timeMs: found.timeMs + 1999 })).toEqual(
+      revision === 10 ? { ...found, outcome: "future" } : found,
+    );
   }
   expect(await valuesAt(past, null)).toBe("10");
   expect(await past.moment({ revision: 11 })).toMatchObject({ outcome: "future", revision: 10 });

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
-import { readCatalogue } from "../../../src/backup/archive/archive-objects.ts";
+import { readCatalogue, writeNote } from "../../../src/backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
 import type { ArchivePoint } from "../../../src/backup/archive/choice.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
@@ -54,9 +54,12 @@ test.each([1, 2, 3])(
       if (round % 4 === 1) await cluster.base();
     }
     for (const [at, state] of cluster.states.entries()) {
-      expect(await restored(store, { kind: "time", timeMs: state.timeMs + (at % 2) * 999 })).toMatchObject(
-        state,
-      );
+      expect(
+        await restored(store, {
+          kind: "time",
+          timeMs: state.timeMs + (at + 1 < cluster.states.length ? (at % 2) * 999 : 0),
+        }),
+      ).toMatchObject(state);
       if (cluster.states[at - 1]?.revision !== state.revision)
         expect(await restored(store, revision(state.revision))).toMatchObject(state);
     }
@@ -138,17 +141,27 @@ test("a restore continues when objects are merged under it", async () => {
   expect(await restored(store, revision(7))).toMatchObject({ ...cluster.states[5] });
 });
 
-test("a point outside the archive is refused, but a later time gives its end with a warning", async () => {
+test("a point outside the archive is refused", async () => {
   const { store } = memoryArchive();
   await expect(restored(store, null)).rejects.toThrow("has no backup yet");
   await tenPuts(store);
   const coverage = "one has 2026-03-01T14:00:01.000Z (revision 2) to 2026-03-01T14:00:10.000Z (revision 11)";
   for (const point of [revision(1), revision(12), second(0)])
     await expect(restored(store, point)).rejects.toThrow(coverage);
-  expect(await restored(store, second(60))).toMatchObject({
-    index: 10,
-    warnings: [expect.stringContaining("archive ends at")],
-  });
+  await expect(restored(store, second(60))).rejects.toThrow("For its last state, use --at 11");
+});
+
+test("K6: two histories that an agent of release 0.3 has joined are refused", async () => {
+  const { store } = memoryArchive();
+  const [first, other] = [new SampleCluster(store), new SampleCluster(store)];
+  await first.write(put("a", "1")).base();
+  await first.write(put("lost", "1")).log(2);
+  await first.hash();
+  await other.write(put("a", "1"), put("b", "2"), put("c", "3"), put("d", "4")).log(3);
+  await other.hash();
+  for (const point of [null, revision(4), second(3)])
+    await expect(restored(store, point)).rejects.toThrow("may join two histories");
+  expect(await restored(store, revision(3))).toMatchObject({ ...first.states[1] });
 });
 
 test("K3: a time finds its cluster, and a point that several clusters have is refused", async () => {
@@ -160,7 +173,9 @@ test("K3: a time finds its cluster, and a point that several clusters have is re
   await successor.idle(18_000).write(put("a", "1"), put("b", "2")).log(3);
   const clusterOf = async (point: ArchivePoint | null): Promise<string> =>
     (await restored(store, point)).clusterId;
-  const points = [second(1), second(5), revision(9), second(21), second(99), null];
+  const points = [second(1), second(5), revision(9), second(21), second(22), null];
+  await expect(clusterOf(null)).rejects.toThrow("several clusters");
+  await writeNote(store, { kind: "origin", clusterId: "two/2", index: 2, parent: "one", parentIndex: 10 });
   expect(await Promise.all(points.map(clusterOf))).toEqual(["one", "one", "one", "two/2", "two/2", "two/2"]);
   await expect(clusterOf(revision(4))).rejects.toThrow("Choose one with --from-cluster ID");
   expect(await restored(store, revision(4), "two/2")).toMatchObject({ ...successor.states[2] });
@@ -179,8 +194,9 @@ test("K3: a time finds its cluster, and a point that several clusters have is re
 test("O4: an archive of a later format is refused as newer, and other files are ignored", async () => {
   const { store } = memoryArchive();
   await tenPuts(store);
-  await store.put("one/log/notes.txt", Buffer.from("x"));
+  for (const name of ["one/log/notes.txt", "one/notes/runbook.v3", "notes/runbook.v2"])
+    await store.put(name, Buffer.from("x"));
   expect((await readCatalogue(store))[0]?.objects).toHaveLength(6);
-  await store.put("one/index/11.v2", Buffer.from("x"));
+  await store.put("one/index/0000000000000011.v3", Buffer.from("x"));
   await expect(restored(store, null)).rejects.toBeInstanceOf(NewerFormatError);
 });

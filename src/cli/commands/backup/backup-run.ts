@@ -1,4 +1,5 @@
 import { randomUUID } from "node:crypto";
+import { resolve } from "node:path";
 import { Trust } from "../../../auth/identity.ts";
 import { oneOf, type ValueReader } from "../../../base/config/value-reader.ts";
 import { nullIfExpected } from "../../../base/errors.ts";
@@ -11,11 +12,16 @@ import { systemClock } from "../../../server/system.ts";
 import { ARCHIVE, ARCHIVE_OPTIONS, openArchiveObjects } from "../../shared/archive/archive-options.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command, hidden, option } from "../../shared/command.ts";
-import { retention } from "../../shared/values.ts";
+import { retention, freeText, seconds } from "../../shared/values.ts";
 import { lastingConnection } from "./lasting-connection.ts";
+import { proveInChild } from "./backup-prove.ts";
 
 const NOT_ENCRYPTED =
   "the archive is not encrypted, and holds secrets: every value, the hashes of passwords, and the key that signs tokens. Encrypt it with --archive-key";
+
+/** A listing of a bucket costs as much as an upload. */
+const LIST_BUCKET_MS = 30_000;
+const LIST_DIRECTORY_MS = 3000;
 
 const agentTls: ValueReader<AgentTls> = { expected: "JSON", read: (text) => JSON.parse(text) as AgentTls };
 
@@ -32,6 +38,18 @@ export const backupRunCommand = command({
       retention,
       "How far back the archive stays restorable. Older objects are removed",
       "7d",
+    ),
+    interval: option("TIME", seconds, "How often writes are uploaded. A disaster loses so much", "400ms"),
+    "prove-every": option(
+      "TIME",
+      retention,
+      "How often the archive is restored and compared, besides after each new base",
+      "1d",
+    ),
+    name: option(
+      "NAME",
+      freeText,
+      "Under which the cluster remembers the archive. If not given, its path or URL",
     ),
     ...ARCHIVE_OPTIONS,
     "log-level": option("LEVEL", oneOf(LOG_LEVELS), "The least level that is logged", "info"),
@@ -57,7 +75,15 @@ export const backupRunCommand = command({
       async start() {
         if (!store.isEncrypting) log.warn(NOT_ENCRYPTED, { archive });
         const sources = new RemoteSources(addresses, dialer, connection.logIn);
+        const [isBucket, ended] = [archive.startsWith("s3://"), new AbortController()];
+        const server = URL.parse(values["s3-endpoint"] ?? "")?.host;
         const agent = new Agent({
+          name: values.name || (isBucket ? archive + (server ? ` at ${server}` : "") : resolve(archive)),
+          wallMs: Date.now,
+          intervalMs: values.interval,
+          listEveryMs: isBucket ? LIST_BUCKET_MS : LIST_DIRECTORY_MS,
+          proveEveryMs: 1000 * values["prove-every"],
+          prove: (base) => proveInChild(archive, values, base, ended.signal),
           store,
           sources,
           clock: systemClock,
@@ -65,7 +91,7 @@ export const backupRunCommand = command({
           agentId: randomUUID(),
           keepMs: 1000 * values.keep,
         });
-        const stopped = agent.run();
+        const stopped = agent.run().finally(() => ended.abort());
         // A refusal is an error of the command, not an event in the log.
         await Promise.race([stopped, agent.untilFound().then(() => Bun.sleep(0))]);
         if (ofFrontend !== null) void Bun.stdin.text().then(() => agent.stop().catch(nullIfExpected));

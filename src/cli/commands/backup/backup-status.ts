@@ -4,6 +4,7 @@ import { ARCHIVE, ARCHIVE_OPTIONS, openArchiveObjects } from "../../shared/archi
 import { FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
 import { command } from "../../shared/command.ts";
 import { clusterText, coverageJson, coverageRows, shownClusters, type Row } from "./coverage.ts";
+import { historyId, keysOf } from "../../../backup/archive/coverage-text.ts";
 
 export const backupStatusCommand = command({
   name: "backup status",
@@ -19,7 +20,7 @@ export const backupStatusCommand = command({
     const clusters = await shownClusters(store, values["from-cluster"]);
     const nowMs = Date.now();
     const ok = clusters.every(({ spans, gaps }) => spans.length > 0 && gaps.at(-1)?.before !== null);
-    const texts = clusters.map((cluster) => clusterText(cluster.clusterId, rowsOf(cluster, nowMs)));
+    const texts = clusters.map((cluster) => clusterText(historyId(cluster), rowsOf(cluster, nowMs)));
     const json = {
       ok,
       archive,
@@ -36,6 +37,7 @@ function rowsOf(cluster: ClusterCatalogue, nowMs: number): readonly Row[] {
   const lag = age === null ? "unknown" : `the last archived write is ${durationText(age)} old`;
   return [
     ...coverageRows(cluster),
+    ...(keysOf(cluster) === null ? [] : [["keys", `${keysOf(cluster)}`] as const]),
     ["lag", lag],
     ["size", `${formatSize(cluster.bytes)}; bases: ${bases}, log objects: ${logObjects}`],
   ];

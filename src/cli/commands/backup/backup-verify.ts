@@ -1,4 +1,4 @@
-import { markText } from "../../../backup/archive/coverage-text.ts";
+import { markText, historyId } from "../../../backup/archive/coverage-text.ts";
 import { verifyCluster, type Verification } from "../../../backup/archive/verification.ts";
 import { ARCHIVE, ARCHIVE_OPTIONS, openArchiveObjects } from "../../shared/archive/archive-options.ts";
 import { commandReading, FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
@@ -25,7 +25,7 @@ export const backupVerifyCommand = command({
       for (const cluster of await shownClusters(store, values["from-cluster"]))
         results.push(await verifyCluster({ ...commandReading(line, signal), store }, cluster));
       const ok = results.every(isSound);
-      const stdout = results.map((each) => clusterText(each.intact.clusterId, rowsOf(each))).join("\n\n");
+      const stdout = results.map((each) => clusterText(historyId(each.intact), rowsOf(each))).join("\n\n");
       const json = { ok, archive, clusters: results.map(jsonOf) };
       const stderr = ok ? null : `raftkv: ${archive} is damaged or has a gap`;
       return { kind: "done", exitCode: ok ? 0 : 1, output: { stdout, stderr, json } };

@@ -1,18 +1,19 @@
 /** How `backup status` and `backup verify` show what an archive covers. */
 import { readCatalogue } from "../../../backup/archive/archive-objects.ts";
 import type { ClusterCatalogue, Gap } from "../../../backup/archive/catalogue.ts";
-import { chooseCluster } from "../../../backup/archive/choice.ts";
-import { markText, missingText, spanText, timeText } from "../../../backup/archive/coverage-text.ts";
+import { chooseCluster, namedHistories } from "../../../backup/archive/choice.ts";
+import { markText, missingText, spanText, timeText, keysOf } from "../../../backup/archive/coverage-text.ts";
 import type { Mark } from "../../../backup/archive/layout.ts";
 import type { ObjectStore } from "../../../backup/objects/object-store.ts";
 
-/** Resolves to the cluster with this id, or to all. Rejects as readCatalogue and chooseCluster. */
+/** Resolves to the histories with this id, or to all. Rejects as readCatalogue and chooseCluster. */
 export async function shownClusters(
   store: ObjectStore,
   clusterId: string | null,
 ): Promise<readonly ClusterCatalogue[]> {
   const clusters = await readCatalogue(store);
-  if (clusterId === null && clusters.length > 0) return clusters;
+  const named = namedHistories(clusters, clusterId);
+  if (named.length > 0) return named;
   return [chooseCluster(store.location, clusters, clusterId, null)];
 }
 
@@ -23,31 +24,46 @@ export function clusterText(clusterId: string, rows: readonly Row[]): string {
 }
 
 /** Returns the spans and the gaps in the order of the log. */
-export function coverageRows({ clusterId, spans, gaps }: ClusterCatalogue): readonly Row[] {
+export function coverageRows(history: ClusterCatalogue): readonly Row[] {
+  const { spans, gaps } = history;
   const rows: (readonly [index: number, row: Row])[] = [
+    ...originsOf(history).map(({ parent, index }) => {
+      const text = index === 0 ? `not proven to continue ${parent}` : `${parent}, up to its entry ${index}`;
+      return [-1, ["origin", text]] as const;
+    }),
     ...spans.map((span) => [span.first.index, ["restorable", spanText(span)]] as const),
-    ...gaps.map((gap) => [(gap.after?.index ?? -1) + 0.5, ["GAP", gapText(clusterId, gap)]] as const),
+    ...gaps.map((gap) => [(gap.after?.index ?? -1) + 0.5, ["GAP", gapText(history, gap)]] as const),
   ];
   const sorted = rows.toSorted((a, b) => a[0] - b[0]).map(([, row]) => row);
   return spans.length === 0 ? [["restorable", "nothing"], ...sorted] : sorted;
 }
 
-function gapText(clusterId: string, gap: Gap): string {
+function originsOf({
+  notes,
+}: ClusterCatalogue): readonly { readonly parent: string; readonly index: number }[] {
+  return notes.filter((each) => each.kind === "origin").map(({ parent, index }) => ({ parent, index }));
+}
+
+function gapText({ clusterId, branch }: ClusterCatalogue, gap: Gap): string {
   const ends = [
     ...(gap.after === null ? [] : [`after ${markText(gap.after)}`]),
     ...(gap.before === null ? [] : [`before ${markText(gap.before)}`]),
   ];
-  return `${ends.join(", ") || "everything"}: ${missingText(clusterId, gap)}`;
+  return `${ends.join(", ") || "everything"}: ${missingText(clusterId, gap, branch)}`;
 }
 
-export function coverageJson({ clusterId, spans, gaps }: ClusterCatalogue): object {
+export function coverageJson(history: ClusterCatalogue): object {
+  const { clusterId, branch, spans, gaps } = history;
   return {
     clusterId,
+    history: `${clusterId}.${branch}`,
+    origins: originsOf(history),
+    keys: keysOf(history),
     restorable: spans.map(({ first, last }) => ({ from: markJson(first), to: markJson(last) })),
     gaps: gaps.map((gap) => ({
       after: markJson(gap.after),
       before: markJson(gap.before),
-      why: missingText(clusterId, gap),
+      why: missingText(clusterId, gap, branch),
     })),
   };
 }

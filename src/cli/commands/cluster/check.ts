@@ -9,7 +9,8 @@ import { option } from "../../shared/command.ts";
 import { keyToText } from "../../shared/keys.ts";
 import { givenMember, serverOf } from "../../shared/named-member.ts";
 import { done, type Done } from "../../shared/result.ts";
-import { backupLine, clusterStatus, problemLine } from "./status.ts";
+import { backupLines, clusterStatus, problemLine } from "./status.ts";
+import { archivesOf } from "../../../client/health/archives.ts";
 
 /** How long the followers get to receive what was committed when the command began. */
 const CATCH_UP_MS = 500;
@@ -49,9 +50,12 @@ function attention(members: readonly MemberStatus[]): Done {
       (id) =>
         `note: The fsyncs, memory, connections and certificates of server ${id} are not checked: it, or the process at --address, is too old.`,
     ),
-    backupLagMs === null ? "backup: no agent of a continuous backup has reported" : backupLine(backupLagMs),
+    backupLagMs === null ? "backup: no agent of a continuous backup has reported" : backupLines(members),
   ];
-  return { ...done(lines.join("\n"), { ok, problems, notes, backupLagMs, unchecked }), exitCode: ok ? 0 : 1 };
+  return {
+    ...done(lines.join("\n"), { ok, problems, notes, backupLagMs, archives: archivesOf(members), unchecked }),
+    exitCode: ok ? 0 : 1,
+  };
 }
 
 async function stopAnswer(

@@ -10,6 +10,7 @@ import { keyToText } from "../../shared/keys.ts";
 import { done } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { NAME_HEADINGS, nameCells } from "../../shared/named-member.ts";
+import { archivesOf, archiveText } from "../../../client/health/archives.ts";
 
 const HEADINGS = [
   "ID",
@@ -45,7 +46,7 @@ export const statusCommand = clientCommand({
     const parts = [
       `${heading}, ${versionText(clusterVersion, members)}`,
       renderTable(HEADINGS, rows),
-      ...(backupLagMs === null ? [] : [backupLine(backupLagMs)]),
+      ...(backupLagMs === null ? [] : [backupLines(members)]),
       ...(problems.length === 0 ? [] : [problems.map(problemLine).join("\n")]),
     ];
     return done(parts.join("\n\n"), {
@@ -53,7 +54,7 @@ export const statusCommand = clientCommand({
       leaderId,
       version,
       clusterVersion,
-      ...(backupLagMs === null ? {} : { backupLagMs }),
+      ...(backupLagMs === null ? {} : { backupLagMs, archives: archivesOf(members) }),
       members,
       problems,
     });
@@ -75,8 +76,10 @@ export async function clusterStatus(
   });
 }
 
-export function backupLine(lagMs: number): string {
-  return `backup: ${lagMs === 0 ? "the archive has every write" : `${(lagMs / 1000).toFixed(1)} s behind`}`;
+export function backupLines(members: readonly MemberStatus[]): string {
+  return archivesOf(members)
+    .map((archive) => keyToText(Buffer.from(`backup: ${archiveText(archive)}`)))
+    .join("\n");
 }
 
 /** The name of a member may have control characters. */

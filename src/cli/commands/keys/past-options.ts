@@ -27,6 +27,7 @@ import { LiveLine } from "../../shared/live-line.ts";
 import { UsageError } from "../../shared/result.ts";
 import { printRemark } from "../../shared/terminal.ts";
 import { pastPoint } from "../../shared/values.ts";
+import { historyId } from "../../../backup/archive/coverage-text.ts";
 
 export const FROM_OPTIONS = {
   from: option(
@@ -77,10 +78,14 @@ export async function openArchive(
   const store = await openArchiveObjects(values.from, values, "read");
   const clusters = await readCatalogue(store);
   const cluster = await choose(store.location, clusters);
-  const others = clusters.map(({ clusterId }) => clusterId).filter((id) => id !== cluster.clusterId);
+  const others = clusters
+    .filter((each) => each !== cluster)
+    .map((each) =>
+      each.clusterId === cluster.clusterId ? `${each.clusterId}.${each.branch}` : historyId(each),
+    );
   if (others.length > 0) {
     await printRemark(
-      `reading cluster ${cluster.clusterId} of the archive. --from-cluster reads another: ${others.join(", ")}`,
+      `reading cluster ${historyId(cluster)} of the archive. --from-cluster reads another: ${others.join(", ")}`,
     );
   }
   const reading = { store, ...commandReading(cleanup.use(new LiveLine()), signal) };

@@ -1,5 +1,4 @@
 import type { ClusterCatalogue } from "../../../backup/archive/catalogue.ts";
-import { chooseCluster } from "../../../backup/archive/choice.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { findPoint, type FoundPoint } from "../../../backup/undo/past.ts";
 import type { PastPoint } from "../../../backup/undo/past-point.ts";
@@ -18,6 +17,9 @@ import { askAtTerminal, printRemark, printText } from "../../shared/terminal.ts"
 import { pastPoint, utf8Text } from "../../shared/values.ts";
 import { FROM_OPTIONS, openArchive, openCluster, pointToJson, pointToText } from "./past-options.ts";
 import { commandToUndo, planText, resultText, samplesToJson, tallyToJson } from "./undo-report.ts";
+import { findArchivedPoint, historyToUndoFrom, isPastOf } from "./undo-source.ts";
+import { callBackup } from "../../shared/archive/backup-calls.ts";
+import { isUnknownCall } from "../../../client/frontend-connection.ts";
 
 /** With pauses that double from 100 ms, a call is given up after 13 s of them. */
 const MAX_RETRIES = 7;
@@ -58,15 +60,26 @@ export const undoCommand = clientCommand({
         await using cleanup = new AsyncDisposableStack();
         const { etcd, cluster } = openCluster(values, cleanup);
         const frontend = cleanup.use(new FrontendClient(values.address, values.timeout, values.dialer));
+        let isOwnArchive = false;
         const choose = async (
           location: string,
           clusters: readonly ClusterCatalogue[],
         ): Promise<ClusterCatalogue> => {
-          const { clusterId } = await frontend.call("Status", {});
-          return archivedCluster(location, clusters, clusterId, values["from-cluster"], kind);
+          const running = await callBackup(values, "ReadLineage", {}).catch(async (error: unknown) => {
+            if (!isUnknownCall(error)) throw error;
+            return { ...(await frontend.call("Status", {})), appliedIndex: Infinity, waypoints: [] };
+          });
+          const history = historyToUndoFrom(location, clusters, running, values["from-cluster"], {
+            kind,
+            point,
+          });
+          isOwnArchive = isPastOf(history, running);
+          return history;
         };
         const source = (await openArchive(values, cleanup, choose, signal)) ?? cluster;
-        const found = await findPoint(source, point);
+        const found = await (isOwnArchive
+          ? findArchivedPoint(source, cluster, point)
+          : findPoint(source, point));
         if (!values.json) await printRemark(pointToText(found));
         const file = cleanup.use(await PlanFile.create(spoolDirectory()));
         const progress = cleanup.use(new Progress());
@@ -97,27 +110,6 @@ function targetOf(values: {
     throw new UsageError('give a REVISION, or --prefix and --to; "raftkv history KEY" shows revisions');
   if (prefix === null && !all) throw new UsageError("--to needs --prefix, or --all for all keys");
   return { kind: "to", point: to };
-}
-
-/** The revisions of another cluster mean other writes, so they cannot guard keys. Its state can be copied, if the user names it. */
-function archivedCluster(
-  location: string,
-  clusters: readonly ClusterCatalogue[],
-  runningId: string,
-  namedId: string | null,
-  kind: UndoGoal["kind"],
-): ClusterCatalogue {
-  const ids = clusters.map(({ clusterId }) => clusterId);
-  const advice = "To copy keys from another cluster, give --from-cluster ID with --prefix and --to";
-  if (namedId === null && ids.length > 0 && !ids.includes(runningId)) {
-    const problem = `${location} is not an archive of the running cluster ${runningId}, but of ${ids.join(", ")}`;
-    throw new RaftKvError("failedPrecondition", `${problem}. ${advice}`);
-  }
-  if (namedId !== null && namedId !== runningId && kind === "revision") {
-    const problem = `a revision of cluster ${namedId} cannot be undone in cluster ${runningId}`;
-    throw new RaftKvError("failedPrecondition", `${problem}. ${advice}`);
-  }
-  return chooseCluster(location, clusters, namedId ?? runningId, null);
 }
 
 async function mayRetry(failures: number): Promise<boolean> {

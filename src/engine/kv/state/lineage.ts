@@ -1,5 +1,5 @@
 /**
- * Identifies the history that has led to a state (B10). An index and a term do not, once disks have been rolled back.
+ * Identifies the history that has led to a state (K5). An index and a term do not, once disks have been rolled back.
  *
  * A running checksum covers all applied entries. Its value is remembered at each **waypoint**: an entry without a command, such as the
  * first of a term, and the entry after it, whose time makes it unique. Restarted members begin a new term, so two histories part at a
@@ -29,7 +29,7 @@ export interface Waypoint {
 export interface Lineage {
   /** After the last applied entry. 0: there is no waypoint yet. */
   readonly checksum: number;
-  /** The oldest first. Empty before cluster version 4. */
+  /** The oldest first. Empty before the first command of cluster version 4. */
   readonly waypoints: readonly Waypoint[];
   /** Whether the next entry is a waypoint in any case. */
   readonly isOpen: boolean;
@@ -62,10 +62,11 @@ export class LineageRecorder {
     return { checksum: this.#checksum, waypoints: this.#waypoints, isOpen: this.#isOpen };
   }
 
-  /** `revision` stands for what a state had before its first entry. */
-  add(entry: SummedEntry, revision: number): void {
-    this.#checksum = checksumAfter(this.#checksum || revision % 2 ** 32, entry);
+  add(entry: SummedEntry): void {
     const isCommand = entry.payload.kind === "command";
+    // Unrelated clusters begin with the same no-op.
+    if (!isCommand && this.#checksum === 0) return;
+    this.#checksum = checksumAfter(this.#checksum, entry);
     if (isCommand && !this.#isOpen) return;
     this.#isOpen = !isCommand;
     const waypoint = { index: entry.index, checksum: this.#checksum };

@@ -1,74 +1,168 @@
+/** What a member knows of the archives (K7). Only their names are replicated, so agents repeat their reports. */
+import type { ClusterInfo } from "../../kv/cluster-info.ts";
 import type { LogIndex } from "../../raft/entry.ts";
 import type { Clock } from "../clock.ts";
 
-/** An agent counts for so long after its last report, unless no other one has reported since. */
+/** Members keep their log for an agent for so long after its last report, or until another one reports. */
 const AGENT_SILENCE_MS = 30_000;
-const MAX_AGENTS = 16;
+/** Of the agents that have reported on one archive within this time, the one with the worst news counts. */
+const CONCURRENT_MS = 1000;
+const MAX_AGENTS = 128;
+export const MAX_ARCHIVES = 64;
 
 /** The precision of the lag, for the first MAX_PERIODS periods with writes. After those it can only be too high. */
 const PERIOD_MS = 100;
 const MAX_PERIODS = 1024;
 
-/** What an agent tells the members. */
+/** What an agent tells the members: see ReportArchivedArgs in raft.proto. */
 export interface ArchiveReport {
-  /** Random for each process. */
   readonly agentId: string;
-  /** The archive can restore every write up to this entry. 0: it can restore nothing yet. */
   readonly archivedIndex: LogIndex;
-  /** The first entry that the agent would need after a restart. 0: it does not know that yet. */
   readonly neededIndex: LogIndex;
+  readonly archive?: string;
+  readonly intervalMs?: number;
+  readonly fault?: string;
+  readonly proofAgeMs?: number;
+  readonly isUnsure?: boolean;
 }
+
+/** See ArchiveStatus in raft.proto. */
+export interface ArchiveStatus {
+  readonly name: string;
+  readonly lagMs: number;
+  readonly mayLagMore: boolean;
+  readonly intervalMs: number;
+  readonly fault: string;
+  readonly reportAgeMs?: number;
+  readonly proofAgeMs?: number;
+}
+
+type TimedReport = ArchiveReport & { readonly atMs: number };
 
 interface Period {
   readonly startMs: number;
   lastIndex: LogIndex;
+  /** Its writes may be older: they came with a start or a snapshot, or the archive has lost them. */
+  readonly mayBeOlder: boolean;
 }
 
-/** What a member knows of the archive. It is neither replicated nor saved, so agents repeat their reports. */
+interface Archive {
+  archivedIndex: LogIndex;
+  /** When the writes after `archivedIndex` were applied, the oldest first. */
+  periods: Period[];
+  report?: TimedReport;
+  provenMs?: number;
+}
+
+function textOf(name: string): string {
+  return Buffer.from(name, "latin1").toString();
+}
+
 export class ArchiveProgress {
   /** The first entry that an agent lacks. Infinity: none. */
   neededIndex: LogIndex = Infinity;
   readonly #clock: Clock;
+  readonly #startMs: number;
+  readonly #archives = new Map<string, Archive>();
+  #expected: ClusterInfo["archives"] = [];
   /** The latest is at the end. */
-  #reports: readonly (ArchiveReport & { readonly atMs: number })[] = [];
-  #archivedIndex: LogIndex = 0;
+  #reports: readonly TimedReport[] = [];
   #writeIndex: LogIndex = 0;
-  /** When the writes after `#archivedIndex` were applied, the oldest first. */
-  #periods: Period[] = [];
 
   constructor(clock: Clock) {
     this.#clock = clock;
+    this.#startMs = clock.nowMs();
   }
 
-  /** How long ago the oldest write that the archive lacks was applied. 0: it lacks none. null: no agent has reported. */
+  /** The highest lag of an archive. null: there is none. */
   get lagMs(): number | null {
-    if (this.#reports.length === 0) return null;
-    const [oldest] = this.#periods;
-    return oldest === undefined ? 0 : Math.ceil(this.#clock.nowMs() - oldest.startMs);
+    return this.#archives.size === 0 ? null : Math.max(...this.statuses().map(({ lagMs }) => lagMs));
+  }
+
+  statuses(): readonly ArchiveStatus[] {
+    const ageOf = (thenMs: number): number => Math.ceil(this.#clock.nowMs() - thenMs);
+    return Array.from(this.#archives, ([name, { periods, report, provenMs }]) => ({
+      name,
+      lagMs: periods[0] === undefined ? 0 : Math.max(1, ageOf(periods[0].startMs)),
+      mayLagMore: periods[0]?.mayBeOlder ?? false,
+      intervalMs: report?.intervalMs ?? 0,
+      fault: report?.fault ?? "",
+      ...(report !== undefined && { reportAgeMs: ageOf(report.atMs) }),
+      ...(provenMs !== undefined && { proofAgeMs: ageOf(provenMs) }),
+    }));
+  }
+
+  isExpected(name: string): boolean {
+    return this.#expected.some((each) => textOf(each) === name);
+  }
+
+  /** Called with the replicated names whenever they may have changed. */
+  expect(names: ClusterInfo["archives"]): void {
+    if (names === this.#expected) return;
+    for (const name of this.#expected) if (!names.includes(name)) this.#forget(textOf(name));
+    for (const name of names) this.#archive(textOf(name));
+    this.#expected = names;
   }
 
   /** Called with the last write of a turn. */
-  written(index: LogIndex): void {
+  written(index: LogIndex, mayBeOlder: boolean = false): void {
     this.#writeIndex = index;
-    if (index <= this.#archivedIndex) return;
+    if (this.#archives.size === 0) return;
     const nowMs = this.#clock.nowMs();
-    const last = this.#periods.at(-1);
-    if (last !== undefined && (nowMs < last.startMs + PERIOD_MS || this.#periods.length >= MAX_PERIODS))
-      last.lastIndex = index;
-    else this.#periods.push({ startMs: nowMs, lastIndex: index });
+    for (const { archivedIndex, periods } of this.#archives.values()) {
+      if (index <= archivedIndex) continue;
+      const last = periods.at(-1);
+      const isRecent =
+        last !== undefined && nowMs < last.startMs + PERIOD_MS && last.mayBeOlder === mayBeOlder;
+      if (last !== undefined && (isRecent || periods.length >= MAX_PERIODS)) last.lastIndex = index;
+      else periods.push({ startMs: nowMs, lastIndex: index, mayBeOlder });
+    }
   }
 
-  report(report: ArchiveReport): void {
+  /** Returns false if the report is about one archive too many. */
+  report(report: ArchiveReport): boolean {
+    const { archive: name = "", agentId, proofAgeMs } = report;
+    if (!this.#archives.has(name) && this.#archives.size >= MAX_ARCHIVES) return false;
     const atMs = this.#clock.nowMs();
+    const timed = { ...report, archive: name, atMs };
     const others = this.#reports.filter(
-      (other) => other.agentId !== report.agentId && atMs - other.atMs < AGENT_SILENCE_MS,
+      (other) => other.agentId !== agentId && atMs - other.atMs < AGENT_SILENCE_MS,
     );
-    this.#reports = [...others, { ...report, atMs }].slice(-MAX_AGENTS);
+    this.#reports = [...others, timed].slice(-MAX_AGENTS);
     const needed = this.#reports.map(({ neededIndex }) => neededIndex).filter((index) => index > 0);
     if (needed.length > 0) this.neededIndex = Math.min(...needed);
-    this.#archivedIndex = Math.max(...this.#reports.map(({ archivedIndex }) => archivedIndex));
-    this.#periods = this.#periods.filter(({ lastIndex }) => lastIndex > this.#archivedIndex);
-    // A new archive lacks what the former one had.
-    if (this.#periods.length === 0) this.written(this.#writeIndex);
+    const recent = this.#reports.filter((each) => atMs - each.atMs < CONCURRENT_MS);
+    // An agent of release 0.3 names no archive. A later one takes its place.
+    if (recent.every((each) => each.archive !== "")) this.#archives.delete("");
+
+    const archive = this.#archive(name);
+    const sure = recent.filter((each) => each.archive === name && each.isUnsure !== true);
+    archive.report = sure.find(({ fault }) => fault) ?? sure.at(-1) ?? timed;
+    if (proofAgeMs !== undefined)
+      archive.provenMs = Math.max(archive.provenMs ?? -Infinity, atMs - proofAgeMs);
+    if (sure.length === 0) return true;
+    const lowest = Math.min(...sure.map(({ archivedIndex }) => archivedIndex));
+    // An agent that has just started may be behind another one, without any loss.
+    if (lowest < archive.archivedIndex && lowest > 0 && !archive.report.fault) return true;
+    if (lowest < archive.archivedIndex) archive.periods = this.#allWrites();
+    archive.archivedIndex = lowest;
+    archive.periods = archive.periods.filter(({ lastIndex }) => lastIndex > lowest);
+    return true;
+  }
+
+  #archive(name: string): Archive {
+    const archive = this.#archives.get(name) ?? { archivedIndex: 0, periods: this.#allWrites() };
+    this.#archives.set(name, archive);
+    return archive;
+  }
+
+  #allWrites(): Period[] {
+    return [{ startMs: this.#startMs, lastIndex: Math.max(1, this.#writeIndex), mayBeOlder: true }];
+  }
+
+  #forget(name: string): void {
+    this.#archives.delete(name);
+    this.#reports = this.#reports.filter(({ archive }) => archive !== name);
+    if (this.#reports.length === 0) this.neededIndex = Infinity;
   }
 }

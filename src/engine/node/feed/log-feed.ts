@@ -11,6 +11,7 @@ import type { LogClaim } from "../../storage/log/kept-log.ts";
 import type { NodeContext } from "../node-parts.ts";
 import { ArchiveProgress } from "./archive-progress.ts";
 import { THRESHOLDS } from "../../kv/store/tuning.ts";
+import type { Waypoint } from "../../kv/state/lineage.ts";
 
 /** The most log that a member keeps for an agent. */
 const MAX_KEPT_BYTES = 512 * 1024 * 1024;
@@ -23,18 +24,23 @@ export interface LogMark {
   readonly index: LogIndex;
   readonly revision: Revision;
   readonly timeMs: number;
+  readonly keys: number;
+  /** See kv/state/lineage.ts. */
+  readonly runningChecksum: number;
 }
 
 export interface FeedBatch {
   readonly entries: readonly Entry[];
-  /** Of the last entry. null: there is none, or this process does not know it. A later batch has one. */
+  /** The state after the entries. null: this process does not know it. A later batch has one. */
   readonly mark: LogMark | null;
 }
 
 const NOTHING: FeedBatch = { entries: [], mark: null };
 
 /** Returns whether an archive without the command lacks something that a user has written. */
-export function isWrite({ kind }: Command): boolean {
+export function isWrite(command: Command): boolean {
+  const { kind } = command;
+  if (kind === "clusterInfo") return command.change.kind !== "archive";
   return kind !== "leaseTimes" && kind !== "compact";
 }
 
@@ -43,6 +49,8 @@ export class LogFeed {
   readonly #node: NodeContext;
   /** Ascending. */
   readonly #marks: LogMark[] = [];
+  /** The entries up to this one were written before the start. */
+  readonly #recoveredIndex: LogIndex;
   #unmarkedBytes = 0;
   /** The last write of this turn; 0: there was none. */
   #writeIndex: LogIndex = 0;
@@ -55,6 +63,8 @@ export class LogFeed {
     this.#node = node;
     this.archive = new ArchiveProgress(node.clock);
     this.archive.written(node.machine.appliedIndex);
+    this.archive.expect(node.machine.clusterInfo.archives);
+    this.#recoveredIndex = node.raft.status().lastLogIndex;
     this.mark();
   }
 
@@ -67,8 +77,12 @@ export class LogFeed {
 
   /** The state after the last applied entry. */
   get present(): LogMark {
-    const { appliedIndex, revision, timeMs } = this.#node.machine;
-    return { index: appliedIndex, revision, timeMs };
+    const { appliedIndex, revision, timeMs, size, lineage } = this.#node.machine;
+    return { index: appliedIndex, revision, timeMs, keys: size, runningChecksum: lineage.checksum };
+  }
+
+  get waypoints(): readonly Waypoint[] {
+    return this.#node.machine.lineage.waypoints;
   }
 
   /** Called after each entry. */
@@ -81,14 +95,17 @@ export class LogFeed {
   /** Called when a leader's snapshot has replaced the state. */
   installed(): void {
     const { appliedIndex } = this.#node.machine;
-    this.archive.written(appliedIndex);
+    this.archive.written(appliedIndex, true);
+    this.archive.expect(this.#node.machine.clusterInfo.archives);
     this.#firstTrustedIndex = appliedIndex + 1;
     this.mark();
   }
 
   /** Called after each turn that has applied entries. */
   update(): void {
-    if (this.#writeIndex !== 0) this.archive.written(this.#writeIndex);
+    if (this.#writeIndex !== 0)
+      this.archive.written(this.#writeIndex, this.#writeIndex <= this.#recoveredIndex);
+    this.archive.expect(this.#node.machine.clusterInfo.archives);
     this.#writeIndex = 0;
     if (this.#waiters.size > 0) for (const wake of this.#waiters) wake();
   }
@@ -128,7 +145,7 @@ export class LogFeed {
   async read(from: LogIndex): Promise<FeedBatch | null> {
     const { raft, storage, machine } = this.#node;
     if (this.#isStopped) throw stoppingError();
-    if (from > machine.appliedIndex) return NOTHING;
+    if (from > machine.appliedIndex) return { entries: [], mark: this.markAt(from - 1) };
     const mark = this.#markFrom(from);
     const { firstLogIndex } = raft.status();
     const entries: Entry[] = [];

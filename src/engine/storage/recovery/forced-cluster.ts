@@ -152,8 +152,7 @@ function forcedState(old: KvState, id: ServerId, clusterId: string, bump: number
   if (members.has(id)) members.set(id, { ...members.get(id), isLearner: false });
   // The former cluster may have another entry at the index that this one skips.
   const recorder = new LineageRecorder(old.lineage);
-  if (old.lineage?.checksum)
-    recorder.add({ index: old.appliedIndex + 1, term: 0, payload: { kind: "noop" } }, 0);
+  recorder.add({ index: old.appliedIndex + 1, term: 0, payload: { kind: "noop" } });
   return {
     ...old,
     lineage: recorder.present,

@@ -1,0 +1,82 @@
+/** Decides which history of an archive a cluster continues. Without proof, it begins a new one (K5). */
+import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
+import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
+import { entriesFromWire, type LogReply } from "../../net/wire/backup-wire.ts";
+import { kinshipOf, sharedIndex } from "../archive/ancestry.ts";
+import { clusterCatalogueOf, type ClusterCatalogue } from "../archive/catalogue.ts";
+import { lastKnownIndex } from "../archive/choice.ts";
+import { historyFolder, type Mark, type OriginName } from "../archive/layout.ts";
+import type { Source, Sources } from "./sources.ts";
+
+const CALL_TIMEOUT_MS = 5000;
+/** How many entries without a time may be at the end of an archive of release 0.3. */
+const MAX_UNTIMED_ENTRIES = 32;
+
+export interface Continuation {
+  /** It has no objects if it is new. */
+  readonly history: ClusterCatalogue;
+  /** To be stored before anything else. */
+  readonly origins: readonly OriginName[];
+}
+
+/** Resolves to the state of a member that has every acknowledged write. Rejects with RaftKvError. */
+export async function currentState(source: Source, clusterId: string): Promise<LogReply> {
+  const reply = await source.call("ReadLog", { clusterId }, CALL_TIMEOUT_MS);
+  if (reply.isCurrent && reply.clusterId === clusterId) return reply;
+  throw new RaftKvError("unavailable", "the cluster has no leader");
+}
+
+/** `member` is from after the listing. The folders in `refuted` have the cluster's waypoints, but other entries. Rejects with RaftKvError. */
+export async function findContinuation(
+  histories: readonly ClusterCatalogue[],
+  member: LogReply,
+  sources: Sources,
+  refuted: ReadonlySet<string>,
+): Promise<Continuation> {
+  const { clusterId, waypoints } = member;
+  const own = histories
+    .filter((each) => each.clusterId === clusterId)
+    .toSorted((a, b) => b.branch - a.branch);
+  for (const history of own.filter((each) => !refuted.has(historyFolder(each))))
+    if (await isContinued(history, member, sources)) return { history, origins: [] };
+  // A folder that has only its origin belongs to another agent that has just begun, or to one whose base has failed.
+  const filled = histories.filter((each) => lastKnownIndex(each) > 0);
+  const branch = (own.find((each) => filled.includes(each))?.branch ?? 0) + 1;
+  const origins = filled.flatMap((other): OriginName[] => {
+    const [parent, shared] = [historyFolder(other), sharedIndex(other, member)];
+    const index = refuted.has(parent)
+      ? (waypoints.findLast((each) => each.index < shared)?.index ?? 0)
+      : shared;
+    if (index === 0 && other.clusterId !== clusterId) return [];
+    return [{ kind: "origin", clusterId, branch, index, parent, parentIndex: lastKnownIndex(other) }];
+  });
+  return { history: clusterCatalogueOf(clusterId, [], { branch, notes: [] }), origins };
+}
+
+async function isContinued(
+  { objects }: ClusterCatalogue,
+  member: LogReply,
+  sources: Sources,
+): Promise<boolean> {
+  const last = objects.findLast((each) => each.kind !== "hash");
+  if (last === undefined || objects.some((each) => kinshipOf(each, member) === "foreign")) return false;
+  if (last.trace !== undefined) return kinshipOf(last, member) === "own";
+  if (last.timeMs === member.timeMs && last.revision === member.revision) return true;
+  const answers = await Promise.all(
+    sources.all.map((source) => hasTimeOf(source, member.clusterId, last).catch(nullIfExpected)),
+  );
+  if (answers.every((answer) => answer === null)) throw new RaftKvError("unavailable", "no member answers");
+  return answers.includes(true);
+}
+
+/** An archive of release 0.3 has no waypoints. The time of its last command, to the millisecond, takes their place. */
+async function hasTimeOf(source: Source, clusterId: string, { index, timeMs }: Mark): Promise<boolean> {
+  await currentState(source, clusterId);
+  for (let from = index; from > Math.max(0, index - MAX_UNTIMED_ENTRIES); from--) {
+    const reply = await source.call("ReadLog", { clusterId, from }, CALL_TIMEOUT_MS);
+    const payload = entriesFromWire(from, reply.entries)[0]?.payload;
+    if (payload === undefined) break;
+    if (payload.kind === "command") return decodeForApplying(payload.command).timeMs === timeMs;
+  }
+  return false;
+}

@@ -1,0 +1,98 @@
+/** Decides when an agent proves its archive (archive/proof.ts), and keeps the verdict. */
+import { RaftKvError } from "../../base/errors.ts";
+import type { Logger } from "../../base/observability/logger.ts";
+import type { Waits } from "./waits.ts";
+
+/** A proof of an intact archive is followed by a pause of so many times its duration, however often bases are stored. */
+const REST_FACTOR = 10;
+const FIRST_RETRY_MS = 1000;
+const LAST_RETRY_MS = 60_000;
+/** A proof counts as hanging after this time. */
+const OVERDUE_MS = 6 * 3_600_000;
+
+export interface ProofParts {
+  /** As `proveArchive`. */
+  readonly prove: (baseName: string) => Promise<string | null>;
+  readonly proveEveryMs: number;
+  readonly log: Logger;
+}
+
+/** The archive that is proven. */
+interface Subject {
+  /** Resolves to the name of the newest base, when the archive has a recent hash; to null if the agent ends. */
+  prepare(): Promise<string | null>;
+  replaceBase(): void;
+}
+
+export class Prover {
+  /** Why the last proof has found the archive unusable. null: it has not. */
+  damage: string | null = null;
+  /** When the last proof began that has succeeded. */
+  provenMs: number | null = null;
+  readonly #parts: ProofParts;
+  readonly #waits: Waits;
+  /** Why the last proof could not be made. */
+  #obstacle: string | null = null;
+  #isDue = false;
+  #failures = 0;
+
+  constructor(parts: ProofParts, waits: Waits) {
+    this.#parts = parts;
+    this.#waits = waits;
+  }
+
+  get hasVerdict(): boolean {
+    return (this.provenMs ?? this.damage ?? this.#obstacle) !== null;
+  }
+
+  /** What follows "The archive". null: it is proven. */
+  get fault(): string | null {
+    if (this.damage !== null) return `cannot be restored: ${this.damage}`;
+    if (this.#obstacle !== null) return `could not be proven: ${this.#obstacle}`;
+    if (this.provenMs === null) return "is not proven yet";
+    return this.#waits.clock.nowMs() > this.provenMs + this.#parts.proveEveryMs + OVERDUE_MS
+      ? "is overdue for a proof"
+      : null;
+  }
+
+  request(): void {
+    this.#isDue = true;
+    this.#waits.changed();
+  }
+
+  /** Proves until the waits end. */
+  async run(subject: Subject): Promise<void> {
+    const waits = this.#waits;
+    for (let base = await subject.prepare(); base !== null; base = await subject.prepare()) {
+      this.#isDue = false;
+      const startMs = waits.clock.nowMs();
+      await this.#prove(base, startMs);
+      this.#failures = this.provenMs === startMs ? 0 : this.#failures + 1;
+      // If new bases do not help, as without the right to read, they become ever rarer.
+      if (this.damage !== null && Number.isInteger(Math.log2(this.#failures))) subject.replaceBase();
+      waits.changed();
+      const { proveEveryMs } = this.#parts;
+      const restMs = Math.min(proveEveryMs, REST_FACTOR * (waits.clock.nowMs() - startMs));
+      if (this.#failures === 0) await waits.pause(restMs);
+      const retryMs = Math.max(restMs, Math.min(LAST_RETRY_MS, FIRST_RETRY_MS * this.#failures));
+      await waits.until(() => this.#isDue, this.#failures === 0 ? proveEveryMs - restMs : retryMs);
+    }
+  }
+
+  async #prove(base: string, startMs: number): Promise<void> {
+    const { prove, log } = this.#parts;
+    const before = this.fault;
+    try {
+      const damage = await prove(base);
+      if (this.damage === null && damage !== null) this.#failures = 0;
+      [this.damage, this.#obstacle] = [damage, null];
+      if (damage === null) this.provenMs = startMs;
+    } catch (error) {
+      if (!(error instanceof RaftKvError)) throw error;
+      this.#obstacle = error.message;
+    }
+    if (this.#waits.hasEnded()) return;
+    if (this.fault === null) log.info("the archive is proven", { base });
+    else if (this.fault !== before) log.error("the proof has failed", { why: `the archive ${this.fault}` });
+  }
+}

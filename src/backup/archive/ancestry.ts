@@ -1,0 +1,35 @@
+/** Compares the histories of an archive with the lineage of a running cluster (K5). */
+import { waypointAt, type Waypoint } from "../../engine/kv/state/lineage.ts";
+import type { LogIndex } from "../../engine/raft/entry.ts";
+import type { ArchiveObject, ClusterCatalogue } from "./catalogue.ts";
+
+/** What a member has applied. */
+export interface AppliedLineage {
+  readonly appliedIndex: LogIndex;
+  readonly waypoints: readonly Waypoint[];
+}
+
+/** Returns whether the state after an object is in the past of a member that was up to date after the listing. */
+export function kinshipOf(
+  object: ArchiveObject,
+  { appliedIndex, waypoints }: AppliedLineage,
+): "own" | "foreign" | "unknown" {
+  if (object.index > appliedIndex) return "foreign";
+  const waypoint = waypointAt(waypoints, object.index);
+  if (object.kind === "hash" || object.trace === undefined || waypoint === 0) return "unknown";
+  return object.trace.waypoint === waypoint ? "own" : "foreign";
+}
+
+/** Returns the last entry that the names of a history show to be in the member's past, too; 0 if there is none. */
+export function sharedIndex(
+  { objects }: ClusterCatalogue,
+  { appliedIndex, waypoints }: AppliedLineage,
+): LogIndex {
+  const ends = new Map(
+    waypoints.map(({ checksum }, at) => [checksum, (waypoints[at + 1]?.index ?? appliedIndex + 1) - 1]),
+  );
+  return objects.reduce((shared, each) => {
+    const end = each.kind === "hash" ? 0 : (ends.get(each.trace?.waypoint ?? 0) ?? 0);
+    return Math.max(shared, Math.min(each.index, end));
+  }, 0);
+}

@@ -1,0 +1,80 @@
+/** Compares a replay with the hashes that came from the cluster (K6). Hashing visits every key, and a difference stays, so one hash is enough. */
+import { isDamage, RaftKvError } from "../../base/errors.ts";
+import { readHash } from "./archive-objects.ts";
+import type { ClusterCatalogue, HashObject, Span } from "./catalogue.ts";
+import type { ArchivePoint } from "./choice.ts";
+import { markText } from "./coverage-text.ts";
+import type { DamagedObjects } from "./log-reading.ts";
+import { Replay, type ArchiveReading } from "./replay.ts";
+
+export interface Confirming {
+  readonly reading: ArchiveReading;
+  readonly history: ClusterCatalogue;
+  readonly span: Span;
+  readonly damaged: DamagedObjects;
+}
+
+/** Advances a new replay to the last hash that is before the point for certain. Rejects with RaftKvError "corruption" if it differs. */
+export async function confirmBefore(
+  confirming: Confirming,
+  replay: Replay,
+  point: ArchivePoint,
+): Promise<void> {
+  const reaching = confirming.span.logs.find(({ index, revision, timeMs }) => {
+    if (index <= replay.base.index || point.kind === "entry") return false;
+    return point.kind === "time" ? timeMs > point.timeMs : revision === 0 || revision >= point.revision;
+  });
+  const end = point.kind === "entry" ? point.index : (reaching?.firstIndex ?? Infinity) - 1;
+  const hashes = hashesOf(confirming).filter(({ index }) => replay.base.index <= index && index <= end);
+  await compareFirst(confirming, replay, hashes.toReversed());
+}
+
+/**
+ * Log objects of release 0.3 have no running checksum, and its agent may have joined two histories. So a second replay goes on to the next
+ * hash. Rejects as `confirmBefore`.
+ */
+export async function confirmUntraced(confirming: Confirming, replay: Replay): Promise<void> {
+  const { reading, span, damaged } = confirming;
+  const [from, to] = [Math.max(replay.confirmedIndex, replay.base.index), replay.mark.index];
+  const isUntraced =
+    from < to && span.logs.some((log) => log.trace === undefined && log.index > from && log.firstIndex <= to);
+  const hashes = hashesOf(confirming).filter(({ index }) => index >= to);
+  if (!isUntraced || hashes.length === 0) return;
+  await using ahead = await Replay.open({ ...reading, movesSegments: false }, replay.base, damaged);
+  if (ahead === null) return;
+  // Damage after the point is no concern of this restore.
+  await compareFirst({ ...confirming, damaged: new Map(damaged) }, ahead, hashes);
+  replay.confirmedIndex = Math.max(replay.confirmedIndex, ahead.confirmedIndex);
+}
+
+function hashesOf({ history, span, damaged }: Confirming): readonly HashObject[] {
+  return history.objects
+    .filter((each) => each.kind === "hash")
+    .filter(({ name, index }) => index <= span.last.index && !damaged.has(name));
+}
+
+/** Compares the first of the hashes that is intact, if the log leads to it. */
+async function compareFirst(
+  { reading: { store }, span, damaged }: Confirming,
+  replay: Replay,
+  hashes: readonly HashObject[],
+): Promise<void> {
+  for (const stored of hashes) {
+    const hash = await readHash(store, stored).catch((error: unknown) => {
+      if (!isDamage(error)) throw error;
+      damaged.set(stored.name, error.message);
+      return null;
+    });
+    if (hash === null) continue;
+    if (!(await replay.advance(span.logs, { kind: "entry", index: stored.index }, damaged))) return;
+    if (replay.hash() !== hash) {
+      throw new RaftKvError(
+        "corruption",
+        `the state that ${store.location} gives for ${markText(replay.mark)} is not the cluster's: its hash differs from ${stored.name}. ` +
+          `The log after the base of ${markText(replay.base)} may join two histories. Try an earlier --at`,
+      );
+    }
+    replay.confirmedIndex = stored.index;
+    return;
+  }
+}

@@ -1,0 +1,33 @@
+/** The proof that an agent makes: it restores one base and the log after it, and compares the state with a member's hash (K6). */
+import { RaftKvError } from "../../base/errors.ts";
+import { readClusterCatalogue, type ReadableStore } from "./archive-objects.ts";
+import { replayTo } from "./archived-state.ts";
+import { parseObjectName } from "./layout.ts";
+import type { DamagedObjects } from "./log-reading.ts";
+import type { ArchiveReading } from "./replay.ts";
+
+/** Resolves to why the archive cannot be restored; to null if it can. Rejects with RaftKvError if that could not be found out. */
+export async function proveArchive(reading: ArchiveReading, baseName: string): Promise<string | null> {
+  const base = parseObjectName(baseName);
+  if (base?.kind !== "base")
+    throw new RaftKvError("invalidArgument", `${baseName} is not the name of a base`);
+  const store: ReadableStore = {
+    location: reading.store.location,
+    get: (name) => reading.store.get(name),
+    list: async (prefix) =>
+      (await reading.store.list(prefix)).filter(({ name }) => name === baseName || !name.includes("/base/")),
+  };
+  const history = await readClusterCatalogue(store, base.clusterId, base.branch);
+  const index = history.spans[0]?.last.index;
+  if (index === undefined) return `${baseName} is missing`;
+  const damaged: DamagedObjects = new Map();
+  try {
+    await using replay = await replayTo({ ...reading, store }, history, { kind: "entry", index }, damaged);
+    return replay.confirmedIndex > 0
+      ? null
+      : ([...damaged.values()].at(-1) ?? "it has no hash of the restored state");
+  } catch (error) {
+    if (!(error instanceof RaftKvError) || (error.code !== "corruption" && damaged.size === 0)) throw error;
+    return [...damaged.values()][0] ?? error.message;
+  }
+}

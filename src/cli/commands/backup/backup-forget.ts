@@ -1,0 +1,50 @@
+import { resolve } from "node:path";
+import { RaftKvError } from "../../../base/errors.ts";
+import { callBackup } from "../../shared/archive/backup-calls.ts";
+import { archivesOf } from "../../../client/health/archives.ts";
+import { clientCommand } from "../../shared/client-command.ts";
+import { optionalArgument } from "../../shared/command.ts";
+import { keyToText } from "../../shared/keys.ts";
+import { done } from "../../shared/result.ts";
+import { freeText } from "../../shared/values.ts";
+
+export const backupForgetCommand = clientCommand({
+  name: "backup forget",
+  summary: "Tell the cluster that an archive is given up",
+  details: "The archive itself stays as it is. Stop its agent first: a running one adds the archive again.",
+  arguments: {
+    archive: optionalArgument(
+      freeText,
+      'The archive, as "raftkv status" names it. Not needed if there is only one',
+    ),
+  },
+  timeoutSeconds: 5,
+  examples: ["backup forget /mnt/backups/raftkv"],
+  async run({ archive, ...values }) {
+    const { clusterId, members } = await values.frontend.call("Status", {});
+    const names = archivesOf(members).flatMap(({ name }) => name || []);
+    const [name, ...others] = archive === null ? names : namesMeant(archive, names);
+    if (name === undefined || others.length > 0) {
+      const known =
+        names.length === 0
+          ? "it remembers none"
+          : `name one of ${names.map((each) => JSON.stringify(each)).join(", ")}`;
+      throw new RaftKvError(
+        "failedPrecondition",
+        `the cluster has ${name === undefined ? "no such archive" : "several archives"}: ${known}`,
+      );
+    }
+    await callBackup(values, "ForgetArchive", { clusterId, archive: name });
+    return done(`forgot the archive ${keyToText(Buffer.from(name))}; its objects stay`, {
+      ok: true,
+      archive: name,
+    });
+  },
+});
+
+function namesMeant(typed: string, names: readonly string[]): readonly string[] {
+  if (names.includes(typed)) return [typed];
+  return names.filter(
+    (name) => name === resolve(typed) || name.split(" at ")[0] === typed.replace(/\/+$/, ""),
+  );
+}

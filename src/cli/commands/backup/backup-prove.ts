@@ -1,0 +1,64 @@
+/** The child process in which an agent proves its archive, so that the agent itself needs no memory for a state. */
+import { setPriority } from "node:os";
+import { proveArchive } from "../../../backup/archive/proof.ts";
+import { spoolDirectory } from "../../../backup/backup-input.ts";
+import { describeError, RaftKvError } from "../../../base/errors.ts";
+import { selfCommand } from "../../../base/self-command.ts";
+import {
+  ARCHIVE,
+  ARCHIVE_OPTIONS,
+  openArchiveObjects,
+  type ArchiveValues,
+} from "../../shared/archive/archive-options.ts";
+import { argument, command } from "../../shared/command.ts";
+import { done } from "../../shared/result.ts";
+import { freeText } from "../../shared/values.ts";
+
+const NAME = "backup-prove";
+const PROVEN = "proven";
+const LOWEST_PRIORITY = 19;
+
+/** `raftkv --help` does not list it. */
+export const backupProveCommand = command({
+  name: NAME,
+  summary: 'Make a proof for "raftkv backup run"',
+  arguments: { archive: ARCHIVE, base: argument(freeText, "The name of a base") },
+  options: ARCHIVE_OPTIONS,
+  async run({ archive, base, ...values }) {
+    const agentPid = process.ppid;
+    const onProgress = (): void => {
+      if (process.ppid !== agentPid) throw new RaftKvError("unavailable", "the agent has ended");
+    };
+    setPriority(LOWEST_PRIORITY);
+    const store = await openArchiveObjects(archive, values, "read");
+    const damage = await proveArchive({ store, directory: spoolDirectory(), onProgress }, base);
+    return done(damage ?? PROVEN, { damage });
+  },
+});
+
+/** As `proveArchive`. `signal` kills the process. */
+export async function proveInChild(
+  archive: string,
+  values: ArchiveValues,
+  base: string,
+  signal: AbortSignal,
+): Promise<string | null> {
+  const names = Object.keys(ARCHIVE_OPTIONS) as readonly (keyof ArchiveValues)[];
+  const flags = names.filter((name) => values[name]).map((name) => `--${name}=${values[name]}`);
+  try {
+    const args = [...selfCommand(), NAME, ...flags, "--", archive, base];
+    const child = Bun.spawn(args, { stdio: ["ignore", "pipe", "pipe"], signal, killSignal: "SIGKILL" });
+    const [verdict, complaint, code] = await Promise.all([
+      child.stdout.text(),
+      child.stderr.text(),
+      child.exited,
+    ]);
+    if (code === 0) return verdict.trim() === PROVEN ? null : verdict.trim();
+    throw new Error(
+      complaint.trim() ||
+        `its process has ended with ${child.signalCode ?? code}. It needs the memory of "raftkv backup verify"`,
+    );
+  } catch (cause) {
+    throw new RaftKvError("unavailable", describeError(cause), { cause });
+  }
+}

@@ -1,0 +1,63 @@
+/** Decides what `undo --from` may take from an archive: only the past of the running cluster, unless the user names another one. */
+import { kinshipOf, sharedIndex, type AppliedLineage } from "../../../backup/archive/ancestry.ts";
+import type { ClusterCatalogue } from "../../../backup/archive/catalogue.ts";
+import { chooseCluster, isBeforeEntry } from "../../../backup/archive/choice.ts";
+import { coverageText, historyId } from "../../../backup/archive/coverage-text.ts";
+import type { PastPoint } from "../../../backup/undo/past-point.ts";
+import { findPoint, type FoundPoint, type Past } from "../../../backup/undo/past.ts";
+import type { UndoGoal } from "../../../backup/undo/undo.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+
+const ADVICE = "To copy keys from another cluster, give --from-cluster ID with --prefix and --to";
+
+export interface RunningCluster extends AppliedLineage {
+  readonly clusterId: string;
+}
+
+/** The revisions of another history mean other writes, so they cannot guard keys. Throws RaftKvError. */
+export function historyToUndoFrom(
+  location: string,
+  histories: readonly ClusterCatalogue[],
+  running: RunningCluster,
+  namedId: string | null,
+  { kind, point }: { readonly kind: UndoGoal["kind"]; readonly point: PastPoint },
+): ClusterCatalogue {
+  if (namedId !== null || histories.length === 0) {
+    const named = chooseCluster(location, histories, namedId, point);
+    if (kind === "to" || isPastOf(named, running)) return named;
+    throw refusal(
+      `a revision of cluster ${historyId(named)} cannot be undone in cluster ${running.clusterId}, which has another history`,
+    );
+  }
+  const own = histories.filter(({ clusterId }) => clusterId === running.clusterId);
+  if (own.length === 0)
+    throw refusal(
+      `${location} is not an archive of the running cluster ${running.clusterId}, but of ${histories.map(historyId).join(", ")}`,
+    );
+  const usable = own.filter((each) => {
+    const shared = sharedIndex(each, running);
+    // Without waypoints, a later history is the sign that the agent has found no proof.
+    if (isPastOf(each, running)) return shared > 0 || own.every(({ branch }) => branch <= each.branch);
+    return kind === "to" && isBeforeEntry(each, point, shared);
+  });
+  if (usable.length > 0) return chooseCluster(location, usable, null, point);
+  throw refusal(
+    `the running cluster has another history than ${location}: ${own.map(coverageText).join("; ")}`,
+  );
+}
+
+export function isPastOf({ clusterId, objects }: ClusterCatalogue, running: RunningCluster): boolean {
+  return clusterId === running.clusterId && objects.every((each) => kinshipOf(each, running) !== "foreign");
+}
+
+/** As `findPoint`. A time after the end of an archive means its last revision only if the cluster says so. */
+export async function findArchivedPoint(archive: Past, cluster: Past, point: PastPoint): Promise<FoundPoint> {
+  const known = point.kind === "time" ? await cluster.moment({ timeMs: point.timeMs }) : null;
+  if (known?.outcome !== "found") return findPoint(archive, point);
+  await findPoint(archive, { kind: "revision", revision: known.revision });
+  return findPoint(cluster, point);
+}
+
+function refusal(problem: string): RaftKvError {
+  return new RaftKvError("failedPrecondition", `${problem}. ${ADVICE}`);
+}

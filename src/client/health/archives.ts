@@ -1,0 +1,82 @@
+/** What the members know of the archives of continuous backups (K7). An archive of which they know nothing is a problem. */
+import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
+import type { MemberStatus } from "../../net/wire/wire.ts";
+
+/** A working agent reports four times a second, and stays within a second or two of its interval. */
+const SILENT_MS = 5000;
+const BEHIND_MS = 10_000;
+
+type Warning = readonly [kind: "backupBehind" | "backupFailing" | "backupSilent", text: string];
+
+/** Returns each archive once. Members that lack a leader or recent reports count only if all do. */
+export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveStatus[] {
+  const servers = members.flatMap(({ server }) => server ?? []);
+  const told = preferring(servers, ({ leaderId }) => leaderId !== undefined).flatMap(
+    ({ archives = [], backupLagMs }) =>
+      archives.length > 0 || backupLagMs === undefined ? archives : [unnamed(backupLagMs)],
+  );
+  return Array.from(Map.groupBy(told, ({ name }) => name).values(), (all) => {
+    const informed = preferring(
+      preferring(all, (each) => !isSilent(each)),
+      ({ mayLagMore }) => !mayLagMore,
+    );
+    const latest = all.reduce((a, b) => ((b.reportAgeMs ?? Infinity) < (a.reportAgeMs ?? Infinity) ? b : a));
+    const { lagMs, mayLagMore } = [...informed, ...(latest.fault === "" ? [] : [latest])].reduce((a, b) =>
+      b.lagMs > a.lagMs ? b : a,
+    );
+    return { ...latest, lagMs, mayLagMore };
+  });
+}
+
+export function archiveWarnings(archive: ArchiveStatus): readonly Warning[] {
+  const { name, lagMs, mayLagMore, intervalMs, fault, reportAgeMs } = archive;
+  const subject = `The archive ${name}`.trim();
+  const advice = 'Start "raftkv backup run", or read its log.';
+  const warnings: Warning[] = [];
+  if (isSilent(archive)) {
+    const since = reportAgeMs === undefined ? "since the members started" : `for ${secondsText(reportAgeMs)}`;
+    const end = name === "" ? "restart the members" : 'use "raftkv backup forget"';
+    warnings.push([
+      "backupSilent",
+      `${subject} has had no agent ${since}. ${advice} If it is given up, ${end}.`,
+    ]);
+  } else if (fault !== "")
+    warnings.push(["backupFailing", `${subject} ${fault}. Read the log of its agent.`]);
+  if (mayLagMore ? warnings.length === 0 : lagMs >= BEHIND_MS + intervalMs) {
+    const span = `${secondsText(lagMs)}${mayLagMore ? " or more" : ""}`;
+    warnings.push(["backupBehind", `${subject} lacks the writes of the last ${span}. ${advice}`]);
+  }
+  return warnings;
+}
+
+/** Returns the state of an archive with its evidence, in one line. */
+export function archiveText(archive: ArchiveStatus): string {
+  const { name, proofAgeMs } = archive;
+  const proof = proofAgeMs === undefined ? "no proof is known" : `proven ${secondsText(proofAgeMs)} ago`;
+  return `${lagText(archive)} (${name || "reported by release 0.3"}, ${proof})`;
+}
+
+function lagText(archive: ArchiveStatus): string {
+  const { lagMs, mayLagMore, fault } = archive;
+  if (lagMs > 0 && !mayLagMore) return `${(lagMs / 1000).toFixed(1)} s behind`;
+  return mayLagMore || fault !== "" || isSilent(archive)
+    ? "not known to be restorable"
+    : "the archive has every write";
+}
+
+function isSilent({ reportAgeMs = Infinity }: ArchiveStatus): boolean {
+  return reportAgeMs >= SILENT_MS;
+}
+
+/** Members of release 0.3 report only a lag. */
+function unnamed(lagMs: number): ArchiveStatus {
+  return { name: "", lagMs, mayLagMore: false, intervalMs: 0, fault: "", reportAgeMs: 0 };
+}
+
+function preferring<T>(all: readonly T[], isBetter: (each: T) => boolean): readonly T[] {
+  return all.some(isBetter) ? all.filter(isBetter) : all;
+}
+
+function secondsText(milliseconds: number): string {
+  return `${Math.floor(milliseconds / 1000)} s`;
+}

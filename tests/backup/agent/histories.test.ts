@@ -1,0 +1,191 @@
+import { expect, test } from "bun:test";
+import { tmpdir } from "node:os";
+import { dirname } from "node:path";
+import { generateIdentity } from "age-encryption";
+import { readCatalogue } from "../../../src/backup/archive/archive-objects.ts";
+import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
+import { ArchiveKey, MissingKey } from "../../../src/backup/objects/encryption.ts";
+import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
+import { RaftKvError } from "../../../src/base/errors.ts";
+import { archiveWarnings } from "../../../src/client/health/archives.ts";
+import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
+import { contents } from "../../engine/storage/sample-log.ts";
+import { FaultyStore } from "../objects/faulty-store.ts";
+import { BackedCluster, IDS } from "./backed-cluster.ts";
+import { makeDirectoryDurably, replaceFile } from "../../../src/engine/storage/fs/durable-files.ts";
+import type { ArchivePoint } from "../../../src/backup/archive/choice.ts";
+
+async function archived(keepMs?: number) {
+  const cluster = new BackedCluster();
+  cluster.store.nowMs = () => 1e12 + cluster.clock.nowMs();
+  await cluster.create("c");
+  const agent = cluster.startAgent(undefined, keepMs);
+  await cluster.untilArchived();
+  await cluster.write(200);
+  await cluster.untilArchived();
+  return { cluster, agent };
+}
+
+async function restart(cluster: BackedCluster, disks = cluster.disks) {
+  for (const id of IDS) cluster.kill(id);
+  cluster.disks = disks;
+  for (const id of IDS) await cluster.start(id);
+  await cluster.until(() => cluster.leader !== null);
+}
+
+async function copyOf(disk: MemoryDisk) {
+  const copy = new MemoryDisk();
+  const fs = copy.mount();
+  for (const [path, text] of Object.entries(await contents(disk.mount(), "state"))) {
+    await makeDirectoryDurably(fs, dirname(path));
+    await replaceFile(fs, path, Buffer.from(text, "latin1"));
+  }
+  return copy;
+}
+
+async function restored(
+  { store }: BackedCluster,
+  id: string | null = null,
+  point: ArchivePoint | null = null,
+) {
+  await using state = await openArchivedState({ store, directory: tmpdir() }, id, point);
+  return state.replay.machine.get("k0");
+}
+
+const problemsOf = (cluster: BackedCluster) =>
+  cluster
+    .member()
+    .node.feed.archive.statuses()
+    .flatMap((each) => archiveWarnings(each).map(([kind]) => `${each.name} ${kind}`));
+
+test.each([
+  ["running", 600],
+  ["away", 100],
+  ["away", 240],
+  ["away", 3000],
+])(
+  "K5: older disks get a new history, with an agent that is %s for %d ms of writes",
+  async (how, writeMs) => {
+    const { cluster, agent } = await archived();
+    const older = await Promise.all(cluster.disks.map(copyOf));
+    const [shared, { revision }] = [cluster.member().machine.get("k0"), cluster.member().machine];
+    await cluster.write(200);
+    await cluster.untilArchived();
+    const lost = cluster.member().machine.get("k0");
+    if (how === "away") agent.kill();
+    await restart(cluster, older);
+    await cluster.write(writeMs);
+    if (how === "away") cluster.startAgent();
+    await cluster.untilArchived();
+    expect(await restored(cluster).catch(String)).toMatch(
+      /cluster c\.1 has .* 7 keys.*cluster c\.2 has .* 7 keys/,
+    );
+    expect([await restored(cluster, "c.1"), await restored(cluster, "c.2")]).toEqual([
+      lost,
+      cluster.member().machine.get("k0"),
+    ]);
+    expect(await restored(cluster, null, { kind: "revision", revision })).toBe(shared);
+    expect(
+      await restored(cluster, null, { kind: "revision", revision: revision + 1 }).catch(String),
+    ).toContain("several");
+  },
+);
+
+test("K3: a cluster that comes back empty is not the latest state", async () => {
+  const { cluster } = await archived();
+  await cluster.create("empty");
+  await cluster.untilArchived();
+  expect(await restored(cluster).catch(String)).toMatch(/with 0 keys/);
+});
+
+test("K3: a time after the last write is restored only if the agent has seen the cluster quiet", async () => {
+  const { cluster, agent } = await archived();
+  const point = { kind: "time", timeMs: 1e12 + cluster.clock.nowMs() } as const;
+  expect(await restored(cluster, null, point).catch(String)).toContain("the archive ends at");
+  await cluster.finish(agent.agent.stop());
+  expect(await restored(cluster, null, point)).toBe(cluster.member().machine.get("k0"));
+  expect(await restored(cluster, null, { ...point, timeMs: point.timeMs + 1000 }).catch(String)).toContain(
+    "the archive ends at",
+  );
+});
+
+test.each(["base", "log"])(
+  "K6: a damaged %s is a problem, until a new base has replaced it",
+  async (kind) => {
+    const { cluster, agent } = await archived();
+    agent.kill();
+    cluster.store.damage(
+      [...cluster.store.objects.keys()].findLast((name) => name.includes(`/${kind}/`)) ?? "",
+    );
+    cluster.store.isFull = true;
+    cluster.startAgent();
+    await cluster.pass(1500);
+    expect(problemsOf(cluster)).toEqual(["archive backupFailing"]);
+    expect(cluster.member().node.feed.archive.lagMs).toBeGreaterThan(1500);
+    cluster.store.isFull = false;
+    await cluster.until(() => problemsOf(cluster).length === 0);
+    expect(await restored(cluster)).toBe(cluster.member().machine.get("k0"));
+  },
+);
+
+test("K7: each archive counts by itself, also after a restart, until it is forgotten", async () => {
+  const { cluster } = await archived();
+  const bucket = Object.assign(new FaultyStore(), { isDown: true });
+  const second = cluster.startAgent(undefined, undefined, { name: "bücket", store: bucket });
+  await cluster.pass(1000);
+  expect(problemsOf(cluster)).toEqual(["bücket backupFailing"]);
+  second.kill();
+  await cluster.write(600);
+  await restart(cluster);
+  await cluster.pass(3000);
+  expect(problemsOf(cluster)).toEqual(["bücket backupSilent"]);
+  await cluster.finish(
+    Promise.resolve(
+      cluster.member().service.ForgetArchive({ clusterId: "c", archive: "bücket" }, {} as never),
+    ),
+  );
+  expect(problemsOf(cluster)).toEqual([]);
+});
+
+test("a stop fails if the agent has lost its cluster", async () => {
+  const { cluster, agent } = await archived();
+  for (const id of IDS) cluster.silent.add(id);
+  await cluster.write(600);
+  expect(await cluster.finish(agent.agent.stop()).catch(String)).toContain("may lack the last writes");
+});
+
+test.each(["unavailable", "diskFull"] as const)(
+  "a first base that fails as %s leaves no gap",
+  async (code) => {
+    const cluster = new BackedCluster();
+    await cluster.create("c");
+    cluster.store.before = (_, name) =>
+      name.includes("/base/") ? Promise.reject(new RaftKvError(code, "no")) : undefined;
+    cluster.startAgent();
+    await cluster.write(1000);
+    cluster.store.before = () => {};
+    await cluster.untilArchived();
+    expect((await readCatalogue(cluster.store)).map(({ gaps }) => gaps)).toEqual([[]]);
+  },
+);
+
+test("a full archive without a usable base still removes what has expired", async () => {
+  const { cluster } = await archived(2000);
+  await cluster.write(2500);
+  await cluster.untilArchived();
+  const { bases = [], logs = [] } = (await cluster.catalogue()).spans[0] ?? {};
+  cluster.store.isFull = true;
+  cluster.store.objects.delete(logs.at(-1)?.name ?? "");
+  await cluster.pass(5000);
+  expect(bases.map(({ name }) => cluster.store.objects.has(name)).slice(-2)).toEqual([false, true]);
+});
+
+test("an object tells whether the keys have changed since it was written", async () => {
+  const [raw, a, b] = [new FaultyStore(), await generateIdentity(), await generateIdentity()];
+  const storeOf = async (keys: string) => new EnvelopeStore(raw, await ArchiveKey.parse("key", keys));
+  await (await storeOf(a)).put("x", Buffer.from("x"));
+  expect(
+    await Promise.all([a, b, `${a}\n${b}`].map(async (keys) => (await storeOf(keys)).hasOtherKeys("x"))),
+  ).toEqual([false, true, true]);
+  await expect(new EnvelopeStore(raw).hasOtherKeys("x")).rejects.toBeInstanceOf(MissingKey);
+});
