@@ -8,14 +8,23 @@ import {
 } from "../../shared/archive/archive-options.ts";
 import { UsageError } from "../../shared/result.ts";
 
+/** The unit in which each time is read. */
+const UNITS = { keep: "s", interval: "ms", "prove-every": "s" } as const;
+
+type TimeOption = keyof typeof UNITS;
+
 /** Resolves to the command of a frontend's agent, without --address; to null without --backup-to. Rejects if the agent could not start. */
 export async function agentCommandOf(
-  values: ArchiveValues & { readonly "backup-to": string | null; readonly keep: number | null },
+  values: ArchiveValues & { readonly "backup-to": string | null } & Readonly<
+      Record<TimeOption, number | null>
+    >,
   { tls, logLevel }: Config,
   secretPath: string,
 ): Promise<readonly string[] | null> {
   const archive = values["backup-to"];
-  const names = ["keep", ...Object.keys(ARCHIVE_OPTIONS)] as readonly ("keep" | keyof ArchiveValues)[];
+  const names = Object.keys({ ...UNITS, ...ARCHIVE_OPTIONS }) as readonly (
+    TimeOption | keyof ArchiveValues
+  )[];
   const given = names.filter((name) => values[name] !== null && values[name] !== false);
   if (archive === null) {
     if (given.length > 0) throw new UsageError(`--${given[0]} needs --backup-to`);
@@ -28,7 +37,7 @@ export async function agentCommandOf(
     "backup",
     "run",
     archive.startsWith("-") ? `./${archive}` : archive,
-    ...given.map((name) => `--${name}=${values[name]}${name === "keep" ? "s" : ""}`),
+    ...given.map((name) => `--${name}=${values[name]}${UNITS[name as TimeOption] ?? ""}`),
     `--secret=${secretPath}`,
     `--log-level=${logLevel}`,
     `--of-frontend=${JSON.stringify(agentTls)}`,

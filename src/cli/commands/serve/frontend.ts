@@ -29,7 +29,7 @@ import {
 import { UsageError, type Output, type Service } from "../../shared/result.ts";
 import { BUMP_OPTIONS, bumpOf } from "../../shared/revision-bump.ts";
 import type { ForcedStart } from "../../../client/forcing.ts";
-import { filePath, retention, serverList } from "../../shared/values.ts";
+import { filePath, retention, serverList, seconds } from "../../shared/values.ts";
 import { pageResponse } from "../../../web/pages.ts";
 import { VERSION } from "../version.ts";
 
@@ -58,6 +58,12 @@ export const frontendCommand = command({
       "ARCHIVE",
       archiveLocation,
       'Run "raftkv backup run" beside the servers: copy every write to this directory, or to s3://BUCKET/PREFIX',
+    ),
+    interval: option("TIME", seconds, "How often writes are uploaded to that archive. If not given, 400ms"),
+    "prove-every": option(
+      "TIME",
+      retention,
+      "How often that archive is restored and compared. If not given, 1d",
     ),
     keep: option("TIME", retention, "How far back that archive stays restorable. If not given, 7d"),
     ...ARCHIVE_OPTIONS,
