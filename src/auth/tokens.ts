@@ -15,11 +15,18 @@ import type { JwtKeys } from "./jwt.ts";
 /** Checking a signature takes 5 µs, and clients send the same token with each call. */
 const MAX_CHECKED = 1024;
 
+/** A token may come from a member whose clock is so far ahead. */
+const MAX_AHEAD_MS = 60_000;
+
 interface Claim {
   readonly user: ByteString;
   /** It is valid while the user's password is not newer. */
   readonly revision: number;
   expiresMs: number;
+  /** When it was issued or renewed. null: release 0.3 has issued it. */
+  issuedMs: number | null;
+  /** It has come from the future, and must not become valid when that time arrives. */
+  isRefused?: boolean;
 }
 
 export interface TokenOptions {
@@ -54,14 +61,17 @@ export class Tokens {
 
   /** Returns a token for a user whose password, of this revision, was checked. Authentication must be enabled. Throws GrpcError. */
   issue(user: ByteString, passwordRevision: number): string {
-    const expiresMs = Math.round(this.#nowMs() + this.#lifetimeMs);
+    const issuedMs = Math.round(this.#nowMs());
+    const expiresMs = Math.round(issuedMs + this.#lifetimeMs);
     const key = this.#machine.auth.tokenKey ?? "";
     const { jwt } = this.#options;
-    if (jwt !== undefined) return signedJwt(jwt, { user, revision: passwordRevision, expiresMs }, key);
+    if (jwt !== undefined)
+      return signedJwt(jwt, { user, revision: passwordRevision, expiresMs, issuedMs }, key);
     const claim = encodeMessage([
       [1, user],
       [2, passwordRevision],
       [3, expiresMs],
+      [4, issuedMs],
     ]).toString("base64url");
     return `${claim}.${signatureOf(claim, key)}`;
   }
@@ -80,13 +90,20 @@ export class Tokens {
     const passwordRevision = claim === null ? undefined : users.get(claim.user)?.passwordRevision;
     if (claim === null || passwordRevision === undefined || claim.expiresMs <= nowMs)
       throw etcdError("invalid auth token");
+    const aheadMs = (claim.issuedMs ?? claim.expiresMs - this.#lifetimeMs) - nowMs;
+    if (aheadMs > MAX_AHEAD_MS) claim.isRefused = true;
+    if (claim.isRefused === true) throw etcdError("invalid auth token");
+    if (aheadMs > 0) [claim.issuedMs, claim.expiresMs] = [nowMs, claim.expiresMs - aheadMs];
     // Other programs with the operator's key name the present revision of the users.
     const isCurrent =
       this.#options.jwt === undefined
         ? claim.revision === passwordRevision
         : claim.revision >= passwordRevision;
     if (!isCurrent) throw etcdError("invalid auth token");
-    if (this.#options.isRenewedByUse === true) claim.expiresMs = nowMs + this.#lifetimeMs;
+    if (this.#options.isRenewedByUse === true) {
+      claim.issuedMs = nowMs;
+      claim.expiresMs = nowMs + this.#lifetimeMs;
+    }
     return claim.user;
   }
 
@@ -99,10 +116,11 @@ export class Tokens {
     return claim;
   }
 
-  /** Only `#checked` knows that a token was renewed, so those stay until they end. */
+  /** Only `#checked` knows that a token was renewed or refused, so those stay until they end. */
   #tidy(): void {
-    const untilMs = this.#options.isRenewedByUse === true ? this.#nowMs() : Infinity;
-    for (const [token, { expiresMs }] of this.#checked) if (expiresMs <= untilMs) this.#checked.delete(token);
+    const nowMs = this.#nowMs();
+    for (const [token, { expiresMs, isRefused }] of this.#checked)
+      if (expiresMs <= nowMs || !(isRefused || this.#options.isRenewedByUse)) this.#checked.delete(token);
     this.#maxChecked = Math.max(MAX_CHECKED, 2 * this.#checked.size);
   }
 }
@@ -115,7 +133,7 @@ function claimOfOwn(token: string, key: string): Claim | null {
   return decodeClaim(Buffer.from(content, "base64url"));
 }
 
-function signedJwt({ sign }: JwtKeys, { user, revision, expiresMs }: Claim, key: string): string {
+function signedJwt({ sign }: JwtKeys, { user, revision, expiresMs, issuedMs }: Claim, key: string): string {
   if (sign === null)
     throw new GrpcError(STATUS.unknown, "auth: token signing attempted with verify-only key");
   const username = Buffer.from(user, "latin1").toString();
@@ -123,14 +141,17 @@ function signedJwt({ sign }: JwtKeys, { user, revision, expiresMs }: Claim, key:
   if (Buffer.from(username).toString("latin1") !== user) {
     throw new GrpcError(STATUS.invalidArgument, "a JWT can only name a user whose name is UTF-8");
   }
-  return sign({ username, revision, exp: Math.floor(expiresMs / 1000), cluster: clusterOf(key) });
+  return sign({ username, revision, exp: Math.floor(expiresMs / 1000), issuedMs, cluster: clusterOf(key) });
 }
 
 function claimOfJwt(jwt: JwtKeys, token: string, key: string): Claim | null {
-  const { username, revision, exp = Infinity, cluster = clusterOf(key) } = jwt.verify(token) ?? {};
+  const { username, revision, exp = Infinity, iat, issuedMs: ownMs, cluster } = jwt.verify(token) ?? {};
   if (typeof username !== "string" || typeof revision !== "number" || typeof exp !== "number") return null;
-  if (cluster !== clusterOf(key)) return null;
-  return { user: Buffer.from(username).toString("latin1"), revision, expiresMs: 1000 * exp };
+  if (cluster !== undefined && cluster !== clusterOf(key)) return null;
+  // Another program with the operator's key chooses its own lifetimes.
+  const foreignMs = typeof iat === "number" ? 1000 * iat : -Infinity;
+  const issuedMs = typeof ownMs === "number" ? ownMs : cluster === undefined ? foreignMs : null;
+  return { user: Buffer.from(username).toString("latin1"), revision, expiresMs: 1000 * exp, issuedMs };
 }
 
 /** A restored cluster has the operator's keys of the old one, but another key of its own (B3). */
@@ -145,11 +166,13 @@ function signatureOf(content: string, key: string): string {
 function decodeClaim(bytes: Buffer): Claim {
   const cursor = new MessageCursor(bytes);
   let [user, revision, expiresMs] = ["", 0, 0];
+  let issuedMs: number | null = null;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === bytesTag(1)) user = cursor.byteString();
     else if (tag === integerTag(2)) revision = cursor.integer();
     else if (tag === integerTag(3)) expiresMs = cursor.integer();
+    else if (tag === integerTag(4)) issuedMs = cursor.integer();
     else cursor.skip(tag & 7);
   }
-  return { user, revision, expiresMs };
+  return { user, revision, expiresMs, issuedMs };
 }

@@ -5,6 +5,7 @@
 import { majority } from "../engine/raft/quorum.ts";
 import { leaderOf } from "../net/wire/leader-of.ts";
 import type { MemberStatus, ServerStatus } from "../net/wire/wire.ts";
+import { clockWarnings } from "./health/clocks.ts";
 import { vitalWarnings } from "./health/vital-warnings.ts";
 import { archivesOf, archiveWarnings } from "./health/archives.ts";
 
@@ -36,6 +37,7 @@ const KINDS = {
   cutOff: { severity: "warning", title: "Degraded" },
   catchingUp: { severity: "warning", title: "Degraded" },
   behind: { severity: "warning", title: "Degraded" },
+  clockWrong: { severity: "warning", title: "Wrong clock" },
   diskSlow: { severity: "warning", title: "Slow disk" },
   certificateExpires: { severity: "warning", title: "Certificate expires" },
   repaired: { severity: "warning", title: "Damage repaired" },
@@ -92,8 +94,11 @@ export function serverProblems(server: ServerHealth): readonly Problem[] {
   return sorted([...leader, ...alarmProblems(server, byId), ...ownProblems(server, byId)]);
 }
 
-/** Returns all problems of a cluster, the most severe first. It is healthy if there are none. */
-export function clusterProblems(members: readonly MemberStatus[]): readonly Problem[] {
+/** Returns all problems of a cluster, the most severe first. It is healthy if there are none. `callerMs`: see clockWarnings. */
+export function clusterProblems(
+  members: readonly MemberStatus[],
+  callerMs: number | null = null,
+): readonly Problem[] {
   const named: Naming = (id) => `${byId(id)}${nameSuffix(members, id)}`;
   const leaderId = leaderOf({ members });
   const servers = members.flatMap(({ server }) => server ?? []);
@@ -113,6 +118,9 @@ export function clusterProblems(members: readonly MemberStatus[]): readonly Prob
       ...(isCutOff ? [problem("cutOff", id, cutOff)] : []),
       ...(isBehind ? [problem("behind", id, behind)] : []),
       ...vitalWarnings(server).map(([kind, text]) => problem(kind, id, `${named(id)} ${text}`)),
+      ...clockWarnings(server, servers, callerMs).map((text) =>
+        problem("clockWrong", id, `${named(id)} ${text}`),
+      ),
       ...ownProblems(server, named),
     ];
   };

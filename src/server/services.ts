@@ -85,7 +85,8 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
     requestLimits: options.requestLimits,
     maxLearners: options.maxLearners,
     clock,
-    timeOfDay,
+    // Only a leader knows the present clocks of the other members.
+    timeOfDay: () => (node.status().role === "leader" ? node.time.now() : null) ?? timeOfDay(),
     queue,
     trust,
     rights,

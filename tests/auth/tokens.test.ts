@@ -73,3 +73,23 @@ test("a token with any other character is refused", () => {
     expect(() => tokens.userOf(changed)).toThrow("invalid auth token");
   }
 });
+
+const UNSIGNED = { sign: JSON.stringify, verify: JSON.parse };
+
+test.each([{}, { isRenewedByUse: true }, { jwt: UNSIGNED }])(
+  "a token from a wrong clock does not outlive its TTL: %j",
+  (options) => {
+    for (const aheadMs of [30_000, 3_600_000, 1826 * DAY_MS, -1_799_999_000_000]) {
+      const { machine, time } = loggedIn();
+      const tokens = new Tokens(machine, () => time.nowMs, DAY_MS, options);
+      time.nowMs += aheadMs;
+      const token = tokens.issue("ann", machine.auth.users.get("ann")?.passwordRevision ?? 0);
+      expect(tokens.userOf(token)).toBe("ann");
+      time.nowMs -= aheadMs;
+      if (aheadMs === 30_000) expect(tokens.userOf(token)).toBe("ann");
+      else expect(() => tokens.userOf(token)).toThrow("invalid auth token");
+      time.nowMs += Math.max(DAY_MS, aheadMs);
+      expect(() => tokens.userOf(token)).toThrow("invalid auth token");
+    }
+  },
+);

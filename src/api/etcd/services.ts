@@ -112,7 +112,7 @@ export class EtcdServices {
       ...hashService(context),
       ...authService(context),
       ...limitService({ ...context, limitTally: this.limitTally, quotaUsage }),
-      ...historyService(context, options.timeOfDay ?? (() => 0)),
+      ...historyService(context, options.timeOfDay),
       sizesMethod(context),
       ["/etcdserverpb.Watch/Watch", watchMethod(context)],
     ];

@@ -15,13 +15,16 @@ import { codecMethod } from "./codec-method.ts";
 /** A client's "now" may be so much ahead of this member's clock. */
 const CLOCK_SLACK_MS = 1000;
 
-export function historyService(context: EtcdContext, timeOfDay: () => number): readonly EtcdMethod[] {
+export function historyService(context: EtcdContext, timeOfDay?: () => number): readonly EtcdMethod[] {
   const { machine, rights } = context;
   return [
     served(context, CHANGES, MAY_BE_LARGE, (query, call) =>
       changesPage(machine.store, query, rights.sightOf(call, query.range)),
     ),
-    served(context, MOMENT, null, (query) => momentOf(machine.store, query, timeOfDay() + CLOCK_SLACK_MS)),
+    served(context, MOMENT, null, function* (query) {
+      const moment = yield* momentOf(machine.store, query, (timeOfDay?.() ?? Infinity) + CLOCK_SLACK_MS);
+      return "timeMs" in query && timeOfDay !== undefined ? { ...moment, clockMs: timeOfDay() } : moment;
+    }),
   ];
 }
 

@@ -125,6 +125,7 @@ export function serverStatus({
     firstLogIndex: more.firstLogIndex,
     members: more.configuration.map((member) => ({ ...member, address: addresses.advertised(member) })),
     configurationIndex: more.configurationIndex,
+    ...node.time.own,
     usage: usage(),
     vitals: vitals(),
     ...(backupLagMs === null ? {} : { backupLagMs, archives: node.feed.archive.statuses() }),

@@ -1,4 +1,5 @@
 /** A point in the past as people type it: a revision, or a time in one of many forms. */
+import { existsSync, realpathSync } from "node:fs";
 import { RaftKvError } from "../../base/errors.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 
@@ -29,15 +30,36 @@ const CALENDAR_TIME = new RegExp(`^${DAY}?(?:(?:^|t| at | )${CLOCK})? ?${ZONE}?$
 /** The latest time that a date can have. */
 const MAX_TIME_MS = 8.64e15;
 
+/** A value of TZ in the form of POSIX, without daylight saving time. Its offset counts westwards. */
+const POSIX_ZONE = /^(?:[a-z]{3,}|<[\w+-]{3,}>)([+-]?)(\d\d?)(?::(\d\d)(?::00)?)?$/i;
+
+/** Returns the zone in which times are printed. They name their offset, so UTC can stand in for an unknown zone. */
 export function localZone(): string {
-  return Temporal.Now.timeZoneId();
+  return zoneOf(process.env["TZ"]) ?? "UTC";
+}
+
+/** Returns the zone that a value of TZ means; null if it is unknown. The runtime would take that for UTC. */
+export function zoneOf(tz: string | undefined): string | null {
+  if (tz === undefined) return Temporal.Now.timeZoneId();
+  let name = tz.replace(/^:/, "") || "UTC";
+  if (name.startsWith("/") && existsSync(name)) name = realpathSync(name);
+  const [, sign, hours, minutes = "00"] = POSIX_ZONE.exec(name) ?? [];
+  if (hours !== undefined) name = `${sign === "-" ? "+" : "-"}${hours.padStart(2, "0")}:${minutes}`;
+  // Programs disagree about the direction of a bare offset.
+  else if (/^[+-]/.test(name)) return null;
+  try {
+    return new Temporal.ZonedDateTime(0n, name.replace(/^(.*\/zoneinfo[^/]*\/)?(posix\/)?/, "")).timeZoneId;
+  } catch (error) {
+    if (error instanceof RangeError) return null;
+    throw error;
+  }
 }
 
 /**
  * Returns what a text means at `nowMs`; null if it has no known form. A time without a zone is in `zone`, and one without a day is
- * of today. Throws RaftKvError for a time that the clocks of the zone show twice, or never.
+ * of today. Throws RaftKvError for a time that the clocks of the zone show twice, or never, and for one that needs `zone` if that is null.
  */
-export function parsePastPoint(typed: string, nowMs: number, zone: string): PastPoint | null {
+export function parsePastPoint(typed: string, nowMs: number, zone: string | null): PastPoint | null {
   const text = typed.trim().replaceAll(/\s+/g, " ");
   if (/^\d+$/.test(text)) {
     const revision = Number(text);
@@ -47,7 +69,7 @@ export function parsePastPoint(typed: string, nowMs: number, zone: string): Past
     ? Math.round(Number(text.slice(1)) * 1000)
     : nowMs - ageMs(text.toLowerCase());
   if (Number.isNaN(timeMs)) return calendarTime(text, nowMs, zone);
-  return Math.abs(timeMs) <= MAX_TIME_MS ? { kind: "time", timeMs, zone } : null;
+  return Math.abs(timeMs) <= MAX_TIME_MS ? { kind: "time", timeMs, zone: zone ?? "UTC" } : null;
 }
 
 /** Returns RFC 3339 with milliseconds and the offset of the zone. parsePastPoint reads it as the same time. */
@@ -68,11 +90,15 @@ function ageMs(text: string): number {
   return Math.round(parts.reduce((sum, part) => sum + part, 0));
 }
 
-function calendarTime(text: string, nowMs: number, defaultZone: string): PastPoint | null {
+function calendarTime(text: string, nowMs: number, defaultZone: string | null): PastPoint | null {
   const fields = CALENDAR_TIME.exec(text)?.groups ?? {};
   const { day, hour, minute, half, zone: named = defaultZone } = fields;
   if (hour === undefined ? day === undefined : minute === undefined && half === undefined) return null;
   if (half !== undefined && (Number(hour) < 1 || Number(hour) > 12)) return null;
+  if (named === null) {
+    const advice = `set it to a name such as Asia/Tokyo, or add an offset, as in "${text} +09:00"`;
+    throw new RaftKvError("invalidArgument", `the time zone in $TZ is not supported: ${advice}`);
+  }
   try {
     const now = Temporal.Instant.fromEpochMilliseconds(nowMs).toZonedDateTimeISO(
       /^(z|gmt)$/i.test(named) ? "UTC" : named,

@@ -8,6 +8,7 @@ import type {
   Moment,
   MomentQuery,
 } from "../../engine/kv/history/history-types.ts";
+import { CLOCK_TOLERANCE_MS } from "../../engine/kv/history/time-search.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
 import { formatTime, localZone, type PastPoint } from "./past-point.ts";
@@ -65,24 +66,59 @@ export async function newestRevision(past: Past): Promise<Revision> {
 /** Resolves to where the changes from `since` on begin; null means all. It is "compacted" if some of them may be gone. */
 export async function momentBefore(past: Past, since: PastPoint | null): Promise<Moment> {
   if (since?.kind !== "time") return past.moment({ revision: since?.revision ?? 1 });
-  const moment = await past.moment({ timeMs: since.timeMs - 1 });
+  const moment = await certainMoment(past, since, since.timeMs - 1);
   if (moment.outcome !== "unknown") return moment;
   // The oldest revisions have no time, as after a restore with a bump. So compacted ones may be recent enough.
   const oldest = await past.moment({ revision: 1 });
   return oldest.outcome === "compacted" ? oldest : moment;
 }
 
-/** Resolves to a revision that can be read. Rejects with RaftKvError that names the nearest one, if there is none. */
-export async function findPoint(
+/** Resolves to the moment of `timeMs`. Rejects with the candidates if a wrong clock leaves it in doubt (H7). */
+async function certainMoment(
   past: Past,
-  point: PastPoint,
-  nowMs: number = Date.now(),
-): Promise<FoundPoint> {
+  asked: Extract<PastPoint, { kind: "time" }>,
+  timeMs: number,
+  callerMs?: number,
+): Promise<Moment> {
+  const moment = await past.moment({ timeMs });
+  const nowMs = callerMs ?? Date.now();
+  const { outcome, revision, lastCandidate = revision, clockMs } = moment;
+  const text = (ms: number): string => formatTime(ms, asked.zone);
+  if (clockMs !== undefined && Math.abs(clockMs - nowMs) > CLOCK_TOLERANCE_MS) {
+    const why = `the cluster has the time ${text(clockMs)}, but this machine has ${text(nowMs)}`;
+    const oldest = await past.moment({ revision: 1 });
+    throw ambiguousTime(text(asked.timeMs), oldest.revision, await newestRevision(past), why);
+  }
+  if (outcome === "ambiguous") throw ambiguousTime(text(asked.timeMs), revision, lastCandidate);
+  if (outcome === "found" && past.kind === "cluster" && clockMs === undefined) {
+    // Members of release 0.3 do not notice stamps in the future.
+    const next = await past.moment({ revision: revision + 1 });
+    if (next.timeMs > nowMs + CLOCK_TOLERANCE_MS)
+      throw ambiguousTime(text(asked.timeMs), revision, await newestRevision(past));
+  }
+  return moment;
+}
+
+function ambiguousTime(
+  asked: string,
+  first: Revision,
+  last: Revision,
+  why: string = "a clock was wrong around that time",
+): RaftKvError {
+  return refuse(
+    `${asked} does not name one revision for certain: ${why}. The candidates are the revisions ${first} to ${last}. ` +
+      `Give a revision instead; "raftkv history --prefix '' --since ${first}" shows their changes`,
+  );
+}
+
+/** Resolves to a revision that can be read. Rejects with RaftKvError that names the nearest one, if there is none. */
+export async function findPoint(past: Past, point: PastPoint, callerMs?: number): Promise<FoundPoint> {
   const zone = point.kind === "time" ? point.zone : localZone();
   const askedMs = point.kind === "time" ? point.timeMs : null;
-  const moment = await past.moment(
-    point.kind === "time" ? { timeMs: point.timeMs } : { revision: point.revision },
-  );
+  const moment = await (point.kind === "time"
+    ? certainMoment(past, point, point.timeMs, callerMs)
+    : past.moment({ revision: point.revision }));
+  const nowMs = callerMs ?? Date.now();
   const found = { revision: moment.revision, timeMs: moment.timeMs || null, askedMs, zone };
   const asked = point.kind === "time" ? formatTime(point.timeMs, zone) : `revision ${point.revision}`;
   const nearest = revisionText(found);
@@ -101,6 +137,7 @@ export async function findPoint(
           ? `${asked} is compacted: the oldest that the cluster has is ${nearest}. ${USE_ARCHIVE}`
           : `the archive begins after ${asked}: the oldest that it has is ${nearest}`,
       );
+    case "ambiguous":
     case "unknown":
       throw refuse(
         `the revision of ${asked} is unknown: ` +

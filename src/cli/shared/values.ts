@@ -1,6 +1,6 @@
 /** Values of options and arguments, beside those in config/value-reader.ts. */
 import { isIP } from "node:net";
-import { localZone, parsePastPoint, PAST_POINT_FORMS, type PastPoint } from "../../backup/undo/past-point.ts";
+import { parsePastPoint, PAST_POINT_FORMS, zoneOf, type PastPoint } from "../../backup/undo/past-point.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { Seed } from "../../frontend/seed-search.ts";
 import {
@@ -78,7 +78,7 @@ export const pastPoint: ValueReader<PastPoint> = {
   expected: PAST_POINT_FORMS,
   read(text) {
     try {
-      return parsePastPoint(text, Date.now(), localZone());
+      return parsePastPoint(text, Date.now(), zoneOf(process.env["TZ"]));
     } catch (error) {
       throw error instanceof RaftKvError ? new UsageError(error.message) : error;
     }

@@ -7,7 +7,7 @@
  *       snapshots are checkpoints, and can have a bumped revision; leaders save the remaining time of leases; requests can exceed
  *       etcd's default limits
  *   3   release 0.3 (aa9af30c): HashKV is etcd's number, revisions have times and authors, and prefixes and users can have limits
- *   4   release 0.4: members have incarnations, states have a lineage, and the cluster remembers its archives
+ *   4   release 0.4: members have incarnations, states have a lineage, stamps can step back, and the cluster remembers its archives
  */
 import { RaftKvError } from "../../base/errors.ts";
 
@@ -37,6 +37,9 @@ export const INCARNATIONS_VERSION = 4;
 
 /** From here on, a state has a lineage (state/lineage.ts), and entries can name archives. */
 export const LINEAGE_VERSION = 4;
+
+/** From here on, stamps follow a clock that is set back (H2). */
+export const STEPS_BACK_VERSION = 4;
 
 /** The highest cluster version that this program understands. */
 export const SUPPORTED_VERSION = 4;

@@ -4,7 +4,7 @@ import type { AuthChange } from "./auth/auth-change.ts";
 import { AuthState } from "./auth/auth-state.ts";
 import { change, type ChangeOutcome } from "./commands/change.ts";
 import { ClusterInfo } from "./cluster-info.ts";
-import { STAMPS_VERSION, LINEAGE_VERSION } from "./cluster-version.ts";
+import { STAMPS_VERSION, STEPS_BACK_VERSION, LINEAGE_VERSION } from "./cluster-version.ts";
 import {
   changesStore,
   needsSpace,
@@ -90,7 +90,7 @@ export class KvStateMachine {
     return this.#store.revision;
   }
 
-  /** The latest time of an applied entry, since the epoch; 0 if none had one. */
+  /** The time of the applied log (H2), since the epoch; 0 if none had one. */
   get timeMs(): number {
     return this.#store.stamps.timeMs;
   }
@@ -154,7 +154,7 @@ export class KvStateMachine {
     this.#expect(index);
     const { routed, timeMs = 0 } = command;
     const isStamped = timeMs > 0 && this.#clusterInfo.version >= STAMPS_VERSION;
-    if (isStamped) this.#store.stamps.advanceTo(timeMs);
+    if (isStamped) this.#store.stamps.advanceTo(timeMs, this.#clusterInfo.version >= STEPS_BACK_VERSION);
     this.#author = isStamped ? authorOfCommand(command) : null;
     const { sessions } = this.#retries;
     const admission = routed === null ? "new" : sessions.admission(routed);

@@ -66,6 +66,7 @@ export class Node {
   readonly #leaderWatch: LeaderWatch;
   readonly #persister: Persister;
   readonly #diskStall: DiskStall;
+  readonly time: TimeOfDay;
   readonly #proposer: Proposer;
   readonly #reads: LinearizableReads;
   readonly #resumption: Resumption;
@@ -98,7 +99,8 @@ export class Node {
     this.#reserveKeeper =
       parts.reserve === undefined ? null : new ReserveKeeper(this.#context, parts.reserve);
     const admission = new DiskAdmission(this.#context, (to) => void this.transferLeadership(to));
-    const time = new TimeOfDay(this.#context);
+    this.time = new TimeOfDay(this.#context);
+    const { time } = this;
     this.#proposer = new Proposer(this.#context, admission, time);
     this.#reads = new LinearizableReads({
       ...this.#context,

@@ -322,6 +322,7 @@ export interface ServerStatus {
   readonly processId?: string;
   readonly vitals?: Vitals | null;
   readonly names?: readonly { readonly id: number; readonly name: string }[];
+  readonly timeOfDayMs?: number;
 }
 
 export interface Usage {

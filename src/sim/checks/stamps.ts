@@ -1,4 +1,4 @@
-/** Every member has the time and the author of each revision that the log gives it, and times never go backwards (H1 to H3, H5). */
+/** Every member has the time and the author of each revision that the log gives it, and times follow only large steps back (H1 to H3, H5). */
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { ALL_KEYS, type RevisionStore } from "../../engine/kv/store/revision-store.ts";
@@ -8,11 +8,14 @@ import { check } from "./violation.ts";
 
 /** When a run begins. Right clocks stay within a day of it. */
 export const FIRST_TIME_MS = 1_800_000_000_000;
+/** Where all clocks jump together. */
+export const WRONG_TIMES_MS: readonly number[] = [FIRST_TIME_MS + 1.6e11, 60_000];
 const DAY_MS = 86_400_000;
 
 export class StampCheck {
   /** A member has given up on a damaged value, which may have been a block of stamps. */
   mayBeLost = false;
+  hasSteppedBack = false;
   readonly #expected = new Map<Revision, StoredStamp>();
   #latestMs = 0;
 
@@ -20,10 +23,13 @@ export class StampCheck {
   logged(command: Command, clusterVersion: number, made: Revision | null): void {
     if (clusterVersion < 3) return;
     const { timeMs = 0, author = "" } = command;
-    check("Stamps", Math.abs(timeMs - FIRST_TIME_MS) < DAY_MS, () => {
-      return `an entry has the time ${timeMs}, although most clocks are near ${FIRST_TIME_MS}`;
+    const isShared = [FIRST_TIME_MS, ...WRONG_TIMES_MS].some((ms) => Math.abs(timeMs - ms) < DAY_MS);
+    check("Stamps", timeMs > 0 && isShared, () => {
+      return `an entry has the time ${timeMs}, which most clocks never had`;
     });
-    this.#latestMs = Math.max(this.#latestMs, timeMs);
+    const stepsBack = clusterVersion >= 4 && this.#latestMs - timeMs > 10_000;
+    this.hasSteppedBack ||= stepsBack;
+    this.#latestMs = stepsBack ? timeMs : Math.max(this.#latestMs, timeMs);
     if (made !== null) this.#expected.set(made, { timeMs: this.#latestMs, author });
   }
 

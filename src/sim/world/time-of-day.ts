@@ -1,19 +1,22 @@
 import type { Clock } from "../../engine/node/clock.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
-import { FIRST_TIME_MS } from "../checks/stamps.ts";
+import { FIRST_TIME_MS, WRONG_TIMES_MS } from "../checks/stamps.ts";
 
 const JUMP_EVERY_MS = 700;
 const JUMPS_MS = [0, 900, -900, 30_000, 0];
-const YEARS_MS = 1e11;
+const YEARS_MS = 1e12;
+const ALL_JUMP_EVERY_MS = 1100;
+const ORIGINS_MS = WRONG_TIMES_MS.flatMap((wrongMs) => [FIRST_TIME_MS, FIRST_TIME_MS, wrongMs]);
 
 /**
  * Returns the time of day of a server whose process has this clock. A clock that drifts also jumps. That of server 0 is at times
- * years ahead, if other voters can overrule it (H5).
+ * years ahead, if other voters can overrule it (H5). At times all clocks are years ahead, or in 1970.
  */
 export function timeOfDayAt(id: ServerId, clock: Clock, isDrifting: boolean, voters: number): number {
   const nowMs = clock.nowMs();
   if (!isDrifting) return FIRST_TIME_MS + nowMs;
   const phase = Math.floor(nowMs / JUMP_EVERY_MS) + id;
   if (id === 0 && voters >= 3 && phase % 3 > 0) return FIRST_TIME_MS + YEARS_MS;
-  return FIRST_TIME_MS + nowMs + (JUMPS_MS[phase % JUMPS_MS.length] ?? 0);
+  const originMs = ORIGINS_MS[Math.floor(nowMs / ALL_JUMP_EVERY_MS) % ORIGINS_MS.length] ?? FIRST_TIME_MS;
+  return originMs + nowMs + (JUMPS_MS[phase % JUMPS_MS.length] ?? 0);
 }

@@ -11,7 +11,7 @@ export const stampMutants: readonly Mutant[] = [
     what: "A revision gets the time of its leader, although an earlier one has a later time.",
     file: "src/engine/kv/store/stamps.ts",
     find: "if (timeMs > this.#timeMs) this.#timeMs = timeMs;",
-    replace: "this.#timeMs = timeMs;",
+    replace: "if (timeMs > 0) this.#timeMs = timeMs;",
     focus: DRIFTING,
   },
   {

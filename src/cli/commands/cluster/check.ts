@@ -20,7 +20,7 @@ export const checkCommand = clientCommand({
   summary: "Say what needs attention, or whether a member can be stopped",
   details:
     "Exits with 1 if anything needs attention: alarms, members that are down or behind, slow disks, space, memory, connections, " +
-    "certificates, mixed versions, repairs, a limit that refuses writes, or a backup that is behind. A rate that delays calls is only " +
+    "certificates, clocks, mixed versions, repairs, a limit that refuses writes, or a backup that is behind. A rate that delays calls is only " +
     "a note. With --stop, exits with 1 if that member should keep running.",
   options: {
     stop: option(
@@ -38,7 +38,7 @@ export const checkCommand = clientCommand({
 });
 
 function attention(members: readonly MemberStatus[]): Done {
-  const problems = clusterProblems(members);
+  const problems = clusterProblems(members, Date.now());
   const notes = clusterNotes(members);
   const backupLagMs = backupLagOf(members);
   const ok = problems.length === 0;

@@ -41,7 +41,7 @@ export const statusCommand = clientCommand({
     const servers = members.flatMap(({ server }) => server ?? []);
     const versions = servers.map((server) => reportedVersion(server.clusterVersion));
     const clusterVersion = versions.length === 0 ? null : Math.max(...versions);
-    const problems = clusterProblems(members);
+    const problems = clusterProblems(members, Date.now());
     const backupLagMs = backupLagOf(members);
     const parts = [
       `${heading}, ${versionText(clusterVersion, members)}`,

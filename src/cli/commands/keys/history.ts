@@ -3,7 +3,7 @@ import { formatTime, localZone, type PastPoint } from "../../../backup/undo/past
 import { keyBytes } from "../../../backup/undo/cluster-past.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
 import { encodeText } from "../../../base/text.ts";
-import type { Change, Stamp } from "../../../engine/kv/history/history-types.ts";
+import type { Change, Moment, Stamp } from "../../../engine/kv/history/history-types.ts";
 import { keysWithPrefix, singleKey } from "../../../engine/kv/key-range.ts";
 import { NO_LEASE, type Revision } from "../../../engine/kv/key-version.ts";
 import { clientCommand } from "../../shared/client-command.ts";
@@ -42,7 +42,8 @@ export const historyCommand = clientCommand({
     await using cleanup = new AsyncDisposableStack();
     const past = await openPast(values, null, cleanup);
     const zone = since?.kind === "time" ? since.zone : localZone();
-    const first = await firstRevisionOf(past, since, zone);
+    const start = await momentBefore(past, since);
+    const first = await firstRevisionOf(past, since, start, zone);
     const range = prefix ? keysWithPrefix(key) : singleKey(key);
     const query = { range, withValues: true, ...(first === null ? {} : { firstRevision: first }) };
     const headings = ["REVISION", "TIME", "AUTHOR", "CHANGE", ...(prefix ? ["KEY"] : []), "VALUE"];
@@ -50,7 +51,7 @@ export const historyCommand = clientCommand({
     const printRows = (): Promise<boolean> => printText(`${renderTable(headings, rows.splice(0))}\n`);
     let [count, bytes, isPartial] = [0, 0, false];
     for await (const page of first === Infinity ? [] : past.changes(query)) {
-      const changes = page.changes.filter((change) => isSince(change, since));
+      const changes = page.changes.filter((change) => isSince(change, since, start));
       count += changes.length;
       isPartial ||= page.isPartial;
       if (json) {
@@ -72,8 +73,13 @@ export const historyCommand = clientCommand({
 });
 
 /** Resolves to null for all that there is, and to Infinity for nothing. Reports if earlier changes are gone. */
-async function firstRevisionOf(past: Past, since: PastPoint | null, zone: string): Promise<Revision | null> {
-  const { outcome, revision, timeMs } = await momentBefore(past, since);
+async function firstRevisionOf(
+  past: Past,
+  since: PastPoint | null,
+  start: Moment,
+  zone: string,
+): Promise<Revision | null> {
+  const { outcome, revision, timeMs } = start;
   if (outcome === "compacted" && revision > 1) {
     const oldest = revisionText({ revision, timeMs: timeMs || null, zone });
     await printRemark(
@@ -89,12 +95,12 @@ async function firstRevisionOf(past: Past, since: PastPoint | null, zone: string
   return Infinity;
 }
 
-/** A change whose time is unknown may be recent enough. */
-function isSince({ revision, stamp }: Change, since: PastPoint | null): boolean {
+/** A change whose time is unknown may be recent enough. One after `start` is, whatever its clock has shown. */
+function isSince({ revision, stamp }: Change, since: PastPoint | null, start: Moment): boolean {
   if (since === null) return true;
   return since.kind === "revision"
     ? revision >= since.revision
-    : stamp === null || stamp.timeMs >= since.timeMs;
+    : revision > start.revision || stamp === null || stamp.timeMs >= since.timeMs;
 }
 
 function cellsOf(

@@ -5,7 +5,7 @@ import type { LeaseId, Revision } from "../key-version.ts";
 
 /** When a revision was committed, and by whom. */
 export interface Stamp {
-  /** Since the epoch. No later revision has an earlier time. */
+  /** Since the epoch. A later revision has an earlier time only if the clocks were set back. */
   readonly timeMs: number;
   /** As text. "": the caller was no user, or a lease has expired. */
   readonly user: string;
@@ -74,10 +74,14 @@ export type MomentQuery = { readonly timeMs: number } | { readonly revision: Rev
  *   compacted   the answer is compacted. `revision` is the oldest that can be read.
  *   unknown     the time is before the first revision with a time, which is `revision`; 0 if there is none.
  *   future      the time or revision has not come yet. `revision` is the present one.
+ *   ambiguous   a clock was wrong around that time. The answer is one of the revisions from `revision` to `lastCandidate`.
  */
 export interface Moment {
-  readonly outcome: "found" | "compacted" | "unknown" | "future";
+  readonly outcome: "found" | "compacted" | "unknown" | "future" | "ambiguous";
   readonly revision: Revision;
   /** Of `revision`. 0: unknown. */
   readonly timeMs: number;
+  readonly lastCandidate?: Revision;
+  /** If a cluster was asked for a time: its time of day. Release 0.3 leaves it out. */
+  readonly clockMs?: number;
 }

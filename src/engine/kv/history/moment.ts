@@ -4,6 +4,7 @@ import type { Revision } from "../key-version.ts";
 import type { Steps } from "../steps.ts";
 import type { StoreReader } from "../store/store-reader.ts";
 import type { Moment, MomentQuery } from "./history-types.ts";
+import { isImpossible, TimeSearch } from "./time-search.ts";
 
 /** A time after `nowMs` is in the future, unless the store has reached it. Throws DamagedValue. */
 export function* momentOf(store: StoreReader, query: MomentQuery, nowMs: number): Steps<Moment> {
@@ -35,6 +36,19 @@ export function* momentOf(store: StoreReader, query: MomentQuery, nowMs: number)
     // Every known time before `low` is at or before the one asked, and every one from `high` on is later.
     const oldest = Math.max(1, compacted);
     let [low, high] = [oldest, present + 1];
+    const [stepped, fromMs] = stamps.stepBack ?? [0, 0];
+    const firstKnown = yield* nextKnown(oldest);
+    const ends = [yield* timeOf(firstKnown), yield* timeOf(present)] as const;
+    const followsStep = stepped <= oldest && fromMs > ends[0] && !isImpossible(fromMs, nowMs);
+    if (stepped > oldest || followsStep || ends.some((timeMs) => isImpossible(timeMs, nowMs))) {
+      const search = new TimeSearch(query.timeMs);
+      if (followsStep) search.add(oldest - 1, fromMs);
+      for (let at = firstKnown; at <= present; at++) search.add(at, yield* timeOf(at));
+      const { first, last, isCertain } = search.result(nowMs);
+      if (!isCertain && last >= oldest)
+        return { ...(yield* answer("ambiguous", Math.max(first, oldest))), lastCandidate: last };
+      low = high = Math.max(first + 1, oldest);
+    }
     while (low < high) {
       const middle = low + Math.floor((high - low) / 2);
       const known = yield* nextKnown(middle);

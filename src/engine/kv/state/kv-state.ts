@@ -7,7 +7,8 @@
  *   {"leaseTimes":["7",52,45]}               from cluster version 2 on: the index of a lease's grant, and the seconds that it
  *                                            has left (0: all), unless both are 0
  *   {"stamps":[2,<time>,<crc>,"AAE="]}       from cluster version 3 on: the first revision with a stamp, the latest time, the
- *                                            checksum of the earlier blocks of stamps, and the newest one (store/stamps.ts)
+ *                                            checksum of the earlier blocks of stamps, and the newest one (store/stamps.ts);
+ *                                            after a step back, also its revision and the time before it
  *   {"history":[398]}                        the revision of the oldest change that the segments have
  *   {"segments":[0,3,150,<crc>,9,<crc>,"AQ=="]} whether it is a base segment, its records, size and checksum of its keys and
  *                                            of its values, and which records are dead (store/value-segment.ts)

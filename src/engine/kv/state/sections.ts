@@ -36,17 +36,24 @@ export function* pack<T>(
   if (values.length > 0) yield JSON.stringify({ [name]: values });
 }
 
-export function stampFields({ firstRevision, timeMs, checksum, newest }: StampState): readonly Scalar[] {
-  return [firstRevision, timeMs, checksum, newest.toString("base64")];
+export function stampFields({
+  firstRevision,
+  timeMs,
+  checksum,
+  newest,
+  stepBack,
+}: StampState): readonly Scalar[] {
+  return [firstRevision, timeMs, checksum, newest.toString("base64"), ...(stepBack ?? [])];
 }
 
 /** Returns false if the values are not those of `stampFields`. */
 export function restoreStamps(stamps: Stamps, values: readonly unknown[]): boolean {
-  const [firstRevision, timeMs, checksum, newest] = values;
+  const [firstRevision, timeMs, checksum, newest, stepped = 0, fromMs = 0] = values;
   if (!isCount(firstRevision) || !isCount(timeMs) || !isCount(checksum) || checksum >= 2 ** 32) return false;
-  if (typeof newest !== "string") return false;
+  if (typeof newest !== "string" || !isCount(stepped) || !isCount(fromMs)) return false;
+  const stepBack = stepped === 0 ? null : ([stepped, fromMs] as const);
   try {
-    stamps.restore({ firstRevision, timeMs, checksum, newest: Buffer.from(newest, "base64") });
+    stamps.restore({ firstRevision, timeMs, checksum, newest: Buffer.from(newest, "base64"), stepBack });
     return true;
   } catch (error) {
     if (error instanceof RaftKvError) return false;

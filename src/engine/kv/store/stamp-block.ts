@@ -4,7 +4,7 @@
  *   first revision | number of authors | each author, after its length | for each revision: author, time
  *
  * All numbers are protobuf's integers. A revision names its author by number, from 1 on; 0: it has no stamp. Its time is the difference
- * from the time before, and the first one counts from the epoch.
+ * from the time before, and the first one counts from the epoch. From cluster version 4 on, a difference can be negative.
  */
 import type { ByteString } from "../../../base/byte-string.ts";
 import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
@@ -53,7 +53,11 @@ export class StampBlock {
     return block;
   }
 
-  /** Revisions and times only grow. */
+  get lastTimeMs(): number {
+    return this.#times.at(-1) ?? 0;
+  }
+
+  /** Revisions only grow. */
   add(revision: Revision, timeMs: number, author: ByteString): void {
     while (this.start + this.#numbers.length < revision) {
       this.#numbers.push(0);

@@ -6,22 +6,28 @@
 import { crc32 } from "node:zlib";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { DamagedValue } from "../damaged-values.ts";
+import { timeAfter } from "../history/time-search.ts";
 import { NO_LEASE, type KeyVersion, type Revision } from "../key-version.ts";
 import type { KeyRef } from "./key-table.ts";
 import { BLOCK_REVISIONS, blockStartOf, StampBlock, type StoredStamp } from "./stamp-block.ts";
 import { StoredVersion, type Tables } from "./stored-version.ts";
 import { CREATE, FORMER, KEY, MOD, NO_VERSION, VERSION, type VersionId } from "./version-table.ts";
 
+/** A revision whose time is before `fromMs`, the time of the revision before it. */
+type StepBack = readonly [revision: Revision, fromMs: number];
+
 /** What a checkpoint has of the stamps. */
 export interface StampState {
   /** The first revision that has got a stamp; 0: none. */
   readonly firstRevision: Revision;
-  /** The latest time in the log; 0: none. */
+  /** The time of the log; 0: none. */
   readonly timeMs: number;
   /** The CRC-32 of all earlier blocks, also of those that are freed. */
   readonly checksum: number;
   /** The encoded newest block; empty: none. */
   readonly newest: Buffer;
+  /** The last one; null: all times ascend. */
+  readonly stepBack: StepBack | null;
 }
 
 interface Held {
@@ -46,6 +52,7 @@ export class Stamps {
   #firstRevision: Revision = 0;
   #timeMs = 0;
   #checksum = 0;
+  #stepBack: StepBack | null = null;
   #newest: StampBlock | null = null;
   #lastRead: StampBlock | null = null;
   /** The empty key of the records; 0 before the first. */
@@ -65,13 +72,19 @@ export class Stamps {
     return this.#timeMs;
   }
 
+  /** See StampState. */
+  get stepBack(): StepBack | null {
+    return this.#stepBack;
+  }
+
   get memoryBytes(): number {
     return HELD_BYTES * this.#held.size;
   }
 
   get state(): StampState {
     const newest = this.#newest?.encode() ?? Buffer.alloc(0);
-    return { firstRevision: this.#firstRevision, timeMs: this.#timeMs, checksum: this.#checksum, newest };
+    const { firstRevision, timeMs, stepBack } = this;
+    return { firstRevision, timeMs, checksum: this.#checksum, newest, stepBack };
   }
 
   /** Returns the stamp of a revision of which the store has a version; null if it has none, or that is lost. Throws DamagedValue. */
@@ -106,15 +119,18 @@ export class Stamps {
     return id === NO_VERSION ? null : new StoredVersion(this.#tables, id, "");
   }
 
-  /** Notes the time of an entry. An earlier one than before changes nothing (H2). */
-  advanceTo(timeMs: number): void {
+  /** Notes the time of an entry (H2). */
+  advanceTo(timeMs: number, mayStepBack: boolean = false): void {
     if (timeMs > this.#timeMs) this.#timeMs = timeMs;
+    else if (mayStepBack) this.#timeMs = timeAfter(this.#timeMs, timeMs);
   }
 
   /** Stamps the next revision, which has made so many versions, with the latest time. `author` null: it gets no stamp. */
   add(revision: Revision, versions: number, author: ByteString | null): void {
     if (author !== null) {
       this.#firstRevision ||= revision;
+      const fromMs = this.#newest?.lastTimeMs ?? 0;
+      if (this.#timeMs < fromMs) this.#stepBack = [revision, fromMs];
       if (this.#newest === null || revision >= this.#newest.start + BLOCK_REVISIONS) {
         if (this.#newest !== null) this.#close(this.#newest);
         this.#newest = new StampBlock(blockStartOf(revision));
@@ -144,11 +160,12 @@ export class Stamps {
   }
 
   /** Begins a store that is being built, before its versions are counted. Throws as `StampBlock.decode`. */
-  restore({ firstRevision, timeMs, checksum, newest }: StampState): void {
+  restore({ firstRevision, timeMs, checksum, newest, stepBack }: StampState): void {
     this.#newest = newest.length === 0 ? null : StampBlock.decode(newest);
     this.#firstRevision = firstRevision;
     this.#timeMs = timeMs;
     this.#checksum = checksum;
+    this.#stepBack = stepBack;
   }
 
   /** Adds the row of a record that exists, which the caller must locate. Returns null if the block has one already. */

@@ -26,7 +26,7 @@ export interface StoreReader {
   readonly compactedRevision: Revision;
   readonly leases: LeaseReader;
   readonly history: Pick<History, "end" | "firstFrom" | "revisionOf" | "idOf" | "changeOf" | "formerOf">;
-  readonly stamps: Pick<Stamps, "at" | "firstRevision" | "timeMs">;
+  readonly stamps: Pick<Stamps, "at" | "firstRevision" | "timeMs" | "stepBack">;
   readonly counts: StoreCounts;
   readonly usage: StoreUsage;
   /** Gets each change of a key, with the bytes that key and value have gained by it. Only api/limits/ sets it. */

@@ -1,7 +1,7 @@
 /**
- * The time that a leader puts into entries (H5). Times never go backwards, so a single entry from a clock that is years ahead would
- * stop them for years. Members therefore add their time of day to their votes and to their replies to the leader. A leader whose clock is
- * far from the median of the voters uses that median. Of two clocks, the earlier one counts: too early a time does no lasting harm.
+ * The time that a leader puts into entries (H5). An entry from a wrong clock puts the times around it in
+ * doubt. Members therefore add their time of day to their votes and to their replies to the leader. A leader whose clock is
+ * far from the median of the voters uses that median. Of two clocks, the earlier one counts.
  */
 import type { ServerId } from "../../raft/entry.ts";
 import type { Reply } from "../../raft/message.ts";
@@ -34,6 +34,8 @@ export class TimeOfDay {
   now(): number | null {
     const { timeOfDay, clock, onEvent } = this.#node;
     if (timeOfDay === undefined) return null;
+    // A member that has left must not overrule this one for ever.
+    if (this.#isOverruled) this.#findMedian();
     const ownMs = timeOfDay();
     const steadyMs = clock.nowMs();
     const medianMs = Math.min(Math.max(ownMs, steadyMs + this.#lowest), steadyMs + this.#highest);
@@ -42,6 +44,12 @@ export class TimeOfDay {
       onEvent({ kind: "clockDiffers", aheadMs: Math.round(ownMs - medianMs) });
     this.#isOverruled = isOverruled;
     return Math.max(1, Math.floor(isOverruled ? medianMs : ownMs));
+  }
+
+  /** Returns what the clock of this machine shows, for a status. */
+  get own(): { readonly timeOfDayMs?: number } {
+    const { timeOfDay } = this.#node;
+    return timeOfDay === undefined ? {} : { timeOfDayMs: Math.floor(timeOfDay()) };
   }
 
   addTo(reply: Reply): Reply {
@@ -54,12 +62,15 @@ export class TimeOfDay {
   /** `timeMs` undefined: the member is of an earlier release. */
   reported(from: ServerId, timeMs: number | undefined): void {
     if (timeMs === undefined || !Number.isSafeInteger(timeMs)) return;
-    const { clock, raft } = this.#node;
-    const offset = timeMs - clock.nowMs();
+    const offset = timeMs - this.#node.clock.nowMs();
     // Most replies tell nothing new.
     if (Math.abs(offset - (this.#offsets.get(from) ?? Infinity)) < 1) return;
     this.#offsets.set(from, offset);
-    const latestFirst = raft
+    this.#findMedian();
+  }
+
+  #findMedian(): void {
+    const latestFirst = this.#node.raft
       .status()
       .configuration.flatMap(({ id, voter }) => (voter ? (this.#offsets.get(id) ?? []) : []))
       .toSorted((a, b) => b - a);

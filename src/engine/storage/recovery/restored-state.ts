@@ -2,7 +2,12 @@
 import { createHmac } from "node:crypto";
 import { AuthState, NO_TOKEN_KEY } from "../../kv/auth/auth-state.ts";
 import { ClusterInfo } from "../../kv/cluster-info.ts";
-import { LONG_IDS_VERSION, SEGMENTS_VERSION, LINEAGE_VERSION } from "../../kv/cluster-version.ts";
+import {
+  LONG_IDS_VERSION,
+  SEGMENTS_VERSION,
+  STEPS_BACK_VERSION,
+  LINEAGE_VERSION,
+} from "../../kv/cluster-version.ts";
 import type { KvState } from "../../kv/state/kv-state.ts";
 import type { Beginning } from "../server-storage.ts";
 import type { Identity, SnapshotInfo } from "../storage.ts";
@@ -32,6 +37,7 @@ export function restoredBeginning(
     firstVersion,
     isNew ? LONG_IDS_VERSION : SEGMENTS_VERSION,
     state.lineage?.checksum ? LINEAGE_VERSION : 0,
+    state.store.stamps.stepBack === null ? 0 : STEPS_BACK_VERSION,
   );
   const clusterInfo = new ClusterInfo(new Map(), [], version, limits);
   return {

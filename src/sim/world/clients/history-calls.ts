@@ -128,6 +128,12 @@ async function readMoment(client: DirectClient): Promise<void> {
   if (found === null || stamps.mayBeLost) return;
   const isRight = model.pointsFrom(index).some((point) => {
     let at = query.revision ?? point.revision;
+    if ("timeMs" in query && stamps.hasSteppedBack) {
+      // The time may be refused. An answer must lie between two stamps that enclose it.
+      if (found.outcome !== "found") return true;
+      const isLast = found.revision === at || stamps.timeOf(found.revision + 1) > timeMs;
+      return isLast && found.timeMs <= timeMs;
+    }
     if ("timeMs" in query) while (stamps.timeOf(at) > timeMs) at -= 1;
     if (at > point.revision) return found.outcome === "future" && found.revision === point.revision;
     if (at < point.compactedRevision)

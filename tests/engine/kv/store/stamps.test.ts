@@ -110,3 +110,11 @@ test("D1: a command that is proposed again leaves its first entry as it is", () 
   expect(entries.map(decodeCommand)).toMatchObject([1000, 2000].map((timeMs) => ({ timeMs, author: "::1" })));
   expect(() => decodeCommand(withTime(bytes, NaN))).toThrow("the time of an entry is invalid");
 });
+
+test("H2: from cluster version 4 on, stamps follow a large step back, which a restart remembers", () => {
+  const machine = new Stamped(4);
+  for (const timeMs of [2e12, 2e12 - 10_000, 1000]) machine.put("k", "", timeMs);
+  const next = restarted(machine);
+  expect([2, 3, 4].map((at) => next.store.stamps.at(at)?.timeMs)).toEqual([2e12, 2e12, 1000]);
+  expect([next.store.stamps.stepBack, hashOf(next)]).toEqual([[4, 2e12], hashOf(machine)]);
+});

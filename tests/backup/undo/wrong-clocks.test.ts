@@ -1,0 +1,51 @@
+import { expect, test } from "bun:test";
+import { parsePastPoint, zoneOf } from "../../../src/backup/undo/past-point.ts";
+import { findPoint, momentBefore, type Past } from "../../../src/backup/undo/past.ts";
+import { clockWarnings } from "../../../src/client/health/clocks.ts";
+import type { Moment } from "../../../src/engine/kv/history/history-types.ts";
+import type { ServerStatus } from "../../../src/net/wire/wire.ts";
+
+test.each([
+  ["JST-9", "+09:00"],
+  ["GMT+9", "-09:00"],
+  ["<+0530>-5:30", "+05:30"],
+  ["UTC0", "+00:00"],
+  ["", "UTC"],
+  [":Asia/Tokyo", "Asia/Tokyo"],
+  ["/usr/share/zoneinfo/Asia/Tokyo", "Asia/Tokyo"],
+  ["CET-1CEST,M3.5.0,M10.5.0/3", null],
+  ["Asia/Tokio", null],
+  ["+09:00", null],
+  ["JST-99", null],
+])("TZ=%s means %p", (tz, zone) => expect(zoneOf(tz)).toBe(zone));
+
+test("an unknown zone refuses only the times that need it", () => {
+  expect(() => parsePastPoint("14:05", 0, null)).toThrow("$TZ");
+  for (const text of ["7", "1h", "14:05 +09:00"]) expect(parsePastPoint(text, 0, null)).not.toBeNull();
+});
+
+test.each<[Partial<Moment>, string]>([
+  [{ outcome: "ambiguous", lastCandidate: 7 }, "revisions 5 to 7"],
+  [{ outcome: "future", clockMs: 1000 }, "the cluster has the time 1970"],
+  [{ outcome: "found" }, "revisions 5 to 9"],
+])("a time in doubt is refused: %j", async (answer, text) => {
+  const later = { outcome: "found", revision: 9, timeMs: 2 * Date.now() };
+  const past = {
+    kind: "cluster",
+    moment: (query) => Promise.resolve("revision" in query ? later : { revision: 5, timeMs: 1, ...answer }),
+  } as Past;
+  const point = { kind: "time", timeMs: Date.now() - 1000, zone: "UTC" } as const;
+  await expect(findPoint(past, point)).rejects.toThrow(text);
+  await expect(momentBefore(past, point)).rejects.toThrow(text);
+});
+
+test.each<[seconds: number[], callerMs: number | null, warnings: number[]]>([
+  [[100, 101, 102], 103_000, [0, 0, 0]],
+  [[100, 0, 100], null, [0, 1, 0]],
+  [[900, 900, 100], 100_000, [1, 1, 0]],
+  [[92, 92, 108], 100_000, [0, 0, 1]],
+  [[0], 100_000, [1]],
+])("the clocks %j are compared with each other and with %p", (seconds, callerMs, warnings) => {
+  const servers = seconds.map((each) => ({ timeOfDayMs: 1000 * each }) as ServerStatus);
+  expect(servers.map((server) => clockWarnings(server, servers, callerMs).length)).toEqual(warnings);
+});
