@@ -25,7 +25,8 @@ import {
   writeHash,
   writeNote,
 } from "../archive/archive-objects.ts";
-import { sizesSinceBase, type Span } from "../archive/catalogue.ts";
+import { sizesSinceBase } from "../archive/catalogue.ts";
+import { timeSinceBase } from "../archive/times.ts";
 import { formatObjectName, historyFolder, traced, type HistoryName } from "../archive/layout.ts";
 import { MissingKey } from "../objects/encryption.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
@@ -490,11 +491,4 @@ export class ClusterBackup {
   #trouble(task: string): Trouble {
     return new Trouble(this.#parts.clock, this.#parts.log, task);
   }
-}
-
-/** Returns how much time the log after the newest base covers. Only a newer base lets that log expire. */
-function timeSinceBase({ bases, logs, last }: Span): number {
-  const index = bases.at(-1)?.index ?? 0;
-  const first = logs.find((log) => log.index > index && log.firstTimeMs > 0);
-  return first === undefined ? 0 : last.timeMs - Math.max(first.firstTimeMs, bases.at(-1)?.timeMs ?? 0);
 }

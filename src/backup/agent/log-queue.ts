@@ -3,6 +3,7 @@ import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
 import { isWrite } from "../../engine/node/feed/log-feed.ts";
 import { entryByteLength, type Entry, type LogIndex } from "../../engine/raft/entry.ts";
 import { LOG_OBJECT_BYTES, writeLog } from "../archive/archive-objects.ts";
+import { namedTimes, timeOfEntry } from "../archive/times.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import type { Trouble } from "./trouble.ts";
 import type { Waits } from "./waits.ts";
@@ -112,20 +113,12 @@ export class LogQueue {
     const batches = this.#nextObject();
     const entries = batches.flatMap((batch) => batch.entries);
     const { revision = 0, timeMs: knownMs = 0, trace } = batches.at(-1) ?? {};
-    const timeMs =
-      revision > 0 ? knownMs : entries.reduce((latest, entry) => Math.max(latest, timeOf(entry)), 0);
-    const firstTimeMs =
-      entries
-        .values()
-        .map(timeOf)
-        .find((each) => each > 0) ?? 0;
     await writeLog(store, {
       ...history,
       ...(trace !== undefined && { trace }),
       entries,
       revision,
-      firstTimeMs: Math.min(firstTimeMs, timeMs),
-      timeMs,
+      ...namedTimes(entries.map(timeOfEntry), revision > 0 ? knownMs : 0),
     });
     if (this.#batches[0] !== batches[0]) return;
     this.#batches.splice(0, batches.length);
@@ -141,9 +134,4 @@ export class LogQueue {
     const known = fitting.findLastIndex(({ revision }) => revision > 0);
     return known < 0 ? fitting : fitting.slice(0, known + 1);
   }
-}
-
-/** Returns 0 for an entry without a time. */
-function timeOf({ payload }: Entry): number {
-  return payload.kind === "command" ? (decodeForApplying(payload.command).timeMs ?? 0) : 0;
 }

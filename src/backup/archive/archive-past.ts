@@ -8,7 +8,7 @@ import { momentOf } from "../../engine/kv/history/moment.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
 import { complete } from "../../engine/kv/steps.ts";
 import type { ChangeBatch, KeysQuery, Past, StoredKey } from "../undo/past.ts";
-import { intactPart, replayTo, endsBeforeTime } from "./archived-state.ts";
+import { intactPart, replayTo, timeAcrossJumps, endsBeforeTime } from "./archived-state.ts";
 import type { ClusterCatalogue, Span } from "./catalogue.ts";
 import { baseFor, reaches, spanBefore, startTimeMs, type ArchivePoint } from "./choice.ts";
 import { missingText, markText } from "./coverage-text.ts";
@@ -43,14 +43,27 @@ export class ArchivePast implements Past, AsyncDisposable {
   }
 
   async moment(query: MomentQuery): Promise<Moment> {
-    if ("revision" in query ? query.revision > (await this.#newest()) : query.timeMs > Date.now()) {
+    const nowMs = (this.#reading.wallMs ?? Date.now)();
+    if ("revision" in query ? query.revision > (await this.#newest()) : query.timeMs > nowMs) {
       const { revision, timeMs } = this.#cluster.spans.at(-1)?.last ?? { revision: 0, timeMs: 0 };
       const newest = await this.#newest();
       return { outcome: "future", revision: newest, timeMs: revision === newest ? timeMs : 0 };
     }
     const point: KeyPoint = "revision" in query ? { kind: "revision", ...query } : { kind: "time", ...query };
-    const replay = await this.#near(point);
-    const moment = complete(momentOf(replay.history(), query, Infinity));
+    const found =
+      point.kind === "time"
+        ? await timeAcrossJumps(this.#reading, this.#cluster, point.timeMs, this.#damaged)
+        : null;
+    if (found?.kind === "ambiguous")
+      return { outcome: "ambiguous", revision: found.first, timeMs: 0, lastCandidate: found.last };
+    if (found?.kind === "before") {
+      const oldest = await this.#near({ kind: "revision", revision: 1 });
+      return complete(momentOf(oldest.history(), query, nowMs));
+    }
+    const replay = await (found === null ? this.#near(point) : this.#restore(found));
+    const moment = complete(
+      momentOf(replay.history(), found === null ? query : { revision: replay.mark.revision }, nowMs),
+    );
     // A gap is no beginning.
     if (
       moment.outcome !== "found" &&
@@ -58,7 +71,7 @@ export class ArchivePast implements Past, AsyncDisposable {
       this.#spanOf(point) === null
     )
       await this.#restore(point);
-    if (!endsBeforeTime(this.#reading, this.#cluster, point, replay)) return moment;
+    if (!endsBeforeTime(this.#reading, this.#cluster, point, replay, found?.endMs)) return moment;
     this.#tell(`the archive ends at ${markText(replay.mark)}. It lacks any write that came later`);
     return { ...moment, outcome: "future" };
   }
@@ -207,7 +220,7 @@ export class ArchivePast implements Past, AsyncDisposable {
     return isThere;
   }
 
-  async #restore(point: KeyPoint | null): Promise<Replay> {
+  async #restore(point: ArchivePoint | null): Promise<Replay> {
     await this.#keep(null);
     const replay = await replayTo(this.#reading, this.#cluster, point, this.#damaged);
     await this.#keep(replay);

@@ -1,6 +1,8 @@
 /** Restores the state at a point of an archive, around damaged objects where others have the same entries. */
 import { RaftKvError } from "../../base/errors.ts";
 import { orClose } from "../../engine/storage/fs/file-system.ts";
+import type { Revision } from "../../engine/kv/key-version.ts";
+import { ambiguousTime } from "../undo/past.ts";
 import { readCatalogue, readClusterCatalogue } from "./archive-objects.ts";
 import { clusterCatalogueOf, type ClusterCatalogue, type Span } from "./catalogue.ts";
 import {
@@ -17,6 +19,7 @@ import { coverageText, markText, missingText } from "./coverage-text.ts";
 import type { DamagedObjects } from "./log-reading.ts";
 import { Replay, type ArchiveReading } from "./replay.ts";
 import { confirmBefore, confirmUntraced } from "./confirmation.ts";
+import { entriesAt } from "./times.ts";
 
 export interface ArchivedState extends AsyncDisposable {
   readonly replay: Replay;
@@ -36,11 +39,17 @@ export async function openArchivedState(
 ): Promise<ArchivedState> {
   const { store } = reading;
   const histories = await readCatalogue(store);
-  const cluster = chooseCluster(store.location, histories, clusterId, point);
+  const cluster = chooseCluster(store.location, histories, clusterId, point, reading.wallMs?.());
   const damaged: DamagedObjects = new Map();
-  const replay = await replayTo(reading, cluster, point, damaged);
+  const found =
+    point?.kind === "time" ? await timeAcrossJumps(reading, cluster, point.timeMs, damaged) : null;
+  if (found?.kind === "before") throw refusalOf(store.location, cluster, new Map(), point, null);
+  if (point !== null && found?.kind === "ambiguous")
+    throw ambiguousTime(pointText(point), found.first, found.last);
+  const entry = found?.kind === "entry" ? found : null;
+  const replay = await replayTo(reading, cluster, entry ?? point, damaged);
   const warnings = Array.from(damaged.values(), (why) => `${why}. Other objects were used instead`);
-  if (point !== null && endsBeforeTime(reading, cluster, point, replay)) {
+  if (point !== null && endsBeforeTime(reading, cluster, point, replay, entry?.endMs)) {
     await replay[Symbol.asyncDispose]();
     const why = `the archive ends at ${markText(replay.mark)}, and cannot tell whether the cluster wrote more`;
     throw new RaftKvError(
@@ -56,15 +65,43 @@ export async function openArchivedState(
   return { replay, warnings, [Symbol.asyncDispose]: () => replay[Symbol.asyncDispose]() };
 }
 
+type TimeAcrossJumps =
+  | { readonly kind: "entry"; readonly index: number; readonly endMs: number }
+  | { readonly kind: "ambiguous"; readonly first: Revision; readonly last: Revision }
+  | { readonly kind: "before" };
+
+/** Resolves to what a time means in a history whose clocks have jumped (H7); null if they have not. Rejects as `replayTo`. */
+export async function timeAcrossJumps(
+  reading: ArchiveReading,
+  history: ClusterCatalogue,
+  timeMs: number,
+  damaged: DamagedObjects,
+): Promise<TimeAcrossJumps | null> {
+  const { store, wallMs = Date.now } = reading;
+  const found = await entriesAt(store, history, timeMs, wallMs(), damaged);
+  if (found === null) return null;
+  if (found.isCertain)
+    return found.first === 0 ? { kind: "before" } : { kind: "entry", index: found.last, endMs: found.endMs };
+  const revisionAfter = async (index: number): Promise<Revision> => {
+    await using replay = await replayTo(reading, history, { kind: "entry", index }, damaged);
+    return replay.mark.revision;
+  };
+  return {
+    kind: "ambiguous",
+    first: await revisionAfter(found.first),
+    last: await revisionAfter(found.last),
+  };
+}
+
 /** Returns whether the point is a time after the last entry, and no agent has seen the cluster quiet until then. */
 export function endsBeforeTime(
   { wallMs = Date.now }: ArchiveReading,
   history: ClusterCatalogue,
   point: ArchivePoint,
   { mark }: Replay,
+  endMs: number = mark.timeMs,
 ): boolean {
-  if (point.kind !== "time" || point.timeMs <= mark.timeMs || mark.index < lastKnownIndex(history))
-    return false;
+  if (point.kind !== "time" || point.timeMs <= endMs || mark.index < lastKnownIndex(history)) return false;
   // A note counts only as far as the clocks of its agent, of the storage and of this machine agree.
   return !history.notes.some(
     (note) =>

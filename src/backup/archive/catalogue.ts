@@ -1,4 +1,5 @@
 /** What an archive can restore, from its listing alone (layout.ts). */
+import { timeAfter } from "../../engine/kv/history/time-search.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import {
   parseObjectName,
@@ -118,10 +119,13 @@ function spanFrom(base: BaseObject, allBases: readonly BaseObject[], allLogs: re
     reached = Math.max(reached, log.index);
   }
   const bases = allBases.filter(({ index }) => index <= reached);
-  const highest = (field: keyof Mark): number =>
-    [...bases, ...logs].reduce((most, mark) => Math.max(most, mark[field]), 0);
+  const marks = [...bases, ...logs].toSorted((a, b) => a.index - b.index);
   const { index, revision, timeMs } = base;
-  const last = { index: reached, revision: highest("revision"), timeMs: highest("timeMs") };
+  const last = {
+    index: reached,
+    revision: marks.reduce((most, mark) => Math.max(most, mark.revision), 0),
+    timeMs: marks.reduce((beforeMs, mark) => timeAfter(beforeMs, mark.timeMs || beforeMs), 0),
+  };
   return { first: { index, revision, timeMs }, last, bases, logs };
 }
 

@@ -5,6 +5,7 @@ import type { LogIndex } from "../../engine/raft/entry.ts";
 import { type BaseObject, type ClusterCatalogue, type Span, quietIndex } from "./catalogue.ts";
 import { coverageText, timeText } from "./coverage-text.ts";
 import { historyFolder, type OriginName } from "./layout.ts";
+import { hasJumps, mayInclude } from "./times.ts";
 
 export type ArchivePoint =
   /** Right after the entry that has made this revision. */
@@ -32,6 +33,7 @@ export function chooseCluster(
   clusters: readonly ClusterCatalogue[],
   clusterId: string | null,
   point: ArchivePoint | null,
+  nowMs: number = Date.now(),
 ): ClusterCatalogue {
   if (clusters.length === 0) {
     const above = /^(.+)\/[\da-f]{8}-[\da-f-]{27}\/?$/.exec(location)?.[1];
@@ -42,7 +44,7 @@ export function chooseCluster(
     );
   }
   const named = namedHistories(clusters, clusterId);
-  const found = candidatesOf(named, point);
+  const found = candidatesOf(named, point, nowMs);
   if (found[0] !== undefined && found.length === 1) return found[0];
   const what = point === null ? "the latest state" : pointText(point);
   const why =
@@ -87,6 +89,7 @@ function replaces(child: ClusterCatalogue, parent: ClusterCatalogue): boolean {
 /** Returns whether the names show that a history has reached the point by this entry. */
 export function isBeforeEntry({ objects }: ClusterCatalogue, point: ArchivePoint, index: LogIndex): boolean {
   if (point.kind === "entry") return point.index <= index;
+  if (point.kind === "time" && hasJumps({ objects }, Infinity)) return false;
   const last = objects.filter((each) => each.kind !== "hash").findLast((each) => each.index <= index);
   return (
     last !== undefined &&
@@ -97,6 +100,7 @@ export function isBeforeEntry({ objects }: ClusterCatalogue, point: ArchivePoint
 function candidatesOf(
   clusters: readonly ClusterCatalogue[],
   point: ArchivePoint | null,
+  nowMs: number,
 ): readonly ClusterCatalogue[] {
   if (clusters.length === 1 || point?.kind === "entry") return clusters;
   if (point === null) {
@@ -115,6 +119,10 @@ function candidatesOf(
       );
   }
   const { timeMs } = point;
+  if (clusters.some((each) => hasJumps(each, nowMs))) {
+    const including = clusters.filter((each) => mayInclude(each, timeMs, nowMs));
+    return including.length > 0 ? including : clusters;
+  }
   const lives = clusters.map(lifeOf).filter(({ fromMs }) => fromMs <= timeMs);
   const writing = lives.filter(({ writesFromMs, untilMs }) => writesFromMs <= timeMs && timeMs <= untilMs);
   const follows = ({ fromMs, writesFromMs }: Life, { untilMs }: Life): boolean =>

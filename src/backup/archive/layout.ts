@@ -9,7 +9,8 @@
  *
  * <history> is the id of the cluster, with ".2" for its second history. Without a trace, a base or log has the format 1.
  * Indexes have 16 digits, so that names sort in the order of the log. <revision> and <time> are those after the last entry. Times are
- * milliseconds since 1970. 0 means unknown. The number after "v" is the format. Every object is in an envelope (../objects/).
+ * milliseconds since 1970. 0 means unknown. <first time> is 1 if the clocks were set back within the object.
+ * The number after "v" is the format. Every object is in an envelope (../objects/).
  *
  * Committed entries are the same at every member, so the objects of one history may overlap.
  */

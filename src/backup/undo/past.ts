@@ -99,7 +99,7 @@ async function certainMoment(
   return moment;
 }
 
-function ambiguousTime(
+export function ambiguousTime(
   asked: string,
   first: Revision,
   last: Revision,

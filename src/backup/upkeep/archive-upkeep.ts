@@ -6,6 +6,7 @@ import type { Logger } from "../../base/observability/logger.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { catalogueOf, type ArchiveObject, type Listed, clusterCatalogueOf } from "../archive/catalogue.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
+import { Ages, type AgentClocks } from "./ages.ts";
 import { expiredObjects } from "./expiry.ts";
 import { coveredLogs, mergeLogs, type Merging } from "./merging.ts";
 import { ObjectChecks } from "./object-checks.ts";
@@ -23,32 +24,20 @@ export interface UpkeepOptions {
   /** The period that stays restorable. */
   readonly keepMs: number;
   readonly log: Logger;
-  /** The time of day, which may be wrong, and a time that never jumps. The default is the clocks of this machine. */
-  readonly clock?: { wallMs(): number; steadyMs(): number };
-}
-
-/** The time on another machine's clock: the latest that the archive shows, and what has passed since this process first saw that. */
-class WitnessedClock {
-  #latestMs = 0;
-  #seenAtMs = 0;
-
-  nowMs(times: Iterable<number>, steadyMs: number): number {
-    const latestMs = Iterator.from(times).reduce((most, time) => Math.max(most, time), 0);
-    if (latestMs !== this.#latestMs) [this.#latestMs, this.#seenAtMs] = [latestMs, steadyMs];
-    return latestMs + steadyMs - this.#seenAtMs;
-  }
+  /** The default is the clocks of this machine. */
+  readonly clock?: AgentClocks;
 }
 
 export class ArchiveUpkeep {
   readonly #options: Required<UpkeepOptions>;
   readonly #merging: Merging;
-  readonly #storageClock = new WitnessedClock();
-  readonly #clusterClock = new WitnessedClock();
+  readonly #ages: Ages;
   #refusals = 0;
 
   constructor(options: UpkeepOptions) {
     this.#options = { clock: { wallMs: () => Date.now(), steadyMs: () => performance.now() }, ...options };
-    const { store, log } = options;
+    const { store, log, clock, keepMs } = this.#options;
+    this.#ages = new Ages(clock, keepMs);
     this.#merging = { store, checks: new ObjectChecks(store, log), full: new Set() };
   }
 
@@ -62,7 +51,7 @@ export class ArchiveUpkeep {
    * archive can restore of it; 0: none. Rejects as the store, after doing what needs no object that has failed.
    */
   async run(clusterId: string, merges: boolean, branch: number = 1): Promise<LogIndex> {
-    const { store, keepMs, clock, log } = this.#options;
+    const { store, keepMs, log } = this.#options;
     const listing = await store.list("");
     const clusters = catalogueOf(listing);
     const own =
@@ -71,15 +60,7 @@ export class ArchiveUpkeep {
 
     const written = new Map(listing.map(({ name, modifiedMs }) => [name, modifiedMs]));
     const writtenMs = ({ name }: ArchiveObject): number => written.get(name) ?? Infinity;
-    // A full archive has no room for the first object of a new history.
-    const witnesses = own.objects.length > 0 ? own.objects : clusters.flatMap(({ objects }) => objects);
-    const storageMs = this.#storageClock.nowMs(witnesses.map(writtenMs), clock.steadyMs());
-    const clusterMs = this.#clusterClock.nowMs(witnesses.map(timeMsOf), clock.steadyMs());
-    // One clock that is right prevents an early removal: that of the agent, of the storage or of the cluster.
-    const isBeforePeriod = (timeMs: number, nowMs: number): boolean =>
-      timeMs === 0 || timeMs <= Math.min(nowMs, clock.wallMs()) - keepMs;
-    const isOld = (each: ArchiveObject): boolean =>
-      isBeforePeriod(writtenMs(each), storageMs) && isBeforePeriod(timeMsOf(each), clusterMs);
+    const { isOld, isStoredFor } = this.#ages.judge(own, clusters, writtenMs);
 
     const { checks } = this.#merging;
     [checks.failure, this.#refusals] = [null, 0];
@@ -94,8 +75,7 @@ export class ArchiveUpkeep {
     }
 
     const rest = { ...own, objects: own.objects.filter((each) => !expired.has(each)) };
-    const isSettled = (each: ArchiveObject): boolean =>
-      writtenMs(each) <= storageMs - Math.min(GRACE_MS, keepMs);
+    const isSettled = (each: ArchiveObject): boolean => isStoredFor(each, Math.min(GRACE_MS, keepMs));
     for await (const group of coveredLogs(checks, rest, isSettled))
       if (!(await this.#delete(group)) && this.#refusals >= MAX_REFUSALS) break;
     await this.#delete(own.notes.filter(({ kind }) => kind === "quiet").slice(0, -1));
@@ -122,8 +102,4 @@ export class ArchiveUpkeep {
       await Promise.all(objects.slice(at, at + DELETES_AT_ONCE).map(remove));
     return deleted === objects.length;
   }
-}
-
-function timeMsOf(object: ArchiveObject): number {
-  return object.kind === "hash" ? 0 : object.timeMs;
 }

@@ -9,6 +9,7 @@ import { entryByteLength, type Entry } from "../../engine/raft/entry.ts";
 import { LOG_OBJECT_BYTES, writeLog } from "../archive/archive-objects.ts";
 import type { ClusterCatalogue, LogObject } from "../archive/catalogue.ts";
 import { formatObjectName } from "../archive/layout.ts";
+import { namedTimes, timesOf } from "../archive/times.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import type { ObjectChecks } from "./object-checks.ts";
 import { continues } from "../archive/log-reading.ts";
@@ -81,8 +82,7 @@ class MergedLog {
     if (last === undefined) return;
     let { name } = last;
     if (this.#sources.length > 1) {
-      const firstTimeMs = this.#sources.find((each) => each.firstTimeMs > 0)?.firstTimeMs ?? 0;
-      const timeMs = this.#sources.reduce((most, each) => Math.max(most, each.timeMs), 0);
+      const { firstTimeMs, timeMs } = namedTimes(timesOf(this.#sources));
       name = formatObjectName(
         await writeLog(store, { ...last, entries: this.#entries, firstTimeMs, timeMs }),
       );

@@ -3,6 +3,7 @@ import { Readable } from "node:stream";
 import { crc32 } from "node:zlib";
 import { writeBase, writeHash, writeLog } from "../../../src/backup/archive/archive-objects.ts";
 import { formatObjectName } from "../../../src/backup/archive/layout.ts";
+import { namedTimes } from "../../../src/backup/archive/times.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
 import { SUPPORTED_VERSION } from "../../../src/engine/kv/cluster-version.ts";
@@ -47,11 +48,16 @@ export class SampleCluster {
   readonly #clusterId: string;
   #timeMs: number;
 
-  constructor(store: ObjectStore, clusterId = "one", startMs = START_MS) {
+  constructor(
+    store: ObjectStore,
+    clusterId = "one",
+    startMs = START_MS,
+    version: number = SUPPORTED_VERSION,
+  ) {
     this.#store = store;
     this.#clusterId = clusterId;
     this.#timeMs = startMs;
-    this.machine.beginAt(SUPPORTED_VERSION);
+    this.machine.beginAt(version);
   }
 
   /** Commits the commands, a second apart. */
@@ -77,7 +83,12 @@ export class SampleCluster {
   async log(first: number, last = this.machine.appliedIndex, knowsRevision = true): Promise<string> {
     const revision = knowsRevision ? (this.states[last - 1]?.revision ?? 0) : 0;
     const entries = this.#entries.slice(first - 1, last);
-    const [firstTimeMs = 0, timeMs = 0] = [first, last].map((index) => this.states[index - 1]?.timeMs);
+    const times = this.states.slice(0, last).map((state) => state.timeMs);
+    // Release 0.3 names the latest time so far.
+    const { firstTimeMs, timeMs } =
+      this.machine.clusterInfo.version < 4
+        ? { firstTimeMs: times[first - 1] ?? 0, timeMs: Math.max(...times) }
+        : namedTimes(times.slice(first - 1));
     const batch = { clusterId: this.#clusterId, entries, revision, firstTimeMs, timeMs };
     return formatObjectName(await writeLog(this.#store, batch));
   }
@@ -91,7 +102,7 @@ export class SampleCluster {
       clusterId,
       position: { index, term: 1 },
       configuration,
-      version: SUPPORTED_VERSION,
+      version: this.machine.clusterInfo.version,
     });
     const chunks = [header, ...Array.from(frozen.sections(), encodeSection)];
     chunks.push(encodeEnd(chunks.length - 1, crc32(Buffer.concat(chunks))));

@@ -64,7 +64,7 @@ class World {
     const first = Math.max(2, this.index + 1 - overlap);
     for (let n = 0; n < count; n += 1) {
       this.times.push(this.nowMs);
-      this.#stamps.push(Math.max(this.nowMs + this.errors.cluster, this.#stamps.at(-1) ?? 0));
+      this.#stamps.push(this.nowMs + this.errors.cluster);
     }
     this.index += count;
     const entries = Array.from({ length: this.index - first + 1 }, (_, at) => this.entry(first + at));
@@ -139,6 +139,39 @@ test.each([
     expect(world.bases()).toEqual(["one 1", "one 61", "one 91"]);
   },
 );
+
+test.each([
+  [5 * YEAR, "restarted"],
+  [5 * YEAR, "running"],
+  [-50 * YEAR, "restarted"],
+  [-50 * YEAR, "running"],
+  [1.5 * HOUR, "running"],
+])(
+  "a jump of all clocks by %d ms removes nothing, and its objects expire later (%s agent)",
+  async (errorMs, kind) => {
+    const world = new World();
+    const running = world.agent();
+    await world.live(30);
+    for (const ms of [0, errorMs, errorMs, 0]) {
+      Object.assign(world.errors, { agent: ms, storage: ms, cluster: ms });
+      await world.live(20);
+      await (kind === "running" ? running : world.agent()).run("one", false);
+      expect(world.bases()[0]).toBe("one 1");
+    }
+    await world.live(150);
+    for (let round = 0; round < 2; round += 1, world.nowMs += KEEP_MS) await running.run("one", false);
+    expect(world.bases()).toEqual(["one 231"]);
+  },
+);
+
+test("the objects of an earlier cluster expire although they are from the future", async () => {
+  const world = new World();
+  world.errors.cluster = world.errors.storage = 5 * YEAR;
+  await world.live(65);
+  [world.clusterId, world.errors.cluster, world.errors.storage] = ["two", 0, 0];
+  await world.live(190, world.agent());
+  expect(world.bases()).not.toContain("one 1");
+});
 
 test("a damaged base replaces nothing", async () => {
   const world = new World();

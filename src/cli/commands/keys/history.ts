@@ -100,7 +100,9 @@ function isSince({ revision, stamp }: Change, since: PastPoint | null, start: Mo
   if (since === null) return true;
   return since.kind === "revision"
     ? revision >= since.revision
-    : revision > start.revision || stamp === null || stamp.timeMs >= since.timeMs;
+    : revision > start.revision ||
+        stamp === null ||
+        (start.outcome !== "found" && stamp.timeMs >= since.timeMs);
 }
 
 function cellsOf(

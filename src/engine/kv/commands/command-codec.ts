@@ -108,6 +108,11 @@ export function withTime(bytes: Buffer, timeMs: number): Buffer {
   return writeTime(copy, timeMs);
 }
 
+/** Returns the time of an encoded command; 0 if it has none. */
+export function timeOfCommand(bytes: Buffer): number {
+  return beginsWithTime(bytes) ? bytes.readDoubleLE(2) : 0;
+}
+
 function beginsWithTime(bytes: Buffer): boolean {
   return bytes.length >= TIME_BYTES && bytes[0] === TIME_TAG_BYTES[0] && bytes[1] === TIME_TAG_BYTES[1];
 }

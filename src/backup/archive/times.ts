@@ -1,0 +1,129 @@
+/**
+ * The times of an archive. While they ascend, the names of the objects are enough to find one. After a jump of the clocks, the entries
+ * decide, by the rule for stamps (H7). They have the leader's own time also where release 0.3 has kept the stamps in the future.
+ */
+import { nullIfExpected } from "../../base/errors.ts";
+import { timeOfCommand } from "../../engine/kv/commands/command-codec.ts";
+import { isImpossible, timeAfter, TimeSearch, type Candidates } from "../../engine/kv/history/time-search.ts";
+import type { Entry } from "../../engine/raft/entry.ts";
+import type { ReadableStore } from "./archive-objects.ts";
+import { quietIndex, type ArchiveObject, type ClusterCatalogue, type Span } from "./catalogue.ts";
+import { entriesAfter, type DamagedObjects } from "./log-reading.ts";
+
+/** The first time in the name of a log object within which the clocks were set back. */
+const STEPS_BACK = 1;
+
+/** Returns the times for the name of a log object, from those of its parts. `knownMs`: of the state after it; 0: unknown. */
+export function namedTimes(
+  times: readonly number[],
+  knownMs: number = 0,
+): { readonly firstTimeMs: number; readonly timeMs: number } {
+  const known = times.filter((each) => each > 0);
+  const timeMs = knownMs || known.reduce((a, b) => timeAfter(a, b), 0);
+  return { firstTimeMs: stepsBack(known) ? STEPS_BACK : Math.min(known[0] ?? 0, timeMs), timeMs };
+}
+
+/** Returns 0 for an entry without a time. */
+export function timeOfEntry({ payload }: Entry): number {
+  return payload.kind === "command" ? timeOfCommand(payload.command) : 0;
+}
+
+/** Returns the times in the names of objects, in the order of the log. */
+export function timesOf(objects: readonly ArchiveObject[]): readonly number[] {
+  return objects
+    .flatMap((each) => {
+      if (each.kind === "log") return [{ index: each.firstIndex - 0.5, timeMs: each.firstTimeMs }, each];
+      return each.kind === "base" ? [each] : [];
+    })
+    .toSorted((a, b) => a.index - b.index)
+    .flatMap(({ timeMs }) => timeMs || []);
+}
+
+function stepsBack(times: readonly number[]): boolean {
+  let reachedMs = 0;
+  return times.some((timeMs) => timeMs > 0 && reachedMs > (reachedMs = timeAfter(reachedMs, timeMs)));
+}
+
+/** Returns whether the names of a cluster's objects show a wrong clock. */
+export function hasJumps({ objects }: Pick<ClusterCatalogue, "objects">, nowMs: number): boolean {
+  const times = timesOf(objects);
+  return stepsBack(times) || times.some((each) => each === STEPS_BACK || isImpossible(each, nowMs));
+}
+
+/** Returns how much time the log after the newest base covers, in either direction. Only a newer base lets that log expire. */
+export function timeSinceBase({ bases, logs }: Span): number {
+  const { index = 0 } = bases.at(-1) ?? {};
+  const later = logs.filter((log) => log.index > index);
+  const times = later
+    .flatMap((log) => [log.firstIndex > index ? log.firstTimeMs : (bases.at(-1)?.timeMs ?? 0), log.timeMs])
+    .filter((each) => each > STEPS_BACK);
+  return Math.abs((times.at(-1) ?? 0) - (times[0] ?? 0));
+}
+
+/** Returns false if the names show that a history has begun after a time, or has ended before it. */
+export function mayInclude({ objects }: ClusterCatalogue, timeMs: number, nowMs: number): boolean {
+  const [search, times] = [new TimeSearch(timeMs), timesOf(objects)];
+  for (const [at, each] of times.entries()) search.add(at + 1, each);
+  const { first, isCertain } = search.result(nowMs);
+  return !isCertain || times.at(-1) === timeMs || (first > 0 && first < times.length);
+}
+
+/**
+ * Resolves to the entries that a time can mean, and the time of the last one that was read; null if no clock has jumped. `first` is 0
+ * for a time before the archive. Rejects as the store.
+ */
+export async function entriesAt(
+  store: ReadableStore,
+  cluster: ClusterCatalogue,
+  timeMs: number,
+  nowMs: number,
+  damaged: DamagedObjects,
+): Promise<(Candidates & { readonly endMs: number }) | null> {
+  if (!hasJumps(cluster, nowMs) && !(await hidesJump(store, cluster, timeMs))) return null;
+  const search = new TimeSearch(timeMs);
+  /** The last entry that was read, and the next base, which no entries lead to. */
+  const gaps: { readonly after: number; readonly base: number }[] = [];
+  let [reached, reachedMs] = [-1, 0];
+  for (const { bases, logs } of cluster.spans) {
+    for (const base of bases) {
+      if (base.index <= reached) continue;
+      gaps.push({ after: reached, base: base.index });
+      reached = base.index;
+      reachedMs = base.timeMs;
+      search.add(reached, reachedMs);
+      for await (const entries of entriesAfter(store, logs, reached, damaged)) {
+        for (const entry of entries) {
+          const entryMs = timeOfEntry(entry);
+          search.add((reached = entry.index), entryMs && (reachedMs = timeAfter(reachedMs, entryMs)));
+        }
+      }
+    }
+  }
+  const { first, last, isCertain } = search.result(nowMs);
+  if (isCertain && first === 0) return { first, last, isCertain, endMs: reachedMs };
+  const isCutShort =
+    last === reached && reached < Math.max(cluster.objects.at(-1)?.index ?? 0, quietIndex(cluster.notes));
+  const gap = gaps.findLast(({ after, base }) => after <= last && first < base);
+  return {
+    first: Math.max(first, gaps[0]?.base ?? 0),
+    last: Math.max(last, gap?.base ?? 0),
+    endMs: reachedMs,
+    isCertain: isCertain && !isCutShort && gap === undefined,
+  };
+}
+
+/** The names of release 0.3 do not show a step back within an object, so the object in which a replay would end is read. */
+async function hidesJump(
+  store: ReadableStore,
+  { spans }: ClusterCatalogue,
+  timeMs: number,
+): Promise<boolean> {
+  const log = spans
+    .flatMap(({ logs }) => logs)
+    .findLast(({ firstTimeMs }) => firstTimeMs > 0 && firstTimeMs <= timeMs);
+  if (log === undefined) return false;
+  const entries = await Array.fromAsync(entriesAfter(store, [log], log.firstIndex - 1, new Map())).catch(
+    nullIfExpected,
+  );
+  return entries !== null && stepsBack(entries.flat().map(timeOfEntry));
+}

@@ -1,0 +1,76 @@
+import { expect, test } from "bun:test";
+import { tmpdir } from "node:os";
+import { readClusterCatalogue } from "../../../src/backup/archive/archive-objects.ts";
+import { ArchivePast } from "../../../src/backup/archive/archive-past.ts";
+import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
+import type { ArchiveReading } from "../../../src/backup/archive/replay.ts";
+import { alter, memoryArchive, put, SampleCluster, START_MS } from "./sample-archive.ts";
+
+const YEARS_MS = 1.6e11;
+
+/** Entry N is written in second N, and makes revision N + 1. The clock is wrong for the entries 5 and 6, of 13. */
+async function jumped(version: number, errorMs: number, objectEntries: number) {
+  const { raw, store } = memoryArchive();
+  const cluster = new SampleCluster(store, "one", START_MS, version);
+  const logs: string[] = [];
+  for (let at = 1; at <= 13; at++) {
+    cluster.idle(at === 5 ? errorMs : at === 7 ? -errorMs : 0).write(put("k", `${at}`));
+    if (at === 1 || (objectEntries < 12 && at % 5 === 0)) await cluster.base();
+    if (at > 1 && (at - 1) % objectEntries === 0) logs.push(await cluster.log(at - objectEntries + 1));
+  }
+  return { raw, logs, store, directory: tmpdir(), wallMs: () => START_MS + 60_000 };
+}
+
+async function restored(reading: ArchiveReading, second: number): Promise<string> {
+  try {
+    await using state = await openArchivedState(reading, null, {
+      kind: "time",
+      timeMs: START_MS + 1000 * second + 1,
+    });
+    return `gives ${state.replay.mark.revision}.`;
+  } catch (error) {
+    return String(error);
+  }
+}
+
+test.each(
+  [3, 4].flatMap((version) =>
+    [YEARS_MS, -START_MS, 3_600_000, -3_600_000].map((ms) => [version, ms] as const),
+  ),
+)("version %d: only the times of an error of %d ms are refused", async (version, errorMs) => {
+  for (const objectEntries of [1, 3, 12]) {
+    const reading = await jumped(version, errorMs, objectEntries);
+    await using past = new ArchivePast(reading, await readClusterCatalogue(reading.store, "one"), () => {});
+    for (const at of [1, 3, 4, 6, 7, 12]) {
+      const isDoubted = at >= 4 && at <= 6;
+      expect(await restored(reading, at)).toContain(isDoubted ? "revisions 5 to 7" : `gives ${at + 1}.`);
+      expect(await past.moment({ timeMs: START_MS + 1000 * at + 1 })).toMatchObject(
+        isDoubted
+          ? { outcome: "ambiguous", revision: 5, lastCandidate: 7 }
+          : { outcome: "found", revision: at + 1 },
+      );
+    }
+    expect(await restored(reading, 0)).toContain("cannot be restored");
+    expect(await restored(reading, 14)).toContain("the archive ends");
+  }
+});
+
+test("a step back between two long pauses leaves both of its sides in doubt", async () => {
+  const reading = { ...(await jumped(4, 3_600_000, 3)), wallMs: () => START_MS + 86_400_000 };
+  expect(await restored(reading, 8)).toContain("revisions 5 to 14");
+});
+
+test("after a jump, a time in a damaged object is refused", async () => {
+  const reading = await jumped(4, YEARS_MS, 1);
+  for (const entry of [9, 12]) alter(reading.raw, reading.logs[entry - 2] ?? "");
+  for (const at of [8, 9, 11, 12]) expect(await restored(reading, at)).not.toStartWith("gives");
+  for (const at of [7, 10]) expect(await restored(reading, at)).toBe(`gives ${at + 1}.`);
+});
+
+test("a cluster with a jump does not answer for its successor", async () => {
+  const reading = await jumped(4, YEARS_MS, 3);
+  const next = new SampleCluster(reading.store, "two", START_MS + 30_000);
+  await next.write(put("k", "")).base();
+  await next.write(put("k", ""), put("k", "")).log(2);
+  expect([await restored(reading, 8), await restored(reading, 32)]).toEqual(["gives 9.", "gives 3."]);
+});
