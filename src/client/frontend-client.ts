@@ -49,10 +49,12 @@ export class FrontendClient implements Disposable {
   async call<M extends FrontEndMethod>(
     method: M,
     request: RequestOf<"FrontEnd", M>,
+    timeoutMs?: number,
   ): Promise<ResponseOf<"FrontEnd", M>> {
     const reply = await this.#connection.call(
       defined(frontEnd()[method], `no RPC FrontEnd.${method}`),
       request,
+      timeoutMs,
     );
     checkReply(reply as CodedReply);
     return reply as ResponseOf<"FrontEnd", M>;

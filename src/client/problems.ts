@@ -8,6 +8,7 @@ import type { MemberStatus, ServerStatus } from "../net/wire/wire.ts";
 import { clockWarnings } from "./health/clocks.ts";
 import { vitalWarnings } from "./health/vital-warnings.ts";
 import { archivesOf, archiveWarnings } from "./health/archives.ts";
+import type { MemberVerdict } from "../net/wire/vitals.ts";
 
 /** The most severe first. An error means that writes fail, at one server or at all. */
 const KINDS = {
@@ -21,6 +22,8 @@ const KINDS = {
   indexFull: { severity: "error", title: "Memory full" },
   noLeader: { severity: "error", title: "No leader" },
   certificateExpired: { severity: "error", title: "Certificate expired" },
+  otherHistory: { severity: "warning", title: "Disks rolled back" },
+  keysDiffer: { severity: "warning", title: "Members differ" },
   diverged: { severity: "warning", title: "Alarm CORRUPT" },
   damagedValues: { severity: "warning", title: "Damaged values" },
   limitRefuses: { severity: "warning", title: "Limit refuses writes" },
@@ -38,6 +41,7 @@ const KINDS = {
   catchingUp: { severity: "warning", title: "Degraded" },
   behind: { severity: "warning", title: "Degraded" },
   clockWrong: { severity: "warning", title: "Wrong clock" },
+  notCompared: { severity: "warning", title: "Not compared" },
   diskSlow: { severity: "warning", title: "Slow disk" },
   certificateExpires: { severity: "warning", title: "Certificate expires" },
   repaired: { severity: "warning", title: "Damage repaired" },
@@ -68,6 +72,7 @@ export type ServerHealth = Pick<
   | "abstains"
   | "alarms"
   | "diverged"
+  | "forked"
   | "indexFull"
   | "repairs"
   | "diskFailing"
@@ -91,13 +96,20 @@ export const NO_LEADER: Problem = problem(
 /** Returns the problems that a client of this one server meets. */
 export function serverProblems(server: ServerHealth): readonly Problem[] {
   const leader = server.leaderId === undefined ? [NO_LEADER] : [];
-  return sorted([...leader, ...alarmProblems(server, byId), ...ownProblems(server, byId)]);
+  return sorted([
+    ...leader,
+    ...alarmProblems(server, byId),
+    ...historyProblems(server, byId),
+    ...ownProblems(server, byId),
+  ]);
 }
 
 /** Returns all problems of a cluster, the most severe first. It is healthy if there are none. `callerMs`: see clockWarnings. */
 export function clusterProblems(
   members: readonly MemberStatus[],
   callerMs: number | null = null,
+  /** Of `compareMembers`, if it has run. */
+  verdicts?: readonly MemberVerdict[],
 ): readonly Problem[] {
   const named: Naming = (id) => `${byId(id)}${nameSuffix(members, id)}`;
   const leaderId = leaderOf({ members });
@@ -122,6 +134,8 @@ export function clusterProblems(
         problem("clockWrong", id, `${named(id)} ${text}`),
       ),
       ...ownProblems(server, named),
+      ...(leaderId === null || leaderId === id ? historyProblems(server, named) : []),
+      ...(verdicts === undefined ? [] : verdictProblems(id, verdicts, named)),
     ];
   };
   return sorted([
@@ -205,18 +219,40 @@ const CORRUPT =
 const NO_SPACE =
   'The alarm NOSPACE refuses puts and new leases. Delete keys and compact, or raise the quota. Then run "etcdctl alarm disarm".';
 
-function alarmProblems({ alarms = [], diverged = [] }: ServerHealth, named: Naming): readonly Problem[] {
+function alarmProblems(
+  { alarms = [], diverged = [], forked = [] }: ServerHealth,
+  named: Naming,
+): readonly Problem[] {
   return [
     ...(alarms.includes("CORRUPT") ? [problem("corrupt", null, CORRUPT)] : []),
     ...(alarms.includes("NOSPACE") ? [problem("noSpace", null, NO_SPACE)] : []),
-    ...diverged.map(({ id }) =>
-      problem(
-        "diverged",
-        id,
-        `${named(id)} has the alarm CORRUPT: its data differs from that of the majority. Replace it.`,
+    ...diverged
+      .filter(({ id }) => !forked.some((each) => each.id === id))
+      .map(({ id }) =>
+        problem(
+          "diverged",
+          id,
+          `${named(id)} has the alarm CORRUPT: its data differs from that of the majority. Replace it.`,
+        ),
       ),
-    ),
   ];
+}
+
+const ROLLED_BACK =
+  'Disks were rolled back, and it may have the only copy of acknowledged writes. Save its data before you replace it: see "Disks that were rolled back" in the manual.';
+
+function historyProblems({ id: own, forked = [] }: ServerHealth, named: Naming): readonly Problem[] {
+  return forked.map(({ id }) =>
+    problem("otherHistory", id, `${named(id)} has another history than server ${own}. ${ROLLED_BACK}`),
+  );
+}
+
+function verdictProblems(id: number, verdicts: readonly MemberVerdict[], named: Naming): readonly Problem[] {
+  const { state, why = "it did not respond" } = verdicts.find((each) => each.id === id) ?? {};
+  if (state === "equal") return [];
+  const differs = `${named(id)} differs from other members: ${why}. Save the data of each, and see "The alarm CORRUPT" in the manual.`;
+  const unknown = `${named(id)} was not compared with the others: ${why}. If that lasts, read its log.`;
+  return [state === "differs" ? problem("keysDiffer", id, differs) : problem("notCompared", id, unknown)];
 }
 
 function ownProblems(

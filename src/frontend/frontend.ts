@@ -36,6 +36,8 @@ import { frontEndService, noServerManager, type ServerManager } from "../api/nat
 import { Membership } from "../client/membership.ts";
 import { routedKeys, Router } from "./router.ts";
 import type { ForcedStart } from "../client/forcing.ts";
+import { comparisonHandler } from "../api/native/member-comparison.ts";
+import { systemClock } from "../net/system-clock.ts";
 
 /** How often to ask the servers for the cluster's members while no call needs them. */
 const REFRESH_MS = 2000;
@@ -225,6 +227,7 @@ async function serve(
   const service = frontEndService({
     current,
     keys: routedKeys(router),
+    compare: comparisonHandler(current, systemClock, null),
     membership,
     servers,
     version,

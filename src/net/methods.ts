@@ -58,6 +58,7 @@ const SERVICES: Readonly<Record<string, Readonly<Record<string, MethodRow>>>> = 
     Put: { rights: "keys", frontend: "own", checkedLater: true },
     PutMany: { rights: "keys", frontend: "own", checkedLater: true },
     Status: { rights: "open", json: ["raftkv/Status"], harmless: true },
+    CompareMembers: { rights: "open", untimed: true, harmless: true },
     WhoAmI: { rights: "open", json: ["raftkv/WhoAmI"] },
     AddMember: { rights: "cluster", frontend: "own", untimed: true },
     PromoteMember: { rights: "cluster", frontend: "own" },

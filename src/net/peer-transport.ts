@@ -135,6 +135,7 @@ export class PeerTransport implements Transport {
           supportedVersion: SUPPORTED_VERSION,
           askerId: request.asker?.id ?? 0,
           askerTerm: request.asker?.term ?? 0,
+          runId: request.runId,
         };
         peer.urgent.send(
           "ReadIndex",

@@ -129,6 +129,11 @@ function logEvent(log: Logger, event: NodeEvent): void {
         "alarm CORRUPT: the data of the members differs. Replace those that differ from the majority. Without a majority, writes are refused: start all members, or restore a backup",
         fields,
       );
+    case "otherHistory":
+      return log.error(
+        'a member has another history: disks were rolled back, and writes may be lost. Keep all files, and see "Disks that were rolled back" in the manual',
+        fields,
+      );
     case "refused":
     case "diskFull":
     case "diskStalled":

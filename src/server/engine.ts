@@ -49,6 +49,7 @@ export function createEngine({
   const listeners: (() => void)[] = [];
   const node: Node = new Node({
     ...parts,
+    runId: routerId,
     history: compactor,
     onApplied: () => {
       for (const listener of listeners) listener();

@@ -22,6 +22,7 @@ import { removeFile } from "../engine/storage/fs/removal.ts";
 import { rebuild, replaceRetired } from "./start/rebuilding.ts";
 import { chooseStart, gatherFacts } from "./start/start-plan.ts";
 import { secondClusterError } from "./start/claims.ts";
+import { OtherHistoryError } from "../engine/storage/recovery/corrupt-mark.ts";
 
 export interface MemberFiles extends Pick<NodeParts, "storage" | "recovered" | "diskSpace" | "reserve"> {
   readonly fs: PinnedFileSystem;
@@ -51,7 +52,7 @@ export async function openFiles(server: ServerProcess): Promise<MemberFiles> {
   };
   const facts = await gatherFacts(fs, options);
   const step = chooseStart(facts);
-  if (step === "refuse") throw secondClusterError(files);
+  if (step === "refuse") throw facts.isForked ? new OtherHistoryError(id) : secondClusterError(files);
   metrics.repairs.recallRebuilds(await countRebuilds(fs, files));
   if (step === "rejoin") await replaceRetired(damaged);
   if (step === "rebuild") await rebuild(damaged);

@@ -15,7 +15,11 @@ import { isDamage, isDiskFull } from "../base/errors.ts";
 import { pause, type Clock } from "../engine/node/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
-import { CorruptStateError, markCorrupt } from "../engine/storage/recovery/corrupt-mark.ts";
+import {
+  CorruptStateError,
+  markCorrupt,
+  OtherHistoryError,
+} from "../engine/storage/recovery/corrupt-mark.ts";
 import { VanishedFileError } from "../engine/storage/fs/file-system.ts";
 import {
   findDamage,
@@ -225,9 +229,9 @@ function endAfter(
   ports: Ports,
   end: (failure: unknown) => void,
 ): void {
-  if (failure instanceof CorruptStateError) {
+  if (failure instanceof CorruptStateError || failure instanceof OtherHistoryError) {
     void ports.close();
-    void markCorrupt(fs, serverFiles(options.stateDirectory, options.id))
+    void markCorrupt(fs, serverFiles(options.stateDirectory, options.id), failure)
       .catch((error: unknown) =>
         log.error("the files were not marked as corrupt: do not start this server again", { error }),
       )

@@ -14,7 +14,7 @@ import { createLogger, type Logger } from "../base/observability/logger.ts";
 import type { Clock } from "../engine/node/clock.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
-import { flushConnections } from "../net/grpc/http2/outbox.ts";
+import { systemClock } from "../net/system-clock.ts";
 import { TurnQueue } from "../net/grpc/server/turn-queue.ts";
 import { newRouterId } from "../routing/grpc-link.ts";
 import { createEngine, type Engine, type EngineParts } from "./engine.ts";
@@ -53,23 +53,7 @@ export interface System {
   readonly createEngine: (parts: EngineParts) => Engine;
 }
 
-/** About 25 days. The event loop runs a timer with a longer delay at once. */
-const MAX_DELAY_MS = 2 ** 31 - 1;
-
-export const systemClock: Clock = {
-  nowMs: () => performance.now(),
-  setTimer(delayMs, action) {
-    // The event loop ignores fractions of a millisecond. Without rounding up, a tick's timer would fire a little early, and
-    // be set and fire again.
-    const timer = setTimeout(action, Math.min(Math.max(0, Math.ceil(delayMs)), MAX_DELAY_MS));
-    return { cancel: () => clearTimeout(timer) };
-  },
-  defer(action) {
-    setImmediate(action);
-    // What the action and its promises have sent would otherwise wait until all sockets have been read again.
-    setImmediate(flushConnections);
-  },
-};
+export { systemClock };
 
 export const OS_SYSTEM: System = {
   clock: systemClock,

@@ -20,6 +20,7 @@ test.each(["unavailable", "io"] satisfies ErrorCode[])(
     const current = new CurrentCluster(NO_TRUST);
     current.set(fakes.cluster);
     const service = frontEndService({
+      compare: async () => ({}),
       current,
       keys: routedKeys(new Router({ current, limits, requestTimeoutMs: PATIENT_MS })),
       membership: new Membership(current),

@@ -23,6 +23,11 @@ export function serverHealth(
 ): ServerHealth {
   const { id, leaderId, diskFull, abstains, configuration } = node.status();
   const outvoted = clusterInfo.alarms.filter(({ type, isAutomatic }) => type === CORRUPT && isAutomatic);
+  const forked = configuration.filter(
+    (each) =>
+      node.histories.isContradictedBy(each.id) ||
+      outvoted.some(({ member, majority }) => member === alarmMemberOf(each.id) && majority === undefined),
+  );
   return {
     id,
     ...(leaderId === null ? {} : { leaderId }),
@@ -33,6 +38,7 @@ export function serverHealth(
     diverged: configuration.filter((each) =>
       outvoted.some(({ member }) => member === alarmMemberOf(each.id)),
     ),
+    ...(forked.length === 0 ? {} : { forked }),
     ...(node.isDiskShort ? { diskShort: true } : {}),
     ...(capacity.keyShortage === null ? {} : { indexFull: true }),
     ...(node.damagedValues === 0 ? {} : { damagedValues: node.damagedValues }),

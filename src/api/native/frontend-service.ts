@@ -54,6 +54,7 @@ export type KeyHandlers = Pick<Handlers<"FrontEnd">, "Get" | "Put" | "PutMany">;
 export interface FrontEndServiceOptions {
   readonly current: CurrentCluster;
   readonly keys: KeyHandlers;
+  readonly compare: Handlers<"FrontEnd">["CompareMembers"];
   readonly membership: Membership;
   readonly servers: ServerManager;
   readonly version: string;
@@ -88,6 +89,7 @@ export function frontEndService(options: FrontEndServiceOptions): Handlers<"Fron
       }),
     ...keys,
     Status: () => clusterStatus(options),
+    CompareMembers: options.compare,
     WhoAmI: (_, call) => whoAmI(options, call),
     AddMember: (args, call) =>
       membership.add(args, call.remainingMs, options.current.trust.credentialsOf(call)),

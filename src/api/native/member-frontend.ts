@@ -15,6 +15,7 @@ import { frontEndService, noServerManager } from "./frontend-service.ts";
 import { serverStatus, type ServiceContext } from "./key-value-service.ts";
 import { memberKeys } from "./member-keys.ts";
 import { withNames } from "../../client/member-names.ts";
+import { comparisonHandler } from "./member-comparison.ts";
 
 interface MemberContext extends ServiceContext {
   /** Servers that this one reaches at another address than the others do. */
@@ -37,6 +38,7 @@ export class MemberFrontEnd {
     const service = frontEndService({
       current,
       keys: memberKeys(context),
+      compare: this.#connected(comparisonHandler(current, context.clock, context.node)),
       membership: new Membership(current),
       servers: noServerManager("member"),
       version: context.version,

@@ -14,6 +14,7 @@ import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
 import { readLogFile, type LogOwner } from "../../engine/storage/log/log-file.ts";
 import {
   CLAIMED_MARK,
+  OTHER_HISTORY_MARK,
   END_MARK,
   isServerData,
   isValueFile,
@@ -58,6 +59,7 @@ async function oldServer(fs: FileSystem, stateDir: string, server: ServerInspect
     STATE_COPY,
     RETIRED_MARK,
     CLAIMED_MARK,
+    OTHER_HISTORY_MARK,
     FORMAT_1_RESERVE,
   ]);
   const listed = await fs.listDirectory(directory).catch(nullIfExpected);

@@ -20,6 +20,7 @@ const UNRELIABLE: ReadonlySet<ProblemKind> = new Set([
   "diskFull",
   "diskShort",
   "diverged",
+  "otherHistory",
   "certificateExpired",
 ]);
 

@@ -19,7 +19,7 @@ export interface Alarm {
   readonly type: number;
   /** The comparison of states has raised it, and will end it. */
   readonly isAutomatic?: boolean;
-  /** The hash of the majority's state at a log index. The member had another one. */
+  /** The hash of the majority's state at a log index. The member had another one. Absent in its automatic alarm: it has another history. */
   readonly majority?: { readonly index: number; readonly hash: string };
 }
 

@@ -31,6 +31,8 @@ export type NodeEvent =
   | { readonly kind: "valueMissing"; readonly what: string; readonly why: string }
   /** This leader's time of day is far from that of the other voters, so revisions get theirs. */
   | { readonly kind: "clockDiffers"; readonly aheadMs: number }
+  /** A member with this commit index contradicts the history of this one. */
+  | { readonly kind: "otherHistory"; readonly memberId: ServerId; readonly commitIndex: LogIndex }
   /** A write hangs until `diskResponds`. */
   | { readonly kind: "diskStalled" }
   | { readonly kind: "diskResponds" }

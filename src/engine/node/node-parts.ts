@@ -72,6 +72,8 @@ export interface NodeMeter {
 export interface NodeParts {
   readonly raftOptions: RaftOptions;
   readonly tickMs: number;
+  /** Differs between all processes of a member. Absent: 0. */
+  readonly runId?: number;
   readonly limits: NodeLimits;
   readonly snapshots: SnapshotOptions;
   readonly history: HistoryOptions;

@@ -24,6 +24,7 @@ import { CorruptStateError } from "../storage/recovery/corrupt-mark.ts";
 import type { SnapshotInfo, SnapshotSource } from "../storage/storage.ts";
 import { CorruptionCheck } from "./checks/corruption-check.ts";
 import { DiskStall } from "./checks/disk-stall.ts";
+import { HistoryGuard } from "./checks/history-guard.ts";
 import { LeaderFitness } from "./checks/leader-fitness.ts";
 import { LeaderWatch } from "./checks/leader-watch.ts";
 import { LogFeed } from "./feed/log-feed.ts";
@@ -59,6 +60,7 @@ export type Stall = "disk" | "commit";
 
 export class Node {
   readonly feed: LogFeed;
+  readonly histories: HistoryGuard;
   readonly #context: NodeContext;
   readonly #raft: Raft;
   readonly #onFailure: (error: unknown) => void;
@@ -95,7 +97,10 @@ export class Node {
     this.#onFailure = onFailure;
     const { incarnation = 0 } = recovered.identity;
     const wake = (): void => this.wake();
-    this.#context = { ...parts, raft: this.#raft, incarnation, wake, fail: (error) => this.#fail(error) };
+    const execute = (command: Command): Promise<CommandOutcome> => this.execute(command);
+    const context = { ...parts, raft: this.#raft, incarnation, wake, fail: this.#fail.bind(this) };
+    this.histories = new HistoryGuard(context, execute);
+    this.#context = { ...context, transport: this.histories.transport };
     this.#reserveKeeper =
       parts.reserve === undefined ? null : new ReserveKeeper(this.#context, parts.reserve);
     const admission = new DiskAdmission(this.#context, (to) => void this.transferLeadership(to));
@@ -143,7 +148,6 @@ export class Node {
     this.#upkeep = new StoreUpkeep(this.#context);
     this.#scrubs = new ScrubScheduler(this.#context);
     this.#valueRepair = new ValueRepair(this.#context);
-    const execute = (command: Command): Promise<CommandOutcome> => this.execute(command);
     this.#hasher = new StateHasher(this.#context);
     this.#corruptionCheck = new CorruptionCheck(this.#context, this.#hasher, execute);
     this.#versionCheck = new VersionCheck(this.#context, execute);
@@ -317,9 +321,10 @@ export class Node {
 
   /** Handles a request of another server. Rejects with RaftKvError "overloaded", "diskFull" or "unavailable". */
   handleRequest(request: PeerRequest): Promise<PeerReply> {
-    if (this.#state !== "running") {
+    if (this.#state !== "running")
       return Promise.reject(new RaftKvError("unavailable", "the server is stopping"));
-    }
+    const refusal = this.histories.refusalOf(request);
+    if (refusal !== null) return refusal;
     if (request.kind === "snapshotChunk") return this.#snapshotReceiver.handle(request);
     if (request.kind === "readIndex") return this.#reads.handle(request);
     if (request.kind === "versions") return Promise.resolve(this.#versionCheck.reply());

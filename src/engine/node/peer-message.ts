@@ -35,6 +35,8 @@ export interface SnapshotChunk {
   readonly offset: number;
   /** At most MAX_CHECKPOINT_CHUNK_BYTES. Empty in a request that only asks how much the receiver has. */
   readonly data: Uint8Array;
+  /** See checks/history-guard.ts. */
+  readonly runId?: number | undefined;
 }
 
 export interface SnapshotChunkReply {
@@ -51,6 +53,8 @@ export interface ReadIndex {
   readonly kind: "readIndex";
   /** Set by a follower that asks for reads which began before this request. Release 0.1 leaves it out. */
   readonly asker?: Asker;
+  /** Of the leader whose history the asker has accepted. */
+  readonly runId?: number | undefined;
 }
 
 export interface ReadIndexReply {

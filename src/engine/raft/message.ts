@@ -6,9 +6,29 @@ import type { Configuration } from "./configuration.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
 import type { Entry, LogIndex, ServerId, Term } from "./entry.ts";
 
+/** The entries of one term in a log. */
+export interface TermRun {
+  readonly term: Term;
+  readonly first: LogIndex;
+  readonly last: LogIndex;
+}
+
+/** Added and read by the drivers (node/checks/history-guard.ts), like `runId`. raft.proto documents the fields. */
+export interface LogHistory {
+  readonly term: Term;
+  readonly commitIndex: LogIndex;
+  readonly lastIndex: LogIndex;
+  readonly terms: readonly TermRun[];
+  readonly coveredIndex: LogIndex;
+  readonly checksum: number;
+  readonly waypoints: readonly { readonly index: LogIndex; readonly checksum: number }[];
+  readonly outvoted?: number | undefined;
+}
+
 interface Addressed {
   /** The receiver's incarnation in the sender's configuration. Added and read by the drivers (node/messenger.ts). */
   readonly toIncarnation?: number | undefined;
+  readonly history?: LogHistory | undefined;
 }
 
 export interface RequestVote extends Addressed {
@@ -43,6 +63,7 @@ export interface AppendEntries extends Addressed {
    * it in the request that belongs to a reply, so a late reply never confirms a later round (L3).
    */
   readonly round: number;
+  readonly runId?: number | undefined;
 }
 
 export interface AppendEntriesReply {
@@ -54,6 +75,7 @@ export interface AppendEntriesReply {
   readonly conflict: Conflict | null;
   /** The follower has no free disk space, so it cannot become leader. */
   readonly diskFull: boolean;
+  readonly history?: LogHistory | undefined;
   /** Clients of the follower wait for events, so it wants to learn of each commit at once. Added by its driver. */
   readonly isWatched?: boolean | undefined;
   /** Added and read by the drivers (node/checks/follower-report.ts). The core ignores both. */

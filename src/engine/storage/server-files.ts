@@ -122,6 +122,7 @@ export const PEER_HINT = "peer-hint";
 
 /** See corrupt-mark.ts. */
 export const CORRUPT_MARK = "corrupt";
+export const OTHER_HISTORY_MARK = "other-history";
 
 /** Returns whether a name in the server's directory is that of a log, snapshot or value file, finished or not, or CORRUPT_MARK. */
 export function isServerData(name: string): boolean {

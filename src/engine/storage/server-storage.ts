@@ -79,6 +79,7 @@ import {
   STATE_COPY,
   PEER_HINT,
   CLAIMED_MARK,
+  OTHER_HISTORY_MARK,
 } from "./server-files.ts";
 import { readServer, requireServer } from "./recovery/server-recovery.ts";
 import { SnapshotFileWriter } from "./snapshot/snapshot-writer.ts";
@@ -94,7 +95,15 @@ import { discardSetAside, listSetAside, setAside } from "./rebuild/set-aside.ts"
 import { clearLeftOvers } from "./recovery/left-overs.ts";
 
 /** The small files that describe a server's other files. They must not outlive them. */
-const MARKS: readonly string[] = [PEER_HINT, CLAIMED_MARK, COMMIT_HINT, END_MARK, RETIRED_MARK, STATE_COPY];
+const MARKS: readonly string[] = [
+  PEER_HINT,
+  CLAIMED_MARK,
+  OTHER_HISTORY_MARK,
+  COMMIT_HINT,
+  END_MARK,
+  RETIRED_MARK,
+  STATE_COPY,
+];
 
 /** What a new server starts with. By default it has never taken part in anything, and its state is empty. */
 export interface Beginning {

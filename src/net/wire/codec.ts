@@ -37,6 +37,7 @@ export function requestVoteFromWire(args: RequestVoteArgs): RequestVote {
     lastLogIndex: counter("lastLogIndex", args.lastLogIndex),
     lastLogTerm: counter("lastLogTerm", args.lastLogTerm),
     preVote: args.preVote,
+    history: args.history ?? undefined,
     toIncarnation: args.toIncarnation,
   };
 }
@@ -46,12 +47,12 @@ export function requestVoteReplyFromWire(reply: WireRequestVoteReply): RequestVo
   return { kind: "requestVoteReply", term: counter("term", term), voteGranted, timeOfDayMs };
 }
 
-export function readIndexFromWire({ askerId: id, askerTerm: term }: ReadIndexArgs): ReadIndex {
-  return term === 0 ? { kind: "readIndex" } : { kind: "readIndex", asker: { id, term } };
+export function readIndexFromWire({ askerId: id, askerTerm: term, runId }: ReadIndexArgs): ReadIndex {
+  return term === 0 ? { kind: "readIndex" } : { kind: "readIndex", asker: { id, term }, runId };
 }
 
 export function appendEntriesToWire(request: AppendEntries, clusterId: string): Outgoing<AppendEntriesArgs> {
-  const { term, leaderId, prevLogIndex, prevLogTerm, leaderCommit, toIncarnation } = request;
+  const { term, leaderId, prevLogIndex, prevLogTerm, leaderCommit, toIncarnation, history, runId } = request;
   const entries: ListWriter = (out, number) => {
     for (const entry of request.entries.toReversed()) {
       const before = out.byteLength;
@@ -59,7 +60,18 @@ export function appendEntriesToWire(request: AppendEntries, clusterId: string): 
       out.beginField(number, before);
     }
   };
-  return { term, leaderId, prevLogIndex, prevLogTerm, entries, leaderCommit, clusterId, toIncarnation };
+  return {
+    term,
+    leaderId,
+    prevLogIndex,
+    prevLogTerm,
+    entries,
+    leaderCommit,
+    clusterId,
+    toIncarnation,
+    history,
+    runId,
+  };
 }
 
 export function appendEntriesFromWire(args: AppendEntriesArgs): AppendEntries {
@@ -74,6 +86,8 @@ export function appendEntriesFromWire(args: AppendEntriesArgs): AppendEntries {
     leaderCommit: counter("leaderCommit", args.leaderCommit),
     // Only the sender uses the round, so it is not transmitted.
     round: 0,
+    history: args.history ?? undefined,
+    runId: args.runId,
     toIncarnation: args.toIncarnation,
   };
 }
@@ -89,6 +103,7 @@ export function appendEntriesReplyToWire(reply: AppendEntriesReply): Partial<Wir
     isWritingSlowly,
     isWatched,
     roomBytes,
+    history: reply.history,
     timeOfDayMs,
   };
   return conflict === null ? wire : { ...wire, conflictIndex: conflict.index, conflictTerm: conflict.term };
@@ -106,6 +121,7 @@ export function appendEntriesReplyFromWire(reply: WireAppendEntriesReply): Appen
     isWritingSlowly: reply.isWritingSlowly || undefined,
     isWatched: reply.isWatched || undefined,
     roomBytes: reply.roomBytes,
+    history: reply.history ?? undefined,
     timeOfDayMs: reply.timeOfDayMs,
   };
 }

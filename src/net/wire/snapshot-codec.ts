@@ -30,6 +30,7 @@ export function chunkToWire(chunk: SnapshotChunk, clusterId: string): InstallSna
     totalBytes,
     checksum,
     clusterId,
+    runId: chunk.runId,
   };
 }
 
@@ -57,6 +58,7 @@ export function chunkFromWire(args: InstallSnapshotArgs): SnapshotChunk {
   const own = new Uint8Array(data);
   return {
     kind: "snapshotChunk",
+    runId: args.runId,
     term,
     leaderId: counter("leaderId", args.leaderId),
     info,

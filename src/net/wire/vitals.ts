@@ -18,3 +18,14 @@ export interface Vitals {
 }
 
 export const CERTIFICATE_WARNING_SECONDS: number = 30 * 86_400;
+
+/** How the keys of a member compare to those of most others. */
+export interface MemberVerdict {
+  readonly id: number;
+  readonly state: "equal" | "differs" | "unknown";
+  readonly why: string;
+}
+
+export interface Comparison {
+  readonly verdicts: readonly MemberVerdict[];
+}

@@ -4,7 +4,7 @@
  * message: convert them to strings with base/text.ts before keeping them.
  */
 
-import type { Vitals } from "./vitals.ts";
+import type { Comparison, Vitals } from "./vitals.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import type { Access } from "../../engine/kv/auth/permission.ts";
 import type { MessageCursor } from "../../base/protobuf/message-cursor.ts";
@@ -12,6 +12,7 @@ import type { LongIds } from "../../engine/storage/member-ids.ts";
 import type { BackupRpcs } from "./backup-wire.ts";
 import type { LoadRpcs } from "./load-wire.ts";
 import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
+import type { LogHistory } from "../../engine/raft/message.ts";
 
 export type WireCode =
   | "OK"
@@ -110,6 +111,8 @@ export interface Recipient {
 }
 
 export interface AppendEntriesArgs extends Recipient {
+  readonly history?: LogHistory | null | undefined;
+  readonly runId?: number | undefined;
   readonly toIncarnation?: number | undefined;
   readonly term: number;
   readonly leaderId: number;
@@ -121,6 +124,7 @@ export interface AppendEntriesArgs extends Recipient {
 }
 
 export interface WireAppendEntriesReply {
+  readonly history?: LogHistory | null | undefined;
   readonly term: number;
   readonly success: boolean;
   readonly conflictIndex: number;
@@ -134,6 +138,7 @@ export interface WireAppendEntriesReply {
 }
 
 export interface RequestVoteArgs extends Recipient {
+  readonly history?: LogHistory | null | undefined;
   readonly toIncarnation?: number | undefined;
   readonly term: number;
   readonly candidateId: number;
@@ -149,6 +154,7 @@ export interface WireRequestVoteReply {
 }
 
 export interface InstallSnapshotArgs extends Recipient {
+  readonly runId?: number | undefined;
   readonly term: number;
   readonly leaderId: number;
   readonly lastIncludedIndex: number;
@@ -221,6 +227,7 @@ export interface WireLeaderReply {
 }
 
 export interface ReadIndexArgs {
+  readonly runId?: number | undefined;
   readonly clusterId: string;
   readonly supportedVersion?: number;
   readonly askerId: number;
@@ -302,6 +309,7 @@ export interface ServerStatus {
   readonly supportedVersion?: number;
   readonly alarms?: readonly string[];
   readonly diverged?: readonly WireMember[];
+  readonly forked?: readonly WireMember[];
   readonly indexFull?: boolean;
   readonly diskShort?: boolean;
   readonly snapshotBytes?: number;
@@ -429,6 +437,7 @@ export interface FrontEndRpcs {
   readonly Put: Rpc<KeyValue, WireReply>;
   readonly PutMany: Rpc<PutManyArgs, WireReply>;
   readonly Status: Rpc<Empty, ClusterStatus>;
+  readonly CompareMembers: Rpc<Empty, Comparison>;
   readonly WhoAmI: Rpc<Empty, CallerRights>;
   readonly ReplaceServer: Rpc<IntegerArg, WireReply>;
   readonly AddMember: Rpc<AddMemberArgs, WireReply>;

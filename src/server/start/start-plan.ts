@@ -5,6 +5,7 @@
  *   --force-new-cluster, new       any         force     (forcing.ts)
  *   data of etcd                   any         create    by a conversion
  *   any                            none        create    by bootstrap, join or rejoin (creation.ts); without such a flag, the start fails
+ *   any                            forked      refuse    they have another history than the majority (D5)
  *   --auto-rejoin                  claimed     refuse    another cluster lists this address (claims.ts)
  *   any                            retired     rejoin    the files are set aside (rebuilding.ts)
  *   any                            damaged     rebuild   or else rejoin, or wait (rebuilding.ts)
@@ -15,7 +16,7 @@
 import { ForceMark } from "../../client/forcing.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { hasDamagedState, isMarkedDamaged, isMarkedRetired } from "../../engine/storage/rebuild/damage.ts";
-import { CLAIMED_MARK, serverFiles } from "../../engine/storage/server-files.ts";
+import { CLAIMED_MARK, OTHER_HISTORY_MARK, serverFiles } from "../../engine/storage/server-files.ts";
 import type { ServerOptions } from "../options.ts";
 
 export interface StartFacts {
@@ -25,6 +26,7 @@ export interface StartFacts {
   readonly hasStateFile: boolean;
   /** With --auto-rejoin only. */
   readonly isClaimed: boolean;
+  readonly isForked: boolean;
   readonly isRetired: boolean;
   /** Also a member that has run, and has lost its state file (P7). */
   readonly isDamaged: boolean;
@@ -35,7 +37,7 @@ export type StartStep = "force" | "create" | "refuse" | "rejoin" | "rebuild" | "
 export function chooseStart(facts: StartFacts): StartStep {
   if (facts.isForced) return "force";
   if (facts.isConversion || (!facts.hasStateFile && !facts.isDamaged)) return "create";
-  if (facts.isClaimed) return "refuse";
+  if (facts.isForked || facts.isClaimed) return "refuse";
   if (facts.isRetired) return "rejoin";
   return facts.isDamaged ? "rebuild" : "resume";
 }
@@ -51,6 +53,7 @@ export async function gatherFacts(
     isConversion: creation?.kind === "convert",
     hasStateFile: fs.exists(files.stateFile),
     isClaimed: autoRejoins && fs.exists(`${files.directory}/${CLAIMED_MARK}`),
+    isForked: fs.exists(`${files.directory}/${OTHER_HISTORY_MARK}`),
     isRetired: isMarkedRetired(fs, files),
     isDamaged: isMarkedDamaged(fs, files) || (await hasDamagedState(fs, files)),
   };

@@ -63,7 +63,13 @@ export const MISTAKES = [
   "swappedVolumes",
 ] as const;
 export const OUTAGES = ["memberDown", "powerCut", "memberCutOff"] as const;
-export const LIFECYCLE_FAULTS = [...DISK_FAULTS, ...MISTAKES, "forcedCluster", "repeatedRestore"] as const;
+export const LIFECYCLE_FAULTS = [
+  ...DISK_FAULTS,
+  ...MISTAKES,
+  "forcedCluster",
+  "repeatedRestore",
+  "rolledBackMajority",
+] as const;
 /** How a round ends: with a healthy cluster, or with a loss that the model allows. */
 export const ROUND_ENDS = ["recovered", "beyondRepair"] as const;
 

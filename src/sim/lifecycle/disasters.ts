@@ -74,14 +74,14 @@ async function takeBackup({ trust }: Site, { address }: Machine): Promise<Buffer
 }
 
 /** Kills all members. The next cluster must have only the writes `kept`. */
-async function abandon(site: Site, kept: number[]): Promise<void> {
+export async function abandon(site: Site, kept: number[]): Promise<void> {
   for (const machine of site.machines) machine.kill();
   await site.sleep(CALLS_END_MS);
   site.ledger.acknowledged = kept;
   site.disown();
 }
 
-function emptyVolume({ ledger }: Site, machine: Machine): void {
+export function emptyVolume({ ledger }: Site, machine: Machine): void {
   machine.kill();
   ledger.volumes.delete(machine.drive.volume);
   machine.drive.mount(new Volume());

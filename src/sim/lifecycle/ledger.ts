@@ -76,7 +76,7 @@ export class Ledger {
   }
 }
 
-function writesOn(volume: Volume): ReadonlySet<number> {
+export function writesOn(volume: Volume): ReadonlySet<number> {
   const files = volume.dataFiles().filter(({ name }) => /^(?:segment-.*\.values|log-.*\.bin)$/.test(name));
   return new Set(files.values().flatMap(({ file }) => copiesIn(file).values()));
 }

@@ -17,6 +17,7 @@ import { Clients, type Outcomes } from "./clients.ts";
 import { forceCluster, restoreCluster } from "./disasters.ts";
 import { Round } from "./round.ts";
 import { Site } from "./site.ts";
+import { rollBackMajority } from "./rollback.ts";
 
 /** For each such part of its `faultPhaseUs`, a run has one round with a single member, and one with its `servers`. */
 const ROUND_US = 4_000_000;
@@ -122,6 +123,8 @@ export class LifecycleRun {
       if (settings.lifecycle?.includes("forcedCluster") && random.chance(0.1))
         await forceCluster(site, (survivor) => clients.readAll(survivor));
       if (settings.lifecycle?.includes("repeatedRestore") && random.chance(0.1)) await restoreCluster(site);
+      if (settings.lifecycle?.includes("rolledBackMajority") && random.chance(0.15))
+        await rollBackMajority(site, clients);
       this.#round = new Round(site, clients);
       const isHealthy = await this.#round.run();
       faults.count(isHealthy ? "recovered" : "beyondRepair");

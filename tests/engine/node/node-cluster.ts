@@ -59,6 +59,7 @@ export class NodeCluster {
   replyLatencyMs: (from: ServerId, to: ServerId, request: PeerRequest) => number = () => this.latencyMs;
   /** What every transport reports about its transfers. */
   sinceProgressMs: number | null = null;
+  #starts = 0;
   readonly #isolated = new Set<ServerId>();
   readonly #processes = new Map<ServerId, { isDead: boolean }>();
   /** The members that each server was created with. */
@@ -106,6 +107,7 @@ export class NodeCluster {
         ...this.#raftOptions,
       },
       tickMs: 10,
+      runId: (this.#starts += 1),
       limits: LIMITS,
       snapshots: this.#snapshots,
       history: this.history,

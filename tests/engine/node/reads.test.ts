@@ -400,7 +400,7 @@ test("W5: a server that loses the leadership while it confirms it does not lead"
   const leader = await deposeServer0(cluster, "k", "v");
   const former = cluster.node(0);
   expect(former.status().role).toBe("leader");
-  const latest = sent.findLast(({ leaderId }) => leaderId === leader);
+  const latest = sent.findLast(({ leaderId, history }) => leaderId === leader && history !== undefined);
   cluster.heal();
   const confirmed = former.confirmLeadership().applied();
   if (latest !== undefined) void former.handleRequest(latest);

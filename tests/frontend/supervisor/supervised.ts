@@ -108,6 +108,7 @@ active = 0,1,2
     if (this.#supervisor === null) throw new Error("there is no supervisor");
     const current = this.#current;
     const service = frontEndService({
+      compare: async () => ({}),
       current,
       keys: routedKeys(new Router({ current, limits: this.#config.limits, requestTimeoutMs: PATIENT_MS })),
       membership: this.membership,

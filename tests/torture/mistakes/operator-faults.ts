@@ -90,6 +90,50 @@ async function olderCopy(round: Round): Promise<void> {
   await replaceVolume(round, round.victim, copy);
 }
 
+/** A majority forgets a write that the ledger does not know. The other members must keep it, and stop. */
+async function rolledBackMajority(round: Round): Promise<void> {
+  const { cluster, load, victim, minority } = round;
+  const majority = cluster.others(...minority);
+  const check = (): Promise<void> => cluster.run("check", "--address", cluster.clientUrl(victim));
+  await load.pauseWrites();
+  for (const n of cluster.members) load.avoided.add(n);
+  await load.drain();
+  await round.stop(majority);
+  const copies = new Map<number, string>();
+  for (const n of majority) copies.set(n, await cluster.volumes.add(cluster.volume(n)));
+  await round.start(majority);
+  await cluster.putAll(victim, [{ key: "lost", value: "evidence" }]);
+  await cluster.untilServing();
+  round.affect(minority);
+  // A clean stop records that the write is committed.
+  await cluster.stop(minority);
+  await round.stop(majority);
+  for (const [n, copy] of copies) await replaceVolume(round, n, copy);
+  await round.start(majority);
+  load.resume();
+  await load.untilAcknowledged(round.random.int(1, 30));
+  for (const n of [...minority, ...minority]) {
+    await round.start([n], "--auto-rejoin");
+    await waitFor(`m${n} exits`, () => !cluster.isRunning(n));
+    assert.match(cluster.process(n).output(), /has another history than the majority/);
+  }
+  await assert.rejects(check, /has another history/);
+  for (const n of minority) {
+    const backup = `evidence-${round.random.int(0, 2 ** 30)}`;
+    await cluster.run("snapshot", "save", backup, "--data-dir", cluster.dataDirectory(n));
+    await replaceVolume(round, n);
+    await round.start([n], "--auto-rejoin");
+    await cluster.untilServing([n]);
+  }
+  // Earlier rounds may have left other warnings.
+  await waitFor("check finds equal members", () =>
+    check().then(
+      () => true,
+      (error: unknown) => !/history|compared|differs|respond/.test(String(error)),
+    ),
+  );
+}
+
 async function clone(round: Round): Promise<void> {
   const { cluster, victim } = round;
   await round.stop([victim]);
@@ -179,6 +223,7 @@ export const OPERATOR_FAULTS: Readonly<Record<string, Fault>> = {
   "foreign-mount": { weight: 1, run: foreignMount },
   "back-after-rejoin": { weight: 1, needsPeers: true, run: backAfterRejoin },
   "older-copy": { weight: 1, needsPeers: true, run: olderCopy },
+  "rolled-back-majority": { weight: 1, needsPeers: true, run: rolledBackMajority },
   clone: { weight: 1, needsPeers: true, run: clone },
   "swapped-directories": {
     weight: 1,

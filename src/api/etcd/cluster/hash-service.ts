@@ -12,6 +12,7 @@ import { ETCD_HASH_VERSION } from "../../../engine/kv/cluster-version.ts";
 import { earlierKeyHash } from "../../../engine/kv/legacy/key-hash.ts";
 import { indexHash } from "../../../engine/kv/state/index-hash.ts";
 import { keyHash } from "../../../etcd-files/key-hash.ts";
+import { INDEX_HASH_HEADER } from "../../../client/health/member-calls.ts";
 
 /** How many keys are hashed in one step. */
 const STEP = 1024;
@@ -39,7 +40,12 @@ const hashKv: Serve = async (context, request, call) => {
   const revision = wanted > 0 ? wanted : machine.revision;
   const { compactedRevision } = machine.store;
   const fields = {
-    hash: await hashAt(context, revision, call, keyHash),
+    hash: await hashAt(
+      context,
+      revision,
+      call,
+      call.header(INDEX_HASH_HEADER) === null ? keyHash : indexHash,
+    ),
     // Before the first compaction it is -1.
     compact_revision: compactedRevision || -1,
     hash_revision: revision,

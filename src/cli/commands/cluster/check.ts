@@ -11,6 +11,10 @@ import { givenMember, serverOf } from "../../shared/named-member.ts";
 import { done, type Done } from "../../shared/result.ts";
 import { backupLines, clusterStatus, problemLine } from "./status.ts";
 import { archivesOf } from "../../../client/health/archives.ts";
+import { isUnknownCall } from "../../../client/frontend-connection.ts";
+import { compareAt, COMPARISON_MS } from "../../../client/health/member-calls.ts";
+import type { MemberVerdict } from "../../../net/wire/vitals.ts";
+import { systemClock } from "../../../net/system-clock.ts";
 
 /** How long the followers get to receive what was committed when the command began. */
 const CATCH_UP_MS = 500;
@@ -19,6 +23,7 @@ export const checkCommand = clientCommand({
   name: "check",
   summary: "Say what needs attention, or whether a member can be stopped",
   details:
+    "Makes a linearizable read at each member, and compares their keys. " +
     "Exits with 1 if anything needs attention: alarms, members that are down or behind, slow disks, space, memory, connections, " +
     "certificates, clocks, mixed versions, repairs, a limit that refuses writes, or a backup that is behind. A rate that delays calls is only " +
     "a note. With --stop, exits with 1 if that member should keep running.",
@@ -33,12 +38,31 @@ export const checkCommand = clientCommand({
   examples: ["check", "check --stop 2"],
   async run({ stop, address, tls, frontend }) {
     const { members } = await clusterStatus(frontend, address, tls);
-    return stop === null ? attention(members) : stopAnswer(frontend, members, await serverOf(frontend, stop));
+    if (stop !== null) return stopAnswer(frontend, members, await serverOf(frontend, stop));
+    return attention(members, Date.now(), await verdictsOf(frontend, members));
   },
 });
 
-function attention(members: readonly MemberStatus[]): Done {
-  const problems = clusterProblems(members, Date.now());
+async function verdictsOf(
+  frontend: FrontendClient,
+  members: readonly MemberStatus[],
+): Promise<readonly MemberVerdict[]> {
+  try {
+    return (await frontend.call("CompareMembers", {}, COMPARISON_MS)).verdicts;
+  } catch (error) {
+    if (!(error instanceof RaftKvError)) throw error;
+    // The process at --address is of an earlier release.
+    if (isUnknownCall(error)) return compareAt(members, frontend.dialer, systemClock);
+    return members.map(({ id }) => ({ id, state: "unknown", why: error.message }));
+  }
+}
+
+function attention(
+  members: readonly MemberStatus[],
+  arrivedMs: number,
+  verdicts: readonly MemberVerdict[],
+): Done {
+  const problems = clusterProblems(members, arrivedMs, verdicts);
   const notes = clusterNotes(members);
   const backupLagMs = backupLagOf(members);
   const ok = problems.length === 0;

@@ -7,6 +7,7 @@ import { decodeFormat1State } from "../../../engine/storage/legacy/format1-state
 import { corrupted } from "../../../engine/storage/refusal.ts";
 import {
   CLAIMED_MARK,
+  OTHER_HISTORY_MARK,
   CORRUPT_MARK,
   END_MARK,
   isValueFile,
@@ -27,6 +28,7 @@ const TEXT_FILES = new Set([
   CORRUPT_MARK,
   RETIRED_MARK,
   CLAIMED_MARK,
+  OTHER_HISTORY_MARK,
   "lock",
   "frontend.lock",
 ]);

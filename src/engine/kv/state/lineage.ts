@@ -8,7 +8,7 @@
 import { crc32 } from "node:zlib";
 
 /** About half as many terms. */
-const MAX_WAYPOINTS = 512;
+export const MAX_WAYPOINTS = 512;
 
 /** What the checksum covers of an entry of raft/. */
 export interface SummedEntry {

@@ -12,6 +12,7 @@ import { alarmChanges, alarmMemberOf } from "./corruption-alarms.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { HashState, PeerReply } from "../peer-message.ts";
 import type { StateHasher } from "./state-hasher.ts";
+import { WHOLE_CLUSTER } from "../../kv/cluster-info.ts";
 
 const POLL_MS = 250;
 const IDLE_POLL_MS = 1000;
@@ -47,12 +48,12 @@ export class CorruptionCheck {
     this.#node = node;
     this.#hasher = hasher;
     this.#propose = propose;
-    this.#intervalMs = node.corruptCheckMs ?? 0;
+    // Without periodic rounds, one is still needed to end the alarm of history-guard.ts.
+    this.#intervalMs = node.corruptCheckMs || Infinity;
     this.#dueMs = node.clock.nowMs() + this.#intervalMs;
   }
 
   start(): void {
-    if (this.#intervalMs === 0) return;
     const idleMs = Math.max(POLL_MS, Math.min(this.#intervalMs, IDLE_POLL_MS));
     this.#timer = this.#node.clock.setTimer(this.#round === null ? idleMs : POLL_MS, () => {
       this.#poll();
@@ -129,13 +130,14 @@ export class CorruptionCheck {
   #probeAlarmed(): void {
     const { raft, machine, transport } = this.#node;
     const { id, configuration } = raft.status();
-    for (const { member, majority, isAutomatic } of machine.clusterInfo.alarms) {
-      if (majority === undefined || isAutomatic !== true) continue;
+    for (const { member, isAutomatic } of machine.clusterInfo.alarms) {
+      if (member === WHOLE_CLUSTER || isAutomatic !== true) continue;
       const named = configuration.find((each) => alarmMemberOf(each.id) === member);
       if (named === undefined || named.id === id) this.#dueMs = 0;
       else {
         transport.send(named.id, PROBE, (reply) => {
-          if (reply?.kind === "hashStateReply" && reply.isPast) this.#dueMs = 0;
+          // A member that got its first probe before its first entry keeps answering with a hash.
+          if (reply?.kind === "hashStateReply" && (reply.isPast || reply.hash !== "")) this.#dueMs = 0;
         });
       }
     }

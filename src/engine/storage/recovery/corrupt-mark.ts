@@ -1,8 +1,8 @@
-/** An empty file that keeps a server from starting after its state has differed from that of the majority (D3). */
+/** Empty files that keep a server from starting after its state (D3) or its history (D5) has differed from that of the majority. */
 import { RaftKvError } from "../../../base/errors.ts";
 import type { ServerId } from "../../raft/entry.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { CORRUPT_MARK, type ServerFiles } from "../server-files.ts";
+import { CORRUPT_MARK, OTHER_HISTORY_MARK, type ServerFiles } from "../server-files.ts";
 
 export class CorruptStateError extends RaftKvError {
   constructor(id: ServerId) {
@@ -15,8 +15,25 @@ export class CorruptStateError extends RaftKvError {
   }
 }
 
-export async function markCorrupt(fs: FileSystem, { directory }: ServerFiles): Promise<void> {
-  await fs.writeFile(`${directory}/${CORRUPT_MARK}`, new Uint8Array());
+/** Its files are intact, so commands may read them, and a cluster may be forced from them. */
+export class OtherHistoryError extends RaftKvError {
+  constructor(id: ServerId) {
+    super(
+      "corruption",
+      `alarm CORRUPT: server ${id} has another history than the majority, so it does not serve. Disks were rolled back to older copies, ` +
+        `and its files may have the only copy of acknowledged writes. Save them with "raftkv snapshot save FILE --data-dir DIRECTORY". ` +
+        `Then run "raftkv replace ${id}", or move its files away and start it with --rejoin. See "Disks that were rolled back" in the manual`,
+    );
+  }
+}
+
+export async function markCorrupt(
+  fs: FileSystem,
+  { directory }: ServerFiles,
+  failure?: RaftKvError,
+): Promise<void> {
+  const mark = failure instanceof OtherHistoryError ? OTHER_HISTORY_MARK : CORRUPT_MARK;
+  await fs.writeFile(`${directory}/${mark}`, new Uint8Array());
   await fs.syncDirectory(directory);
 }
 

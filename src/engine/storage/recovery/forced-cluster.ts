@@ -22,7 +22,13 @@ import type { FileSystem } from "../fs/file-system.ts";
 import { migrateFormat1 } from "../legacy/format1-migration.ts";
 import { unusable } from "../refusal.ts";
 import { MAX_BUMPED_REVISION, withOwnTokenKey } from "./restored-state.ts";
-import { serverFiles, snapshotName, type ServerFiles, RETIRED_MARK } from "../server-files.ts";
+import {
+  serverFiles,
+  snapshotName,
+  type ServerFiles,
+  OTHER_HISTORY_MARK,
+  RETIRED_MARK,
+} from "../server-files.ts";
 import { requireServer } from "./server-recovery.ts";
 import { takeLock } from "../server-storage.ts";
 import type { SnapshotHeader } from "../snapshot/snapshot-file.ts";
@@ -103,6 +109,7 @@ async function force(
   // New segments take the numbers of left-over ones.
   await clearLeftOvers(fs, files, server.leftOvers);
   await removeFile(fs, `${files.directory}/${RETIRED_MARK}`, "noData");
+  await removeFile(fs, `${files.directory}/${OTHER_HISTORY_MARK}`, "noData");
   const old = await applyWholeLog(fs, server, (segments) => valueFiles.spill(segments));
   const state = forcedState(old, serverId, clusterId, bump);
   // One entry further, as after an election: the checkpoint gets a name of its own, also if the log is empty.

@@ -1,0 +1,51 @@
+/**
+ * The call CompareMembers. Like Status it needs no user, and the caller need not reach the members. So a member compares with its own
+ * rights, and returns only verdicts. A frontend may have no rights, and asks a member.
+ */
+import { nullIfExpected } from "../../base/errors.ts";
+import type { CurrentCluster } from "../../client/current-cluster.ts";
+import {
+  canCompare,
+  compareAt,
+  COMPARISON_MS,
+  type ComparedMember,
+} from "../../client/health/member-calls.ts";
+import type { Clock } from "../../engine/node/clock.ts";
+import type { Node } from "../../engine/node/node.ts";
+import { RpcClient } from "../../net/rpc-client.ts";
+import type { Comparison } from "../../net/wire/vitals.ts";
+
+/** Returns the handler. Concurrent calls share one comparison, which bounds its load. `node` is null at a frontend. */
+export function comparisonHandler(
+  current: CurrentCluster,
+  clock: Clock,
+  node: Node | null,
+): () => Promise<Partial<Comparison>> {
+  const compare = async (): Promise<Partial<Comparison>> => {
+    // A single member may advertise a peer URL that it cannot reach.
+    if (node?.status().configuration.length === 1 && (await node.read()).kind === "ready")
+      return { verdicts: [{ id: node.status().id, state: "equal", why: "" }] };
+    const members = await reachedMembers(current);
+    const asked = node === null ? members.find(canCompare) : undefined;
+    const answer = asked && (await askMember(current, asked));
+    return answer ?? { verdicts: await compareAt(members, current.trust.asServer, clock) };
+  };
+  let running: Promise<Partial<Comparison>> | null = null;
+  return () => (running ??= compare().finally(() => (running = null)));
+}
+
+async function reachedMembers({ connection }: CurrentCluster): Promise<readonly ComparedMember[]> {
+  return ((await connection?.observe()) ?? []).map(({ id, address, server }) => ({
+    id,
+    server,
+    address: connection?.client(id)?.address ?? address,
+  }));
+}
+
+function askMember({ trust }: CurrentCluster, { address }: ComparedMember): Promise<Comparison | null> {
+  const client = new RpcClient("FrontEnd", address, trust.dialer);
+  return client
+    .call("CompareMembers", {}, COMPARISON_MS)
+    .catch(nullIfExpected)
+    .finally(() => client.close());
+}

@@ -1,0 +1,75 @@
+/**
+ * Finds out whether all members serve the same keys (D6). Writes may go on meanwhile.
+ *
+ *   1. Each member makes a linearizable read, and reports its revision.
+ *   2. Each reads again. Now it must have the highest of those revisions.
+ *   3. Each hashes its keys at that revision. A compaction or an election in between starts all over.
+ */
+import { RaftKvError } from "../../base/errors.ts";
+import { pause, type Clock } from "../../engine/node/clock.ts";
+import type { MemberVerdict } from "../../net/wire/vitals.ts";
+
+/** For so long, a comparison without a result is repeated. */
+const RETRYING_MS = 3000;
+const PAUSE_MS = 100;
+
+export interface KeyHash {
+  readonly hash: number;
+  /** Only hashes with the same basis can be compared. */
+  readonly basis: number;
+}
+
+/** Each call has a deadline, and rejects with RaftKvError. */
+export interface MemberCalls {
+  /** Makes a linearizable read at the member, and resolves to its revision after that. */
+  read(id: number): Promise<number>;
+  hash(id: number, revision: number): Promise<KeyHash>;
+}
+
+/** Resolves to a verdict for each member. `clusterProblems` turns them into problems. */
+export async function compareMembers(
+  ids: readonly number[],
+  calls: MemberCalls,
+  clock: Clock,
+): Promise<readonly MemberVerdict[]> {
+  for (const endMs = clock.nowMs() + RETRYING_MS; ; await pause(clock, PAUSE_MS)) {
+    const verdicts = await compareOnce(ids, calls);
+    const isDecided =
+      verdicts.every(({ state }) => state === "equal") || verdicts.some(({ state }) => state === "differs");
+    if (isDecided || clock.nowMs() >= endMs) return verdicts.toSorted((a, b) => a.id - b.id);
+  }
+}
+
+async function compareOnce(ids: readonly number[], calls: MemberCalls): Promise<readonly MemberVerdict[]> {
+  const verdicts: MemberVerdict[] = [];
+  /** Calls the members that have no verdict yet. */
+  const ask = async <T>(what: string, call: (id: number) => Promise<T>): Promise<ReadonlyMap<number, T>> => {
+    const answers = new Map<number, T>();
+    const askOne = async (id: number): Promise<void> => {
+      try {
+        answers.set(id, await call(id));
+      } catch (error) {
+        if (!(error instanceof RaftKvError)) throw error;
+        verdicts.push({ id, state: "unknown", why: `${what} failed (${error.message})` });
+      }
+    };
+    await Promise.all(ids.filter((id) => !verdicts.some((each) => each.id === id)).map(askOne));
+    return answers;
+  };
+  const read = (): Promise<ReadonlyMap<number, number>> => ask("a linearizable read", (id) => calls.read(id));
+  const revision = Math.max(0, ...(await read()).values());
+  for (const [id, own] of await read()) {
+    const why = `it serves revision ${own}, after revision ${revision} was served`;
+    if (own < revision) verdicts.push({ id, state: "differs", why });
+  }
+  const hashes = await ask("hashing its keys", (id) => calls.hash(id, revision));
+  const all = [...hashes.values()];
+  for (const [id, { hash, basis }] of hashes) {
+    if (all.some((each) => each.basis !== basis))
+      verdicts.push({ id, state: "unknown", why: "the members have compacted different revisions" });
+    else if (2 * all.filter((each) => each.hash === hash).length > all.length)
+      verdicts.push({ id, state: "equal", why: "" });
+    else verdicts.push({ id, state: "differs", why: `its keys at revision ${revision} have another hash` });
+  }
+  return verdicts;
+}

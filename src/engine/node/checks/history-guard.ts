@@ -1,0 +1,157 @@
+/**
+ * Keeps members with different histories apart (D5). Raft takes logs with the same index and term for equal, and a leader's log for
+ * complete. Neither holds after disks were rolled back. So the guard stands between the network and the node:
+ *
+ *   1. A candidate sends its history with each request. A leader sends it until the follower has accepted it, and then only its run id.
+ *   2. A member refuses a history that contradicts its own, and a run id that it has not accepted. The refusal has the member's
+ *      history. Neither core sees the request or the refusal, so no file changes, and the member counts for nothing.
+ *   3. A leader that is contradicted raises the alarm CORRUPT. Its commit proves that a majority shares the leader's history.
+ *   4. Only then does the leader tell the member, which ends.
+ *
+ * Earlier releases ignore these fields, and send none.
+ */
+import { RaftKvError } from "../../../base/errors.ts";
+import { CORRUPT } from "../../kv/cluster-info.ts";
+import type { Command } from "../../kv/commands/command.ts";
+import type { ServerId, Term } from "../../raft/entry.ts";
+import type { AppendEntries, LogHistory, RequestVote } from "../../raft/message.ts";
+import { OtherHistoryError } from "../../storage/recovery/corrupt-mark.ts";
+import type { NodeContext } from "../node-parts.ts";
+import type { PeerReply, PeerRequest, SnapshotChunk } from "../peer-message.ts";
+import type { CommandOutcome } from "../pending-proposals.ts";
+import type { Transport } from "../transport.ts";
+import { alarmMemberOf } from "./corruption-alarms.ts";
+import { areForked, contradicts, HistoryReader } from "./log-history.ts";
+
+/** How long a contradiction is reported after its last message. */
+const REPORTED_MS = 10_000;
+
+type Settle = (reply: PeerReply | null) => void;
+
+export class HistoryGuard {
+  /** All requests of the node leave through it. */
+  readonly transport: Transport;
+  readonly #node: NodeContext;
+  readonly #execute: (command: Command) => Promise<CommandOutcome>;
+  readonly #reader: HistoryReader;
+  /** Tells this process from others of the same member, which may lead the same term after a rollback. */
+  readonly #runId: number;
+  #accepted: { readonly leaderId: ServerId; readonly term: Term; readonly runId: number } | null = null;
+  /** The term in which each follower has accepted this leader. */
+  readonly #acceptedBy = new Map<ServerId, Term>();
+  /** The checksum of each log whose alarm is committed; undefined until then. */
+  readonly #outvoted = new Map<ServerId, number | undefined>();
+  readonly #contradictedMs = new Map<ServerId, number>();
+
+  constructor(node: NodeContext, execute: (command: Command) => Promise<CommandOutcome>) {
+    const { transport } = node;
+    this.#node = node;
+    this.#execute = execute;
+    this.#reader = new HistoryReader(node);
+    this.#runId = node.runId ?? 0;
+    this.transport = {
+      send: (to, request, settle) => this.#send(to, request, settle),
+      flush: () => transport.flush?.(),
+      setPeers: (peers) => transport.setPeers(peers),
+      hold: (to, onEnd) => transport.hold(to, onEnd),
+      sinceProgressMs: (to) => transport.sinceProgressMs?.(to) ?? null,
+      close: () => transport.close(),
+    };
+  }
+
+  /** Returns whether a member has lately shown another history than this one's. */
+  isContradictedBy(id: ServerId): boolean {
+    return this.#node.clock.nowMs() < (this.#contradictedMs.get(id) ?? -Infinity) + REPORTED_MS;
+  }
+
+  /** Returns null if the node may handle the request. */
+  refusalOf(request: PeerRequest): Promise<PeerReply> | null {
+    if (request.kind === "appendEntries") return this.#isAccepted(request) ? null : this.#meetLeader(request);
+    if (request.kind === "requestVote") return this.#meetCandidate(request);
+    if (
+      request.kind === "snapshotChunk" &&
+      !this.#isAccepted(request) &&
+      request.term >= this.#node.raft.currentTerm
+    )
+      return Promise.reject(new RaftKvError("unavailable", "the history of this leader is not accepted"));
+    if (request.kind === "readIndex" && (request.runId ?? this.#runId) !== this.#runId)
+      return Promise.resolve({ kind: "readIndexReply", readIndex: null });
+    return null;
+  }
+
+  #isAccepted({ runId, term, leaderId }: AppendEntries | SnapshotChunk): boolean {
+    const known = this.#accepted;
+    return (
+      runId === undefined || (known?.runId === runId && known.term === term && known.leaderId === leaderId)
+    );
+  }
+
+  #meetLeader({ history, leaderId, term, runId = 0 }: AppendEntries): Promise<PeerReply> | null {
+    const own = this.#reader.read();
+    if (history !== undefined && !contradicts(own, history)) {
+      // The core refuses a leader of an earlier term.
+      if (term >= own.term) this.#accepted = { leaderId, term, runId };
+      this.#contradictedMs.delete(leaderId);
+      return null;
+    }
+    if (history?.outvoted === own.checksum) this.#node.fail(new OtherHistoryError(this.#node.raftOptions.id));
+    const refusal = { term: 0, success: false, conflict: null, diskFull: false, history: own };
+    return Promise.resolve({ kind: "appendEntriesReply", ...refusal });
+  }
+
+  #meetCandidate({ history, candidateId }: RequestVote): Promise<PeerReply> | null {
+    if (history === undefined || !areForked(this.#reader.read(), history)) return null;
+    this.#report(candidateId, history);
+    return Promise.resolve({ kind: "requestVoteReply", term: 0, voteGranted: false });
+  }
+
+  #send(to: ServerId, request: PeerRequest, settle: Settle): void {
+    const { transport } = this.#node;
+    if (request.kind === "appendEntries") this.#sendEntries(to, request, settle);
+    else if (request.kind === "snapshotChunk") transport.send(to, { ...request, runId: this.#runId }, settle);
+    else if (request.kind === "requestVote")
+      transport.send(to, { ...request, history: this.#reader.read() }, settle);
+    else if (request.kind === "readIndex" && this.#accepted?.leaderId === to)
+      transport.send(to, { ...request, runId: this.#accepted.runId }, settle);
+    else transport.send(to, request, settle);
+  }
+
+  #sendEntries(to: ServerId, request: AppendEntries, settle: Settle): void {
+    const { term } = request;
+    const history =
+      this.#acceptedBy.get(to) === term
+        ? undefined
+        : { ...this.#reader.read(), term, outvoted: this.#outvoted.get(to) };
+    this.#node.transport.send(to, { ...request, runId: this.#runId, history }, (reply) => {
+      const refusing = reply?.kind === "appendEntriesReply" ? reply.history : undefined;
+      if (reply === null || refusing !== undefined) {
+        this.#acceptedBy.delete(to);
+        if (refusing !== undefined) this.#judge(to, refusing);
+        return settle(null);
+      }
+      if (history !== undefined) {
+        this.#acceptedBy.set(to, term);
+        this.#outvoted.delete(to);
+        this.#contradictedMs.delete(to);
+      }
+      settle(reply);
+    });
+  }
+
+  #judge(id: ServerId, history: LogHistory): void {
+    if (this.#node.raft.status().role !== "leader" || !contradicts(history, this.#reader.read())) return;
+    this.#report(id, history);
+    if (this.#outvoted.has(id) && (this.#outvoted.get(id) ?? history.checksum) === history.checksum) return;
+    this.#outvoted.set(id, undefined);
+    const alarm = { member: alarmMemberOf(id), type: CORRUPT, isAutomatic: true };
+    const change = { kind: "alarm", alarm, isActive: true } as const;
+    void this.#execute({ kind: "clusterInfo", change, request: null, routed: null }).then((outcome) =>
+      "result" in outcome ? this.#outvoted.set(id, history.checksum) : this.#outvoted.delete(id),
+    );
+  }
+
+  #report(id: ServerId, { commitIndex }: LogHistory): void {
+    if (!this.isContradictedBy(id)) this.#node.onEvent({ kind: "otherHistory", memberId: id, commitIndex });
+    this.#contradictedMs.set(id, this.#node.clock.nowMs());
+  }
+}

@@ -1,0 +1,90 @@
+/** Describes a member's log in a few numbers, and compares two such descriptions (D5). */
+import { firstWhere } from "../../../base/bisect.ts";
+import { LineageRecorder, MAX_WAYPOINTS, waypointAt } from "../../kv/state/lineage.ts";
+import type { LogIndex, Term } from "../../raft/entry.ts";
+import type { LogHistory, TermRun } from "../../raft/message.ts";
+import type { NodeContext } from "../node-parts.ts";
+
+const MAX_TERMS = 256;
+
+/** Continues the lineage of the state through the entries that are not applied yet. */
+export class HistoryReader {
+  readonly #node: Pick<NodeContext, "raft" | "machine">;
+  /** Kept, so that a long tail of the log is read only once. */
+  #tail: { readonly index: LogIndex; readonly term: Term | null; readonly recorder: LineageRecorder } | null =
+    null;
+
+  constructor(node: Pick<NodeContext, "raft" | "machine">) {
+    this.#node = node;
+  }
+
+  read(): LogHistory {
+    const { raft, machine } = this.#node;
+    const { currentTerm: term, commitIndex, firstLogIndex, lastLogIndex: lastIndex } = raft.status();
+    const tail = this.#tail;
+    const isValid =
+      tail !== null && tail.index > machine.appliedIndex && raft.termAt(tail.index) === tail.term;
+    const recorder = isValid ? tail.recorder : new LineageRecorder(machine.lineage);
+    let index = isValid ? tail.index : machine.appliedIndex;
+    // Only applying tells where a lineage begins. A snapshot replaces the log one turn before the state.
+    if (recorder.present.checksum !== 0 && index + 1 >= firstLogIndex)
+      for (; index < lastIndex; index++) recorder.add(raft.entryAt(index + 1));
+    this.#tail = { index, term: raft.termAt(index), recorder };
+    const { waypoints, checksum } = recorder.present;
+    const terms = this.#terms(Math.max(1, firstLogIndex - 1), lastIndex);
+    return { term, commitIndex, lastIndex, coveredIndex: index, checksum, waypoints, terms };
+  }
+
+  #terms(from: LogIndex, to: LogIndex): readonly TermRun[] {
+    const { raft } = this.#node;
+    const runs: TermRun[] = [];
+    for (let last = to; last >= from && runs.length < MAX_TERMS;) {
+      const term = raft.termAt(last) ?? 0;
+      const first = firstWhere(from, last, (index) => raft.termAt(index) === term);
+      runs.push({ term, first, last });
+      last = first - 1;
+    }
+    return runs;
+  }
+}
+
+/** Returns whether two logs have committed different entries, or differ up to an entry with the same index and term. */
+export function areForked(a: LogHistory, b: LogHistory): boolean {
+  return (
+    differUpTo(a, b, Math.min(a.commitIndex, b.commitIndex)) ||
+    a.terms.some(({ term, first, last }) => {
+      const other = b.terms.find((each) => each.term === term && each.first <= last && each.last >= first);
+      return other !== undefined && differUpTo(a, b, Math.min(last, other.last));
+    })
+  );
+}
+
+/**
+ * Returns whether a member must not follow a leader: their logs are forked, or the leader lacks entries that are committed or of its
+ * own term. That proves a loss only if the leader's history was read last, because its log grows.
+ */
+export function contradicts(member: LogHistory, leader: LogHistory): boolean {
+  if (areForked(member, leader)) return true;
+  if (member.term > leader.term) return false;
+  const needed = member.terms[0]?.term === leader.term ? member.lastIndex : member.commitIndex;
+  return needed > leader.lastIndex || differUpTo(member, leader, needed);
+}
+
+/** Returns false if that is not known. */
+function differUpTo(a: LogHistory, b: LogHistory, index: LogIndex): boolean {
+  const covered = Math.min(index, a.coveredIndex, b.coveredIndex);
+  return differ(termAt(a, index), termAt(b, index)) || differ(checksumAt(a, covered), checksumAt(b, covered));
+}
+
+function differ(a: number | null, b: number | null): boolean {
+  return a !== null && b !== null && a !== b;
+}
+
+function termAt({ terms }: LogHistory, index: LogIndex): Term | null {
+  return terms.find(({ first, last }) => first <= index && index <= last)?.term ?? null;
+}
+
+/** Returns 0 before the lineage has begun, and null if the waypoint is forgotten. */
+function checksumAt({ waypoints }: LogHistory, index: LogIndex): number | null {
+  return waypointAt(waypoints, index) || (waypoints.length < MAX_WAYPOINTS ? 0 : null);
+}

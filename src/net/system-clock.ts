@@ -1,0 +1,20 @@
+import type { Clock } from "../engine/node/clock.ts";
+import { flushConnections } from "./grpc/http2/outbox.ts";
+
+/** About 25 days. The event loop runs a timer with a longer delay at once. */
+const MAX_DELAY_MS = 2 ** 31 - 1;
+
+export const systemClock: Clock = {
+  nowMs: () => performance.now(),
+  setTimer(delayMs, action) {
+    // The event loop ignores fractions of a millisecond. Without rounding up, a tick's timer would fire a little early, and
+    // be set and fire again.
+    const timer = setTimeout(action, Math.min(Math.max(0, Math.ceil(delayMs)), MAX_DELAY_MS));
+    return { cancel: () => clearTimeout(timer) };
+  },
+  defer(action) {
+    setImmediate(action);
+    // What the action and its promises have sent would otherwise wait until all sockets have been read again.
+    setImmediate(flushConnections);
+  },
+};

@@ -1,0 +1,103 @@
+/** The operator puts older copies back at a majority, which then accepts writes. The other members return with the lost writes (D5). */
+import { compareAt } from "../../client/health/member-calls.ts";
+import { majority } from "../../engine/raft/quorum.ts";
+import { check } from "../checks/violation.ts";
+import type { Clients } from "./clients.ts";
+import { abandon, emptyVolume } from "./disasters.ts";
+import { writesOn } from "./ledger.ts";
+import type { Machine } from "./machine.ts";
+import type { Site } from "./site.ts";
+
+/** After so long, the files of a member show that a write is committed. */
+const HINT_MS = 2500;
+
+/** Resolves when the cluster is healthy again. Rejects with Violation. */
+export async function rollBackMajority(site: Site, clients: Clients): Promise<void> {
+  const { machines, ledger, environment } = site;
+  const { random } = environment;
+  // That flag would force a cluster from the empty volume of a replacement.
+  if (machines.length < 3 || machines.some(({ flags }) => flags.forceNewCluster)) return;
+  const rolledBack = [...random.shuffle(machines)];
+  const witnesses = rolledBack.splice(majority(machines.length));
+  const kept = [...ledger.acknowledged];
+  const copies = new Map(rolledBack.map((machine) => [machine, machine.drive.volume.copy()]));
+  await makeHistory(site, clients, machines);
+  site.record(`rolls back ${rolledBack.map(({ host }) => host).join(", ")}`);
+  environment.faults.count("rolledBackMajority");
+  const lost = ledger.acknowledged.slice(kept.length);
+  await abandon(site, kept);
+  const evidence = new Map(
+    witnesses.map((machine) => [machine, writesOn(machine.drive.volume).intersection(new Set(lost))]),
+  );
+  for (const [machine, copy] of copies) {
+    ledger.volumes.delete(machine.drive.volume);
+    machine.drive.mount(copy);
+    machine.start();
+  }
+  for (const machine of rolledBack) await site.adopt(machine);
+  await makeHistory(site, clients, rolledBack);
+
+  // Without a leader, a witness may have the best log for an election.
+  if (random.chance(0.5)) for (const machine of rolledBack) machine.kill();
+  for (const machine of witnesses) machine.lastError = "";
+  for (const machine of random.shuffle(machines)) {
+    machine.start();
+    await site.sleep(random.pick([0, 2000]));
+  }
+  await site.require("the members with the lost writes stop", () =>
+    witnesses.every(({ lastError }) => lastError.includes("another history")),
+  );
+  await requireReported(site, rolledBack, witnesses.length);
+  await site.sleep(HINT_MS);
+  for (const [machine, writes] of evidence) {
+    check(
+      "Last copy is kept",
+      writes.isSubsetOf(writesOn(machine.drive.volume)),
+      () => `${machine.host} has dropped lost writes`,
+    );
+    emptyVolume(site, machine);
+    machine.flags.state = "rejoin";
+    machine.flags.initialCluster = machines.map(({ address }) => address);
+    machine.start();
+    await site.require(`${machine.host} votes`, () => site.votes(machine));
+  }
+  await requireReported(site, machines, 0);
+  await site.require("the members have the same keys", () => areEqual(site));
+}
+
+/** Adds a random number of terms and writes, so that either history may be ahead in either. */
+async function makeHistory(site: Site, clients: Clients, machines: readonly Machine[]): Promise<void> {
+  const { random } = site.environment;
+  for (let terms = random.int(0, 2); terms >= 0; terms--) {
+    for (const machine of machines)
+      await site.require(`${machine.host} accepts a write`, () => clients.put(machine));
+    await site.sleep(HINT_MS * random.int(1, 2));
+    if (terms === 0) return;
+    for (const machine of machines) machine.kill();
+    for (const machine of machines) machine.start();
+  }
+}
+
+async function requireReported(site: Site, machines: readonly Machine[], count: number): Promise<void> {
+  for (const machine of machines) {
+    const reports = async (): Promise<boolean> => (await site.statusOf(machine))?.forked?.length === count;
+    await site.require(`${machine.host} reports ${count} members with another history`, reports);
+  }
+}
+
+async function areEqual(site: Site): Promise<boolean> {
+  const members = await Promise.all(
+    site.machines.map(async (machine, id) => ({
+      id,
+      address: machine.address,
+      server: await site.statusOf(machine),
+    })),
+  );
+  const verdicts = await compareAt(members, site.trust.asServer, site.clock);
+  check(
+    "Equal hashes",
+    verdicts.every(({ state }) => state !== "differs"),
+    () => JSON.stringify(verdicts),
+  );
+  return verdicts.filter(({ state }) => state === "equal").length === members.length;
+}

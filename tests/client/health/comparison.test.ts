@@ -1,0 +1,33 @@
+import { expect, test } from "bun:test";
+import { RaftKvError } from "../../../src/base/errors.ts";
+import { compareMembers, type MemberCalls } from "../../../src/client/health/comparison.ts";
+import { VirtualClock } from "../../engine/node/virtual-clock.ts";
+
+async function statesWith(calls: Partial<MemberCalls>): Promise<string> {
+  const clock = new VirtualClock();
+  const equal: MemberCalls = { read: async () => 5, hash: async (_, hash) => ({ hash, basis: 0 }) };
+  const verdicts = compareMembers([0, 1, 2], { ...equal, ...calls }, clock);
+  while (Bun.peek.status(verdicts) === "pending") await clock.advance(100);
+  return (await verdicts).map(({ state }) => state).join(" ");
+}
+
+test("D6: writes and a compaction during the comparison raise no alarm", async () => {
+  let [revision, hashes] = [0, 0];
+  const hash: MemberCalls["hash"] = async (_, at) =>
+    hashes++ === 0 ? { hash: 0, basis: 1 } : { hash: at, basis: 2 };
+  expect(await statesWith({ read: async () => ++revision, hash })).toBe("equal equal equal");
+});
+
+test("D6: another hash and a stale read differ", async () => {
+  expect(await statesWith({ hash: async (id) => ({ hash: id % 2, basis: 0 }) })).toBe("equal differs equal");
+  expect(await statesWith({ hash: async (hash) => ({ hash, basis: 0 }) })).toBe("differs differs differs");
+  expect(await statesWith({ read: async (id) => (id === 2 ? 4 : 5) })).toBe("equal equal differs");
+});
+
+test("D6: a failed read and hashes that cannot be compared are unknown", async () => {
+  const error = new RaftKvError("unavailable", "no leader");
+  expect(await statesWith({ read: async (id) => (id === 0 ? Promise.reject(error) : 5) })).toBe(
+    "unknown equal equal",
+  );
+  expect(await statesWith({ hash: async (basis) => ({ hash: 1, basis }) })).toBe("unknown unknown unknown");
+});
