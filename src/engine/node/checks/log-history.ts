@@ -1,5 +1,6 @@
 /** Describes a member's log in a few numbers, and compares two such descriptions (D5). */
 import { firstWhere } from "../../../base/bisect.ts";
+import { LINEAGE_VERSION } from "../../kv/cluster-version.ts";
 import { LineageRecorder, MAX_WAYPOINTS, waypointAt } from "../../kv/state/lineage.ts";
 import type { LogIndex, Term } from "../../raft/entry.ts";
 import type { LogHistory, TermRun } from "../../raft/message.ts";
@@ -26,8 +27,8 @@ export class HistoryReader {
       tail !== null && tail.index > machine.appliedIndex && raft.termAt(tail.index) === tail.term;
     const recorder = isValid ? tail.recorder : new LineageRecorder(machine.lineage);
     let index = isValid ? tail.index : machine.appliedIndex;
-    // Only applying tells where a lineage begins. A snapshot replaces the log one turn before the state.
-    if (recorder.present.checksum !== 0 && index + 1 >= firstLogIndex)
+    // Only applying tells where the version rises. A snapshot replaces the log one turn before the state.
+    if (machine.clusterInfo.version >= LINEAGE_VERSION && index + 1 >= firstLogIndex)
       for (; index < lastIndex; index++) recorder.add(raft.entryAt(index + 1));
     this.#tail = { index, term: raft.termAt(index), recorder };
     const { waypoints, checksum } = recorder.present;
