@@ -21,7 +21,8 @@ export class OtherHistoryError extends RaftKvError {
     super(
       "corruption",
       `alarm CORRUPT: server ${id} has another history than the majority, so it does not serve. Disks were rolled back to older copies, ` +
-        `and its files may have the only copy of acknowledged writes. Save them with "raftkv snapshot save FILE --data-dir DIRECTORY". ` +
+        `and its files may have the only copy of acknowledged writes. Keep them, and save their data with "raftkv snapshot save FILE --data-dir DIRECTORY", ` +
+        `from a directory that has no files of other servers. ` +
         `Then run "raftkv replace ${id}", or move its files away and start it with --rejoin. See "Disks that were rolled back" in the manual`,
     );
   }
