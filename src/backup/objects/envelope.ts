@@ -52,9 +52,9 @@ export class EnvelopeStore implements ObjectStore {
     this.#key = key;
   }
 
-  put(name: string, content: ObjectContent): Promise<void> {
+  put(name: string, content: ObjectContent, expectedBytes?: number): Promise<void> {
     const frames = packed(name, content);
-    return this.#store.put(name, this.#key === null ? frames : encrypted(this.#key, frames));
+    return this.#store.put(name, this.#key === null ? frames : encrypted(this.#key, frames), expectedBytes);
   }
 
   async *get(name: string): AsyncGenerator<Uint8Array> {

@@ -23,9 +23,9 @@ export interface ObjectStore {
   readonly location: string;
   /**
    * Resolves when the object is durable. It appears whole or not at all, and replaces one of the same name. Passes on the error of a
-   * stream, and then stores nothing.
+   * stream, and then stores nothing. A bucket needs `expectedBytes` for an object above 78 GiB.
    */
-  put(name: string, content: ObjectContent): Promise<void>;
+  put(name: string, content: ObjectContent, expectedBytes?: number): Promise<void>;
   /** Yields the content. The iteration throws MissingObject if there is no such object. */
   get(name: string): AsyncIterable<Uint8Array>;
   /** Returns the objects whose names begin with `prefix`, at any depth, sorted by name. It may miss those that change meanwhile. */

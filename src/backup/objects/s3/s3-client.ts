@@ -28,8 +28,15 @@ type Credentials = NonNullable<S3ClientConfig["credentials"]>;
 /** A profile without any of these has only settings, such as the region. */
 const CREDENTIAL_FIELDS = /^(?:aws_access_key_id|role_arn|credential_\w+|sso_\w+|login_session)$/;
 
-/** Reads the variables and files. A request fails after `silenceMs` without a byte, and is not retried. Rejects with RaftKvError. */
-export async function createS3Client(settings: S3Settings, silenceMs: number): Promise<S3Client> {
+/**
+ * Reads the variables and files. A request fails after `silenceMs` without a byte, and is not retried. `bucketRegion` is the region that
+ * S3 has named, if any. Rejects with RaftKvError.
+ */
+export async function createS3Client(
+  settings: S3Settings,
+  silenceMs: number,
+  bucketRegion: string | null = null,
+): Promise<S3Client> {
   const profileName = variable("AWS_PROFILE");
   const profile: Profile | undefined = (await parseKnownFiles({ ignoreCache: true }))[
     profileName ?? "default"
@@ -66,7 +73,8 @@ export async function createS3Client(settings: S3Settings, silenceMs: number): P
   } as const;
   return new S3Client({
     ...shared,
-    ...(endpoint === undefined ? { followRegionRedirects: true } : { endpoint }),
+    region: bucketRegion ?? shared.region,
+    ...(endpoint !== undefined && { endpoint }),
     forcePathStyle: endpoint !== undefined || profile?.services !== undefined,
     credentials: credentialsOf(settings, profile ?? {}, shared),
     // Many other servers refuse the newer checksums of AWS, and "Expect: 100-continue".

@@ -27,11 +27,15 @@ interface UploadBody {
   readonly ContentMD5: string;
 }
 
-/** Sends requests to S3. It retries them itself, because the SDK does not retry a download that breaks off. */
+/**
+ * Sends requests to S3. It retries and redirects them itself: the SDK does not retry a download that breaks off, and after a redirect it
+ * sends the consumed stream of an upload again.
+ */
 export class S3Requests {
   readonly #settings: S3Settings;
   readonly #patience: S3Patience;
   #client: S3Client | null = null;
+  #bucketRegion: string | null = null;
 
   constructor(settings: S3Settings, patience: S3Patience) {
     this.#settings = settings;
@@ -40,7 +44,7 @@ export class S3Requests {
 
   /** Rejects with RaftKvError for wrong settings. Sends nothing. */
   async client(): Promise<S3Client> {
-    this.#client ??= await createS3Client(this.#settings, this.#patience.silenceMs);
+    this.#client ??= await createS3Client(this.#settings, this.#patience.silenceMs, this.#bucketRegion);
     return this.#client;
   }
 
@@ -51,7 +55,15 @@ export class S3Requests {
       try {
         return await this.#limited(client, request(client));
       } catch (error) {
-        await this.backOff(what, error, attempt);
+        const region = bucketRegionOf(error);
+        if (
+          region !== null &&
+          region !== (await client.config.region()) &&
+          attempt < this.#patience.attempts
+        ) {
+          this.#bucketRegion = region;
+          this.#client = null;
+        } else await this.backOff(what, error, attempt);
       }
     }
   }
@@ -115,6 +127,15 @@ function* writesOf(chunks: readonly Uint8Array[], onWrite: () => void): Generato
 /** Returns the name that S3 gave the failure of `send`, such as "NoSuchKey". */
 export function s3ErrorName(error: unknown): string | null {
   return error instanceof RaftKvError && error.cause instanceof S3ServiceException ? error.cause.name : null;
+}
+
+/** Returns the region that a redirect names, or a refusal of the signature. */
+function bucketRegionOf(error: unknown): string | null {
+  if (!(error instanceof S3ServiceException)) return null;
+  if (![301, 307, 400].includes(error.$metadata.httpStatusCode ?? 0)) return null;
+  const region = error.$response?.headers["x-amz-bucket-region"] ?? ("Region" in error ? error.Region : null);
+  // It becomes a part of a host name.
+  return typeof region === "string" && /^[a-z\d][a-z\d-]*$/i.test(region) ? region : null;
 }
 
 function isExpired(error: unknown): boolean {

@@ -28,9 +28,10 @@ import {
 import type { S3Settings } from "./s3-client.ts";
 import { S3_PATIENCE, s3ErrorName, S3Requests, type S3Patience } from "./s3-requests.ts";
 
-const PART_BYTES = 8 * 1024 * 1024;
-/** S3 takes 10,000 parts. Their size doubles after so many, so an object can have 300 GiB. */
-const PARTS_OF_ONE_SIZE = 2500;
+const MIB = 1024 * 1024;
+const MIN_PART_MIB = 8;
+/** S3 accepts 10,000 parts. The rest is a margin for the envelope. */
+const PLANNED_PARTS = 9000;
 const PARTS_IN_FLIGHT = 2;
 /** The parts of an upload that a dead agent has left are invisible, but are billed. */
 const ABANDONED_MS = 24 * 3_600_000;
@@ -66,11 +67,14 @@ export class S3Store implements ObjectStore {
     return new S3Store(location, requests);
   }
 
-  async put(name: string, content: ObjectContent): Promise<void> {
+  async put(name: string, content: ObjectContent, expectedBytes: number = 0): Promise<void> {
     const [target, what] = [this.#targetOf(name), `write ${this.location}/${name}`];
     await using reader = new ChunkReader(content);
-    const first = await reader.readChunks(PART_BYTES);
-    if (!(await reader.isAtEnd())) return await this.#putInParts(what, target, first, reader);
+    // R2 refuses parts of different sizes.
+    const partBytes = MIB * Math.max(MIN_PART_MIB, Math.ceil(expectedBytes / PLANNED_PARTS / MIB));
+    const first = await reader.readChunks(partBytes);
+    if (!(await reader.isAtEnd()))
+      return await this.#putInParts(what, target, first, () => reader.readChunks(partBytes));
     await this.#requests.upload(what, first, (s3, body, options) =>
       s3.send(new PutObjectCommand({ ...target, ...body }), options),
     );
@@ -151,7 +155,7 @@ export class S3Store implements ObjectStore {
     what: string,
     target: Target,
     first: readonly Uint8Array[],
-    reader: ChunkReader,
+    nextPart: () => Promise<readonly Uint8Array[]>,
   ): Promise<void> {
     await this.#abortAbandoned(what, target).catch(nullIfExpected);
     const { UploadId } = await this.#requests.send(what, (s3) =>
@@ -168,7 +172,7 @@ export class S3Store implements ObjectStore {
         await parts.at(-PARTS_IN_FLIGHT);
         // Parts live long enough to escape the quick collections, and would pile up.
         if (parts.length % PARTS_IN_FLIGHT === 0) Bun.gc(true);
-        chunks = await reader.readChunks(PART_BYTES * 2 ** Math.floor(parts.length / PARTS_OF_ONE_SIZE));
+        chunks = await nextPart();
       }
       const input = { ...upload, MultipartUpload: { Parts: await Promise.all(parts) } };
       await this.#requests.send(what, (s3) => s3.send(new CompleteMultipartUploadCommand(input)));

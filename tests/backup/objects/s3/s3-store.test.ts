@@ -205,3 +205,36 @@ test("an endpoint with a private CA is trusted only with that CA", async () => {
   await store.put("a", Buffer.from("value"));
   expect(secure.requests).toEqual(["PUT /bucket/my%20archive/a"]);
 });
+
+test.each([301, 307, 400])(
+  "the region that HTTP %d names is used from then on, whatever came first",
+  async (status) => {
+    let redirects = 0;
+    server.intercept = ({ headers }, response) => {
+      if (headers.authorization?.includes("/eu-west-1/s3/")) return false;
+      redirects += 1;
+      if (status !== 400)
+        return refuse(response.setHeader("x-amz-bucket-region", "eu-west-1"), status, "Redirect");
+      response
+        .writeHead(400)
+        .end("<Error><Code>AuthorizationHeaderMalformed</Code><Region>eu-west-1</Region></Error>");
+      return true;
+    };
+    await (await open()).put("a", Buffer.from("value"));
+    expect(String(await objectBytes((await open()).get("a")))).toBe("value");
+    await (await open()).delete("a");
+    await checkStoreContract(await open(), status === 301 ? 9 * MIB : 1000);
+    expect(redirects).toBe(4);
+  },
+);
+
+test("all parts but the last have one size, at which the expected bytes fit into 10,000", async () => {
+  const sizes: number[] = [];
+  server.intercept = ({ url = "", headers }) => {
+    const part = /partNumber=(\d+)/.exec(url)?.[1];
+    if (part !== undefined) sizes[Number(part) - 1] = Number(headers["content-length"]) / MIB;
+    return false;
+  };
+  await (await open()).put("a", chunksOf(Buffer.alloc(19 * MIB), 999_999), 80_000 * MIB);
+  expect(sizes).toEqual([9, 9, 1]);
+});
