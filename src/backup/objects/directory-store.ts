@@ -9,6 +9,7 @@ import { dirname, join, resolve } from "node:path";
 import { describeError, RaftKvError, type ErrorCode } from "../../base/errors.ts";
 import { DraftFile } from "../../engine/storage/fs/draft-file.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
+import { MountGuard, type MountTable } from "./mount-guard.ts";
 import {
   assertObjectName,
   isObjectName,
@@ -40,16 +41,23 @@ export class DirectoryStore implements ObjectStore {
   readonly #fs: FileSystem;
   readonly #root: string;
   readonly #drafts: string;
+  readonly #mounts: MountGuard;
   #nextSweepMs = 0;
   /** The last directory that was written to. Its parents are synced. */
   #durableDirectory = "";
 
   /** `fs` writes and syncs the files. The first `put` creates the directory. */
-  constructor(fs: FileSystem, directory: string) {
+  constructor(fs: FileSystem, directory: string, mountTable?: MountTable) {
     this.location = directory;
     this.#fs = fs;
     this.#root = resolve(directory);
     this.#drafts = join(this.#root, ".drafts");
+    this.#mounts = new MountGuard(this.#root, mountTable);
+  }
+
+  /** Notes the volume that the directory is on, as every other call does. From then on, calls fail while it is unmounted. */
+  noteVolume(): Promise<void> {
+    return this.#attempt("open", "", () => this.#mounts.check());
   }
 
   async put(name: string, content: ObjectContent): Promise<void> {
@@ -58,16 +66,17 @@ export class DirectoryStore implements ObjectStore {
     openDrafts.add(draftName);
     let draft: DraftFile | null = null;
     try {
-      await this.#attempt("write", name, () => this.#prepareDrafts());
+      await this.#onVolume("write", name, () => this.#prepareDrafts());
       draft = await DraftFile.create(this.#fs, join(this.#drafts, draftName));
       const { path: draftPath } = draft;
       await this.#attempt("write", name, () => chmod(draftPath, 0o600));
       for await (const chunk of content instanceof Uint8Array ? [content] : content)
         await draft.append(chunk);
       await draft.finish();
-      await this.#attempt("write", name, () => this.#publish(draftPath, path));
+      await this.#onVolume("write", name, () => this.#publish(draftPath, path));
     } catch (error) {
       await draft?.abandon().catch(() => {});
+      await this.#attempt("write", name, () => this.#mounts.check());
       throw error;
     } finally {
       openDrafts.delete(draftName);
@@ -76,7 +85,10 @@ export class DirectoryStore implements ObjectStore {
 
   async *get(name: string): AsyncGenerator<Uint8Array> {
     const path = this.#pathOf(name);
-    await using file = await this.#attempt("read", name, () => open(path, "r").catch(nullIfAbsent));
+    await using cleanup = new AsyncDisposableStack();
+    const file = await this.#onVolume("read", name, async () =>
+      cleanup.use(await open(path, "r").catch(nullIfAbsent)),
+    );
     if (file === null) throw new MissingObject(this, name);
     const { size } = await this.#attempt("read", name, () => file.stat());
     for (let position = 0; position < size;) {
@@ -91,12 +103,12 @@ export class DirectoryStore implements ObjectStore {
   }
 
   async list(prefix: string): Promise<readonly StoredObject[]> {
-    return sortedByName(await this.#attempt("list", prefix, () => this.#walk("", prefix)));
+    return sortedByName(await this.#onVolume("list", prefix, () => this.#walk("", prefix)));
   }
 
   async delete(name: string): Promise<void> {
     const path = this.#pathOf(name);
-    await this.#attempt("delete", name, () => rm(path, { force: true }));
+    await this.#onVolume("delete", name, () => rm(path, { force: true }));
     try {
       for (let above = dirname(path); above !== this.#root; above = dirname(above)) await rmdir(above);
     } catch {
@@ -160,6 +172,16 @@ export class DirectoryStore implements ObjectStore {
     for (let below = directory; below.length > top.length; below = dirname(below)) {
       await this.#fs.syncDirectory(dirname(below));
     }
+  }
+
+  /** Checks the volume afterwards too, because a result from the disk beneath would pass for missing objects. */
+  #onVolume<T>(verb: string, name: string, action: () => Promise<T>): Promise<T> {
+    return this.#attempt(verb, name, async () => {
+      await this.#mounts.check();
+      const result = await action();
+      await this.#mounts.check();
+      return result;
+    });
   }
 
   async #attempt<T>(verb: string, name: string, action: () => Promise<T>): Promise<T> {

@@ -35,5 +35,7 @@ export async function openObjectStore(
         : "it is a file, and an archive is a directory or s3://BUCKET/PREFIX";
     throw new RaftKvError("failedPrecondition", `${location} is not an archive: ${cause}`);
   }
-  return new EnvelopeStore(new DirectoryStore(fs, location), key);
+  const directory = new DirectoryStore(fs, location);
+  await directory.noteVolume();
+  return new EnvelopeStore(directory, key);
 }

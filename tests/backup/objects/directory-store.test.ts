@@ -1,7 +1,8 @@
 import { expect, spyOn, test } from "bun:test";
-import { readdir, stat, utimes } from "node:fs/promises";
+import { mkdir, readdir, realpath, rename, rm, stat, utimes } from "node:fs/promises";
 import { hostname } from "node:os";
 import { DirectoryStore } from "../../../src/backup/objects/directory-store.ts";
+import { objectBytes } from "../../../src/backup/objects/object-store.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { temporaryDirectory } from "../../cli/temporary-directory.ts";
@@ -54,3 +55,40 @@ test("a put to a full disk frees its space, and a later one succeeds", async () 
   await store.put("a", VALUE);
   expect(await store.list("")).toMatchObject([{ name: "a", size: 5 }]);
 });
+
+test.each(["", "/archive"])(
+  "every call fails while the volume of mnt%s is unmounted, and only then",
+  async (below) => {
+    await using directory = await temporaryDirectory();
+    const point = `${await realpath(directory.path)}/mnt`;
+    let isMounted = false;
+    const toggleMount = async (): Promise<void> => {
+      await rename(point, `${point}.${isMounted}`);
+      isMounted = !isMounted;
+      await rename(`${point}.${isMounted}`, point);
+    };
+    for (const path of [point, `${point}.true`]) await mkdir(path);
+    const store = new DirectoryStore(new OsFileSystem(), point + below, async () =>
+      isMounted ? [point] : [],
+    );
+    expect(await store.list("")).toEqual([]);
+    await toggleMount();
+    await store.put("a/1", VALUE);
+    async function* unmounting(): AsyncGenerator<Uint8Array> {
+      yield VALUE;
+      await toggleMount();
+    }
+    const message = `the volume at ${point} is no longer mounted`;
+    await expect(store.put("a/2", unmounting())).rejects.toThrow(message);
+    await expect(store.put("a/2", VALUE)).rejects.toThrow(message);
+    await expect(store.list("")).rejects.toThrow(message);
+    await expect(store.delete("a/1")).rejects.toThrow(message);
+    await expect(objectBytes(store.get("a/1"))).rejects.toThrow(message);
+    expect(await readdir(point)).toEqual([]);
+    await toggleMount();
+    expect(await store.list("")).toMatchObject([{ name: "a/1" }]);
+    await rm(point + below, { recursive: true });
+    await store.put("a/3", VALUE);
+    expect(await store.list("")).toMatchObject([{ name: "a/3" }]);
+  },
+);

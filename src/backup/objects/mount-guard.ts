@@ -1,0 +1,55 @@
+import { readFile, realpath, stat } from "node:fs/promises";
+import { dirname } from "node:path";
+
+/** Resolves to mount points: at least those at and above the existing `path`. One with several mounts is repeated. */
+export type MountTable = (path: string) => Promise<readonly string[]>;
+
+/** Notices that the volume of a directory was unmounted. Its path then leads to the disk beneath, where it looks merely empty. */
+export class MountGuard {
+  readonly #directory: string;
+  readonly #table: MountTable;
+  #mountPoints: readonly string[] = [];
+  /** The device and inode of the directory. While they stay the same, the table is not read. */
+  #identity = "";
+
+  constructor(directory: string, table: MountTable = systemMounts) {
+    this.#directory = directory;
+    this.#table = table;
+  }
+
+  /** Rejects while a volume is missing that held the directory at an earlier call. */
+  async check(): Promise<void> {
+    // The dot makes an automounter mount an idle volume again.
+    const found = await stat(`${this.#directory}/.`).catch(() => null);
+    const identity = `${found?.dev} ${found?.ino}`;
+    if (found !== null && identity === this.#identity) return;
+    const path = await nearestExisting(this.#directory);
+    const mounted = await this.#table(path);
+    const lost = this.#mountPoints.find((point) => count(mounted, point) < count(this.#mountPoints, point));
+    if (lost !== undefined) throw new Error(`the volume at ${lost} is no longer mounted: mount it again`);
+    this.#mountPoints = mounted.filter((point) => `${path}/`.startsWith(`${point}/`));
+    this.#identity = identity;
+  }
+}
+
+function count(points: readonly string[], point: string): number {
+  return points.filter((each) => each === point).length;
+}
+
+function nearestExisting(path: string): Promise<string> {
+  return realpath(path).catch(() => (path === dirname(path) ? path : nearestExisting(dirname(path))));
+}
+
+/** Without Linux's table it compares devices, which does not show a bind mount within one device. */
+async function systemMounts(path: string): Promise<readonly string[]> {
+  const table = await readFile("/proc/self/mounts", "utf8").catch(() => null);
+  if (table !== null) {
+    return Array.from(table.matchAll(/^\S* (\S+)/gm), ([, point = ""]) =>
+      point.replaceAll(/\\(\d{3})/g, (_, octal: string) => String.fromCodePoint(Number.parseInt(octal, 8))),
+    );
+  }
+  const points: string[] = [];
+  for (let below = path; below !== dirname(below); below = dirname(below))
+    if ((await stat(below)).dev !== (await stat(dirname(below))).dev) points.push(below);
+  return points;
+}
