@@ -5,7 +5,7 @@ import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RpcClient, type RequestOf, type ResponseOf } from "../../net/rpc-client.ts";
-import type { BackupRpcs } from "../../net/wire/backup-wire.ts";
+import type { BackupRpcs, BackupTarget, LogReply } from "../../net/wire/backup-wire.ts";
 
 const SEARCH_TIMEOUT_MS = 2000;
 /** A login costs a member a hash of the password. */
@@ -13,6 +13,8 @@ const LOGIN_PAUSE_MS = 1000;
 
 /** Each received byte leaves several copies behind, and the collector by itself lets hundreds of megabytes pile up. */
 const COLLECT_AFTER_BYTES = 16 * 1024 * 1024;
+
+const NONE: ReadonlySet<string> = new Set();
 
 /** One way to one member. */
 export interface Source {
@@ -33,12 +35,12 @@ export interface Sources {
   refresh(): Promise<void>;
 }
 
-/** What an address has last said of itself. */
+/** What a given address has last said of itself. */
 interface Found {
   /** Behind a frontend. Empty: it is taken for a member. */
   readonly memberIds: readonly ServerId[];
-  /** The client addresses that a member has named. */
-  readonly others: readonly string[];
+  /** Of a member. */
+  readonly clusterId: string | null;
 }
 
 export class RemoteSources implements Sources {
@@ -46,6 +48,10 @@ export class RemoteSources implements Sources {
   readonly #dialer: Dialer;
   readonly #logIn: ((address: string) => Promise<void>) | null;
   readonly #found: Map<string, Found>;
+  /** The client addresses of the members, by cluster. They outlast the given addresses that led to them. */
+  readonly #members = new Map<string, ReadonlySet<string>>();
+  /** The cluster whose log the agent reads. */
+  #followed = "";
   readonly #clients = new Map<string, RpcClient<"Backup">>();
   readonly #traffic = { sentBytes: 0, receivedBytes: 0 };
   #sources = new Map<string, Source>();
@@ -59,34 +65,65 @@ export class RemoteSources implements Sources {
   ) {
     this.#dialer = dialer;
     this.#logIn = logIn;
-    this.#found = new Map(addresses.map((address) => [address, { memberIds: [], others: [] }]));
+    this.#found = new Map(addresses.map((address) => [address, { memberIds: [], clusterId: null }]));
     this.#list();
   }
 
   async refresh(): Promise<void> {
-    await Promise.all(this.#found.keys().map((address) => this.#search(address).catch(nullIfExpected)));
+    const before = new Map(this.#members);
+    const confirmed = new Map<string, ReadonlySet<string>>();
+    const search = async (address: string): Promise<void> => {
+      if (this.#found.has(address) && (await this.#isFrontend(address))) return;
+      const reply = await this.#call(address, "ReadLog", {}, SEARCH_TIMEOUT_MS);
+      const named = this.#learn(address, reply);
+      if (reply.isCurrent && named.size > 0)
+        confirmed.set(reply.clusterId, named.union(confirmed.get(reply.clusterId) ?? NONE));
+    };
+    await Promise.all(
+      this.#addresses()
+        .values()
+        .map((address) => search(address).catch(nullIfExpected)),
+    );
+    const wanted = new Set([this.#followed, ...this.#found.values().map(({ clusterId }) => clusterId)]);
+    for (const [clusterId, known] of this.#members) {
+      // Only a member that is up to date shows that another one was removed.
+      const removed = before.get(clusterId)?.difference(confirmed.get(clusterId) ?? known) ?? NONE;
+      if (wanted.has(clusterId)) this.#members.set(clusterId, known.difference(removed));
+      else this.#members.delete(clusterId);
+    }
+    this.#list();
   }
 
   close(): void {
     for (const client of this.#clients.values()) client.close();
   }
 
-  async #search(address: string): Promise<void> {
+  async #isFrontend(address: string): Promise<boolean> {
     const frontEnd = new RpcClient("FrontEnd", address, this.#dialer);
     const { memberId, members } = await frontEnd
       .call("Status", {}, SEARCH_TIMEOUT_MS)
       .finally(() => frontEnd.close());
-    if (memberId === undefined) {
-      this.#found.set(address, { memberIds: members.map(({ id }) => id), others: [] });
-    } else {
-      const { clientUrls } = await this.#call(address, "ReadLog", {}, SEARCH_TIMEOUT_MS);
-      const scheme = this.#dialer.tls === null ? "http://" : "https://";
-      const others = clientUrls
-        .filter((url) => url.startsWith(scheme))
-        .map((url) => url.slice(scheme.length));
-      this.#found.set(address, { memberIds: [], others });
-    }
+    if (memberId !== undefined) return false;
+    this.#found.set(address, { memberIds: members.map(({ id }) => id), clusterId: null });
     this.#list();
+    return true;
+  }
+
+  /** Adds the members that a reply names, and returns them. Ignores another cluster at an address that was not given. */
+  #learn(address: string, { clusterId, clientUrls }: LogReply): ReadonlySet<string> {
+    const known = this.#members.get(clusterId) ?? NONE;
+    if (this.#found.has(address)) this.#found.set(address, { memberIds: [], clusterId });
+    else if (!known.has(address)) return NONE;
+    const scheme = this.#dialer.tls === null ? "http://" : "https://";
+    const others = clientUrls.filter((url) => url.startsWith(scheme)).map((url) => url.slice(scheme.length));
+    const named = new Set([address, ...others]);
+    this.#members.set(clusterId, known.union(named));
+    if (!named.isSubsetOf(known)) this.#list();
+    return named;
+  }
+
+  #addresses(): ReadonlySet<string> {
+    return new Set([...this.#found.keys(), ...this.#members.values().flatMap((members) => members)]);
   }
 
   /** A member that waits for its cluster lacks the service, too. */
@@ -106,25 +143,28 @@ export class RemoteSources implements Sources {
       const name = `${address} ${to}`;
       const source: Source = this.#sources.get(name) ?? {
         isGiven: this.#found.has(address),
-        call: (method, request, timeoutMs) =>
+        call: async (method, request, timeoutMs) => {
+          if (method === "ReadLog")
+            this.#followed = (request as Partial<BackupTarget>).clusterId || this.#followed;
           // A report without "to" goes to all members.
-          this.#call(
-            address,
-            method,
-            to === null || method === "ReportArchived" ? request : { ...request, to },
-            timeoutMs,
-          ),
+          const args = to === null || method === "ReportArchived" ? request : { ...request, to };
+          const reply = await this.#call(address, method, args, timeoutMs);
+          // A script can replace a member between two refreshes.
+          if (method === "ReadLog" && this.#found.get(address)?.clusterId !== null)
+            this.#learn(address, reply as LogReply);
+          return reply;
+        },
       };
       sources.set(name, source);
     };
     for (const [address, { memberIds }] of this.#found)
       for (const id of memberIds.length === 0 ? [null] : memberIds) add(address, id);
-    const others = new Set(this.#found.values().flatMap((found) => found.others));
-    for (const address of others) if (!this.#found.has(address)) add(address, null);
+    const addresses = this.#addresses();
+    for (const address of addresses) if (!this.#found.has(address)) add(address, null);
     this.#sources = sources;
     this.all = [...sources.values()];
     for (const [address, client] of this.#clients) {
-      if (this.#found.has(address) || others.has(address)) continue;
+      if (addresses.has(address)) continue;
       client.close();
       this.#clients.delete(address);
     }

@@ -1,4 +1,5 @@
 /** The connection of a command that runs for months. It outlives any one address, token and cluster, and may begin before the cluster. */
+import { stat } from "node:fs/promises";
 import { RaftKvError } from "../../../base/errors.ts";
 import { EtcdClient } from "../../../client/etcd-client.ts";
 import { NO_CREDENTIALS } from "../../../net/credentials.ts";
@@ -6,7 +7,7 @@ import type { Dialer } from "../../../net/dialer.ts";
 import { chooseAddress } from "../../shared/chosen-address.ts";
 import { dialerOf, type ConnectionOptions } from "../../shared/client-command.ts";
 import { checkHttps, type ValuesOf } from "../../shared/command.ts";
-import { withLogin } from "../../shared/password.ts";
+import { passwordIn, withLogin } from "../../shared/password.ts";
 import { UsageError } from "../../shared/result.ts";
 
 interface LastingConnection {
@@ -26,9 +27,10 @@ export async function lastingConnection(
   const dialer = dialerOf(values);
   const addresses = values.address ?? [await chooseAddress(null, timeout, dialer)];
   if (user === null) return { addresses, dialer, logIn: null };
-  const login = await withLogin(user, passwordFile, async (given) => given);
+  let login = await withLogin(user, passwordFile, async (given) => given);
   let credentials = NO_CREDENTIALS;
   const logIn = async (address: string): Promise<void> => {
+    login = { ...login, password: (await currentPassword(passwordFile)) ?? login.password };
     using client = new EtcdClient(address, timeout, dialer);
     try {
       const { enabled } = await client.call("Auth/AuthStatus", {});
@@ -41,4 +43,11 @@ export async function lastingConnection(
     }
   };
   return { addresses, dialer: dialer.with((to) => credentials(to)), logIn };
+}
+
+/** Resolves to null if the file cannot be read again: it is a pipe, has been removed, or is being rewritten. */
+async function currentPassword(file: string | null): Promise<string | null> {
+  if (file === null || file === "-") return null;
+  const found = await stat(file).catch(() => null);
+  return found?.isFile() ? passwordIn(file).catch(() => null) : null;
 }

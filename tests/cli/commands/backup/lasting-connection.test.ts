@@ -1,0 +1,24 @@
+import { expect, spyOn, test } from "bun:test";
+import { rm } from "node:fs/promises";
+import { lastingConnection } from "../../../../src/cli/commands/backup/lasting-connection.ts";
+import { connectionOptions } from "../../../../src/cli/shared/client-command.ts";
+import { EtcdClient } from "../../../../src/client/etcd-client.ts";
+import { temporaryDirectory } from "../../temporary-directory.ts";
+
+test("each login reads --password-file again, and keeps the last password if the file is gone", async () => {
+  await using directory = await temporaryDirectory();
+  const [file, address] = [`${directory.path}/password`, "127.0.0.1:1"];
+  using call = spyOn(EtcdClient.prototype, "call").mockResolvedValue({ enabled: true, token: "t" } as never);
+  await Bun.write(file, "old\n");
+  const defaults = Object.entries(connectionOptions(5)).map(([name, each]) => [
+    name,
+    each.read(each.default, name),
+  ]);
+  const given = { address: [address], user: "root", "password-file": file, httpsOption: null };
+  const { logIn } = await lastingConnection({ ...Object.fromEntries(defaults), ...given });
+  for (const change of [() => Bun.write(file, "new\n"), () => Bun.write(file, ""), () => rm(file)]) {
+    await change();
+    await logIn?.(address);
+    expect(call).toHaveBeenLastCalledWith("Auth/Authenticate", { name: "root", password: "new" });
+  }
+});
