@@ -5,7 +5,7 @@ import { resolve } from "node:path";
 import { SETTINGS } from "../../../base/config/settings.ts";
 import { markText } from "../../../backup/archive/coverage-text.ts";
 import { openArchiveSource, openSnapshotSource, type RestoreSource } from "../../../backup/restore-source.ts";
-import { archiveLocation } from "../../shared/archive/archive-options.ts";
+import { archiveLocation, givenS3Flag } from "../../shared/archive/archive-options.ts";
 import {
   archiveSourceOf,
   commandReading,
@@ -64,6 +64,11 @@ export const snapshotSaveCommand = clientCommand({
         throw new UsageError("a snapshot is not for a terminal: redirect stdout, or name a file");
       if (from !== null && directory !== null)
         throw new UsageError("--from and --data-dir exclude each other");
+      const s3Flag = givenS3Flag(values);
+      if (from === null && s3Flag !== null)
+        throw new UsageError(
+          `${s3Flag} needs --from s3://BUCKET/PREFIX. The snapshot is saved to a local file`,
+        );
       const archive =
         from === null ? restoredArchiveOf(null, values, "--from ARCHIVE") : archiveSourceOf(from, values);
       if (archive !== null) return saveArchivedState(new OsFileSystem(), archive, file, signal);

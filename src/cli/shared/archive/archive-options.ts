@@ -4,6 +4,7 @@ import type { ArchiveAccess } from "../../../backup/objects/open-store.ts";
 import type { ValueReader } from "../../../base/config/value-reader.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { argument, flag, option, type ValuesOf } from "../command.ts";
+import { UsageError } from "../result.ts";
 import { directoryPath, filePath, freeText } from "../values.ts";
 
 /** Refuses other URLs and mistyped ones, which would become directories on this machine. */
@@ -44,12 +45,24 @@ export function archiveAccessOf(values: ArchiveValues): ArchiveAccess {
   };
 }
 
-/** Opens the objects of an archive. Rejects as `openObjectStore`. */
+/** Returns a flag that was given and applies only to a bucket, or null. */
+export function givenS3Flag(values: ArchiveValues): string | null {
+  const names = Object.keys(ARCHIVE_OPTIONS) as readonly (keyof ArchiveValues)[];
+  const given = names.find(
+    (name) => name.startsWith("s3-") && values[name] !== null && values[name] !== false,
+  );
+  return given === undefined ? null : `--${given}`;
+}
+
+/** Opens the objects of an archive. Rejects with UsageError, and as `openObjectStore`. */
 export async function openArchiveObjects(
   location: string,
   values: ArchiveValues,
   purpose: "read" | "write",
 ): Promise<EnvelopeStore> {
+  const s3Flag = givenS3Flag(values);
+  if (s3Flag !== null && !location.startsWith("s3://"))
+    throw new UsageError(`${s3Flag} needs an archive s3://BUCKET/PREFIX, but ${location} is a local path`);
   const { openObjectStore } = await import("../../../backup/objects/open-store.ts");
   return openObjectStore(new OsFileSystem(), location, archiveAccessOf(values), purpose);
 }

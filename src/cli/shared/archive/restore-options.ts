@@ -8,7 +8,7 @@ import { option, type ValuesOf } from "../command.ts";
 import type { LiveLine } from "../live-line.ts";
 import { UsageError } from "../result.ts";
 import { pastPoint } from "../values.ts";
-import { ARCHIVE_OPTIONS, archiveLocation, openArchiveObjects } from "./archive-options.ts";
+import { ARCHIVE_OPTIONS, archiveLocation, givenS3Flag, openArchiveObjects } from "./archive-options.ts";
 
 export const FROM_CLUSTER = option(
   "ID",
@@ -50,6 +50,9 @@ export function restoredArchiveOf(
   values: RestoreValues,
   needed: string,
 ): ArchiveSource | null {
+  // Only opening it refuses a local path, so a member that has data still starts.
+  if (path !== null && givenS3Flag(values) !== null)
+    return archiveSourceOf(archiveLocation.read(path) ?? path, values);
   const given = (["at", "from-cluster"] as const).find((name) => values[name] !== null);
   const found = path === null ? undefined : kindOf(path);
   if (path === null || path === "-" || found === "file") {
