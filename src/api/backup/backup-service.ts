@@ -155,7 +155,7 @@ async function readLog(context: BackupContext, args: ReadLogArgs): Promise<Parti
     isGone: batch === null,
     isCurrent,
     isLeader: node.status().role === "leader",
-    clientUrls: args.clusterId === "" ? othersUrls(context) : [],
+    clientUrls: othersUrls(context),
   };
 }
 

@@ -367,7 +367,7 @@ export class ClusterBackup {
       checksum,
       ...traced(keys, runningChecksum, waypointAt(waypoints, index)),
     };
-    await writeBase(store, name, baseChunks(source, clusterId, base, isWanted));
+    await writeBase(store, name, baseChunks(source, clusterId, base, isWanted), base.totalBytes);
     log.info("base stored", { cluster: clusterId, index, revision, bytes: base.totalBytes });
     if (!isWanted()) return;
     this.#base = formatObjectName({ ...name, kind: "base" });

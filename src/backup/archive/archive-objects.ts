@@ -72,8 +72,9 @@ export function writeBase(
   store: ObjectStore,
   base: Omit<BaseName, "kind">,
   chunks: AsyncIterable<Uint8Array>,
+  expectedBytes?: number,
 ): Promise<void> {
-  return store.put(formatObjectName({ ...base, kind: "base" }), chunks);
+  return store.put(formatObjectName({ ...base, kind: "base" }), chunks, expectedBytes);
 }
 
 /** Resolves to what the new object is named after. */
