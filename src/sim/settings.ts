@@ -9,6 +9,7 @@ import type { StoreTuning } from "../engine/kv/store/tuning.ts";
 import type { HistoryOptions } from "../engine/node/node-parts.ts";
 import {
   FAULT_KINDS,
+  BACKUP_FAULTS,
   LIFECYCLE_FAULTS,
   OUTAGES,
   PARTITIONS,
@@ -138,6 +139,7 @@ const RETENTIONS: readonly [Retention, Retention] = [
 
 /** Returns the settings that a seed draws. */
 export function settingsOf(seed: number): SimulationSettings {
+  if (seed % 16 === 10) return { ...lifecycleSettingsOf(seed), lifecycle: BACKUP_FAULTS, servers: 3 };
   return seed % 4 === 0 ? lifecycleSettingsOf(seed) : engineSettingsOf(seed);
 }
 

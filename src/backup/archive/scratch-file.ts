@@ -1,6 +1,6 @@
 import { randomUUID } from "node:crypto";
 import { readSync, writeSync } from "node:fs";
-import { open, rename, rm, type FileHandle } from "node:fs/promises";
+import { open, rename, rm } from "node:fs/promises";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { SegmentSet } from "../../engine/kv/store/segment-set.ts";
 import type { Spool, SpoolFile } from "../../engine/kv/store/spool.ts";
@@ -13,6 +13,13 @@ interface Extent {
   readonly position: number;
 }
 
+/** The open file. The simulator has one in memory. */
+export interface ScratchHandle extends Pick<ReadFile, "readInto" | "close"> {
+  append(bytes: Uint8Array): void;
+  sync(): Promise<void>;
+  rename(path: string): Promise<void>;
+}
+
 /**
  * Holds the values of a state that is being restored: first the base, then what the log adds. Unless it keeps its name, it loses
  * it at once, so that a killed process leaves no secrets behind. Methods fail with RaftKvError "diskFull" or "io".
@@ -20,12 +27,10 @@ interface Extent {
 export class ScratchFile implements ReadFile {
   size = 0;
   readonly #directory: string;
-  readonly #path: string;
-  readonly #file: FileHandle;
+  readonly #file: ScratchHandle;
   readonly #extents = new Map<Spool, Extent[]>();
 
-  private constructor(directory: string, path: string, file: FileHandle) {
-    this.#path = path;
+  constructor(directory: string, file: ScratchHandle) {
     this.#directory = directory;
     this.#file = file;
   }
@@ -35,7 +40,15 @@ export class ScratchFile implements ReadFile {
     try {
       const file = await open(path, "ax+", keepsName ? undefined : 0o600);
       if (!keepsName) await rm(path);
-      return new ScratchFile(directory, path, file);
+      return new ScratchFile(directory, {
+        append(bytes) {
+          for (let at = 0; at < bytes.length;) at += writeSync(file.fd, bytes, at);
+        },
+        readInto: (target, at, maxBytes, offset) => readSync(file.fd, target, at, maxBytes, offset),
+        sync: () => file.datasync(),
+        rename: (to) => rename(path, to),
+        close: () => file.close().then(() => rm(path, { force: true })),
+      });
     } catch (error) {
       throw failure(directory, error);
     }
@@ -44,7 +57,7 @@ export class ScratchFile implements ReadFile {
   /** Synchronous, because a copy to the page cache takes less time than a call of another thread. */
   append(bytes: Uint8Array): void {
     try {
-      for (let at = 0; at < bytes.length;) at += writeSync(this.#file.fd, bytes, at);
+      this.#file.append(bytes);
     } catch (error) {
       throw failure(this.#directory, error);
     }
@@ -53,7 +66,7 @@ export class ScratchFile implements ReadFile {
 
   /** Begins to sync a complete file that has kept its name. Returns its `moveTo`: see MovableFile. */
   finish(): (path: string) => Promise<boolean> {
-    const synced = this.#file.datasync().then(
+    const synced = this.#file.sync().then(
       () => null,
       (error: unknown) => failure(this.#directory, error),
     );
@@ -61,7 +74,7 @@ export class ScratchFile implements ReadFile {
       const error = await synced;
       if (error !== null) throw error;
       // It has been moved already, or the path is on another file system.
-      return rename(this.#path, path).then(
+      return this.#file.rename(path).then(
         () => true,
         () => false,
       );
@@ -91,7 +104,7 @@ export class ScratchFile implements ReadFile {
 
   readInto(target: Uint8Array, at: number, maxBytes: number, offset: number): number {
     try {
-      return readSync(this.#file.fd, target, at, maxBytes, offset);
+      return this.#file.readInto(target, at, maxBytes, offset);
     } catch (error) {
       throw failure(this.#directory, error);
     }
@@ -99,7 +112,6 @@ export class ScratchFile implements ReadFile {
 
   async close(): Promise<void> {
     await this.#file.close();
-    await rm(this.#path, { force: true });
   }
 
   #spoolFileOf(extents: readonly Extent[]): SpoolFile {

@@ -44,8 +44,11 @@ export class EnvelopeStore implements ObjectStore {
   readonly isEncrypting: boolean;
   readonly #store: ObjectStore;
   readonly #key: ArchiveKey | null;
+  readonly #smallBytes: number;
 
-  constructor(store: ObjectStore, key: ArchiveKey | null = null) {
+  /** Blocks above `smallBytes` go to other threads, which the simulator does not have. */
+  constructor(store: ObjectStore, key: ArchiveKey | null = null, smallBytes: number = SMALL_BLOCK_BYTES) {
+    this.#smallBytes = smallBytes;
     this.location = store.location;
     this.isEncrypting = key !== null;
     this.#store = store;
@@ -53,7 +56,7 @@ export class EnvelopeStore implements ObjectStore {
   }
 
   put(name: string, content: ObjectContent, expectedBytes?: number): Promise<void> {
-    const frames = packed(name, content);
+    const frames = packed(name, content, this.#smallBytes);
     return this.#store.put(name, this.#key === null ? frames : encrypted(this.#key, frames), expectedBytes);
   }
 
@@ -63,7 +66,7 @@ export class EnvelopeStore implements ObjectStore {
     await using frames = (await isEncrypted(stored))
       ? new ChunkReader(decrypted(this.#key, stored, path))
       : null;
-    yield* unpacked(frames ?? stored, name, path);
+    yield* unpacked(frames ?? stored, name, path, this.#smallBytes);
   }
 
   async hasOtherKeys(name: string): Promise<boolean> {
@@ -85,7 +88,7 @@ export class EnvelopeStore implements ObjectStore {
   }
 }
 
-async function* packed(name: string, content: ObjectContent): AsyncGenerator<Uint8Array> {
+async function* packed(name: string, content: ObjectContent, smallBytes: number): AsyncGenerator<Uint8Array> {
   await using reader = new ChunkReader(content);
   const head = skippableFrame(Buffer.from(SIGNATURE), Buffer.of(VERSION), Buffer.from(name));
   let checksum = checksumOf(head);
@@ -97,7 +100,7 @@ async function* packed(name: string, content: ObjectContent): AsyncGenerator<Uin
   };
   while (!(await reader.isAtEnd())) {
     const block = await reader.read(BLOCK_BYTES);
-    append(await compressed(block), block.length);
+    append(await compressed(block, smallBytes), block.length);
     // A small object is one chunk, and so one write.
     if (block.length < BLOCK_BYTES) break;
     yield Buffer.concat(unsent);
@@ -107,7 +110,12 @@ async function* packed(name: string, content: ObjectContent): AsyncGenerator<Uin
   yield Buffer.concat(unsent);
 }
 
-async function* unpacked(reader: ChunkReader, name: string, path: string): AsyncGenerator<Uint8Array> {
+async function* unpacked(
+  reader: ChunkReader,
+  name: string,
+  path: string,
+  smallBytes: number,
+): AsyncGenerator<Uint8Array> {
   const damage = (what: string): RaftKvError => new RaftKvError("corruption", `${path} ${what}`);
   const take = async (length: number): Promise<Buffer> => {
     const bytes = await reader.read(length);
@@ -132,19 +140,19 @@ async function* unpacked(reader: ChunkReader, name: string, path: string): Async
     // Only now is the head known to be intact. So a later version must keep the layout of the first checksum.
     if (isFirst) checkHead(head, name, path);
     if (frame.length === 0) break;
-    const block = await decompressed(frame, lengths.readUInt32LE(4)).catch(() => null);
+    const block = await decompressed(frame, lengths.readUInt32LE(4), smallBytes).catch(() => null);
     if (block?.length !== lengths.readUInt32LE(4)) throw damage("is altered: a block cannot be decompressed");
     yield block;
   }
   if (!(await reader.isAtEnd())) throw damage("is altered: it has bytes after its end");
 }
 
-async function compressed(block: Buffer): Promise<Buffer> {
-  return (block.length <= SMALL_BLOCK_BYTES ? Bun.zstdCompressSync : Bun.zstdCompress)(block, ZSTD_OPTIONS);
+async function compressed(block: Buffer, smallBytes: number): Promise<Buffer> {
+  return (block.length <= smallBytes ? Bun.zstdCompressSync : Bun.zstdCompress)(block, ZSTD_OPTIONS);
 }
 
-async function decompressed(frame: Buffer, length: number): Promise<Buffer> {
-  return (length <= SMALL_BLOCK_BYTES ? Bun.zstdDecompressSync : Bun.zstdDecompress)(frame);
+async function decompressed(frame: Buffer, length: number, smallBytes: number): Promise<Buffer> {
+  return (length <= smallBytes ? Bun.zstdDecompressSync : Bun.zstdDecompress)(frame);
 }
 
 function checkHead(head: Buffer, name: string, path: string): void {

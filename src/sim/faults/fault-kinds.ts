@@ -70,13 +70,33 @@ export const LIFECYCLE_FAULTS = [
   "repeatedRestore",
   "rolledBackMajority",
 ] as const;
+/** The faults of backup/backup-rounds.ts. Any of them makes a lifecycle run a backup run, which has no others. */
+export const BACKUP_FAULTS = [
+  "objectDamaged",
+  "objectMissing",
+  "objectUnreadable",
+  "archiveEmptied",
+  "deletesRefused",
+  "archiveFull",
+  "archiveUnmounted",
+  "archiveFlaky",
+  "otherKey",
+  "agentDown",
+  "secondAgent",
+  "secondArchive",
+  "clockJump",
+  "memberRestart",
+  "allRolledBack",
+  "clusterReplaced",
+] as const;
 /** How a round ends: with a healthy cluster, or with a loss that the model allows. */
 export const ROUND_ENDS = ["recovered", "beyondRepair"] as const;
 
 export type DiskFault = (typeof DISK_FAULTS)[number];
 export type Mistake = (typeof MISTAKES)[number];
 export type Outage = (typeof OUTAGES)[number];
-export type LifecycleFault = (typeof LIFECYCLE_FAULTS)[number];
+export type BackupFault = (typeof BACKUP_FAULTS)[number];
+export type LifecycleFault = BackupFault | (typeof LIFECYCLE_FAULTS)[number];
 export type LifecycleKind = LifecycleFault | Outage | (typeof ROUND_ENDS)[number];
 
 /** The faults that cut links. */
@@ -131,6 +151,7 @@ export const FAULT_KINDS = [
   "refusedByQuota",
   "refusedByRate",
   ...LIFECYCLE_FAULTS,
+  ...BACKUP_FAULTS,
   ...OUTAGES,
   ...ROUND_ENDS,
 ] as const;

@@ -6,9 +6,10 @@
 import { drainMicrotasks } from "bun:jsc";
 import { defined } from "../../base/assert.ts";
 import { Random } from "../../base/random.ts";
+import { BackupRounds } from "../backup/backup-rounds.ts";
 import { check, type Violation, violationOf, type Property } from "../checks/violation.ts";
 import type { Environment } from "../environment.ts";
-import { FaultCounter } from "../faults/fault-kinds.ts";
+import { BACKUP_FAULTS, FaultCounter } from "../faults/fault-kinds.ts";
 import { enabledFaults, type SimulationSettings } from "../settings.ts";
 import type { SimulationResult } from "../result.ts";
 import { PHASE, Trace, type TraceEvent } from "../trace.ts";
@@ -113,6 +114,12 @@ export class LifecycleRun {
   async #runRounds(site: Site): Promise<void> {
     const { random, settings, faults, record, fail } = this.#environment;
     record({ subject: PHASE, what: "an operator creates a cluster" });
+    const backupFaults = BACKUP_FAULTS.filter((kind) => settings.lifecycle?.includes(kind));
+    if (backupFaults.length > 0) {
+      await new BackupRounds(site, this.#operations).run(backupFaults, this.#roundsLeft);
+      this.#roundsLeft = 0;
+      return;
+    }
     await site.create();
     const clients = new Clients(site, this.#operations);
     clients.run().catch(fail);

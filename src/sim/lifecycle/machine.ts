@@ -53,6 +53,8 @@ export class Machine {
   /** Whether `start` has no effect. */
   isMasked = false;
   hasStartedWithFiles = false;
+  /** Replaces parts of the simulated system. */
+  system: Partial<ServerOptions["system"]> = {};
   readonly #network: RpcNetwork;
   #process: MemberProcess | null = null;
   #isEnabled = false;
@@ -143,8 +145,10 @@ export class Machine {
       fileSystem: () => drive.fileSystemOf(host, clock),
       freeBytes: () => drive.disk.freeBytes,
     };
+    const simulated = simulatedOptions(this.#network, { host, clock }, storage, urls);
     return {
-      ...simulatedOptions(this.#network, { host, clock }, storage, urls),
+      ...simulated,
+      system: { ...simulated.system, ...this.system },
       config: configOf(this.#network.environment.settings),
       stateDirectory: DATA_DIRECTORY,
       contacts: flags.initialCluster.filter((address) => address !== this.address),

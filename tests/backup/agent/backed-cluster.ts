@@ -25,7 +25,7 @@ import { services } from "../../../src/net/wire/definition.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { put } from "../../engine/node/node-cluster.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
-import { FaultyStore } from "../objects/faulty-store.ts";
+import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
 import { proveArchive } from "../../../src/backup/archive/proof.ts";
 import type { AgentParts } from "../../../src/backup/agent/cluster-backup.ts";
 

@@ -10,7 +10,7 @@ import { RaftKvError } from "../../../src/base/errors.ts";
 import { archiveWarnings } from "../../../src/client/health/archives.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { contents } from "../../engine/storage/sample-log.ts";
-import { FaultyStore } from "../objects/faulty-store.ts";
+import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
 import { BackedCluster, IDS } from "./backed-cluster.ts";
 import { makeDirectoryDurably, replaceFile } from "../../../src/engine/storage/fs/durable-files.ts";
 import type { ArchivePoint } from "../../../src/backup/archive/choice.ts";

@@ -18,7 +18,7 @@ import {
   encodeSnapshotHeader,
 } from "../../../src/engine/storage/snapshot/snapshot-file.ts";
 import { stateDigest } from "../../../src/sim/checks/state-digest.ts";
-import { FaultyStore } from "../objects/faulty-store.ts";
+import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
 
 export const START_MS = Date.UTC(2026, 2, 1, 14);
 export const NO_IDS = { request: null, routed: null } as const;

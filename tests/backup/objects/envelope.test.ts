@@ -6,7 +6,7 @@ import { ArchiveKey, decrypted, encrypted } from "../../../src/backup/objects/en
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
 import { objectBytes } from "../../../src/backup/objects/object-store.ts";
 import { temporaryDirectory } from "../../cli/temporary-directory.ts";
-import { FaultyStore } from "./faulty-store.ts";
+import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
 import { chunksOf } from "./store-contract.ts";
 
 const MIB = 1024 * 1024;

@@ -14,7 +14,7 @@ import { createLogger } from "../../../src/base/observability/logger.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import { Random } from "../../../src/base/random.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
-import { FaultyStore } from "../objects/faulty-store.ts";
+import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
 import { chunksOf } from "../objects/store-contract.ts";
 
 const MINUTE = 60_000;

@@ -22,6 +22,11 @@ const THROTTLED = /^(?:call|server|connection) refused|slow/;
 /** All members and the operator have the secret of the cluster. */
 export const SECRET: SecretProofs = { proofFor: () => "proof", isProven: (proof) => proof === "proof" };
 
+/** Returns the time of day of a correct clock. */
+export function trueTimeMs({ nowUs }: { readonly nowUs: number }): number {
+  return FIRST_DAY_MS + Math.floor(nowUs / 1000);
+}
+
 interface Storage extends Pick<System, "fileSystem"> {
   readonly freeBytes: () => number;
 }
@@ -52,7 +57,7 @@ function simulatedSystem(network: RpcNetwork, owner: Endpoint, { fileSystem, fre
   };
   return {
     clock,
-    timeOfDay: () => FIRST_DAY_MS + Math.floor(timeline.nowUs / 1000),
+    timeOfDay: () => trueTimeMs(timeline),
     randomInt: (min, max) => random.int(min, max),
     randomId: () => `${randomNumber().toString(16).padStart(8, "0")}-0000-4000-8000-000000000000`,
     newSecret: () => String(randomNumber()).padStart(43, "s"),

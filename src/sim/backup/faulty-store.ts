@@ -6,9 +6,9 @@ import {
   type ObjectContent,
   type ObjectStore,
   type StoredObject,
-} from "../../../src/backup/objects/object-store.ts";
-import { RaftKvError } from "../../../src/base/errors.ts";
-import { Random } from "../../../src/base/random.ts";
+} from "../../backup/objects/object-store.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import { Random } from "../../base/random.ts";
 
 export type StoreOperation = "put" | "get" | "list" | "delete";
 
@@ -26,7 +26,7 @@ export class FaultyStore implements ObjectStore {
   /** Every put fails. */
   isFull = false;
   /** The clock of the storage. */
-  nowMs: () => number = Date.now;
+  nowMs: () => number = () => 0;
   /** Runs before each call. It may wait, throw, or change the objects. */
   before: (operation: StoreOperation, name: string) => void | Promise<void> = () => {};
   readonly #random: Random;

@@ -1,0 +1,202 @@
+/** The rounds of a backup run: faults hit archives, agents, clocks and the cluster. After their remedies, `check` must pass again. */
+import { nullIfExpected } from "../../base/errors.ts";
+import { RpcClient } from "../../net/rpc-client.ts";
+import { createEngine } from "../../server/engine.ts";
+import { check } from "../checks/violation.ts";
+import type { BackupFault } from "../faults/fault-kinds.ts";
+import type { Outcomes } from "../lifecycle/clients.ts";
+import { forceCluster, restoreCluster } from "../lifecycle/disasters.ts";
+import type { Undo } from "../lifecycle/fault.ts";
+import type { Site } from "../lifecycle/site.ts";
+import { request } from "../world/clients/etcd-messages.ts";
+import { trueTimeMs } from "../world/rpc/system.ts";
+import { Auditor } from "./auditor.ts";
+import { SimArchive } from "./sim-archive.ts";
+
+const KEYS = 24;
+const FIVE_YEARS_MS = 5 * 365 * 86_400_000;
+
+export class BackupRounds {
+  readonly #site: Site;
+  readonly #outcomes: Outcomes;
+  readonly #auditor: Auditor;
+  readonly #archives: [SimArchive, ...SimArchive[]];
+  /** Of wrong clocks, by host. */
+  readonly #offsetsMs = new Map<string, number>();
+  #serial = 0;
+
+  constructor(site: Site, outcomes: Outcomes) {
+    [this.#site, this.#outcomes, this.#auditor] = [site, outcomes, new Auditor(site)];
+    this.#archives = [this.#newArchive()];
+    for (const machine of site.machines) {
+      machine.system = {
+        timeOfDay: () => this.#timeAt(machine.host),
+        createEngine: (parts) =>
+          createEngine({ ...parts, machine: this.#auditor.past.observedMachine(site.environment) }),
+      };
+    }
+  }
+
+  /** Rejects with Violation. */
+  async run(kinds: readonly BackupFault[], rounds: number): Promise<void> {
+    const site = this.#site;
+    const { random, faults } = site.environment;
+    await site.create();
+    this.#archives[0].startAgent();
+    await this.#write();
+    for (let round = 0; round < rounds; round++) {
+      const remedies: Undo[] = [];
+      for (const kind of random.shuffle(kinds).slice(0, random.int(1, 3))) {
+        site.record(kind);
+        faults.count(kind);
+        remedies.push((await this.#faults[kind](this.#archives[0])) ?? (() => {}));
+        if (random.chance(0.7)) await this.#write();
+        await site.sleep(random.pick([0, 1000, 7000]));
+        await this.#auditor.runCheck(this.#archives);
+      }
+      await this.#auditor.checkRestores(random.pick(this.#archives));
+      site.record("applies the remedies");
+      for (const remedy of random.shuffle(remedies)) await remedy();
+      if (random.chance(0.7)) await this.#write();
+      let problems: readonly string[] = [];
+      await site.until(async () => {
+        await site.sleep(750);
+        problems = await this.#auditor.runCheck(this.#archives);
+        return problems.length === 0;
+      });
+      check("Check passes again", problems.length === 0, () => problems.join("\n"));
+      await this.#auditor.checkRestores(this.#archives[0]);
+      faults.count("recovered");
+    }
+    await this.#archives[0].endAgents("SIGKILL");
+  }
+
+  /** Each returns its remedy, if it needs one. */
+  readonly #faults: Readonly<
+    Record<BackupFault, (archive: SimArchive) => Promise<Undo | void> | Undo | void>
+  > = {
+    objectDamaged: (archive) => this.#harm(archive, (name) => archive.store.damage(name)),
+    objectMissing: (archive) => this.#harm(archive, (name) => archive.store.objects.delete(name)),
+    objectUnreadable: (archive) => this.#harm(archive, (name) => archive.unreadable.add(name)),
+    archiveEmptied: (archive) => this.#harm(archive, () => archive.store.objects.clear()),
+    deletesRefused: (archive) => changed(archive, "refusesDeletes", true),
+    archiveFull: ({ store }) => changed(store, "isFull", true),
+    archiveUnmounted: ({ store }) => changed(store, "isDown", true),
+    archiveFlaky: ({ store }) => changed(store, "failureRate", 0.3),
+    otherKey: async (archive) => {
+      await this.#restartAgent(archive, 1);
+      archive.harmedMs = this.#site.clock.nowMs();
+    },
+    agentDown: async (archive) => {
+      await archive.endAgents(this.#site.environment.random.pick(["SIGTERM", "SIGKILL"]));
+      return () => archive.startAgent();
+    },
+    secondAgent: (archive) => {
+      archive.startAgent();
+      return () => this.#restartAgent(archive, 0);
+    },
+    secondArchive: () => {
+      const archive = this.#newArchive();
+      this.#archives.push(archive);
+      archive.startAgent();
+      return () => this.#giveUp(archive);
+    },
+    clockJump: () => {
+      const { random, timeline } = this.#site.environment;
+      const hosts = ["agent", ...this.#site.machines.map(({ host }) => host)] as const;
+      const offsetMs = random.pick([FIVE_YEARS_MS, 60_000 - trueTimeMs(timeline)]);
+      for (const host of random.chance(0.6) ? hosts : [random.pick(hosts)])
+        this.#offsetsMs.set(host, offsetMs);
+      return () => this.#offsetsMs.clear();
+    },
+    memberRestart: async () => {
+      const machine = this.#site.environment.random.pick(this.#site.machines);
+      machine.losePower();
+      await this.#write();
+      machine.start();
+      await this.#site.adopt(machine);
+    },
+    allRolledBack: (archive) => this.#rollBack(archive),
+    clusterReplaced: () => {
+      const site = this.#site;
+      if (site.environment.random.chance(0.5)) return restoreCluster(site);
+      return forceCluster(site, (survivor) => site.adopt(survivor).then(() => true));
+    },
+  };
+
+  /** Puts older copies back at all members. The agent may return only when they have written more than they lost. */
+  async #rollBack(archive: SimArchive): Promise<void> {
+    const site = this.#site;
+    const copies = new Map(site.machines.map((machine) => [machine, machine.drive.volume.copy()]));
+    await this.#write();
+    const isAway = site.environment.random.chance(0.5);
+    if (isAway) await archive.endAgents("SIGTERM");
+    for (const machine of site.machines) machine.kill();
+    await site.sleep(1000);
+    for (const [machine, copy] of copies) {
+      machine.drive.mount(copy);
+      machine.start();
+    }
+    for (const machine of site.machines) await site.adopt(machine);
+    await this.#write();
+    await this.#write();
+    if (isAway) archive.startAgent();
+  }
+
+  async #restartAgent(archive: SimArchive, newKeys: number): Promise<void> {
+    await archive.endAgents("SIGKILL");
+    archive.key += newKeys;
+    archive.startAgent();
+  }
+
+  async #giveUp(archive: SimArchive): Promise<void> {
+    const site = this.#site;
+    await archive.endAgents("SIGKILL");
+    await site.sleep(1000);
+    this.#archives.pop();
+    const client = new RpcClient("Backup", site.machines[0].address, site.trust.asServer);
+    const args = { clusterId: site.clusterId, archive: archive.name };
+    await site.require("the archive is forgotten", () =>
+      client.call("ForgetArchive", args, 2000).catch(nullIfExpected).then(Boolean),
+    );
+  }
+
+  /** Prefers recent objects, which the latest state needs. */
+  #harm(archive: SimArchive, change: (name: string) => void): void {
+    const { random } = this.#site.environment;
+    const folder = random.pick(["/base/", "/log/", "/"]);
+    const names = [...archive.store.objects.keys()].filter((name) => name.includes(folder));
+    const name = names.at(-1 - random.skewed(0, Math.max(0, names.length - 1)));
+    if (name === undefined) return;
+    this.#site.record(`harms ${name}`);
+    change(name);
+    archive.harmedMs = this.#site.clock.nowMs();
+  }
+
+  /** Each value is unique, so two histories have no state in common after they part. */
+  async #write(): Promise<void> {
+    const site = this.#site;
+    const { random } = site.environment;
+    for (let left = random.int(2, 10); left > 0; left--) {
+      const put = request("KV/Put", [1, `key${random.int(1, KEYS)}`], [2, `value${(this.#serial += 1)}`]);
+      const isDone = site.isGenuine(await site.call(random.pick(site.machines), put));
+      this.#outcomes[isDone ? "done" : "unknown"] += 1;
+      if (isDone && random.chance(0.2)) await this.#auditor.noteMoment();
+      await site.sleep(random.skewed(5, 400));
+    }
+  }
+
+  #newArchive(): SimArchive {
+    return new SimArchive(this.#site, `archive${(this.#serial += 1)}`, () => this.#timeAt("agent"));
+  }
+
+  #timeAt(host: string): number {
+    return trueTimeMs(this.#site.environment.timeline) + (this.#offsetsMs.get(host) ?? 0);
+  }
+}
+
+function changed<T, K extends keyof T>(target: T, key: K, value: T[K]): Undo {
+  const former = target[key];
+  target[key] = value;
+  return () => void (target[key] = former);
+}

@@ -1,0 +1,142 @@
+/** An archive in memory, and the processes of the real agents that write it. */
+import { Trust } from "../../auth/identity.ts";
+import { Agent } from "../../backup/agent/agent.ts";
+import { RemoteSources } from "../../backup/agent/sources.ts";
+import { proveArchive } from "../../backup/archive/proof.ts";
+import type { ArchiveReading } from "../../backup/archive/replay.ts";
+import { ScratchFile } from "../../backup/archive/scratch-file.ts";
+import { MissingKey } from "../../backup/objects/encryption.ts";
+import { EnvelopeStore } from "../../backup/objects/envelope.ts";
+import type { ObjectStore } from "../../backup/objects/object-store.ts";
+import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
+import type { LogFields } from "../../base/observability/log-line.ts";
+import { pause } from "../../engine/node/clock.ts";
+import type { Site } from "../lifecycle/site.ts";
+import { MemoryFile } from "../world/memory-disk.ts";
+import { SimProcess } from "../world/process.ts";
+import { SimDialer } from "../world/rpc/rpc-network.ts";
+import { SECRET, trueTimeMs } from "../world/rpc/system.ts";
+import { FaultyStore } from "./faulty-store.ts";
+
+export class SimArchive {
+  readonly name: string;
+  readonly store: FaultyStore;
+  readonly unreadable: Set<string> = new Set();
+  refusesDeletes = false;
+  /** Stands for the key of encryption, whose code runs on other threads. */
+  key = 0;
+  /** When objects were last harmed. That counts from the next proof on. */
+  harmedMs = -Infinity;
+  /** When the last agent has ended; Infinity while one runs. */
+  unattendedMs = Infinity;
+  readonly #keys = new Map<string, number>();
+  readonly #agents = new Map<Agent, SimProcess>();
+  readonly #site: Site;
+  readonly #wallMs: () => number;
+
+  /** `wallMs` is the clock of the agents. */
+  constructor(site: Site, name: string, wallMs: () => number) {
+    [this.#site, this.name, this.#wallMs] = [site, name, wallMs];
+    this.store = new FaultyStore(site.environment.random.int(0, 2 ** 30));
+    this.store.nowMs = () => trueTimeMs(site.environment.timeline);
+    this.store.before = (operation, object) => {
+      if (operation === "get" ? this.unreadable.has(object) : operation === "delete" && this.refusesDeletes)
+        throw new RaftKvError("permissionDenied", `cannot ${operation} ${object}`);
+    };
+  }
+
+  startAgent(): void {
+    const { environment, network, machines } = this.#site;
+    const { timeline, random, record, fail } = environment;
+    const clock = new SimProcess(timeline, 1, () => {});
+    const dialer = new SimDialer(network, { host: "agent", clock }, null);
+    const addresses = machines.map(({ address }) => address);
+    const log = (what: string, detail?: LogFields): void => record({ subject: this.name, what, detail });
+    const store = this.#open(this.store, () => pause(clock, random.skewed(1, 20)));
+    const agent = new Agent({
+      store,
+      clock,
+      name: this.name,
+      sources: new RemoteSources(addresses, new Trust({ dialer, secretPath: null }, SECRET).asServer, null),
+      log: { debug: () => {}, info: log, warn: log, error: log },
+      wallMs: this.#wallMs,
+      agentId: String(random.int(0, 2 ** 30)),
+      keepMs: random.pick([20_000, 3_600_000, 3_600_000]),
+      minLogBytes: random.pick([4000, 1_000_000, 1_000_000]),
+      intervalMs: 400,
+      listEveryMs: 3000,
+      proveEveryMs: 6000,
+      prove: (base) => proveArchive(readingOf(store, this.#wallMs), base),
+    });
+    log("an agent starts");
+    this.#agents.set(agent, clock);
+    this.unattendedMs = Infinity;
+    agent.run().catch(nullIfExpected).catch(fail);
+  }
+
+  async endAgents(signal: "SIGTERM" | "SIGKILL"): Promise<void> {
+    for (const [agent, clock] of this.#agents) {
+      if (signal === "SIGTERM") await agent.stop().catch(nullIfExpected);
+      clock.kill();
+      this.unattendedMs = clock.nowMs();
+    }
+    this.#agents.clear();
+  }
+
+  /** Returns the objects as they are now, without outages. Reading them takes no time. */
+  frozen(): ArchiveReading {
+    const copy = new FaultyStore();
+    for (const [name, object] of this.store.objects) copy.objects.set(name, { ...object });
+    copy.before = this.store.before;
+    return readingOf(
+      this.#open(copy, async () => {}),
+      this.store.nowMs,
+    );
+  }
+
+  /** The `latency` of a killed process never ends. */
+  #open(objects: FaultyStore, latency: () => Promise<void>): ObjectStore {
+    const [store, key] = [new EnvelopeStore(objects, null, Infinity), this.key];
+    const isLocked = (name: string): boolean => (this.#keys.get(name) ?? key) !== key;
+    return {
+      location: this.name,
+      put: async (name, content) => {
+        await latency();
+        const former = objects.objects.get(name);
+        await store.put(name, content).finally(() => {
+          if (objects.objects.get(name) === former) return;
+          this.#keys.set(name, key);
+          this.unreadable.delete(name);
+        });
+        await latency();
+      },
+      async *get(name) {
+        await latency();
+        if (isLocked(name)) throw new MissingKey(`${name} was encrypted with another key`);
+        yield* store.get(name);
+      },
+      hasOtherKeys: async (name) => isLocked(name),
+      list: (prefix) => store.list(prefix).finally(latency),
+      delete: (name) => store.delete(name).finally(latency),
+    };
+  }
+}
+
+function readingOf(store: ObjectStore, wallMs: () => number): ArchiveReading {
+  return { store, wallMs, directory: "memory", createScratch };
+}
+
+async function createScratch(directory: string): Promise<ScratchFile> {
+  const file = new MemoryFile();
+  return new ScratchFile(directory, {
+    append: (bytes) => file.append(bytes),
+    readInto(target, at, maxBytes, offset) {
+      const bytes = file.read(offset, maxBytes);
+      target.set(bytes, at);
+      return bytes.length;
+    },
+    sync: async () => {},
+    rename: async () => {},
+    close: async () => {},
+  });
+}
