@@ -62,7 +62,7 @@ func (a *agent) catchUp(t *trial) {
 
 // objects returns the paths of one kind of objects, or of all for "*". src/backup/archive/layout.ts describes their names.
 func (a *agent) objects(kind string) []string {
-	return must(filepath.Glob(filepath.Join(a.archive, "*", kind, "[0-9]*.v1")))
+	return must(filepath.Glob(filepath.Join(a.archive, "*", kind, "[0-9]*.v[0-9]")))
 }
 
 // revision returns the last revision of the bases or the log objects.
