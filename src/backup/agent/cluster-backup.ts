@@ -17,7 +17,7 @@ import { waypointAt } from "../../engine/kv/state/lineage.ts";
 import type { Clock } from "../../engine/node/clock.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { checksumText } from "../../engine/storage/text-record.ts";
-import { kinshipOf } from "../archive/ancestry.ts";
+import { kinshipOf, sharedIndex } from "../archive/ancestry.ts";
 import {
   readCatalogue,
   readClusterCatalogue,
@@ -259,9 +259,12 @@ export class ClusterBackup {
     const member = await currentState(await this.#source(), clusterId);
     const { history, origins } = await findContinuation(histories, member, sources, this.#refuted);
     const span = history.spans.at(-1);
-    const base = (span ?? histories.findLast((each) => each.clusterId === clusterId)?.spans.at(-1))?.bases.at(
-      -1,
-    );
+    const base = (
+      span ??
+      histories
+        .findLast((each) => each.clusterId === clusterId || sharedIndex(each, member) > 0)
+        ?.spans.at(-1)
+    )?.bases.at(-1);
     const hasOtherKeys = base !== undefined && (await store.hasOtherKeys?.(base.name)) === true;
     for (const origin of origins) await writeNote(store, origin);
     this.#reader.adopt(member);

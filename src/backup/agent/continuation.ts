@@ -42,13 +42,12 @@ export async function findContinuation(
   // A folder that has only its origin belongs to another agent that has just begun, or to one whose base has failed.
   const filled = histories.filter((each) => lastKnownIndex(each) > 0);
   const branch = (own.find((each) => filled.includes(each))?.branch ?? 0) + 1;
-  const origins = filled.flatMap((other): OriginName[] => {
+  const origins = filled.map((other): OriginName => {
     const [parent, shared] = [historyFolder(other), sharedIndex(other, member)];
     const index = refuted.has(parent)
       ? (waypoints.findLast((each) => each.index < shared)?.index ?? 0)
       : shared;
-    if (index === 0 && other.clusterId !== clusterId) return [];
-    return [{ kind: "origin", clusterId, branch, index, parent, parentIndex: lastKnownIndex(other) }];
+    return { kind: "origin", clusterId, branch, index, parent, parentIndex: lastKnownIndex(other) };
   });
   return { history: clusterCatalogueOf(clusterId, [], { branch, notes: [] }), origins };
 }

@@ -58,7 +58,7 @@ export async function openArchivedState(
     );
   }
   for (const parent of point === null && clusterId === null ? histories : [])
-    if ((originOf(cluster, parent)?.index ?? Infinity) < lastKnownIndex(parent))
+    if ((originOf(cluster, parent)?.index || Infinity) < lastKnownIndex(parent))
       warnings.push(
         `this cluster was restored or forced without the last entries of another one: ${coverageText(parent)}`,
       );

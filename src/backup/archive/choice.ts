@@ -3,9 +3,9 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { type BaseObject, type ClusterCatalogue, type Span, quietIndex } from "./catalogue.ts";
-import { coverageText, timeText } from "./coverage-text.ts";
+import { coverageText, timeText, keysOf } from "./coverage-text.ts";
 import { historyFolder, type OriginName } from "./layout.ts";
-import { hasJumps, mayInclude } from "./times.ts";
+import { hasJumps, mayInclude, timesOf } from "./times.ts";
 
 export type ArchivePoint =
   /** Right after the entry that has made this revision. */
@@ -79,11 +79,29 @@ export function originOf(child: ClusterCatalogue, parent: ClusterCatalogue): Ori
   return origins.toSorted((a, b) => a.index - b.index)[0];
 }
 
-/** A history replaces one of which it has every entry. A restored or forced cluster also replaces its parent, unless that has gone on. */
-function replaces(child: ClusterCatalogue, parent: ClusterCatalogue): boolean {
-  const { index = 0, parentIndex = 0 } = originOf(child, parent) ?? {};
-  const isDeliberate = child.clusterId !== parent.clusterId;
-  return index > 0 && lastKnownIndex(parent) <= (isDeliberate ? parentIndex : index);
+/**
+ * A history replaces one of which it has every entry. A restored or forced cluster also replaces its parent, and earlier histories
+ * that never had a key, unless they have gone on.
+ */
+function replaces(
+  child: ClusterCatalogue,
+  other: ClusterCatalogue,
+  all: readonly ClusterCatalogue[],
+): boolean {
+  const origin = originOf(child, other);
+  if (origin === undefined) return false;
+  const parents = all.filter(
+    (each) => each.clusterId !== child.clusterId && (originOf(child, each)?.index ?? 0) > 0,
+  );
+  const isEmpty = keysOf(other) === 0 && !hasRevision(other, (each) => each > 1);
+  const isGivenUp = parents.includes(other) || (parents.length > 0 && isEmpty);
+  return lastKnownIndex(other) <= (isGivenUp ? origin.parentIndex : origin.index);
+}
+
+/** Returns whether `child` can have made a revision after it has parted. An entry makes at most one, so a bump skips it. */
+function mayHaveMade(child: ClusterCatalogue, parent: ClusterCatalogue, revision: Revision): boolean {
+  const [shared, first] = [originOf(child, parent)?.index ?? 0, child.spans[0]?.first];
+  return first === undefined || first.revision - (first.index - shared) < revision;
 }
 
 /** Returns whether the names show that a history has reached the point by this entry. */
@@ -97,14 +115,15 @@ export function isBeforeEntry({ objects }: ClusterCatalogue, point: ArchivePoint
   );
 }
 
-function candidatesOf(
+/** Returns the histories that a point can mean. */
+export function candidatesOf(
   clusters: readonly ClusterCatalogue[],
   point: ArchivePoint | null,
   nowMs: number,
 ): readonly ClusterCatalogue[] {
   if (clusters.length === 1 || point?.kind === "entry") return clusters;
   if (point === null) {
-    const latest = clusters.filter((parent) => !clusters.some((child) => replaces(child, parent)));
+    const latest = clusters.filter((parent) => !clusters.some((child) => replaces(child, parent, clusters)));
     return latest.length === 1 ? latest : clusters;
   }
   if (point.kind === "revision") {
@@ -112,7 +131,11 @@ function candidatesOf(
     // A revision in a gap counts, and so does one before a history's first base: that of another history is no substitute.
     const covering = reaching.filter((history) => hasRevision(history, (each) => each <= point.revision));
     return reaching
-      .filter((history) => covering.some(({ clusterId }) => clusterId === history.clusterId))
+      .filter((history) =>
+        covering.some(
+          (other) => other.clusterId === history.clusterId || mayHaveMade(history, other, point.revision),
+        ),
+      )
       .filter(
         (child) =>
           !covering.some((parent) => isBeforeEntry(parent, point, originOf(child, parent)?.index ?? 0)),
@@ -123,32 +146,35 @@ function candidatesOf(
     const including = clusters.filter((each) => mayInclude(each, timeMs, nowMs));
     return including.length > 0 ? including : clusters;
   }
-  const lives = clusters.map(lifeOf).filter(({ fromMs }) => fromMs <= timeMs);
-  const writing = lives.filter(({ writesFromMs, untilMs }) => writesFromMs <= timeMs && timeMs <= untilMs);
-  const follows = ({ fromMs, writesFromMs }: Life, { untilMs }: Life): boolean =>
-    untilMs > 0 && (untilMs < fromMs || (untilMs <= writesFromMs && writesFromMs <= timeMs));
-  const successors = lives.filter((life) => lives.every((other) => other === life || follows(life, other)));
-  return ([writing, successors].find(({ length }) => length > 0) ?? lives).map(({ cluster }) => cluster);
+  const [latest, ...others] = clusters
+    .map((each) => lifeAt(each, timeMs))
+    .filter(({ seenMs }) => seenMs > 0)
+    .toSorted((a, b) => b.seenMs - a.seenMs || Number(b.hasWritten) - Number(a.hasWritten));
+  if (latest === undefined) return [];
+  const rivals = others.filter(({ goesOn, hasWritten }) => !latest.goesOn || (goesOn && hasWritten));
+  return [latest, ...rivals].map(({ history }) => history);
 }
 
+/** What the names show of a history at a time. */
 interface Life {
-  readonly cluster: ClusterCatalogue;
-  readonly fromMs: number;
-  /** The base of a restored cluster may have a time of the old one. Its log shows when it ran for certain. */
-  readonly writesFromMs: number;
-  readonly untilMs: number;
+  readonly history: ClusterCatalogue;
+  /** Its last time until then; 0: it has none. */
+  readonly seenMs: number;
+  /** Whether its log has such a time. That of a base may be from the history that it was restored from. */
+  readonly hasWritten: boolean;
+  readonly goesOn: boolean;
 }
 
-function lifeOf(cluster: ClusterCatalogue): Life {
-  const marks = cluster.objects.filter((each) => each.kind !== "hash").filter(({ timeMs }) => timeMs > 0);
-  const times = marks.map((each) => (each.kind === "log" ? each.firstTimeMs : each.timeMs));
-  const fromMs = times.reduce((a, b) => Math.min(a, b), times[0] ?? 0);
-  const writesFromMs = marks.find((each) => each.kind === "log")?.firstTimeMs ?? fromMs;
+function lifeAt(history: ClusterCatalogue, timeMs: number): Life {
+  const { objects, notes } = history;
+  const times = [...timesOf(objects), ...notes.flatMap((each) => (each.kind === "quiet" ? each.timeMs : []))];
   return {
-    cluster,
-    fromMs,
-    writesFromMs,
-    untilMs: marks.reduce((most, each) => Math.max(most, each.timeMs), 0),
+    history,
+    seenMs: times.reduce((most, each) => (each <= timeMs ? Math.max(most, each) : most), 0),
+    hasWritten: objects.some(
+      (each) => each.kind === "log" && each.firstTimeMs > 0 && each.firstTimeMs <= timeMs,
+    ),
+    goesOn: times.some((each) => each >= timeMs),
   };
 }
 

@@ -32,8 +32,8 @@ export class MissingKey extends RaftKvError {
 export class ArchiveKey {
   readonly file: string;
   /** Each secret key with its public key. */
-  readonly #identities: ReadonlyMap<string, string>;
-  readonly #recipients: readonly string[];
+  #identities: ReadonlyMap<string, string>;
+  #recipients: readonly string[];
 
   private constructor(file: string, identities: ReadonlyMap<string, string>, recipients: readonly string[]) {
     this.file = file;
@@ -76,6 +76,15 @@ export class ArchiveKey {
     if (identities.size === 0) throw refusal("has no secret key, which begins with AGE-SECRET-KEY-");
     if (recipients.size > MAX_KEYS) throw refusal(`has more than ${MAX_KEYS} keys`);
     return new ArchiveKey(file, identities, [...recipients]);
+  }
+
+  /** Takes over the keys that the file has now, unless it is a pipe or is gone. Resolves to them as a key file. Rejects as `read`. */
+  async reload(): Promise<string> {
+    if ((await stat(this.file).catch(() => null))?.isFile() === true) {
+      const present = await ArchiveKey.read(this.file);
+      [this.#identities, this.#recipients] = [present.#identities, present.#recipients];
+    }
+    return [...this.#identities.keys(), ...this.#recipients].join("\n");
   }
 
   /** Returns the header and the nonce of a new age file, and its file key. */

@@ -21,8 +21,9 @@ export async function openObjectStore(
   location: string,
   access: ArchiveAccess,
   purpose: "read" | "write",
+  readKey: ArchiveKey | null = null,
 ): Promise<EnvelopeStore> {
-  const key = access.keyFile === null ? null : await ArchiveKey.read(access.keyFile);
+  const key = readKey ?? (access.keyFile === null ? null : await ArchiveKey.read(access.keyFile));
   if (location.startsWith("s3://")) {
     const { S3Store } = await import("./s3/s3-store.ts");
     return new EnvelopeStore(await S3Store.open(location, access.s3), key);

@@ -13,9 +13,11 @@ import {
 import { argument, command } from "../../shared/command.ts";
 import { done } from "../../shared/result.ts";
 import { freeText } from "../../shared/values.ts";
+import { ArchiveKey } from "../../../backup/objects/encryption.ts";
 
 const NAME = "backup-prove";
 const PROVEN = "proven";
+const OTHER_KEYS = "its newest base is for other keys than the key file has";
 const LOWEST_PRIORITY = 19;
 
 /** `raftkv --help` does not list it. */
@@ -30,16 +32,20 @@ export const backupProveCommand = command({
       if (process.ppid !== agentPid) throw new RaftKvError("unavailable", "the agent has ended");
     };
     setPriority(LOWEST_PRIORITY);
-    const store = await openArchiveObjects(archive, values, "read");
+    const keyFile = values["archive-key"];
+    const key = keyFile === null ? null : await ArchiveKey.parse(keyFile, await Bun.stdin.text());
+    const store = await openArchiveObjects(archive, values, "read", key);
+    if (await store.hasOtherKeys(base)) return done(OTHER_KEYS, { damage: OTHER_KEYS });
     const damage = await proveArchive({ store, directory: spoolDirectory(), onProgress }, base);
     return done(damage ?? PROVEN, { damage });
   },
 });
 
-/** As `proveArchive`. `signal` kills the process. */
+/** As `proveArchive`. The keys go through stdin, because their file may have been a pipe. `signal` kills the process. */
 export async function proveInChild(
   archive: string,
   values: ArchiveValues,
+  key: ArchiveKey | null,
   base: string,
   signal: AbortSignal,
 ): Promise<string | null> {
@@ -47,7 +53,11 @@ export async function proveInChild(
   const flags = names.filter((name) => values[name]).map((name) => `--${name}=${values[name]}`);
   try {
     const args = [...selfCommand(), NAME, ...flags, "--", archive, base];
-    const child = Bun.spawn(args, { stdio: ["ignore", "pipe", "pipe"], signal, killSignal: "SIGKILL" });
+    const child = Bun.spawn(args, {
+      stdio: [key === null ? "ignore" : Buffer.from(await key.reload()), "pipe", "pipe"],
+      signal,
+      killSignal: "SIGKILL",
+    });
     const [verdict, complaint, code] = await Promise.all([
       child.stdout.text(),
       child.stderr.text(),

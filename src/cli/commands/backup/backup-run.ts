@@ -15,6 +15,7 @@ import { command, hidden, option } from "../../shared/command.ts";
 import { retention, freeText, seconds } from "../../shared/values.ts";
 import { lastingConnection } from "./lasting-connection.ts";
 import { proveInChild } from "./backup-prove.ts";
+import { ArchiveKey } from "../../../backup/objects/encryption.ts";
 
 const NOT_ENCRYPTED =
   "the archive is not encrypted, and holds secrets: every value, the hashes of passwords, and the key that signs tokens. Encrypt it with --archive-key";
@@ -66,7 +67,8 @@ export const backupRunCommand = command({
     const log = createLogger("backup");
     const { addresses, ...connection } = await lastingConnection(values);
     const dialer = ofFrontend === null ? connection.dialer : frontendDialer(ofFrontend, values.secret);
-    const store = await openArchiveObjects(archive, values, "write");
+    const key = values["archive-key"] === null ? null : await ArchiveKey.read(values["archive-key"]);
+    const store = await openArchiveObjects(archive, values, "write", key);
     const { Agent } = await import("../../../backup/agent/agent.ts");
     const { RemoteSources } = await import("../../../backup/agent/sources.ts");
     return {
@@ -83,7 +85,7 @@ export const backupRunCommand = command({
           intervalMs: values.interval,
           listEveryMs: isBucket ? LIST_BUCKET_MS : LIST_DIRECTORY_MS,
           proveEveryMs: 1000 * values["prove-every"],
-          prove: (base) => proveInChild(archive, values, base, ended.signal),
+          prove: (base) => proveInChild(archive, values, key, base, ended.signal),
           store,
           sources,
           clock: systemClock,

@@ -5,6 +5,7 @@ import { FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
 import { command } from "../../shared/command.ts";
 import { clusterText, coverageJson, coverageRows, shownClusters, type Row } from "./coverage.ts";
 import { historyId, keysOf } from "../../../backup/archive/coverage-text.ts";
+import { candidatesOf } from "../../../backup/archive/choice.ts";
 
 export const backupStatusCommand = command({
   name: "backup status",
@@ -21,7 +22,11 @@ export const backupStatusCommand = command({
     const nowMs = Date.now();
     const ok = clusters.every(({ spans, gaps }) => spans.length > 0 && gaps.at(-1)?.before !== null);
     const texts = clusters.map((cluster) => clusterText(historyId(cluster), rowsOf(cluster, nowMs)));
+    const needsChoice = candidatesOf(clusters, null, nowMs).length > 1;
+    if (needsChoice)
+      texts.push("warning: The latest state can mean several of these, so a restore needs --from-cluster.");
     const json = {
+      needsChoice,
       ok,
       archive,
       bytes: clusters.reduce((sum, { bytes }) => sum + bytes, 0),

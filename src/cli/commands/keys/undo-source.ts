@@ -4,7 +4,7 @@ import type { ClusterCatalogue } from "../../../backup/archive/catalogue.ts";
 import { chooseCluster, isBeforeEntry } from "../../../backup/archive/choice.ts";
 import { coverageText, historyId } from "../../../backup/archive/coverage-text.ts";
 import type { PastPoint } from "../../../backup/undo/past-point.ts";
-import { findPoint, type FoundPoint, type Past } from "../../../backup/undo/past.ts";
+import { findPoint, type FoundPoint, type Past, newestRevision } from "../../../backup/undo/past.ts";
 import type { UndoGoal } from "../../../backup/undo/undo.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 
@@ -48,6 +48,25 @@ export function historyToUndoFrom(
 
 export function isPastOf({ clusterId, objects }: ClusterCatalogue, running: RunningCluster): boolean {
   return clusterId === running.clusterId && objects.every((each) => kinshipOf(each, running) !== "foreign");
+}
+
+/**
+ * Resolves to whether the last revision of an archive without waypoints has the same time in the cluster. Rejects with RaftKvError if
+ * it has not, unless the user has named the history to copy keys from it.
+ */
+export async function hasSameStamp(
+  archive: Past,
+  cluster: Past,
+  isNamed: boolean,
+  kind: UndoGoal["kind"],
+): Promise<boolean> {
+  const revision = await newestRevision(archive);
+  const [archived, running] = [await archive.moment({ revision }), await cluster.moment({ revision })];
+  if (running.outcome === "found" && running.timeMs === archived.timeMs) return true;
+  if (isNamed && (kind === "to" || running.outcome === "compacted")) return false;
+  throw refusal(
+    `the archive may have another history: the running cluster does not confirm its last revision, ${revision}`,
+  );
 }
 
 /** As `findPoint`. A time after the end of an archive means its last revision only if the cluster says so. */

@@ -17,9 +17,10 @@ import { askAtTerminal, printRemark, printText } from "../../shared/terminal.ts"
 import { pastPoint, utf8Text } from "../../shared/values.ts";
 import { FROM_OPTIONS, openArchive, openCluster, pointToJson, pointToText } from "./past-options.ts";
 import { commandToUndo, planText, resultText, samplesToJson, tallyToJson } from "./undo-report.ts";
-import { findArchivedPoint, historyToUndoFrom, isPastOf } from "./undo-source.ts";
+import { findArchivedPoint, historyToUndoFrom, isPastOf, hasSameStamp } from "./undo-source.ts";
 import { callBackup } from "../../shared/archive/backup-calls.ts";
 import { isUnknownCall } from "../../../client/frontend-connection.ts";
+import { sharedIndex } from "../../../backup/archive/ancestry.ts";
 
 /** With pauses that double from 100 ms, a call is given up after 13 s of them. */
 const MAX_RETRIES = 7;
@@ -60,7 +61,7 @@ export const undoCommand = clientCommand({
         await using cleanup = new AsyncDisposableStack();
         const { etcd, cluster } = openCluster(values, cleanup);
         const frontend = cleanup.use(new FrontendClient(values.address, values.timeout, values.dialer));
-        let isOwnArchive = false;
+        let [isOwnArchive, isTraced] = [false, false];
         const choose = async (
           location: string,
           clusters: readonly ClusterCatalogue[],
@@ -74,9 +75,12 @@ export const undoCommand = clientCommand({
             point,
           });
           isOwnArchive = isPastOf(history, running);
+          isTraced = sharedIndex(history, running) > 0;
           return history;
         };
         const source = (await openArchive(values, cleanup, choose, signal)) ?? cluster;
+        if (isOwnArchive && !isTraced)
+          isOwnArchive = await hasSameStamp(source, cluster, values["from-cluster"] !== null, kind);
         const found = await (isOwnArchive
           ? findArchivedPoint(source, cluster, point)
           : findPoint(source, point));

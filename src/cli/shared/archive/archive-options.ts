@@ -6,6 +6,7 @@ import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { argument, flag, option, type ValuesOf } from "../command.ts";
 import { UsageError } from "../result.ts";
 import { directoryPath, filePath, freeText } from "../values.ts";
+import type { ArchiveKey } from "../../../backup/objects/encryption.ts";
 
 /** Refuses other URLs and mistyped ones, which would become directories on this machine. */
 export const archiveLocation: ValueReader<string> = {
@@ -59,10 +60,11 @@ export async function openArchiveObjects(
   location: string,
   values: ArchiveValues,
   purpose: "read" | "write",
+  readKey: ArchiveKey | null = null,
 ): Promise<EnvelopeStore> {
   const s3Flag = givenS3Flag(values);
   if (s3Flag !== null && !location.startsWith("s3://"))
     throw new UsageError(`${s3Flag} needs an archive s3://BUCKET/PREFIX, but ${location} is a local path`);
   const { openObjectStore } = await import("../../../backup/objects/open-store.ts");
-  return openObjectStore(new OsFileSystem(), location, archiveAccessOf(values), purpose);
+  return openObjectStore(new OsFileSystem(), location, archiveAccessOf(values), purpose, readKey);
 }

@@ -47,6 +47,7 @@ interface Period {
 }
 
 interface Archive {
+  readonly knownMs: number;
   archivedIndex: LogIndex;
   /** When the writes after `archivedIndex` were applied, the oldest first. */
   periods: Period[];
@@ -132,8 +133,13 @@ export class ArchiveProgress {
     const needed = this.#reports.map(({ neededIndex }) => neededIndex).filter((index) => index > 0);
     if (needed.length > 0) this.neededIndex = Math.min(...needed);
     const recent = this.#reports.filter((each) => atMs - each.atMs < CONCURRENT_MS);
-    // An agent of release 0.3 names no archive. A later one takes its place.
-    if (recent.every((each) => each.archive !== "")) this.#archives.delete("");
+    // An agent of release 0.3 names no archive. Only the agent of one that is new to the cluster can be its successor.
+    const unnamedMs = this.#archives.get("")?.report?.atMs ?? Infinity;
+    if (
+      (this.#archives.get(name)?.knownMs ?? atMs) >= unnamedMs &&
+      recent.every((each) => each.archive !== "")
+    )
+      this.#archives.delete("");
 
     const archive = this.#archive(name);
     const sure = recent.filter((each) => each.archive === name && each.isUnsure !== true);
@@ -151,7 +157,11 @@ export class ArchiveProgress {
   }
 
   #archive(name: string): Archive {
-    const archive = this.#archives.get(name) ?? { archivedIndex: 0, periods: this.#allWrites() };
+    const archive = this.#archives.get(name) ?? {
+      knownMs: this.#clock.nowMs(),
+      archivedIndex: 0,
+      periods: this.#allWrites(),
+    };
     this.#archives.set(name, archive);
     return archive;
   }

@@ -4,7 +4,11 @@ import { readClusterCatalogue } from "../../../../src/backup/archive/archive-obj
 import { ArchivePast } from "../../../../src/backup/archive/archive-past.ts";
 import { catalogueOf } from "../../../../src/backup/archive/catalogue.ts";
 import type { Past } from "../../../../src/backup/undo/past.ts";
-import { findArchivedPoint, historyToUndoFrom } from "../../../../src/cli/commands/keys/undo-source.ts";
+import {
+  findArchivedPoint,
+  historyToUndoFrom,
+  hasSameStamp,
+} from "../../../../src/cli/commands/keys/undo-source.ts";
 import { memoryArchive, START_MS, tenPuts } from "../../../backup/archive/sample-archive.ts";
 
 const clusterWith = (outcome: string, revision: number) =>
@@ -20,6 +24,10 @@ test("a time after the end of an archive counts only if the cluster was quiet un
   );
   const point = { kind: "time", timeMs: START_MS + 60_000, zone: "UTC" } as const;
   expect(await findArchivedPoint(archive, clusterWith("found", 11), point)).toMatchObject({ revision: 11 });
+  expect(await hasSameStamp(archive, archive, false, "to")).toBe(true);
+  await expect(hasSameStamp(archive, clusterWith("found", 11), false, "to")).rejects.toThrow(
+    "another history",
+  );
   for (const cluster of [clusterWith("found", 12), clusterWith("compacted", 30)])
     await expect(findArchivedPoint(archive, cluster, point)).rejects.toThrow("the archive ends before");
 });
