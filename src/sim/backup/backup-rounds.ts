@@ -4,9 +4,10 @@ import { RpcClient } from "../../net/rpc-client.ts";
 import { createEngine } from "../../server/engine.ts";
 import { check } from "../checks/violation.ts";
 import type { BackupFault } from "../faults/fault-kinds.ts";
-import type { Outcomes } from "../lifecycle/clients.ts";
-import { forceCluster, restoreCluster } from "../lifecycle/disasters.ts";
+import { Clients, type Outcomes } from "../lifecycle/clients.ts";
+import { emptyVolume, forceCluster, restoreCluster } from "../lifecycle/disasters.ts";
 import type { Undo } from "../lifecycle/fault.ts";
+import { rollBackMajority } from "../lifecycle/rollback.ts";
 import type { Site } from "../lifecycle/site.ts";
 import { request } from "../world/clients/etcd-messages.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
@@ -19,6 +20,7 @@ const FIVE_YEARS_MS = 5 * 365 * 86_400_000;
 export class BackupRounds {
   readonly #site: Site;
   readonly #outcomes: Outcomes;
+  readonly #clients: Clients;
   readonly #auditor: Auditor;
   readonly #archives: [SimArchive, ...SimArchive[]];
   /** Of wrong clocks, by host. */
@@ -27,6 +29,7 @@ export class BackupRounds {
 
   constructor(site: Site, outcomes: Outcomes) {
     [this.#site, this.#outcomes, this.#auditor] = [site, outcomes, new Auditor(site)];
+    this.#clients = new Clients(site, outcomes);
     this.#archives = [this.#newArchive()];
     for (const machine of site.machines) {
       machine.system = {
@@ -117,6 +120,22 @@ export class BackupRounds {
       await this.#site.adopt(machine);
     },
     allRolledBack: (archive) => this.#rollBack(archive),
+    twoHistories: () => rollBackMajority(this.#site, this.#clients),
+    emptyReturn: async () => {
+      const [machine, other] = this.#site.machines;
+      if (other !== undefined) return;
+      emptyVolume(this.#site, machine);
+      machine.start();
+      await this.#site.adopt(machine);
+    },
+    partitioned: async () => {
+      const { cutOff, machines, environment } = this.#site;
+      cutOff.add(environment.random.pick(["agent", ...machines.map(({ host }) => host)]));
+      await this.#write();
+      await this.#auditor.runCheck(this.#archives);
+      cutOff.clear();
+      for (const machine of machines) await this.#site.adopt(machine);
+    },
     clusterReplaced: () => {
       const site = this.#site;
       if (site.environment.random.chance(0.5)) return restoreCluster(site);

@@ -87,6 +87,9 @@ export const BACKUP_FAULTS = [
   "clockJump",
   "memberRestart",
   "allRolledBack",
+  "twoHistories",
+  "emptyReturn",
+  "partitioned",
   "clusterReplaced",
 ] as const;
 /** How a round ends: with a healthy cluster, or with a loss that the model allows. */

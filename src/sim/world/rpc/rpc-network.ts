@@ -21,6 +21,8 @@ import type { Metadata } from "../../../net/grpc/metadata.ts";
 
 /** How long calls in flight may take to end when their port closes. */
 const CLOSE_GRACE_MS = 20;
+/** TCP's keepalive closes a connection whose packets are dropped for so long (net/grpc/tcp-socket.ts). */
+const DEAD_CONNECTION_MS = 40_000;
 
 const REFUSED = new GrpcError(STATUS.unavailable, "connection refused");
 const RESET = new GrpcError(STATUS.unavailable, "the connection was closed");
@@ -194,6 +196,7 @@ export class SimDialer extends Dialer {
     };
     const answer = (outcome: Buffer | GrpcError): void => {
       if (!isCut()) clock.input(latencyUs, () => end(outcome));
+      else if (timeoutMs > DEAD_CONNECTION_MS) clock.setTimer(DEAD_CONNECTION_MS, () => end(RESET));
     };
     const reset = (): void => answer(RESET);
     const timer = clock.setTimer(timeoutMs, () => end(TIMED_OUT));
