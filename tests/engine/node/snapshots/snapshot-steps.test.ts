@@ -18,7 +18,6 @@ class Server extends FakeContext {
   readonly status = { snapshotIndex: 0, firstLogIndex: 1, lastLogIndex: 0 };
   /** The last discarded entry of each compaction. */
   readonly discarded: number[] = [];
-  readonly taker = new SnapshotTaker(this.context, new LogFeed(this.context));
   readonly raft = {
     replicatedIndex: Infinity,
     status: () => this.status,
@@ -34,6 +33,7 @@ class Server extends FakeContext {
       return true;
     },
   };
+  readonly taker = new SnapshotTaker(this.context, new LogFeed(this.context));
 
   /** Applies entries in one turn, and lets time pass. Returns how many snapshots were begun so far. */
   async turn(entries: number, afterMs = 10): Promise<number> {
