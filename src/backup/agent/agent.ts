@@ -83,7 +83,7 @@ export class Agent {
   async #retire(backup: ClusterBackup, cluster: string, successor: string): Promise<void> {
     const what =
       cluster === successor
-        ? "the cluster has returned with another history"
+        ? "the cluster and the archive may have different histories"
         : "another cluster has replaced this one, and gets a folder of its own";
     this.#parts.log.warn(what, {
       cluster,

@@ -6,7 +6,7 @@
  *   list     the folder: find where to continue (continuation.ts), and notice objects that are lost
  *   tend     the folder: add bases and hashes
  *   prove    that it can be restored (prover.ts)
- *   tidy     the archive: remove old objects, and merge small ones (../upkeep/)
+ *   tidy     the archive: remove old objects, and merge small ones (tidying.ts)
  *   report   to all members what is archived
  *
  * Each object is complete by itself, and the listing says where to continue. So the agent has no state to lose.
@@ -29,14 +29,14 @@ import { sizesSinceBase } from "../archive/catalogue.ts";
 import { timeSinceBase } from "../archive/times.ts";
 import { formatObjectName, historyFolder, traced, type HistoryName } from "../archive/layout.ts";
 import { MissingKey } from "../objects/encryption.ts";
-import type { ObjectStore } from "../objects/object-store.ts";
-import { ArchiveUpkeep } from "../upkeep/archive-upkeep.ts";
+import { ReplacedArchive } from "../objects/object-store.ts";
 import { baseChunks } from "./base-download.ts";
 import { currentState, findContinuation } from "./continuation.ts";
 import { LogQueue } from "./log-queue.ts";
 import { LogReader } from "./log-reader.ts";
 import { Prover, type ProofParts } from "./prover.ts";
 import type { Source, Sources } from "./sources.ts";
+import { keepTidying, type TidyParts } from "./tidying.ts";
 import { Trouble } from "./trouble.ts";
 import { Waits } from "./waits.ts";
 
@@ -46,7 +46,6 @@ const REPORT_TIMEOUT_MS = 1000;
 const LONG_CALL_MS = 600_000;
 /** No base is due for less log than this, however small the data is. */
 const MIN_LOG_BYTES = 1024 * 1024;
-const TIDY_PAUSE_MS = 120_000;
 /** How long a base or a hash waits for the reader to find a follower. */
 const FOLLOWER_MS = 300;
 /** While writes arrive, a hash is stored so often, unless hashing would take more than HASH_SHARE of a member's time. */
@@ -58,18 +57,13 @@ const SILENCE_MS = 1000;
 /** For so long, an agent waits for its first proof before it says how far the archive reaches. */
 const UNSURE_MS = 3000;
 
-export interface AgentParts extends ProofParts {
-  readonly store: ObjectStore;
+export interface AgentParts extends ProofParts, TidyParts {
   /** Under which the cluster remembers the archive. */
   readonly name: string;
   readonly sources: Sources;
   readonly clock: Clock;
-  /** Returns the time of day, which may be wrong. */
-  readonly wallMs: () => number;
   /** Random. */
   readonly agentId: string;
-  /** The period that stays restorable. */
-  readonly keepMs: number;
   /** From the start of one upload to that of the next. With the time of an upload, this is what a disaster loses. */
   readonly intervalMs: number;
   readonly listEveryMs: number;
@@ -220,7 +214,7 @@ export class ClusterBackup {
       this.#queue.upload(this.#parts.store, this.#history, this.#trouble("write to the archive")),
       this.#tend(),
       this.#prover.run(subject),
-      this.#tidy(),
+      keepTidying(this.#parts, this.#history, this.#waits, this.#queue, () => this.#prover.request()),
       this.#watchForGaps(),
     ]);
   }
@@ -246,6 +240,7 @@ export class ClusterBackup {
         );
       } catch (error) {
         if (error instanceof MissingKey) throw error;
+        if (error instanceof ReplacedArchive) this.#leaveFolder();
         if (!this.#isOver()) await this.#waits.pause(this.#listing.failed(error));
       }
     }
@@ -299,7 +294,7 @@ export class ClusterBackup {
     const { lineage } = this.#reader;
     // A clone of the cluster has an agent, too.
     if (objects.some((each) => each.index <= lineage.appliedIndex && kinshipOf(each, lineage) === "foreign"))
-      this.#reader.part();
+      return this.#leaveFolder();
     const span = spans.at(-1);
     const { baseBytes, logBytes } = span === undefined ? { baseBytes: 0, logBytes: 0 } : sizesSinceBase(span);
     const dueBytes = Math.max(baseBytes, minLogBytes);
@@ -400,32 +395,6 @@ export class ClusterBackup {
     this.#waits.changed();
   }
 
-  async #tidy(): Promise<void> {
-    const [waits, queue] = [this.#waits, this.#queue];
-    const { store, keepMs, log, wallMs, clock } = this.#parts;
-    const upkeep = new ArchiveUpkeep({
-      store,
-      keepMs,
-      log,
-      clock: { wallMs, steadyMs: () => clock.nowMs() },
-    });
-    const trouble = this.#trouble("remove or merge old objects");
-    const pauseMs = Math.min(TIDY_PAUSE_MS, keepMs / 4);
-    while (!waits.hasEnded()) {
-      await waits.pause(pauseMs);
-      const { uploadedBytes } = queue;
-      // A merge uploads, so it waits for a write.
-      const merges = await waits.until(() => queue.uploadedBytes > uploadedBytes, pauseMs);
-      if (this.#isOver()) return;
-      const { faults } = upkeep;
-      await upkeep.run(this.#history.clusterId, merges, this.#history.branch).then(
-        () => trouble.succeeded(),
-        (error: unknown) => trouble.failed(error),
-      );
-      if (upkeep.faults > faults) this.#prover.request();
-    }
-  }
-
   async #watchForGaps(): Promise<void> {
     const [waits, queue, reader] = [this.#waits, this.#queue, this.#reader];
     while ((await waits.until(() => reader.hasLostTrack)) && !this.#isOver()) {
@@ -446,6 +415,12 @@ export class ClusterBackup {
       reader.continueAt(0, 0);
       waits.changed();
     }
+  }
+
+  /** The folder may have another history, so it must not get the queue. The members still have those entries. */
+  #leaveFolder(): void {
+    this.#reader.continueAt(0, 0);
+    this.#reader.part();
   }
 
   #beginRun(index: LogIndex, checksum: number): void {

@@ -28,7 +28,11 @@ export function sharedIndex(
   const ends = new Map(
     waypoints.map(({ checksum }, at) => [checksum, (waypoints[at + 1]?.index ?? appliedIndex + 1) - 1]),
   );
-  return objects.reduce((shared, each) => {
+  // An agent of this history may have added objects after foreign ones.
+  const foreign = objects.findIndex(
+    (each) => each.kind !== "hash" && kinshipOf(each, { appliedIndex, waypoints }) === "foreign",
+  );
+  return objects.slice(0, foreign + 1 || undefined).reduce((shared, each) => {
     const end = each.kind === "hash" ? 0 : (ends.get(each.trace?.waypoint ?? 0) ?? 0);
     return Math.max(shared, Math.min(each.index, end));
   }, 0);

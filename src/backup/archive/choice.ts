@@ -151,6 +151,10 @@ export function candidatesOf(
     .filter(({ seenMs }) => seenMs > 0)
     .toSorted((a, b) => b.seenMs - a.seenMs || Number(b.hasWritten) - Number(a.hasWritten));
   if (latest === undefined) return [];
+  const hasBegun = latest.history.notes.every(
+    ({ kind, modifiedMs = 0 }) => kind !== "origin" || modifiedMs <= timeMs,
+  );
+  if (!latest.hasWritten && !hasBegun) return clusters;
   const rivals = others.filter(({ goesOn, hasWritten }) => !latest.goesOn || (goesOn && hasWritten));
   return [latest, ...rivals].map(({ history }) => history);
 }

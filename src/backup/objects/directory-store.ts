@@ -18,6 +18,7 @@ import {
   type ObjectContent,
   type ObjectStore,
   type StoredObject,
+  ReplacedArchive,
 } from "./object-store.ts";
 
 const READ_BYTES = 1024 * 1024;
@@ -178,6 +179,8 @@ export class DirectoryStore implements ObjectStore {
   #onVolume<T>(verb: string, name: string, action: () => Promise<T>): Promise<T> {
     return this.#attempt(verb, name, async () => {
       await this.#mounts.check();
+      if (verb === "list" && name === "") this.#mounts.hasNewVolume = false;
+      if (this.#mounts.hasNewVolume) throw new ReplacedArchive(this);
       const result = await action();
       await this.#mounts.check();
       return result;

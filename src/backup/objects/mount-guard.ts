@@ -6,6 +6,8 @@ export type MountTable = (path: string) => Promise<readonly string[]>;
 
 /** Notices that the volume of a directory was unmounted. Its path then leads to the disk beneath, where it looks merely empty. */
 export class MountGuard {
+  /** Set when a further volume has hidden the directory of an earlier call. */
+  hasNewVolume = false;
   readonly #directory: string;
   readonly #table: MountTable;
   #mountPoints: readonly string[] = [];
@@ -27,7 +29,9 @@ export class MountGuard {
     const mounted = await this.#table(path);
     const lost = this.#mountPoints.find((point) => count(mounted, point) < count(this.#mountPoints, point));
     if (lost !== undefined) throw new Error(`the volume at ${lost} is no longer mounted: mount it again`);
-    this.#mountPoints = mounted.filter((point) => `${path}/`.startsWith(`${point}/`));
+    const points = mounted.filter((point) => `${path}/`.startsWith(`${point}/`));
+    this.hasNewVolume ||= this.#identity !== "" && points.length > this.#mountPoints.length;
+    if (points.length >= this.#mountPoints.length) this.#mountPoints = points;
     this.#identity = identity;
   }
 }

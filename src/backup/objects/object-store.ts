@@ -43,6 +43,13 @@ export class MissingObject extends RaftKvError {
   }
 }
 
+/** A volume was mounted over the archive, so what a writer knows of it is void. Calls fail until the whole archive is listed. */
+export class ReplacedArchive extends RaftKvError {
+  constructor(store: ObjectStore) {
+    super("unavailable", `a volume was mounted at ${store.location}`);
+  }
+}
+
 /** Returns whether every store takes this name. Other files in an archive are not listed. */
 export function isObjectName(name: string): boolean {
   return /^\w[\w.=+-]*(?:\/\w[\w.=+-]*)*$/.test(name);

@@ -30,6 +30,7 @@ test.each<[string, ObjectName[], ArchivePoint | null, string]>([
     "a,b",
   ],
   ["a time of a restore that was given up", [base("b", 6, 30), log("a", 21, 21, 50, 50)], time(35), "a,b"],
+  ["a time that only an inherited base has", [base("b", 25, 22), log("b", 26, 26, 40, 40)], time(25), "a,b"],
   ["a revision before the first base", [base("b", 30, 40)], { kind: "revision", revision: 15 }, "a,b"],
   ["a revision that a bump has skipped", [base("b", 30, 40, 1000)], { kind: "revision", revision: 15 }, "a"],
   [
@@ -42,7 +43,9 @@ test.each<[string, ObjectName[], ArchivePoint | null, string]>([
   ["the latest state of a parent that went on", [base("b", 6, 30), log("a", 21, 21, 50, 50)], null, "a,b"],
 ])("K3: the histories that %s can mean", (_, more, point, expected) => {
   const names = [base("a", 2, 2), log("a", 3, 20, 3, 20), origin("a", 5, 20), ...more];
-  const histories = catalogueOf(names.map((each) => ({ name: formatObjectName(each), size: 1 })));
+  const histories = catalogueOf(
+    names.map((each) => ({ name: formatObjectName(each), size: 1, modifiedMs: ms(30) })),
+  );
   expect(
     candidatesOf(histories, point, ms(99))
       .map(({ clusterId }) => clusterId)

@@ -73,6 +73,8 @@ test.each(["", "/archive"])(
     );
     expect(await store.list("")).toEqual([]);
     await toggleMount();
+    await expect(store.put("a/1", VALUE)).rejects.toThrow("a volume was mounted");
+    await store.list("");
     await store.put("a/1", VALUE);
     async function* unmounting(): AsyncGenerator<Uint8Array> {
       yield VALUE;

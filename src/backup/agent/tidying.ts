@@ -1,0 +1,50 @@
+/** Paces the upkeep of an archive (../upkeep/). */
+import type { Logger } from "../../base/observability/logger.ts";
+import type { HistoryName } from "../archive/layout.ts";
+import type { ObjectStore } from "../objects/object-store.ts";
+import { ArchiveUpkeep } from "../upkeep/archive-upkeep.ts";
+import type { LogQueue } from "./log-queue.ts";
+import { Trouble } from "./trouble.ts";
+import type { Waits } from "./waits.ts";
+
+const PAUSE_MS = 120_000;
+
+export interface TidyParts {
+  readonly store: ObjectStore;
+  readonly log: Logger;
+  /** Returns the time of day, which may be wrong. */
+  readonly wallMs: () => number;
+  /** The period that stays restorable. */
+  readonly keepMs: number;
+}
+
+/** Runs until the waits end. Calls `onFault` after a round that has met a further damaged or unreadable object. */
+export async function keepTidying(
+  { store, keepMs, log, wallMs }: TidyParts,
+  { clusterId, branch }: HistoryName,
+  waits: Waits,
+  queue: LogQueue,
+  onFault: () => void,
+): Promise<void> {
+  const upkeep = new ArchiveUpkeep({
+    store,
+    keepMs,
+    log,
+    clock: { wallMs, steadyMs: () => waits.clock.nowMs() },
+  });
+  const trouble = new Trouble(waits.clock, log, "remove or merge old objects");
+  const pauseMs = Math.min(PAUSE_MS, keepMs / 4);
+  for (;;) {
+    await waits.pause(pauseMs);
+    const { uploadedBytes } = queue;
+    // A merge uploads, so it waits for a write.
+    const merges = await waits.until(() => queue.uploadedBytes > uploadedBytes, pauseMs);
+    if (waits.hasEnded()) return;
+    const { faults } = upkeep;
+    await upkeep.run(clusterId, merges, branch).then(
+      () => trouble.succeeded(),
+      (error: unknown) => trouble.failed(error),
+    );
+    if (upkeep.faults > faults) onFault();
+  }
+}
