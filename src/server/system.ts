@@ -18,6 +18,7 @@ import { systemClock } from "../net/system-clock.ts";
 import { TurnQueue } from "../net/grpc/server/turn-queue.ts";
 import { newRouterId } from "../routing/grpc-link.ts";
 import { createEngine, type Engine, type EngineParts } from "./engine.ts";
+import { residentBytes } from "../base/observability/metrics.ts";
 
 interface DiskSize {
   readonly totalBytes: number;
@@ -25,6 +26,8 @@ interface DiskSize {
 }
 
 export interface System {
+  /** Returns the memory of this process. */
+  residentBytes(): number;
   readonly clock: Clock;
   /** Returns the time of day in milliseconds. It can go back. */
   readonly timeOfDay: () => number;
@@ -56,6 +59,7 @@ export interface System {
 export { systemClock };
 
 export const OS_SYSTEM: System = {
+  residentBytes,
   clock: systemClock,
   timeOfDay: () => Date.now(),
   randomInt: (min, max) => min + Math.floor(Math.random() * (max - min + 1)),

@@ -1,6 +1,5 @@
 import type { Usage } from "../net/wire/wire.ts";
 import type { System } from "./system.ts";
-import { residentBytes } from "../base/observability/metrics.ts";
 
 const MAX_AGE_MS = 5000;
 
@@ -15,7 +14,7 @@ export function usageMeter(system: System, directory: string): () => Usage | nul
     dueMs = Infinity;
     const diskBytes = await system.directoryBytes(directory);
     const disk = await system.diskSize(directory);
-    usage = { memoryBytes: residentBytes(), diskBytes, freeDiskBytes: disk?.freeBytes ?? 0 };
+    usage = { memoryBytes: system.residentBytes(), diskBytes, freeDiskBytes: disk?.freeBytes ?? 0 };
     dueMs = system.clock.nowMs() + MAX_AGE_MS;
   };
   return () => {

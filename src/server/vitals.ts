@@ -5,11 +5,10 @@ import { processConnectionLimit } from "../net/grpc/server/connection-limit.ts";
 import type { Vitals } from "../net/wire/vitals.ts";
 import type { Engine } from "./engine.ts";
 import type { ServerProcess } from "./options.ts";
-import { residentBytes } from "../base/observability/metrics.ts";
 
 /** Returns null until the member has measured its machine. */
 export function vitalsOf(
-  { options, metrics, syncs, certificates }: ServerProcess,
+  { options, metrics, syncs, certificates, system }: ServerProcess,
   { machine, capacity }: Pick<Engine, "machine" | "capacity">,
   tally: LimitTally,
 ): Vitals | null {
@@ -20,7 +19,7 @@ export function vitalsOf(
   const { first } = certificates;
   const { count, max } = processConnectionLimit();
   return {
-    memoryBytes: residentBytes(),
+    memoryBytes: system.residentBytes(),
     memoryLimitBytes: resources.memoryBytes,
     indexBytes: Math.round(machine.store.memoryBytes),
     indexLimitBytes: capacity.maxIndexBytes,

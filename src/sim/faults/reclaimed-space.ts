@@ -3,6 +3,7 @@ import { ALL_KEYS } from "../../engine/kv/store/revision-store.ts";
 import { check } from "../checks/violation.ts";
 import { valueFileBytes } from "./file-damage.ts";
 import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
+import { blockStartOf } from "../../engine/kv/store/stamp-block.ts";
 
 const NO_IDS = { request: null, routed: null } as const;
 /** Everything but the keys of the clients whose history must be linearizable. */
@@ -35,9 +36,15 @@ export function reclaimSpace(healed: HealedCluster): void {
   healed.outcomeOf(Promise.all(writes));
   const { revision } = model;
   healed.outcomeOf(leader.node.execute({ kind: "compact", revision, ...NO_IDS }));
-  const liveBytes = model.history
-    .rangeAt(ALL_KEYS, revision)
-    .reduce((sum, { key, value }) => sum + RECORD_HEAD_BYTES + key.length + value.length, 0);
+  const live = model.history.rangeAt(ALL_KEYS, revision);
+  // A key keeps the block with its stamp alive.
+  const { state } = leader.server;
+  const stampBytes = (start: number): number =>
+    state.kind === "running" ? (state.machine.store.stamps.recordOf(start)?.valueLength ?? 0) : 0;
+  const blocks = new Set(live.map(({ modRevision }) => blockStartOf(modRevision)));
+  const liveBytes =
+    live.reduce((sum, { key, value }) => sum + RECORD_HEAD_BYTES + key.length + value.length, 0) +
+    blocks.values().reduce((sum, start) => sum + stampBytes(start), 0);
   // The segment with the last change stays, and so does the one that is being filled with collected values.
   const maxBytes = MAX_FACTOR * liveBytes + 2 * segmentBytes;
   const endUs = cluster.timeline.nowUs + CONVERGENCE_US + healed.catchUpUs;

@@ -69,6 +69,7 @@ function simulatedSystem(network: RpcNetwork, owner: Endpoint, { fileSystem, fre
       freeBytes: Math.min(GIB, freeBytes()),
     }),
     // Files of a few kB would never be worth giving up for a snapshot (server/start/outgrown-disk.ts).
+    residentBytes: () => 0,
     directoryBytes: async () => GIB,
     memoryLimitBytes: () => GIB,
     secretFile: { open: () => SECRET, create: () => {}, copy: () => {} },
