@@ -64,6 +64,7 @@ const PARTS: Readonly<Record<string, Part>> = {
       "RAFTKV_LONG_TESTS=1",
       BUN,
       "test",
+      "tests/chaos/chaos.test.ts",
       "tests/cluster/mistakes.test.ts",
       "tests/sim/campaign/minimiser.test.ts",
       "tests/net/grpc/tls/tls-algorithms.test.ts",

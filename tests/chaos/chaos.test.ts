@@ -5,7 +5,12 @@ import { chaosRun } from "./run.ts";
 
 setDefaultTimeout(600_000);
 
-test("F4, F6, F7, L1, C1, C2, M4, P1: a cluster with faults of many kinds is linearizable and recovers", async () => {
-  const result = await chaosRun({ seed: 5, minFaults: 10, minMs: 0, settings: PATIENT });
-  expect(result.errors).toEqual([]);
-});
+const long = test.skipIf(!process.env["RAFTKV_LONG_TESTS"]);
+
+long(
+  "F4, F6, F7, L1, C1, C2, M4, P1: a cluster with faults of many kinds is linearizable and recovers",
+  async () => {
+    const result = await chaosRun({ seed: 5, minFaults: 10, minMs: 0, settings: PATIENT });
+    expect(result.errors).toEqual([]);
+  },
+);

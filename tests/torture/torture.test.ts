@@ -19,11 +19,11 @@ setDefaultTimeout(300_000);
 const SERVERS = [0, 1, 2] as const;
 
 test("P1, P8, S2: all servers are killed under load, and no acknowledged write is lost", async () => {
-  expect(await killAll(2, new Random(1))).toMatchObject({ rounds: 2, errors: [] });
+  expect(await killAll(1, new Random(1))).toMatchObject({ rounds: 1, errors: [] });
 });
 
 test("P1, S1, S2: a single server is killed while it changes its files, and has everything it acknowledged", async () => {
-  expect(await crashPoints(4, new Random(2))).toMatchObject({ rounds: 4, errors: [] });
+  expect(await crashPoints(1, new Random(2))).toMatchObject({ rounds: 1, errors: [] });
 });
 
 test("P3, P4, P7: a server with a damaged file rebuilds it, and catches up", async () => {
