@@ -18,9 +18,11 @@ export class StampCheck {
   hasSteppedBack = false;
   readonly #expected = new Map<Revision, StoredStamp>();
   #latestMs = 0;
+  /** The time of the log after each command, by its index. */
+  readonly #timesMs: (number | undefined)[] = [];
 
   /** Called for each command of the log, in order. `made`: the revision that it has made, if any. */
-  logged(command: Command, clusterVersion: number, made: Revision | null): void {
+  logged(index: number, command: Command, clusterVersion: number, made: Revision | null): void {
     if (clusterVersion < 3) return;
     const { timeMs = 0, author = "" } = command;
     const isShared = [FIRST_TIME_MS, ...WRONG_TIMES_MS].some((ms) => Math.abs(timeMs - ms) < DAY_MS);
@@ -30,7 +32,12 @@ export class StampCheck {
     const stepsBack = clusterVersion >= 4 && this.#latestMs - timeMs > 10_000;
     this.hasSteppedBack ||= stepsBack;
     this.#latestMs = stepsBack ? timeMs : Math.max(this.#latestMs, timeMs);
+    this.#timesMs[index] = this.#latestMs;
     if (made !== null) this.#expected.set(made, { timeMs: this.#latestMs, author });
+  }
+
+  timeAfterEntry(index: number): number {
+    return this.#timesMs.findLast((timeMs, at) => at <= index && timeMs !== undefined) ?? 0;
   }
 
   /** Returns the time that the log gives a revision; 0 if it has none. */

@@ -109,7 +109,7 @@ export class StateMachineSafety {
     const next = model.revision + 1;
     const { version } = this.#machine.clusterInfo;
     const { kind } = this.#machine.apply(index, command);
-    this.stamps.logged(command, version, this.#machine.revision === next ? next : null);
+    this.stamps.logged(index, command, version, this.#machine.revision === next ? next : null);
     this.#record(command);
     // AppliedOnce judges which commands are new.
     const isNew = kind === "applied" || kind === "refused";

@@ -57,6 +57,7 @@ export class LogFeed {
   /** Files may have entries before this one that a leader's snapshot has overruled. */
   #firstTrustedIndex: LogIndex = 1;
   readonly #waiters = new Set<() => void>();
+  #appliedTimeMs = 0;
   #isStopped = false;
 
   constructor(node: NodeContext) {
@@ -77,7 +78,9 @@ export class LogFeed {
 
   /** The state after the last applied entry. */
   get present(): LogMark {
-    const { appliedIndex, revision, timeMs, size, lineage } = this.#node.machine;
+    const { appliedIndex, revision, size, lineage, isApplying } = this.#node.machine;
+    // An entry that takes several steps sets the time in its first one.
+    const timeMs = isApplying ? this.#appliedTimeMs : this.#node.machine.timeMs;
     return { index: appliedIndex, revision, timeMs, keys: size, runningChecksum: lineage.checksum };
   }
 
@@ -88,6 +91,7 @@ export class LogFeed {
   /** Called after each entry. */
   applied(entry: Entry, command: Command | null): void {
     if (command !== null && isWrite(command)) this.#writeIndex = entry.index;
+    this.#appliedTimeMs = this.#node.machine.timeMs;
     this.#unmarkedBytes += entryByteLength(entry);
     if (this.#unmarkedBytes >= THRESHOLDS.feedMarkBytes) this.mark();
   }
@@ -112,6 +116,7 @@ export class LogFeed {
 
   /** Remembers the present state for `markAt`. Called for each snapshot, too. */
   mark(): void {
+    this.#appliedTimeMs = this.present.timeMs;
     this.#unmarkedBytes = 0;
     if (this.#marks.at(-1)?.index === this.#node.machine.appliedIndex) return;
     if (this.#marks.push(this.present) > MAX_MARKS) this.#marks.shift();

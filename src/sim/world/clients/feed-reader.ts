@@ -2,7 +2,6 @@ import { RaftKvError } from "../../../base/errors.ts";
 import { isSameEntry } from "../../checks/raft/log-matching.ts";
 import { check } from "../../checks/violation.ts";
 import type { DirectClient } from "./direct-client.ts";
-import { timeOfEntry } from "../../../backup/archive/times.ts";
 
 /** Reads a member's log feed, as the agent of a backup does. It must return committed entries without a gap, and their revision (K1). */
 export function readFeed(client: DirectClient): void {
@@ -21,21 +20,8 @@ export function readFeed(client: DirectClient): void {
     });
     const { model, stamps } = checks.stateMachine;
     const [{ revision }] = model.pointsFrom(from + entries.length - 1);
-    // An entry without a revision can have set the time back (H7).
-    const isOfEntry = (timeMs: number): boolean => {
-      for (
-        let index = from + entries.length - 1;
-        index > 0 && model.pointsFrom(index)[0].revision === revision;
-        index--
-      ) {
-        const entry = checks.committed.entryAt(index);
-        if (entry && timeOfEntry(entry) === timeMs) return true;
-      }
-      return false;
-    };
     const isMarked =
-      mark === null ||
-      (mark.revision === revision && (mark.timeMs >= stamps.timeOf(revision) || isOfEntry(mark.timeMs)));
+      mark === null || (mark.revision === revision && mark.timeMs === stamps.timeAfterEntry(mark.index));
     check("Log feed", areCommitted && isMarked, () => {
       return `server ${id} feeds ${entries.length} entries from ${from} with the mark ${JSON.stringify(mark)}, which the log does not have`;
     });
