@@ -16,6 +16,9 @@ const REACH = 100;
 /** A pause of 30 days is the opposite of any step, because a clock may have gone wrong in several jumps. */
 const LONG_PAUSE_MS = 30 * 86_400_000;
 
+/** Without a single opposite jump, pauses of at least this share of the step are added up. */
+const STAGE_SHARE = 1 / 8;
+
 interface Times {
   readonly firstMs: number;
   lastMs: number;
@@ -91,11 +94,15 @@ function doubtedRuns(stamped: readonly Times[], nowMs: number): readonly boolean
       const [near, far] = direction < 0 ? [fromMs, toMs] : [toMs, fromMs];
       // An impossible time on the other side explains the step.
       if (isImpossible(far(step), nowMs)) continue;
+      const neededMs = Math.min(backMs - CLOCK_TOLERANCE_MS, LONG_PAUSE_MS);
+      let [end, stagesMs] = [step, 0];
       for (let at = step + direction; Math.abs(far(at) - near(step)) <= REACH * backMs; at += direction) {
-        if (!(toMs(at) - fromMs(at) >= Math.min(backMs - CLOCK_TOLERANCE_MS, LONG_PAUSE_MS))) continue;
-        doubted.fill(true, Math.min(at, step), Math.max(at, step));
-        break;
+        const pauseMs = toMs(at) - fromMs(at);
+        if (pauseMs >= STAGE_SHARE * backMs) stagesMs += pauseMs;
+        if (pauseMs >= neededMs || (stagesMs >= neededMs && end === step && pauseMs > 0)) end = at;
+        if (pauseMs >= neededMs) break;
       }
+      doubted.fill(true, Math.min(end, step), Math.max(end, step));
     }
   }
   return doubted;
