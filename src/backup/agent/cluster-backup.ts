@@ -170,7 +170,11 @@ export class ClusterBackup {
     this.#listAtBytes = 0;
     this.#waits.changed();
     const isArchived = (): boolean =>
-      this.#listed !== listed && this.#base !== null && !this.#isUnsure && this.archivedIndex >= lastIndex;
+      this.#listed !== listed &&
+      this.#base !== null &&
+      !this.#isUnsure &&
+      !this.#prover.isSuspect &&
+      this.archivedIndex >= lastIndex;
     const isDone = isRead && !isReplaced() ? await until(isArchived) : queue.writtenIndex >= lastIndex;
     if (isDone && isRead) await this.#sayGoodbye(timeMs);
     this.end();
@@ -198,8 +202,13 @@ export class ClusterBackup {
   }
 
   async #sayGoodbye(timeMs: number): Promise<void> {
-    const note = { ...this.#history, kind: "quiet", index: this.#queue.neededIndex - 1, timeMs } as const;
-    const steps = [this.#report(), writeNote(this.#parts.store, note)];
+    const index = this.#queue.nextIndex - 1;
+    this.#queue.flushThrough(index);
+    const noteQuiet = async (): Promise<void> => {
+      if (await this.#waits.until(() => this.#queue.neededIndex > index))
+        await writeNote(this.#parts.store, { ...this.#history, kind: "quiet", index, timeMs });
+    };
+    const steps = [this.#report(), noteQuiet()];
     if (this.#owesHash || this.#queue.uploadedBytes > this.#hashedBytes) steps.push(this.#storeHash());
     await Promise.race([
       Promise.all(steps.map((step) => step.catch(nullIfExpected))),
@@ -214,7 +223,7 @@ export class ClusterBackup {
       this.#queue.upload(this.#parts.store, this.#history, this.#trouble("write to the archive")),
       this.#tend(),
       this.#prover.run(subject),
-      keepTidying(this.#parts, this.#history, this.#waits, this.#queue, () => this.#prover.request()),
+      keepTidying(this.#parts, this.#history, this.#waits, this.#queue, () => this.#prover.suspect()),
       this.#watchForGaps(),
     ]);
   }
@@ -315,7 +324,8 @@ export class ClusterBackup {
     const isAltered = objects.some(
       ({ kind, name }) => kind !== "hash" && before.has(name) && before.get(name) !== this.#listed.get(name),
     );
-    if (isAltered || base !== this.#base) this.#prover.request();
+    if (isAltered) this.#prover.suspect();
+    else if (base !== this.#base) this.#prover.request();
     this.#isBaseDue ||= logBytes >= dueBytes || timeSinceBase(span) > keepMs / 2;
   }
 
@@ -372,6 +382,8 @@ export class ClusterBackup {
     this.#isBaseDue = false;
     this.#owesHash = true;
     queue.isHeld = false;
+    // The next listing must know the base as it was proven.
+    this.#listAtBytes = 0;
     this.#prover.request();
   }
 

@@ -34,6 +34,8 @@ export class Prover {
   /** Why the last proof could not be made. */
   #obstacle: string | null = null;
   #isDue = false;
+  /** When an object was last seen to be altered or unreadable. */
+  #suspectedMs = -Infinity;
   #failures = 0;
 
   constructor(parts: ProofParts, waits: Waits) {
@@ -49,10 +51,21 @@ export class Prover {
   get fault(): string | null {
     if (this.damage !== null) return `cannot be restored: ${this.damage}`;
     if (this.#obstacle !== null) return `could not be proven: ${this.#obstacle}`;
+    if (this.isSuspect) return "has an object that was altered, and is not proven again yet";
     if (this.provenMs === null) return "is not proven yet";
     return this.#waits.clock.nowMs() > this.provenMs + this.#parts.proveEveryMs + OVERDUE_MS
       ? "is overdue for a proof"
       : null;
+  }
+
+  get isSuspect(): boolean {
+    return this.#suspectedMs > (this.provenMs ?? -Infinity);
+  }
+
+  /** Voids the last proof, and has the next one made at once. */
+  suspect(): void {
+    this.#suspectedMs = this.#waits.clock.nowMs();
+    this.request();
   }
 
   request(): void {
@@ -73,7 +86,7 @@ export class Prover {
       waits.changed();
       const { proveEveryMs } = this.#parts;
       const restMs = Math.min(proveEveryMs, REST_FACTOR * (waits.clock.nowMs() - startMs));
-      if (this.#failures === 0) await waits.pause(restMs);
+      if (this.#failures === 0) await waits.until(() => this.isSuspect, restMs);
       const retryMs = Math.max(restMs, Math.min(LAST_RETRY_MS, FIRST_RETRY_MS * this.#failures));
       await waits.until(() => this.#isDue, this.#failures === 0 ? proveEveryMs - restMs : retryMs);
     }

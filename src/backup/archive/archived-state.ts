@@ -106,6 +106,7 @@ export function endsBeforeTime(
   return !history.notes.some(
     (note) =>
       note.kind === "quiet" &&
+      note.index >= mark.index &&
       note.timeMs <= wallMs() &&
       point.timeMs <= Math.min(note.timeMs, note.modifiedMs ?? Infinity),
   );

@@ -6,13 +6,14 @@ export type MountTable = (path: string) => Promise<readonly string[]>;
 
 /** Notices that the volume of a directory was unmounted. Its path then leads to the disk beneath, where it looks merely empty. */
 export class MountGuard {
-  /** Set when a further volume has hidden the directory of an earlier call. */
+  /** Set when the directory may be on another volume than at an earlier call. */
   hasNewVolume = false;
   readonly #directory: string;
   readonly #table: MountTable;
   #mountPoints: readonly string[] = [];
   /** The device and inode of the directory. While they stay the same, the table is not read. */
   #identity = "";
+  #device: number | null = null;
 
   constructor(directory: string, table: MountTable = systemMounts) {
     this.#directory = directory;
@@ -28,9 +29,13 @@ export class MountGuard {
     const path = await nearestExisting(this.#directory);
     const mounted = await this.#table(path);
     const lost = this.#mountPoints.find((point) => count(mounted, point) < count(this.#mountPoints, point));
+    this.hasNewVolume ||= lost !== undefined;
     if (lost !== undefined) throw new Error(`the volume at ${lost} is no longer mounted: mount it again`);
     const points = mounted.filter((point) => `${path}/`.startsWith(`${point}/`));
-    this.hasNewVolume ||= this.#identity !== "" && points.length > this.#mountPoints.length;
+    const isOtherDevice = found !== null && found.dev !== (this.#device ?? found.dev);
+    this.hasNewVolume ||=
+      isOtherDevice || (this.#identity !== "" && points.length > this.#mountPoints.length);
+    this.#device = found?.dev ?? this.#device;
     if (points.length >= this.#mountPoints.length) this.#mountPoints = points;
     this.#identity = identity;
   }

@@ -147,6 +147,17 @@ test("K7: each archive counts by itself, also after a restart, until it is forgo
   expect(problemsOf(cluster)).toEqual([]);
 });
 
+test("K6: a stop replaces a base that was cut short after its proof", async () => {
+  const { cluster, agent } = await archived();
+  await cluster.pass(3000);
+  cluster.store.damage(
+    [...cluster.store.objects.keys()].find((name) => name.includes("/base/")) ?? "",
+    "truncate",
+  );
+  await cluster.finish(agent.agent.stop());
+  expect(await restored(cluster)).toBe(cluster.member().machine.get("k0"));
+});
+
 test("a stop fails if the agent has lost its cluster", async () => {
   const { cluster, agent } = await archived();
   for (const id of IDS) cluster.silent.add(id);

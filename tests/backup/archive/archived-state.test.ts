@@ -148,6 +148,7 @@ test("a point outside the archive is refused", async () => {
   const coverage = "one has 2026-03-01T14:00:01.000Z (revision 2) to 2026-03-01T14:00:10.000Z (revision 11)";
   for (const point of [revision(1), revision(12), second(0)])
     await expect(restored(store, point)).rejects.toThrow(coverage);
+  await writeNote(store, { kind: "quiet", clusterId: "one", index: 7, timeMs: START_MS + 99_000 });
   await expect(restored(store, second(60))).rejects.toThrow("For its last state, use --at 11");
 });
 
