@@ -41,7 +41,10 @@ export class PeerRequests {
     const after = node.status();
     if (request.kind === "timeoutNow" && before !== null)
       checks.transfer.askedToTakeOver(request, before, after);
-    if (!this.#server.isStopping) checks.sawTerm(termOfRequest(request), after);
+    // The core does not see a leader whose history the member has yet to accept (D5).
+    const isFromLeader = request.kind === "appendEntries" || request.kind === "snapshotChunk";
+    const isKeptOut = isFromLeader && !node.histories.isAccepted(request);
+    if (!this.#server.isStopping && !isKeptOut) checks.sawTerm(termOfRequest(request), after);
     const hasVoted = checks.timeouts.handled(request, after) && request.kind === "requestVote";
     if (hasVoted) this.#parts.onCrashPoint(this.#server, "voted");
     void this.#answer(request, answered, reply);

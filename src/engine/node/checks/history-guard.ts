@@ -66,11 +66,11 @@ export class HistoryGuard {
 
   /** Returns null if the node may handle the request. */
   refusalOf(request: PeerRequest): Promise<PeerReply> | null {
-    if (request.kind === "appendEntries") return this.#isAccepted(request) ? null : this.#meetLeader(request);
+    if (request.kind === "appendEntries") return this.isAccepted(request) ? null : this.#meetLeader(request);
     if (request.kind === "requestVote") return this.#meetCandidate(request);
     if (
       request.kind === "snapshotChunk" &&
-      !this.#isAccepted(request) &&
+      !this.isAccepted(request) &&
       request.term >= this.#node.raft.currentTerm
     )
       return Promise.reject(new RaftKvError("unavailable", "the history of this leader is not accepted"));
@@ -79,7 +79,7 @@ export class HistoryGuard {
     return null;
   }
 
-  #isAccepted({ runId, term, leaderId }: AppendEntries | SnapshotChunk): boolean {
+  isAccepted({ runId, term, leaderId }: AppendEntries | SnapshotChunk): boolean {
     const known = this.#accepted;
     return (
       runId === undefined || (known?.runId === runId && known.term === term && known.leaderId === leaderId)
