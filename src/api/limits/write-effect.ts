@@ -43,7 +43,12 @@ export function likelyEffect(store: StoreReader, command: Command, possible: Eff
   } catch (error) {
     if (!(error instanceof DamagedValue)) throw error;
   }
-  return { ...possible, deletes: [] };
+  // A branch that may not run frees nothing.
+  const puts = Array.from(
+    possible.puts,
+    ([key, bytes]) => [key, Math.max(bytes, bytesOf(store, key))] as const,
+  );
+  return { ...possible, puts: new Map(puts), deletes: [] };
 }
 
 function effectOf(
