@@ -179,6 +179,7 @@ export class ClusterBackup {
     if (isDone && isRead) await this.#sayGoodbye(timeMs);
     this.end();
     if (!isDone) return "lacks the last writes: the next agent adds them";
+    if (this.#prover.hasVerdict && this.#prover.provenMs === null) return this.#prover.fault;
     return isRead ? null : "may lack the last writes, because the agent could not read them from a member";
   }
 
@@ -322,7 +323,8 @@ export class ClusterBackup {
     if (!span.bases.some(({ name }) => name === base))
       [this.#base, this.#owesHash] = [span.bases.at(-1)?.name ?? null, true];
     const isAltered = objects.some(
-      ({ kind, name }) => kind !== "hash" && before.has(name) && before.get(name) !== this.#listed.get(name),
+      ({ kind, name, size }) =>
+        kind !== "hash" && (before.has(name) ? before.get(name) !== this.#listed.get(name) : size === 0),
     );
     if (isAltered) this.#prover.suspect();
     else if (base !== this.#base) this.#prover.request();

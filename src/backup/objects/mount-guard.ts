@@ -6,14 +6,14 @@ export type MountTable = (path: string) => Promise<readonly string[]>;
 
 /** Notices that the volume of a directory was unmounted. Its path then leads to the disk beneath, where it looks merely empty. */
 export class MountGuard {
-  /** Set when the directory may be on another volume than at an earlier call. */
+  /** Set when the path may lead to another directory than at an earlier call. */
   hasNewVolume = false;
   readonly #directory: string;
   readonly #table: MountTable;
   #mountPoints: readonly string[] = [];
   /** The device and inode of the directory. While they stay the same, the table is not read. */
   #identity = "";
-  #device: number | null = null;
+  #hasExisted = false;
 
   constructor(directory: string, table: MountTable = systemMounts) {
     this.#directory = directory;
@@ -32,10 +32,10 @@ export class MountGuard {
     this.hasNewVolume ||= lost !== undefined;
     if (lost !== undefined) throw new Error(`the volume at ${lost} is no longer mounted: mount it again`);
     const points = mounted.filter((point) => `${path}/`.startsWith(`${point}/`));
-    const isOtherDevice = found !== null && found.dev !== (this.#device ?? found.dev);
+    const isOtherDirectory = found !== null && this.#hasExisted;
     this.hasNewVolume ||=
-      isOtherDevice || (this.#identity !== "" && points.length > this.#mountPoints.length);
-    this.#device = found?.dev ?? this.#device;
+      isOtherDirectory || (this.#identity !== "" && points.length > this.#mountPoints.length);
+    this.#hasExisted = found !== null;
     if (points.length >= this.#mountPoints.length) this.#mountPoints = points;
     this.#identity = identity;
   }

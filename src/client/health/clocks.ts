@@ -1,5 +1,5 @@
 /** Compares the clocks of the members with each other, and with that of the caller. */
-import { CLOCK_TOLERANCE_MS } from "../../engine/kv/history/time-search.ts";
+import { CLOCK_TOLERANCE_MS, isImpossible } from "../../engine/kv/history/time-search.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 
 /** Returns texts that follow the name of a member. `callerMs` is the time of day when the statuses arrived; null: unknown. */
@@ -16,7 +16,10 @@ export function clockWarnings(
     callerMs !== null && differ(timeOfDayMs, callerMs)
       ? ["this machine", callerMs]
       : ["another member", credible[(credible.length - 1) >> 1] ?? timeOfDayMs];
-  if (!differ(timeOfDayMs, otherMs)) return [];
+  if (!differ(timeOfDayMs, otherMs)) {
+    const hasLostTime = isImpossible(timeOfDayMs, Number.MAX_SAFE_INTEGER);
+    return hasLostTime ? [`has the time ${new Date(timeOfDayMs).toJSON()}. Set its clock.`] : [];
+  }
   return [
     `has the time ${new Date(timeOfDayMs).toJSON()}, but ${other} has ${new Date(otherMs).toJSON()}. ` +
       "Correct the wrong clock: tokens and the times of revisions depend on it.",
