@@ -107,7 +107,8 @@ export class HealedCluster {
         voters.length >= MIN_SERVERS_TO_REPLACE_ONE &&
         this.voters.length === voters.filter((voter) => voter !== id).length;
       void server.repair();
-      this.runUntil(CONVERGENCE_US + this.catchUpUs, () => !server.recovery.isRunning);
+      // A rebuild may read the log of every member, file by file.
+      this.runUntil(CONVERGENCE_US + this.members.length * this.catchUpUs, () => !server.recovery.isRunning);
       check("Damage is repaired", !mustSucceed || server.state.kind !== "refused", () => {
         return `server ${id} neither rebuilds its files nor rejoins: ${this.describe()}`;
       });
