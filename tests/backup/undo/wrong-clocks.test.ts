@@ -45,7 +45,10 @@ test.each<[seconds: number[], callerMs: number | null, warnings: number[]]>([
   [[900, 900, 100], 100_000, [1, 1, 0]],
   [[92, 92, 108], 100_000, [0, 0, 1]],
   [[0], 100_000, [1]],
+  [[100 - 1e9], 100_000 - 1e12, [1]],
 ])("the clocks %j are compared with each other and with %p", (seconds, callerMs, warnings) => {
-  const servers = seconds.map((each) => ({ timeOfDayMs: 1000 * each }) as ServerStatus);
-  expect(servers.map((server) => clockWarnings(server, servers, callerMs).length)).toEqual(warnings);
+  const servers = seconds.map((each) => ({ timeOfDayMs: 1e12 + 1000 * each }) as ServerStatus);
+  expect(servers.map((server) => clockWarnings(server, servers, callerMs && 1e12 + callerMs).length)).toEqual(
+    warnings,
+  );
 });
