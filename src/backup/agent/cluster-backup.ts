@@ -3,7 +3,7 @@
  *
  *   read     the log, into a bounded queue (log-reader.ts)
  *   upload   the queue (log-queue.ts)
- *   list     the folder: find where to continue (continuation.ts), and notice objects that are lost
+ *   list     the folder: find where to continue (continuation.ts), and notice objects that are lost or altered (folder-watch.ts)
  *   tend     the folder: add bases and hashes
  *   prove    that it can be restored (prover.ts)
  *   tidy     the archive: remove old objects, and merge small ones (tidying.ts)
@@ -32,6 +32,7 @@ import { MissingKey } from "../objects/encryption.ts";
 import { ReplacedArchive } from "../objects/object-store.ts";
 import { baseChunks } from "./base-download.ts";
 import { currentState, findContinuation } from "./continuation.ts";
+import { FolderWatch } from "./folder-watch.ts";
 import { LogQueue } from "./log-queue.ts";
 import { LogReader } from "./log-reader.ts";
 import { Prover, type ProofParts } from "./prover.ts";
@@ -56,6 +57,7 @@ const LAST_HASH_MS = 1000;
 const SILENCE_MS = 1000;
 /** For so long, an agent waits for its first proof before it says how far the archive reaches. */
 const UNSURE_MS = 3000;
+const RIVAL = "gets objects that the key of one of its agents does not open: give all agents the same keys";
 
 export interface AgentParts extends ProofParts, TidyParts {
   /** Under which the cluster remembers the archive. */
@@ -78,6 +80,7 @@ export class ClusterBackup {
   readonly #queue: LogQueue;
   readonly #reader: LogReader;
   readonly #prover: Prover;
+  readonly #watch: FolderWatch;
   readonly #listing: Trouble;
   readonly #tending: Trouble;
   readonly #startMs: number;
@@ -92,8 +95,10 @@ export class ClusterBackup {
   #isBaseDue = false;
   /** The folder is listed early when the queue has uploaded so much. */
   #listAtBytes = 0;
-  /** The size and the time of each object of the last listing. */
-  #listed = new Map<string, string>();
+  /** When the last complete listing began. */
+  #listedMs = -Infinity;
+  /** A stop waits for a listing that begins at this time or later. */
+  #listFromMs = -Infinity;
   /** The next hash is due with the first upload after this time. */
   #nextHashMs = 0;
   #owesHash = false;
@@ -108,6 +113,7 @@ export class ClusterBackup {
     this.#waits = new Waits(parts.clock);
     this.#queue = new LogQueue(this.#waits, parts.intervalMs);
     this.#prover = new Prover(parts, this.#waits);
+    this.#watch = new FolderWatch(parts.store);
     this.#listing = this.#trouble("list the archive");
     this.#tending = this.#trouble("bring the archive up to date");
     this.#reader = new LogReader(
@@ -134,6 +140,7 @@ export class ClusterBackup {
   get #fault(): string | null {
     if (this.#reader.successor !== null) return "has another history than the cluster";
     if (this.#listing.cause !== null) return `cannot be listed: ${this.#listing.cause}`;
+    if (this.#watch.hasRival) return RIVAL;
     if (this.#base === null)
       return `waits for a base${this.#tending.cause === null ? "" : `: ${this.#tending.cause}`}`;
     return this.#prover.fault;
@@ -166,11 +173,10 @@ export class ClusterBackup {
     if (queue.writtenIndex < lastIndex) queue.flushThrough(lastIndex);
     await until(() => queue.writtenIndex >= lastIndex);
     // Objects may have been lost since the last listing.
-    const listed = this.#listed;
-    this.#listAtBytes = 0;
+    this.#listFromMs = clock.nowMs();
     this.#waits.changed();
     const isArchived = (): boolean =>
-      this.#listed !== listed &&
+      this.#listedMs >= this.#listFromMs &&
       this.#base !== null &&
       !this.#isUnsure &&
       !this.#prover.isSuspect &&
@@ -178,6 +184,7 @@ export class ClusterBackup {
     const isDone = isRead && !isReplaced() ? await until(isArchived) : queue.writtenIndex >= lastIndex;
     if (isDone && isRead) await this.#sayGoodbye(timeMs);
     this.end();
+    if (this.#watch.hasRival) return RIVAL;
     if (!isDone) return "lacks the last writes: the next agent adds them";
     if (this.#prover.hasVerdict && this.#prover.provenMs === null) return this.#prover.fault;
     return isRead ? null : "may lack the last writes, because the agent could not read them from a member";
@@ -237,15 +244,17 @@ export class ClusterBackup {
   }
 
   async #keepListing(): Promise<void> {
-    const { listEveryMs, keepMs } = this.#parts;
+    const { listEveryMs, keepMs, clock } = this.#parts;
     while (!this.#isOver()) {
       try {
         if (this.#history.branch === undefined) await this.#begin();
+        const startMs = clock.nowMs();
         await this.#list();
+        this.#listedMs = startMs;
         this.#listing.succeeded();
         this.#waits.changed();
         await this.#waits.until(
-          () => this.#queue.uploadedBytes >= this.#listAtBytes,
+          () => this.#queue.uploadedBytes >= this.#listAtBytes || startMs < this.#listFromMs,
           Math.min(listEveryMs, keepMs / 4),
         );
       } catch (error) {
@@ -310,8 +319,7 @@ export class ClusterBackup {
     const dueBytes = Math.max(baseBytes, minLogBytes);
     // The listing has compressed sizes, so a base is hardly due before this.
     this.#listAtBytes = uploadedBytes + Math.max(dueBytes - logBytes, dueBytes / 4);
-    const before = this.#listed;
-    this.#listed = new Map(objects.map(({ name, size, modifiedMs }) => [name, `${size} ${modifiedMs}`]));
+    if (await this.#watch.findsHarm(objects)) this.#prover.suspect();
     if (base === null || base !== this.#base) return;
     if (span === undefined || span.last.index < neededIndex - 1) {
       log.error("objects are missing from the archive; storing a new base", { cluster: clusterId });
@@ -322,12 +330,7 @@ export class ClusterBackup {
     }
     if (!span.bases.some(({ name }) => name === base))
       [this.#base, this.#owesHash] = [span.bases.at(-1)?.name ?? null, true];
-    const isAltered = objects.some(
-      ({ kind, name, size }) =>
-        kind !== "hash" && (before.has(name) ? before.get(name) !== this.#listed.get(name) : size === 0),
-    );
-    if (isAltered) this.#prover.suspect();
-    else if (base !== this.#base) this.#prover.request();
+    if (base !== this.#base) this.#prover.request();
     this.#isBaseDue ||= logBytes >= dueBytes || timeSinceBase(span) > keepMs / 2;
   }
 

@@ -7,8 +7,8 @@ import type { Waits } from "./waits.ts";
 const REST_FACTOR = 10;
 const FIRST_RETRY_MS = 1000;
 const LAST_RETRY_MS = 60_000;
-/** A proof counts as hanging after this time. */
-const OVERDUE_MS = 6 * 3_600_000;
+/** A proof counts as hanging when it is so late, beyond the rest that followed the last one. */
+const OVERDUE_MS = 1_800_000;
 
 export interface ProofParts {
   /** As `proveArchive`. */
@@ -37,6 +37,7 @@ export class Prover {
   /** When an object was last seen to be altered or unreadable. */
   #suspectedMs = -Infinity;
   #failures = 0;
+  #restMs = 0;
 
   constructor(parts: ProofParts, waits: Waits) {
     this.#parts = parts;
@@ -51,9 +52,9 @@ export class Prover {
   get fault(): string | null {
     if (this.damage !== null) return `cannot be restored: ${this.damage}`;
     if (this.#obstacle !== null) return `could not be proven: ${this.#obstacle}`;
-    if (this.isSuspect) return "has an object that was altered, and is not proven again yet";
+    if (this.isSuspect) return "has an object that was altered or does not open, and is not proven again yet";
     if (this.provenMs === null) return "is not proven yet";
-    return this.#waits.clock.nowMs() > this.provenMs + this.#parts.proveEveryMs + OVERDUE_MS
+    return this.#waits.clock.nowMs() > this.provenMs + this.#parts.proveEveryMs + this.#restMs + OVERDUE_MS
       ? "is overdue for a proof"
       : null;
   }
@@ -85,7 +86,8 @@ export class Prover {
       if (this.damage !== null && Number.isInteger(Math.log2(this.#failures))) subject.replaceBase();
       waits.changed();
       const { proveEveryMs } = this.#parts;
-      const restMs = Math.min(proveEveryMs, REST_FACTOR * (waits.clock.nowMs() - startMs));
+      this.#restMs = REST_FACTOR * (waits.clock.nowMs() - startMs);
+      const restMs = Math.min(proveEveryMs, this.#restMs);
       if (this.#failures === 0) await waits.until(() => this.isSuspect, restMs);
       const retryMs = Math.max(restMs, Math.min(LAST_RETRY_MS, FIRST_RETRY_MS * this.#failures));
       await waits.until(() => this.#isDue, this.#failures === 0 ? proveEveryMs - restMs : retryMs);

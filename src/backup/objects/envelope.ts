@@ -33,6 +33,8 @@ const BLOCK_BYTES = 1024 * 1024;
 const ZSTD_OPTIONS = { level: 1 };
 /** Only a larger block is worth the way to another thread. */
 const SMALL_BLOCK_BYTES = 64 * 1024;
+/** Far more than an agent uploads between two listings. */
+const REMEMBERED_UPLOADS = 10_000;
 
 /**
  * Puts objects into their envelopes, and takes them out. `get` yields only checked bytes, but an object is known to be whole only
@@ -45,6 +47,7 @@ export class EnvelopeStore implements ObjectStore {
   readonly #store: ObjectStore;
   readonly #key: ArchiveKey | null;
   readonly #smallBytes: number;
+  readonly #uploadedSizes = new Map<string, number>();
 
   /** Blocks above `smallBytes` go to other threads, which the simulator does not have. */
   constructor(store: ObjectStore, key: ArchiveKey | null = null, smallBytes: number = SMALL_BLOCK_BYTES) {
@@ -57,7 +60,12 @@ export class EnvelopeStore implements ObjectStore {
 
   put(name: string, content: ObjectContent, expectedBytes?: number): Promise<void> {
     const frames = packed(name, content, this.#smallBytes);
-    return this.#store.put(name, this.#key === null ? frames : encrypted(this.#key, frames), expectedBytes);
+    const chunks = this.#key === null ? frames : encrypted(this.#key, frames);
+    return this.#store.put(name, this.#measured(name, chunks), expectedBytes);
+  }
+
+  uploadedSize(name: string): number | undefined {
+    return this.#uploadedSizes.get(name);
   }
 
   async *get(name: string): AsyncGenerator<Uint8Array> {
@@ -85,6 +93,16 @@ export class EnvelopeStore implements ObjectStore {
 
   delete(name: string): Promise<void> {
     return this.#store.delete(name);
+  }
+
+  async *#measured(name: string, chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+    let size = 0;
+    for await (const chunk of chunks) {
+      size += chunk.length;
+      yield chunk;
+    }
+    const sizes = this.#uploadedSizes.set(name, size);
+    if (sizes.size > REMEMBERED_UPLOADS) sizes.delete(sizes.keys().next().value ?? "");
   }
 }
 

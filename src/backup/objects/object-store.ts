@@ -34,6 +34,8 @@ export interface ObjectStore {
   delete(name: string): Promise<void>;
   /** Resolves to whether an object is known to be for other keys than a new one would be. Rejects with MissingKey if that would have none. */
   hasOtherKeys?(name: string): Promise<boolean>;
+  /** Returns the size that a listing must show for a recent upload of this process. */
+  uploadedSize?(name: string): number | undefined;
 }
 
 /** It is damage, unless a new listing no longer has the object: agents merge and remove objects. */

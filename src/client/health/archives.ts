@@ -1,10 +1,12 @@
 /** What the members know of the archives of continuous backups (K7). An archive of which they know nothing is a problem. */
 import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
+import { LINEAGE_VERSION } from "../../engine/kv/cluster-version.ts";
 
 /** A working agent reports four times a second, and stays within a second or two of its interval. */
 const SILENT_MS = 5000;
 const BEHIND_MS = 10_000;
+const OLD_AGENT = "is not proven until its agent is upgraded from release 0.3";
 
 type Warning = readonly [kind: "backupBehind" | "backupFailing" | "backupSilent", text: string];
 
@@ -15,6 +17,8 @@ export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveSt
     ({ archives = [], backupLagMs }) =>
       archives.length > 0 || backupLagMs === undefined ? archives : [unnamed(backupLagMs)],
   );
+  // Agents are upgraded after the members, and `check` must pass between two of those.
+  const isUpgraded = servers.every(({ clusterVersion = 0 }) => clusterVersion >= LINEAGE_VERSION);
   return Array.from(Map.groupBy(told, ({ name }) => name).values(), (all) => {
     const informed = preferring(
       preferring(all, (each) => !isSilent(each)),
@@ -24,7 +28,7 @@ export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveSt
     const { lagMs, mayLagMore } = [...informed, ...(latest.fault === "" ? [] : [latest])].reduce((a, b) =>
       b.lagMs > a.lagMs ? b : a,
     );
-    return { ...latest, lagMs, mayLagMore };
+    return { ...latest, lagMs, mayLagMore, ...(isUpgraded && latest.name === "" && { fault: OLD_AGENT }) };
   });
 }
 

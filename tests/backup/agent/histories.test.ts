@@ -158,6 +158,39 @@ test("K6: a stop replaces a base that was cut short after its proof", async () =
   expect(await restored(cluster)).toBe(cluster.member().machine.get("k0"));
 });
 
+test.each(["cut short", "overwritten with another key"])(
+  "K6: an object that is %s before its first listing brings a new base",
+  async (harm) => {
+    const cluster = new BackedCluster();
+    await cluster.create("c");
+    const store = new EnvelopeStore(cluster.store, null, Infinity);
+    const rival = new EnvelopeStore(cluster.store, await ArchiveKey.parse("key", await generateIdentity()));
+    cluster.startAgent(undefined, undefined, { store });
+    await cluster.untilArchived();
+    await cluster.write(harm === "cut short" ? 2000 : 100);
+    await cluster.untilArchived();
+    const name = (await cluster.catalogue()).spans[0]?.logs[0]?.name ?? "";
+    if (harm === "cut short") cluster.store.damage(name, "truncate");
+    else await rival.put(name, store.get(name));
+    await cluster.until(() => cluster.lines.includes("error: the proof has failed"), 4000);
+    await cluster.pass(2000);
+    expect(problemsOf(cluster)).toEqual(harm === "cut short" ? [] : ["archive backupFailing"]);
+    await cluster.until(() => problemsOf(cluster).length === 0);
+    await using state = await openArchivedState({ store, directory: tmpdir() }, null, null);
+    expect(state.replay.machine.get("k0")).toBe(cluster.member().machine.get("k0"));
+  },
+);
+
+test("K6: a stop fails if no proof could be made", async () => {
+  const cluster = new BackedCluster();
+  await cluster.create("c");
+  const { agent } = cluster.startAgent(undefined, undefined, {
+    prove: () => Promise.reject(new RaftKvError("io", "no temporary space")),
+  });
+  await cluster.write(1000);
+  expect(await cluster.finish(agent.stop()).catch(String)).toContain("could not be proven: no temporary");
+});
+
 test("a stop fails if the agent has lost its cluster", async () => {
   const { cluster, agent } = await archived();
   for (const id of IDS) cluster.silent.add(id);

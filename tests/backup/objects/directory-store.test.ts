@@ -1,5 +1,5 @@
 import { expect, spyOn, test } from "bun:test";
-import { mkdir, readdir, realpath, rename, rm, stat, utimes } from "node:fs/promises";
+import { mkdir, readdir, realpath, rename, rm, stat, symlink, utimes } from "node:fs/promises";
 import { hostname } from "node:os";
 import { DirectoryStore } from "../../../src/backup/objects/directory-store.ts";
 import { objectBytes } from "../../../src/backup/objects/object-store.ts";
@@ -94,3 +94,16 @@ test.each(["", "/archive"])(
     expect(await store.list("")).toMatchObject([{ name: "a/3" }]);
   },
 );
+
+test("nothing is written to another directory that a link leads to, before that is listed", async () => {
+  await using directory = await temporaryDirectory();
+  const link = `${directory.path}/archive`;
+  for (const suffix of [".1", ".2"]) await mkdir(link + suffix);
+  await symlink(`${link}.1`, link);
+  const store = new DirectoryStore(new OsFileSystem(), link);
+  await store.put("a/1", VALUE);
+  await rm(link);
+  await symlink(`${link}.2`, link);
+  await expect(store.put("a/2", VALUE)).rejects.toThrow("a volume was mounted");
+  expect(await store.list("")).toEqual([]);
+});

@@ -55,7 +55,7 @@ interface Archive {
   provenMs?: number;
 }
 
-function textOf(name: string): string {
+function nameAsText(name: string): string {
   return Buffer.from(name, "latin1").toString();
 }
 
@@ -94,14 +94,14 @@ export class ArchiveProgress {
   }
 
   isExpected(name: string): boolean {
-    return this.#expected.some((each) => textOf(each) === name);
+    return this.#expected.some((each) => nameAsText(each) === name);
   }
 
   /** Called with the replicated names whenever they may have changed. */
   expect(names: ClusterInfo["archives"]): void {
     if (names === this.#expected) return;
-    for (const name of this.#expected) if (!names.includes(name)) this.#forget(textOf(name));
-    for (const name of names) this.#archive(textOf(name));
+    for (const name of this.#expected) if (!names.includes(name)) this.#forget(nameAsText(name));
+    for (const name of names) this.#archive(nameAsText(name));
     this.#expected = names;
   }
 

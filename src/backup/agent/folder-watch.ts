@@ -1,0 +1,60 @@
+/** Finds in the listings of a history's folder the signs that its last proof no longer holds (K6). */
+import { RaftKvError } from "../../base/errors.ts";
+import type { ArchiveObject } from "../archive/catalogue.ts";
+import { MissingKey } from "../objects/encryption.ts";
+import type { ObjectStore } from "../objects/object-store.ts";
+
+/** So many of the new objects of each kind are opened. The size does not show that another key has replaced an upload. */
+const SAMPLE = 3;
+/** Another agent counts as gone after so many listings without an object of its key. */
+const RIVAL_LISTINGS = 3;
+
+export class FolderWatch {
+  readonly #store: ObjectStore;
+  /** The size and the time of each object of the last listing. */
+  #stamps: ReadonlyMap<string, string> | null = null;
+  #listingsSinceRival = Infinity;
+
+  constructor(store: ObjectStore) {
+    this.#store = store;
+  }
+
+  /** Whether objects arrive that the agent cannot open. They replace its own, which have the same names. */
+  get hasRival(): boolean {
+    return this.#listingsSinceRival < RIVAL_LISTINGS;
+  }
+
+  /** Resolves to whether an object is not as it was uploaded or last listed, or a new one does not open. */
+  async findsHarm(listing: readonly ArchiveObject[]): Promise<boolean> {
+    const objects = listing.filter(({ kind }) => kind !== "hash");
+    const before = this.#stamps;
+    this.#stamps = new Map(objects.map((each) => [each.name, stampOf(each)]));
+    if (before === null) return false;
+    const changed = objects.filter((each) => before.get(each.name) !== stampOf(each));
+    const sample = [...Map.groupBy(changed, ({ kind }) => kind).values()].flatMap((all) =>
+      all.slice(-SAMPLE),
+    );
+    const errors = await Promise.all(sample.map(({ name }) => this.#errorOfOpening(name)));
+    const isLocked = errors.some((error) => error instanceof MissingKey);
+    this.#listingsSinceRival = isLocked ? 0 : this.#listingsSinceRival + 1;
+    const isAltered = ({ name, size }: ArchiveObject): boolean =>
+      before.has(name) || size === 0 || size !== (this.#store.uploadedSize?.(name) ?? size);
+    return errors.some((error) => error !== null && error.code !== "unavailable") || changed.some(isAltered);
+  }
+
+  async #errorOfOpening(name: string): Promise<RaftKvError | null> {
+    const chunks = this.#store.get(name)[Symbol.asyncIterator]();
+    try {
+      await chunks.next();
+      await chunks.return?.();
+      return null;
+    } catch (error) {
+      if (!(error instanceof RaftKvError)) throw error;
+      return error;
+    }
+  }
+}
+
+function stampOf({ size, modifiedMs }: ArchiveObject): string {
+  return `${size} ${modifiedMs}`;
+}
