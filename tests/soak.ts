@@ -49,7 +49,7 @@ const PARTS: Readonly<Record<string, Part>> = {
   properties: {
     what: "property tests with a new seed",
     minutes: 2,
-    command: ["env", "TEST_SEED=random", BUN, "test", "--timeout", "1800000", ...propertyTests()],
+    command: ["env", "TEST_SEED=random", BUN, "test", "--timeout", "1800000", ...testsWith('"fast-check"')],
   },
   torture: {
     what: "killed servers, damaged files, full disks and mistakes of operators",
@@ -57,17 +57,16 @@ const PARTS: Readonly<Record<string, Part>> = {
     command: [BUN, "tests/torture/torture.ts"],
   },
   samples: {
-    what: "known mistakes of operators at real members, very large keys in certificates, and a minimised campaign",
-    minutes: 3,
+    what: "the tests that take too long for make test",
+    minutes: 5,
     command: [
       "env",
       "RAFTKV_LONG_TESTS=1",
       BUN,
       "test",
-      "tests/chaos/chaos.test.ts",
-      "tests/cluster/mistakes.test.ts",
-      "tests/sim/campaign/minimiser.test.ts",
-      "tests/net/grpc/tls/tls-algorithms.test.ts",
+      "--timeout",
+      "1800000",
+      ...testsWith("/long-test.ts"),
     ],
   },
   "archive-seeds": {
@@ -128,9 +127,9 @@ print(
 );
 process.exit(failed.length === 0 ? 0 : 1);
 
-function propertyTests(): readonly string[] {
+function testsWith(text: string): readonly string[] {
   const files = [...new Bun.Glob("tests/**/*.test.ts").scanSync(ROOT)];
-  return files.filter((file) => readFileSync(join(ROOT, file), "utf8").includes('"fast-check"'));
+  return files.filter((file) => readFileSync(join(ROOT, file), "utf8").includes(text));
 }
 
 function print(line: string): void {

@@ -9,6 +9,7 @@ import { call } from "../net/grpc/serving.ts";
 import { EtcdMembers } from "./harness/etcd-members.ts";
 import { issue, revocationList, type Issued } from "./harness/issued-certificates.ts";
 import { waitFor } from "./harness/waiting.ts";
+import { longTest } from "../long-test.ts";
 
 setDefaultTimeout(120_000);
 
@@ -195,55 +196,58 @@ test("--listen-client-http-urls takes HTTP away from the client URLs", async () 
   expect(await Promise.all(answers)).toEqual([true, false]);
 });
 
-test("members go to https on other ports and back, one at a time, and each serves after every step", async () => {
-  await using members = await EtcdMembers.create("http", PROGRAM);
-  const ca = await issue(members.directory, "ca", { isCa: true });
-  const own = await issue(members.directory, "member", { issuer: ca, hosts });
-  const caller = await issue(members.directory, "caller", { issuer: ca, isOnlyForClients: true });
-  const secure = [
-    ...tlsFlags("peer-", own, ca),
-    `--peer-client-cert-file=${caller.path}`,
-    `--peer-client-key-file=${caller.path}`,
-  ];
-  const all = [0, 1, 2];
-  const running = await Promise.all(all.map((n) => members.start(n, all, ...QUICK)));
-  const write = (n: number) =>
-    waitFor(`m${n} serves`, () => post(members.clientUrl(n), "kv/put", { key: "YQ==" }));
-  const list = async () => {
-    type Listed = { members: { ID: string; name: string; peerURLs: string[] }[] };
-    const listed = await post<Listed>(members.clientUrl(0), "cluster/member/list", { linearizable: true });
-    return listed.members.toSorted((a, b) => a.name.localeCompare(b.name));
-  };
-  const ids = (await list()).map(({ ID }) => ID);
-  // m0 keeps its port.
-  const secureUrls = [0, 3, 4].map((n) => members.peerUrl(n).replace("http", "https"));
-  const plainUrls = all.map((n) => members.peerUrl(n));
-  for (const [urls, flags] of [
-    [secureUrls, secure],
-    [plainUrls, []],
-  ] as const) {
-    for (const [n, url] of urls.entries()) {
-      await waitFor("the update", () =>
-        post(members.clientUrl(n), "cluster/member/update", { ID: ids[n], peerURLs: [url] }),
-      );
-      await Promise.all(all.map(write));
-      running[n]?.signal("SIGTERM");
-      await running[n]?.ended;
-      await Promise.all(all.filter((other) => other !== n).map(write));
-      running[n] = members.launch(
-        n,
-        all,
-        ...QUICK,
-        ...flags,
-        `--listen-peer-urls=${url}`,
-        `--initial-advertise-peer-urls=${url}`,
-      );
-      await Promise.all(all.map(write));
+longTest(
+  "members go to https on other ports and back, one at a time, and each serves after every step",
+  async () => {
+    await using members = await EtcdMembers.create("http", PROGRAM);
+    const ca = await issue(members.directory, "ca", { isCa: true });
+    const own = await issue(members.directory, "member", { issuer: ca, hosts });
+    const caller = await issue(members.directory, "caller", { issuer: ca, isOnlyForClients: true });
+    const secure = [
+      ...tlsFlags("peer-", own, ca),
+      `--peer-client-cert-file=${caller.path}`,
+      `--peer-client-key-file=${caller.path}`,
+    ];
+    const all = [0, 1, 2];
+    const running = await Promise.all(all.map((n) => members.start(n, all, ...QUICK)));
+    const write = (n: number) =>
+      waitFor(`m${n} serves`, () => post(members.clientUrl(n), "kv/put", { key: "YQ==" }));
+    const list = async () => {
+      type Listed = { members: { ID: string; name: string; peerURLs: string[] }[] };
+      const listed = await post<Listed>(members.clientUrl(0), "cluster/member/list", { linearizable: true });
+      return listed.members.toSorted((a, b) => a.name.localeCompare(b.name));
+    };
+    const ids = (await list()).map(({ ID }) => ID);
+    // m0 keeps its port.
+    const secureUrls = [0, 3, 4].map((n) => members.peerUrl(n).replace("http", "https"));
+    const plainUrls = all.map((n) => members.peerUrl(n));
+    for (const [urls, flags] of [
+      [secureUrls, secure],
+      [plainUrls, []],
+    ] as const) {
+      for (const [n, url] of urls.entries()) {
+        await waitFor("the update", () =>
+          post(members.clientUrl(n), "cluster/member/update", { ID: ids[n], peerURLs: [url] }),
+        );
+        await Promise.all(all.map(write));
+        running[n]?.signal("SIGTERM");
+        await running[n]?.ended;
+        await Promise.all(all.filter((other) => other !== n).map(write));
+        running[n] = members.launch(
+          n,
+          all,
+          ...QUICK,
+          ...flags,
+          `--listen-peer-urls=${url}`,
+          `--initial-advertise-peer-urls=${url}`,
+        );
+        await Promise.all(all.map(write));
+      }
+      expect((await list()).flatMap(({ peerURLs }) => peerURLs)).toEqual(urls);
+      expect(await isServed(members.peerUrl(0))).toBe(urls === plainUrls);
     }
-    expect((await list()).flatMap(({ peerURLs }) => peerURLs)).toEqual(urls);
-    expect(await isServed(members.peerUrl(0))).toBe(urls === plainUrls);
-  }
-});
+  },
+);
 
 test("a member that restarts at a new peer URL serves, and takes the update of that URL", async () => {
   await using members = await EtcdMembers.create("http", PROGRAM);

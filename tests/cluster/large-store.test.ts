@@ -1,10 +1,11 @@
 /** What an operator sees of the store on disk, at one real member: large results, the quota, and damage. */
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, setDefaultTimeout } from "bun:test";
 import { open, readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { bytes, EtcdApi, prefix } from "../any-etcd/etcd-api.ts";
 import { raftkv } from "../cli/raftkv-process.ts";
 import { EtcdMembers } from "./harness/etcd-members.ts";
+import { longTest } from "../long-test.ts";
 
 setDefaultTimeout(300_000);
 
@@ -12,7 +13,7 @@ const VALUE = Buffer.alloc(1_000_000, "v");
 const VICTIM = Buffer.alloc(1_000_000, "w");
 const FLAGS = ["--heartbeat-interval=20", "--election-timeout=100"];
 
-test("results beyond 32 MiB, the quota and its recovery, and a damaged value", async () => {
+longTest("results beyond 32 MiB, the quota and its recovery, and a damaged value", async () => {
   await using members = await EtcdMembers.create();
   const original = await members.start(0, [0], ...FLAGS, "--quota-backend-bytes=40500000");
   const api = new EtcdApi(members.clientAddress(0));

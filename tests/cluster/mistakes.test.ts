@@ -9,10 +9,11 @@ import { CAN_INJECT, failCalls } from "./harness/failing-disk.ts";
 import { ALL_KEYS, OperatedCluster, SPARE, type FileKind } from "./harness/operated-cluster.ts";
 import { CAN_MOUNT } from "./harness/small-disk.ts";
 import { waitFor } from "./harness/waiting.ts";
+import { RUNS_LONG_TESTS } from "../long-test.ts";
 
 setDefaultTimeout(300_000);
 
-const IS_SHORT = !process.env["RAFTKV_LONG_TESTS"];
+const IS_SHORT = !RUNS_LONG_TESTS;
 const long = test.skipIf(IS_SHORT);
 const SIGNALS = ["SIGTERM", "SIGKILL"] as const;
 /** Two election timeouts and more. On a slow machine, a test may miss a fault in this time, but never fails for it. */

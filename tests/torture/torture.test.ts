@@ -13,6 +13,7 @@ import { fillDisks } from "./disk-full.ts";
 import { killAll } from "./kill-all.ts";
 import { Ledger } from "./ledger.ts";
 import { CAN_MOUNT } from "../cluster/harness/small-disk.ts";
+import { longTest } from "../long-test.ts";
 
 setDefaultTimeout(300_000);
 
@@ -22,11 +23,14 @@ test("P1, P8, S2: all servers are killed under load, and no acknowledged write i
   expect(await killAll(1, new Random(1))).toMatchObject({ rounds: 1, errors: [] });
 });
 
-test("P1, S1, S2: a single server is killed while it changes its files, and has everything it acknowledged", async () => {
-  expect(await crashPoints(1, new Random(2))).toMatchObject({ rounds: 1, errors: [] });
-});
+longTest(
+  "P1, S1, S2: a single server is killed while it changes its files, and has everything it acknowledged",
+  async () => {
+    expect(await crashPoints(1, new Random(2))).toMatchObject({ rounds: 1, errors: [] });
+  },
+);
 
-test("P3, P4, P7: a server with a damaged file rebuilds it, and catches up", async () => {
+longTest("P3, P4, P7: a server with a damaged file rebuilds it, and catches up", async () => {
   expect(await damageFiles(3, new Random(3))).toMatchObject({ rounds: 3, errors: [] });
 });
 

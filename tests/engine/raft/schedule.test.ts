@@ -14,6 +14,7 @@ import type { ServerId } from "../../../src/engine/raft/entry.ts";
 import type { Message } from "../../../src/sim/scenario/cluster.ts";
 import type { ManualServer } from "../../../src/sim/scenario/manual-server.ts";
 import { TestCluster } from "./test-cluster.ts";
+import { RUNS_LONG_TESTS } from "../../long-test.ts";
 
 const ELECTION_TIMEOUT_MAX_TICKS = 8;
 const STEPS_PER_SERVER = 400;
@@ -218,8 +219,8 @@ function runSchedule(size: number, seed: number): TestCluster {
 }
 
 for (const [size, seeds] of [
-  [3, 200],
-  [5, 100],
+  [3, RUNS_LONG_TESTS ? 200 : 70],
+  [5, RUNS_LONG_TESTS ? 100 : 30],
 ] as const) {
   test(`E1-R9, S1-S4, P6, P9, M1-M5, L1-L3, Raft figure 3: ${seeds} random schedules of ${size} servers violate no safety property, and converge`, () => {
     let [leaders, committed, reads, fullLeaders] = [0, 0, 0, 0];

@@ -3,6 +3,7 @@ import { fileURLToPath } from "node:url";
 import { minimise } from "../../../src/sim/campaign/minimiser.ts";
 import { settingsOf, UNLIMITED_RETRY_WINDOW, type SimulationSettings } from "../../../src/sim/settings.ts";
 import { raftkv, type RunOptions } from "../../cli/raftkv-process.ts";
+import { longTest } from "../../long-test.ts";
 
 /** Far more than the 5 s of CPU time that these tests cost: only a run that hangs takes this long. */
 setDefaultTimeout(1_200_000);
@@ -125,22 +126,23 @@ const PLANTED: RunOptions = {
   },
 };
 
-const long = test.skipIf(!process.env["RAFTKV_LONG_TESTS"]);
+longTest(
+  "a campaign reports a planted bug with a smaller run, whose command shows the bug again",
+  async () => {
+    const campaign = await raftkv(["simulate", "--seeds", "2", "--json"], PLANTED);
+    expect(campaign.exitCode).toBe(1);
+    const { property, events, smaller }: Failed = JSON.parse(campaign.stdout).firstViolation;
+    expect(smaller.property).toBe(property);
+    expect(smaller.events).toBeLessThanOrEqual(events);
 
-long("a campaign reports a planted bug with a smaller run, whose command shows the bug again", async () => {
-  const campaign = await raftkv(["simulate", "--seeds", "2", "--json"], PLANTED);
-  expect(campaign.exitCode).toBe(1);
-  const { property, events, smaller }: Failed = JSON.parse(campaign.stdout).firstViolation;
-  expect(smaller.property).toBe(property);
-  expect(smaller.events).toBeLessThanOrEqual(events);
-
-  // What a shell makes of the command.
-  const command = /^raftkv simulate --seed (\d+) --settings '([^']+)' --trace$/.exec(smaller.replay) ?? [];
-  const [, seed = "", settings = ""] = command;
-  const again = await raftkv(["simulate", "--seed", seed, "--settings", settings], PLANTED);
-  expect(again.exitCode).toBe(1);
-  expect(again.stdout).toContain(`seed ${seed} violates "${property}"`);
-  expect(again.stdout).toContain("The last events");
-  const withoutBug = await raftkv(["simulate", "--seed", seed, "--settings", settings]);
-  expect(withoutBug.exitCode).toBe(0);
-});
+    // What a shell makes of the command.
+    const command = /^raftkv simulate --seed (\d+) --settings '([^']+)' --trace$/.exec(smaller.replay) ?? [];
+    const [, seed = "", settings = ""] = command;
+    const again = await raftkv(["simulate", "--seed", seed, "--settings", settings], PLANTED);
+    expect(again.exitCode).toBe(1);
+    expect(again.stdout).toContain(`seed ${seed} violates "${property}"`);
+    expect(again.stdout).toContain("The last events");
+    const withoutBug = await raftkv(["simulate", "--seed", seed, "--settings", settings]);
+    expect(withoutBug.exitCode).toBe(0);
+  },
+);

@@ -4,6 +4,7 @@ import { parseSimulationSettings } from "../../../../src/cli/commands/simulate/s
 import { settingsOf } from "../../../../src/sim/settings.ts";
 import { childrenOf, isAlive } from "../../process-family.ts";
 import { raftkv, spawnRaftkv } from "../../raftkv-process.ts";
+import { longTest } from "../../../long-test.ts";
 
 /** Far more than the few seconds of CPU time that these tests cost: only a process that hangs takes this long. */
 setDefaultTimeout(1_200_000);
@@ -62,7 +63,7 @@ test("after Ctrl-C a campaign reports the seeds that are done, exits with 130 an
   await waitFor("the workers to end", () => !workers.some(isAlive));
 });
 
-test("a campaign that is killed leaves no worker", async () => {
+longTest("a campaign that is killed leaves no worker", async () => {
   const { child, workers } = await endlessCampaign();
   child.kill("SIGKILL");
   await child.exited;

@@ -8,6 +8,7 @@ import { waitFor } from "../../../cluster/harness/waiting.ts";
 import { ERROR } from "../../../../src/net/grpc/http2/frame.ts";
 import { expectReset, rawClient } from "../raw-peer.ts";
 import { closeAll, onCleanUp, startServer } from "../serving.ts";
+import { longTest } from "../../../long-test.ts";
 
 setDefaultTimeout(300_000);
 
@@ -37,13 +38,19 @@ function exchange(port: number, parts: readonly string[]): Promise<string> {
   });
 }
 
-test("over HTTP/1, a handler may take longer than the ten seconds that a client has for its request", async () => {
-  const { port } = await startServer({}, { http: (request) => Bun.sleep(10_100).then(() => http(request)) });
-  const answers = await Promise.all(
-    ["GET / HTTP/1.0\r\n\r\n", "GET / HT"].map((text) => exchange(port, [text])),
-  );
-  expect(answers).toEqual([expect.stringContaining("200"), ""]);
-});
+longTest(
+  "over HTTP/1, a handler may take longer than the ten seconds that a client has for its request",
+  async () => {
+    const { port } = await startServer(
+      {},
+      { http: (request) => Bun.sleep(10_100).then(() => http(request)) },
+    );
+    const answers = await Promise.all(
+      ["GET / HTTP/1.0\r\n\r\n", "GET / HT"].map((text) => exchange(port, [text])),
+    );
+    expect(answers).toEqual([expect.stringContaining("200"), ""]);
+  },
+);
 
 test("HTTP/1 requests are answered", async () => {
   const { port } = await startServer({}, { http });

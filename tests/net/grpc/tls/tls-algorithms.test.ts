@@ -6,6 +6,7 @@ import type { CertificateFiles } from "../../../../src/base/config/tls.ts";
 import { closeAll } from "../serving.ts";
 import { curve, HAS_OPENSSL, issueChain, pss, rsa, type ChainProfile } from "./openssl-chains.ts";
 import { serveWith, verdictsOn } from "./verdicts.ts";
+import { longTest } from "../../../long-test.ts";
 
 setDefaultTimeout(120_000);
 
@@ -123,12 +124,9 @@ describe.skipIf(!HAS_OPENSSL)("a port", () => {
     expect(await verdictsOn({ ...files, ca: `${directory}/branch.crt` })).toEqual(["accepted", "accepted"]);
   });
 
-  test.skipIf(!process.env["RAFTKV_LONG_TESTS"])(
-    "accepts more than 8192 bits only in a trusted CA",
-    async () => {
-      expect(await verdictsOn(await issueChain(directory, { root: HUGE }))).toEqual(["accepted", "accepted"]);
-      for (const verdict of await verdictsOn(await issueChain(directory, { branch: HUGE })))
-        expect(verdict).toContain("8200 bits");
-    },
-  );
+  longTest("accepts more than 8192 bits only in a trusted CA", async () => {
+    expect(await verdictsOn(await issueChain(directory, { root: HUGE }))).toEqual(["accepted", "accepted"]);
+    for (const verdict of await verdictsOn(await issueChain(directory, { branch: HUGE })))
+      expect(verdict).toContain("8200 bits");
+  });
 });
