@@ -10,9 +10,10 @@ import { NO_LEASE } from "../../../src/engine/kv/key-version.ts";
 import type { Limit } from "../../../src/engine/kv/limits.ts";
 import type { Comparison, Operation } from "../../../src/engine/kv/txn/transaction.ts";
 import { LeaderDesk } from "../../../src/routing/leader-desk.ts";
-import type { LeaderLink } from "../../../src/routing/leader-link.ts";
+import { type LeaderLink, LATER } from "../../../src/routing/leader-link.ts";
 import { WriteRouting } from "../../../src/routing/write-routing.ts";
 import { ledByServer0 } from "../../engine/node/node-cluster.ts";
+import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 
 /** Three members in virtual time. The n-th write of a call of `write` is taken by member n % 3. */
 async function limited(...limits: readonly (Partial<Limit> & Pick<Limit, "name">)[]) {
@@ -215,4 +216,15 @@ test("a refusal says how much the write adds, and names any prefix in printable 
     expect.stringContaining(String.raw`the prefix "c\u009b\u202e\u001b` + 'ü/" is 0 keys'),
     expect.stringContaining(String.raw`the prefix "\xff/" is 0 keys`),
   ]);
+});
+
+test("Q2: a put gets no credit for a key that a running deletion has already taken from the use", async () => {
+  const { write, cluster, machine, tally } = await limited({ name: "a/", bytes: 10 });
+  await write(put("a/1", "1234"));
+  const { store, clusterInfo } = machine;
+  const deleting = { store, clusterInfo, isApplying: true, isRepetition: () => false };
+  const gate = new QuotaGate({ node: cluster.node(0), machine: deleting, usage: { of: () => 0 }, tally });
+  expect(gate.isActive).toBe(true);
+  const command = { ...put("a/1", "1234567890"), request: null, routed: null };
+  expect(gate.admit(encodeCommand(command))).toBe(LATER);
 });
