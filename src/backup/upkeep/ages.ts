@@ -5,6 +5,9 @@
 import { CLOCK_TOLERANCE_MS } from "../../engine/kv/history/time-search.ts";
 import type { ArchiveObject, ClusterCatalogue } from "../archive/catalogue.ts";
 
+/** So many steps of more than the period are the pauses of a cluster that seldom writes, and not jumps. */
+const LONG_STEPS = 4;
+
 /** The time of day, which may be wrong, and a time that never jumps. */
 export interface AgentClocks {
   wallMs(): number;
@@ -71,6 +74,7 @@ export class Ages {
         outlivedOf(each === own ? own.objects : [...each.objects, ...own.objects], quietMs, keepMs),
       ),
     );
+    for (const each of all) if (heldMs(each.name) >= keepMs) outlived.add(each);
     return {
       isStoredFor,
       isOld: (each) => outlived.has(each) && isStoredFor(each, keepMs) && isCommittedFor(each, keepMs),
@@ -78,19 +82,24 @@ export class Ages {
   }
 }
 
-/** Returns the objects after which the later ones show `keepMs` passing. A longer step between two may be a jump, and counts as nothing. */
+/**
+ * Returns the objects after which the later ones show `keepMs` passing. Any step between two may be a jump from before this process
+ * began. So steps of more than `keepMs` count as nothing, and so does the longest of the others.
+ */
 function outlivedOf(
   objects: readonly ArchiveObject[],
   quietMs: number,
   keepMs: number,
 ): readonly ArchiveObject[] {
-  let [ageMs, laterMs] = [quietMs, NaN];
+  let [ageMs, laterMs, longestMs, longSteps] = [quietMs, 0, 0, 0];
   return objects.toReversed().filter((each) => {
     const timeMs = committedMs(each);
     if (timeMs === 0) return true;
-    if (Math.abs(laterMs - timeMs) < keepMs) ageMs += laterMs - timeMs;
+    const stepMs = (laterMs || timeMs) - timeMs;
+    if (Math.abs(stepMs) >= keepMs) longSteps += Math.sign(stepMs);
+    else [ageMs, longestMs] = [ageMs + stepMs, Math.max(longestMs, stepMs)];
     laterMs = timeMs;
-    return ageMs >= keepMs;
+    return ageMs - longestMs >= keepMs || longSteps >= LONG_STEPS;
   });
 }
 

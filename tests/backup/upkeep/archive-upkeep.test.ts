@@ -146,6 +146,8 @@ test.each([
   [-50 * YEAR, "restarted"],
   [-50 * YEAR, "running"],
   [1.5 * HOUR, "running"],
+  [1.5 * HOUR, "restarted"],
+  [-1.5 * HOUR, "restarted"],
 ])(
   "a jump of all clocks by %d ms removes nothing, and its objects expire later (%s agent)",
   async (errorMs, kind) => {
@@ -161,6 +163,18 @@ test.each([
     await world.live(150);
     for (let round = 0; round < 2; round += 1, world.nowMs += KEEP_MS) await running.run("one", false);
     expect(world.bases()).toEqual(["one 231"]);
+  },
+);
+
+test.each([HOUR, 3 * HOUR])(
+  "an agent that restarts for each round expires bases that are %d ms apart",
+  async (pauseMs) => {
+    const world = new World();
+    for (let round = 0; round < 12; round += 1, world.nowMs += pauseMs) {
+      await world.live(1);
+      await world.agent().run("one", false);
+    }
+    expect(world.bases().length).toBeWithin(3, 6);
   },
 );
 
