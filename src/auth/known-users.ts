@@ -6,17 +6,13 @@ import type { StateReader } from "../engine/kv/state-reader.ts";
  * entries of its log are known to be committed. Without them, it would serve anybody meanwhile.
  */
 export class KnownUsers {
-  readonly #machine: Pick<StateReader, "auth">;
+  readonly #machine: KnownState;
   readonly #save: (auth: AuthState) => Promise<void>;
   #saved: AuthState;
   #saving = Promise.resolve();
 
   /** `saved` are the users from before the restart. `save` replaces them durably, and never rejects. */
-  constructor(
-    machine: Pick<StateReader, "auth">,
-    saved: AuthState,
-    save: (auth: AuthState) => Promise<void>,
-  ) {
+  constructor(machine: KnownState, saved: AuthState, save: (auth: AuthState) => Promise<void>) {
     this.#machine = machine;
     this.#saved = saved;
     this.#save = save;
@@ -25,6 +21,10 @@ export class KnownUsers {
   get auth(): AuthState {
     const { auth } = this.#machine;
     return auth.revision < this.#saved.revision ? this.#saved : auth;
+  }
+
+  get store(): KnownState["store"] {
+    return this.#machine.store;
   }
 
   /** Called when entries were applied. */
@@ -47,3 +47,5 @@ export class KnownUsers {
     return this.#saving;
   }
 }
+
+type KnownState = Pick<StateReader, "auth"> & Partial<Pick<StateReader, "store">>;

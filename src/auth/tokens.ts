@@ -8,6 +8,8 @@ import type { ByteString } from "../base/byte-string.ts";
 import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../base/protobuf/message-writer.ts";
 import { NO_TOKEN_KEY, type AuthState } from "../engine/kv/auth/auth-state.ts";
+import { DamagedValue } from "../engine/kv/damaged-values.ts";
+import type { StoreReader } from "../engine/kv/store/store-reader.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
 import type { JwtKeys } from "./jwt.ts";
@@ -18,6 +20,15 @@ const MAX_CHECKED = 1024;
 /** A token may come from a member whose clock is so far ahead. */
 const MAX_AHEAD_MS = 60_000;
 
+interface TokenState {
+  readonly auth: AuthState;
+  /** A frontend has none. */
+  readonly store?: StoreReader | undefined;
+}
+
+/** The revision of the store and the time at a login. */
+type Login = readonly [revision: number, timeMs: number];
+
 interface Claim {
   readonly user: ByteString;
   /** It is valid while the user's password is not newer. */
@@ -27,6 +38,10 @@ interface Claim {
   issuedMs: number | null;
   /** It has come from the future, and must not become valid when that time arrives. */
   isRefused?: boolean;
+  /** null: release 0.3 or another program has issued it. */
+  readonly login: Login | null;
+  /** Whether the time of the login was compared with that of a later revision. */
+  isCompared?: boolean;
 }
 
 export interface TokenOptions {
@@ -36,7 +51,7 @@ export interface TokenOptions {
 }
 
 export class Tokens {
-  readonly #machine: { readonly auth: AuthState };
+  readonly #machine: TokenState;
   readonly #nowMs: () => number;
   readonly #lifetimeMs: number;
   readonly #options: TokenOptions;
@@ -47,12 +62,7 @@ export class Tokens {
   #key: string | null = null;
 
   /** `nowMs` returns the time of day, which must be about the same on all servers. */
-  constructor(
-    machine: { readonly auth: AuthState },
-    nowMs: () => number,
-    lifetimeMs: number,
-    options: TokenOptions = {},
-  ) {
+  constructor(machine: TokenState, nowMs: () => number, lifetimeMs: number, options: TokenOptions = {}) {
     this.#options = options;
     this.#machine = machine;
     this.#nowMs = nowMs;
@@ -65,13 +75,15 @@ export class Tokens {
     const expiresMs = Math.round(issuedMs + this.#lifetimeMs);
     const key = this.#machine.auth.tokenKey ?? "";
     const { jwt } = this.#options;
+    const login: Login = [this.#machine.store?.revision ?? 0, issuedMs];
     if (jwt !== undefined)
-      return signedJwt(jwt, { user, revision: passwordRevision, expiresMs, issuedMs }, key);
+      return signedJwt(jwt, { user, revision: passwordRevision, expiresMs, issuedMs, login }, key);
     const claim = encodeMessage([
       [1, user],
       [2, passwordRevision],
       [3, expiresMs],
       [4, issuedMs],
+      [5, login[0]],
     ]).toString("base64url");
     return `${claim}.${signatureOf(claim, key)}`;
   }
@@ -91,7 +103,7 @@ export class Tokens {
     if (claim === null || passwordRevision === undefined || claim.expiresMs <= nowMs)
       throw etcdError("invalid auth token");
     const aheadMs = (claim.issuedMs ?? claim.expiresMs - this.#lifetimeMs) - nowMs;
-    if (aheadMs > MAX_AHEAD_MS) claim.isRefused = true;
+    if (aheadMs > MAX_AHEAD_MS || isContradicted(claim, this.#machine)) claim.isRefused = true;
     if (claim.isRefused === true) throw etcdError("invalid auth token");
     if (aheadMs > 0) [claim.issuedMs, claim.expiresMs] = [nowMs, claim.expiresMs - aheadMs];
     // Other programs with the operator's key name the present revision of the users.
@@ -125,6 +137,27 @@ export class Tokens {
   }
 }
 
+/** Returns whether revisions after the login show that the clocks were set back. Unlike `isRefused`, that survives a restart. */
+function isContradicted(claim: Claim, { store }: TokenState): boolean {
+  if (claim.login === null || store === undefined) return false;
+  const [revision, timeMs] = claim.login;
+  if ((store.stamps.stepBack?.[0] ?? 0) > revision) return true;
+  if (claim.isCompared === true || store.revision <= revision) return false;
+  claim.isCompared = true;
+  try {
+    const next = store.stamps.at(Math.max(revision + 1, store.compactedRevision));
+    return next !== null && next.timeMs < timeMs - MAX_AHEAD_MS;
+  } catch (error) {
+    // A new login needs no old stamp.
+    if (error instanceof DamagedValue) return true;
+    throw error;
+  }
+}
+
+function loginOf(revision: unknown, timeMs: number | null): Login | null {
+  return typeof revision === "number" && timeMs !== null ? [revision, timeMs] : null;
+}
+
 function claimOfOwn(token: string, key: string): Claim | null {
   const [content = "", signature = "", ...more] = token.split(".");
   const expected = Buffer.from(signatureOf(content, key));
@@ -133,7 +166,11 @@ function claimOfOwn(token: string, key: string): Claim | null {
   return decodeClaim(Buffer.from(content, "base64url"));
 }
 
-function signedJwt({ sign }: JwtKeys, { user, revision, expiresMs, issuedMs }: Claim, key: string): string {
+function signedJwt(
+  { sign }: JwtKeys,
+  { user, revision, expiresMs, issuedMs, login }: Claim,
+  key: string,
+): string {
   if (sign === null)
     throw new GrpcError(STATUS.unknown, "auth: token signing attempted with verify-only key");
   const username = Buffer.from(user, "latin1").toString();
@@ -141,17 +178,27 @@ function signedJwt({ sign }: JwtKeys, { user, revision, expiresMs, issuedMs }: C
   if (Buffer.from(username).toString("latin1") !== user) {
     throw new GrpcError(STATUS.invalidArgument, "a JWT can only name a user whose name is UTF-8");
   }
-  return sign({ username, revision, exp: Math.floor(expiresMs / 1000), issuedMs, cluster: clusterOf(key) });
+  const exp = Math.floor(expiresMs / 1000);
+  return sign({ username, revision, exp, issuedMs, after: login?.[0], cluster: clusterOf(key) });
 }
 
 function claimOfJwt(jwt: JwtKeys, token: string, key: string): Claim | null {
-  const { username, revision, exp = Infinity, iat, issuedMs: ownMs, cluster } = jwt.verify(token) ?? {};
+  const {
+    username,
+    revision,
+    exp = Infinity,
+    iat,
+    issuedMs: ownMs,
+    after,
+    cluster,
+  } = jwt.verify(token) ?? {};
   if (typeof username !== "string" || typeof revision !== "number" || typeof exp !== "number") return null;
   if (cluster !== undefined && cluster !== clusterOf(key)) return null;
   // Another program with the operator's key chooses its own lifetimes.
   const foreignMs = typeof iat === "number" ? 1000 * iat : -Infinity;
   const issuedMs = typeof ownMs === "number" ? ownMs : cluster === undefined ? foreignMs : null;
-  return { user: Buffer.from(username).toString("latin1"), revision, expiresMs: 1000 * exp, issuedMs };
+  const login = cluster === undefined ? null : loginOf(after, issuedMs);
+  return { user: Buffer.from(username).toString("latin1"), revision, expiresMs: 1000 * exp, issuedMs, login };
 }
 
 /** A restored cluster has the operator's keys of the old one, but another key of its own (B3). */
@@ -167,12 +214,14 @@ function decodeClaim(bytes: Buffer): Claim {
   const cursor = new MessageCursor(bytes);
   let [user, revision, expiresMs] = ["", 0, 0];
   let issuedMs: number | null = null;
+  let after: number | null = null;
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     if (tag === bytesTag(1)) user = cursor.byteString();
     else if (tag === integerTag(2)) revision = cursor.integer();
     else if (tag === integerTag(3)) expiresMs = cursor.integer();
     else if (tag === integerTag(4)) issuedMs = cursor.integer();
+    else if (tag === integerTag(5)) after = cursor.integer();
     else cursor.skip(tag & 7);
   }
-  return { user, revision, expiresMs, issuedMs };
+  return { user, revision, expiresMs, issuedMs, login: loginOf(after, issuedMs) };
 }

@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import type { AuthChange } from "../../src/engine/kv/auth/auth-change.ts";
 import { Tokens } from "../../src/auth/tokens.ts";
 import { authCommand } from "../engine/kv/auth/auth-arbitrary.ts";
+import { Stamped } from "../engine/kv/history/stamped.ts";
 import { applyAll, machineAfter, machineFrom, sectionsOf } from "../engine/kv/machines.ts";
 
 const DAY_MS = 24 * 3600 * 1000;
@@ -90,6 +91,30 @@ test.each([{}, { isRenewedByUse: true }, { jwt: UNSIGNED }])(
       else expect(() => tokens.userOf(token)).toThrow("invalid auth token");
       time.nowMs += Math.max(DAY_MS, aheadMs);
       expect(() => tokens.userOf(token)).toThrow("invalid auth token");
+    }
+  },
+);
+
+test.each([{}, { jwt: UNSIGNED }])(
+  "a token from the future is refused when its time comes, also after a restart: %j",
+  (options) => {
+    for (const writesAhead of [false, true]) {
+      const [{ machine, time }, log] = [loggedIn(), new Stamped(4)];
+      const at = (days: number): Tokens =>
+        new Tokens(
+          { auth: machine.auth, store: log.store },
+          () => time.nowMs + days * DAY_MS,
+          DAY_MS,
+          options,
+        );
+      const logIn = (): string => at(9).issue("ann", machine.auth.users.get("ann")?.passwordRevision ?? 0);
+      const early = logIn();
+      for (const days of writesAhead ? [9, 0, 9] : [0, 9]) log.put("k", "", time.nowMs + days * DAY_MS);
+      if (writesAhead) log.compact(log.revision);
+      const good = logIn();
+      log.put("k", "", time.nowMs + 9 * DAY_MS);
+      expect(() => at(9.5).userOf(early)).toThrow("invalid auth token");
+      expect(at(9.5).userOf(good)).toBe("ann");
     }
   },
 );

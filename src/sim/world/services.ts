@@ -98,7 +98,13 @@ export function startServices(
   clock.busyUs = () => (machine.isApplying ? random.int(0, settings.stepUs) : 0);
   observeWrites(routing.writes, { id, clock, linkTimeoutMs: LINK_TIMEOUT_MS, fail });
   const busyClock = new BusyClock(clock, random);
-  const tokens = new Tokens(machine, () => clock.nowMs(), TOKEN_LIFETIME_MS);
+  // These tokens have the steady time, which cannot be compared with the stamps of the store.
+  const users = {
+    get auth(): typeof machine.auth {
+      return machine.auth;
+    },
+  };
+  const tokens = new Tokens(users, () => clock.nowMs(), TOKEN_LIFETIME_MS);
   const authority = authorityOf(machine, (token) => tokens.userOf(token));
   const guard = new Guard({ isEncrypted: false, trust: NO_TRUST, authority: () => authority });
   const rights = new Rights(guard, node, machine, machine);

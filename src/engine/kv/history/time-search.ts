@@ -2,6 +2,7 @@
  * Finds a time among revisions or entries whose clocks may have jumped (H7). Their times are divided into runs, which ascend without a
  * pause. A step back between two runs proves that a clock was wrong: ahead before the step, or behind after it. The opposite jump looks
  * like a pause of at least that length. So the runs between a step and the nearest such pause are doubted, and say nothing about a time.
+ * That pause may also be idleness. So the runs up to the farthest such pause are doubted if the error would change the answer.
  */
 
 /** Clocks that differ by no more than this count as equal. The stamps of cluster version 4 depend on it, so it must not change. */
@@ -18,6 +19,9 @@ const LONG_PAUSE_MS = 30 * 86_400_000;
 
 /** Without a single opposite jump, pauses of at least this share of the step are added up. */
 const STAGE_SHARE = 1 / 8;
+
+/** The error of a clock is taken for up to so many lengths of its step, because the pause between two writes hides a part of it. */
+const ERROR_LENGTHS = 2;
 
 interface Times {
   readonly firstMs: number;
@@ -70,7 +74,7 @@ export class TimeSearch {
   /** Returns the candidates, where 0 means before all positions. */
   result(nowMs: number): Candidates {
     const runs = this.#runs;
-    const doubted = doubtedRuns(runs, nowMs);
+    const doubted = doubtedRuns(runs, this.#soughtMs, nowMs);
     const before = runs.findLastIndex((run, at) => !doubted[at] && run.firstMs <= this.#soughtMs);
     const found = runs.findIndex((run, at) => !doubted[at] && run.lastMs > this.#soughtMs);
     const after = found < 0 ? runs.length : found;
@@ -80,7 +84,7 @@ export class TimeSearch {
   }
 }
 
-function doubtedRuns(stamped: readonly Times[], nowMs: number): readonly boolean[] {
+function doubtedRuns(stamped: readonly Times[], soughtMs: number, nowMs: number): readonly boolean[] {
   // The present shows a correction that no write has followed yet.
   const endMs = timeAfter(stamped.at(-1)?.lastMs ?? 0, nowMs);
   const runs = nowMs === Infinity ? stamped : [...stamped, { firstMs: endMs, lastMs: endMs }];
@@ -90,7 +94,8 @@ function doubtedRuns(stamped: readonly Times[], nowMs: number): readonly boolean
   for (let step = 1; step < runs.length; step++) {
     const backMs = fromMs(step) - toMs(step);
     if (backMs <= 0) continue;
-    for (const direction of [-1, 1]) {
+    let isExplained = false;
+    for (const direction of [1, -1]) {
       const [near, far] = direction < 0 ? [fromMs, toMs] : [toMs, fromMs];
       // An impossible time on the other side explains the step.
       if (isImpossible(far(step), nowMs)) continue;
@@ -103,6 +108,20 @@ function doubtedRuns(stamped: readonly Times[], nowMs: number): readonly boolean
         if (pauseMs >= neededMs) break;
       }
       doubted.fill(true, Math.min(end, step), Math.max(end, step));
+      isExplained ||= end !== step;
+      let [at, farthest] = [step + direction, step];
+      for (; Math.abs(far(at) - near(step)) <= REACH * backMs; at += direction) {
+        const pauseMs = toMs(at) - fromMs(at);
+        // The pauses beyond a similar step belong to that step.
+        if (pauseMs <= -backMs / 2) break;
+        if (pauseMs >= backMs - CLOCK_TOLERANCE_MS && !isImpossible(near(at), nowMs)) farthest = at;
+      }
+      // Without an opposite jump, the clocks have drifted, or were ahead from the start.
+      if (direction < 0 && !isExplained && near(step) - soughtMs <= REACH * backMs) farthest = at;
+      const shiftedMs = soughtMs - direction * ERROR_LENGTHS * backMs;
+      for (let run = Math.min(farthest, step); run < Math.max(farthest, step); run++)
+        doubted[run] ||=
+          toMs(run) <= Math.max(soughtMs, shiftedMs) && fromMs(run + 1) > Math.min(soughtMs, shiftedMs);
     }
   }
   return doubted;

@@ -12,3 +12,22 @@ test.each([[[0, 1, 2, 0]], [[0, -2, -2, -1, -1, 0]]])(
     expect([isCertain, first <= 3, last >= 3]).toEqual([false, true, true]);
   },
 );
+
+test.each([
+  ["ahead across idle periods", [0, 0, 1, 1, 1, 1, 1, 0]],
+  ["behind across idle periods", [0, -1, -1, -1, -1, -1, 0, 0]],
+  ["ahead from the start", [1, 1, 1, 1, 1, 1, 1, 0]],
+])("H7: clocks that are %s cause no wrong answer", (_, errors) => {
+  const hours = errors[0] === 0 ? [0, 0.1, 5, 5.1, 10, 10.1, 15, 15.1] : errors.map((__, at) => at / 10);
+  const ask = (hour: number): ReturnType<TimeSearch["result"]> => {
+    const search = new TimeSearch(START_MS + hour * HOUR + 1);
+    for (const [at, each] of hours.entries())
+      search.add(at + 1, START_MS + (each + (errors[at] ?? 0)) * HOUR);
+    return search.result(Infinity);
+  };
+  for (let hour = 0; hour < 16; hour += 1 / 64) {
+    const { first, isCertain } = ask(hour);
+    if (isCertain) expect([hour, first]).toEqual([hour, hours.filter((each) => each <= hour).length]);
+  }
+  expect(ask(8).isCertain).toBe(true);
+});
