@@ -18,8 +18,10 @@ import type { Timer } from "./clock.ts";
 import type { LinearizableReads } from "./linearizable-reads.ts";
 import type { NodeContext } from "./node-parts.ts";
 
-/** How far the commit hint may be behind. */
-const HINT_MS = 1000;
+/** How far the commit hint may be behind. After a crash, only entries up to the hint are evidence of another history (D5). */
+const HINT_MS = 100;
+/** The end mark of the log is synced with every tenth hint. */
+const HINTS_PER_SYNC = 10;
 /** Between two requests for a read index. */
 const RETRY_MS = 50;
 
@@ -35,6 +37,7 @@ export class Resumption {
   #hintedIndex: LogIndex;
   /** Set until the hint is written. */
   #hintTimer: Timer | null = null;
+  #hintsSinceSync = 0;
   #hinting = Promise.resolve();
   #isHalted = false;
 
@@ -99,7 +102,8 @@ export class Resumption {
   }
 
   #planHint(status: RaftStatus): void {
-    if (this.#hintTimer !== null || this.#isHalted || hintOf(status) <= this.#hintedIndex) return;
+    if (this.#hintTimer !== null || this.#isHalted) return;
+    if (hintOf(status) <= this.#hintedIndex && this.#hintsSinceSync === 0) return;
     this.#hintTimer = this.#context.clock.setTimer(HINT_MS, () => {
       this.#hinting = this.#writeHint().catch(this.#context.fail);
     });
@@ -107,16 +111,19 @@ export class Resumption {
 
   async #writeHint(): Promise<void> {
     const { raft } = this.#context;
-    this.#hintedIndex = hintOf(raft.status());
-    await this.#save(this.#hintedIndex, false);
+    const earlierIndex = this.#hintedIndex;
+    this.#hintedIndex = Math.max(earlierIndex, hintOf(raft.status()));
+    this.#hintsSinceSync = (this.#hintsSinceSync + 1) % HINTS_PER_SYNC;
+    const syncs = this.#hintsSinceSync === 0;
+    if (syncs || this.#hintedIndex > earlierIndex) await this.#save(this.#hintedIndex, false, syncs);
     this.#hintTimer = null;
     this.#planHint(raft.status());
   }
 
-  async #save(index: LogIndex, coversServed: boolean): Promise<void> {
+  async #save(index: LogIndex, coversServed: boolean, syncs: boolean = true): Promise<void> {
     const term = this.#context.raft.termAt(index);
     // null: a leader's snapshot is just replacing the log.
-    if (term !== null) await this.#context.storage.saveCommitted({ index, term }, coversServed);
+    if (term !== null) await this.#context.storage.saveCommitted({ index, term }, coversServed, syncs);
   }
 }
 

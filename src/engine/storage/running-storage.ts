@@ -154,11 +154,15 @@ export class RunningStorage implements Storage {
     this.#isBusy = false;
   }
 
-  async saveCommitted(position: SnapshotPosition, coversServed: boolean): Promise<void> {
+  async saveCommitted(
+    position: SnapshotPosition,
+    coversServed: boolean,
+    syncsEndMark: boolean = true,
+  ): Promise<void> {
     const { commitFiles, endMark } = this.#parts;
     // A stop on a full disk may have applied entries that the log lacks. The next start would take them for lost.
     if (!endsBefore(endMark.end, position)) await commitFiles.save(position, coversServed);
-    await (coversServed ? endMark.seal() : endMark.sync());
+    if (syncsEndMark) await (coversServed ? endMark.seal() : endMark.sync());
   }
 
   async prepareSnapshot(position: SnapshotPosition, configuration: Configuration): Promise<SnapshotWriter> {

@@ -106,7 +106,7 @@ export interface Storage {
    * Tells the next start that an entry is committed, if the disk has room. One call at a time, beside `persist`. `coversServed`: the
    * server stops, and has never served a later state. Also syncs the mark of the log's end, and may reject as `persist` does.
    */
-  saveCommitted(position: SnapshotPosition, coversServed: boolean): Promise<void>;
+  saveCommitted(position: SnapshotPosition, coversServed: boolean, syncsEndMark?: boolean): Promise<void>;
   /** The snapshot in use; null if there is none. */
   readonly snapshotInfo: SnapshotInfo | null;
   /** The file of that snapshot: its size, and whether it has the keys itself. */

@@ -192,7 +192,7 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
       observeIncoming(await storage.receiveSnapshot(info), faults, (configuration) =>
         checks.snapshotContains(id, info.position, configuration),
       ),
-    saveCommitted: (position, coversServed) => storage.saveCommitted(position, coversServed),
+    saveCommitted: (...args) => storage.saveCommitted(...args),
     openSnapshot: () => storage.openSnapshot(),
     close: (keepsValues) => storage.close(keepsValues),
   };

@@ -49,6 +49,6 @@ test.each([
     status.commitIndex = 3;
     machine.skip(1);
     await resumption.saveStop();
-    expect(save.mock.calls).toEqual([[{ index, term: 1 }, coversServed]]);
+    expect(save.mock.calls).toEqual([[{ index, term: 1 }, coversServed, true]]);
   },
 );

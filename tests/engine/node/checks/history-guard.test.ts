@@ -1,5 +1,6 @@
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
 import { OtherHistoryError } from "../../../../src/engine/storage/recovery/corrupt-mark.ts";
+import type { Storage } from "../../../../src/engine/storage/storage.ts";
 import { fill, NodeCluster } from "../node-cluster.ts";
 
 interface History {
@@ -61,4 +62,17 @@ test("D5: two histories form no majority, and without one no member ends", async
   expect(cluster.count("becameLeader")).toBe(elections);
   expect(cluster.node(1).histories.isContradictedBy(2)).toBe(true);
   expect(cluster.failures).toEqual([]);
+});
+
+test("D5: a member saves within 200 ms that a write was committed, and syncs once a second", async () => {
+  const cluster = new NodeCluster(3);
+  await cluster.until(() => cluster.isReady(0));
+  await cluster.clock.advance(2000);
+  const save = spyOn(cluster.storage(2) as Storage, "saveCommitted");
+  await fill(cluster, 0, 3);
+  const { commitIndex } = cluster.node(0).status();
+  await cluster.clock.advance(200);
+  expect(save.mock.lastCall).toMatchObject([{ index: commitIndex }, false, false]);
+  await cluster.clock.advance(3000);
+  expect(save.mock.calls.filter((call) => call[2])).toHaveLength(1);
 });
