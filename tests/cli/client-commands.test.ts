@@ -126,6 +126,15 @@ test("check exits with 1 if something needs attention, or a member must keep run
   expect(await check("--stop", "2")).toMatchObject({ exitCode: 0, json: { ok: true, id: 2 } });
 });
 
+test("check ends after --timeout if the comparison does not", async () => {
+  await using frontend = await fakeFrontend({
+    Status: async () => ({ ...CLUSTER, members: members(vitals({})) }),
+    CompareMembers: () => new Promise(() => {}),
+  });
+  const { output } = await runCommand(["check", "--address", frontend.address, "--timeout", "1"]);
+  expect(output.json).toMatchObject({ ok: false, problems: [{ kind: "notCompared" }] });
+});
+
 test("member list shows which servers vote", async () => {
   await using frontend = await fakeFrontend({ Status: async () => CLUSTER });
   const { stdout } = await raftkv(["member", "list", "--address", frontend.address]);

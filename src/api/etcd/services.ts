@@ -109,7 +109,7 @@ export class EtcdServices {
       ...clusterChanges(context),
       alarmMethod(context),
       snapshotMethod(context),
-      ...hashService(context),
+      ...hashService(context, node.hasher),
       ...authService(context),
       ...limitService({ ...context, limitTally: this.limitTally, quotaUsage }),
       ...historyService(context, options.timeOfDay),

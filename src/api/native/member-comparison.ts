@@ -10,17 +10,28 @@ import {
   COMPARISON_MS,
   type ComparedMember,
 } from "../../client/health/member-calls.ts";
-import type { Clock } from "../../engine/node/clock.ts";
+import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { Comparison } from "../../net/wire/vitals.ts";
 
-/** Returns the handler. Concurrent calls share one comparison, which bounds its load. `node` is null at a frontend. */
+/** Returns a function that delays each job, so that jobs in a row run for at most a third of the time. */
+export function throttle(clock: Clock): <T>(job: () => Promise<T>) => Promise<T> {
+  let nextMs = -Infinity;
+  return async (job) => {
+    if (clock.nowMs() < nextMs) await pause(clock, nextMs - clock.nowMs());
+    const startMs = clock.nowMs();
+    return job().finally(() => (nextMs = startMs + 3 * (clock.nowMs() - startMs)));
+  };
+}
+
+/** Returns the handler. Concurrent calls share one comparison. `node` is null at a frontend. */
 export function comparisonHandler(
   current: CurrentCluster,
   clock: Clock,
   node: Node | null,
 ): () => Promise<Partial<Comparison>> {
+  const throttled = throttle(clock);
   const compare = async (): Promise<Partial<Comparison>> => {
     // A single member may advertise a peer URL that it cannot reach.
     if (node?.status().configuration.length === 1 && (await node.read()).kind === "ready")
@@ -28,7 +39,7 @@ export function comparisonHandler(
     const members = await reachedMembers(current);
     const asked = node === null ? members.find(canCompare) : undefined;
     const answer = asked && (await askMember(current, asked));
-    return answer ?? { verdicts: await compareAt(members, current.trust.asServer, clock) };
+    return answer ?? { verdicts: await throttled(() => compareAt(members, current.trust.asServer, clock)) };
   };
   let running: Promise<Partial<Comparison>> | null = null;
   return () => (running ??= compare().finally(() => (running = null)));

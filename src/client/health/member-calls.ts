@@ -12,17 +12,24 @@ import { encodeFields, fieldIn, fieldsIn } from "../../net/wire/etcd-codec.ts";
 import type { MemberVerdict } from "../../net/wire/vitals.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
 import { defined } from "../../base/assert.ts";
-import { compareMembers, type KeyHash } from "./comparison.ts";
+import { compareMembers, type KeyHash, type MemberCalls } from "./comparison.ts";
 
 /** Makes HashKV hash the index, which reads no value and does not depend on compactions. */
 export const INDEX_HASH_HEADER = "raftkv-index-hash";
+/** Makes HashKV hash all but the keys. The revisions of the request and the response are then indexes of the log. */
+export const STATE_HASH_HEADER = "raftkv-state-hash";
 
 const READ_MS = 3000;
 const HASH_MS = 100_000;
 /** No comparison takes longer. */
 export const COMPARISON_MS = 120_000;
 
-type Client = RpcClient<"KeyValueStore">;
+interface Client {
+  readonly rpc: RpcClient<"KeyValueStore">;
+  /** Shortens a timeout to what is left for the comparison. */
+  readonly within: (timeoutMs: number) => number;
+}
+
 export type ComparedMember = Pick<MemberStatus, "id" | "address" | "server">;
 
 /** Returns whether the member has the call CompareMembers, and knows INDEX_HASH_HEADER. */
@@ -35,18 +42,32 @@ export async function compareAt(
   members: readonly ComparedMember[],
   dialer: Dialer,
   clock: Clock,
+  timeoutMs: number = COMPARISON_MS,
 ): Promise<readonly MemberVerdict[]> {
   const running = members.filter(({ server }) => server !== null);
   const clients = new Map(
     running.map(({ id, address }) => [id, new RpcClient("KeyValueStore", address, dialer)]),
   );
-  const at = (id: number): Client => defined(clients.get(id), "a member has a client");
+  const endMs = clock.nowMs() + timeoutMs;
+  const within = (ms: number): number => Math.max(1, Math.min(ms, Math.ceil(endMs - clock.nowMs())));
+  const at = (id: number): Client => ({ rpc: defined(clients.get(id), "a member has a client"), within });
+  const rest: MemberCalls["rest"] = {
+    appliedIndex: async (id) => fieldIn("StatusResponse", "raftAppliedIndex", 0)(await status(at(id))),
+    hash: (id, index) => stateHash(at(id), index),
+  };
   const usesIndex = running.every(canCompare);
+  // The hash of a state is defined from cluster version 2 on.
+  const hasRest = usesIndex && running.every(({ server }) => (server?.clusterVersion ?? 0) >= 2);
   try {
     return await compareMembers(
       [...clients.keys()],
-      { read: (id) => read(at(id)), hash: (id, revision) => hash(at(id), revision, usesIndex) },
+      {
+        read: (id) => read(at(id)),
+        hash: (id, revision) => hash(at(id), revision, usesIndex),
+        ...(hasRest && { rest }),
+      },
       clock,
+      timeoutMs,
     );
   } finally {
     for (const client of clients.values()) client.close();
@@ -55,17 +76,13 @@ export async function compareAt(
 
 async function read(client: Client): Promise<number> {
   // Unlike etcd's Range, it is also for learners.
-  const { code, error } = await client.call(
+  const { code, error } = await client.rpc.call(
     "Get",
     { arg: Buffer.from("raftkv-check"), consistency: "LINEARIZABLE" },
-    READ_MS,
+    client.within(READ_MS),
   );
   if (code !== "OK") throw new RaftKvError("unavailable", error);
-  const header = fieldIn(
-    "StatusResponse",
-    "header",
-    "",
-  )(await maintenance(client, "Status", Buffer.alloc(0), READ_MS));
+  const header = fieldIn("StatusResponse", "header", "")(await status(client));
   return fieldIn("ResponseHeader", "revision", 0)(new MessageCursor(Buffer.from(header, "latin1")));
 }
 
@@ -82,8 +99,19 @@ async function hash(client: Client, revision: number, usesIndex: boolean): Promi
   return { hash: fields.hash, basis: usesIndex ? 0 : Number(fields.compact_revision) };
 }
 
+async function stateHash(client: Client, index: number): Promise<KeyHash> {
+  const request = encodeFields("HashKVRequest", { revision: index });
+  const answer = await maintenance(client, "HashKV", request, HASH_MS, [[STATE_HASH_HEADER, "1"]]);
+  const fields = fieldsIn("HashKVResponse", { hash: 0, hash_revision: 0 })(answer);
+  return { hash: fields.hash, basis: fields.hash_revision };
+}
+
+function status(client: Client): Promise<MessageCursor> {
+  return maintenance(client, "Status", Buffer.alloc(0), READ_MS);
+}
+
 function maintenance(
-  { grpc, address }: Client,
+  { rpc: { grpc, address }, within }: Client,
   method: string,
   request: Buffer,
   timeoutMs: number,
@@ -91,9 +119,15 @@ function maintenance(
 ): Promise<MessageCursor> {
   const path = `/etcdserverpb.Maintenance/${method}`;
   return new Promise((resolve, reject) => {
-    callUnary(grpc, path, frameMessage(request), { timeoutMs, metadata }, (answer, { error }) => {
-      if (answer === null) reject(new RaftKvError("unavailable", `${address}: ${error?.message}`));
-      else resolve(new MessageCursor(Buffer.from(answer)));
-    });
+    callUnary(
+      grpc,
+      path,
+      frameMessage(request),
+      { timeoutMs: within(timeoutMs), metadata },
+      (answer, { error }) => {
+        if (answer === null) reject(new RaftKvError("unavailable", `${address}: ${error?.message}`));
+        else resolve(new MessageCursor(Buffer.from(answer)));
+      },
+    );
   });
 }

@@ -222,9 +222,12 @@ export class KvStateMachine {
   }
 
   /** Begins to hash the present state. Like `freeze`, only between two entries, and it takes as long. */
-  hash(): StateHash {
+  hash(hasKeys: boolean = true): StateHash {
     const { store, auth, clusterInfo, retries } = this.#settledState();
-    return new StateHash({ store: new FrozenStore(store, "keys"), auth, clusterInfo, ...retries.freeze() });
+    return new StateHash(
+      { store: new FrozenStore(store, "keys"), auth, clusterInfo, ...retries.freeze() },
+      hasKeys,
+    );
   }
 
   /** Replaces the state by that of a snapshot, which must not be older (S3). The caller must not use `state` again. */

@@ -81,7 +81,7 @@ export class Node {
   readonly #scrubs: ScrubScheduler;
   readonly #valueRepair: ValueRepair;
   readonly #reserveKeeper: ReserveKeeper | null;
-  readonly #hasher: StateHasher;
+  readonly hasher: StateHasher;
   readonly #corruptionCheck: CorruptionCheck;
   readonly #versionCheck: VersionCheck;
   readonly #observers: NodeObserver[] = [];
@@ -148,8 +148,8 @@ export class Node {
     this.#upkeep = new StoreUpkeep(this.#context);
     this.#scrubs = new ScrubScheduler(this.#context);
     this.#valueRepair = new ValueRepair(this.#context);
-    this.#hasher = new StateHasher(this.#context);
-    this.#corruptionCheck = new CorruptionCheck(this.#context, this.#hasher, execute);
+    this.hasher = new StateHasher(this.#context);
+    this.#corruptionCheck = new CorruptionCheck(this.#context, this.hasher, execute);
     this.#versionCheck = new VersionCheck(this.#context, execute);
     diskSpace.watch((isFull, why) => this.#diskChanged(isFull, why));
   }
@@ -329,7 +329,7 @@ export class Node {
     if (request.kind === "readIndex") return this.#reads.handle(request);
     if (request.kind === "versions") return Promise.resolve(this.#versionCheck.reply());
     if (request.kind === "fetchValues") return Promise.resolve(this.#valueRepair.handle(request));
-    if (request.kind === "hashState") return Promise.resolve(this.#hasher.handle(request));
+    if (request.kind === "hashState") return Promise.resolve(this.hasher.handle(request));
     return this.#messenger.handle(request);
   }
 
@@ -381,7 +381,7 @@ export class Node {
     const hasOutput = batch.persist !== null || batch.requests.length > 0;
     const hasApplied = this.#applier.apply(batch.committed, hasOutput && !this.#proposer.mustGiveUp);
     if (this.#state === "failed") return;
-    if (this.#hasher.isProvenWrong())
+    if (this.hasher.isProvenWrong())
       return this.#fail(new CorruptStateError(status.id), "the server is corrupt");
     if (batch.install !== null || hasApplied) this.#context.onApplied?.();
     if (hasApplied) this.feed.update();
@@ -403,7 +403,7 @@ export class Node {
   #install(position: SnapshotPosition): void {
     const state = this.#snapshotReceiver.takeState(position);
     this.#snapshotTaker.interrupt();
-    this.#hasher.cancel();
+    this.hasher.cancel();
     this.#applier.clear();
     this.#upkeep.retire();
     this.#context.machine.restore(state);
@@ -424,7 +424,7 @@ export class Node {
       if (command.kind === "clusterInfo" && this.#versionCheck.stopsAt(this.clusterVersion)) return false;
     }
     this.#snapshotTaker.applied(payload.kind === "command" ? payload.command.length : 0);
-    this.#hasher.applied(index);
+    this.hasher.applied(index);
     return true;
   }
 
@@ -460,7 +460,7 @@ export class Node {
     this.#leaderWatch.stop();
     this.#corruptionCheck.stop();
     this.#valueRepair.stop();
-    this.#hasher.cancel();
+    this.hasher.cancel();
     this.feed.stop();
     transport.close();
     diskSpace.close();

@@ -1,4 +1,6 @@
 import { expect, test } from "bun:test";
+import { throttle } from "../../../src/api/native/member-comparison.ts";
+import { pause } from "../../../src/engine/node/clock.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { compareMembers, type MemberCalls } from "../../../src/client/health/comparison.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
@@ -30,4 +32,31 @@ test("D6: a failed read and hashes that cannot be compared are unknown", async (
     "unknown equal equal",
   );
   expect(await statesWith({ hash: async (basis) => ({ hash: 1, basis }) })).toBe("unknown unknown unknown");
+});
+
+test.each([
+  [0, 1, "equal differs equal"],
+  [300, 1, "equal differs equal"],
+  [300, -1, "equal equal equal"],
+  [1e9, -1, "unknown unknown unknown"],
+])(
+  "D6: the rest of the state is compared while %d entries pass during a call",
+  async (passing, wrong, states) => {
+    const hash: MemberCalls["hash"] = async (id, index) => {
+      const basis = Math.max(index, 7 + id * passing);
+      return { basis, hash: id === wrong ? 0 : basis };
+    };
+    expect(await statesWith({ rest: { appliedIndex: async () => 7, hash } })).toBe(states);
+  },
+);
+
+test("comparisons in a row take a third of the time", async () => {
+  const clock = new VirtualClock();
+  const [throttled, startMs] = [throttle(clock), clock.nowMs()];
+  const compare = (): Promise<void> => throttled(() => pause(clock, 100));
+  const ended = compare()
+    .then(compare)
+    .then(() => clock.nowMs());
+  while (Bun.peek.status(ended) === "pending") await clock.advance(1);
+  expect((await ended) - startMs).toBeWithin(400, 410);
 });

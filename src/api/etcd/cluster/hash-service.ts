@@ -1,7 +1,9 @@
 /** Hashes of all keys, with which clients compare the servers. */
 import type { ServerCall } from "../../../net/grpc/server/server-call.ts";
+import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import { revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
+import type { StateHasher } from "../../../engine/node/checks/state-hasher.ts";
 import { NO_NEEDS } from "../../../auth/rights.ts";
 import { inSteps } from "../long-range.ts";
 import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
@@ -12,15 +14,15 @@ import { ETCD_HASH_VERSION } from "../../../engine/kv/cluster-version.ts";
 import { earlierKeyHash } from "../../../engine/kv/legacy/key-hash.ts";
 import { indexHash } from "../../../engine/kv/state/index-hash.ts";
 import { keyHash } from "../../../etcd-files/key-hash.ts";
-import { INDEX_HASH_HEADER } from "../../../client/health/member-calls.ts";
+import { INDEX_HASH_HEADER, STATE_HASH_HEADER } from "../../../client/health/member-calls.ts";
 
 /** How many keys are hashed in one step. */
 const STEP = 1024;
 
-export function hashService(context: EtcdContext): readonly EtcdMethod[] {
+export function hashService(context: EtcdContext, hasher: StateHasher): readonly EtcdMethod[] {
   return [
     ["/etcdserverpb.Maintenance/Hash", method(context, hash)],
-    ["/etcdserverpb.Maintenance/HashKV", method(context, hashKv)],
+    ["/etcdserverpb.Maintenance/HashKV", method(context, hashKv(hasher))],
   ];
 }
 
@@ -33,25 +35,35 @@ const hash: Serve = async (context, _, call) => {
   });
 };
 
-const hashKv: Serve = async (context, request, call) => {
-  const { access, machine, headers } = context;
-  const wanted = decoded(request, fieldIn("HashKVRequest", "revision", 0));
-  await access.local(call, NO_NEEDS);
-  const revision = wanted > 0 ? wanted : machine.revision;
-  const { compactedRevision } = machine.store;
-  const fields = {
-    hash: await hashAt(
-      context,
-      revision,
-      call,
-      call.header(INDEX_HASH_HEADER) === null ? keyHash : indexHash,
-    ),
-    // Before the first compaction it is -1.
-    compact_revision: compactedRevision || -1,
-    hash_revision: revision,
+const hashKv =
+  (hasher: StateHasher): Serve =>
+  async (context, request, call) => {
+    const { access, machine, headers } = context;
+    const wanted = decoded(request, fieldIn("HashKVRequest", "revision", 0));
+    await access.local(call, NO_NEEDS);
+    if (call.header(STATE_HASH_HEADER) !== null) {
+      const state = await hasher.withoutKeys(wanted);
+      if (state === null) throw new GrpcError(STATUS.unavailable, "the member stops, or installs a snapshot");
+      return headers.message(machine.revision, "HashKVResponse", {
+        hash: Number.parseInt(state.hash.slice(0, 8), 16),
+        hash_revision: state.index,
+      });
+    }
+    const revision = wanted > 0 ? wanted : machine.revision;
+    const { compactedRevision } = machine.store;
+    const fields = {
+      hash: await hashAt(
+        context,
+        revision,
+        call,
+        call.header(INDEX_HASH_HEADER) === null ? keyHash : indexHash,
+      ),
+      // Before the first compaction it is -1.
+      compact_revision: compactedRevision || -1,
+      hash_revision: revision,
+    };
+    return headers.message(machine.revision, "HashKVResponse", fields);
   };
-  return headers.message(machine.revision, "HashKVResponse", fields);
-};
 
 /**
  * Resolves to the same number at all members that have the same compacted revision. The first step pins the store, and is taken

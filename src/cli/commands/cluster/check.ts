@@ -12,7 +12,7 @@ import { done, type Done } from "../../shared/result.ts";
 import { backupLines, clusterStatus, problemLine } from "./status.ts";
 import { archivesOf } from "../../../client/health/archives.ts";
 import { isUnknownCall } from "../../../client/frontend-connection.ts";
-import { compareAt, COMPARISON_MS } from "../../../client/health/member-calls.ts";
+import { compareAt } from "../../../client/health/member-calls.ts";
 import type { MemberVerdict } from "../../../net/wire/vitals.ts";
 import { systemClock } from "../../../net/system-clock.ts";
 
@@ -23,7 +23,7 @@ export const checkCommand = clientCommand({
   name: "check",
   summary: "Say what needs attention, or whether a member can be stopped",
   details:
-    "Makes a linearizable read at each member, and compares their keys. " +
+    "Makes a linearizable read at each member, and compares their keys, users and leases. " +
     "Exits with 1 if anything needs attention: alarms, members that are down or behind, slow disks, space, memory, connections, " +
     "certificates, clocks, mixed versions, repairs, a limit that refuses writes, or a backup that is behind. A rate that delays calls is only " +
     "a note. With --stop, exits with 1 if that member should keep running.",
@@ -34,25 +34,28 @@ export const checkCommand = clientCommand({
       "Only answer whether the member with this name or id can be stopped now",
     ),
   },
-  timeoutSeconds: 5,
+  timeoutSeconds: 30,
   examples: ["check", "check --stop 2"],
-  async run({ stop, address, tls, frontend }) {
+  async run({ stop, address, tls, frontend, timeout }) {
+    const endMs = systemClock.nowMs() + timeout;
     const { members } = await clusterStatus(frontend, address, tls);
     if (stop !== null) return stopAnswer(frontend, members, await serverOf(frontend, stop));
-    return attention(members, Date.now(), await verdictsOf(frontend, members));
+    return attention(members, Date.now(), await verdictsOf(frontend, members, endMs));
   },
 });
 
 async function verdictsOf(
   frontend: FrontendClient,
   members: readonly MemberStatus[],
+  endMs: number,
 ): Promise<readonly MemberVerdict[]> {
+  const leftMs = (): number => Math.max(1, Math.ceil(endMs - systemClock.nowMs()));
   try {
-    return (await frontend.call("CompareMembers", {}, COMPARISON_MS)).verdicts;
+    return (await frontend.call("CompareMembers", {}, leftMs())).verdicts;
   } catch (error) {
     if (!(error instanceof RaftKvError)) throw error;
     // The process at --address is of an earlier release.
-    if (isUnknownCall(error)) return compareAt(members, frontend.dialer, systemClock);
+    if (isUnknownCall(error)) return compareAt(members, frontend.dialer, systemClock, leftMs());
     return members.map(({ id }) => ({ id, state: "unknown", why: error.message }));
   }
 }

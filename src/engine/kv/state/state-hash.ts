@@ -25,9 +25,10 @@ export class StateHash {
   readonly #items: Iterator<Item, void>;
   readonly #hash = createHash("sha256");
 
-  constructor(parts: HashedParts) {
+  /** Without keys, it is the hash of `raftkv check` (D6), which also covers alarms and archives. */
+  constructor(parts: HashedParts, hasKeys: boolean = true) {
     this.#store = parts.store;
-    this.#items = itemsOf(parts);
+    this.#items = itemsOf(parts, hasKeys);
   }
 
   /** Returns the hash; null if more steps are needed. */
@@ -49,17 +50,17 @@ export class StateHash {
   }
 }
 
-function* itemsOf({
-  store,
-  auth,
-  clusterInfo,
-  requests,
-  calls,
-  sessions,
-}: HashedParts): Generator<Item, void> {
+function* itemsOf(
+  { store, auth, clusterInfo, requests, calls, sessions }: HashedParts,
+  hasKeys: boolean,
+): Generator<Item, void> {
   yield [["revisions", store.revision, store.compactedRevision]];
   if (store.stamps.timeMs > 0) yield [["stamps", ...stampFields(store.stamps)]];
-  yield* keyItems(store);
+  if (hasKeys) yield* keyItems(store);
+  else
+    yield [
+      [clusterInfo.alarms.map(({ member, type }) => `${member} ${type}`).toSorted(), clusterInfo.archives],
+    ];
   for (const { id, ttlSeconds } of store.leases) yield [["lease", `${id}`, ttlSeconds]];
   for (const [section, items] of authItems(auth)) for (const item of items) yield [[section, ...item]];
   for (const limit of clusterInfo.limits)

@@ -3,6 +3,20 @@ import type { LogIndex } from "../../raft/entry.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { HashState, HashStateReply } from "../peer-message.ts";
 
+/** How long `withoutKeys` waits for its entry. */
+const WAIT_MS = 250;
+
+export interface IndexedHash {
+  readonly index: LogIndex;
+  readonly hash: string;
+}
+
+interface Waiter {
+  index: LogIndex;
+  hashing: StateHash | null;
+  readonly resolve: (hash: IndexedHash | null) => void;
+}
+
 interface Job {
   readonly request: HashState;
   hashing: StateHash | null;
@@ -13,7 +27,8 @@ interface Job {
 export class StateHasher {
   readonly #node: Pick<NodeContext, "machine" | "clock">;
   #job: Job | null = null;
-  #last: { readonly index: LogIndex; readonly hash: string } | null = null;
+  #last: IndexedHash | null = null;
+  readonly #waiters = new Set<Waiter>();
 
   constructor(node: Pick<NodeContext, "machine" | "clock">) {
     this.#node = node;
@@ -27,15 +42,29 @@ export class StateHasher {
       // An entry that takes several steps changes the state from its first one on.
       const begunIndex = isApplying ? appliedIndex + 1 : appliedIndex;
       if (index < begunIndex) return { kind: "hashStateReply", hash: "", isPast: true };
-      this.cancel();
+      this.#job?.hashing?.release();
       this.#job = { request, hashing: null, hash: null };
       this.applied(appliedIndex);
     }
     return { kind: "hashStateReply", hash: this.#job.hash ?? "", isPast: false };
   }
 
+  /** Hashes all but the keys after an entry (D6), or after another if that one is past or does not come. Resolves to null if cancelled. */
+  withoutKeys(index: LogIndex): Promise<IndexedHash | null> {
+    return new Promise((resolve) => {
+      const waiter: Waiter = { index, hashing: null, resolve };
+      this.#waiters.add(waiter);
+      this.#serveWaiters();
+      this.#node.clock.setTimer(WAIT_MS, () => {
+        waiter.index = 0;
+        this.#serveWaiters();
+      });
+    });
+  }
+
   /** Called after each entry. */
   applied(index: LogIndex): void {
+    if (this.#waiters.size > 0) this.#serveWaiters();
     const job = this.#job;
     if (job?.request.index !== index) return;
     job.hashing = this.#node.machine.hash();
@@ -46,6 +75,7 @@ export class StateHasher {
   cancel(): void {
     this.#job?.hashing?.release();
     this.#job = null;
+    for (const waiter of this.#waiters) this.#settle(waiter, null);
   }
 
   /**
@@ -59,6 +89,28 @@ export class StateHasher {
       last !== null &&
       alarms.some(({ majority }) => majority?.index === last.index && majority.hash !== last.hash)
     );
+  }
+
+  #serveWaiters(): void {
+    const { machine, clock } = this.#node;
+    const index = machine.appliedIndex;
+    for (const waiter of this.#waiters) {
+      if (machine.isApplying || waiter.hashing !== null || waiter.index > index) continue;
+      const hashing = (waiter.hashing = machine.hash(false));
+      const step = (): void => {
+        if (!this.#waiters.has(waiter)) return;
+        const hash = hashing.step();
+        if (hash === null) clock.defer(step);
+        else this.#settle(waiter, { index, hash });
+      };
+      clock.defer(step);
+    }
+  }
+
+  #settle(waiter: Waiter, hash: IndexedHash | null): void {
+    this.#waiters.delete(waiter);
+    waiter.hashing?.release();
+    waiter.resolve(hash);
   }
 
   #continue(job: Job, hashing: StateHash): void {

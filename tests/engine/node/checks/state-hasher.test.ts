@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import { ALL_KEYS } from "../../../../src/engine/kv/store/revision-store.ts";
-import { StateHasher } from "../../../../src/engine/node/checks/state-hasher.ts";
+import { StateHasher, type IndexedHash } from "../../../../src/engine/node/checks/state-hasher.ts";
+import { authCommand } from "../../kv/auth/auth-arbitrary.ts";
 import { putMany } from "../../kv/command-arbitrary.ts";
 import { FakeContext } from "../fake-context.ts";
 
@@ -43,4 +44,24 @@ test("D2: a request is too late once the next entry is begun, because the state 
   expect(machine.begin(2, command)).toBeNull();
   expect(new StateHasher(node).handle(REQUEST)).toMatchObject({ hash: "", isPast: true });
   expect(() => machine.hash()).toThrow("between two entries");
+});
+
+const hashesWith = async (user: string): Promise<readonly (IndexedHash | null)[]> => {
+  const node = new FakeContext();
+  const hasher = new StateHasher(node);
+  const hashes = Promise.all([1, 9].map((index) => hasher.withoutKeys(index)));
+  hasher.handle(REQUEST);
+  for (const [at, name] of ["root", user].entries()) {
+    node.machine.apply(at + 1, authCommand({ kind: "addUser", user: name, passwordHash: "h" }));
+    hasher.applied(at + 1);
+  }
+  await node.pass(300);
+  expect(node.machine.store.segments.pins.size).toBe(0);
+  return hashes;
+};
+
+test("D6: the state without keys is hashed after the named entry, or after the last one, and covers users", async () => {
+  const [ann, bob] = [await hashesWith("ann"), await hashesWith("bob")];
+  expect(ann).toMatchObject([{ index: 1, hash: bob[0]?.hash }, { index: 2 }]);
+  expect(ann[1]).not.toEqual(bob[1]);
 });
