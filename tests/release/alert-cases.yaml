@@ -189,7 +189,8 @@ tests:
           expr: 'count(ALERTS{alertname="RaftKVLogLinesDropped",alertstate="firing"})',
           exp_samples: [{ value: 1 }],
         }
-  - input_series:
+  - interval: 1m
+    input_series:
       - { series: 'raftkv_backup_healthy{archive="a"}', values: 1x10 0x20 }
     promql_expr_test:
       - {
