@@ -169,6 +169,7 @@ async function runCases(): Promise<void> {
   // The settings of the person who runs this must not lead to a real bucket.
   for (const name of Object.keys(process.env)) if (name.startsWith("AWS_")) delete process.env[name];
   Object.assign(process.env, {
+    AWS_EC2_METADATA_DISABLED: "true",
     AWS_ACCESS_KEY_ID: USER,
     AWS_SECRET_ACCESS_KEY: PASSWORD,
     AWS_CONFIG_FILE: join(directory.path, "none"),
