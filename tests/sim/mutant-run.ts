@@ -20,6 +20,7 @@ function run(max: number): HuntOutcome {
     if (violation !== null) {
       // The mutant uses a name that no longer exists in the source. That is a bug in the mutant.
       if (violation.message.startsWith("ReferenceError")) return { found: false, seeds: seed };
+      if (!violation.message.includes(mutant.caughtBy ?? "")) continue;
       return { found: true, seeds: seed, property: violation.property, message: violation.message };
     }
   }

@@ -1,4 +1,5 @@
 /** Runs `check` and restores, and compares what they report with the true past. */
+import { sharedIndex } from "../../backup/archive/ancestry.ts";
 import { readCatalogue } from "../../backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../backup/archive/archived-state.ts";
 import { pointText, type ArchivePoint } from "../../backup/archive/choice.ts";
@@ -7,6 +8,7 @@ import { nullIfExpected } from "../../base/errors.ts";
 import { archivesOf } from "../../client/health/archives.ts";
 import { compareAt } from "../../client/health/member-calls.ts";
 import { clusterProblems } from "../../client/problems.ts";
+import { RpcClient } from "../../net/rpc-client.ts";
 import { check } from "../checks/violation.ts";
 import type { Machine } from "../lifecycle/machine.ts";
 import type { Site } from "../lifecycle/site.ts";
@@ -40,6 +42,7 @@ export class Auditor {
     const reading = archive.frozen();
     const present = await this.#read(this.#site.machines[0]);
     await this.#restore(reading, null, null);
+    await this.#checkLineage(reading);
     for (const id of [null, ...(await historiesIn(reading)).slice(-2)])
       await this.#restore(reading, id, {
         kind: "revision",
@@ -83,7 +86,17 @@ export class Auditor {
       trueTimeMs(site.environment.timeline),
       await compareAt(members, site.trust.asServer, site.clock),
     );
+    site.record(`check reports ${problems.map(({ kind }) => kind).join(", ") || "nothing"}`);
     if (problems.length > 0) return problems.map(({ text }) => text);
+    for (const [at, machine] of site.machines.entries()) {
+      // A member may have begun to serve during the check.
+      served[at] ??= await this.#read(machine);
+      check(
+        "Green means proven",
+        served[at] !== null,
+        () => `check passes, but ${machine.host} serves no keys`,
+      );
+    }
     const [present, ...older] = served
       .filter((each) => each !== null)
       .toSorted((a, b) => b.revision - a.revision);
@@ -112,6 +125,26 @@ export class Auditor {
         );
     }
     return unproven;
+  }
+
+  /** `undo --from` relies on the entries that an archive shares with the running cluster. */
+  async #checkLineage(reading: ArchiveReading): Promise<void> {
+    const { machines, trust, environment } = this.#site;
+    const machine = environment.random.pick(machines);
+    const client = new RpcClient("Backup", machine.address, trust.asServer);
+    const running = await client.call("ReadLineage", {}, 2000).catch(nullIfExpected);
+    const present = await this.#read(machine);
+    if (running === null || present === null) return;
+    for (const history of (await readCatalogue(reading.store)).slice(-2)) {
+      const [id, index] = [`${history.clusterId}.${history.branch}`, sharedIndex(history, running)];
+      if (index === 0 || history.clusterId !== running.clusterId) continue;
+      const restored = await this.#restore(reading, id, { kind: "entry", index });
+      check(
+        "Restores are true",
+        restored === null || statesBetween(restored, present) !== null,
+        () => `entry ${index} of ${id} counts as shared, but is not in the past of the cluster`,
+      );
+    }
   }
 
   /** Where a restore refuses to choose between histories, the operator names the right one. */
@@ -151,7 +184,13 @@ export class Auditor {
   async #read(machine: Machine): Promise<TrueState | null> {
     const answer = await this.#site.call(machine, request("KV/Range", [1, "\0"], [2, "\0"]));
     if (typeof answer === "string") return null;
-    return this.past.find(headerOf(answer).revision, answer.messages(2).map(keyValueOf)) ?? null;
+    const state = this.past.find(headerOf(answer).revision, answer.messages(2).map(keyValueOf)) ?? null;
+    check(
+      "Linearizable reads",
+      state !== null,
+      () => `${machine.host} serves keys that no member has applied`,
+    );
+    return state;
   }
 }
 

@@ -15,6 +15,7 @@ import { Auditor } from "./auditor.ts";
 import { SimArchive } from "./sim-archive.ts";
 
 const KEYS = 24;
+const FOREIGN_KEY = -1;
 const FIVE_YEARS_MS = 5 * 365 * 86_400_000;
 
 export class BackupRounds {
@@ -85,10 +86,16 @@ export class BackupRounds {
     deletesRefused: (archive) => changed(archive, "refusesDeletes", true),
     archiveFull: ({ store }) => changed(store, "isFull", true),
     archiveUnmounted: ({ store }) => changed(store, "isDown", true),
+    archiveSwapped: async (archive) => {
+      const other = this.#site.environment.random.pick([new Map(), archive.copyObjects()]);
+      await this.#write();
+      const former = archive.mount(other);
+      return () => void archive.mount(former);
+    },
     archiveFlaky: ({ store }) => changed(store, "failureRate", 0.3),
     otherKey: async (archive) => {
       await this.#restartAgent(archive, 1);
-      archive.harmedMs = this.#site.clock.nowMs();
+      archive.noteHarm();
     },
     agentDown: async (archive) => {
       await archive.endAgents(this.#site.environment.random.pick(["SIGTERM", "SIGKILL"]));
@@ -96,6 +103,10 @@ export class BackupRounds {
     },
     secondAgent: (archive) => {
       archive.startAgent();
+      return () => this.#restartAgent(archive, 0);
+    },
+    twoKeys: (archive) => {
+      archive.startAgent(FOREIGN_KEY);
       return () => this.#restartAgent(archive, 0);
     },
     secondArchive: () => {
@@ -120,7 +131,11 @@ export class BackupRounds {
       await this.#site.adopt(machine);
     },
     allRolledBack: (archive) => this.#rollBack(archive),
-    twoHistories: () => rollBackMajority(this.#site, this.#clients),
+    twoHistories: () =>
+      rollBackMajority(this.#site, this.#clients, async () => {
+        await this.#write();
+        await this.#auditor.runCheck(this.#archives);
+      }),
     emptyReturn: async () => {
       const [machine, other] = this.#site.machines;
       if (other !== undefined) return;
@@ -189,7 +204,7 @@ export class BackupRounds {
     if (name === undefined) return;
     this.#site.record(`harms ${name}`);
     change(name);
-    archive.harmedMs = this.#site.clock.nowMs();
+    archive.noteHarm();
   }
 
   /** Each value is unique, so two histories have no state in common after they part. */

@@ -12,11 +12,14 @@ import { Random } from "../../base/random.ts";
 
 export type StoreOperation = "put" | "get" | "list" | "delete";
 
+/** `key`: see SimArchive.key. */
+export type Objects = Map<string, { bytes: Buffer; modifiedMs: number; key?: number }>;
+
 /** Objects in memory, with faults that a seed decides. Without settings it has none. Wrap it in an EnvelopeStore for checksums. */
 export class FaultyStore implements ObjectStore {
   readonly location = "fake";
   /** Tests may damage and remove objects here. */
-  readonly objects = new Map<string, { bytes: Buffer; modifiedMs: number }>();
+  objects: Objects = new Map();
   /** Such as "put a/b". */
   readonly calls: string[] = [];
   /** The share of calls that fail. Half of the failed puts and deletes take effect, and a get may fail after some chunks. */

@@ -7,7 +7,7 @@ import type { ArchiveReading } from "../../backup/archive/replay.ts";
 import { ScratchFile } from "../../backup/archive/scratch-file.ts";
 import { MissingKey } from "../../backup/objects/encryption.ts";
 import { EnvelopeStore } from "../../backup/objects/envelope.ts";
-import type { ObjectStore } from "../../backup/objects/object-store.ts";
+import { ReplacedArchive, type ObjectStore } from "../../backup/objects/object-store.ts";
 import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import type { LogFields } from "../../base/observability/log-line.ts";
 import { pause } from "../../engine/node/clock.ts";
@@ -16,7 +16,9 @@ import { MemoryFile } from "../world/memory-disk.ts";
 import { SimProcess } from "../world/process.ts";
 import { SimDialer } from "../world/rpc/rpc-network.ts";
 import { SECRET, trueTimeMs } from "../world/rpc/system.ts";
-import { FaultyStore } from "./faulty-store.ts";
+import { FaultyStore, type Objects } from "./faulty-store.ts";
+
+const LIST_EVERY_MS = 3000;
 
 export class SimArchive {
   readonly name: string;
@@ -29,7 +31,6 @@ export class SimArchive {
   harmedMs = -Infinity;
   /** When the last agent has ended; Infinity while one runs. */
   unattendedMs = Infinity;
-  readonly #keys = new Map<string, number>();
   readonly #agents = new Map<Agent, SimProcess>();
   readonly #site: Site;
   readonly #wallMs: () => number;
@@ -45,14 +46,14 @@ export class SimArchive {
     };
   }
 
-  startAgent(): void {
+  startAgent(key: number = this.key): void {
     const { environment, network, machines } = this.#site;
     const { timeline, random, record, fail } = environment;
     const clock = new SimProcess(timeline, 1, () => {});
     const dialer = new SimDialer(network, { host: "agent", clock }, null);
     const addresses = machines.map(({ address }) => address);
     const log = (what: string, detail?: LogFields): void => record({ subject: this.name, what, detail });
-    const store = this.#open(this.store, () => pause(clock, random.skewed(1, 20)));
+    const store = this.#open(this.store, key, () => pause(clock, random.skewed(1, 20)));
     const agent = new Agent({
       store,
       clock,
@@ -64,7 +65,7 @@ export class SimArchive {
       keepMs: random.pick([20_000, 3_600_000, 3_600_000]),
       minLogBytes: random.pick([4000, 1_000_000, 1_000_000]),
       intervalMs: 400,
-      listEveryMs: 3000,
+      listEveryMs: LIST_EVERY_MS,
       proveEveryMs: 6000,
       prove: (base) => proveArchive(readingOf(store, this.#wallMs), base),
     });
@@ -83,41 +84,72 @@ export class SimArchive {
     this.#agents.clear();
   }
 
+  noteHarm(unseenMs: number = 0): void {
+    this.harmedMs = Math.max(this.harmedMs, this.#site.clock.nowMs() + unseenMs);
+  }
+
+  copyObjects(): Objects {
+    return new Map(Array.from(this.store.objects, ([name, object]) => [name, { ...object }]));
+  }
+
+  /** Mounts another volume, and returns the objects of the former one. */
+  mount(objects: Objects): Objects {
+    const former = this.store.objects;
+    // A new map, because an agent also notices a volume that returns.
+    this.store.objects = new Map(objects);
+    this.noteHarm();
+    return former;
+  }
+
   /** Returns the objects as they are now, without outages. Reading them takes no time. */
   frozen(): ArchiveReading {
     const copy = new FaultyStore();
-    for (const [name, object] of this.store.objects) copy.objects.set(name, { ...object });
+    copy.objects = this.copyObjects();
     copy.before = this.store.before;
     return readingOf(
-      this.#open(copy, async () => {}),
+      this.#open(copy, this.key, async () => {}),
       this.store.nowMs,
     );
   }
 
   /** The `latency` of a killed process never ends. */
-  #open(objects: FaultyStore, latency: () => Promise<void>): ObjectStore {
-    const [store, key] = [new EnvelopeStore(objects, null, Infinity), this.key];
-    const isLocked = (name: string): boolean => (this.#keys.get(name) ?? key) !== key;
+  #open(objects: FaultyStore, key: number, latency: () => Promise<void>): ObjectStore {
+    const store = new EnvelopeStore(objects, null, Infinity);
+    let volume = objects.objects;
+    const onVolume = (): ObjectStore => {
+      if (volume !== objects.objects) throw new ReplacedArchive(store);
+      return store;
+    };
+    const isLocked = (name: string): boolean => (objects.objects.get(name)?.key ?? key) !== key;
     return {
       location: this.name,
       put: async (name, content) => {
         await latency();
         const former = objects.objects.get(name);
-        await store.put(name, content).finally(() => {
-          if (objects.objects.get(name) === former) return;
-          this.#keys.set(name, key);
-          this.unreadable.delete(name);
-        });
+        await onVolume()
+          .put(name, content)
+          .finally(() => {
+            const stored = objects.objects.get(name);
+            if (stored === undefined || stored === former) return;
+            stored.key ??= key;
+            // A proof with this key says nothing about the operator's key, whose agent learns of the object by a listing.
+            if (key !== this.key) this.noteHarm(LIST_EVERY_MS);
+            this.unreadable.delete(name);
+          });
         await latency();
       },
       async *get(name) {
         await latency();
         if (isLocked(name)) throw new MissingKey(`${name} was encrypted with another key`);
-        yield* store.get(name);
+        yield* onVolume().get(name);
       },
       hasOtherKeys: async (name) => isLocked(name),
-      list: (prefix) => store.list(prefix).finally(latency),
-      delete: (name) => store.delete(name).finally(latency),
+      uploadedSize: (name) => store.uploadedSize(name),
+      list: async (prefix) => {
+        if (prefix === "") volume = objects.objects;
+        return onVolume().list(prefix).finally(latency);
+      },
+      delete: async (name) => onVolume().delete(name).finally(latency),
     };
   }
 }

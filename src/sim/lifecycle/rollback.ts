@@ -11,8 +11,12 @@ import type { Site } from "./site.ts";
 /** After so long, the files of a member show that a write is committed. */
 const HINT_MS = 2500;
 
-/** Resolves when the cluster is healthy again. Rejects with Violation. */
-export async function rollBackMajority(site: Site, clients: Clients): Promise<void> {
+/** Resolves when the cluster is healthy again. `whileForked` runs when all members are started. Rejects with Violation. */
+export async function rollBackMajority(
+  site: Site,
+  clients: Clients,
+  whileForked?: () => Promise<unknown>,
+): Promise<void> {
   const { machines, ledger, environment } = site;
   const { random } = environment;
   // That flag would force a cluster from the empty volume of a replacement.
@@ -44,6 +48,7 @@ export async function rollBackMajority(site: Site, clients: Clients): Promise<vo
     machine.start();
     await site.sleep(random.pick([0, 2000]));
   }
+  if (whileForked !== undefined) await whileForked();
   await site.require("the members with the lost writes stop", () =>
     witnesses.every(({ lastError }) => lastError.includes("another history")),
   );

@@ -1,3 +1,4 @@
+import { backupMutants } from "./backups.ts";
 import { clientMutants } from "./clients.ts";
 import { damagedValueMutants } from "./damaged-values.ts";
 import { diskMutants } from "./disk.ts";
@@ -25,6 +26,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...diskMutants,
   ...fullDiskMutants,
   ...lifecycleMutants,
+  ...backupMutants,
   ...rejoinMutants,
   ...snapshotMutants,
   ...readMutants,

@@ -320,3 +320,11 @@ export const LASTING_FILES: Partial<SimulationSettings> = {
   snapshot: { everyEntries: 0, keepEntries: 20, maxChunkBytes: 4000 },
   store: { segmentBytes: 10_000_000, chunkBytes: 4096, stepKeys: 2048 },
 };
+
+/** Returns the settings of a lifecycle or backup run with only these faults. */
+export function among(
+  servers: number,
+  ...lifecycle: NonNullable<SimulationSettings["lifecycle"]>
+): Partial<SimulationSettings> {
+  return { servers, lifecycle };
+}

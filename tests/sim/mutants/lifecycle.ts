@@ -1,14 +1,7 @@
-import type { SimulationSettings } from "../../../src/sim/settings.ts";
+import { among } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
-function among(
-  servers: number,
-  ...lifecycle: NonNullable<SimulationSettings["lifecycle"]>
-): Partial<SimulationSettings> {
-  return { servers, lifecycle };
-}
-
-/** Rules P15 to P19 and K5 to K7: each of these takes out a safeguard against failing disks or mistakes of an operator. */
+/** Rules P15 to P19: each of these takes out a safeguard against failing disks or mistakes of an operator. */
 export const lifecycleMutants: readonly Mutant[] = [
   {
     name: "unreadable-values-collected",
@@ -167,42 +160,5 @@ export const lifecycleMutants: readonly Mutant[] = [
     find: ", ...hinted]",
     replace: "]",
     focus: among(3, "zeroedBlock"),
-  },
-  {
-    name: "continuation-unproven",
-    rule: "K5",
-    what: "An agent joins the log to its archive by the indexes alone.",
-    file: "src/backup/archive/ancestry.ts",
-    find: 'object.trace.waypoint === waypoint ? "own" : "foreign"',
-    replace: '"own"',
-    also: [{ file: "src/backup/agent/cluster-backup.ts", find: "end?.trace?.checksum ?? 0", replace: "0" }],
-    focus: among(3, "allRolledBack"),
-  },
-  {
-    name: "failed-proof-keeps-base",
-    rule: "K6",
-    what: "An agent stores no new base after a proof has failed.",
-    file: "src/backup/agent/prover.ts",
-    find: "subject.replaceBase();",
-    replace: "{}",
-    focus: among(3, "objectDamaged"),
-  },
-  {
-    name: "failed-proof-ignored",
-    rule: "K6",
-    what: "A proof that finds damage counts as passed.",
-    file: "src/backup/agent/prover.ts",
-    find: "await prove(base);",
-    replace: "await prove(base).then(() => null);",
-    focus: among(3, "objectDamaged"),
-  },
-  {
-    name: "silent-agent-accepted",
-    rule: "K7",
-    what: "An archive whose agent is dead is no problem.",
-    file: "src/client/health/archives.ts",
-    find: "reportAgeMs >= SILENT_MS",
-    replace: "false",
-    focus: among(3, "agentDown"),
   },
 ];

@@ -21,6 +21,8 @@ export interface Mutant extends Patch {
   readonly what: string;
   /** More changes, if a second safeguard hides the first one. */
   readonly also?: readonly Patch[];
+  /** If the mutant tests one check: a text in its message. Other violations do not count. */
+  readonly caughtBy?: string;
   /** Settings under which the mutant is found soon. A focused hunt uses them instead of those that the seed draws. */
   readonly focus?: Partial<SimulationSettings>;
 }

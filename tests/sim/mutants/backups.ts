@@ -1,0 +1,166 @@
+import { among } from "./focus.ts";
+import type { Mutant, Patch } from "./mutant.ts";
+
+const ALL_ARE_OWN: Patch = {
+  file: "src/backup/archive/ancestry.ts",
+  find: 'object.trace.waypoint === waypoint ? "own" : "foreign"',
+  replace: '"own"',
+};
+const AGENT_IGNORES_CHECKSUM: Patch = {
+  file: "src/backup/agent/cluster-backup.ts",
+  find: "end?.trace?.checksum ?? 0",
+  replace: "0",
+};
+const NO_HISTORY_GUARD: readonly Patch[] = [
+  { file: "src/engine/node/checks/history-guard.ts", find: " && !contradicts(own, history)", replace: "" },
+  {
+    file: "src/engine/node/checks/history-guard.ts",
+    find: "!areForked(this.#reader.read(), history)",
+    replace: "true",
+  },
+];
+
+/** Rules K1 to K7, H7 and D6: restores, agents and `check`. */
+export const backupMutants: readonly Mutant[] = [
+  {
+    name: "continuation-unproven",
+    rule: "K5",
+    what: "An agent joins the log to its archive by the indexes alone.",
+    ...ALL_ARE_OWN,
+    also: [AGENT_IGNORES_CHECKSUM],
+    focus: among(3, "allRolledBack"),
+  },
+  {
+    name: "failed-proof-keeps-base",
+    rule: "K6",
+    what: "An agent stores no new base after a proof has failed.",
+    file: "src/backup/agent/prover.ts",
+    find: "subject.replaceBase();",
+    replace: "{}",
+    focus: among(3, "objectDamaged"),
+  },
+  {
+    name: "failed-proof-ignored",
+    rule: "K6",
+    what: "A proof that finds damage counts as passed.",
+    file: "src/backup/agent/prover.ts",
+    find: "await prove(base);",
+    replace: "await prove(base).then(() => null);",
+    focus: among(3, "objectDamaged"),
+  },
+  {
+    name: "silent-agent-accepted",
+    rule: "K7",
+    what: "An archive whose agent is dead is no problem.",
+    file: "src/client/health/archives.ts",
+    find: "reportAgeMs >= SILENT_MS",
+    replace: "false",
+    focus: among(3, "agentDown"),
+  },
+  {
+    name: "joined-histories-restored",
+    rule: "K6",
+    what: "An agent joins two histories, and a restore checks neither checksums nor hashes.",
+    ...ALL_ARE_OWN,
+    also: [
+      AGENT_IGNORES_CHECKSUM,
+      {
+        file: "src/backup/archive/log-reading.ts",
+        find: "checksum === 0 || log.trace === undefined",
+        replace: "true",
+      },
+      { file: "src/backup/archive/confirmation.ts", find: "replay.hash() !== hash", replace: "false" },
+    ],
+    caughtBy: "no member ever had",
+    focus: among(3, "allRolledBack"),
+  },
+  {
+    name: "restore-stops-early",
+    rule: "K1",
+    what: "A restore stops one revision before the one that was asked for.",
+    file: "src/backup/archive/replay.ts",
+    find: "this.machine.revision >= point.revision",
+    replace: "this.machine.revision >= point.revision - 1",
+    caughtBy: "no member ever had",
+    focus: among(3, "agentDown"),
+  },
+  {
+    name: "time-after-end-restored",
+    rule: "K3",
+    what: "A time after the end of an archive gives its last state.",
+    file: "src/backup/archive/archived-state.ts",
+    find: "point.timeMs <= endMs ||",
+    replace: "true ||",
+    caughtBy: "for the time",
+    focus: among(3, "agentDown"),
+  },
+  {
+    name: "restore-ignores-jumps",
+    rule: "H7",
+    what: "A restore looks for a time as if no clock had jumped.",
+    file: "src/backup/archive/times.ts",
+    find: "!hasJumps(cluster, nowMs) && !(await hidesJump(store, cluster, timeMs))",
+    replace: "true",
+    caughtBy: "for the time",
+    focus: among(3, "clockJump"),
+  },
+  {
+    name: "lost-writes-count-as-shared",
+    rule: "K5",
+    what: "Entries that were rolled back count as the past of the running cluster.",
+    file: "src/backup/archive/ancestry.ts",
+    find: "Math.min(each.index, end)",
+    replace: "each.index",
+    caughtBy: "is not in the past",
+    focus: among(3, "allRolledBack"),
+  },
+  {
+    name: "forked-members-pass-check",
+    rule: "D6",
+    what: "A member follows a leader with another history, and `check` ignores the comparison.",
+    file: "src/client/problems.ts",
+    find: 'state === "equal"',
+    replace: "true",
+    also: [
+      ...NO_HISTORY_GUARD,
+      { file: "src/engine/raft/follower.ts", find: " ?? contradiction(state, positions)", replace: "" },
+      {
+        file: "src/engine/raft/follower.ts",
+        find: "!state.log.matches(previous)",
+        replace: "previous.index > state.commitIndex && !state.log.matches(previous)",
+      },
+      {
+        file: "src/engine/raft/follower.ts",
+        find: "!state.log.matches(entry)",
+        replace: "entry.index > state.commitIndex && !state.log.matches(entry)",
+      },
+      {
+        file: "src/engine/node/checks/corruption-check.ts",
+        find: "node.corruptCheckMs || Infinity",
+        replace: "Infinity",
+      },
+    ],
+    caughtBy: "members serve different keys",
+    focus: among(3, "twoHistories"),
+  },
+  {
+    name: "stuck-member-passes-check",
+    rule: "D6",
+    what: "A member with another history refuses entries for ever, and `check` ignores its failed read.",
+    file: "src/client/problems.ts",
+    find: 'state === "equal"',
+    replace: 'state !== "differs"',
+    also: NO_HISTORY_GUARD,
+    caughtBy: "serves no keys",
+    focus: among(3, "twoHistories"),
+  },
+  {
+    name: "swapped-volume-ignored",
+    rule: "K5",
+    what: "An agent does not begin again when another volume is mounted at its archive.",
+    file: "src/backup/agent/cluster-backup.ts",
+    find: "error instanceof ReplacedArchive",
+    replace: "false",
+    focus: among(3, "archiveSwapped"),
+  },
+];
