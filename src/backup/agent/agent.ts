@@ -1,8 +1,9 @@
 /** The agent of a continuous backup. It archives whichever cluster runs at its addresses, each history into a folder of its own. */
 import { RaftKvError } from "../../base/errors.ts";
-import { ClusterBackup, type AgentParts } from "./cluster-backup.ts";
+import { ClusterBackup } from "./cluster-backup.ts";
 import { Trouble } from "./trouble.ts";
 import { Waits } from "./waits.ts";
+import type { AgentParts } from "./agent-parts.ts";
 
 const REFRESH_EVERY_MS = 5000;
 const SEARCH_PAUSE_MS = 200;

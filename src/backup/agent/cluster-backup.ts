@@ -14,32 +14,25 @@
 import { crc32 } from "node:zlib";
 import { isDiskFull, nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import { waypointAt } from "../../engine/kv/state/lineage.ts";
-import type { Clock } from "../../engine/node/clock.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { checksumText } from "../../engine/storage/text-record.ts";
-import { kinshipOf, sharedIndex } from "../archive/ancestry.ts";
-import {
-  readCatalogue,
-  readClusterCatalogue,
-  writeBase,
-  writeHash,
-  writeNote,
-} from "../archive/archive-objects.ts";
+import { sharedIndex, hasForeignPart } from "../archive/ancestry.ts";
+import { readCatalogue, writeBase, writeHash, writeNote } from "../archive/archive-objects.ts";
 import { sizesSinceBase } from "../archive/catalogue.ts";
 import { timeSinceBase } from "../archive/times.ts";
 import { formatObjectName, historyFolder, traced, type HistoryName } from "../archive/layout.ts";
 import { MissingKey } from "../objects/encryption.ts";
-import { ReplacedArchive } from "../objects/object-store.ts";
 import { baseChunks } from "./base-download.ts";
 import { currentState, findContinuation } from "./continuation.ts";
 import { FolderWatch } from "./folder-watch.ts";
 import { LogQueue } from "./log-queue.ts";
 import { LogReader } from "./log-reader.ts";
-import { Prover, type ProofParts } from "./prover.ts";
-import type { Source, Sources } from "./sources.ts";
-import { keepTidying, type TidyParts } from "./tidying.ts";
+import { Prover } from "./prover.ts";
+import type { Source } from "./sources.ts";
+import { keepTidying } from "./tidying.ts";
 import { Trouble } from "./trouble.ts";
 import { Waits } from "./waits.ts";
+import type { AgentParts } from "./agent-parts.ts";
 
 const REPORT_EVERY_MS = 250;
 const REPORT_TIMEOUT_MS = 1000;
@@ -58,20 +51,6 @@ const SILENCE_MS = 1000;
 /** For so long, an agent waits for its first proof before it says how far the archive reaches. */
 const UNSURE_MS = 3000;
 const RIVAL = "gets objects that the key of one of its agents does not open: give all agents the same keys";
-
-export interface AgentParts extends ProofParts, TidyParts {
-  /** Under which the cluster remembers the archive. */
-  readonly name: string;
-  readonly sources: Sources;
-  readonly clock: Clock;
-  /** Random. */
-  readonly agentId: string;
-  /** From the start of one upload to that of the next. With the time of an upload, this is what a disaster loses. */
-  readonly intervalMs: number;
-  readonly listEveryMs: number;
-  /** Only tests change it. */
-  readonly minLogBytes?: number;
-}
 
 export class ClusterBackup {
   readonly #parts: AgentParts;
@@ -178,14 +157,14 @@ export class ClusterBackup {
     const isArchived = (): boolean =>
       this.#listedMs >= this.#listFromMs &&
       this.#base !== null &&
-      !this.#isUnsure &&
+      this.#prover.hasVerdict &&
       !this.#prover.isSuspect &&
       this.archivedIndex >= lastIndex;
     const isDone = isRead && !isReplaced() ? await until(isArchived) : queue.writtenIndex >= lastIndex;
     if (isDone && isRead) await this.#sayGoodbye(timeMs);
     this.end();
     if (this.#watch.hasRival) return RIVAL;
-    if (!isDone) return "lacks the last writes: the next agent adds them";
+    if (!isDone) return this.#fault ?? "lacks the last writes: the next agent adds them";
     if (this.#prover.hasVerdict && this.#prover.provenMs === null) return this.#prover.fault;
     return isRead ? null : "may lack the last writes, because the agent could not read them from a member";
   }
@@ -194,9 +173,13 @@ export class ClusterBackup {
   async drain(): Promise<void> {
     const queue = this.#queue;
     if (queue.writtenIndex < queue.nextIndex - 1) queue.flushThrough(queue.nextIndex - 1);
-    await this.#waits.until(
-      () => queue.isHeld || (queue.writtenIndex >= queue.nextIndex - 1 && !queue.isUploading),
-    );
+    const isDone = (): boolean =>
+      this.#waits.hasEnded() ||
+      queue.isHeld ||
+      (queue.writtenIndex >= queue.nextIndex - 1 && !queue.isUploading);
+    // Uploads fail until a listing has accepted a volume that was mounted again.
+    while (!(await this.#waits.until(isDone, this.#parts.listEveryMs)))
+      await this.#list().catch(nullIfExpected);
     this.end();
   }
 
@@ -231,7 +214,9 @@ export class ClusterBackup {
       this.#queue.upload(this.#parts.store, this.#history, this.#trouble("write to the archive")),
       this.#tend(),
       this.#prover.run(subject),
-      keepTidying(this.#parts, this.#history, this.#waits, this.#queue, () => this.#prover.suspect()),
+      keepTidying(this.#parts, this.#history, this.#waits, { queue: this.#queue, reader: this.#reader }, () =>
+        this.#prover.suspect(),
+      ),
       this.#watchForGaps(),
     ]);
   }
@@ -259,7 +244,6 @@ export class ClusterBackup {
         );
       } catch (error) {
         if (error instanceof MissingKey) throw error;
-        if (error instanceof ReplacedArchive) this.#leaveFolder();
         if (!this.#isOver()) await this.#waits.pause(this.#listing.failed(error));
       }
     }
@@ -269,6 +253,7 @@ export class ClusterBackup {
   async #begin(): Promise<void> {
     const { store, sources, log } = this.#parts;
     const { clusterId } = this.#history;
+    store.acceptVolume?.();
     const histories = await readCatalogue(store);
     const member = await currentState(await this.#source(), clusterId);
     const { history, origins } = await findContinuation(histories, member, sources, this.#refuted);
@@ -303,17 +288,17 @@ export class ClusterBackup {
 
   /** Finds objects that are lost, altered or foreign, and whether a base is due. Another agent may have stored one. */
   async #list(): Promise<void> {
-    const { store, log, keepMs, minLogBytes = MIN_LOG_BYTES } = this.#parts;
-    const [{ clusterId, branch }, { neededIndex, uploadedBytes }, base] = [
-      this.#history,
-      this.#queue,
-      this.#base,
-    ];
-    const { objects, spans } = await readClusterCatalogue(store, clusterId, branch);
-    const { lineage } = this.#reader;
-    // A clone of the cluster has an agent, too.
-    if (objects.some((each) => each.index <= lineage.appliedIndex && kinshipOf(each, lineage) === "foreign"))
-      return this.#leaveFolder();
+    const { log, keepMs, minLogBytes = MIN_LOG_BYTES } = this.#parts;
+    const [{ clusterId }, reader, base] = [this.#history, this.#reader, this.#base];
+    const { neededIndex, uploadedBytes } = this.#queue;
+    const folder = await this.#watch.list(this.#history, base, reader.lineage);
+    if (folder === null) return this.#leaveFolder();
+    if (this.#isOver()) return;
+    // Another agent may be ahead of this one, or may belong to a clone of the cluster.
+    if (hasForeignPart(folder, reader.lineage))
+      reader.follow(await currentState(await this.#source(), clusterId));
+    if (hasForeignPart(folder, reader.lineage)) return this.#leaveFolder();
+    const { objects, spans } = folder;
     const span = spans.at(-1);
     const { baseBytes, logBytes } = span === undefined ? { baseBytes: 0, logBytes: 0 } : sizesSinceBase(span);
     const dueBytes = Math.max(baseBytes, minLogBytes);
@@ -330,7 +315,7 @@ export class ClusterBackup {
     }
     if (!span.bases.some(({ name }) => name === base))
       [this.#base, this.#owesHash] = [span.bases.at(-1)?.name ?? null, true];
-    if (base !== this.#base) this.#prover.request();
+    if (base !== this.#base) this.#prover.suspect();
     this.#isBaseDue ||= logBytes >= dueBytes || timeSinceBase(span) > keepMs / 2;
   }
 
@@ -343,7 +328,8 @@ export class ClusterBackup {
         const isHashDue =
           this.#owesHash || (queue.uploadedBytes > seenBytes && waits.clock.nowMs() >= this.#nextHashMs);
         seenBytes = queue.uploadedBytes;
-        if (this.#base !== null && isHashDue) await this.#storeHash();
+        const isReplacing = this.#isBaseDue && this.#prover.damage !== null;
+        if (this.#base !== null && isHashDue && !isReplacing) await this.#storeHash();
         if (needsBase()) await this.#storeBase();
         this.#tending.succeeded();
         waits.changed();
@@ -434,8 +420,11 @@ export class ClusterBackup {
     }
   }
 
-  /** The folder may have another history, so it must not get the queue. The members still have those entries. */
+  /** The folder may have another history, so it must not get the queue. */
   #leaveFolder(): void {
+    const entries = this.#queue.nextIndex - this.#queue.neededIndex;
+    if (entries > 0)
+      this.#parts.log.warn("the archive has changed; queued entries are read again", { entries });
     this.#reader.continueAt(0, 0);
     this.#reader.part();
   }

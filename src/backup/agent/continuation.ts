@@ -2,7 +2,7 @@
 import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
 import { entriesFromWire, type LogReply } from "../../net/wire/backup-wire.ts";
-import { kinshipOf, sharedIndex } from "../archive/ancestry.ts";
+import { kinshipOf, sharedIndex, hasForeignPart } from "../archive/ancestry.ts";
 import { clusterCatalogueOf, type ClusterCatalogue } from "../archive/catalogue.ts";
 import { lastKnownIndex } from "../archive/choice.ts";
 import { historyFolder, type Mark, type OriginName } from "../archive/layout.ts";
@@ -52,13 +52,9 @@ export async function findContinuation(
   return { history: clusterCatalogueOf(clusterId, [], { branch, notes: [] }), origins };
 }
 
-async function isContinued(
-  { objects }: ClusterCatalogue,
-  member: LogReply,
-  sources: Sources,
-): Promise<boolean> {
-  const last = objects.findLast((each) => each.kind !== "hash");
-  if (last === undefined || objects.some((each) => kinshipOf(each, member) === "foreign")) return false;
+async function isContinued(history: ClusterCatalogue, member: LogReply, sources: Sources): Promise<boolean> {
+  const last = history.objects.findLast((each) => each.kind !== "hash");
+  if (last === undefined || hasForeignPart(history, member)) return false;
   if (last.trace !== undefined) return kinshipOf(last, member) === "own";
   if (last.timeMs === member.timeMs && last.revision === member.revision) return true;
   const answers = await Promise.all(

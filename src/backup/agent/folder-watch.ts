@@ -1,8 +1,11 @@
 /** Finds in the listings of a history's folder the signs that its last proof no longer holds (K6). */
 import { RaftKvError } from "../../base/errors.ts";
-import type { ArchiveObject } from "../archive/catalogue.ts";
+import type { ArchiveObject, ClusterCatalogue } from "../archive/catalogue.ts";
 import { MissingKey } from "../objects/encryption.ts";
-import type { ObjectStore } from "../objects/object-store.ts";
+import { type ObjectStore, ReplacedArchive } from "../objects/object-store.ts";
+import { readCatalogue, readClusterCatalogue } from "../archive/archive-objects.ts";
+import type { HistoryName } from "../archive/layout.ts";
+import { hasForeignPart, type AppliedLineage } from "../archive/ancestry.ts";
 
 /** So many of the new objects of each kind are opened. The size does not show that another key has replaced an upload. */
 const SAMPLE = 3;
@@ -14,6 +17,7 @@ export class FolderWatch {
   /** The size and the time of each object of the last listing. */
   #stamps: ReadonlyMap<string, string> | null = null;
   #listingsSinceRival = Infinity;
+  #isRemounted = false;
 
   constructor(store: ObjectStore) {
     this.#store = store;
@@ -24,12 +28,36 @@ export class FolderWatch {
     return this.#listingsSinceRival < RIVAL_LISTINGS;
   }
 
+  /** Resolves to null if a volume was mounted that is not known to have this history. One with the agent's `base` is accepted. */
+  async list(
+    { clusterId, branch }: HistoryName,
+    base: string | null,
+    lineage: AppliedLineage,
+  ): Promise<ClusterCatalogue | null> {
+    try {
+      return await readClusterCatalogue(this.#store, clusterId, branch);
+    } catch (error) {
+      if (!(error instanceof ReplacedArchive)) throw error;
+    }
+    const found = (await readCatalogue(this.#store)).find(({ objects }) =>
+      objects.some(({ name }) => name === base),
+    );
+    if (found === undefined || hasForeignPart(found, lineage)) return null;
+    this.#store.acceptVolume?.();
+    this.#isRemounted = true;
+    return found;
+  }
+
   /** Resolves to whether an object is not as it was uploaded or last listed, or a new one does not open. */
   async findsHarm(listing: readonly ArchiveObject[]): Promise<boolean> {
     const objects = listing.filter(({ kind }) => kind !== "hash");
     const before = this.#stamps;
     this.#stamps = new Map(objects.map((each) => [each.name, stampOf(each)]));
     if (before === null) return false;
+    if (this.#isRemounted) {
+      this.#isRemounted = false;
+      return true;
+    }
     const changed = objects.filter((each) => before.get(each.name) !== stampOf(each));
     const sample = [...Map.groupBy(changed, ({ kind }) => kind).values()].flatMap((all) =>
       all.slice(-SAMPLE),

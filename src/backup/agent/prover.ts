@@ -52,7 +52,8 @@ export class Prover {
   get fault(): string | null {
     if (this.damage !== null) return `cannot be restored: ${this.damage}`;
     if (this.#obstacle !== null) return `could not be proven: ${this.#obstacle}`;
-    if (this.isSuspect) return "has an object that was altered or does not open, and is not proven again yet";
+    if (this.isSuspect)
+      return "has objects that were lost or altered, or do not open, and is not proven again yet";
     if (this.provenMs === null) return "is not proven yet";
     return this.#waits.clock.nowMs() > this.provenMs + this.#parts.proveEveryMs + this.#restMs + OVERDUE_MS
       ? "is overdue for a proof"

@@ -6,6 +6,8 @@ import { ArchiveUpkeep } from "../upkeep/archive-upkeep.ts";
 import type { LogQueue } from "./log-queue.ts";
 import { Trouble } from "./trouble.ts";
 import type { Waits } from "./waits.ts";
+import { kinshipOf } from "../archive/ancestry.ts";
+import type { LogReader } from "./log-reader.ts";
 
 const PAUSE_MS = 120_000;
 
@@ -23,13 +25,14 @@ export async function keepTidying(
   { store, keepMs, log, wallMs }: TidyParts,
   { clusterId, branch }: HistoryName,
   waits: Waits,
-  queue: LogQueue,
+  { queue, reader }: { readonly queue: LogQueue; readonly reader: Pick<LogReader, "lineage"> },
   onFault: () => void,
 ): Promise<void> {
   const upkeep = new ArchiveUpkeep({
     store,
     keepMs,
     log,
+    isForeign: (object) => kinshipOf(object, reader.lineage) === "foreign",
     clock: { wallMs, steadyMs: () => waits.clock.nowMs() },
   });
   const trouble = new Trouble(waits.clock, log, "remove or merge old objects");

@@ -20,6 +20,7 @@ import type { DamagedObjects } from "./log-reading.ts";
 import { Replay, type ArchiveReading } from "./replay.ts";
 import { confirmBefore, confirmUntraced } from "./confirmation.ts";
 import { entriesAt } from "./times.ts";
+import { noteForks } from "./forks.ts";
 
 export interface ArchivedState extends AsyncDisposable {
   readonly replay: Replay;
@@ -48,7 +49,7 @@ export async function openArchivedState(
     throw ambiguousTime(pointText(point), found.first, found.last);
   const entry = found?.kind === "entry" ? found : null;
   const replay = await replayTo(reading, cluster, entry ?? point, damaged);
-  const warnings = Array.from(damaged.values(), (why) => `${why}. Other objects were used instead`);
+  const warnings = Array.from(new Set(damaged.values()), (why) => `${why}. Other objects were used instead`);
   if (point !== null && endsBeforeTime(reading, cluster, point, replay, entry?.endMs)) {
     await replay[Symbol.asyncDispose]();
     const why = `the archive ends at ${markText(replay.mark)}, and cannot tell whether the cluster wrote more`;
@@ -132,6 +133,7 @@ export async function replayTo(
   damaged: DamagedObjects,
 ): Promise<Replay> {
   const { store } = reading;
+  await noteForks(store, cluster, damaged);
   const unreadable = new Map<string, RaftKvError>();
   async function* get(name: string): AsyncGenerator<Uint8Array> {
     try {
@@ -213,7 +215,7 @@ function refusalOf(
   const gap = all.gaps.find(({ after }) => after?.index === span?.last.index);
   const causes =
     damaged.size > 0
-      ? [...damaged.values()]
+      ? [...new Set(damaged.values())]
       : gap === undefined
         ? []
         : [missingText(all.clusterId, gap, all.branch)];

@@ -11,6 +11,7 @@ import { markText } from "./coverage-text.ts";
 import type { Mark } from "./layout.ts";
 import type { DamagedObjects } from "./log-reading.ts";
 import { Replay, type ArchiveReading } from "./replay.ts";
+import { noteForks } from "./forks.ts";
 
 export interface Verification {
   /** What can be restored, without the damaged objects. */
@@ -71,7 +72,8 @@ class Verifier {
   }
 
   async run(): Promise<Verification> {
-    const bases = this.#cluster.objects.filter((each) => each.kind === "base");
+    await noteForks(this.#reading.store, this.#cluster, this.damaged);
+    const bases = intactPart(this.#cluster, this.damaged).objects.filter((each) => each.kind === "base");
     let replay: Replay | null = null;
     try {
       for (const base of bases) {
@@ -90,7 +92,7 @@ class Verifier {
     await this.#readTheRest();
     return {
       intact: intactPart(this.#cluster, this.damaged),
-      problems: [...this.damaged.values(), ...this.#differences],
+      problems: [...new Set(this.damaged.values()), ...this.#differences],
       matches: this.#matches.length,
       lastMatch: this.#matches.at(-1) ?? null,
       last: this.#last,

@@ -61,6 +61,10 @@ export class DirectoryStore implements ObjectStore {
     return this.#attempt("open", "", () => this.#mounts.check());
   }
 
+  acceptVolume(): void {
+    this.#mounts.hasNewVolume = false;
+  }
+
   async put(name: string, content: ObjectContent): Promise<void> {
     const path = this.#pathOf(name);
     const draftName = `${hostname()}-${process.pid}-${randomBytes(6).toString("hex")}`;
@@ -179,8 +183,7 @@ export class DirectoryStore implements ObjectStore {
   #onVolume<T>(verb: string, name: string, action: () => Promise<T>): Promise<T> {
     return this.#attempt(verb, name, async () => {
       await this.#mounts.check();
-      if (verb === "list" && name === "") this.#mounts.hasNewVolume = false;
-      if (this.#mounts.hasNewVolume) throw new ReplacedArchive(this);
+      if (this.#mounts.hasNewVolume && name !== "") throw new ReplacedArchive(this);
       const result = await action();
       await this.#mounts.check();
       return result;
@@ -215,6 +218,6 @@ function errnoOf(error: unknown): string {
 }
 
 function nullIfAbsent(error: unknown): null {
-  if (errnoOf(error) === "ENOENT") return null;
+  if (errnoOf(error) === "ENOENT" || errnoOf(error) === "ELOOP") return null;
   throw error;
 }

@@ -64,6 +64,10 @@ export class EnvelopeStore implements ObjectStore {
     return this.#store.put(name, this.#measured(name, chunks), expectedBytes);
   }
 
+  acceptVolume(): void {
+    this.#store.acceptVolume?.();
+  }
+
   uploadedSize(name: string): number | undefined {
     return this.#uploadedSizes.get(name);
   }

@@ -34,6 +34,8 @@ export interface ObjectStore {
   delete(name: string): Promise<void>;
   /** Resolves to whether an object is known to be for other keys than a new one would be. Rejects with MissingKey if that would have none. */
   hasOtherKeys?(name: string): Promise<boolean>;
+  /** Ends the failures with ReplacedArchive. */
+  acceptVolume?(): void;
   /** Returns the size that a listing must show for a recent upload of this process. */
   uploadedSize?(name: string): number | undefined;
 }
@@ -45,7 +47,7 @@ export class MissingObject extends RaftKvError {
   }
 }
 
-/** A volume was mounted over the archive, so what a writer knows of it is void. Calls fail until the whole archive is listed. */
+/** A volume was mounted over the archive, so what a writer knows of it is void. Until `acceptVolume`, only a listing of the whole archive works. */
 export class ReplacedArchive extends RaftKvError {
   constructor(store: ObjectStore) {
     super("unavailable", `a volume was mounted at ${store.location}`);

@@ -24,6 +24,8 @@ export interface UpkeepOptions {
   /** The period that stays restorable. */
   readonly keepMs: number;
   readonly log: Logger;
+  /** Returns whether an object of the agent's folder may be from another history. Nothing is removed in its favour. */
+  readonly isForeign?: (object: ArchiveObject) => boolean;
   /** The default is the clocks of this machine. */
   readonly clock?: AgentClocks;
 }
@@ -35,7 +37,11 @@ export class ArchiveUpkeep {
   #refusals = 0;
 
   constructor(options: UpkeepOptions) {
-    this.#options = { clock: { wallMs: () => Date.now(), steadyMs: () => performance.now() }, ...options };
+    this.#options = {
+      clock: { wallMs: () => Date.now(), steadyMs: () => performance.now() },
+      isForeign: () => false,
+      ...options,
+    };
     const { store, log, clock, keepMs } = this.#options;
     this.#ages = new Ages(clock, keepMs);
     this.#merging = { store, checks: new ObjectChecks(store, log), full: new Set() };
@@ -54,17 +60,18 @@ export class ArchiveUpkeep {
     const { store, keepMs, log } = this.#options;
     const listing = await store.list("");
     const clusters = catalogueOf(listing);
-    const own =
-      clusters.find((each) => each.clusterId === clusterId && each.branch === branch) ??
-      clusterCatalogueOf(clusterId, []);
+    const folder = clusters.find((each) => each.clusterId === clusterId && each.branch === branch);
+    const objects = folder?.objects.filter((each) => !this.#options.isForeign(each)) ?? [];
+    const own = clusterCatalogueOf(clusterId, objects, folder);
+    const others = clusters.filter((each) => each !== folder);
 
     const written = new Map(listing.map(({ name, modifiedMs }) => [name, modifiedMs]));
     const writtenMs = ({ name }: ArchiveObject): number => written.get(name) ?? Infinity;
-    const { isOld, isStoredFor } = this.#ages.judge(own, clusters, writtenMs);
+    const { isOld, isStoredFor } = this.#ages.judge(own, [own, ...others], writtenMs);
 
     const { checks } = this.#merging;
     [checks.failure, this.#refusals] = [null, 0];
-    const silent = clusters.filter((each) => each !== own && each.objects.every(isOld));
+    const silent = others.filter((each) => each.objects.every(isOld));
     const expired = new Set(await expiredObjects(own, silent, isOld, checks));
     let isRemoved = true;
     for (const group of Map.groupBy(expired, ({ kind }) => kind === "base").values())

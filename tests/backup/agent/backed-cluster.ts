@@ -27,7 +27,7 @@ import { put } from "../../engine/node/node-cluster.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
 import { proveArchive } from "../../../src/backup/archive/proof.ts";
-import type { AgentParts } from "../../../src/backup/agent/cluster-backup.ts";
+import type { AgentParts } from "../../../src/backup/agent/agent-parts.ts";
 
 export const IDS = [0, 1, 2] as const;
 const CALL = { remainingMs: null } as CallContext;

@@ -91,6 +91,43 @@ test.each([
   },
 );
 
+test.each(["running", "away"])(
+  "K5: a longer history that is copied into the folder of an agent that is %s",
+  async (how) => {
+    const { cluster, agent } = await archived();
+    const [older, objects] = [await Promise.all(cluster.disks.map(copyOf)), new Map(cluster.store.objects)];
+    agent.kill();
+    await cluster.write(300);
+    const second = cluster.startAgent();
+    await cluster.untilArchived();
+    second.kill();
+    const offsite = new Map(cluster.store.objects);
+    for (const name of offsite.keys()) if (!objects.has(name)) cluster.store.objects.delete(name);
+    await restart(cluster, older);
+    const third = cluster.startAgent();
+    await cluster.write(40);
+    await cluster.untilArchived();
+    if (how === "away") third.kill();
+    for (const [name, object] of offsite) cluster.store.objects.set(name, object);
+    await cluster.pass(4000);
+    expect(await restored(cluster, "c.1").catch(String)).toContain("belong to different histories");
+    if (how === "running") expect(await restored(cluster, "c.2")).toBe(cluster.member().machine.get("k0"));
+  },
+);
+
+test("K7: an older copy of the archive that takes no writes is a problem", async () => {
+  const { cluster, agent } = await archived();
+  const names = new Set(cluster.store.objects.keys());
+  await cluster.write(100);
+  await cluster.untilArchived();
+  agent.kill();
+  for (const name of cluster.store.objects.keys()) if (!names.has(name)) cluster.store.objects.delete(name);
+  cluster.store.isFull = true;
+  cluster.startAgent();
+  await cluster.pass(2000);
+  expect(problemsOf(cluster)).toEqual(["archive backupBehind"]);
+});
+
 test("K3: a cluster that comes back empty is not the latest state", async () => {
   const { cluster } = await archived();
   await cluster.create("empty");

@@ -74,7 +74,7 @@ test.each(["", "/archive"])(
     expect(await store.list("")).toEqual([]);
     await toggleMount();
     await expect(store.put("a/1", VALUE)).rejects.toThrow("a volume was mounted");
-    await store.list("");
+    store.acceptVolume();
     await store.put("a/1", VALUE);
     async function* unmounting(): AsyncGenerator<Uint8Array> {
       yield VALUE;
@@ -89,13 +89,14 @@ test.each(["", "/archive"])(
     expect(await readdir(point)).toEqual([]);
     await toggleMount();
     expect(await store.list("")).toMatchObject([{ name: "a/1" }]);
+    store.acceptVolume();
     await rm(point + below, { recursive: true });
     await store.put("a/3", VALUE);
     expect(await store.list("")).toMatchObject([{ name: "a/3" }]);
   },
 );
 
-test("nothing is written to another directory that a link leads to, before that is listed", async () => {
+test("nothing is written to another directory that a link leads to, before that is accepted", async () => {
   await using directory = await temporaryDirectory();
   const link = `${directory.path}/archive`;
   for (const suffix of [".1", ".2"]) await mkdir(link + suffix);
@@ -104,6 +105,7 @@ test("nothing is written to another directory that a link leads to, before that 
   await store.put("a/1", VALUE);
   await rm(link);
   await symlink(`${link}.2`, link);
-  await expect(store.put("a/2", VALUE)).rejects.toThrow("a volume was mounted");
+  await symlink("loop", `${link}/loop`);
   expect(await store.list("")).toEqual([]);
+  await expect(store.put("a/2", VALUE)).rejects.toThrow("a volume was mounted");
 });

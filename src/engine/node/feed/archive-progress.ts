@@ -149,7 +149,8 @@ export class ArchiveProgress {
     if (sure.length === 0) return true;
     const lowest = Math.min(...sure.map(({ archivedIndex }) => archivedIndex));
     // An agent that has just started may be behind another one, without any loss.
-    if (lowest < archive.archivedIndex && lowest > 0 && !archive.report.fault) return true;
+    const isConfirmed = sure.some(({ archivedIndex }) => archivedIndex >= archive.archivedIndex);
+    if (lowest < archive.archivedIndex && isConfirmed && lowest > 0 && !archive.report.fault) return true;
     if (lowest < archive.archivedIndex) archive.periods = this.#allWrites();
     archive.archivedIndex = lowest;
     archive.periods = archive.periods.filter(({ lastIndex }) => lastIndex > lowest);

@@ -1,0 +1,18 @@
+import type { Clock } from "../../engine/node/clock.ts";
+import type { ProofParts } from "./prover.ts";
+import type { Sources } from "./sources.ts";
+import type { TidyParts } from "./tidying.ts";
+
+export interface AgentParts extends ProofParts, TidyParts {
+  /** Under which the cluster remembers the archive. */
+  readonly name: string;
+  readonly sources: Sources;
+  readonly clock: Clock;
+  /** Random. */
+  readonly agentId: string;
+  /** From the start of one upload to that of the next. With the time of an upload, this is what a disaster loses. */
+  readonly intervalMs: number;
+  readonly listEveryMs: number;
+  /** Only tests change it. */
+  readonly minLogBytes?: number;
+}

@@ -1,0 +1,34 @@
+/** Finds a folder that has the objects of two histories, as after an archive was copied over another one (K5). */
+import { nullIfExpected } from "../../base/errors.ts";
+import { readLog, type ReadableStore } from "./archive-objects.ts";
+import type { ClusterCatalogue } from "./catalogue.ts";
+import { continues, type DamagedObjects } from "./log-reading.ts";
+
+/**
+ * Notes every object from the first contradiction on as damaged, because nothing tells which history is meant. It reads only the log
+ * objects within which another object ends with another waypoint.
+ */
+export async function noteForks(
+  store: ReadableStore,
+  { objects }: ClusterCatalogue,
+  damaged: DamagedObjects,
+): Promise<void> {
+  const traced = objects.filter((each) => each.kind !== "hash").filter(({ trace }) => trace !== undefined);
+  let forkIndex = Infinity;
+  for (const [at, log] of traced.entries()) {
+    if (log.kind !== "log" || log.firstIndex >= forkIndex) continue;
+    let first = at;
+    while ((traced[first - 1]?.index ?? 0) >= log.firstIndex) first -= 1;
+    const within = new Map(traced.slice(first, at).map((each) => [each.trace?.waypoint, each]));
+    within.delete(log.trace?.waypoint);
+    const entries = within.size === 0 ? null : await readLog(store, log).catch(nullIfExpected);
+    if (entries === null) continue;
+    const other = within
+      .values()
+      .find(({ index, trace }) => !continues(log, entries, index, trace?.checksum));
+    if (other === undefined) continue;
+    forkIndex = log.firstIndex;
+    const why = `${log.name} and ${other.name} belong to different histories: move the objects of one to another archive`;
+    for (const { name, index } of objects) if (index >= forkIndex) damaged.set(name, why);
+  }
+}
