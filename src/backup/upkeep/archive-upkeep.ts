@@ -11,6 +11,7 @@ import { expiredObjects } from "./expiry.ts";
 import { coveredLogs, mergeLogs, type Merging } from "./merging.ts";
 import { ObjectChecks } from "./object-checks.ts";
 import { RaftKvError } from "../../base/errors.ts";
+import { noteForks } from "../archive/forks.ts";
 
 /** Merged objects stay so long beside their copy, for readers that have listed the archive before the merge. */
 const GRACE_MS = 10 * 60_000;
@@ -72,7 +73,11 @@ export class ArchiveUpkeep {
     const { checks } = this.#merging;
     [checks.failure, this.#refusals] = [null, 0];
     const silent = others.filter((each) => each.objects.every(isOld));
-    const expired = new Set(await expiredObjects(own, silent, isOld, checks));
+    // The newest base of a folder with two histories replaces only one of them.
+    const forked = new Map<string, string>();
+    for (const each of silent) await noteForks(store, each, forked);
+    const unforked = silent.filter((each) => !each.objects.some(({ name }) => forked.has(name)));
+    const expired = new Set(await expiredObjects(own, unforked, isOld, checks));
     let isRemoved = true;
     for (const group of Map.groupBy(expired, ({ kind }) => kind === "base").values())
       isRemoved &&= await this.#delete(group);
