@@ -14,6 +14,7 @@ import { trueTimeMs } from "../world/rpc/system.ts";
 import { Auditor } from "./auditor.ts";
 import { SimArchive } from "./sim-archive.ts";
 
+/** These keys are overwritten, so their names differ from those of Clients, whose values must stay. */
 const KEYS = 24;
 const FOREIGN_KEY = -1;
 const FIVE_YEARS_MS = 5 * 365 * 86_400_000;
@@ -212,7 +213,7 @@ export class BackupRounds {
     const site = this.#site;
     const { random } = site.environment;
     for (let left = random.int(2, 10); left > 0; left--) {
-      const put = request("KV/Put", [1, `key${random.int(1, KEYS)}`], [2, `value${(this.#serial += 1)}`]);
+      const put = request("KV/Put", [1, `hot${random.int(1, KEYS)}`], [2, `value${(this.#serial += 1)}`]);
       const isDone = site.isGenuine(await site.call(random.pick(site.machines), put));
       this.#outcomes[isDone ? "done" : "unknown"] += 1;
       if (isDone && random.chance(0.2)) await this.#auditor.noteMoment();
