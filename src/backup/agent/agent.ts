@@ -75,7 +75,7 @@ export class Agent {
       const successor = await backup.run();
       const retired = successor === null ? null : this.#retire(backup, clusterId, successor);
       // The next listing must show where this history ends.
-      if (successor === clusterId) await retired;
+      if (successor === clusterId) await Promise.race([retired, backup.untilParked()]);
       clusterId = successor;
     }
     await this.#waits.until(() => false);

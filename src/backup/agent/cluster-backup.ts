@@ -33,6 +33,7 @@ import { keepTidying } from "./tidying.ts";
 import { Trouble } from "./trouble.ts";
 import { Waits } from "./waits.ts";
 import type { AgentParts } from "./agent-parts.ts";
+import { drainQueue } from "./draining.ts";
 
 const REPORT_EVERY_MS = 250;
 const REPORT_TIMEOUT_MS = 1000;
@@ -117,6 +118,7 @@ export class ClusterBackup {
 
   /** What follows "The archive". null: nothing is wrong. */
   get #fault(): string | null {
+    if (this.#queue.awaitsVolume) return "lacks writes that wait for the volume that was mounted before";
     if (this.#reader.successor !== null) return "has another history than the cluster";
     if (this.#listing.cause !== null) return `cannot be listed: ${this.#listing.cause}`;
     if (this.#watch.hasRival) return RIVAL;
@@ -171,16 +173,22 @@ export class ClusterBackup {
 
   /** Uploads the entries that were read, however long that takes, and ends. */
   async drain(): Promise<void> {
-    const queue = this.#queue;
-    if (queue.writtenIndex < queue.nextIndex - 1) queue.flushThrough(queue.nextIndex - 1);
-    const isDone = (): boolean =>
-      this.#waits.hasEnded() ||
-      queue.isHeld ||
-      (queue.writtenIndex >= queue.nextIndex - 1 && !queue.isUploading);
-    // Uploads fail until a listing has accepted a volume that was mounted again.
-    while (!(await this.#waits.until(isDone, this.#parts.listEveryMs)))
-      await this.#list().catch(nullIfExpected);
+    const [reader, base] = [this.#reader, this.#base];
+    await drainQueue(this.#queue, this.#waits, {
+      everyMs: this.#parts.listEveryMs,
+      hasBase: async () => {
+        const folder = await this.#watch.list(this.#history, base, reader.lineage);
+        if (base === null) return folder !== null && !this.#queue.awaitsVolume;
+        return folder?.objects.some(({ name }) => name === base) === true;
+      },
+      isInCluster: () => reader.isInCluster(),
+    });
     this.end();
+  }
+
+  /** Resolves when the queue waits for its volume, or the backup has ended. */
+  async untilParked(): Promise<void> {
+    await this.#waits.until(() => this.#queue.awaitsVolume && !this.#queue.isUploading);
   }
 
   /** Gives up at once. Uploads that have begun may still arrive. */
@@ -292,12 +300,19 @@ export class ClusterBackup {
     const [{ clusterId }, reader, base] = [this.#history, this.#reader, this.#base];
     const { neededIndex, uploadedBytes } = this.#queue;
     const folder = await this.#watch.list(this.#history, base, reader.lineage);
-    if (folder === null) return this.#leaveFolder();
     if (this.#isOver()) return;
+    if (folder === null) {
+      this.#queue.awaitsVolume = true;
+      return reader.part();
+    }
     // Another agent may be ahead of this one, or may belong to a clone of the cluster.
     if (hasForeignPart(folder, reader.lineage))
       reader.follow(await currentState(await this.#source(), clusterId));
-    if (hasForeignPart(folder, reader.lineage)) return this.#leaveFolder();
+    if (hasForeignPart(folder, reader.lineage)) {
+      // The member that has just answered has the queued entries, and the next history gets them.
+      reader.continueAt(0, 0);
+      return reader.part();
+    }
     const { objects, spans } = folder;
     const span = spans.at(-1);
     const { baseBytes, logBytes } = span === undefined ? { baseBytes: 0, logBytes: 0 } : sizesSinceBase(span);
@@ -418,15 +433,6 @@ export class ClusterBackup {
       reader.continueAt(0, 0);
       waits.changed();
     }
-  }
-
-  /** The folder may have another history, so it must not get the queue. */
-  #leaveFolder(): void {
-    const entries = this.#queue.nextIndex - this.#queue.neededIndex;
-    if (entries > 0)
-      this.#parts.log.warn("the archive has changed; queued entries are read again", { entries });
-    this.#reader.continueAt(0, 0);
-    this.#reader.part();
   }
 
   #beginRun(index: LogIndex, checksum: number): void {

@@ -37,6 +37,8 @@ export class LogQueue {
   uploadedBytes = 0;
   /** Whether uploads wait for a base. */
   isHeld = false;
+  /** Whether uploads wait until the volume with their base is mounted again. */
+  awaitsVolume = false;
   isUploading = false;
   readonly #waits: Waits;
   readonly #intervalMs: number;
@@ -94,7 +96,7 @@ export class LogQueue {
       this.#bytes >= OBJECT_BYTES || (this.#bytes > 0 && this.neededIndex <= this.#flushIndex);
     const isDue = (): boolean =>
       isUrgent() || this.#bytes >= MAX_IDLE_BYTES || this.writtenIndex < this.nextIndex - 1;
-    while ((await waits.until(() => !this.isHeld && isDue())) && !waits.hasEnded()) {
+    while ((await waits.until(() => !this.isHeld && !this.awaitsVolume && isDue())) && !waits.hasEnded()) {
       if (this.#batches.length === 0) continue;
       const startMs = waits.clock.nowMs();
       try {

@@ -88,6 +88,14 @@ export class LogReader {
     if (member.appliedIndex > this.lineage.appliedIndex) this.adopt(member);
   }
 
+  /** Resolves to whether a member with a leader has applied every entry that was read. */
+  async isInCluster(): Promise<boolean> {
+    const asked = this.#sources.all.map((source) => currentState(source, this.#clusterId));
+    const member = await Promise.any(asked).catch(() => null);
+    if (member === null || this.isRefuted) return false;
+    return member.appliedIndex >= this.lineage.appliedIndex && this.#agreesWith(member);
+  }
+
   /** Ends the reading, because the cluster has another history. */
   part(): void {
     this.successor ??= this.#clusterId;

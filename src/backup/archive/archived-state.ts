@@ -18,7 +18,7 @@ import {
 import { coverageText, markText, missingText } from "./coverage-text.ts";
 import type { DamagedObjects } from "./log-reading.ts";
 import { Replay, type ArchiveReading } from "./replay.ts";
-import { confirmBefore, confirmUntraced } from "./confirmation.ts";
+import { confirmBefore, confirmUntraced, confirmAcrossGaps } from "./confirmation.ts";
 import { entriesAt } from "./times.ts";
 import { noteForks } from "./forks.ts";
 
@@ -180,6 +180,7 @@ async function replayAround(
         await confirmBefore(confirming, replay, point);
         const hasReached = await replay.advance(span.logs, point, damaged);
         await confirmUntraced(confirming, replay);
+        await confirmAcrossGaps(confirming, replay);
         return hasReached;
       });
       if (isThere || (point.kind === "time" && replay.mark.index === span.last.index)) return replay;

@@ -6,6 +6,8 @@ import type { ArchivePoint } from "./choice.ts";
 import { markText } from "./coverage-text.ts";
 import type { DamagedObjects } from "./log-reading.ts";
 import { Replay, type ArchiveReading } from "./replay.ts";
+import { kinshipOf, sharedIndex } from "./ancestry.ts";
+import { twoHistories } from "./forks.ts";
 
 export interface Confirming {
   readonly reading: ArchiveReading;
@@ -45,6 +47,25 @@ export async function confirmUntraced(confirming: Confirming, replay: Replay): P
   // Damage after the point is no concern of this restore.
   await compareFirst({ ...confirming, damaged: new Map(damaged) }, ahead, hashes);
   replay.confirmedIndex = Math.max(replay.confirmedIndex, ahead.confirmedIndex);
+}
+
+/** No checksum leads across a gap, but the state after it knows its past. Rejects with RaftKvError "corruption" if that is another one. */
+export async function confirmAcrossGaps(
+  { reading, history, damaged }: Confirming,
+  replay: Replay,
+): Promise<void> {
+  const base = history.spans.at(-1)?.bases[0];
+  if (base === undefined || history.spans.length === 1) return;
+  const isAfter = replay.base.index >= base.index;
+  await using later = isAfter
+    ? null
+    : await Replay.open({ ...reading, movesSegments: false }, base, new Map(damaged));
+  const { appliedIndex, lineage } = (later ?? replay).machine;
+  const witness = { appliedIndex, waypoints: lineage.waypoints };
+  const before = history.objects.filter(({ index }) => index < base.index && index <= appliedIndex);
+  const other = before.find((each) => kinshipOf(each, witness) === "foreign");
+  if (other !== undefined && replay.mark.index > sharedIndex(history, witness))
+    throw new RaftKvError("corruption", `in ${reading.store.location}, ${twoHistories(other, base)}`);
 }
 
 function hashesOf({ history, span, damaged }: Confirming): readonly HashObject[] {

@@ -30,9 +30,11 @@ export function keysOf({ objects }: ClusterCatalogue): number | null {
 }
 
 export function coverageText(history: ClusterCatalogue): string {
-  const keys = keysOf(history);
+  const end = history.spans.at(-1)?.last.index ?? Infinity;
+  const keys = keysOf({ ...history, objects: history.objects.filter(({ index }) => index <= end) });
+  const rest = history.gaps.at(-1)?.before === null ? ", and a gap after that" : "";
   const spans = history.spans.map(spanText).join(", and ") || "no base";
-  return `cluster ${historyId(history)} has ${spans}${keys === null ? "" : `, with ${keys} keys at its end`}`;
+  return `cluster ${historyId(history)} has ${spans}${keys === null ? "" : `, with ${keys} keys at its end`}${rest}`;
 }
 
 /** Names what is missing, as far as the names of the other objects tell. */

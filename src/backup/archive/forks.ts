@@ -1,8 +1,12 @@
 /** Finds a folder that has the objects of two histories, as after an archive was copied over another one (K5). */
 import { nullIfExpected } from "../../base/errors.ts";
 import { readLog, type ReadableStore } from "./archive-objects.ts";
-import type { ClusterCatalogue } from "./catalogue.ts";
+import type { ClusterCatalogue, Listed } from "./catalogue.ts";
 import { continues, type DamagedObjects } from "./log-reading.ts";
+
+export function twoHistories(one: Listed, other: Listed): string {
+  return `${one.name} and ${other.name} belong to different histories: move the objects of one to another archive`;
+}
 
 /**
  * Notes every object from the first contradiction on as damaged, because nothing tells which history is meant. It reads only the log
@@ -28,7 +32,7 @@ export async function noteForks(
       .find(({ index, trace }) => !continues(log, entries, index, trace?.checksum));
     if (other === undefined) continue;
     forkIndex = log.firstIndex;
-    const why = `${log.name} and ${other.name} belong to different histories: move the objects of one to another archive`;
+    const why = twoHistories(log, other);
     for (const { name, index } of objects) if (index >= forkIndex) damaged.set(name, why);
   }
 }

@@ -3,7 +3,7 @@
  * dies leaves only a draft, which the next writer removes.
  */
 import { randomBytes } from "node:crypto";
-import { chmod, mkdir, open, readdir, rename, rm, rmdir, stat } from "node:fs/promises";
+import { chmod, mkdir, open, readdir, readlink, rename, rm, rmdir, stat } from "node:fs/promises";
 import { hostname } from "node:os";
 import { dirname, join, resolve } from "node:path";
 import { describeError, RaftKvError, type ErrorCode } from "../../base/errors.ts";
@@ -26,6 +26,9 @@ const READ_BYTES = 1024 * 1024;
 /** A draft that has not grown for so long is removed, whichever machine wrote it. If its writer lives, that one `put` fails. */
 const ABANDONED_MS = 3_600_000;
 const SWEEP_EVERY_MS = 600_000;
+
+/** The folder of a cluster with an id that RaftKV has drawn. */
+const HISTORY = /^[\da-f-]{36}(?:\.\d+)?$/;
 
 const CODES: Readonly<Record<string, ErrorCode>> = {
   ENOSPC: "diskFull",
@@ -134,6 +137,12 @@ export class DirectoryStore implements ObjectStore {
       .filter((name) => name.startsWith(prefix) || prefix.startsWith(`${name}/`));
     const found = names.map(async (name) => {
       const file = await stat(join(this.#root, name)).catch(nullIfAbsent);
+      if (
+        file === null &&
+        HISTORY.test(name) &&
+        (await readlink(join(this.#root, name)).catch(() => "")) !== ""
+      )
+        throw new Error(`${name} is a link to a history that is missing`);
       if (file?.isDirectory()) return this.#walk(`${name}/`, prefix);
       if (!file?.isFile() || !name.startsWith(prefix)) return [];
       return [{ name, size: file.size, modifiedMs: Math.floor(file.mtimeMs) }];

@@ -73,10 +73,12 @@ export class ArchiveUpkeep {
     const { checks } = this.#merging;
     [checks.failure, this.#refusals] = [null, 0];
     const silent = others.filter((each) => each.objects.every(isOld));
-    // The newest base of a folder with two histories replaces only one of them.
+    // The newest base of a folder with two histories replaces only one of them. A gap may hide a second history.
     const forked = new Map<string, string>();
     for (const each of silent) await noteForks(store, each, forked);
-    const unforked = silent.filter((each) => !each.objects.some(({ name }) => forked.has(name)));
+    const unforked = silent.filter(
+      (each) => each.spans.length <= 1 && !each.objects.some(({ name }) => forked.has(name)),
+    );
     const expired = new Set(await expiredObjects(own, unforked, isOld, checks));
     let isRemoved = true;
     for (const group of Map.groupBy(expired, ({ kind }) => kind === "base").values())

@@ -115,6 +115,43 @@ test.each(["running", "away"])(
   },
 );
 
+test("K5: a history beyond a gap does not pass for the continuation of another one", async () => {
+  const { cluster, agent } = await archived();
+  const [older, offsite] = [await Promise.all(cluster.disks.map(copyOf)), new FaultyStore()];
+  agent.kill();
+  await cluster.write(400);
+  const second = cluster.startAgent(undefined, undefined, { store: offsite });
+  await cluster.untilArchived();
+  second.kill();
+  await restart(cluster, older);
+  const third = cluster.startAgent();
+  await cluster.write(40);
+  await cluster.untilArchived();
+  third.kill();
+  for (const [name, object] of offsite.objects) cluster.store.objects.set(name, object);
+  for (const point of [null, { kind: "revision", revision: cluster.member().machine.revision } as const])
+    expect(await restored(cluster, null, point).catch(String)).toContain("belong to different histories");
+});
+
+test("K6: the last writes of a lost cluster wait for the volume that has their base", async () => {
+  const { cluster } = await archived();
+  cluster.store.isFull = true;
+  await cluster.write(100);
+  await cluster.pass(300);
+  const last = cluster.member().machine.get("k0");
+  await cluster.create("empty");
+  await cluster.pass(2000);
+  const volume = new Map(cluster.store.objects);
+  cluster.store.objects.clear();
+  await cluster.pass(3500);
+  cluster.store.isFull = false;
+  await cluster.pass(3500);
+  cluster.store.objects.clear();
+  for (const [name, object] of volume) cluster.store.objects.set(name, object);
+  await cluster.pass(3500);
+  expect(await restored(cluster, "c")).toBe(last);
+});
+
 test("K7: an older copy of the archive that takes no writes is a problem", async () => {
   const { cluster, agent } = await archived();
   const names = new Set(cluster.store.objects.keys());

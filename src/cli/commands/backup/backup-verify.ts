@@ -12,7 +12,7 @@ export const backupVerifyCommand = command({
   details:
     "The command reads every object and applies every entry. It compares the states with the hashes and the bases that the " +
     "agent got from the cluster, so it needs no running member. TMPDIR, or else /var/tmp, needs room for up to three times " +
-    "the data. The exit code is 1 if an object is damaged, a hash differs, or there is a gap.",
+    "the data. The exit code is 1 if an object is damaged, a hash differs, the latest history has none, or there is a gap.",
   arguments: { archive: ARCHIVE },
   options: { "from-cluster": FROM_CLUSTER, ...ARCHIVE_OPTIONS },
   examples: ["backup verify /mnt/backups/raftkv"],
@@ -24,10 +24,12 @@ export const backupVerifyCommand = command({
       const results: Verification[] = [];
       for (const cluster of await shownClusters(store, values["from-cluster"]))
         results.push(await verifyCluster({ ...commandReading(line, signal), store }, cluster));
-      const ok = results.every(isSound);
+      const isIntact = results.every(isSound);
+      const ok = isIntact && results.at(-1)?.matches !== 0;
+      const problem = isIntact ? "has no hash that confirms its latest history" : "is damaged or has a gap";
       const stdout = results.map((each) => clusterText(historyId(each.intact), rowsOf(each))).join("\n\n");
       const json = { ok, archive, clusters: results.map(jsonOf) };
-      const stderr = ok ? null : `raftkv: ${archive} is damaged or has a gap`;
+      const stderr = ok ? null : `raftkv: ${archive} ${problem}`;
       return { kind: "done", exitCode: ok ? 0 : 1, output: { stdout, stderr, json } };
     },
   }),

@@ -1,0 +1,27 @@
+/** Uploads the rest of a queue after its history has ended. It may have the only copy of the last writes. */
+import { nullIfExpected } from "../../base/errors.ts";
+import type { LogQueue } from "./log-queue.ts";
+import type { Waits } from "./waits.ts";
+
+export interface DrainChecks {
+  readonly everyMs: number;
+  /** Resolves to whether the mounted volume has the base that the queue continues. */
+  readonly hasBase: () => Promise<boolean>;
+  /** Resolves to whether the running cluster has applied the queued entries, so that the next history gets them. */
+  readonly isInCluster: () => Promise<boolean>;
+}
+
+/** Resolves when the queue is uploaded or needless, however long that takes, or when the waits end. */
+export async function drainQueue(queue: LogQueue, waits: Waits, checks: DrainChecks): Promise<void> {
+  const lacksWrites = (): boolean => queue.writtenIndex < queue.nextIndex - 1;
+  const isDone = (): boolean => waits.hasEnded() || queue.isHeld || (!lacksWrites() && !queue.isUploading);
+  if (lacksWrites()) queue.flushThrough(queue.nextIndex - 1);
+  while (!isDone()) {
+    const hasBase = await checks.hasBase().catch(nullIfExpected);
+    if (hasBase !== null) queue.awaitsVolume = !hasBase;
+    if (queue.awaitsVolume && (await checks.isInCluster().catch(nullIfExpected)) === true)
+      queue.continueAt(0);
+    waits.changed();
+    await waits.until(isDone, checks.everyMs);
+  }
+}
