@@ -137,12 +137,9 @@ const RETENTIONS: readonly [Retention, Retention] = [
   { mode: "revision", revisions: 10 },
 ];
 
-/** Members report too low a lag after an older copy of an archive is mounted, so that fault runs only on request. */
-const DRAWN_BACKUP_FAULTS = BACKUP_FAULTS.filter((kind) => kind !== "archiveSwapped");
-
 /** Returns the settings that a seed draws. */
 export function settingsOf(seed: number): SimulationSettings {
-  if (seed % 16 === 10) return { ...lifecycleSettingsOf(seed), lifecycle: DRAWN_BACKUP_FAULTS, servers: 3 };
+  if (seed % 16 === 10) return { ...lifecycleSettingsOf(seed), lifecycle: BACKUP_FAULTS, servers: 3 };
   return seed % 4 === 0 ? lifecycleSettingsOf(seed) : engineSettingsOf(seed);
 }
 

@@ -25,10 +25,17 @@ export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveSt
       ({ mayLagMore }) => !mayLagMore,
     );
     const latest = all.reduce((a, b) => ((b.reportAgeMs ?? Infinity) < (a.reportAgeMs ?? Infinity) ? b : a));
-    const { lagMs, mayLagMore } = [...informed, ...(latest.fault === "" ? [] : [latest])].reduce((a, b) =>
-      b.lagMs > a.lagMs ? b : a,
+    // The proof must be from the member whose lag counts: another one may have a later report.
+    const { lagMs, mayLagMore, proofAgeMs } = [...informed, ...(latest.fault === "" ? [] : [latest])].reduce(
+      (a, b) => (b.lagMs > a.lagMs ? b : a),
     );
-    return { ...latest, lagMs, mayLagMore, ...(isUpgraded && latest.name === "" && { fault: OLD_AGENT }) };
+    return {
+      ...latest,
+      lagMs,
+      mayLagMore,
+      ...(proofAgeMs !== undefined && { proofAgeMs }),
+      ...(isUpgraded && latest.name === "" && { fault: OLD_AGENT }),
+    };
   });
 }
 

@@ -145,10 +145,8 @@ export class SimArchive {
       },
       hasOtherKeys: async (name) => isLocked(name),
       uploadedSize: (name) => store.uploadedSize(name),
-      list: async (prefix) => {
-        if (prefix === "") volume = objects.objects;
-        return onVolume().list(prefix).finally(latency);
-      },
+      acceptVolume: () => void (volume = objects.objects),
+      list: async (prefix) => (prefix === "" ? store : onVolume()).list(prefix).finally(latency),
       delete: async (name) => onVolume().delete(name).finally(latency),
     };
   }

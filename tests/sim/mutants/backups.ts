@@ -158,7 +158,7 @@ export const backupMutants: readonly Mutant[] = [
     name: "swapped-volume-ignored",
     rule: "K5",
     what: "An agent does not begin again when another volume is mounted at its archive.",
-    file: "src/backup/agent/cluster-backup.ts",
+    file: "src/backup/agent/folder-watch.ts",
     find: "error instanceof ReplacedArchive",
     replace: "false",
     focus: among(3, "archiveSwapped"),
