@@ -69,7 +69,8 @@ export class Agent {
     let clusterId = await this.#findCluster();
     while (clusterId !== null && !this.#waits.hasEnded()) {
       log.info("archiving", { cluster: clusterId, archive: store.location });
-      const backup = new ClusterBackup(this.#parts, clusterId, this.#refuted);
+      const parts = { ...this.#parts, store: store.newHandle?.() ?? store };
+      const backup = new ClusterBackup(parts, clusterId, this.#refuted);
       this.#backups.add(backup);
       this.#waits.changed();
       const successor = await backup.run();

@@ -23,7 +23,7 @@ import { timeSinceBase } from "../archive/times.ts";
 import { formatObjectName, historyFolder, traced, type HistoryName } from "../archive/layout.ts";
 import { MissingKey } from "../objects/encryption.ts";
 import { baseChunks } from "./base-download.ts";
-import { currentState, findContinuation } from "./continuation.ts";
+import { currentState, findContinuation, noteSurvival } from "./continuation.ts";
 import { FolderWatch } from "./folder-watch.ts";
 import { LogQueue } from "./log-queue.ts";
 import { LogReader } from "./log-reader.ts";
@@ -175,6 +175,7 @@ export class ClusterBackup {
   async drain(): Promise<void> {
     const [reader, base] = [this.#reader, this.#base];
     await drainQueue(this.#queue, this.#waits, {
+      log: this.#parts.log,
       everyMs: this.#parts.listEveryMs,
       hasBase: async () => {
         const folder = await this.#watch.list(this.#history, base, reader.lineage);
@@ -313,6 +314,7 @@ export class ClusterBackup {
       reader.continueAt(0, 0);
       return reader.part();
     }
+    await noteSurvival(this.#parts.store, folder, () => reader.isInCluster());
     const { objects, spans } = folder;
     const span = spans.at(-1);
     const { baseBytes, logBytes } = span === undefined ? { baseBytes: 0, logBytes: 0 } : sizesSinceBase(span);

@@ -4,9 +4,11 @@ import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
 import { entriesFromWire, type LogReply } from "../../net/wire/backup-wire.ts";
 import { kinshipOf, sharedIndex, hasForeignPart } from "../archive/ancestry.ts";
 import { clusterCatalogueOf, type ClusterCatalogue } from "../archive/catalogue.ts";
-import { lastKnownIndex } from "../archive/choice.ts";
+import { lastKnownIndex, replaces } from "../archive/choice.ts";
 import { historyFolder, type Mark, type OriginName } from "../archive/layout.ts";
 import type { Source, Sources } from "./sources.ts";
+import { readCatalogue, writeNote } from "../archive/archive-objects.ts";
+import type { ObjectStore } from "../objects/object-store.ts";
 
 const CALL_TIMEOUT_MS = 5000;
 /** How many entries without a time may be at the end of an archive of release 0.3. */
@@ -50,6 +52,28 @@ export async function findContinuation(
     return { kind: "origin", clusterId, branch, index, parent, parentIndex: lastKnownIndex(other) };
   });
   return { history: clusterCatalogueOf(clusterId, [], { branch, notes: [] }), origins };
+}
+
+/** Notes that a quiet cluster still runs, if a restore would prefer another one to it, such as that of a drill. Rejects as the store. */
+export async function noteSurvival(
+  store: ObjectStore,
+  own: ClusterCatalogue,
+  isRunning: () => Promise<boolean>,
+): Promise<void> {
+  const all = (await readCatalogue(store)).map((each) =>
+    historyFolder(each) === historyFolder(own) ? own : each,
+  );
+  const { clusterId, branch } = own;
+  for (const other of all.filter((each) => replaces(each, own, all)))
+    if (await isRunning())
+      await writeNote(store, {
+        kind: "origin",
+        clusterId,
+        branch,
+        index: 0,
+        parent: historyFolder(other),
+        parentIndex: 0,
+      });
 }
 
 async function isContinued(history: ClusterCatalogue, member: LogReply, sources: Sources): Promise<boolean> {

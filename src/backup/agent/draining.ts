@@ -2,8 +2,10 @@
 import { nullIfExpected } from "../../base/errors.ts";
 import type { LogQueue } from "./log-queue.ts";
 import type { Waits } from "./waits.ts";
+import type { Logger } from "../../base/observability/logger.ts";
 
 export interface DrainChecks {
+  readonly log: Pick<Logger, "error">;
   readonly everyMs: number;
   /** Resolves to whether the mounted volume has the base that the queue continues. */
   readonly hasBase: () => Promise<boolean>;
@@ -16,11 +18,15 @@ export async function drainQueue(queue: LogQueue, waits: Waits, checks: DrainChe
   const lacksWrites = (): boolean => queue.writtenIndex < queue.nextIndex - 1;
   const isDone = (): boolean => waits.hasEnded() || queue.isHeld || (!lacksWrites() && !queue.isUploading);
   if (lacksWrites()) queue.flushThrough(queue.nextIndex - 1);
-  while (!isDone()) {
+  for (let isLogged = false; !isDone(); isLogged = queue.awaitsVolume) {
     const hasBase = await checks.hasBase().catch(nullIfExpected);
     if (hasBase !== null) queue.awaitsVolume = !hasBase;
     if (queue.awaitsVolume && (await checks.isInCluster().catch(nullIfExpected)) === true)
       queue.continueAt(0);
+    if (queue.awaitsVolume && lacksWrites() && !isLogged)
+      checks.log.error(
+        "this agent may have the only copy of some writes: mount the former volume before you stop it",
+      );
     waits.changed();
     await waits.until(isDone, checks.everyMs);
   }

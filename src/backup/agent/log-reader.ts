@@ -90,10 +90,11 @@ export class LogReader {
 
   /** Resolves to whether a member with a leader has applied every entry that was read. */
   async isInCluster(): Promise<boolean> {
+    const { appliedIndex } = this.lineage;
     const asked = this.#sources.all.map((source) => currentState(source, this.#clusterId));
     const member = await Promise.any(asked).catch(() => null);
     if (member === null || this.isRefuted) return false;
-    return member.appliedIndex >= this.lineage.appliedIndex && this.#agreesWith(member);
+    return member.appliedIndex >= appliedIndex && this.#agreesWith(member);
   }
 
   /** Ends the reading, because the cluster has another history. */

@@ -83,19 +83,23 @@ export function originOf(child: ClusterCatalogue, parent: ClusterCatalogue): Ori
  * A history replaces one of which it has every entry. A restored or forced cluster also replaces its parent, and earlier histories
  * that never had a key, unless they have gone on.
  */
-function replaces(
+export function replaces(
   child: ClusterCatalogue,
   other: ClusterCatalogue,
   all: readonly ClusterCatalogue[],
 ): boolean {
   const origin = originOf(child, other);
-  if (origin === undefined) return false;
+  if (origin === undefined || hasRunBeside(other, child)) return false;
   const parents = all.filter(
     (each) => each.clusterId !== child.clusterId && (originOf(child, each)?.index ?? 0) > 0,
   );
   const isEmpty = keysOf(other) === 0 && !hasRevision(other, (each) => each > 1);
   const isGivenUp = parents.includes(other) || (parents.length > 0 && isEmpty);
   return lastKnownIndex(other) <= (isGivenUp ? origin.parentIndex : origin.index);
+}
+
+function hasRunBeside(history: ClusterCatalogue, later: ClusterCatalogue): boolean {
+  return originOf(history, later)?.parentIndex === 0;
 }
 
 /** Returns whether `child` can have made a revision after it has parted. An entry makes at most one, so a bump skips it. */
@@ -155,7 +159,10 @@ export function candidatesOf(
     ({ kind, modifiedMs = 0 }) => kind !== "origin" || modifiedMs <= timeMs,
   );
   if (!latest.hasWritten && !hasBegun) return clusters;
-  const rivals = others.filter(({ goesOn, hasWritten }) => !latest.goesOn || (goesOn && hasWritten));
+  const rivals = others.filter(
+    ({ history, goesOn, hasWritten }) =>
+      !latest.goesOn || (goesOn && hasWritten) || hasRunBeside(history, latest.history),
+  );
   return [latest, ...rivals].map(({ history }) => history);
 }
 

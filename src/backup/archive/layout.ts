@@ -66,7 +66,10 @@ export interface HashName extends HistoryName {
   readonly index: LogIndex;
 }
 
-/** The history has the entries up to `index` in common with the folder `parent`, which ended at `parentIndex` when this one began. */
+/**
+ * The history has the entries up to `index` in common with the folder `parent`, which ended at `parentIndex` when this one began.
+ * If `parentIndex` is 0, this history was still running after the other one had begun.
+ */
 export interface OriginName extends HistoryName {
   readonly kind: "origin";
   readonly index: LogIndex;

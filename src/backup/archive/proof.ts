@@ -1,6 +1,6 @@
 /** The proof that an agent makes: it restores one base and the log after it, and compares the state with a member's hash (K6). */
 import { RaftKvError } from "../../base/errors.ts";
-import { readClusterCatalogue, type ReadableStore, readCatalogue } from "./archive-objects.ts";
+import { readClusterCatalogue, type ReadableStore } from "./archive-objects.ts";
 import { replayTo } from "./archived-state.ts";
 import { parseObjectName } from "./layout.ts";
 import type { DamagedObjects } from "./log-reading.ts";
@@ -11,8 +11,6 @@ export async function proveArchive(reading: ArchiveReading, baseName: string): P
   const base = parseObjectName(baseName);
   if (base?.kind !== "base")
     throw new RaftKvError("invalidArgument", `${baseName} is not the name of a base`);
-  // A restore lists the other folders, too.
-  await readCatalogue(reading.store);
   const store: ReadableStore = {
     location: reading.store.location,
     get: (name) => reading.store.get(name),

@@ -27,8 +27,8 @@ const READ_BYTES = 1024 * 1024;
 const ABANDONED_MS = 3_600_000;
 const SWEEP_EVERY_MS = 600_000;
 
-/** The folder of a cluster with an id that RaftKV has drawn. */
-const HISTORY = /^[\da-f-]{36}(?:\.\d+)?$/;
+/** The folder of a cluster with an id that RaftKV has made, and what is in it. */
+const HISTORY = /^[\da-f-]{32,36}(?:\.\d+)?(?:\/(?:base|log|hash|origin|quiet)\b|$)/;
 
 const CODES: Readonly<Record<string, ErrorCode>> = {
   ENOSPC: "diskFull",
@@ -45,7 +45,8 @@ export class DirectoryStore implements ObjectStore {
   readonly #fs: FileSystem;
   readonly #root: string;
   readonly #drafts: string;
-  readonly #mounts: MountGuard;
+  #mounts: MountGuard;
+  #acceptedVolume = 0;
   #nextSweepMs = 0;
   /** The last directory that was written to. Its parents are synced. */
   #durableDirectory = "";
@@ -65,7 +66,13 @@ export class DirectoryStore implements ObjectStore {
   }
 
   acceptVolume(): void {
-    this.#mounts.hasNewVolume = false;
+    this.#acceptedVolume = this.#mounts.volume;
+  }
+
+  newHandle(): DirectoryStore {
+    const handle = new DirectoryStore(this.#fs, this.location);
+    handle.#mounts = this.#mounts;
+    return handle;
   }
 
   async put(name: string, content: ObjectContent): Promise<void> {
@@ -192,7 +199,7 @@ export class DirectoryStore implements ObjectStore {
   #onVolume<T>(verb: string, name: string, action: () => Promise<T>): Promise<T> {
     return this.#attempt(verb, name, async () => {
       await this.#mounts.check();
-      if (this.#mounts.hasNewVolume && name !== "") throw new ReplacedArchive(this);
+      if (this.#mounts.volume !== this.#acceptedVolume && name !== "") throw new ReplacedArchive(this);
       const result = await action();
       await this.#mounts.check();
       return result;

@@ -64,6 +64,10 @@ export class EnvelopeStore implements ObjectStore {
     return this.#store.put(name, this.#measured(name, chunks), expectedBytes);
   }
 
+  newHandle(): EnvelopeStore {
+    return new EnvelopeStore(this.#store.newHandle?.() ?? this.#store, this.#key, this.#smallBytes);
+  }
+
   acceptVolume(): void {
     this.#store.acceptVolume?.();
   }

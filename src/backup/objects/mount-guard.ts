@@ -6,8 +6,8 @@ export type MountTable = (path: string) => Promise<readonly string[]>;
 
 /** Notices that the volume of a directory was unmounted. Its path then leads to the disk beneath, where it looks merely empty. */
 export class MountGuard {
-  /** Set when the path may lead to another directory than at an earlier call. */
-  hasNewVolume = false;
+  /** Grows when the path may lead to another directory than at an earlier call. */
+  volume = 0;
   readonly #directory: string;
   readonly #table: MountTable;
   #mountPoints: readonly string[] = [];
@@ -29,12 +29,14 @@ export class MountGuard {
     const path = await nearestExisting(this.#directory);
     const mounted = await this.#table(path);
     const lost = this.#mountPoints.find((point) => count(mounted, point) < count(this.#mountPoints, point));
-    this.hasNewVolume ||= lost !== undefined;
+    if (lost !== undefined) this.volume += 1;
     if (lost !== undefined) throw new Error(`the volume at ${lost} is no longer mounted: mount it again`);
     const points = mounted.filter((point) => `${path}/`.startsWith(`${point}/`));
     const isOtherDirectory = found !== null && this.#hasExisted;
-    this.hasNewVolume ||=
+    const hasChanged =
       isOtherDirectory || (this.#identity !== "" && points.length > this.#mountPoints.length);
+    // A concurrent call may have noted this directory already.
+    if (hasChanged && (found === null || identity !== this.#identity)) this.volume += 1;
     this.#hasExisted = found !== null;
     if (points.length >= this.#mountPoints.length) this.#mountPoints = points;
     this.#identity = identity;

@@ -36,6 +36,8 @@ export interface ObjectStore {
   hasOtherKeys?(name: string): Promise<boolean>;
   /** Ends the failures with ReplacedArchive. */
   acceptVolume?(): void;
+  /** Returns the same archive for a writer that accepts volumes for itself. */
+  newHandle?(): ObjectStore;
   /** Returns the size that a listing must show for a recent upload of this process. */
   uploadedSize?(name: string): number | undefined;
 }

@@ -67,7 +67,7 @@ export class SimArchive {
       intervalMs: 400,
       listEveryMs: LIST_EVERY_MS,
       proveEveryMs: 6000,
-      prove: (base) => proveArchive(readingOf(store, this.#wallMs), base),
+      prove: (base) => proveArchive(readingOf(store.newHandle?.() ?? store, this.#wallMs), base),
     });
     log("an agent starts");
     this.#agents.set(agent, clock);
@@ -145,6 +145,7 @@ export class SimArchive {
       },
       hasOtherKeys: async (name) => isLocked(name),
       uploadedSize: (name) => store.uploadedSize(name),
+      newHandle: () => this.#open(objects, key, latency),
       acceptVolume: () => void (volume = objects.objects),
       list: async (prefix) => (prefix === "" ? store : onVolume()).list(prefix).finally(latency),
       delete: async (name) => onVolume().delete(name).finally(latency),

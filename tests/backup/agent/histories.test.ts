@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
 import { dirname } from "node:path";
 import { generateIdentity } from "age-encryption";
-import { readCatalogue } from "../../../src/backup/archive/archive-objects.ts";
+import { readCatalogue, writeNote, writeHash } from "../../../src/backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
 import { ArchiveKey, MissingKey } from "../../../src/backup/objects/encryption.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
@@ -150,6 +150,21 @@ test("K6: the last writes of a lost cluster wait for the volume that has their b
   for (const [name, object] of volume) cluster.store.objects.set(name, object);
   await cluster.pass(3500);
   expect(await restored(cluster, "c")).toBe(last);
+});
+
+test("K3: a restored copy does not replace a quiet cluster that still runs", async () => {
+  const { cluster } = await archived();
+  const index = (await cluster.catalogue()).objects.at(-1)?.index ?? 0;
+  await writeNote(cluster.store, {
+    kind: "origin",
+    clusterId: "drill",
+    index,
+    parent: "c",
+    parentIndex: index,
+  });
+  await writeHash(cluster.store, "drill", index + 1, "");
+  await cluster.pass(3500);
+  expect(await restored(cluster).catch(String)).toContain("several clusters");
 });
 
 test("K7: an older copy of the archive that takes no writes is a problem", async () => {

@@ -107,6 +107,9 @@ test("nothing is written to another directory that a link leads to, before that 
   await symlink(`${link}.2`, link);
   await symlink("loop", `${link}/loop`);
   expect(await store.list("")).toEqual([]);
+  const handle = store.newHandle();
+  handle.acceptVolume();
+  await handle.put("b/1", VALUE);
   await expect(store.put("a/2", VALUE)).rejects.toThrow("a volume was mounted");
   await symlink("unmounted", `${link}/5d0c6f0e-8a41-4c57-9a53-0b1f6f3c2a77`);
   await expect(store.list("")).rejects.toThrow("a history that is missing");

@@ -41,7 +41,10 @@ export function coverageRows(history: ClusterCatalogue): readonly Row[] {
 function originsOf({
   notes,
 }: ClusterCatalogue): readonly { readonly parent: string; readonly index: number }[] {
-  return notes.filter((each) => each.kind === "origin").map(({ parent, index }) => ({ parent, index }));
+  return notes
+    .filter((each) => each.kind === "origin")
+    .filter(({ parentIndex }) => parentIndex > 0)
+    .map(({ parent, index }) => ({ parent, index }));
 }
 
 function gapText({ clusterId, branch }: ClusterCatalogue, gap: Gap): string {
