@@ -113,7 +113,10 @@ export class ClusterBackup {
   }
 
   get #isUnsure(): boolean {
-    return !this.#prover.hasVerdict && this.#parts.clock.nowMs() < this.#startMs + UNSURE_MS;
+    const nowMs = this.#parts.clock.nowMs();
+    // After a silence, the members may be back with older files.
+    const isUnconfirmed = this.#fault === null && nowMs > this.#reader.servedMs + SILENCE_MS;
+    return isUnconfirmed || (!this.#prover.hasVerdict && nowMs < this.#startMs + UNSURE_MS);
   }
 
   /** What follows "The archive". null: nothing is wrong. */
@@ -136,6 +139,7 @@ export class ClusterBackup {
     const tasks = Promise.all([reader.run(), this.#keepListing(), this.#keepReporting(), this.#write()]);
     await Promise.race([tasks, this.#waits.until(() => reader.successor !== null)]);
     if (reader.isRefuted) this.#refuted.add(historyFolder(this.#history));
+    if (reader.successor === this.#history.clusterId) await this.#report().catch(nullIfExpected);
     return reader.successor;
   }
 

@@ -148,7 +148,8 @@ export function candidatesOf(
   const { timeMs } = point;
   if (clusters.some((each) => hasJumps(each, nowMs))) {
     const including = clusters.filter((each) => mayInclude(each, timeMs, nowMs));
-    return including.length > 0 ? including : clusters;
+    const beside = clusters.filter((each) => including.some((later) => hasRunBeside(each, later)));
+    return including.length > 0 ? [...new Set([...including, ...beside])] : clusters;
   }
   const [latest, ...others] = clusters
     .map((each) => lifeAt(each, timeMs))

@@ -20,6 +20,7 @@ import { statesBetween, TruePast, type TrueState } from "./true-past.ts";
 /** For the ways of reports and statuses. */
 const SLACK_MS = 500;
 const SILENT_MS = 6000;
+const MESSAGE_MS = 50;
 
 export class Auditor {
   readonly past: TruePast = new TruePast();
@@ -34,6 +35,8 @@ export class Auditor {
   async noteMoment(): Promise<void> {
     const state = await this.#read(this.#site.machines[0]);
     if (state !== null) this.#moments.push({ timeMs: trueTimeMs(this.#site.environment.timeline), state });
+    // A leader with a wrong clock stamps with that of a follower, which is behind by the time of a message.
+    await this.#site.sleep(MESSAGE_MS);
   }
 
   /** Every restore gives a state that the cluster had at that revision or time, or refuses. */

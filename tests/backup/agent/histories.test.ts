@@ -167,6 +167,20 @@ test("K3: a restored copy does not replace a quiet cluster that still runs", asy
   expect(await restored(cluster).catch(String)).toContain("several clusters");
 });
 
+test("K7: members that return with older disks take no report about the history that they have lost", async () => {
+  const { cluster } = await archived();
+  const older = await Promise.all(cluster.disks.map(copyOf));
+  await cluster.write(200);
+  await cluster.untilArchived();
+  for (const id of IDS) cluster.kill(id);
+  await cluster.pass(1500);
+  for (const id of IDS) cluster.cutOff.add(id);
+  cluster.disks = older;
+  for (const id of IDS) await cluster.start(id);
+  await cluster.pass(3000);
+  expect(IDS.map((id) => cluster.member(id).node.feed.archive.lagMs)).not.toContain(0);
+});
+
 test("K7: an older copy of the archive that takes no writes is a problem", async () => {
   const { cluster, agent } = await archived();
   const names = new Set(cluster.store.objects.keys());
