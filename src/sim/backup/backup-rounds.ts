@@ -107,6 +107,8 @@ export class BackupRounds {
       return () => this.#restartAgent(archive, 0);
     },
     twoKeys: (archive) => {
+      // Alone, the agent with the other key would only be a change of keys.
+      if (archive.unattendedMs < Infinity) archive.startAgent();
       archive.startAgent(FOREIGN_KEY);
       return () => this.#restartAgent(archive, 0);
     },
