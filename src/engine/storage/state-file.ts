@@ -137,7 +137,11 @@ export function decodeStateFile(path: string, bytes: Uint8Array): ServerState {
   if (bytes.length === 0) throw corrupted(path, 0, "the file is empty");
   const { checksum, ...fields } = parseObject(path, bytes);
   const { format } = fields;
-  if (Number.isInteger(format) && (format < FORMAT || format > NEWEST_FORMAT))
+  if (
+    Number.isInteger(format) &&
+    (format < FORMAT || format > NEWEST_FORMAT) &&
+    !fitsKnownFormat(fields, checksum)
+  )
     throw wrongFormat(path, format, NEWEST_FORMAT);
   if (checksum !== checksumOf(fields)) throw corrupted(path, null, "the checksum does not match");
   const { identity, hardState, snapshot, log, raisedAt, segments } = fields;
@@ -187,6 +191,13 @@ function parseObject(path: string, bytes: Uint8Array): StateFileFields {
   } catch {
     throw corrupted(path, null, "the file is not JSON");
   }
+}
+
+/** Returns whether the checksum proves that only the number of the format is damaged. */
+function fitsKnownFormat(fields: object, checksum: string): boolean {
+  for (let format = FORMAT; format <= NEWEST_FORMAT; format++)
+    if (checksum === checksumOf({ ...fields, format })) return true;
+  return false;
 }
 
 function checksumOf(fields: object): string {

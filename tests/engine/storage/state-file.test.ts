@@ -91,3 +91,9 @@ test("P10: a state file of another format is refused", () => {
     );
   }
 });
+
+test("P4: a damaged format number is corruption, and not another format", () => {
+  const text = Buffer.from(encodeStateFile(STATE)).toString();
+  for (const format of [0, FORMAT - 1, NEWEST_FORMAT + 1])
+    expect(refused(Buffer.from(text.replace(/\d+/, String(format))))?.code).toBe("corruption");
+});
