@@ -33,7 +33,7 @@ export async function restoreStateFile(fs: FileSystem, files: ServerFiles): Prom
  * Lets a member whose log has lost its end start with the rest, and abstain until it has the lost entries again (P17). The file keeps its
  * name, so an intact copy can be put back. That takes a known end, and at least three voters: with fewer, no leader might ever
  * be elected. `isVouchedFor`: the other member of a cluster of two is a voter with intact files. It has every committed entry, and every
- * leader needs its vote, so this one need not abstain.
+ * leader needs its vote, so this one need not abstain. That does not hold if this log names more voters: they can commit without it.
  */
 export async function cutLostEnd(
   fs: FileSystem,
@@ -45,8 +45,9 @@ export async function cutLostEnd(
   const { state, log } = found.value;
   if (log.lostEnd?.canBeCut !== true) return false;
   const { acknowledged } = log.lostEnd;
-  if (!isVouchedFor && (acknowledged === null || endsBefore(log.last, acknowledged))) {
-    if (acknowledged === null || votersIn(found.value).length < 3) return false;
+  const isSmall = votersIn(found.value).length < 3;
+  if (!(isVouchedFor && isSmall) && (acknowledged === null || endsBefore(log.last, acknowledged))) {
+    if (acknowledged === null || isSmall) return false;
     const hardState = hardStateAfterLostEnd(state.hardState, acknowledged);
     await replaceFile(fs, files.stateFile, encodeStateFile({ ...state, hardState }));
   }

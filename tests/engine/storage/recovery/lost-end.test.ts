@@ -159,3 +159,10 @@ test("P15: accepting a lost end keeps later segments, and the intact log when it
   expect(String(await aside(1, valueFileName(1, "values")))).toBe("lost values");
   expect(await aside(3, logFileName(1))).toEqual(intact);
 });
+
+test("P17: one member cannot vouch for a log that names three voters", async () => {
+  const { fs, loseFrom } = await ended("powerCut");
+  await loseFrom(7);
+  const before = await contents(fs, STATE_DIR);
+  expect([await cutLostEnd(fs, FILES, true), await contents(fs, STATE_DIR)]).toEqual([false, before]);
+});
