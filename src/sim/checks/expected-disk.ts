@@ -206,21 +206,20 @@ export class ExpectedDisk {
   rebuilt(hardState: HardState, snapshot: SnapshotPosition = ORIGIN): void {
     // A term or vote that was only requested has not left the server, and may be gone.
     if (hardState.currentTerm > this.#hardState.currentTerm) this.#requestedHardState = hardState;
-    // A server that has rejoined may abstain beyond its lost end already.
-    const isCatchingUp =
-      (hardState.abstainsUntil?.index ?? 0) > this.lastIndex &&
-      (hardState.abstainsUntil?.term ?? 0) >= this.lastTerm;
-    if (hardState.hasLostEnd === true || isCatchingUp) this.#cutEnd(hardState);
+    if (this.#abstainsForEnd(hardState)) this.#cutEnd(hardState);
     const { index, term } = snapshot;
     if ((this.termAt(index) || term) !== term) this.#installing = index;
   }
 
-  /** P17: a server that has cut off a damaged end abstains until its log is as up to date as it was. */
+  /** P17: a server may cut off a damaged end only if it abstains until its log is as up to date as it was. */
+  #abstainsForEnd({ abstainsUntil, hasLostEnd }: HardState): boolean {
+    if (abstainsUntil === null) return false;
+    // A server that has joined or rejoined waits for a committed index, whose term it may not know.
+    if (hasLostEnd !== true) return abstainsUntil.index > this.lastIndex;
+    return !endsBefore(abstainsUntil, { index: this.lastIndex, term: this.lastTerm });
+  }
+
   #cutEnd({ currentTerm, abstainsUntil }: HardState): void {
-    const end = { index: this.lastIndex, term: this.lastTerm };
-    check("Recovery", abstainsUntil !== null && !endsBefore(abstainsUntil, end), () => {
-      return `the log ended at ${JSON.stringify(end)}, but the server abstains only until ${JSON.stringify(abstainsUntil)}`;
-    });
     this.#hardState = { ...this.#hardState, abstainsUntil };
     if (this.#requestedHardState.currentTerm === currentTerm)
       this.#requestedHardState = { ...this.#requestedHardState, abstainsUntil };

@@ -200,3 +200,18 @@ test("P14: a rebuild may change the entries before a snapshot only if the snapsh
   expect(rebuiltAfter({ index: 3, term: 2 })).not.toThrow();
   expect(rebuiltAfter({ index: 3, term: 3 })).toThrow("entry 2 of term 3 was durable, recovered: 2");
 });
+
+const rebuiltWith = (abstention: Partial<HardState>, entries: readonly Entry[]) => () => {
+  const [disk, hardState] = [newDisk(), { ...HARD_STATE, ...abstention }];
+  persist(disk, group(hardState, []));
+  disk.rebuilt(hardState);
+  recover(disk, recovered(hardState, entries), true);
+};
+
+test("P17: a rebuild may cut off only entries that the abstention covers", () => {
+  const passed = { abstainsUntil: { index: 1, term: 1 }, hasLostEnd: true } as const;
+  expect(rebuiltWith(passed, [noop(1, 1), noop(2, 3)])).not.toThrow();
+  expect(rebuiltWith(passed, [noop(1, 1)])).toThrow("entry 2");
+  expect(rebuiltWith({ abstainsUntil: { index: 9, term: 1 } }, [noop(1, 1)])).not.toThrow();
+  expect(rebuiltWith({ abstainsUntil: { index: 1, term: 1 } }, [noop(1, 1)])).toThrow("entry 2");
+});
