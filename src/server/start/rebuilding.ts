@@ -44,6 +44,8 @@ const STATUS_TIMEOUT_MS = 2000;
 /** The pause between two attempts doubles, because each may read the logs of all members. */
 const FIRST_PAUSE_MS = 250;
 const LAST_PAUSE_MS = 4000;
+/** Short, because the others may be unable to elect a leader until the next attempt has rebuilt this member. */
+const FIND_LEADER_MS = 2000;
 /** Of the free disk space, for the copy of a damaged file. */
 const MAX_KEPT_SHARE = 0.1;
 const RETIRED =
@@ -174,7 +176,11 @@ async function attempt(
       (await findDamage(fs, files, id)) === null
     )
       return null;
-    const { identity, hardState } = await planRejoin(server, { clusterId, members: voters });
+    const { identity, hardState } = await planRejoin(
+      server,
+      { clusterId, members: voters },
+      isRetired ? undefined : FIND_LEADER_MS,
+    );
     const { formerClusters } = remains.state?.identity ?? {};
     await emptyFiles(fs, files, { ...identity, ...(formerClusters ? { formerClusters } : {}) }, hardState);
     return null;

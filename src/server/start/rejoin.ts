@@ -77,13 +77,17 @@ export async function rejoin(server: NewServer, cluster: DamagedCluster): Promis
 }
 
 /** Does step 2, and resolves to what the new state file must have. The caller holds the server's port. Rejects as `rejoin`. */
-export async function planRejoin(server: NewServer, cluster: DamagedCluster): Promise<NewState> {
+export async function planRejoin(
+  server: NewServer,
+  cluster: DamagedCluster,
+  findLeaderMs: number = FIND_LEADER_MS,
+): Promise<NewState> {
   const {
     id,
     system: { clock },
   } = server;
   checkVoterCount(id, cluster.members.length);
-  for (const giveUpAtMs = clock.nowMs() + FIND_LEADER_MS; ; await pause(clock, RETRY_MS)) {
+  for (const giveUpAtMs = clock.nowMs() + findLeaderMs; ; await pause(clock, RETRY_MS)) {
     const { voters, absent } = await askVoters(server, cluster);
     const version = Math.max(...voters.map((status) => reportedVersion(status.clusterVersion)));
     const unsupported = tooOld(version);
