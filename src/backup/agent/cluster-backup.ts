@@ -18,7 +18,7 @@ import type { LogIndex } from "../../engine/raft/entry.ts";
 import { checksumText } from "../../engine/storage/text-record.ts";
 import { sharedIndex, hasForeignPart } from "../archive/ancestry.ts";
 import { readCatalogue, writeBase, writeHash, writeNote } from "../archive/archive-objects.ts";
-import { sizesSinceBase } from "../archive/catalogue.ts";
+import { sizesSinceBase, type ClusterCatalogue } from "../archive/catalogue.ts";
 import { timeSinceBase } from "../archive/times.ts";
 import { formatObjectName, historyFolder, traced, type HistoryName } from "../archive/layout.ts";
 import { MissingKey } from "../objects/encryption.ts";
@@ -123,7 +123,7 @@ export class ClusterBackup {
   get #fault(): string | null {
     if (this.#queue.awaitsVolume) return "lacks writes that wait for the volume that was mounted before";
     if (this.#reader.successor !== null) return "has another history than the cluster";
-    if (this.#listing.cause !== null) return `cannot be listed: ${this.#listing.cause}`;
+    if (this.#listing.cause !== null) return `cannot be checked: ${this.#listing.cause}`;
     if (this.#watch.hasRival) return RIVAL;
     if (this.#base === null)
       return `waits for a base${this.#tending.cause === null ? "" : `: ${this.#tending.cause}`}`;
@@ -299,9 +299,7 @@ export class ClusterBackup {
     this.#owesHash = !history.objects.some(({ kind, index }) => kind === "hash" && index >= base.index);
   }
 
-  /** Finds objects that are lost, altered or foreign, and whether a base is due. Another agent may have stored one. */
   async #list(): Promise<void> {
-    const { log, keepMs, minLogBytes = MIN_LOG_BYTES } = this.#parts;
     const [{ clusterId }, reader, base] = [this.#history, this.#reader, this.#base];
     const { neededIndex, uploadedBytes } = this.#queue;
     const folder = await this.#watch.list(this.#history, base, reader.lineage);
@@ -318,14 +316,25 @@ export class ClusterBackup {
       reader.continueAt(0, 0);
       return reader.part();
     }
+    if (await this.#watch.findsHarm(folder.objects)) this.#prover.suspect();
+    this.#planBase(folder, base, neededIndex, uploadedBytes);
+    this.#waits.changed();
     await noteSurvival(this.#parts.store, folder, () => reader.isInCluster());
-    const { objects, spans } = folder;
+  }
+
+  /** Finds whether objects are lost, or a base is due. The other arguments are from before the listing. */
+  #planBase(
+    { clusterId, spans }: ClusterCatalogue,
+    base: string | null,
+    neededIndex: LogIndex,
+    uploadedBytes: number,
+  ): void {
+    const { log, keepMs, minLogBytes = MIN_LOG_BYTES } = this.#parts;
     const span = spans.at(-1);
     const { baseBytes, logBytes } = span === undefined ? { baseBytes: 0, logBytes: 0 } : sizesSinceBase(span);
     const dueBytes = Math.max(baseBytes, minLogBytes);
     // The listing has compressed sizes, so a base is hardly due before this.
     this.#listAtBytes = uploadedBytes + Math.max(dueBytes - logBytes, dueBytes / 4);
-    if (await this.#watch.findsHarm(objects)) this.#prover.suspect();
     if (base === null || base !== this.#base) return;
     if (span === undefined || span.last.index < neededIndex - 1) {
       log.error("objects are missing from the archive; storing a new base", { cluster: clusterId });

@@ -4,7 +4,7 @@ import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
 import { entriesFromWire, type LogReply } from "../../net/wire/backup-wire.ts";
 import { kinshipOf, sharedIndex, hasForeignPart } from "../archive/ancestry.ts";
 import { clusterCatalogueOf, type ClusterCatalogue } from "../archive/catalogue.ts";
-import { lastKnownIndex, replaces } from "../archive/choice.ts";
+import { lastKnownIndex, originOf } from "../archive/choice.ts";
 import { historyFolder, type Mark, type OriginName } from "../archive/layout.ts";
 import type { Source, Sources } from "./sources.ts";
 import { readCatalogue, writeNote } from "../archive/archive-objects.ts";
@@ -54,17 +54,15 @@ export async function findContinuation(
   return { history: clusterCatalogueOf(clusterId, [], { branch, notes: [] }), origins };
 }
 
-/** Notes that a quiet cluster still runs, if a restore would prefer another one to it, such as that of a drill. Rejects as the store. */
+/** Notes that a cluster still runs beside each later history, such as that of a drill. Rejects as the store. */
 export async function noteSurvival(
   store: ObjectStore,
   own: ClusterCatalogue,
   isRunning: () => Promise<boolean>,
 ): Promise<void> {
-  const all = (await readCatalogue(store)).map((each) =>
-    historyFolder(each) === historyFolder(own) ? own : each,
-  );
+  const later = (await readCatalogue(store)).filter((each) => (originOf(each, own)?.parentIndex ?? 0) > 0);
   const { clusterId, branch } = own;
-  for (const other of all.filter((each) => replaces(each, own, all)))
+  for (const other of later.filter((each) => originOf(own, each)?.parentIndex !== 0))
     if (await isRunning())
       await writeNote(store, {
         kind: "origin",

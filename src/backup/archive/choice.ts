@@ -83,13 +83,13 @@ export function originOf(child: ClusterCatalogue, parent: ClusterCatalogue): Ori
  * A history replaces one of which it has every entry. A restored or forced cluster also replaces its parent, and earlier histories
  * that never had a key, unless they have gone on.
  */
-export function replaces(
+function replaces(
   child: ClusterCatalogue,
   other: ClusterCatalogue,
   all: readonly ClusterCatalogue[],
 ): boolean {
   const origin = originOf(child, other);
-  if (origin === undefined || hasRunBeside(other, child)) return false;
+  if (origin === undefined || originOf(other, child)?.parentIndex === 0) return false;
   const parents = all.filter(
     (each) => each.clusterId !== child.clusterId && (originOf(child, each)?.index ?? 0) > 0,
   );
@@ -98,8 +98,10 @@ export function replaces(
   return lastKnownIndex(other) <= (isGivenUp ? origin.parentIndex : origin.index);
 }
 
+/** Returns whether a history is known to have run after a later one had begun. */
 function hasRunBeside(history: ClusterCatalogue, later: ClusterCatalogue): boolean {
-  return originOf(history, later)?.parentIndex === 0;
+  const endIndex = originOf(later, history)?.parentIndex || Infinity;
+  return originOf(history, later)?.parentIndex === 0 || lastKnownIndex(history) > endIndex;
 }
 
 /** Returns whether `child` can have made a revision after it has parted. An entry makes at most one, so a bump skips it. */
@@ -162,9 +164,11 @@ export function candidatesOf(
   if (!latest.hasWritten && !hasBegun) return clusters;
   const rivals = others.filter(
     ({ history, goesOn, hasWritten }) =>
-      !latest.goesOn || (goesOn && hasWritten) || hasRunBeside(history, latest.history),
+      !latest.goesOn || (hasWritten && (goesOn || hasRunBeside(latest.history, history))),
   );
-  return [latest, ...rivals].map(({ history }) => history);
+  // It may have been quiet at that time, or its objects may have expired.
+  const beside = clusters.filter((each) => hasRunBeside(each, latest.history));
+  return [...new Set([latest.history, ...rivals.map(({ history }) => history), ...beside])];
 }
 
 /** What the names show of a history at a time. */

@@ -31,6 +31,19 @@ test.each<[string, ObjectName[], ArchivePoint | null, string]>([
   ],
   ["a time of a restore that was given up", [base("b", 6, 30), log("a", 21, 21, 50, 50)], time(35), "a,b"],
   ["a time that only an inherited base has", [base("b", 25, 22), log("b", 26, 26, 40, 40)], time(25), "a,b"],
+  [
+    "a time of a drill beside a quiet parent",
+    [base("b", 6, 30), log("a", 21, 21, 31, 31), log("b", 7, 9, 32, 40)],
+    time(35),
+    "a,b",
+  ],
+  [
+    "a time of a stray write to the parent",
+    [base("b", 6, 30), log("b", 7, 7, 31, 31), log("a", 21, 22, 32, 40)],
+    time(35),
+    "a,b",
+  ],
+  ["a time after a plain restore", [base("b", 6, 30), log("b", 7, 9, 32, 40)], time(35), "b"],
   ["a revision before the first base", [base("b", 30, 40)], { kind: "revision", revision: 15 }, "a,b"],
   ["a revision that a bump has skipped", [base("b", 30, 40, 1000)], { kind: "revision", revision: 15 }, "a"],
   [
