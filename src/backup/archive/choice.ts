@@ -26,7 +26,7 @@ export function lastKnownIndex({ objects, notes }: ClusterCatalogue): LogIndex {
 
 /**
  * Returns the history with this id, or else the only one that the point can mean. For null, that is the one which has replaced all
- * others. Throws RaftKvError "failedPrecondition" if there is none, or if it is not clear.
+ * others. Throws RaftKvError "failedPrecondition" if there is none, or if it is not clear. `known` has all histories of the archive.
  */
 export function chooseCluster(
   location: string,
@@ -34,6 +34,7 @@ export function chooseCluster(
   clusterId: string | null,
   point: ArchivePoint | null,
   nowMs: number = Date.now(),
+  known: readonly ClusterCatalogue[] = clusters,
 ): ClusterCatalogue {
   if (clusters.length === 0) {
     const above = /^(.+)\/[\da-f]{8}-[\da-f-]{27}\/?$/.exec(location)?.[1];
@@ -45,7 +46,10 @@ export function chooseCluster(
   }
   const named = namedHistories(clusters, clusterId);
   const found = candidatesOf(named, point, nowMs);
-  if (found[0] !== undefined && found.length === 1) return found[0];
+  if (found[0] !== undefined && found.length === 1) {
+    if (clusterId === null) checkBegun(found[0], known, point);
+    return found[0];
+  }
   const what = point === null ? "the latest state" : pointText(point);
   const why =
     found.length > 0
@@ -147,11 +151,39 @@ export function candidatesOf(
           !covering.some((parent) => isBeforeEntry(parent, point, originOf(child, parent)?.index ?? 0)),
       );
   }
-  const { timeMs } = point;
+  const writing = writingAt(clusters, point.timeMs, nowMs);
+  // One that has run beside those may have been quiet at that time, or its objects may have expired.
+  const isBeside = (each: ClusterCatalogue, other: ClusterCatalogue): boolean =>
+    hasRunBeside(each, other) ||
+    (hasRunBeside(other, each) && !isBeforeEntry(other, point, originOf(each, other)?.index ?? 0));
+  return clusters.filter((each) => writing.some((other) => each === other || isBeside(each, other)));
+}
+
+/** Throws RaftKvError "failedPrecondition" for a time at which a history had not begun, and its parent may have had writes that it lacks. */
+function checkBegun(
+  history: ClusterCatalogue,
+  all: readonly ClusterCatalogue[],
+  point: ArchivePoint | null,
+): void {
+  if (point?.kind !== "time" || lifeAt(history, point.timeMs).hasWritten) return;
+  for (const origin of history.notes.filter((each) => each.kind === "origin")) {
+    if (origin.index === 0 || origin.index >= origin.parentIndex || (origin.modifiedMs ?? 0) <= point.timeMs)
+      continue;
+    const parent = all.find((each) => historyFolder(each) === origin.parent);
+    if (parent !== undefined && isBeforeEntry(parent, point, origin.index)) continue;
+    const why = `${pointText(point)} may belong to cluster ${origin.parent}, whose last writes cluster ${historyFolder(history)} lacks`;
+    throw new RaftKvError("failedPrecondition", `${why}. Choose one with --from-cluster ID`);
+  }
+}
+
+function writingAt(
+  clusters: readonly ClusterCatalogue[],
+  timeMs: number,
+  nowMs: number,
+): readonly ClusterCatalogue[] {
   if (clusters.some((each) => hasJumps(each, nowMs))) {
     const including = clusters.filter((each) => mayInclude(each, timeMs, nowMs));
-    const beside = clusters.filter((each) => including.some((later) => hasRunBeside(each, later)));
-    return including.length > 0 ? [...new Set([...including, ...beside])] : clusters;
+    return including.length > 0 ? including : clusters;
   }
   const [latest, ...others] = clusters
     .map((each) => lifeAt(each, timeMs))
@@ -162,13 +194,8 @@ export function candidatesOf(
     ({ kind, modifiedMs = 0 }) => kind !== "origin" || modifiedMs <= timeMs,
   );
   if (!latest.hasWritten && !hasBegun) return clusters;
-  const rivals = others.filter(
-    ({ history, goesOn, hasWritten }) =>
-      !latest.goesOn || (hasWritten && (goesOn || hasRunBeside(latest.history, history))),
-  );
-  // It may have been quiet at that time, or its objects may have expired.
-  const beside = clusters.filter((each) => hasRunBeside(each, latest.history));
-  return [...new Set([latest.history, ...rivals.map(({ history }) => history), ...beside])];
+  const rivals = others.filter(({ goesOn, hasWritten }) => !latest.goesOn || (goesOn && hasWritten));
+  return [latest, ...rivals].map(({ history }) => history);
 }
 
 /** What the names show of a history at a time. */

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { catalogueOf } from "../../../src/backup/archive/catalogue.ts";
-import { candidatesOf, type ArchivePoint } from "../../../src/backup/archive/choice.ts";
+import { candidatesOf, chooseCluster, type ArchivePoint } from "../../../src/backup/archive/choice.ts";
 import { formatObjectName, type ObjectName } from "../../../src/backup/archive/layout.ts";
 import { START_MS } from "./sample-archive.ts";
 
@@ -65,4 +65,14 @@ test.each<[string, ObjectName[], ArchivePoint | null, string]>([
       .toSorted()
       .join(),
   ).toBe(expected);
+});
+
+test("K3: a history does not answer for a time at which its parent had writes that it lacks", () => {
+  const names = [origin("a", 5, 20), base("b", 6, 5), log("b", 7, 9, 32, 40)];
+  const histories = catalogueOf(
+    names.map((each) => ({ name: formatObjectName(each), size: 1, modifiedMs: ms(30) })),
+  );
+  expect(() => chooseCluster("A", histories, null, time(15))).toThrow("may belong to cluster a");
+  expect(chooseCluster("A", histories, "b", time(15)).clusterId).toBe("b");
+  expect(chooseCluster("A", histories, null, time(35)).clusterId).toBe("b");
 });

@@ -40,7 +40,7 @@ export function historyToUndoFrom(
     if (isPastOf(each, running)) return shared > 0 || own.every(({ branch }) => branch <= each.branch);
     return kind === "to" && isBeforeEntry(each, point, shared);
   });
-  if (usable.length > 0) return chooseCluster(location, usable, null, point);
+  if (usable.length > 0) return chooseCluster(location, usable, null, point, Date.now(), histories);
   throw refusal(
     `the running cluster has another history than ${location}: ${own.map(coverageText).join("; ")}`,
   );
