@@ -47,7 +47,8 @@ export function chooseCluster(
   const named = namedHistories(clusters, clusterId);
   const found = candidatesOf(named, point, nowMs);
   if (found[0] !== undefined && found.length === 1) {
-    if (clusterId === null) checkBegun(found[0], known, point);
+    const isNamed = clusterId !== null && (clusterId !== found[0].clusterId || found[0].branch === 1);
+    if (!isNamed) checkBegun(found[0], known, point);
     return found[0];
   }
   const what = point === null ? "the latest state" : pointText(point);
@@ -167,11 +168,12 @@ function checkBegun(
 ): void {
   if (point?.kind !== "time" || lifeAt(history, point.timeMs).hasWritten) return;
   for (const origin of history.notes.filter((each) => each.kind === "origin")) {
-    if (origin.index === 0 || origin.index >= origin.parentIndex || (origin.modifiedMs ?? 0) <= point.timeMs)
-      continue;
+    if (origin.parentIndex === 0 || (origin.modifiedMs ?? 0) <= point.timeMs) continue;
     const parent = all.find((each) => historyFolder(each) === origin.parent);
     if (parent !== undefined && isBeforeEntry(parent, point, origin.index)) continue;
-    const why = `${pointText(point)} may belong to cluster ${origin.parent}, whose last writes cluster ${historyFolder(history)} lacks`;
+    // Only a folder of release 0.3, which has no key counts, can be a parent without a shared entry.
+    if (parent !== undefined && origin.index === 0 && keysOf(parent) !== null) continue;
+    const why = `${pointText(point)} may belong to cluster ${origin.parent}, whose last writes cluster ${historyFolder(history)} may lack`;
     throw new RaftKvError("failedPrecondition", `${why}. Choose one with --from-cluster ID`);
   }
 }

@@ -67,12 +67,19 @@ test.each<[string, ObjectName[], ArchivePoint | null, string]>([
   ).toBe(expected);
 });
 
-test("K3: a history does not answer for a time at which its parent had writes that it lacks", () => {
-  const names = [origin("a", 5, 20), base("b", 6, 5), log("b", 7, 9, 32, 40)];
-  const histories = catalogueOf(
-    names.map((each) => ({ name: formatObjectName(each), size: 1, modifiedMs: ms(30) })),
-  );
-  expect(() => chooseCluster("A", histories, null, time(15))).toThrow("may belong to cluster a");
-  expect(chooseCluster("A", histories, "b", time(15)).clusterId).toBe("b");
-  expect(chooseCluster("A", histories, null, time(35)).clusterId).toBe("b");
-});
+test.each([
+  [5, 20],
+  [5, 5],
+  [0, 20],
+])(
+  "K3: a history with %d of %d archived entries of its parent answers for no time before it began",
+  (shared, last) => {
+    const names = [origin("a", shared, last), base("b", 6, 5), log("b", 7, 9, 32, 40)];
+    const histories = catalogueOf(
+      names.map((each) => ({ name: formatObjectName(each), size: 1, modifiedMs: ms(30) })),
+    );
+    expect(() => chooseCluster("A", histories, null, time(15))).toThrow("may belong to cluster a");
+    expect(chooseCluster("A", histories, "b", time(15)).clusterId).toBe("b");
+    expect(chooseCluster("A", histories, null, time(35)).clusterId).toBe("b");
+  },
+);
