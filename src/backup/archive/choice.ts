@@ -48,7 +48,7 @@ export function chooseCluster(
   const found = candidatesOf(named, point, nowMs);
   if (found[0] !== undefined && found.length === 1) {
     const isNamed = clusterId !== null && (clusterId !== found[0].clusterId || found[0].branch === 1);
-    if (!isNamed) checkBegun(found[0], known, point);
+    if (!isNamed) checkOwnTime(found[0], known, point);
     return found[0];
   }
   const what = point === null ? "the latest state" : pointText(point);
@@ -160,22 +160,27 @@ export function candidatesOf(
   return clusters.filter((each) => writing.some((other) => each === other || isBeside(each, other)));
 }
 
-/** Throws RaftKvError "failedPrecondition" for a time at which a history had not begun, and its parent may have had writes that it lacks. */
-function checkBegun(
+/** Throws RaftKvError "failedPrecondition" for a time at which another history was running, or this one had not begun. */
+function checkOwnTime(
   history: ClusterCatalogue,
   all: readonly ClusterCatalogue[],
   point: ArchivePoint | null,
 ): void {
-  if (point?.kind !== "time" || lifeAt(history, point.timeMs).hasWritten) return;
-  for (const origin of history.notes.filter((each) => each.kind === "origin")) {
-    if (origin.parentIndex === 0 || (origin.modifiedMs ?? 0) <= point.timeMs) continue;
-    const parent = all.find((each) => historyFolder(each) === origin.parent);
-    if (parent !== undefined && isBeforeEntry(parent, point, origin.index)) continue;
-    // Only a folder of release 0.3, which has no key counts, can be a parent without a shared entry.
-    if (parent !== undefined && origin.index === 0 && keysOf(parent) !== null) continue;
-    const why = `${pointText(point)} may belong to cluster ${origin.parent}, whose last writes cluster ${historyFolder(history)} may lack`;
-    throw new RaftKvError("failedPrecondition", `${why}. Choose one with --from-cluster ID`);
-  }
+  if (point?.kind !== "time") return;
+  const { timeMs } = point;
+  const isShared = (other: ClusterCatalogue): boolean =>
+    isBeforeEntry(other, point, originOf(history, other)?.index ?? 0);
+  const running = all.filter((each) => {
+    const { hasWritten, goesOn } = lifeAt(each, timeMs);
+    return each !== history && hasWritten && goesOn && !hasJumps(each, Infinity);
+  });
+  const earlier = (lifeAt(history, timeMs).hasWritten ? [] : history.notes)
+    .filter((each) => each.kind === "origin")
+    .filter(({ parentIndex, modifiedMs = 0 }) => parentIndex > 0 && modifiedMs > timeMs);
+  const others = new Set([...running.map(historyFolder), ...earlier.map(({ parent }) => parent)]);
+  if (others.size === 0 || all.some(isShared)) return;
+  const why = `${pointText(point)} may belong to cluster ${[...others].join(" or ")}, and not to ${historyFolder(history)}`;
+  throw new RaftKvError("failedPrecondition", `${why}. Choose one with --from-cluster ID`);
 }
 
 function writingAt(

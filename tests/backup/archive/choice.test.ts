@@ -83,3 +83,11 @@ test.each([
     expect(chooseCluster("A", histories, null, time(35)).clusterId).toBe("b");
   },
 );
+
+test("K3: an undo takes no time at which only another cluster was writing", () => {
+  const names = [base("a", 2, 2), log("a", 3, 20, 3, 20), log("a", 21, 21, 50, 50), log("b", 7, 9, 32, 40)];
+  const all = catalogueOf(names.map((each) => ({ name: formatObjectName(each), size: 1 })));
+  const own = all.filter(({ clusterId }) => clusterId === "a");
+  expect(() => chooseCluster("A", own, null, time(35), ms(99), all)).toThrow("may belong to cluster b");
+  expect(chooseCluster("A", own, null, time(45), ms(99), all).clusterId).toBe("a");
+});
