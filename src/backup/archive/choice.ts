@@ -48,7 +48,7 @@ export function chooseCluster(
   const found = candidatesOf(named, point, nowMs);
   if (found[0] !== undefined && found.length === 1) {
     const isNamed = clusterId !== null && (clusterId !== found[0].clusterId || found[0].branch === 1);
-    if (!isNamed) checkOwnTime(found[0], known, point);
+    if (!isNamed) checkOwnTime(found[0], clusterId === null ? known : named, point, nowMs);
     return found[0];
   }
   const what = point === null ? "the latest state" : pointText(point);
@@ -160,27 +160,28 @@ export function candidatesOf(
   return clusters.filter((each) => writing.some((other) => each === other || isBeside(each, other)));
 }
 
-/** Throws RaftKvError "failedPrecondition" for a time at which another history was running, or this one had not begun. */
+/** Throws RaftKvError "failedPrecondition" for a time at which another history may have run, or this one had not begun. */
 function checkOwnTime(
   history: ClusterCatalogue,
   all: readonly ClusterCatalogue[],
   point: ArchivePoint | null,
+  nowMs: number,
 ): void {
   if (point?.kind !== "time") return;
   const { timeMs } = point;
   const isShared = (other: ClusterCatalogue): boolean =>
     isBeforeEntry(other, point, originOf(history, other)?.index ?? 0);
-  const running = all.filter((each) => {
-    const { hasWritten, goesOn } = lifeAt(each, timeMs);
-    return each !== history && hasWritten && goesOn && !hasJumps(each, Infinity);
-  });
-  const earlier = (lifeAt(history, timeMs).hasWritten ? [] : history.notes)
+  const running = candidatesOf(all, point, nowMs).filter((each) => each !== history && !isShared(each));
+  const earlier = (lifeAt(history, timeMs).hasWritten || all.some(isShared) ? [] : history.notes)
     .filter((each) => each.kind === "origin")
     .filter(({ parentIndex, modifiedMs = 0 }) => parentIndex > 0 && modifiedMs > timeMs);
   const others = new Set([...running.map(historyFolder), ...earlier.map(({ parent }) => parent)]);
-  if (others.size === 0 || all.some(isShared)) return;
-  const why = `${pointText(point)} may belong to cluster ${[...others].join(" or ")}, and not to ${historyFolder(history)}`;
-  throw new RaftKvError("failedPrecondition", `${why}. Choose one with --from-cluster ID`);
+  if (others.size === 0) return;
+  const why = `${pointText(point)} may belong to cluster ${[...others].join(" or ")}`;
+  throw new RaftKvError(
+    "failedPrecondition",
+    `${why}. Choose it with --from-cluster ID, or stay with ${history.clusterId}.${history.branch}`,
+  );
 }
 
 function writingAt(

@@ -89,5 +89,5 @@ test("K3: an undo takes no time at which only another cluster was writing", () =
   const all = catalogueOf(names.map((each) => ({ name: formatObjectName(each), size: 1 })));
   const own = all.filter(({ clusterId }) => clusterId === "a");
   expect(() => chooseCluster("A", own, null, time(35), ms(99), all)).toThrow("may belong to cluster b");
-  expect(chooseCluster("A", own, null, time(45), ms(99), all).clusterId).toBe("a");
+  expect(chooseCluster("A", own, null, time(10), ms(99), all).clusterId).toBe("a");
 });
