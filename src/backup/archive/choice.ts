@@ -2,7 +2,7 @@
 import { RaftKvError } from "../../base/errors.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { type BaseObject, type ClusterCatalogue, type Span, quietIndex } from "./catalogue.ts";
+import { type BaseObject, type ClusterCatalogue, type Span, quietIndex, type Listed } from "./catalogue.ts";
 import { coverageText, timeText, keysOf } from "./coverage-text.ts";
 import { historyFolder, type OriginName } from "./layout.ts";
 import { hasJumps, mayInclude, timesOf } from "./times.ts";
@@ -77,7 +77,10 @@ export function namedHistories(
 }
 
 /** Returns where `child` has parted from `parent`. Of several records, the most cautious one counts. */
-export function originOf(child: ClusterCatalogue, parent: ClusterCatalogue): OriginName | undefined {
+export function originOf(
+  child: ClusterCatalogue,
+  parent: ClusterCatalogue,
+): (OriginName & Listed) | undefined {
   const origins = child.notes
     .filter((each) => each.kind === "origin")
     .filter((each) => each.parent === historyFolder(parent));
@@ -175,7 +178,14 @@ function checkOwnTime(
   const earlier = (lifeAt(history, timeMs).hasWritten || all.some(isShared) ? [] : history.notes)
     .filter((each) => each.kind === "origin")
     .filter(({ parentIndex, modifiedMs = 0 }) => parentIndex > 0 && modifiedMs > timeMs);
-  const others = new Set([...running.map(historyFolder), ...earlier.map(({ parent }) => parent)]);
+  const successors = all.filter((each) => {
+    const { parentIndex = 0, modifiedMs = Infinity } = originOf(each, history) ?? {};
+    return parentIndex > 0 && modifiedMs <= timeMs;
+  });
+  const others = new Set([
+    ...[...running, ...successors].map(historyFolder),
+    ...earlier.map(({ parent }) => parent),
+  ]);
   if (others.size === 0) return;
   const why = `${pointText(point)} may belong to cluster ${[...others].join(" or ")}`;
   throw new RaftKvError(

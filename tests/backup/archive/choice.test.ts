@@ -84,6 +84,14 @@ test.each([
   },
 );
 
+test("K3: a parent does not answer for a time that has expired in its successor", () => {
+  const names = [base("a", 2, 2), log("a", 3, 20, 3, 20), origin("a", 5, 20), base("b", 30, 60)];
+  const all = catalogueOf(
+    names.map((each) => ({ name: formatObjectName(each), size: 1, modifiedMs: ms(30) })),
+  );
+  expect(() => chooseCluster("A", all, null, time(35))).toThrow("may belong to cluster b");
+});
+
 test("K3: an undo takes no time at which only another cluster was writing", () => {
   const names = [base("a", 2, 2), log("a", 3, 20, 3, 20), log("a", 21, 21, 50, 50), log("b", 7, 9, 32, 40)];
   const all = catalogueOf(names.map((each) => ({ name: formatObjectName(each), size: 1 })));
