@@ -8,7 +8,6 @@ import { call, closeAll, newClient, onCleanUp } from "../net/grpc/serving.ts";
 import { bootstrapFlags, Deployment, PATIENT, writeConfig } from "./harness/deployment.ts";
 import { messageOf, SERVER_HOSTS, tlsClient, writeCertificate } from "./harness/secure-cluster.ts";
 import { waitFor } from "./harness/waiting.ts";
-import { longTest } from "../long-test.ts";
 
 setDefaultTimeout(300_000);
 
@@ -91,22 +90,19 @@ afterAll(async () => {
   await cluster.close();
 });
 
-longTest(
-  "no call fails while a cluster without TLS is restarted to accept TLS, and then to require it",
-  async () => {
-    for (const mode of ["optional", "required"]) {
-      await writeConfig(cluster.directory, cluster.basePort - 1, `${PATIENT}\n[TLS]\nmode = ${mode}\n`);
-      for (const id of [0, 1, 2]) await restartServer(id, oldCa);
-      await restartFrontend(...TLS);
-      await moreWrites();
-      client = clientWith("client");
-    }
-    expect(failures).toEqual([]);
-    await expect(cluster.server(0).call("Status", {}, 60_000)).rejects.toThrow(
-      "this port accepts only connections with TLS",
-    );
-  },
-);
+test("no call fails while a cluster without TLS is restarted to accept TLS, and then to require it", async () => {
+  for (const mode of ["optional", "required"]) {
+    await writeConfig(cluster.directory, cluster.basePort - 1, `${PATIENT}\n[TLS]\nmode = ${mode}\n`);
+    for (const id of [0, 1, 2]) await restartServer(id, oldCa);
+    await restartFrontend(...TLS);
+    await moreWrites();
+    client = clientWith("client");
+  }
+  expect(failures).toEqual([]);
+  await expect(cluster.server(0).call("Status", {}, 60_000)).rejects.toThrow(
+    "this port accepts only connections with TLS",
+  );
+});
 
 test("a new CA and new certificates are used without a restart, and no call fails", async () => {
   await waitFor("the old CA is trusted", async () => (await health(oldCa)) === 200);
