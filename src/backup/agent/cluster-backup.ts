@@ -264,7 +264,7 @@ export class ClusterBackup {
 
   /** Finds where to continue. Rejects with MissingKey if the agent would add objects without encryption to encrypted ones. */
   async #begin(): Promise<void> {
-    const { store, sources, log } = this.#parts;
+    const { store, sources, log, wallMs } = this.#parts;
     const { clusterId } = this.#history;
     store.acceptVolume?.();
     const histories = await readCatalogue(store);
@@ -278,7 +278,7 @@ export class ClusterBackup {
         ?.spans.at(-1)
     )?.bases.at(-1);
     const hasOtherKeys = base !== undefined && (await store.hasOtherKeys?.(base.name)) === true;
-    for (const origin of origins) await writeNote(store, origin);
+    for (const origin of origins) await writeNote(store, { ...origin, timeMs: Math.floor(wallMs()) });
     this.#reader.adopt(member);
     this.#history = { clusterId, branch: history.branch };
     if (span === undefined || base === undefined) {
@@ -319,7 +319,7 @@ export class ClusterBackup {
     if (await this.#watch.findsHarm(folder.objects)) this.#prover.suspect();
     this.#planBase(folder, base, neededIndex, uploadedBytes);
     this.#waits.changed();
-    await noteSurvival(this.#parts.store, folder, () => reader.isInCluster());
+    await noteSurvival(this.#parts, folder, () => reader.isInCluster());
   }
 
   /** Finds whether objects are lost, or a base is due. The other arguments are from before the listing. */

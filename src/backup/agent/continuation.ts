@@ -18,7 +18,7 @@ export interface Continuation {
   /** It has no objects if it is new. */
   readonly history: ClusterCatalogue;
   /** To be stored before anything else. */
-  readonly origins: readonly OriginName[];
+  readonly origins: readonly Omit<OriginName, "timeMs">[];
 }
 
 /** Resolves to the state of a member that has every acknowledged write. Rejects with RaftKvError. */
@@ -44,7 +44,7 @@ export async function findContinuation(
   // A folder that has only its origin belongs to another agent that has just begun, or to one whose base has failed.
   const filled = histories.filter((each) => lastKnownIndex(each) > 0);
   const branch = (own.find((each) => filled.includes(each))?.branch ?? 0) + 1;
-  const origins = filled.map((other): OriginName => {
+  const origins = filled.map((other): Omit<OriginName, "timeMs"> => {
     const [parent, shared] = [historyFolder(other), sharedIndex(other, member)];
     const index = refuted.has(parent)
       ? (waypoints.findLast((each) => each.index < shared)?.index ?? 0)
@@ -56,7 +56,7 @@ export async function findContinuation(
 
 /** Notes that a cluster still runs beside each later history, such as that of a drill. Rejects as the store. */
 export async function noteSurvival(
-  store: ObjectStore,
+  { store, wallMs }: { readonly store: ObjectStore; readonly wallMs: () => number },
   own: ClusterCatalogue,
   isRunning: () => Promise<boolean>,
 ): Promise<void> {
@@ -71,6 +71,7 @@ export async function noteSurvival(
         index: 0,
         parent: historyFolder(other),
         parentIndex: 0,
+        timeMs: Math.floor(wallMs()),
       });
 }
 

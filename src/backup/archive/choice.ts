@@ -6,6 +6,7 @@ import { type BaseObject, type ClusterCatalogue, type Span, quietIndex, type Lis
 import { coverageText, timeText, keysOf } from "./coverage-text.ts";
 import { historyFolder, type OriginName } from "./layout.ts";
 import { hasJumps, mayInclude, timesOf } from "./times.ts";
+import { isImpossible } from "../../engine/kv/history/time-search.ts";
 
 export type ArchivePoint =
   /** Right after the entry that has made this revision. */
@@ -177,10 +178,10 @@ function checkOwnTime(
   const running = candidatesOf(all, point, nowMs).filter((each) => each !== history && !isShared(each));
   const earlier = (lifeAt(history, timeMs).hasWritten || all.some(isShared) ? [] : history.notes)
     .filter((each) => each.kind === "origin")
-    .filter(({ parentIndex, modifiedMs = 0 }) => parentIndex > 0 && modifiedMs > timeMs);
+    .filter((origin) => origin.parentIndex > 0 && beganMs(origin) > timeMs);
   const successors = all.filter((each) => {
-    const { parentIndex = 0, modifiedMs = Infinity } = originOf(each, history) ?? {};
-    return parentIndex > 0 && modifiedMs <= timeMs;
+    const origin = originOf(each, history);
+    return origin !== undefined && origin.parentIndex > 0 && beganMs(origin) <= timeMs;
   });
   const others = new Set([
     ...[...running, ...successors].map(historyFolder),
@@ -192,6 +193,11 @@ function checkOwnTime(
     "failedPrecondition",
     `${why}. Choose it with --from-cluster ID, or stay with ${history.clusterId}.${history.branch}`,
   );
+}
+
+/** Returns the time of an origin by the agent's clock, unless that of the storage shows it to be impossible. */
+function beganMs({ timeMs, modifiedMs }: OriginName & Listed): number {
+  return modifiedMs && isImpossible(timeMs, modifiedMs) ? modifiedMs : timeMs;
 }
 
 function writingAt(
@@ -208,9 +214,7 @@ function writingAt(
     .filter(({ seenMs }) => seenMs > 0)
     .toSorted((a, b) => b.seenMs - a.seenMs || Number(b.hasWritten) - Number(a.hasWritten));
   if (latest === undefined) return [];
-  const hasBegun = latest.history.notes.every(
-    ({ kind, modifiedMs = 0 }) => kind !== "origin" || modifiedMs <= timeMs,
-  );
+  const hasBegun = latest.history.notes.every((note) => note.kind !== "origin" || beganMs(note) <= timeMs);
   if (!latest.hasWritten && !hasBegun) return clusters;
   const rivals = others.filter(({ goesOn, hasWritten }) => !latest.goesOn || (goesOn && hasWritten));
   return [latest, ...rivals].map(({ history }) => history);

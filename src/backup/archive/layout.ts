@@ -4,7 +4,7 @@
  *   <history>/base/<index>-<revision>-<time>-<checksum>-<trace>.v2            the state after an entry (snapshot-stream.ts)
  *   <history>/log/<first>-<last>-<revision>-<first time>-<time>-<trace>.v2    committed entries (archive-objects.ts)
  *   <history>/hash/<index>.v1                                                 a member's hash of the state after an entry
- *   <history>/origin/<index>-<parent index>-<parent>.v2                       empty: see OriginName
+ *   <history>/origin/<index>-<parent index>-<time>-<parent>.v2                empty: see OriginName
  *   <history>/quiet/<index>-<time>.v2                                         empty: see QuietName
  *
  * <history> is the id of the cluster, with ".2" for its second history. Without a trace, a base or log has the format 1.
@@ -75,6 +75,8 @@ export interface OriginName extends HistoryName {
   readonly index: LogIndex;
   readonly parent: string;
   readonly parentIndex: LogIndex;
+  /** When an agent wrote the note. A copy of the archive changes the time of the object. */
+  readonly timeMs: number;
 }
 
 /** When an agent stopped at this time, the cluster had no write after the entry. */
@@ -94,7 +96,7 @@ const FIELDS: Readonly<Record<string, RegExp>> = {
   log1: /^\d{16}-\d{16}(?:-\d+){3}$/,
   log2: /^\d{16}-\d{16}(?:-\d+){6}$/,
   hash1: /^\d{16}$/,
-  origin2: /^\d{16}-\d+-.+$/,
+  origin2: /^\d{16}-\d+-\d+-.+$/,
   quiet2: /^\d{16}-\d+$/,
 };
 
@@ -120,7 +122,7 @@ export function formatObjectName(object: ObjectName): string {
 function fieldsOf(object: ObjectName): readonly (string | number)[] {
   const index = paddedIndex(object.index);
   if (object.kind === "hash") return [index];
-  if (object.kind === "origin") return [index, object.parentIndex, object.parent];
+  if (object.kind === "origin") return [index, object.parentIndex, object.timeMs, object.parent];
   if (object.kind === "quiet") return [index, object.timeMs];
   if (object.kind === "base") return [index, object.revision, object.timeMs, object.checksum];
   return [paddedIndex(object.firstIndex), index, object.revision, object.firstTimeMs, object.timeMs];
@@ -143,7 +145,7 @@ export function parseObjectName(name: string): ObjectName | null {
   const history = { clusterId, ...(branch !== undefined && { branch: Number(branch) }) };
   if (kind === "hash") return { kind, ...history, index: a };
   if (kind === "origin")
-    return { kind, ...history, index: a, parentIndex: b, parent: fields.slice(2).join("-") };
+    return { kind, ...history, index: a, parentIndex: b, timeMs: c, parent: fields.slice(3).join("-") };
   if (kind === "quiet") return { kind, ...history, index: a, timeMs: b };
   const [keys = 0, checksum = 0, waypoint = 0] = format === "1" ? [] : fields.slice(-3).map(Number);
   if (checksum >= 2 ** 32) return null;

@@ -161,6 +161,7 @@ test("K3: a restored copy does not replace a quiet cluster that still runs", asy
     index,
     parent: "c",
     parentIndex: index,
+    timeMs: 1,
   });
   await writeHash(cluster.store, "drill", index + 1, "");
   await cluster.pass(3500);

@@ -176,7 +176,14 @@ test("K3: a time finds its cluster, and a point that several clusters have is re
     (await restored(store, point)).clusterId;
   const points = [second(1), second(5), revision(9), second(21), second(22), null];
   await expect(clusterOf(null)).rejects.toThrow("several clusters");
-  await writeNote(store, { kind: "origin", clusterId: "two/2", index: 2, parent: "one", parentIndex: 10 });
+  await writeNote(store, {
+    kind: "origin",
+    clusterId: "two/2",
+    index: 2,
+    parent: "one",
+    parentIndex: 10,
+    timeMs: START_MS + 20_000,
+  });
   expect(await Promise.all(points.map(clusterOf))).toEqual(["one", "one", "one", "two/2", "two/2", "two/2"]);
   await expect(clusterOf(revision(4))).rejects.toThrow("Choose one with --from-cluster ID");
   expect(await restored(store, revision(4), "two/2")).toMatchObject({ ...successor.states[2] });

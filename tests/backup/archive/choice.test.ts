@@ -18,7 +18,7 @@ const base = (clusterId: string, index: number, second: number, revision = index
 const log = (clusterId: string, firstIndex: number, index: number, from: number, to: number) =>
   ({ ...base(clusterId, index, to), kind: "log", firstIndex, firstTimeMs: ms(from) }) as const;
 const origin = (parent: string, index: number, parentIndex: number) =>
-  ({ kind: "origin", clusterId: "b", index, parent, parentIndex }) as const;
+  ({ kind: "origin", clusterId: "b", index, parent, parentIndex, timeMs: ms(30) }) as const;
 const time = (second: number) => ({ kind: "time", timeMs: ms(second) }) as const;
 
 /** "a" has an entry in each of 20 seconds, and "b" was restored from its fifth. */
@@ -57,7 +57,7 @@ test.each<[string, ObjectName[], ArchivePoint | null, string]>([
 ])("K3: the histories that %s can mean", (_, more, point, expected) => {
   const names = [base("a", 2, 2), log("a", 3, 20, 3, 20), origin("a", 5, 20), ...more];
   const histories = catalogueOf(
-    names.map((each) => ({ name: formatObjectName(each), size: 1, modifiedMs: ms(30) })),
+    names.map((each) => ({ name: formatObjectName(each), size: 1, modifiedMs: ms(90) })),
   );
   expect(
     candidatesOf(histories, point, ms(99))
@@ -76,7 +76,7 @@ test.each([
   (shared, last) => {
     const names = [origin("a", shared, last), base("b", 6, 5), log("b", 7, 9, 32, 40)];
     const histories = catalogueOf(
-      names.map((each) => ({ name: formatObjectName(each), size: 1, modifiedMs: ms(30) })),
+      names.map((each) => ({ name: formatObjectName(each), size: 1, modifiedMs: ms(90) })),
     );
     expect(() => chooseCluster("A", histories, null, time(15))).toThrow("may belong to cluster a");
     expect(chooseCluster("A", histories, "b", time(15)).clusterId).toBe("b");
@@ -87,7 +87,7 @@ test.each([
 test("K3: a parent does not answer for a time that has expired in its successor", () => {
   const names = [base("a", 2, 2), log("a", 3, 20, 3, 20), origin("a", 5, 20), base("b", 30, 60)];
   const all = catalogueOf(
-    names.map((each) => ({ name: formatObjectName(each), size: 1, modifiedMs: ms(30) })),
+    names.map((each) => ({ name: formatObjectName(each), size: 1, modifiedMs: ms(90) })),
   );
   expect(() => chooseCluster("A", all, null, time(35))).toThrow("may belong to cluster b");
 });
