@@ -25,7 +25,7 @@ ARCHIVES := $(PLATFORMS:%=dist/release/raftkv-$(VERSION)-%.tar.gz)
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help install build release run verify lint fix test mutants soak torture chaos differ upgrade numbers compare scale sweep ceiling conformance kubernetes npm clean
+.PHONY: help install build release run generate verify lint fix test mutants soak torture chaos differ upgrade numbers compare scale sweep ceiling conformance kubernetes npm clean
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -58,7 +58,11 @@ test: build $(VENV_STAMP) ## Run all tests, in less than five minutes; the last 
 	wait $$pytest; python=$$?; trap - INT TERM; cat $(REPORTS)/python.txt; \
 	$(BUN) tests/summary.ts $(REPORTS)/bun.xml=$$bun $(REPORTS)/python.xml=$$python
 
-verify: install ## Check types, format, lint and unused code; changes no files
+generate: install ## Generate the TypeScript types in proto/ from the .proto files
+	$(BUN) proto/generate.ts
+
+verify: install ## Check generated files, types, format, lint and unused code; changes no files
+	$(BUN) proto/generate.ts --check
 	$(BUN) check
 	$(BUN) check --project src/web
 	$(BUN) fmt --check

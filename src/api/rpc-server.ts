@@ -28,7 +28,11 @@ export interface CallContext extends CallOrigin {
 
 /** One function per RPC. A RaftKvError becomes a gRPC status, and a GrpcError stays one; any other error is a bug, and ends the process. */
 export type Handlers<S extends ServiceName> = {
-  readonly [M in keyof ServiceRpcs[S]]: ServiceRpcs[S][M] extends Rpc<infer Request, infer Response>
+  // limits/rate-reports.ts serves ReportRates.
+  readonly [M in keyof ServiceRpcs[S] as Exclude<M, "ReportRates">]: ServiceRpcs[S][M] extends Rpc<
+    infer Request,
+    infer Response
+  >
     ? (request: Request, context: CallContext) => Promise<Outgoing<Response>>
     : never;
 };

@@ -3,7 +3,7 @@ import type { ClusterEvent, MemberStatus } from "../net/wire/wire.ts";
 
 const MAX_EVENTS = 50;
 
-export type ObservedMember = Omit<MemberStatus, "supervised">;
+export type ObservedMember = Omit<MemberStatus, "supervised" | "name" | "etcdId">;
 
 /** Finds elections, restarts and membership changes by comparing each status of a cluster with the one before. */
 export class ClusterEvents {

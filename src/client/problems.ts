@@ -4,11 +4,10 @@
  */
 import { majority } from "../engine/raft/quorum.ts";
 import { leaderOf } from "../net/wire/leader-of.ts";
-import type { MemberStatus, ServerStatus } from "../net/wire/wire.ts";
+import type { MemberStatus, ServerStatus, MemberVerdict } from "../net/wire/wire.ts";
 import { clockWarnings } from "./health/clocks.ts";
 import { vitalWarnings } from "./health/vital-warnings.ts";
 import { archivesOf, archiveWarnings } from "./health/archives.ts";
-import type { MemberVerdict } from "../net/wire/vitals.ts";
 
 /** The most severe first. An error means that writes fail, at one server or at all. */
 const KINDS = {

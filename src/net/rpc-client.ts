@@ -10,12 +10,11 @@ import { STATUS } from "./grpc/status.ts";
 import { callUnary } from "./grpc/server/unary-call.ts";
 import { services, type ServiceName } from "./wire/definition.ts";
 import { codeOfStatus, reasonOf } from "./wire/error-codes.ts";
-import type { Outgoing } from "./wire/message-codec.ts";
 import { pathsWhere } from "./methods.ts";
-import type { Rpc, ServiceRpcs } from "./wire/wire.ts";
+import type { Rpc, ServiceRpcs, Outgoing } from "./wire/wire.ts";
 
 export type RequestOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
-  ServiceRpcs[S][M] extends Rpc<infer Request, unknown> ? Partial<Outgoing<Request>> : never;
+  ServiceRpcs[S][M] extends Rpc<infer Request, unknown> ? Outgoing<Request> : never;
 export type ResponseOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
   ServiceRpcs[S][M] extends Rpc<unknown, infer Response> ? Response : never;
 

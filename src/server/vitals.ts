@@ -2,7 +2,7 @@
 import type { LimitTally } from "../api/limits/limit-tally.ts";
 import { QUOTAS, RATES } from "../engine/kv/limits.ts";
 import { processConnectionLimit } from "../net/grpc/server/connection-limit.ts";
-import type { Vitals } from "../net/wire/vitals.ts";
+import type { Vitals } from "../net/wire/wire.ts";
 import type { Engine } from "./engine.ts";
 import type { ServerProcess } from "./options.ts";
 

@@ -8,7 +8,7 @@ import { FinishedCalls, type Client } from "../../src/api/load/finished-calls.ts
 import type { Trust } from "../../src/auth/identity.ts";
 import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
 import { STATUS } from "../../src/net/grpc/status.ts";
-import { MAX_SECONDS } from "../../src/net/wire/load-wire.ts";
+import { MAX_SECONDS } from "../../src/net/wire/arguments.ts";
 import type { NumberRow } from "./number-table.ts";
 
 const CLIENTS = 10_000;

@@ -32,7 +32,16 @@ const MEMBERS: ClusterStatus["members"] = [
     supervised: true,
     server: serverStatus({ id: 1, term: 3, snapshotIndex: 5 }),
   },
-  { id: 2, address: "127.0.0.1:9003", voter: true, reachable: false, supervised: true, server: null },
+  {
+    id: 2,
+    address: "127.0.0.1:9003",
+    voter: true,
+    reachable: false,
+    supervised: true,
+    name: "",
+    etcdId: "",
+    server: null,
+  },
   {
     id: 3,
     address: "127.0.0.1:9004",

@@ -46,7 +46,7 @@ function clusterStatus(address: string, hasLeader: boolean): ClusterStatus {
   const member = { id: server.id, address, reachable: true, supervised: true, voter: true, server };
   return {
     clusterId: server.clusterId,
-    members: [member],
+    members: [{ ...member, name: "", etcdId: "" }],
     version: "dev",
     error: "",
     code: "OK",

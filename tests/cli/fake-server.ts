@@ -74,6 +74,13 @@ export function serverStatus(parts: Partial<ServerStatus> = {}): ServerStatus {
     usage: null,
     peers: "",
     unstarted: [],
+    alarms: [],
+    diverged: [],
+    forked: [],
+    names: [],
+    archives: [],
+    longIds: null,
+    vitals: null,
     ...parts,
   };
 }

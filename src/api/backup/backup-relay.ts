@@ -3,7 +3,7 @@ import { deadlineIn } from "../../base/deadline.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { CurrentCluster } from "../../client/current-cluster.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
-import type { BackupRpcs, BackupTarget, ReportArgs } from "../../net/wire/backup-wire.ts";
+import type { ServiceRpcs, BackupTarget, ReportArchivedArgs } from "../../net/wire/wire.ts";
 import { passOn } from "../pass-on.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 
@@ -15,7 +15,7 @@ const REPORT_TIMEOUT_MS = 400;
 /** Returns the service of a frontend. Each call goes to the member that it names, or else to the leader. */
 export function relayedBackup(current: CurrentCluster): Handlers<"Backup"> {
   const relayed =
-    (method: keyof BackupRpcs) =>
+    (method: keyof ServiceRpcs["Backup"]) =>
     (args: BackupTarget, call: CallContext): Promise<object> =>
       relay(current, method, args, call, call.remainingMs ?? DEFAULT_TIMEOUT_MS);
   return {
@@ -37,7 +37,7 @@ export function relayedBackup(current: CurrentCluster): Handlers<"Backup"> {
 
 export function tellMembers(
   current: CurrentCluster,
-  report: ReportArgs,
+  report: ReportArchivedArgs,
   call: CallContext,
   except: ServerId | null,
 ): Promise<readonly PromiseSettledResult<object>[]> {
@@ -50,7 +50,7 @@ export function tellMembers(
 /** Rejects with the member's GrpcError, or with RaftKvError if there is no such member. */
 async function relay(
   { connection, trust, absence }: CurrentCluster,
-  method: keyof BackupRpcs,
+  method: keyof ServiceRpcs["Backup"],
   args: BackupTarget,
   call: CallContext,
   timeoutMs: number,

@@ -6,14 +6,14 @@ import type { Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { MAX_CHUNK_BYTES } from "../../engine/node/peer-message.ts";
 import type { Identity } from "../../engine/storage/storage.ts";
-import {
-  entriesToWire,
-  type BackupTarget,
-  type BaseReply,
-  type LogReply,
-  type ReadLogArgs,
-  type ReportArgs,
-} from "../../net/wire/backup-wire.ts";
+import type {
+  BackupTarget,
+  BaseReply,
+  LogReply,
+  ReadLogArgs,
+  ReportArchivedArgs,
+} from "../../net/wire/wire.ts";
+import { entriesToWire } from "../../net/wire/codec.ts";
 import { snapshotInfoFromWire, snapshotInfoToWire } from "../../net/wire/snapshot-codec.ts";
 import type { Members } from "../members.ts";
 import type { OpenSnapshots } from "../native/open-snapshots.ts";
@@ -35,7 +35,7 @@ export interface BackupContext {
   readonly snapshots: OpenSnapshots;
   readonly rights: { check(...args: Parameters<Rights["check"]>): unknown };
   /** Passes a report on to the other members. */
-  readonly tellOthers: (report: ReportArgs, call: CallContext) => Promise<unknown>;
+  readonly tellOthers: (report: ReportArchivedArgs, call: CallContext) => Promise<unknown>;
 }
 
 export function backupService(context: BackupContext): Handlers<"Backup"> {

@@ -38,7 +38,7 @@ export function serverHealth(
     diverged: configuration.filter((each) =>
       outvoted.some(({ member }) => member === alarmMemberOf(each.id)),
     ),
-    ...(forked.length === 0 ? {} : { forked }),
+    forked,
     ...(node.isDiskShort ? { diskShort: true } : {}),
     ...(capacity.keyShortage === null ? {} : { indexFull: true }),
     ...(node.damagedValues === 0 ? {} : { damagedValues: node.damagedValues }),

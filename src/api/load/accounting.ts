@@ -5,7 +5,7 @@ import { Figures } from "./figures.ts";
 import { watchOf, type FinishedCall, type FinishedCalls } from "./finished-calls.ts";
 import { LoadTables } from "./load-tables.ts";
 import { LIST_LIMITS } from "../../net/wire/limit-codec.ts";
-import { MAX_SECONDS, TOP } from "../../net/wire/load-wire.ts";
+import { MAX_SECONDS, TOP } from "../../net/wire/arguments.ts";
 
 /** So many calls of a second are all counted, and as many failures. Of further ones, a random sample is. */
 const EXACT_CALLS = 1000;

@@ -1,6 +1,6 @@
 /** Load by client, in bounded memory. When the table is full, the light clients are dropped, so figures can only be too low. */
 import type { ByteString } from "../../base/byte-string.ts";
-import type { LoadFigures } from "../../net/wire/load-wire.ts";
+import type { LoadFigures } from "../../net/wire/wire.ts";
 import { Figures, heaviest } from "./figures.ts";
 import type { Client } from "./finished-calls.ts";
 import { detached } from "./prefix-table.ts";

@@ -1,5 +1,5 @@
 /** The figures of one row of the accounting. raft.proto documents them, as LoadFigures. */
-import type { LoadFigures } from "../../net/wire/load-wire.ts";
+import type { LoadFigures } from "../../net/wire/wire.ts";
 
 export class Figures implements LoadFigures {
   cost = 0;

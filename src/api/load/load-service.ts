@@ -4,13 +4,8 @@ import type { CurrentCluster } from "../../client/current-cluster.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Identity } from "../../engine/storage/storage.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
-import {
-  MAX_ROWS,
-  MAX_SECONDS,
-  type MemberLoad,
-  type TopArgs,
-  type TopReply,
-} from "../../net/wire/load-wire.ts";
+import type { MemberLoad, TopArgs, TopReply } from "../../net/wire/wire.ts";
+import { MAX_ROWS, MAX_SECONDS } from "../../net/wire/arguments.ts";
 import { passOn } from "../pass-on.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import type { Accounting } from "./accounting.ts";

@@ -1,6 +1,6 @@
 /** The load of some time, by client, by host and by prefix. Seconds add up to a window, and members to a cluster, in the same way. */
 import type { ByteString } from "../../base/byte-string.ts";
-import type { ClientLoad, PrefixLoad, TopReply } from "../../net/wire/load-wire.ts";
+import type { ClientLoad, PrefixLoad, TopReply } from "../../net/wire/wire.ts";
 import { ClientTable, type Example } from "./client-table.ts";
 import { Figures, heaviest, rounded } from "./figures.ts";
 import type { Client } from "./finished-calls.ts";

@@ -1,6 +1,6 @@
 /** Load by key, in bounded memory. When the table is full, light keys are folded into the prefix that they share, so no load is lost. */
 import type { ByteString } from "../../base/byte-string.ts";
-import type { LoadFigures } from "../../net/wire/load-wire.ts";
+import type { LoadFigures } from "../../net/wire/wire.ts";
 import { Figures, sumOf } from "./figures.ts";
 
 const MAX_ROWS = 1024;

@@ -157,7 +157,7 @@ async function clusterStatus({
   if (connection === null) return { version, ...current.absence };
   const members: MemberStatus[] = [];
   for (const member of await connection.observe())
-    members.push({ ...member, supervised: servers.supervises(member) });
+    members.push({ ...member, name: "", etcdId: "", supervised: servers.supervises(member) });
   return {
     clusterId: connection.cluster.clusterId,
     members: withNames(members),

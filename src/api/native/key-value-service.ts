@@ -15,6 +15,7 @@ import type {
   ServerStatus,
   StringArg,
   Usage,
+  Vitals,
 } from "../../net/wire/wire.ts";
 import { sharedIdentity } from "../../engine/storage/storage.ts";
 import { probe } from "../../net/probe.ts";
@@ -26,7 +27,6 @@ import { untilChanged } from "../etcd/damaged-value.ts";
 import { UNCLAIMED_BYTES } from "../etcd/kv/answer-size.ts";
 import { peerHandlers, type PeerContext } from "../peer/peer-service.ts";
 import { membershipHandlers } from "./membership-service.ts";
-import type { Vitals } from "../../net/wire/vitals.ts";
 import { writeAsLeader, type WriteContext } from "./native-write.ts";
 import type { OpenSnapshots } from "./open-snapshots.ts";
 import { readRefusal, type Refusal } from "./refusal.ts";

@@ -13,7 +13,7 @@ import {
 import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
-import type { Comparison } from "../../net/wire/vitals.ts";
+import type { Comparison } from "../../net/wire/wire.ts";
 
 /** Returns a function that delays each job, so that jobs in a row run for at most a third of the time. */
 export function throttle(clock: Clock): <T>(job: () => Promise<T>) => Promise<T> {

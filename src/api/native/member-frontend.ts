@@ -3,10 +3,9 @@
  * clients (member-keys.ts). For the status and for membership changes, the member calls the servers as a frontend does.
  */
 import type { PeerAddress } from "../../base/config/peers.ts";
-import type { MemberStatus, ServerStatus } from "../../net/wire/wire.ts";
+import type { MemberStatus, ServerStatus, ReportArchivedArgs } from "../../net/wire/wire.ts";
 import { CurrentCluster } from "../../client/current-cluster.ts";
 import { Membership } from "../../client/membership.ts";
-import type { ReportArgs } from "../../net/wire/backup-wire.ts";
 import { tellMembers, relayedBackup } from "../backup/backup-relay.ts";
 import { backupService } from "../backup/backup-service.ts";
 import { loadService, type OwnLoad } from "../load/load-service.ts";
@@ -48,7 +47,7 @@ export class MemberFrontEnd {
     });
     this.#context = context;
     this.#current = current;
-    const tellOthers = this.#connected((report: ReportArgs, call: CallContext) => {
+    const tellOthers = this.#connected((report: ReportArchivedArgs, call: CallContext) => {
       // Nothing else tells this connection of new members.
       if (!hasMembers(current, context)) void current.refresh();
       return tellMembers(current, report, call, context.identity.serverId);
@@ -77,7 +76,7 @@ export class MemberFrontEnd {
         return {
           ...status,
           memberId,
-          members: withNames(members.map((member) => this.#withOwnStatus(member))),
+          members: withNames(members.map((member) => this.#withOwnStatus(member as MemberStatus))),
         };
       }),
       WhoAmI: async (_, call) => context.rightsOf(call),

@@ -29,6 +29,10 @@ async function get(context: ServiceContext, request: GetKey, call: CallContext):
     found = false,
   } = await getValue(context, { arg: request.key, consistency: "LOCAL" }, call);
   return code === "OK"
-    ? { ...OK_REPLY, value: typeof value === "string" ? Buffer.from(value, "latin1") : value, found }
+    ? {
+        ...OK_REPLY,
+        value: typeof value === "string" ? Buffer.from(value, "latin1") : (value as Buffer),
+        found,
+      }
     : failedReply(code, error);
 }

@@ -1,7 +1,7 @@
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../base/errors.ts";
 import { checksumText } from "../../engine/storage/text-record.ts";
-import type { BaseReply } from "../../net/wire/backup-wire.ts";
+import type { BaseReply } from "../../net/wire/wire.ts";
 import type { Source } from "./sources.ts";
 
 const CHUNK_TIMEOUT_MS = 30_000;

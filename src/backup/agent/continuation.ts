@@ -1,7 +1,8 @@
 /** Decides which history of an archive a cluster continues. Without proof, it begins a new one (K5). */
 import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
-import { entriesFromWire, type LogReply } from "../../net/wire/backup-wire.ts";
+import type { LogReply } from "../../net/wire/wire.ts";
+import { entriesFromWire } from "../../net/wire/codec.ts";
 import { kinshipOf, sharedIndex, hasForeignPart } from "../archive/ancestry.ts";
 import { clusterCatalogueOf, type ClusterCatalogue } from "../archive/catalogue.ts";
 import { lastKnownIndex, originOf } from "../archive/choice.ts";

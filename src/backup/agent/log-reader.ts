@@ -5,7 +5,8 @@
 import { defined } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { entriesFromWire, type LogReply } from "../../net/wire/backup-wire.ts";
+import type { LogReply } from "../../net/wire/wire.ts";
+import { entriesFromWire } from "../../net/wire/codec.ts";
 import type { LogQueue } from "./log-queue.ts";
 import type { Source, Sources } from "./sources.ts";
 import type { Trouble } from "./trouble.ts";

@@ -5,7 +5,7 @@ import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RpcClient, type RequestOf, type ResponseOf } from "../../net/rpc-client.ts";
-import type { BackupRpcs, BackupTarget, LogReply } from "../../net/wire/backup-wire.ts";
+import type { ServiceRpcs, BackupTarget, LogReply } from "../../net/wire/wire.ts";
 
 const SEARCH_TIMEOUT_MS = 2000;
 /** A login costs a member a hash of the password. */
@@ -21,7 +21,7 @@ export interface Source {
   /** Whether its address is one of the agent's own. Only such a source may lead to another cluster. */
   readonly isGiven: boolean;
   /** Rejects with RaftKvError. */
-  call<M extends keyof BackupRpcs>(
+  call<M extends keyof ServiceRpcs["Backup"]>(
     method: M,
     request: RequestOf<"Backup", M>,
     timeoutMs: number,
@@ -170,7 +170,7 @@ export class RemoteSources implements Sources {
     }
   }
 
-  async #call<M extends keyof BackupRpcs>(
+  async #call<M extends keyof ServiceRpcs["Backup"]>(
     address: string,
     method: M,
     request: RequestOf<"Backup", M>,

@@ -8,7 +8,7 @@
  */
 import { RaftKvError } from "../../base/errors.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
-import type { MemberVerdict } from "../../net/wire/vitals.ts";
+import type { MemberVerdict } from "../../net/wire/wire.ts";
 
 /** For so long, a comparison without a result is repeated. */
 const RETRYING_MS = 3000;

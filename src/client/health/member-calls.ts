@@ -9,8 +9,7 @@ import type { Metadata } from "../../net/grpc/metadata.ts";
 import { callUnary } from "../../net/grpc/server/unary-call.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { encodeFields, fieldIn, fieldsIn } from "../../net/wire/etcd-codec.ts";
-import type { MemberVerdict } from "../../net/wire/vitals.ts";
-import type { MemberStatus } from "../../net/wire/wire.ts";
+import type { MemberStatus, MemberVerdict } from "../../net/wire/wire.ts";
 import { defined } from "../../base/assert.ts";
 import { compareMembers, type KeyHash, type MemberCalls } from "./comparison.ts";
 

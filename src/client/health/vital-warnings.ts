@@ -1,6 +1,6 @@
 /** The problems that a member's vitals announce, before any call fails. */
-import { CERTIFICATE_WARNING_SECONDS, type Vitals } from "../../net/wire/vitals.ts";
-import type { ServerStatus } from "../../net/wire/wire.ts";
+import { CERTIFICATE_WARNING_SECONDS } from "../../net/wire/arguments.ts";
+import type { ServerStatus, Vitals } from "../../net/wire/wire.ts";
 
 type Kind =
   | "certificateExpired"

@@ -15,9 +15,9 @@ import type {
   TimeoutNow,
   TimeoutNowReply,
 } from "../../engine/raft/message.ts";
-import type { MessageCursor } from "../../base/protobuf/message-cursor.ts";
+import { MessageWriter } from "../../base/protobuf/message-writer.ts";
+import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { counter } from "../../base/received.ts";
-import type { ListWriter, Outgoing } from "./message-codec.ts";
 import type {
   AppendEntriesArgs,
   ReadIndexArgs,
@@ -27,6 +27,8 @@ import type {
   WireReadIndexReply,
   WireRequestVoteReply,
   WireTimeoutNowReply,
+  ListWriter,
+  Outgoing,
 } from "./wire.ts";
 
 export function requestVoteFromWire(args: RequestVoteArgs): RequestVote {
@@ -92,7 +94,7 @@ export function appendEntriesFromWire(args: AppendEntriesArgs): AppendEntries {
   };
 }
 
-export function appendEntriesReplyToWire(reply: AppendEntriesReply): Partial<WireAppendEntriesReply> {
+export function appendEntriesReplyToWire(reply: AppendEntriesReply): Outgoing<WireAppendEntriesReply> {
   const { term, success, conflict, diskFull, cannotCallLeader, isWritingSlowly } = reply;
   const { isWatched, roomBytes, timeOfDayMs } = reply;
   const wire = {
@@ -144,4 +146,23 @@ function entryFromWire(index: LogIndex, cursor: MessageCursor): Entry {
   const entry = decodeEntry(index, cursor);
   if (entry.payload.kind === "command") checkCommand(entry.payload.command);
   return entry;
+}
+
+/** The field that holds each entry within `LogReply.entries`. */
+const ENTRY = 1;
+
+export function entriesToWire(entries: readonly Entry[]): Buffer {
+  // The writer fills its buffer from the end.
+  const writer = new MessageWriter();
+  for (const entry of entries.toReversed()) writer.messageField(ENTRY, () => writeEntry(writer, entry));
+  return writer.buffer.subarray(writer.start);
+}
+
+/** The commands are views of `bytes`. Throws RaftKvError "invalidArgument". */
+export function entriesFromWire(firstIndex: LogIndex, bytes: Buffer): readonly Entry[] {
+  const entries: Entry[] = [];
+  const cursor = new MessageCursor(bytes);
+  while (cursor.find(bytesTag(ENTRY)))
+    entries.push(decodeEntry(firstIndex + entries.length, cursor.message()));
+  return entries;
 }

@@ -6,20 +6,8 @@ import protoText from "../../../proto/raft.proto" with { type: "text" };
 import { MAX_WRITES } from "./arguments.ts";
 import { firstWrites } from "../../engine/kv/commands/write-codec.ts";
 import { AS_CURSOR, MessageCodec } from "./message-codec.ts";
-
-/**
- * Strings and messages that are read as bytes, which have the same encoding. For keys and values, the decoder of strings
- * would silently replace invalid UTF-8 (text.ts). For entries and writes, it would create an object for each.
- */
-const BYTES_FIELDS: readonly (readonly [message: string, field: string])[] = [
-  ["StringArg", "arg"],
-  ["KeyValue", "key"],
-  ["KeyValue", "value"],
-  ["GetKey", "key"],
-  ["Reply", "value"],
-  ["AppendEntriesArgs", "entries"],
-  ["PutManyArgs", "writes"],
-];
+import { BYTES_FIELDS, CURSOR_FIELD } from "../../../proto/field-types.ts";
+import type { ServiceRpcs } from "./wire.ts";
 
 /** An RPC with messages as in wire.ts. */
 export interface RpcDefinition {
@@ -38,15 +26,7 @@ export interface RpcDefinition {
 
 type RpcDefinitions = Readonly<Record<string, RpcDefinition>>;
 
-/** The services of raft.proto. */
-export interface Services {
-  readonly Backup: RpcDefinitions;
-  readonly FrontEnd: RpcDefinitions;
-  readonly KeyValueStore: RpcDefinitions;
-  readonly Load: RpcDefinitions;
-}
-
-export type ServiceName = keyof Services;
+export type ServiceName = keyof ServiceRpcs;
 
 /** The largest message that clients and servers accept. It is above every limit on keys, values and batches. */
 export const MAX_MESSAGE_BYTES = 16 * 1024 * 1024;
@@ -54,25 +34,20 @@ export const MAX_MESSAGE_BYTES = 16 * 1024 * 1024;
 /** The messages and services of raft.proto. */
 export const schema: protobuf.Root = loadSchema();
 
-export const services: Services = {
-  Backup: serviceOf("Backup"),
-  FrontEnd: serviceOf("FrontEnd"),
-  KeyValueStore: serviceOf("KeyValueStore"),
-  Load: serviceOf("Load"),
-};
+export const services = Object.fromEntries(
+  (schema.lookup("raft") as protobuf.Namespace).nestedArray
+    .filter((item) => item instanceof protobuf.Service)
+    .map((service) => [service.name, serviceOf(service)]),
+) as Readonly<Record<ServiceName, RpcDefinitions>>;
 
 function loadSchema(): protobuf.Root {
   const { root } = protobuf.parse(protoText, { keepCase: true });
-  for (const [message, field] of BYTES_FIELDS) {
-    defined(root.lookupType(`raft.${message}`).fields[field], `raft.proto has no ${message}.${field}`).type =
-      "bytes";
-  }
-  root.lookupType("raft.AppendEntriesArgs").fields["entries"]?.setOption(AS_CURSOR, true);
+  for (const name of [...BYTES_FIELDS, CURSOR_FIELD]) (root.lookup(name) as protobuf.Field).type = "bytes";
+  root.lookup(CURSOR_FIELD)?.setOption(AS_CURSOR, true);
   return root;
 }
 
-function serviceOf(name: ServiceName): RpcDefinitions {
-  const { methodsArray } = schema.lookupService(`raft.${name}`);
+function serviceOf({ methodsArray }: protobuf.Service): RpcDefinitions {
   return withBoundedBatches(Object.fromEntries(methodsArray.map((rpc) => [rpc.name, definitionOf(rpc)])));
 }
 

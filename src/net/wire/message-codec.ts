@@ -10,9 +10,9 @@ import type { ByteChain } from "../../base/byte-chain.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { ChainWriter } from "../../base/protobuf/chain-writer.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
-import type { MessageWriter } from "../../base/protobuf/message-writer.ts";
 import { part } from "../../base/part.ts";
 import { writePrefix } from "../grpc/message.ts";
+import type { ListWriter } from "./wire.ts";
 
 /** The wire types in use: integers, and everything that begins with its length. */
 const INTEGER = 0;
@@ -29,16 +29,6 @@ const TOO_MANY_FIELDS = `a message has more than ${MAX_FIELDS} fields`;
 export const AS_CURSOR = "asCursor";
 
 type Message = Record<string, unknown>;
-
-/** Writes a repeated field of type bytes, the last value first. It spares a buffer for each value. */
-export type ListWriter = (out: MessageWriter, fieldNumber: number) => void;
-
-/** A message as it can be sent. */
-export type Outgoing<M> = {
-  readonly [K in keyof M]: M[K] extends readonly (Buffer | MessageCursor)[]
-    ? readonly Buffer[] | ListWriter
-    : M[K];
-};
 
 type Kind = "int64" | "bool" | "enum" | "string" | "bytes" | "cursor" | "message";
 

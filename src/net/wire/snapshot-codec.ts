@@ -8,7 +8,7 @@ import {
   type SnapshotChunkReply,
 } from "../../engine/node/peer-message.ts";
 import { counter, invalid } from "../../base/received.ts";
-import type { InstallSnapshotArgs, WireInstallSnapshotReply, WireSnapshotInfo } from "./wire.ts";
+import type { InstallSnapshotArgs, WireInstallSnapshotReply, WireSnapshotInfo, Outgoing } from "./wire.ts";
 
 type SnapshotInfo = SnapshotChunk["info"];
 
@@ -17,7 +17,7 @@ const MAX_SNAPSHOT_BYTES = 2 ** 40;
 
 const CHECKSUM = /^[0-9a-f]{8}$/;
 
-export function chunkToWire(chunk: SnapshotChunk, clusterId: string): InstallSnapshotArgs {
+export function chunkToWire(chunk: SnapshotChunk, clusterId: string): Outgoing<InstallSnapshotArgs> {
   const { term, leaderId, info, offset, data } = chunk;
   const { position, totalBytes, checksum } = info;
   return {

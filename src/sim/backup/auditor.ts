@@ -80,6 +80,8 @@ export class Auditor {
           reachable: server !== null,
           voter: true,
           supervised: false,
+          name: "",
+          etcdId: "",
         };
       }),
     );

@@ -1,6 +1,6 @@
 /** Calls the JSON gateway of the frontend or member that has served the page. */
 import type { Permission } from "../../engine/kv/auth/permission.ts";
-import type { CallerRights, FrontEndRpcs, WireReply } from "../../net/wire/wire.ts";
+import type { CallerRights, ServiceRpcs, WireReply, AsJson } from "../../net/wire/wire.ts";
 
 /** The token of a login lasts as long as the tab. A cookie would also be sent to all other ports of the host. */
 const TOKEN = "raftkv-token";
@@ -44,14 +44,14 @@ export async function call<Answer>(
 /** Changes the cluster. Rejects if the reply has an error. */
 export async function manage<M extends "NewCluster" | "StartServer" | "StopServer" | "TransferLeadership">(
   method: M,
-  request: FrontEndRpcs[M]["request"],
+  request: ServiceRpcs["FrontEnd"][M]["request"],
 ): Promise<void> {
   const { error } = await call<WireReply>(`raftkv/${method}`, request);
   if (error !== "") throw new Error(error);
 }
 
 export async function fetchRights(): Promise<Rights> {
-  const rights = await call<CallerRights<string>>("raftkv/WhoAmI");
+  const rights = await call<AsJson<CallerRights>>("raftkv/WhoAmI");
   const permissions = rights.permissions.map(({ start, end, access }) => {
     return { range: { start: atob(start), end: end === "" ? null : atob(end) }, access };
   });

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { OpenSnapshots } from "../../../src/api/native/open-snapshots.ts";
 import { snapshotHandlers } from "../../../src/api/native/snapshot-service.ts";
-import type { SnapshotReply } from "../../../src/net/wire/wire.ts";
+import type { SnapshotReply, Outgoing } from "../../../src/net/wire/wire.ts";
 import { EVERY_RIGHT } from "../every-right.ts";
 import { anonymousCall } from "../call-context.ts";
 import { fill, NodeCluster } from "../../engine/node/node-cluster.ts";
@@ -13,7 +13,7 @@ interface Service {
   readonly cluster: NodeCluster;
   readonly handlers: (id: number) => ReturnType<typeof snapshotHandlers>;
   /** Calls TakeSnapshot and advances the clock until it is done. */
-  readonly take: (id: number) => Promise<Partial<SnapshotReply>>;
+  readonly take: (id: number) => Promise<Outgoing<SnapshotReply>>;
 }
 
 /** Three servers with 50 keys, led by server 0. */
@@ -28,14 +28,14 @@ async function service(): Promise<Service> {
     return snapshotHandlers(cluster.node(id), snapshots, EVERY_RIGHT);
   };
   const take: Service["take"] = async (id) => {
-    const reply = handlers(id).TakeSnapshot({}, CONTEXT);
+    const reply = handlers(id).TakeSnapshot({ anyServer: false, withoutLeader: false }, CONTEXT);
     await cluster.clock.advance(200);
     return reply;
   };
   return { cluster, handlers, take };
 }
 
-function idOf({ index = 0, term = 0, totalBytes = 0, checksum = "" }: Partial<SnapshotReply>) {
+function idOf({ index = 0, term = 0, totalBytes = 0, checksum = "" }: Outgoing<SnapshotReply>) {
   return { index, term, totalBytes, checksum };
 }
 
@@ -46,7 +46,7 @@ test("a snapshot from the leader contains every acknowledged write and can be re
   const chunks: Uint8Array[] = [];
   for (let offset = 0; offset < snapshot.totalBytes;) {
     const { data = new Uint8Array(0) } = await handlers(0).ReadSnapshot({ ...snapshot, offset }, CONTEXT);
-    chunks.push(data);
+    chunks.push(data as Uint8Array);
     offset += data.length;
   }
   expect(Buffer.concat(chunks)).toEqual(Buffer.from(cluster.storage(0).snapshot?.bytes ?? []));
@@ -63,7 +63,7 @@ test("a follower takes no snapshot and names the leader", async () => {
 test("L1: an isolated leader takes no snapshot, because it may lack acknowledged writes", async () => {
   const { cluster, handlers } = await service();
   cluster.isolate(0);
-  const reply = handlers(0).TakeSnapshot({}, CONTEXT);
+  const reply = handlers(0).TakeSnapshot({ anyServer: false, withoutLeader: false }, CONTEXT);
   await cluster.clock.advance(10_000);
   expect(await reply).toMatchObject({ code: "NOT_LEADER" });
   expect(cluster.storage(0).prepareCount).toBe(0);
@@ -72,7 +72,7 @@ test("L1: an isolated leader takes no snapshot, because it may lack acknowledged
 test("L1: a leader that is deposed during the snapshot still returns every write acknowledged before the call", async () => {
   const { cluster, handlers } = await service();
   cluster.storage(0).snapshotDelayMs = 1000;
-  const reply = handlers(0).TakeSnapshot({}, CONTEXT);
+  const reply = handlers(0).TakeSnapshot({ anyServer: false, withoutLeader: false }, CONTEXT);
   await cluster.clock.advance(10);
   cluster.isolate(0);
   await cluster.clock.advance(10_000);

@@ -1,5 +1,4 @@
-import type { Vitals } from "../../../src/net/wire/vitals.ts";
-import type { MemberStatus, ServerStatus } from "../../../src/net/wire/wire.ts";
+import type { MemberStatus, ServerStatus, Vitals } from "../../../src/net/wire/wire.ts";
 import { serverStatus } from "../../cli/fake-server.ts";
 
 /** Returns members that server 0 leads. null stands for one that does not respond. */
@@ -7,7 +6,16 @@ export function members(...servers: readonly (Partial<ServerStatus> | null)[]): 
   return servers.map((parts, id) => {
     const role = id === 0 ? "leader" : "follower";
     const server = parts && serverStatus({ id, role, leaderId: 0, lastApplied: 9, ...parts });
-    return { id, address: `db${id}:1`, voter: true, reachable: server !== null, supervised: false, server };
+    return {
+      id,
+      address: `db${id}:1`,
+      voter: true,
+      reachable: server !== null,
+      supervised: false,
+      name: "",
+      etcdId: "",
+      server,
+    };
   });
 }
 

@@ -18,9 +18,13 @@ import {
   timeoutNowReplyFromWire,
 } from "../../../src/net/wire/codec.ts";
 import { services } from "../../../src/net/wire/definition.ts";
-import type { AppendEntriesArgs, WireAppendEntriesReply, WireMember } from "../../../src/net/wire/wire.ts";
+import type {
+  AppendEntriesArgs,
+  WireAppendEntriesReply,
+  WireMember,
+  Outgoing,
+} from "../../../src/net/wire/wire.ts";
 import { encodeWrite } from "../../../src/engine/kv/commands/write-codec.ts";
-import type { Outgoing } from "../../../src/net/wire/message-codec.ts";
 
 function put(index: number, term: number, command: Omit<PutCommand, "kind">): Entry {
   return entry(index, term, { kind: "put", ...command });
@@ -50,7 +54,7 @@ function encodedEntries(args: Outgoing<AppendEntriesArgs>): Buffer[] {
   return overTheWire(args).entries.map(({ bytes, at, end }) => bytes.subarray(at, end));
 }
 
-function replyOverTheWire(reply: Partial<WireAppendEntriesReply>): WireAppendEntriesReply {
+function replyOverTheWire(reply: Outgoing<WireAppendEntriesReply>): WireAppendEntriesReply {
   const rpc = services.KeyValueStore["AppendEntries"];
   if (rpc === undefined) throw new TypeError("no AppendEntries");
   return rpc.responseDeserialize(rpc.responseSerialize(reply)) as WireAppendEntriesReply;
@@ -126,7 +130,7 @@ const plainArgs: Outgoing<AppendEntriesArgs> = {
   clusterId: "",
 };
 
-function refusal(args: Partial<Outgoing<AppendEntriesArgs>>): string {
+function refusal(args: Outgoing<AppendEntriesArgs>): string {
   try {
     appendEntriesFromWire(overTheWire({ ...plainArgs, ...args }));
   } catch (error) {
@@ -196,7 +200,7 @@ describe("messages between servers", () => {
       lastLogTerm: 2,
       preVote: true,
     } as const;
-    expect(requestVoteFromWire({ ...vote, clusterId: "c" })).toEqual(vote);
+    expect(requestVoteFromWire({ ...vote, clusterId: "c", history: null })).toEqual(vote);
   });
 
   test("R10, P6: an AppendEntries reply contains the conflict hint and whether the disk is full", () => {

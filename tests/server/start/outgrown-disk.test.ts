@@ -4,6 +4,7 @@ import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 
 const MIB = 2 ** 20;
 const LEADER: OtherVoter = {
+  alarms: [],
   id: 1,
   role: "leader",
   abstains: false,

@@ -3,7 +3,7 @@ import { RaftKvError } from "../../../base/errors.ts";
 import { committedIndexOf, stopVerdict } from "../../../client/health/stopping.ts";
 import { backupLagOf, clusterNotes, clusterProblems, nameSuffix } from "../../../client/problems.ts";
 import type { FrontendClient } from "../../../client/frontend-client.ts";
-import type { MemberStatus } from "../../../net/wire/wire.ts";
+import type { MemberStatus, MemberVerdict } from "../../../net/wire/wire.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
 import { keyToText } from "../../shared/keys.ts";
@@ -13,7 +13,6 @@ import { backupLines, clusterStatus, problemLine } from "./status.ts";
 import { archivesOf } from "../../../client/health/archives.ts";
 import { isUnknownCall } from "../../../client/frontend-connection.ts";
 import { compareAt } from "../../../client/health/member-calls.ts";
-import type { MemberVerdict } from "../../../net/wire/vitals.ts";
 import { systemClock } from "../../../net/system-clock.ts";
 
 /** How long the followers get to receive what was committed when the command began. */

@@ -1,5 +1,5 @@
 /** What `raftkv top` prints. */
-import type { ClientLoad, LoadFigures, PrefixLoad, TopReply } from "../../../net/wire/load-wire.ts";
+import type { ClientLoad, LoadFigures, PrefixLoad, TopReply } from "../../../net/wire/wire.ts";
 import { keyToJson, keyToText } from "../../shared/keys.ts";
 
 /** Infinity: there is no limit. */

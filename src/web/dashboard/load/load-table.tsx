@@ -1,6 +1,6 @@
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { LimitSubject } from "../../../engine/kv/limits.ts";
-import type { LoadFigures } from "../../../net/wire/load-wire.ts";
+import type { LoadFigures } from "../../../net/wire/wire.ts";
 import { formatCount, formatRounded } from "../format.ts";
 import { formatName } from "./name.ts";
 import type { LoadRow, Top } from "./top.ts";

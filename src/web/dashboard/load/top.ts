@@ -1,7 +1,7 @@
 /** Asks for the figures of `raftkv top`, and keeps the totals for the charts. */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { LimitSubject } from "../../../engine/kv/limits.ts";
-import type { ClientLoad, LoadFigures, PrefixLoad, TopReply } from "../../../net/wire/load-wire.ts";
+import type { ClientLoad, LoadFigures, PrefixLoad, TopReply } from "../../../net/wire/wire.ts";
 import { call } from "../api.ts";
 import { utf8Of } from "../format.ts";
 import { formatName } from "./name.ts";
