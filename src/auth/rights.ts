@@ -8,7 +8,6 @@
  *   a write   just before it goes to the leader, which refuses it if the rights have changed since (routing/write-routing.ts).
  *   a watch   when it begins, and again after every change of users and roles.
  */
-import { unreachable } from "../base/assert.ts";
 import { textOf, type ByteString } from "../base/byte-string.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
@@ -16,15 +15,12 @@ import type { CommandContent } from "../engine/kv/commands/command.ts";
 import { authorOfClient } from "../engine/kv/history/author.ts";
 import { FULL_SIGHT, type Sight } from "../engine/kv/history/changes-page.ts";
 import { intersection, isEmptyRange, singleKey, type KeyRange } from "../engine/kv/key-range.ts";
-import { NO_LEASE, type LeaseId } from "../engine/kv/key-version.ts";
 import type { StateReader } from "../engine/kv/state-reader.ts";
-import type { Operation } from "../engine/kv/txn/transaction.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { Authority, Guard } from "./guard.ts";
 import { identityOf, tokenOf, type CallOrigin, type Identity } from "./identity.ts";
-
-/** A right that a call needs besides those in auth/call-rights.ts. "root": the caller must have the role root. */
-export type Need = { readonly access: "read" | "write"; readonly range: KeyRange } | "root";
+import type { Need } from "../engine/kv/auth/needs.ts";
+import { declarationOf } from "../engine/kv/commands/declarations.ts";
 
 /** Returns what a call of this user needs. It is called when the store has its latest state. */
 export type Needs = (user: ByteString) => Iterable<Need>;
@@ -155,7 +151,7 @@ export class Rights {
   }
 
   needsOf(content: CommandContent): Needs {
-    return () => needsOf(content, this.#machine.store);
+    return () => declarationOf(content).needs(content, this.#machine.store);
   }
 
   /** Whether this server has begun without data and is still behind. It may have keys from before authentication was enabled. */
@@ -228,80 +224,4 @@ function refusal(call: Caller, identity: Identity): GrpcError {
 /** Returns what a user needs to read these keys. */
 export function* reading(keys: Iterable<ByteString>): Generator<Need, void, undefined> {
   for (const key of keys) yield { access: "read", range: singleKey(key) };
-}
-
-type Store = Pick<StateReader["store"], "leases">;
-
-/** Returns what a user needs for a command. auth/call-rights.ts says who may compact, and who may change users and roles. */
-function* needsOf(content: CommandContent, store: Store): Generator<Need, void, undefined> {
-  switch (content.kind) {
-    case "put":
-      return yield { access: "write", range: singleKey(content.key) };
-    case "putMany":
-    case "baseWrites":
-      for (const { key } of content.writes) yield { access: "write", range: singleKey(key) };
-      return;
-    case "operation":
-      return yield* needsOfOperation(content.operation, store);
-    case "revokeLease":
-      return yield* writingKeysOf(content.lease, store);
-    case "clusterInfo":
-    case "leaseTimes":
-      return yield "root";
-    case "grantLease":
-    case "compact":
-    case "auth":
-      return;
-    default:
-      return unreachable(content);
-  }
-}
-
-/** Returns whether what a command needs depends on the keys of a lease. */
-export function namesLease(content: CommandContent | Operation): boolean {
-  if (content.kind === "operation") return namesLease(content.operation);
-  if (content.kind === "transaction") return [...content.success, ...content.failure].some(namesLease);
-  return content.kind !== "grantLease" && "lease" in content && (content.lease ?? NO_LEASE) !== NO_LEASE;
-}
-
-/** `checked` are the leases of earlier puts of the transaction. Checking 10,000 keys again for each of 600 puts took over 2 s. */
-export function* needsOfOperation(
-  operation: Operation,
-  store: Store,
-  checked?: Set<LeaseId>,
-): Generator<Need, void, undefined> {
-  switch (operation.kind) {
-    case "range":
-      return yield { access: "read", range: operation.range };
-    case "put": {
-      const range = singleKey(operation.key);
-      yield { access: "write", range };
-      if (operation.wantsFormer) yield { access: "read", range };
-      const lease = operation.lease ?? NO_LEASE;
-      if (checked?.has(lease)) return;
-      checked?.add(lease);
-      // Otherwise the user could not revoke the lease, or would delete the keys of others with it.
-      return yield* writingKeysOf(lease, store);
-    }
-    case "delete": {
-      const { range, wantsFormer } = operation;
-      yield { access: "write", range };
-      if (wantsFormer) yield { access: "read", range };
-      return;
-    }
-    case "transaction": {
-      for (const { range } of operation.compare) yield { access: "read", range };
-      const leases = checked ?? new Set();
-      for (const each of [...operation.success, ...operation.failure])
-        yield* needsOfOperation(each, store, leases);
-      return;
-    }
-    default:
-      return unreachable(operation);
-  }
-}
-
-/** Returns what a user needs to delete the keys of a lease, or to keep them. */
-export function* writingKeysOf(lease: LeaseId, { leases }: Store): Generator<Need, void, undefined> {
-  for (const key of leases.get(lease)?.keys ?? []) yield { access: "write", range: singleKey(key) };
 }

@@ -1,5 +1,4 @@
 /** The leader's side of routing. It serves the other members, and this one, in the same way. */
-import { checkCommand } from "../engine/kv/commands/command-codec.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { ProposalRefusal } from "../engine/node/pending-proposals.ts";
 import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
@@ -12,6 +11,7 @@ import type {
   QuestionReply,
   Withheld,
 } from "./leader-link.ts";
+import { forwardedProposal, type Proposal } from "../engine/kv/commands/proposal.ts";
 
 /** Runs at a leader that has just confirmed its leadership. May reject with GrpcError. */
 export type Answerer = (body: Buffer, timeoutMs: number) => Promise<Buffer> | Buffer;
@@ -22,12 +22,6 @@ export interface Urgency {
   arrived(body: Buffer): void;
   /** Returns whether the answer depends on entries that are not applied yet. */
   needsApplied(body: Buffer): boolean;
-}
-
-/** A command whose kind is known. */
-export interface Proposal {
-  readonly bytes: Buffer;
-  readonly changesRights: boolean;
 }
 
 /** To be called when an admitted command is no longer in flight. */
@@ -69,10 +63,7 @@ export class LeaderDesk {
 
   /** Handles the message of another member. Throws RaftKvError "invalidArgument" for a command that would stop every server. */
   forwarded({ commands, checkedIndex, from }: Forward, reply: (reply: ForwardReply) => void): void {
-    const proposals = commands.map((bytes) => ({
-      bytes,
-      changesRights: checkCommand(bytes) === "auth",
-    }));
+    const proposals = commands.map(forwardedProposal);
     const last = this.propose(proposals, checkedIndex, reply);
     if (last !== null && from !== undefined) this.#node.awaitedBy(from, last.index);
   }

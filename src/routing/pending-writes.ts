@@ -2,8 +2,8 @@ import type { Caller } from "../auth/rights.ts";
 import { CallMap } from "../engine/kv/retries/call-map.ts";
 import type { RoutedCall } from "../engine/kv/commands/command.ts";
 import type { CommandResult } from "../engine/kv/state-machine.ts";
-import type { Proposal } from "./leader-desk.ts";
 import type { LeaderRefusal } from "./leader-link.ts";
+import type { Proposal, Unsupported } from "../engine/kv/commands/proposal.ts";
 
 /** In all cases but "done" and "unknown", nothing was written, and nothing will be. */
 export type WriteOutcome =
@@ -15,6 +15,7 @@ export type WriteOutcome =
   | { readonly kind: "denied" }
   /** No leader has accepted the write in time. `refusal`: the last one; null: there was no leader to ask. */
   | { readonly kind: "timedOut"; readonly refusal: LeaderRefusal | null }
+  | Unsupported
   | { readonly kind: "overloaded" }
   /** `error` names the limit. */
   | { readonly kind: "overQuota"; readonly error: string }

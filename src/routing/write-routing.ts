@@ -12,9 +12,8 @@
  */
 import { defined } from "../base/assert.ts";
 import { remove } from "../base/remove.ts";
-import { withResultLimit } from "../engine/kv/commands/admission.ts";
-import { decodeCommand, encodeCommand } from "../engine/kv/commands/command-codec.ts";
-import { needsSpace, type Command } from "../engine/kv/commands/command.ts";
+import { decodeCommand } from "../engine/kv/commands/command-codec.ts";
+import type { Command } from "../engine/kv/commands/command.ts";
 import type { Clock, Timer } from "../engine/node/clock.ts";
 import type { NodeLimits } from "../engine/node/node-parts.ts";
 import type { Node } from "../engine/node/node.ts";
@@ -25,6 +24,8 @@ import { CallIds } from "./call-ids.ts";
 import type { LeaderDesk } from "./leader-desk.ts";
 import { LATER, type ForwardReply, type LeaderLink, type Silence, type Withheld } from "./leader-link.ts";
 import { PendingWrites, type PendingWrite, type WriteOutcome, type Writer } from "./pending-writes.ts";
+import { needsSpace } from "../engine/kv/commands/declarations.ts";
+import { proposalOf } from "../engine/kv/commands/proposal.ts";
 
 /** The pause after a refusal, and the precision of deadlines. */
 export const RETRY_MS = 20;
@@ -94,8 +95,12 @@ export class WriteRouting {
       return Promise.resolve({ kind: "overloaded" });
     }
     const ids = command.routed ?? this.#ids.next();
-    const bytes = encodeCommand(withResultLimit(command, node.clusterVersion), ids, writer.author);
-    const changesRights = command.kind === "auth";
+    const proposal = proposalOf(command, node.clusterVersion, ids, writer.author);
+    if ("error" in proposal) {
+      this.#ids.finished(ids);
+      return Promise.resolve(proposal);
+    }
+    const { bytes, changesRights } = proposal;
     const { promise, resolve: settle } = Promise.withResolvers<WriteOutcome>();
     const write = {
       bytes,

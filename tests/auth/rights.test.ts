@@ -10,10 +10,11 @@ import type { Routing } from "../../src/routing/routing.ts";
 import type { Writer } from "../../src/routing/pending-writes.ts";
 import { NO_TRUST } from "../../src/auth/identity.ts";
 import { StoreAccess, type Caller } from "../../src/api/etcd/store-access.ts";
-import { authorityOf, needsOfOperation, reading, Rights } from "../../src/auth/rights.ts";
+import { authorityOf, reading, Rights } from "../../src/auth/rights.ts";
 import { authCommand } from "../engine/kv/auth/auth-arbitrary.ts";
 import { applyAll, machineAfter } from "../engine/kv/machines.ts";
 import { VirtualClock } from "../engine/node/virtual-clock.ts";
+import { needsOfOperation } from "../../src/engine/kv/auth/needs.ts";
 
 const RANGE = singleKey("k");
 const WRITER: readonly AuthChange[] = [

@@ -4,7 +4,7 @@
  */
 import { unreachable } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import { namesLease, type Caller as Origin, type Needs, type Rights } from "../../auth/rights.ts";
+import type { Caller as Origin, Needs, Rights } from "../../auth/rights.ts";
 import { ViewedPut } from "../../engine/kv/commands/command-codec.ts";
 import type { Command, CommandContent, RoutedCall } from "../../engine/kv/commands/command.ts";
 import type { Answer } from "../../engine/kv/retries/sessions.ts";
@@ -33,6 +33,8 @@ import type { ResponseHeaders } from "./header.ts";
 import { untilResumed } from "./resumed.ts";
 import { writeResult } from "../../engine/kv/txn/result-codec.ts";
 import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
+import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
+import { declarationOf } from "../../engine/kv/commands/declarations.ts";
 
 const MAX_WAIT_MS = 7000;
 
@@ -190,12 +192,15 @@ export class StoreAccess {
 
   #write<R>(write: ClientWrite<R>): Promise<R> {
     const deadlineMs = this.#deadlineOf(write.call);
-    return this.#rights.isEnabled && namesLease(write.command)
+    const { command } = write;
+    const declaration = declarationOf(command);
+    return declaration.version(command) > FIRST_VERSION ||
+      (this.#rights.isEnabled && declaration.namesLease(command))
       ? this.#attemptWhenReady(write, deadlineMs)
       : this.#attempt(write, deadlineMs);
   }
 
-  /** This member may not know yet that a right was granted, who its caller is, or which keys a lease has. */
+  /** This member may not know yet that a right was granted, who its caller is, which keys a lease has, or the cluster version. */
   #attemptWhenReady<R>(write: ClientWrite<R>, deadlineMs: number): Promise<R> {
     return this.whenReady(write.call, write.needs, () => this.#attempt(write, deadlineMs));
   }
@@ -285,6 +290,8 @@ function errorOf(outcome: Exclude<RoutedOutcome, { readonly kind: "done" }>): Gr
       return NOT_PROPOSED;
     case "overloaded":
       return etcdError("too many requests");
+    case "unsupported":
+      return errorWith("other", STATUS.failedPrecondition, `etcdserver: ${outcome.error}`);
     case "overQuota":
       return errorWith("other", STATUS.resourceExhausted, `etcdserver: ${outcome.error}`);
     case "diskFull":

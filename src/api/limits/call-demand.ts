@@ -1,5 +1,5 @@
 /** What a request asks of the rates. A method that is not named here is never delayed. */
-import { needsOfOperation, NO_NEEDS, reading, type Needs } from "../../auth/rights.ts";
+import { NO_NEEDS, reading, type Needs } from "../../auth/rights.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { onlyKeyOf, singleKey, type KeyRange } from "../../engine/kv/key-range.ts";
@@ -17,6 +17,7 @@ import { CHANGES } from "../../net/wire/history-codec.ts";
 import { queueOf } from "../etcd/locks/queue.ts";
 import { requestCursor } from "../etcd/request-cursor.ts";
 import type { RequestLimits } from "../etcd/request-limits.ts";
+import { needsOfOperation } from "../../engine/kv/auth/needs.ts";
 
 /** One read or one write. */
 export interface Access {

@@ -1,12 +1,13 @@
 /** What a write would do to the keys under a prefix, by the state that this member has applied. No value is read, except to compare it. */
 import type { ByteString } from "../../base/byte-string.ts";
-import { writesOf, type Command } from "../../engine/kv/commands/command.ts";
+import type { Command } from "../../engine/kv/commands/command.ts";
 import { DamagedValue } from "../../engine/kv/damaged-values.ts";
 import { keysWithPrefix, type KeyRange } from "../../engine/kv/key-range.ts";
 import type { Quota } from "../../engine/kv/limits.ts";
 import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
 import { chosenOperations } from "../../engine/kv/txn/transaction-run.ts";
 import type { Operation } from "../../engine/kv/txn/transaction.ts";
+import { possiblePuts } from "../../engine/kv/commands/declarations.ts";
 
 /** The deleted keys that one write gets credit for. More would hold up the leader. */
 const MAX_CREDITED_KEYS = 10_000;
@@ -24,9 +25,12 @@ export interface Effect {
 
 /** Returns the effect of all branches together. */
 export function possibleEffect(command: Command): Effect {
-  const effect = effectOf(command.kind === "operation" ? [command.operation] : []);
-  for (const write of writesOf(command))
-    effect.puts.set(write.key, write.key.length + (write.valueBytes ?? write.value).length);
+  if (command.kind === "operation") return effectOf([command.operation]);
+  const effect = effectOf([]);
+  for (const put of possiblePuts(command)) {
+    const value = put.valueBytes ?? put.value;
+    if (value !== null) effect.puts.set(put.key, put.key.length + value.length);
+  }
   return effect;
 }
 

@@ -14,6 +14,7 @@ import type { CommandResult } from "../../engine/kv/state-machine.ts";
 import type { NodeMeter } from "../../engine/node/node-parts.ts";
 import type { FileMeter } from "../../engine/storage/fs/os-file-system.ts";
 import { isLogFile, isValueFile } from "../../engine/storage/server-files.ts";
+import { declarationOf } from "../../engine/kv/commands/declarations.ts";
 
 /** As in etcd. */
 const SLOW_APPLY_MS = 100;
@@ -24,21 +25,6 @@ const TTL_BOUNDS = Array.from({ length: 24 }, (_, exponent) => 2 ** exponent);
 
 /** For the histograms that etcd has in milliseconds: from 1 ms to 9 minutes. */
 const MS_BOUNDS = TTL_BOUNDS.slice(0, 20);
-
-/** The names that etcd has for the kinds of commands and operations. */
-const OPERATIONS: Readonly<Record<string, string>> = {
-  put: "Put",
-  putMany: "Txn",
-  baseWrites: "Txn",
-  delete: "DeleteRange",
-  range: "Range",
-  transaction: "Txn",
-  compact: "Compaction",
-  grantLease: "LeaseGrant",
-  revokeLease: "LeaseRevoke",
-  auth: "Auth",
-  clusterInfo: "ClusterInfo",
-};
 
 class Writes implements FileMeter {
   readonly appends = new Histogram();
@@ -91,9 +77,8 @@ export class WorkMetrics implements NodeMeter {
 
   applied(command: Command, result: CommandResult): void {
     const durationMs = monotonicMs() - this.#applyingSinceMs;
-    const kind = command.kind === "operation" ? command.operation.kind : command.kind;
     const durations = result.kind === "refused" ? this.#refused : this.#applied;
-    const operation = OPERATIONS[kind] ?? kind;
+    const operation = declarationOf(command).label(command);
     durations.getOrInsertComputed(operation, newHistogram).observe(durationMs);
     this.onApplied?.(operation, durationMs);
     if (durationMs > SLOW_APPLY_MS) this.#slowApplies += 1;

@@ -78,6 +78,8 @@ export function putRefusal(outcome: CommandOutcome): Refusal | null {
         error: `outcome unknown: ${outcome.why}; the write may still take effect`,
         code: "UNKNOWN_OUTCOME",
       };
+    case "unsupported":
+      return { error: outcome.error, code: "FAILED_PRECONDITION" };
     default:
       return unreachable(outcome);
   }

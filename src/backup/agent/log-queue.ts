@@ -1,6 +1,5 @@
 /** The entries between the members and the archive, and their upload. */
 import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
-import { isWrite } from "../../engine/node/feed/log-feed.ts";
 import { entryByteLength, type Entry, type LogIndex } from "../../engine/raft/entry.ts";
 import { LOG_OBJECT_BYTES, writeLog } from "../archive/archive-objects.ts";
 import { namedTimes, timeOfEntry } from "../archive/times.ts";
@@ -8,6 +7,7 @@ import type { ObjectStore } from "../objects/object-store.ts";
 import type { Trouble } from "./trouble.ts";
 import type { Waits } from "./waits.ts";
 import type { HistoryName, Trace } from "../archive/layout.ts";
+import { isUserWrite } from "../../engine/kv/commands/declarations.ts";
 
 /** These limits count the memory of the entries. Beyond the first one, the log waits at the members. */
 const MAX_QUEUED_BYTES = 16 * 1024 * 1024;
@@ -70,7 +70,7 @@ export class LogQueue {
     const { entries } = read;
     const bytes = entries.reduce((sum, entry) => sum + entryByteLength(entry) + ENTRY_MEMORY_BYTES, 0);
     const hasWrite = entries.some(
-      ({ payload }) => payload.kind === "command" && isWrite(decodeForApplying(payload.command)),
+      ({ payload }) => payload.kind === "command" && isUserWrite(decodeForApplying(payload.command)),
     );
     this.#batches.push({ ...read, firstIndex: this.nextIndex, bytes, hasWrite });
     this.#bytes += bytes;

@@ -17,6 +17,9 @@ export const FIRST_VERSION = 1;
 /** From here on, snapshots are checkpoints: they name segments, and contain no keys. */
 export const SEGMENTS_VERSION = 2;
 
+/** From here on, leaders save the remaining time of leases. */
+export const SAVED_TTLS_VERSION = 2;
+
 /** Programs from here on know long member ids (storage/member-ids.ts). */
 export const LONG_IDS_VERSION = 3;
 

@@ -5,13 +5,7 @@ import { AuthState } from "./auth/auth-state.ts";
 import { change, type ChangeOutcome } from "./commands/change.ts";
 import { ClusterInfo } from "./cluster-info.ts";
 import { STAMPS_VERSION, STEPS_BACK_VERSION, LINEAGE_VERSION } from "./cluster-version.ts";
-import {
-  changesStore,
-  needsSpace,
-  type Command,
-  type CommandRefusal,
-  type Write,
-} from "./commands/command.ts";
+import type { Command, CommandRefusal, Write } from "./commands/command.ts";
 import { authorOfCommand } from "./history/author.ts";
 import { NO_LEASE, type Revision } from "./key-version.ts";
 import { freezeState, partsOf, type FrozenState, type KvState, type StateParts } from "./state/kv-state.ts";
@@ -29,6 +23,7 @@ import { RevisionStore } from "./store/revision-store.ts";
 import { DEFAULT_TUNING, type StoreTuning } from "./store/tuning.ts";
 import type { OperationResult } from "./txn/transaction.ts";
 import { LineageRecorder, type Lineage, type SummedEntry } from "./state/lineage.ts";
+import { needsSpace, declarationOf } from "./commands/declarations.ts";
 
 /** The result of a command. For the client, the first two are success. */
 export type CommandResult =
@@ -258,7 +253,7 @@ export class KvStateMachine {
 
   /** Returns null for a command that runs in steps. */
   #runOnce(index: number, command: Command): CommandResult | null {
-    const isCorrupt = this.#clusterInfo.isCorrupt && changesStore(command);
+    const isCorrupt = this.#clusterInfo.isCorrupt && declarationOf(command).changes === "store";
     if (isCorrupt || (this.#clusterInfo.isOutOfSpace && needsSpace(command))) {
       // A refused request is not remembered: its retry must take effect when the alarm has ended.
       return this.#retries.hasRequest(command)

@@ -12,8 +12,6 @@
  * to wait for it.
  */
 import { RaftKvError } from "../../base/errors.ts";
-import { withResultLimit } from "../kv/commands/admission.ts";
-import { encodeCommand } from "../kv/commands/command-codec.ts";
 import type { Command } from "../kv/commands/command.ts";
 import type { ConfigurationChange } from "../raft/configuration.ts";
 import type { Entry, LogIndex, ServerId, Term } from "../raft/entry.ts";
@@ -32,7 +30,7 @@ import { LinearizableReads, requireReady, type Confirmation, type Readiness } fr
 import { Messenger } from "./messenger.ts";
 import type { NodeContext, NodeObserver, NodeParts } from "./node-parts.ts";
 import type { PeerReply, PeerRequest } from "./peer-message.ts";
-import type { ChangeOutcome, ProposalRefusal, CommandOutcome } from "./pending-proposals.ts";
+import type { ChangeOutcome, ProposalRefusal, CommandOutcome, AcceptedOutcome } from "./pending-proposals.ts";
 import { PendingTransfers, type TransferOutcome } from "./pending-transfers.ts";
 import { Persister } from "./persister.ts";
 import { Proposer } from "./proposer.ts";
@@ -49,6 +47,7 @@ import { Applier, type AppliedCommand } from "./applier.ts";
 import { DiskAdmission } from "./upkeep/disk-admission.ts";
 import { ReserveKeeper } from "./upkeep/reserve-keeper.ts";
 import { StoreUpkeep } from "./upkeep/store-upkeep.ts";
+import { proposalOf } from "../kv/commands/proposal.ts";
 
 /** The core gives up a transfer after one election timeout. The election that follows it takes a few more. */
 const TRANSFER_ELECTION_TIMEOUTS = 4;
@@ -268,9 +267,10 @@ export class Node {
 
   /** Resolves when the command is applied on this server, or when its outcome cannot be known any more. */
   execute(command: Command): Promise<CommandOutcome> {
-    const bytes = encodeCommand(withResultLimit(command, this.clusterVersion));
+    const proposal = proposalOf(command, this.clusterVersion);
+    if ("error" in proposal) return Promise.resolve(proposal);
     return new Promise((settle) => {
-      const proposed = this.propose(bytes, command.kind === "auth", settle);
+      const proposed = this.propose(proposal.bytes, proposal.changesRights, settle);
       if (proposed.kind !== "accepted") settle(proposed);
     });
   }
@@ -279,7 +279,7 @@ export class Node {
   propose(
     command: Buffer,
     changesRights: boolean,
-    settle: (outcome: Exclude<CommandOutcome, ProposalRefusal>) => void,
+    settle: (outcome: AcceptedOutcome) => void,
   ): ProposeResult | ProposalRefusal {
     if (this.#state !== "running") return { kind: "stopping" };
     return this.#proposer.propose(command, changesRights, settle);

@@ -3,11 +3,14 @@ import type { CommandResult } from "../kv/state-machine.ts";
 import type { ChangeRefusal } from "../raft/configuration.ts";
 import type { LogIndex, ServerId, Term } from "../raft/entry.ts";
 import type { ProposeResult } from "../raft/raft.ts";
+import type { Unsupported } from "../kv/commands/proposal.ts";
 
 /** The outcome of a write. In all cases but "done" and "unknown", nothing was written. */
-export type CommandOutcome =
+export type CommandOutcome = AcceptedOutcome | ProposalRefusal | Unsupported;
+
+export type AcceptedOutcome =
   /** Committed, and applied on this server: now, or when the same request was made before. */
-  { readonly kind: "done"; readonly result: CommandResult } | ProposalRefusal | Unknown;
+  { readonly kind: "done"; readonly result: CommandResult } | Unknown;
 
 export type ProposalRefusal =
   | Exclude<ProposeResult, { readonly kind: "accepted" }>

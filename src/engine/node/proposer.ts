@@ -11,7 +11,7 @@ import {
   PendingProposals,
   type ChangeOutcome,
   type ProposalRefusal,
-  type CommandOutcome,
+  type AcceptedOutcome,
 } from "./pending-proposals.ts";
 import type { DiskAdmission } from "./upkeep/disk-admission.ts";
 
@@ -44,7 +44,7 @@ export class Proposer {
   propose(
     command: Buffer,
     changesRights: boolean,
-    settle: (outcome: Exclude<CommandOutcome, ProposalRefusal>) => void,
+    settle: (outcome: AcceptedOutcome) => void,
   ): ProposeResult | ProposalRefusal {
     if (!this.#writes.hasCapacityFor(command.length)) return { kind: "overloaded" };
     const refusal = this.#admission.refusalOf(command, this.#writes.bytes);

@@ -228,3 +228,9 @@ test("Q2: a put gets no credit for a key that a running deletion has already tak
   const command = { ...put("a/1", "1234567890"), request: null, routed: null };
   expect(gate.admit(encodeCommand(command))).toBe(LATER);
 });
+
+test("V1: no member routes a command that needs a higher cluster version", async () => {
+  const { write } = await limited();
+  const archive = { kind: "clusterInfo", change: { kind: "archive", name: "a", isExpected: true } } as const;
+  expect(await write(archive, archive, archive)).toEqual(["unsupported", "unsupported", "unsupported"]);
+});

@@ -22,7 +22,6 @@ import type {
   Transaction,
 } from "../../../engine/kv/txn/transaction.ts";
 import { ClientPin } from "../../../engine/watch/client-pin.ts";
-import { needsOfOperation, type Need } from "../../../auth/rights.ts";
 import { PUT_REQUEST } from "../../../engine/kv/txn/etcd-fields.ts";
 import { fieldIn } from "../../../net/wire/etcd-codec.ts";
 import { errorWith, etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
@@ -37,6 +36,7 @@ import { ordersValues, readOrdered, keepsDamagedValue } from "./ordered-values.t
 import { RANGE_STREAM, rangeStream } from "./range-stream.ts";
 import { repeatedAt } from "./repeated-read.ts";
 import { checkChanges, checkOverlap, comparesRanges, maxScansOf } from "./transaction-check.ts";
+import { needsOfOperation, type Need } from "../../../engine/kv/auth/needs.ts";
 
 const TXN = "/etcdserverpb.KV/Txn";
 

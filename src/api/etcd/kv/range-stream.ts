@@ -9,7 +9,6 @@ import { VersionList } from "../../../engine/kv/store/version-list.ts";
 import { decodeRange } from "../../../engine/kv/txn/transaction-codec.ts";
 import type { RangeOperation, RangeResult } from "../../../engine/kv/txn/transaction.ts";
 import { ClientPin } from "../../../engine/watch/client-pin.ts";
-import { needsOfOperation, type Need } from "../../../auth/rights.ts";
 import { RANGE_STREAM_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
 import type { Method } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
@@ -19,6 +18,7 @@ import { checkLeader } from "../leader-requirement.ts";
 import { inSteps, underPin } from "../long-range.ts";
 import { asField, responseInSteps, whole } from "../long-result.ts";
 import { decoded, type EtcdContext } from "../method.ts";
+import { needsOfOperation, type Need } from "../../../engine/kv/auth/needs.ts";
 
 export const RANGE_STREAM = "/etcdserverpb.KV/RangeStream";
 

@@ -8,7 +8,7 @@ import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
 import { sortedKeys } from "../../../engine/kv/sorting.ts";
 import type { Steps } from "../../../engine/kv/steps.ts";
 import { LEASE_KEEP_ALIVE_REQUEST, LEASE_KEEP_ALIVE_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
-import { NO_NEEDS, reading, writingKeysOf, type Need, type Needs } from "../../../auth/rights.ts";
+import { NO_NEEDS, reading, type Needs } from "../../../auth/rights.ts";
 import { encodeFields, fieldIn, fieldsIn } from "../../../net/wire/etcd-codec.ts";
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
 import type { Answerer, Urgency } from "../../../routing/leader-desk.ts";
@@ -18,6 +18,7 @@ import { RenewalGathering } from "./renewal-gathering.ts";
 import { inSteps } from "../long-range.ts";
 import { PIECE_KEYS } from "../long-result.ts";
 import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
+import { writingKeysOf, type Need } from "../../../engine/kv/auth/needs.ts";
 
 const REVOKE = "/etcdserverpb.Lease/LeaseRevoke";
 const KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive";

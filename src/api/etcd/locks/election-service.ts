@@ -12,7 +12,6 @@ import { Pace, type Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
 import { RangeWatch, type WatchReceiver } from "../../../engine/watch/range-watch.ts";
-import type { Need } from "../../../auth/rights.ts";
 import { fieldIn, fieldNumber, fieldsIn } from "../../../net/wire/etcd-codec.ts";
 import { errorWith, type Reason } from "../../../net/wire/etcd-errors.ts";
 import { revisionOf } from "../header.ts";
@@ -21,6 +20,7 @@ import { explained } from "../damaged-value.ts";
 import { inSteps } from "../long-range.ts";
 import { decoded, type EtcdContext, type EtcdMethod } from "../method.ts";
 import { firstOf, immediate, leaving, queueOf, takeTurn, transact, waiting } from "./queue.ts";
+import type { Need } from "../../../engine/kv/auth/needs.ts";
 
 const campaignIn = fieldsIn("CampaignRequest", { name: "", lease: NO_LEASE, value: "" });
 const proclamationIn = fieldsIn("ProclaimRequest", { leader: null, value: "" });

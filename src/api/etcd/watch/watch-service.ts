@@ -9,7 +9,7 @@ import { isEmptyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { Timer } from "../../../engine/node/clock.ts";
 import type { WatchHub } from "../../../engine/watch/watch-hub.ts";
-import { NO_NEEDS, type Holder, type Need, type Rights } from "../../../auth/rights.ts";
+import { NO_NEEDS, type Holder, type Rights } from "../../../auth/rights.ts";
 import { argumentError } from "../../../net/wire/etcd-errors.ts";
 import { EventResponses } from "./event-responses.ts";
 import type { ResponseHeaders } from "../header.ts";
@@ -25,6 +25,7 @@ import {
   type WatchNotice,
 } from "./watch-messages.ts";
 import { WatchOutbox } from "./watch-outbox.ts";
+import type { Need } from "../../../engine/kv/auth/needs.ts";
 
 export interface WatchContext extends LeaderContext {
   readonly access: Pick<StoreAccess, "ready" | "resumed">;

@@ -4,13 +4,7 @@ import type { AuthRefusal } from "../auth/auth-state.ts";
 import type { InfoChange } from "../cluster-info.ts";
 import type { LeaseId, Revision } from "../key-version.ts";
 import type { SavedTtl } from "../leases.ts";
-import type {
-  DeleteOperation,
-  Operation,
-  PutOperation,
-  Transaction,
-  TransactionRefusal,
-} from "../txn/transaction.ts";
+import type { DeleteOperation, PutOperation, Transaction, TransactionRefusal } from "../txn/transaction.ts";
 
 /** Everything that can change the store. Commands stay in the log: kinds may be added, but never changed. */
 export type Command = CommandStamp &
@@ -145,20 +139,8 @@ export interface RoutedCall {
   readonly pending: number;
 }
 
-/** Returns the writes of a put or a batch, in the order in which they take effect. */
+/** Returns the writes of a put or a batch, which identify it in a retry. Checks of space use `possiblePuts`. */
 export function writesOf(command: Command): readonly (Write & Pick<PutCommand, "valueBytes">)[] {
   if (command.kind === "put") return [command];
   return command.kind === "putMany" ? command.writes : [];
-}
-
-/** Returns whether a command may change keys, their history or which leases exist. */
-export function changesStore({ kind }: Command): boolean {
-  return kind !== "auth" && kind !== "clusterInfo" && kind !== "leaseTimes";
-}
-
-/** Returns whether a command may add data. Both branches of a transaction count, as in etcd. */
-export function needsSpace(command: Command | Operation): boolean {
-  if (command.kind === "operation") return needsSpace(command.operation);
-  if (command.kind === "transaction") return [...command.success, ...command.failure].some(needsSpace);
-  return command.kind === "put" || command.kind === "putMany" || command.kind === "grantLease";
 }

@@ -12,6 +12,7 @@ import type { NodeContext } from "../node-parts.ts";
 import { ArchiveProgress } from "./archive-progress.ts";
 import { THRESHOLDS } from "../../kv/store/tuning.ts";
 import type { Waypoint } from "../../kv/state/lineage.ts";
+import { isUserWrite } from "../../kv/commands/declarations.ts";
 
 /** The most log that a member keeps for an agent. */
 const MAX_KEPT_BYTES = 512 * 1024 * 1024;
@@ -36,13 +37,6 @@ export interface FeedBatch {
 }
 
 const NOTHING: FeedBatch = { entries: [], mark: null };
-
-/** Returns whether an archive without the command lacks something that a user has written. */
-export function isWrite(command: Command): boolean {
-  const { kind } = command;
-  if (kind === "clusterInfo") return command.change.kind !== "archive";
-  return kind !== "leaseTimes" && kind !== "compact";
-}
 
 export class LogFeed {
   readonly archive: ArchiveProgress;
@@ -90,7 +84,7 @@ export class LogFeed {
 
   /** Called after each entry. */
   applied(entry: Entry, command: Command | null): void {
-    if (command !== null && isWrite(command)) this.#writeIndex = entry.index;
+    if (command !== null && isUserWrite(command)) this.#writeIndex = entry.index;
     this.#appliedTimeMs = this.#node.machine.timeMs;
     this.#unmarkedBytes += entryByteLength(entry);
     if (this.#unmarkedBytes >= THRESHOLDS.feedMarkBytes) this.mark();

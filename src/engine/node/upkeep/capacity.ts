@@ -4,12 +4,12 @@
  */
 import type { Config } from "../../../base/config/config.ts";
 import { NO_SPACE } from "../../kv/cluster-info.ts";
-import { needsSpace, type Command, type PutCommand } from "../../kv/commands/command.ts";
+import type { Command } from "../../kv/commands/command.ts";
 import type { KvStateMachine } from "../../kv/state-machine.ts";
 import { MAX_KEY_BUFFERS } from "../../kv/store/key-table.ts";
-import type { Operation, PutOperation } from "../../kv/txn/transaction.ts";
 import type { ServerId } from "../../raft/entry.ts";
 import { alarmMemberOf } from "../checks/corruption-alarms.ts";
+import { needsSpace, possiblePuts } from "../../kv/commands/declarations.ts";
 
 /** What the machine offers, in bytes. */
 export interface Resources {
@@ -119,7 +119,7 @@ export class Capacity {
     // During the alarm the state machine refuses, which also recognises repetitions.
     if ((quotaBytes === null && shortage === null) || clusterInfo.isOutOfSpace || !needsSpace(command))
       return null;
-    const puts = putsOf(command);
+    const puts = possiblePuts(command);
     let bytes = 0;
     for (const put of puts) bytes += put.key.length + ((put.valueBytes ?? put.value)?.length ?? 0);
     if (store.byteLength + bytes > (quotaBytes ?? Infinity)) return "quota";
@@ -166,14 +166,4 @@ export class Capacity {
       ? memoryBytes * (1 - (history.end - history.firstFrom(revision)) / versions.count)
       : memoryBytes;
   }
-}
-
-/** Both branches of a transaction count. */
-export function putsOf(
-  command: Command | Operation,
-): readonly (Pick<PutOperation, "key" | "value"> & Pick<PutCommand, "valueBytes">)[] {
-  if (command.kind === "operation") return putsOf(command.operation);
-  if (command.kind === "transaction") return [...command.success, ...command.failure].flatMap(putsOf);
-  if (command.kind === "putMany") return command.writes;
-  return command.kind === "put" ? [command] : [];
 }

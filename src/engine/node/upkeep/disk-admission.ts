@@ -3,12 +3,12 @@
  * place that knows how many bytes are in flight. Followers report their room in their replies, once it is tight.
  */
 import { decodeCommand } from "../../kv/commands/command-codec.ts";
-import { needsSpace, type Command } from "../../kv/commands/command.ts";
+import type { Command } from "../../kv/commands/command.ts";
 import type { ServerId } from "../../raft/entry.ts";
 import { majority } from "../../raft/quorum.ts";
 import type { NodeContext } from "../node-parts.ts";
-import { putsOf } from "./capacity.ts";
 import { COPIES, updateShareOf } from "./reserve-keeper.ts";
+import { needsSpace, possiblePuts } from "../../kv/commands/declarations.ts";
 
 /** A follower that has been silent for so many election timeouts is no help to a majority. */
 const SILENT_TIMEOUTS = 2;
@@ -83,7 +83,7 @@ export class DiskAdmission {
   #drawsOnReserve(command: Command, bytes: number): boolean {
     const { machine, diskSpace, clock } = this.#node;
     const { store } = machine;
-    const puts = putsOf(command);
+    const puts = possiblePuts(command);
     if (puts.length === 0 || bytes > SMALL_UPDATE_BYTES) return false;
     const isOfCompactor = bytes <= COMPACTOR.maxBytes && puts.every(({ key }) => key === COMPACTOR.key);
     if (!isOfCompactor && puts.some(({ key }) => store.get(key) === null)) return false;

@@ -2,27 +2,21 @@
  * Finds copies of damaged values outside a member's store: in its log, and in the files that it has set aside (G12). That needs no state
  * file and no checkpoint, because the key, the length and the checksum identify a value.
  */
-import { byteStringOf, type ByteRange, type ByteString } from "../../../base/byte-string.ts";
+import { byteStringOf, type ByteString } from "../../../base/byte-string.ts";
 import { nullIfExpected } from "../../../base/errors.ts";
 import { decodeCommand } from "../../kv/commands/command-codec.ts";
-import type { Command } from "../../kv/commands/command.ts";
 import { isCopy, type ValueName, type Copy } from "../../kv/damaged-values.ts";
-import type { Operation } from "../../kv/txn/transaction.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { decodeLogRecord, END } from "../log/log-record.ts";
 import { isLogFile, isValueFile, type ServerFiles } from "../server-files.ts";
 import { chunksOf, localSource, type FileSource } from "./file-source.ts";
 import { keyRecordsOf } from "./key-records.ts";
 import { listSetAside } from "./set-aside.ts";
+import { possiblePuts } from "../../kv/commands/declarations.ts";
 
 /** Of the results that are remembered. A value that was forgotten is searched for again. */
 const MAX_FOUND_BYTES = 16 * 1024 * 1024;
 const MAX_ABSENT = 1_000_000;
-
-interface Put {
-  readonly key: ByteString;
-  readonly value: ByteString | ByteRange | null;
-}
 
 /** By key. */
 type Wanted = ReadonlyMap<ByteString, readonly ValueName[]>;
@@ -120,7 +114,7 @@ export class SpareCopies {
       for (let end; (end = bytes.indexOf(END, start)) !== -1; start = end + 1) {
         const payload = decodeLogRecord(bytes, start, end)?.entry.payload;
         for (const { key, value } of payload?.kind === "command"
-          ? putsOf(decodeCommand(payload.command))
+          ? possiblePuts(decodeCommand(payload.command))
           : [])
           for (const name of wanted.get(key) ?? [])
             this.#offer(name, Buffer.from(byteStringOf(value ?? ""), "latin1"));
@@ -137,11 +131,4 @@ export class SpareCopies {
 /** Without the revision, so that a value is also found after a put that has kept it. */
 function idOf({ key, valueLength, valueChecksum }: ValueName): string {
   return `${valueLength} ${valueChecksum} ${key}`;
-}
-
-function putsOf(each: Command | Operation): readonly Put[] {
-  if (each.kind === "put") return [each];
-  if (each.kind === "putMany" || each.kind === "baseWrites") return each.writes;
-  if (each.kind === "operation") return putsOf(each.operation);
-  return each.kind === "transaction" ? [...each.success, ...each.failure].flatMap(putsOf) : [];
 }

@@ -114,3 +114,15 @@ test("V2: a round begins only when the previous one has ended", async () => {
   send.mock.lastCall?.[2](null);
   expect(await askedAfterPause()).toBe(2);
 });
+
+test("V1: a leader appends a command only from its declared cluster version on", async () => {
+  const cluster = await ledByServer0(3);
+  const leader = cluster.node(0);
+  const command = { kind: "leaseTimes", savedTtls: [], request: null, routed: null } as const;
+  const { lastLogIndex } = leader.status();
+  expect(await leader.execute(command)).toMatchObject({ kind: "unsupported" });
+  expect(leader.status().lastLogIndex).toBe(lastLogIndex);
+  install(cluster, 2, 0, 1, 2);
+  await versionsSoon(cluster);
+  expect(await cluster.finish(leader.execute(command))).toMatchObject({ kind: "done" });
+});

@@ -1,0 +1,53 @@
+/** The rights that operations on keys and leases need. */
+import { unreachable } from "../../../base/assert.ts";
+import { singleKey, type KeyRange } from "../key-range.ts";
+import { NO_LEASE, type LeaseId } from "../key-version.ts";
+import type { Operation } from "../txn/transaction.ts";
+import type { StoreReader } from "../store/store-reader.ts";
+
+/** A right that a call needs besides the right to call its method. "root": the caller must have the role root. */
+export type Need = { readonly access: "read" | "write"; readonly range: KeyRange } | "root";
+
+export type LeaseStore = Pick<StoreReader, "leases">;
+
+/** `checked` are the leases of earlier puts of the transaction. Checking 10,000 keys again for each of 600 puts took over 2 s. */
+export function* needsOfOperation(
+  operation: Operation,
+  store: LeaseStore,
+  checked?: Set<LeaseId>,
+): Generator<Need, void, undefined> {
+  switch (operation.kind) {
+    case "range":
+      return yield { access: "read", range: operation.range };
+    case "put": {
+      const range = singleKey(operation.key);
+      yield { access: "write", range };
+      if (operation.wantsFormer) yield { access: "read", range };
+      const lease = operation.lease ?? NO_LEASE;
+      if (checked?.has(lease)) return;
+      checked?.add(lease);
+      // Otherwise the user could not revoke the lease, or would delete the keys of others with it.
+      return yield* writingKeysOf(lease, store);
+    }
+    case "delete": {
+      const { range, wantsFormer } = operation;
+      yield { access: "write", range };
+      if (wantsFormer) yield { access: "read", range };
+      return;
+    }
+    case "transaction": {
+      for (const { range } of operation.compare) yield { access: "read", range };
+      const leases = checked ?? new Set();
+      for (const each of [...operation.success, ...operation.failure])
+        yield* needsOfOperation(each, store, leases);
+      return;
+    }
+    default:
+      return unreachable(operation);
+  }
+}
+
+/** Returns what a user needs to delete the keys of a lease, or to keep them. */
+export function* writingKeysOf(lease: LeaseId, { leases }: LeaseStore): Generator<Need, void, undefined> {
+  for (const key of leases.get(lease)?.keys ?? []) yield { access: "write", range: singleKey(key) };
+}

@@ -1,0 +1,330 @@
+/**
+ * Declares each kind of command: its encoding, its cluster version, the rights that it needs, and its effect on space.
+ * To add a command, add its type to command.ts. The compiler then asks for its declaration here, and for its case in change.ts.
+ */
+import { bytesTag, integerTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
+import { encodeMessage, type Field } from "../../../base/protobuf/message-writer.ts";
+import { invalid } from "../../../base/received.ts";
+import { decodeAuthChange, encodeAuthChange } from "../auth/auth-change.ts";
+import { parseInfoChange, type InfoChange } from "../cluster-info.ts";
+import type { Command, PutCommand, Write, CommandContent, WriteIds } from "./command.ts";
+import { NO_LEASE, type LeaseId } from "../key-version.ts";
+import type { SavedTtl } from "../leases.ts";
+import { isFingerprint } from "../retries/retry-window.ts";
+import type { Operation, PutOperation } from "../txn/transaction.ts";
+import { decodeWriteList, encodeWriteList } from "./write-codec.ts";
+import { FIRST_VERSION, LIMITS_VERSION, LINEAGE_VERSION, SAVED_TTLS_VERSION } from "../cluster-version.ts";
+import { needsOfOperation, writingKeysOf, type LeaseStore, type Need } from "../auth/needs.ts";
+import { singleKey } from "../key-range.ts";
+
+/** No field is optional, so that no command escapes a check by default. */
+interface Declaration<C extends CommandContent> {
+  /** The value of the field `kind` in the log. 1 and 2 are entries without a command. */
+  readonly number: number;
+  /** "inline": command-codec.ts has hand-written code, because these commands are frequent. */
+  readonly codec: C["kind"] extends "put" | "operation" ? "inline" : Codec<C>;
+  /** Returns the cluster version from which the command may be proposed (V1). */
+  version(command: C): number;
+  /** Returns the rights that a user needs, besides the right to call the method. */
+  needs(command: C, store: LeaseStore): Iterable<Need>;
+  /** Returns whether `needs` reads the keys of a lease. Then a member catches up before it checks the rights. */
+  namesLease(command: C): boolean;
+  /** "store" is keys, their history or which leases exist: the alarm CORRUPT refuses that. "rights" is users and roles. */
+  readonly changes: "store" | "rights" | "metadata";
+  /** Returns whether the command may add data. Then a full disk, the store's quota and the alarm NOSPACE refuse it. */
+  needsSpace(command: C): boolean;
+  /** Returns every key that the command may set. Quotas count these keys and values. */
+  puts(command: C): readonly PossiblePut[];
+  /** Returns whether an archive without the command lacks something that a user has written. */
+  isUserWrite(command: C): boolean;
+  /** Returns the label in metrics, which is etcd's name where etcd has one. */
+  label(command: C): string;
+}
+
+interface Codec<C> {
+  encode(command: C): readonly Field[];
+  /** Throws RaftKvError "invalidArgument" if the fields are not valid. */
+  decode(entry: Buffer, ids: WriteIds): C;
+}
+
+/** `value` null: the key keeps its value. */
+type PossiblePut = Pick<PutOperation, "key" | "value"> & Pick<PutCommand, "valueBytes">;
+
+/** The numbers of fields of LogEntry in raft.proto. command-codec.ts has those of puts, operations, ids and stamps. */
+const BATCH = 21;
+const LEASE = 24;
+const TTL_SECONDS = 25;
+const REVISION = 26;
+const AUTH_CHANGE = 27;
+export const INFO_CHANGE = 28;
+const SAVED_TTL = 33;
+const FINGERPRINT = 40;
+
+const OPERATION_LABELS = { put: "Put", delete: "DeleteRange", transaction: "Txn" } as const;
+
+const INFO_VERSIONS: Readonly<Record<InfoChange["kind"], number>> = {
+  member: FIRST_VERSION,
+  alarm: FIRST_VERSION,
+  // The leader asks all members before it proposes a version (V2).
+  version: FIRST_VERSION,
+  limit: LIMITS_VERSION,
+  noLimit: LIMITS_VERSION,
+  archive: LINEAGE_VERSION,
+};
+
+const always = (): boolean => true;
+const never = (): boolean => false;
+const none = (): readonly never[] => [];
+
+export const COMMANDS: { readonly [C in CommandContent as C["kind"]]: Declaration<C> } = {
+  put: {
+    number: 0,
+    codec: "inline",
+    version: () => FIRST_VERSION,
+    needs: (put) => [writing(put)],
+    namesLease: never,
+    changes: "store",
+    needsSpace: always,
+    puts: (put) => [put],
+    isUserWrite: always,
+    label: () => "Put",
+  },
+  putMany: {
+    number: 3,
+    codec: {
+      encode: ({ writes }) => [[BATCH, encodeWriteList(writes)]],
+      decode: (entry) => {
+        const writes = decodeBatch(entry);
+        if (writes.length === 0) throw invalid("the batch of an entry is empty");
+        return { kind: "putMany", writes };
+      },
+    },
+    version: () => FIRST_VERSION,
+    needs: ({ writes }) => writes.map(writing),
+    namesLease: never,
+    changes: "store",
+    needsSpace: always,
+    puts: ({ writes }) => writes,
+    isUserWrite: always,
+    label: () => "Txn",
+  },
+  operation: {
+    number: 4,
+    codec: "inline",
+    version: () => FIRST_VERSION,
+    needs: ({ operation }, store) => needsOfOperation(operation, store),
+    namesLease: ({ operation }) => putsOf(operation).some(({ lease }) => (lease ?? NO_LEASE) !== NO_LEASE),
+    changes: "store",
+    needsSpace: ({ operation }) => putsOf(operation).length > 0,
+    puts: ({ operation }) => putsOf(operation),
+    isUserWrite: always,
+    label: ({ operation }) => OPERATION_LABELS[operation.kind],
+  },
+  grantLease: {
+    number: 5,
+    codec: {
+      encode: ({ lease, ttlSeconds }) => [
+        [LEASE, lease],
+        [TTL_SECONDS, ttlSeconds],
+      ],
+      decode: (entry) => ({
+        kind: "grantLease",
+        lease: decodeLease(entry),
+        ttlSeconds: field(entry, integerTag(TTL_SECONDS))?.integer() ?? 0,
+      }),
+    },
+    version: () => FIRST_VERSION,
+    needs: none,
+    namesLease: never,
+    changes: "store",
+    needsSpace: always,
+    puts: none,
+    isUserWrite: always,
+    label: () => "LeaseGrant",
+  },
+  revokeLease: {
+    number: 6,
+    codec: {
+      encode: ({ lease }) => [[LEASE, lease]],
+      decode: (entry) => ({ kind: "revokeLease", lease: decodeLease(entry) }),
+    },
+    version: () => FIRST_VERSION,
+    needs: ({ lease }, store) => writingKeysOf(lease, store),
+    namesLease: ({ lease }) => lease !== NO_LEASE,
+    changes: "store",
+    needsSpace: never,
+    puts: none,
+    isUserWrite: always,
+    label: () => "LeaseRevoke",
+  },
+  compact: {
+    number: 7,
+    codec: {
+      encode: ({ revision }) => [[REVISION, revision]],
+      decode: (entry) => ({ kind: "compact", revision: field(entry, integerTag(REVISION))?.integer() ?? 0 }),
+    },
+    version: () => FIRST_VERSION,
+    needs: none,
+    namesLease: never,
+    changes: "store",
+    needsSpace: never,
+    puts: none,
+    isUserWrite: never,
+    label: () => "Compaction",
+  },
+  auth: {
+    number: 8,
+    codec: {
+      encode: ({ change }) => [[AUTH_CHANGE, encodeAuthChange(change)]],
+      decode: (entry) => {
+        const message = field(entry, bytesTag(AUTH_CHANGE))?.message();
+        if (message === undefined) throw invalid("an entry has no change of users or roles");
+        return { kind: "auth", change: decodeAuthChange(message) };
+      },
+    },
+    version: () => FIRST_VERSION,
+    needs: none,
+    namesLease: never,
+    changes: "rights",
+    needsSpace: never,
+    puts: none,
+    isUserWrite: always,
+    label: () => "Auth",
+  },
+  clusterInfo: {
+    number: 9,
+    codec: {
+      encode: ({ change }) => [[INFO_CHANGE, JSON.stringify(change)]],
+      decode: (entry) => {
+        const change = parseInfoChange(field(entry, bytesTag(INFO_CHANGE))?.byteString() ?? "");
+        if (change === null) throw invalid("an entry has no change of a member or an alarm");
+        return { kind: "clusterInfo", change };
+      },
+    },
+    version: ({ change }) => INFO_VERSIONS[change.kind],
+    needs: () => ["root"],
+    namesLease: never,
+    changes: "metadata",
+    needsSpace: never,
+    puts: none,
+    isUserWrite: ({ change }) => change.kind !== "archive",
+    label: () => "ClusterInfo",
+  },
+  leaseTimes: {
+    number: 10,
+    codec: {
+      encode: ({ savedTtls }) => savedTtls.map(savedTtlField),
+      decode: (entry) => ({
+        kind: "leaseTimes",
+        savedTtls: repeatedField(entry, bytesTag(SAVED_TTL)).map((each) => decodeSavedTtl(each.message())),
+      }),
+    },
+    version: () => SAVED_TTLS_VERSION,
+    needs: () => ["root"],
+    namesLease: never,
+    changes: "metadata",
+    needsSpace: never,
+    puts: none,
+    isUserWrite: never,
+    label: () => "leaseTimes",
+  },
+  baseWrites: {
+    number: 15,
+    codec: {
+      encode: ({ writes, fingerprint }) => [
+        [BATCH, encodeWriteList(writes)],
+        [FINGERPRINT, fingerprint],
+      ],
+      decode: (entry, { request }) => {
+        const fingerprint = field(entry, bytesTag(FINGERPRINT))?.byteString() ?? "";
+        if (request !== null && !isFingerprint(fingerprint)) throw invalid("an entry has no fingerprint");
+        return { kind: "baseWrites", writes: decodeBatch(entry), fingerprint };
+      },
+    },
+    version: () => FIRST_VERSION,
+    needs: ({ writes }) => writes.map(writing),
+    namesLease: never,
+    changes: "store",
+    // An earlier release has acknowledged these writes, so nothing may refuse them.
+    needsSpace: never,
+    puts: ({ writes }) => writes,
+    isUserWrite: always,
+    label: () => "Txn",
+  },
+};
+
+export function declarationOf({ kind }: CommandContent): Omit<Declaration<CommandContent>, "codec"> {
+  return COMMANDS[kind];
+}
+
+export function codecOf(kind: Exclude<Command["kind"], "put" | "operation">): Codec<CommandContent> {
+  return COMMANDS[kind].codec;
+}
+
+export function needsSpace(command: CommandContent): boolean {
+  return declarationOf(command).needsSpace(command);
+}
+
+export function isUserWrite(command: CommandContent): boolean {
+  return declarationOf(command).isUserWrite(command);
+}
+
+export function possiblePuts(command: CommandContent): readonly PossiblePut[] {
+  return declarationOf(command).puts(command);
+}
+
+/** Returns the puts of both branches of a transaction, as etcd counts them. */
+function putsOf(operation: Operation): readonly PutOperation[] {
+  if (operation.kind === "transaction") return [...operation.success, ...operation.failure].flatMap(putsOf);
+  return operation.kind === "put" ? [operation] : [];
+}
+
+function writing({ key }: Write): Need {
+  return { access: "write", range: singleKey(key) };
+}
+
+/** Returns a cursor at each value of a field. */
+function repeatedField(entry: Buffer, tag: number): MessageCursor[] {
+  const values: MessageCursor[] = [];
+  for (const cursor = new MessageCursor(entry); cursor.find(tag); cursor.skip(tag & 7))
+    values.push(new MessageCursor(entry, cursor.at));
+  return values;
+}
+
+/** Returns a cursor at the last value of a field, which is the one that counts in protobuf. */
+function field(entry: Buffer, tag: number): MessageCursor | undefined {
+  return repeatedField(entry, tag).at(-1);
+}
+
+function decodeBatch(entry: Buffer): readonly Write[] {
+  const batch = field(entry, bytesTag(BATCH));
+  return batch === undefined ? [] : decodeWriteList(batch.view());
+}
+
+function decodeLease(entry: Buffer): LeaseId {
+  return field(entry, integerTag(LEASE))?.bigInteger() ?? NO_LEASE;
+}
+
+function savedTtlField({ id, grantIndex, remainingSeconds }: SavedTtl): Field {
+  return [
+    SAVED_TTL,
+    encodeMessage([
+      [1, id],
+      [2, grantIndex],
+      [3, remainingSeconds ?? 0],
+    ]),
+  ];
+}
+
+function decodeSavedTtl(cursor: MessageCursor): SavedTtl {
+  let id = NO_LEASE;
+  let grantIndex = 0;
+  let seconds = 0;
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    if (tag === integerTag(1)) id = cursor.bigInteger();
+    else if (tag === integerTag(2)) grantIndex = cursor.integer();
+    else if (tag === integerTag(3)) seconds = cursor.integer();
+    else cursor.skip(tag & 7);
+  }
+  return { id, grantIndex, remainingSeconds: seconds > 0 ? seconds : null };
+}

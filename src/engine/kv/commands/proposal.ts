@@ -1,0 +1,39 @@
+/** Prepares a command for the log. Every command that a member proposes or routes passes here. */
+import type { ByteString } from "../../../base/byte-string.ts";
+import { withResultLimit } from "./admission.ts";
+import { checkCommand, encodeCommand } from "./command-codec.ts";
+import type { Command, RoutedCall } from "./command.ts";
+import { COMMANDS, declarationOf } from "./declarations.ts";
+
+export interface Proposal {
+  readonly bytes: Buffer;
+  readonly changesRights: boolean;
+}
+
+/** The cluster version is too low for a command. */
+export interface Unsupported {
+  readonly kind: "unsupported";
+  readonly error: string;
+}
+
+/** Encodes a command, unless a member may be unable to apply it (V1). `routed` and `author` replace those of the command. */
+export function proposalOf(
+  command: Command,
+  clusterVersion: number,
+  routed?: RoutedCall,
+  author?: ByteString,
+): Proposal | Unsupported {
+  const declaration = declarationOf(command);
+  const version = declaration.version(command);
+  if (clusterVersion < version) {
+    const error = `the request needs cluster version ${version}, and this cluster has ${clusterVersion}: upgrade all members`;
+    return { kind: "unsupported", error };
+  }
+  const bytes = encodeCommand(withResultLimit(command, clusterVersion), routed, author);
+  return { bytes, changesRights: declaration.changes === "rights" };
+}
+
+/** Checks a command that another member has encoded with `proposalOf`. Throws as `checkCommand` does. */
+export function forwardedProposal(bytes: Buffer): Proposal {
+  return { bytes, changesRights: COMMANDS[checkCommand(bytes)].changes === "rights" };
+}
