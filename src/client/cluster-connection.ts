@@ -1,3 +1,4 @@
+import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { RaftKvError } from "../base/errors.ts";
 import type { ServerId, Term } from "../engine/raft/entry.ts";
 import type { Dialer } from "../net/dialer.ts";
@@ -29,8 +30,7 @@ export interface ClusterConnectionOptions {
 
 const STATUS_TIMEOUT_MS = 500;
 /** Between two rounds of the search for a leader. */
-const FIRST_PAUSE_MS = 10;
-const MAX_PAUSE_MS = 100;
+const BACKOFF: Backoff = { firstMs: 10, maxMs: 100 };
 
 interface Watcher {
   readonly unwanted: TermLeader | null;
@@ -56,7 +56,7 @@ export class ClusterConnection {
   /** Servers with an outstanding Status call of the search. */
   readonly #asked = new Set<ServerClient>();
   #nextRound: ReturnType<typeof setTimeout> | null = null;
-  #pauseMs = FIRST_PAUSE_MS;
+  #rounds = 0;
   #closed = false;
 
   constructor({ cluster, dialer, addresses = new Map(), onMembers = () => {} }: ClusterConnectionOptions) {
@@ -156,7 +156,7 @@ export class ClusterConnection {
 
   #search(): void {
     if (this.#nextRound !== null) clearTimeout(this.#nextRound);
-    this.#pauseMs = FIRST_PAUSE_MS;
+    this.#rounds = 0;
     this.#round();
   }
 
@@ -164,8 +164,8 @@ export class ClusterConnection {
     this.#nextRound = null;
     if (this.#closed || this.#watchers.size === 0) return;
     for (const connection of this.#clients.connections) this.#ask(connection);
-    this.#nextRound = setTimeout(() => this.#round(), this.#pauseMs);
-    this.#pauseMs = Math.min(MAX_PAUSE_MS, this.#pauseMs * 2);
+    this.#rounds += 1;
+    this.#nextRound = setTimeout(() => this.#round(), backoffMs(BACKOFF, this.#rounds));
   }
 
   #ask({ id, client }: ServerConnection): void {

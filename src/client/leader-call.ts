@@ -5,6 +5,7 @@
  * answer, the other servers are asked whether one of them leads by now. The call is sent again only if one does, or if the
  * connection breaks (F7).
  */
+import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { remainingMs, type CallBudget, type Deadline } from "../base/deadline.ts";
 import type { ServerClient } from "./server-clients.ts";
 import { NOT_DONE, type AttemptOutcome } from "./attempt-outcome.ts";
@@ -38,8 +39,7 @@ export interface UnservedCall {
 /** When to look for another leader if the known one has not answered. */
 const SUSPICION_MS = 250;
 /** Between attempts that failed at once. */
-const FIRST_PAUSE_MS = 10;
-const MAX_PAUSE_MS = 100;
+const BACKOFF: Backoff = { firstMs: 10, maxMs: 100 };
 
 export async function callLeader(
   cluster: ClusterConnection,
@@ -49,7 +49,7 @@ export async function callLeader(
   const { deadline } = budget;
   let doubtful = false;
   let reason: string | null = null;
-  let pauseMs = 0;
+  let retries = 0;
   while (remainingMs(deadline) > 0) {
     const leader = await cluster.waitForLeader(deadline);
     if (leader === null || remainingMs(deadline) === 0) break;
@@ -64,8 +64,8 @@ export async function callLeader(
     reason = outcome.reason ?? reason;
     cluster.forget(leader);
     if (doubtful && !call.repeatable) break;
-    await Bun.sleep(Math.min(pauseMs, remainingMs(deadline)));
-    pauseMs = Math.min(MAX_PAUSE_MS, Math.max(FIRST_PAUSE_MS, pauseMs * 2));
+    await Bun.sleep(Math.min(backoffMs(BACKOFF, retries), remainingMs(deadline)));
+    retries += 1;
   }
   return { kind: "unserved", doubtful, why: whyUnserved(cluster, budget, reason) };
 }

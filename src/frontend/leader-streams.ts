@@ -1,3 +1,4 @@
+import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { deadlineIn } from "../base/deadline.ts";
 import type { GrpcClient } from "../net/grpc/client/client.ts";
 import type { ClientStream } from "../net/grpc/client/client-stream.ts";
@@ -19,9 +20,9 @@ const LEADER_MS = 5000;
 /** For calls that need no leader. */
 const SHORT_WAIT_MS = 1000;
 const MAX_ATTEMPTS = 3;
-/** Before a call is made again. Each pause is twice as long as the last, unless the call has lasted meanwhile. */
-const MIN_PAUSE_MS = 50;
-const MAX_PAUSE_MS = 1000;
+/** A call that is lost sooner than this lengthens the pause before the next one. */
+const STABLE_MS = 1000;
+const BACKOFF: Backoff = { firstMs: 50, maxMs: 1000 };
 /** On one connection. Calls that were cancelled may count for a moment longer. */
 const MAX_STREAMS = MAX_CALLS_PER_CONNECTION / 2;
 /** After this long without any bytes, a server gets a PING, and as long to answer it. */
@@ -67,7 +68,7 @@ export class LeaderStreams {
     const cluster = await this.#current.connect(deadlineIn(LEADER_MS));
     if (cluster === null) throw etcdError("no leader");
     const needsLeader = call.header("hasleader") === "true";
-    let pauseMs = MIN_PAUSE_MS;
+    let shortCalls = 0;
     while (!signal.aborted) {
       if (cluster.closed) throw etcdError("server stopped");
       const leader = await cluster.waitForLeader(deadlineIn(LEADER_MS));
@@ -80,9 +81,8 @@ export class LeaderStreams {
       const begunAtMs = performance.now();
       if (await this.#relayOnce({ call, signal }, client.address, path, relay)) return;
       cluster.forget(leader);
-      const hasLasted = performance.now() - begunAtMs > MAX_PAUSE_MS;
-      pauseMs = hasLasted ? MIN_PAUSE_MS : Math.min(2 * pauseMs, MAX_PAUSE_MS);
-      await Bun.sleep(pauseMs);
+      shortCalls = performance.now() - begunAtMs > STABLE_MS ? 0 : shortCalls + 1;
+      await Bun.sleep(backoffMs(BACKOFF, shortCalls + 1));
     }
   }
 

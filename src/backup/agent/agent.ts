@@ -1,7 +1,7 @@
 /** The agent of a continuous backup. It archives whichever cluster runs at its addresses, each history into a folder of its own. */
 import { RaftKvError } from "../../base/errors.ts";
 import { ClusterBackup } from "./cluster-backup.ts";
-import { Trouble } from "./trouble.ts";
+import { FailureLog } from "./failure-log.ts";
 import { Waits } from "./waits.ts";
 import type { AgentParts } from "./agent-parts.ts";
 
@@ -99,7 +99,7 @@ export class Agent {
   /** Resolves to the first cluster with a leader; to null when the agent ends. */
   async #findCluster(): Promise<string | null> {
     const { sources, clock, log } = this.#parts;
-    const trouble = new Trouble(clock, log, "find the cluster");
+    const failures = new FailureLog(clock, log, "find the cluster");
     const quietUntilMs = clock.nowMs() + QUIET_SEARCH_MS;
     while (!this.#waits.hasEnded()) {
       await Promise.race([sources.refresh(), this.#waits.pause(SEARCH_PAUSE_MS)]);
@@ -115,7 +115,7 @@ export class Agent {
       } catch (error) {
         const { errors } = error as AggregateError;
         if (errors.every(isRefusal)) throw errors[0];
-        if (clock.nowMs() > quietUntilMs) trouble.failed(errors[0]);
+        if (clock.nowMs() > quietUntilMs) failures.failed(errors[0]);
         await this.#waits.pause(SEARCH_PAUSE_MS);
       }
     }

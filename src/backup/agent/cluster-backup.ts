@@ -30,7 +30,7 @@ import { LogReader } from "./log-reader.ts";
 import { Prover } from "./prover.ts";
 import type { Source } from "./sources.ts";
 import { keepTidying } from "./tidying.ts";
-import { Trouble } from "./trouble.ts";
+import { FailureLog } from "./failure-log.ts";
 import { Waits } from "./waits.ts";
 import type { AgentParts } from "./agent-parts.ts";
 import { drainQueue } from "./draining.ts";
@@ -61,8 +61,8 @@ export class ClusterBackup {
   readonly #reader: LogReader;
   readonly #prover: Prover;
   readonly #watch: FolderWatch;
-  readonly #listing: Trouble;
-  readonly #tending: Trouble;
+  readonly #listing: FailureLog;
+  readonly #tending: FailureLog;
   readonly #startMs: number;
   /** It has a branch once the archive is listed. */
   #history: HistoryName;
@@ -94,14 +94,14 @@ export class ClusterBackup {
     this.#queue = new LogQueue(this.#waits, parts.intervalMs);
     this.#prover = new Prover(parts, this.#waits);
     this.#watch = new FolderWatch(parts.store);
-    this.#listing = this.#trouble("list the archive");
-    this.#tending = this.#trouble("bring the archive up to date");
+    this.#listing = this.#failureLog("list the archive");
+    this.#tending = this.#failureLog("bring the archive up to date");
     this.#reader = new LogReader(
       this.#waits,
       parts.sources,
       this.#queue,
       clusterId,
-      this.#trouble("read the log"),
+      this.#failureLog("read the log"),
     );
   }
 
@@ -224,7 +224,7 @@ export class ClusterBackup {
     await this.#waits.until(() => this.#history.branch !== undefined);
     const subject = { prepare: () => this.#prepareProof(), replaceBase: () => void (this.#isBaseDue = true) };
     await Promise.all([
-      this.#queue.upload(this.#parts.store, this.#history, this.#trouble("write to the archive")),
+      this.#queue.upload(this.#parts.store, this.#history, this.#failureLog("write to the archive")),
       this.#tend(),
       this.#prover.run(subject),
       keepTidying(this.#parts, this.#history, this.#waits, { queue: this.#queue, reader: this.#reader }, () =>
@@ -456,11 +456,11 @@ export class ClusterBackup {
   }
 
   async #keepReporting(): Promise<void> {
-    const trouble = this.#trouble("report to the members");
+    const failures = this.#failureLog("report to the members");
     while (!this.#isOver()) {
       // The reader logs it when no member can be reached.
       await this.#report().catch((error: unknown) =>
-        error instanceof RaftKvError && error.code !== "invalidArgument" ? null : trouble.failed(error),
+        error instanceof RaftKvError && error.code !== "invalidArgument" ? null : failures.failed(error),
       );
       await this.#waits.pause(REPORT_EVERY_MS);
     }
@@ -493,7 +493,7 @@ export class ClusterBackup {
     return this.#reader.source;
   }
 
-  #trouble(task: string): Trouble {
-    return new Trouble(this.#parts.clock, this.#parts.log, task);
+  #failureLog(task: string): FailureLog {
+    return new FailureLog(this.#parts.clock, this.#parts.log, task);
   }
 }

@@ -4,7 +4,7 @@ import { entryByteLength, type Entry, type LogIndex } from "../../engine/raft/en
 import { LOG_OBJECT_BYTES, writeLog } from "../archive/archive-objects.ts";
 import { namedTimes, timeOfEntry } from "../archive/times.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
-import type { Trouble } from "./trouble.ts";
+import type { FailureLog } from "./failure-log.ts";
 import type { Waits } from "./waits.ts";
 import type { HistoryName, Trace } from "../archive/layout.ts";
 import { isUserWrite } from "../../engine/kv/commands/declarations.ts";
@@ -90,7 +90,7 @@ export class LogQueue {
   }
 
   /** Uploads until the waits end. */
-  async upload(store: ObjectStore, history: HistoryName, trouble: Trouble): Promise<void> {
+  async upload(store: ObjectStore, history: HistoryName, failures: FailureLog): Promise<void> {
     const waits = this.#waits;
     const isUrgent = (): boolean =>
       this.#bytes >= OBJECT_BYTES || (this.#bytes > 0 && this.neededIndex <= this.#flushIndex);
@@ -103,10 +103,10 @@ export class LogQueue {
         this.isUploading = true;
         await this.#uploadOne(store, history).finally(() => (this.isUploading = false));
         waits.changed();
-        trouble.succeeded();
+        failures.succeeded();
         await waits.until(isUrgent, startMs + this.#intervalMs - waits.clock.nowMs());
       } catch (error) {
-        await waits.pause(trouble.failed(error));
+        await waits.pause(failures.failed(error));
       }
     }
   }

@@ -9,7 +9,7 @@ import type { LogReply } from "../../net/wire/wire.ts";
 import { entriesFromWire } from "../../net/wire/codec.ts";
 import type { LogQueue } from "./log-queue.ts";
 import type { Source, Sources } from "./sources.ts";
-import type { Trouble } from "./trouble.ts";
+import type { FailureLog } from "./failure-log.ts";
 import type { Waits } from "./waits.ts";
 import { checksumAfter, waypointAt } from "../../engine/kv/state/lineage.ts";
 import type { AppliedLineage } from "../archive/ancestry.ts";
@@ -24,7 +24,7 @@ const CALL_TIMEOUT_MS = 30_000;
 const POLL_MS = 50;
 /** How long a leader, or a source that has failed, is not chosen over a working one. */
 const AVOID_MS = 5000;
-/** An election is no trouble, and a member that restarts may bring back an entry that the others lack. */
+/** An election is not a failure, and a member that restarts may bring back an entry that the others lack. */
 const PATIENCE_MS = 3000;
 /** For so long no member of the cluster must have served, before another cluster at its addresses counts. */
 const REPLACED_MS = 500;
@@ -49,19 +49,19 @@ export class LogReader {
   readonly #sources: Sources;
   readonly #queue: LogQueue;
   readonly #clusterId: string;
-  readonly #trouble: Trouble;
+  readonly #failures: FailureLog;
   readonly #inFlight = new Set<Source>();
   readonly #avoidedMs = new WeakMap<Source, number>();
   /** Those that no longer have the next entry. */
   readonly #lacking = new Set<Source>();
   #lastError: unknown = null;
 
-  constructor(waits: Waits, sources: Sources, queue: LogQueue, clusterId: string, trouble: Trouble) {
+  constructor(waits: Waits, sources: Sources, queue: LogQueue, clusterId: string, failures: FailureLog) {
     this.#waits = waits;
     this.#sources = sources;
     this.#queue = queue;
     this.#clusterId = clusterId;
-    this.#trouble = trouble;
+    this.#failures = failures;
     this.servedMs = waits.clock.nowMs();
   }
 
@@ -119,9 +119,9 @@ export class LogReader {
       const hasMore =
         reply !== null && reply.entries.length > 0 && reply.appliedIndex >= this.#queue.nextIndex;
       const isGood = reply !== null && (reply.isCurrent || hasMore);
-      if (isGood) this.#trouble.succeeded();
+      if (isGood) this.#failures.succeeded();
       else if (nowMs > this.servedMs + PATIENCE_MS && this.#lacking.size === 0)
-        this.#trouble.failed(this.#lastError ?? new RaftKvError("unavailable", "no member answers"));
+        this.#failures.failed(this.#lastError ?? new RaftKvError("unavailable", "no member answers"));
       if (!isGood || reply.isLeader) this.#avoidedMs.set(source, nowMs);
       if (!isGood) source = this.#after(source);
       else if (reply.isLeader || !this.#sources.all.includes(source)) source = this.#betterThan(source);

@@ -4,7 +4,7 @@ import type { HistoryName } from "../archive/layout.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import { ArchiveUpkeep } from "../upkeep/archive-upkeep.ts";
 import type { LogQueue } from "./log-queue.ts";
-import { Trouble } from "./trouble.ts";
+import { FailureLog } from "./failure-log.ts";
 import type { Waits } from "./waits.ts";
 import { kinshipOf } from "../archive/ancestry.ts";
 import type { LogReader } from "./log-reader.ts";
@@ -35,7 +35,7 @@ export async function keepTidying(
     isForeign: (object) => kinshipOf(object, reader.lineage) === "foreign",
     clock: { wallMs, steadyMs: () => waits.clock.nowMs() },
   });
-  const trouble = new Trouble(waits.clock, log, "remove or merge old objects");
+  const failures = new FailureLog(waits.clock, log, "remove or merge old objects");
   const pauseMs = Math.min(PAUSE_MS, keepMs / 4);
   for (;;) {
     await waits.pause(pauseMs);
@@ -45,8 +45,8 @@ export async function keepTidying(
     if (waits.hasEnded()) return;
     const { faults } = upkeep;
     await upkeep.run(clusterId, merges, branch).then(
-      () => trouble.succeeded(),
-      (error: unknown) => trouble.failed(error),
+      () => failures.succeeded(),
+      (error: unknown) => failures.failed(error),
     );
     if (upkeep.faults > faults) onFault();
   }

@@ -1,11 +1,11 @@
 /** Runs "raftkv backup run" for --backup-to. The agent calls the members themselves, so it can go on while the frontend stops. */
+import { backoffMs, type Backoff } from "../../base/backoff.ts";
 import type { CertificateFiles } from "../../base/config/tls.ts";
 import { describeError } from "../../base/errors.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import type { Cluster } from "../../client/cluster.ts";
 
-const FIRST_PAUSE_MS = 100;
-const MAX_PAUSE_MS = 10_000;
+const BACKOFF: Backoff = { firstMs: 100, maxMs: 10_000 };
 /** Longer than an agent tries to archive the last writes. */
 const KILL_AFTER_MS = 15_000;
 
@@ -23,7 +23,7 @@ export class AgentProcess {
   #addresses = "";
   #child: Bun.Subprocess<"pipe", "ignore", "inherit"> | null = null;
   #restart: ReturnType<typeof setTimeout> | null = null;
-  #pauseMs = FIRST_PAUSE_MS;
+  #failures = 0;
   #isStopping = false;
 
   /** `command` lacks only --address. */
@@ -70,14 +70,14 @@ export class AgentProcess {
   #ended(child: Bun.Subprocess, livedMs: number): void {
     if (child !== this.#child) return;
     this.#child = null;
-    if (livedMs > this.#pauseMs + 1000) this.#pauseMs = FIRST_PAUSE_MS;
+    if (livedMs > backoffMs(BACKOFF, this.#failures + 1) + 1000) this.#failures = 0;
     this.#log.warn("the agent has ended; starting it again", { how: child.signalCode ?? child.exitCode });
     this.#startLater();
   }
 
   #startLater(): void {
-    this.#restart = setTimeout(() => this.#start(), this.#pauseMs);
-    this.#pauseMs = Math.min(MAX_PAUSE_MS, 2 * this.#pauseMs);
+    this.#failures += 1;
+    this.#restart = setTimeout(() => this.#start(), backoffMs(BACKOFF, this.#failures));
   }
 
   async #retire(): Promise<void> {

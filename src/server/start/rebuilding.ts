@@ -11,6 +11,7 @@
 import { once } from "node:events";
 import { NO_USERS } from "../../auth/guard.ts";
 import { readFileHandler, fetchValuesHandler, remoteSource } from "../../api/peer/member-files.ts";
+import { backoffMs, type Backoff } from "../../base/backoff.ts";
 import { isDiskFull, RaftKvError } from "../../base/errors.ts";
 import { pause } from "../../engine/node/clock.ts";
 import { memberOf, type Configuration } from "../../engine/raft/configuration.ts";
@@ -42,8 +43,7 @@ import type { ServerId } from "../../engine/raft/entry.ts";
 
 const STATUS_TIMEOUT_MS = 2000;
 /** The pause between two attempts doubles, because each may read the logs of all members. */
-const FIRST_PAUSE_MS = 250;
-const LAST_PAUSE_MS = 4000;
+const BACKOFF: Backoff = { firstMs: 250, maxMs: 4000 };
 /** Short, because the others may be unable to elect a leader until the next attempt has rebuilt this member. */
 const FIND_LEADER_MS = 2000;
 /** Of the free disk space, for the copy of a damaged file. */
@@ -117,11 +117,12 @@ async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise
   const authority = { ...NO_USERS, isEnabled: await mayNeedLogin(server, remains, contacts) };
   let reason = "";
   const keepTrying = async (): Promise<void> => {
-    for (let pauseMs = FIRST_PAUSE_MS; ; pauseMs = Math.min(2 * pauseMs, LAST_PAUSE_MS)) {
+    for (let attempts = 1; ; attempts++) {
       const obstacle = await attempt(server, remains, clusterId, contacts, isRetired);
       if (obstacle === null) return;
       if (obstacle !== reason) process.log.error(isRetired ? RETIRED : WAITING, { reason: obstacle });
       reason = obstacle;
+      const pauseMs = backoffMs(BACKOFF, attempts);
       await Promise.race([pause(server.system.clock, pauseMs), once(process.options.stop, "abort")]);
       if (process.options.stop.aborted) throw damage.error;
       authority.isEnabled ||= await mayNeedLogin(server, remains, contacts);

@@ -1,6 +1,7 @@
 import { createHash } from "node:crypto";
 import { Readable } from "node:stream";
 import { S3ServiceException, type S3Client } from "@aws-sdk/client-s3";
+import { backoffMs } from "../../../base/backoff.ts";
 import { describeError, RaftKvError, type ErrorCode } from "../../../base/errors.ts";
 import { createS3Client, type S3Settings } from "./s3-client.ts";
 
@@ -100,7 +101,7 @@ export class S3Requests {
     if (code !== "unavailable" || attempt >= this.#patience.attempts) {
       throw new RaftKvError(code, `cannot ${what}: ${reasonOf(cause)}`, { cause });
     }
-    await Bun.sleep(this.#patience.backoffMs * 2 ** (attempt - 1) * (0.5 + Math.random() / 2));
+    await Bun.sleep(backoffMs({ firstMs: this.#patience.backoffMs }, attempt) * (0.5 + Math.random() / 2));
   }
 
   async #limited<T>(client: S3Client, response: Promise<T>): Promise<T> {

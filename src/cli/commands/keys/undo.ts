@@ -4,6 +4,7 @@ import { findPoint, type FoundPoint } from "../../../backup/undo/past.ts";
 import type { PastPoint } from "../../../backup/undo/past-point.ts";
 import { PlanFile } from "../../../backup/undo/plan-file.ts";
 import { Undo, type UndoContext, type UndoGoal } from "../../../backup/undo/undo.ts";
+import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { FrontendClient } from "../../../client/frontend-client.ts";
@@ -22,9 +23,9 @@ import { callBackup } from "../../shared/archive/backup-calls.ts";
 import { isUnknownCall } from "../../../client/frontend-connection.ts";
 import { sharedIndex } from "../../../backup/archive/ancestry.ts";
 
-/** With pauses that double from 100 ms, a call is given up after 13 s of them. */
+/** The pauses between these retries add up to 13 s. */
 const MAX_RETRIES = 7;
-const FIRST_PAUSE_MS = 100;
+const BACKOFF: Backoff = { firstMs: 100 };
 /** How often the progress is printed if stderr is no terminal. */
 const LOG_INTERVAL_MS = 5000;
 
@@ -118,7 +119,7 @@ function targetOf(values: {
 
 async function mayRetry(failures: number): Promise<boolean> {
   if (failures > MAX_RETRIES) return false;
-  await Bun.sleep(FIRST_PAUSE_MS * 2 ** (failures - 1));
+  await Bun.sleep(backoffMs(BACKOFF, failures));
   return true;
 }
 

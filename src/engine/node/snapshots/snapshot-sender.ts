@@ -11,6 +11,7 @@
  * sends another request.
  */
 import { assert } from "../../../base/assert.ts";
+import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { memberOf } from "../../raft/configuration.ts";
 import type { ServerId, Term } from "../../raft/entry.ts";
@@ -23,8 +24,7 @@ import type { PeerReply, SnapshotChunk, SnapshotChunkReply } from "../peer-messa
 
 /** A transfer is given up after this many messages in a row without progress. */
 const MAX_SETBACKS = 5;
-/** The pause after the first of them. It doubles with each one. */
-const FIRST_PAUSE_MS = 50;
+const BACKOFF: Backoff = { firstMs: 50 };
 /** How long a transfer that has begun waits for a silent follower. Meanwhile the files of its snapshot stay on the disk. */
 const MAX_SILENCE_MS = 60_000;
 
@@ -142,13 +142,13 @@ export class SnapshotSender {
         furthest = offset;
         progressedAtMs = clock.nowMs();
       } else if (reply === null && this.#mayWait(transfer, progressedAtMs)) {
-        await this.#pause(FIRST_PAUSE_MS * 2 ** setbacks);
+        await this.#pause(backoffMs(BACKOFF, setbacks + 1));
         setbacks = Math.min(setbacks + 1, MAX_SETBACKS - 2);
       } else if (hasAsked && reply?.nextOffset === 0 && furthest > 0) {
         // The follower has lost its part, so the newest snapshot is the best one to begin again with.
         return null;
       } else if (!hasAsked || asks) {
-        await this.#pause(FIRST_PAUSE_MS * 2 ** setbacks);
+        await this.#pause(backoffMs(BACKOFF, setbacks + 1));
         setbacks += 1;
       }
     }

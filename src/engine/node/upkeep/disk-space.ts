@@ -1,8 +1,8 @@
+import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import type { RaftKvError } from "../../../base/errors.ts";
 import type { Clock, Timer } from "../clock.ts";
 
-const FIRST_RETRY_MS = 100;
-const MAX_RETRY_MS = 1000;
+const BACKOFF: Backoff = { firstMs: 100, maxMs: 1000 };
 /** About what a member can write between two ordinary checkpoints. */
 const TIGHT_BYTES = 256 * 1024 * 1024;
 
@@ -18,7 +18,7 @@ export class DiskSpace {
   readonly #clock: Clock;
   #onChange: (isFull: boolean, why: string) => void = () => {};
   #isFull = false;
-  #retryMs = FIRST_RETRY_MS;
+  #refusals = 0;
   #waiting: { readonly timer: Timer; readonly giveUp: () => void } | null = null;
   #isClosed = false;
 
@@ -47,8 +47,8 @@ export class DiskSpace {
   whenFull(error: RaftKvError): Promise<void> {
     if (this.#isClosed) return Promise.reject(error);
     this.#change(true, error.message);
-    const delayMs = this.#retryMs;
-    this.#retryMs = Math.min(2 * delayMs, MAX_RETRY_MS);
+    this.#refusals += 1;
+    const delayMs = backoffMs(BACKOFF, this.#refusals);
     return new Promise((resolve, reject) => {
       const retry = (): void => {
         this.#waiting = null;
@@ -60,7 +60,7 @@ export class DiskSpace {
 
   /** Called when a write has succeeded. */
   written(): void {
-    this.#retryMs = FIRST_RETRY_MS;
+    this.#refusals = 0;
     this.#change(false, "");
   }
 

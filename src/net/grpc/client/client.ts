@@ -1,4 +1,5 @@
 /** A gRPC client of one server. It connects with the first call, and again when a connection is lost. */
+import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import { ClientCall, type CallOptions, type ResponseHandler } from "./client-call.ts";
 import { openPlain } from "./client-socket.ts";
 import { Connection } from "../http2/connection.ts";
@@ -29,15 +30,13 @@ export interface GrpcClientOptions {
  * new attempt is quicker than TCP, which tries again after 1, 3 and 7 s. Each failed attempt doubles the time, for busy
  * servers.
  */
-const MIN_CONNECT_MS = 1000;
-const MAX_CONNECT_MS = 4000;
+const CONNECT_TIMEOUT: Backoff = { firstMs: 1000, maxMs: 4000 };
 
 /**
  * Pauses after failed attempts to connect; each is twice as long as the last. They are short, so that a server that
  * was restarted serves its cluster again at once.
  */
-const MIN_PAUSE_MS = 50;
-const MAX_PAUSE_MS = 200;
+const BACKOFF: Backoff = { firstMs: 50, maxMs: 200 };
 
 const STREAM_WINDOW_BYTES = 1024 * 1024;
 
@@ -52,8 +51,7 @@ export class GrpcClient {
   #connection: Connection | null = null;
   /** A connection on which the first frame of the server has not arrived yet. */
   #attempt: Connection | null = null;
-  #connectMs = MIN_CONNECT_MS;
-  #pauseMs = MIN_PAUSE_MS;
+  #failedAttempts = 0;
   #pauseEndsAtMs = 0;
   /** Calls that wait for a connection, or for room on it, with their paths. */
   readonly #waiting = new Map<ClientCall, string>();
@@ -102,7 +100,7 @@ export class GrpcClient {
       memory: UNLIMITED,
       streamWindowBytes: this.#options.streamWindowBytes ?? STREAM_WINDOW_BYTES,
       maxStreams: 0,
-      handshakeMs: this.#connectMs,
+      handshakeMs: backoffMs(CONNECT_TIMEOUT, this.#failedAttempts + 1),
       silenceMs: this.#options.silenceMs ?? 60_000,
       onReady: () => this.#ready(attempt),
       onRoom: () => this.#startWaiting(),
@@ -121,17 +119,15 @@ export class GrpcClient {
     this.#connection = connection;
     this.#fixedFields.clear();
     this.#metadata = metadataFields(this.#options.metadata?.() ?? []);
-    this.#connectMs = MIN_CONNECT_MS;
-    this.#pauseMs = MIN_PAUSE_MS;
+    this.#failedAttempts = 0;
     former?.drain();
     this.#startWaiting();
   }
 
   #attemptFailed(reason: string): void {
     this.#attempt = null;
-    this.#pauseEndsAtMs = performance.now() + this.#pauseMs;
-    this.#pauseMs = Math.min(2 * this.#pauseMs, MAX_PAUSE_MS);
-    this.#connectMs = Math.min(2 * this.#connectMs, MAX_CONNECT_MS);
+    this.#failedAttempts += 1;
+    this.#pauseEndsAtMs = performance.now() + backoffMs(BACKOFF, this.#failedAttempts);
     if (this.#connection === null) this.#failWaiting(`cannot reach ${this.address}: ${reason}`);
   }
 

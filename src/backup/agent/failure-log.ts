@@ -1,13 +1,13 @@
+import { backoffMs, type Backoff } from "../../base/backoff.ts";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Clock } from "../../engine/node/clock.ts";
 
 const REPEAT_MS = 60_000;
-const FIRST_PAUSE_MS = 100;
-const MAX_PAUSE_MS = 3000;
+const BACKOFF: Backoff = { firstMs: 100, maxMs: 3000 };
 
 /** Logs the failures of a task that is repeated: at most one a minute, and the recovery after each that was logged. */
-export class Trouble {
+export class FailureLog {
   /** Why the task has failed twice in a row; null if it has not. */
   cause: string | null = null;
   readonly #clock: Clock;
@@ -17,7 +17,7 @@ export class Trouble {
   #quietUntilMs = -Infinity;
   #isLogged = false;
 
-  /** `task` follows "cannot". */
+  /** `task` completes the message "cannot …". */
   constructor(clock: Clock, log: Logger, task: string) {
     this.#clock = clock;
     this.#log = log;
@@ -37,7 +37,7 @@ export class Trouble {
         failures: this.#failures,
       });
     }
-    return Math.min(MAX_PAUSE_MS, FIRST_PAUSE_MS * 2 ** (this.#failures - 1));
+    return backoffMs(BACKOFF, this.#failures);
   }
 
   succeeded(): void {
