@@ -59,6 +59,12 @@ export function nullIfExpected(error: unknown): null {
   throw error;
 }
 
+/** For `catch`: returns a RaftKvError, and rethrows a bug. */
+export function expectedError(error: unknown): RaftKvError {
+  if (error instanceof RaftKvError) return error;
+  throw error;
+}
+
 export function stoppingError(): RaftKvError {
   return new RaftKvError("unavailable", "the server is stopping");
 }

@@ -14,7 +14,7 @@ import type { ServerId } from "../engine/raft/entry.ts";
 import { makeDirectoryDurably } from "../engine/storage/fs/durable-files.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { forceServerStorage, type FormerCluster } from "../engine/storage/recovery/forced-cluster.ts";
-import { probe } from "../net/probe.ts";
+import { probeAll } from "../net/probe.ts";
 import type { Addresses } from "./addresses.ts";
 import { removeFile } from "../engine/storage/fs/removal.ts";
 
@@ -85,14 +85,8 @@ export async function forceNewCluster(
   clusterId: string = randomUUID(),
 ): Promise<void> {
   const check = async ({ clusterId, others }: FormerCluster): Promise<void> => {
-    const answers = await Promise.all(
-      others.map((member) =>
-        probe(trust.dialer, addresses.reached(member), member.id, clusterId, STATUS_TIMEOUT_MS),
-      ),
-    );
-    const leader = others.find(
-      (_, at) => answers[at]?.kind === "answered" && answers[at].status.role === "leader",
-    );
+    const statuses = await probeAll({ trust, addresses }, others, clusterId, STATUS_TIMEOUT_MS);
+    const leader = others.find((_, at) => statuses[at]?.role === "leader");
     if (leader === undefined) return;
     const why = `server ${leader.id} at ${addresses.reached(leader)} leads the cluster, so two clusters would accept writes`;
     throw new RaftKvError(

@@ -1,5 +1,6 @@
-import { RaftKvError } from "../base/errors.ts";
-import type { ServerId } from "../engine/raft/entry.ts";
+import { answersOf, askAll } from "../base/ask-all.ts";
+import { RaftKvError, expectedError } from "../base/errors.ts";
+import type { Member, ServerId } from "../engine/raft/entry.ts";
 import type { Dialer } from "./dialer.ts";
 import { RpcClient, type RequestOf, type ResponseOf } from "./rpc-client.ts";
 import type { ServerStatus, ServiceRpcs } from "./wire/wire.ts";
@@ -25,16 +26,41 @@ export async function probe(
   return { kind: "other", server: `server ${status.id} of ${cluster}` };
 }
 
+/** How a member calls the other members. */
+interface Caller {
+  readonly trust: { readonly dialer: Dialer };
+  readonly addresses: { reached(member: Member): string };
+}
+
+/** Resolves to the status of each member; null if it does not answer, or another server has its address. */
+export async function probeAll(
+  { trust, addresses }: Caller,
+  members: readonly Member[],
+  clusterId: string,
+  timeoutMs: number,
+): Promise<readonly (ServerStatus | null)[]> {
+  const outcomes = await askAll(members, (member) =>
+    probe(trust.dialer, addresses.reached(member), member.id, clusterId, timeoutMs),
+  );
+  return outcomes.map(({ answer }) => ("status" in answer ? answer.status : null));
+}
+
 /** Returns the status of the server at `address`, or why there is no answer. */
 export async function askStatus(
   dialer: Dialer,
   address: string,
   timeoutMs: number,
 ): Promise<ServerStatus | RaftKvError> {
-  return callOnce(dialer, address, "Status", {}, timeoutMs).catch((error: unknown) => {
-    if (error instanceof RaftKvError) return error;
-    throw error;
-  });
+  return callOnce(dialer, address, "Status", {}, timeoutMs).catch(expectedError);
+}
+
+/** Resolves to the statuses of the servers that answer, in the order of `addresses`. They may belong to any cluster. */
+export async function statusesAt(
+  dialer: Dialer,
+  addresses: readonly string[],
+  timeoutMs: number,
+): Promise<readonly ServerStatus[]> {
+  return answersOf(await askAll(addresses, (address) => callOnce(dialer, address, "Status", {}, timeoutMs)));
 }
 
 /** Makes one call to a member, on a connection of its own. Rejects as `RpcClient.call`. */

@@ -5,7 +5,7 @@ import type { Node } from "../engine/node/node.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
 import type { Trust } from "../auth/identity.ts";
-import { probe, callOnce } from "../net/probe.ts";
+import { callOnce, probeAll } from "../net/probe.ts";
 import type { Members } from "../api/members.ts";
 import type { Addresses } from "../client/addresses.ts";
 
@@ -70,14 +70,10 @@ export async function removal(membership: Membership, stop: AbortSignal): Promis
 async function isRemoved({ node, addresses, clusterId, trust }: Membership): Promise<boolean> {
   const { id, leaderId, configuration } = node.status();
   if (leaderId !== null) return false;
-  const answers = await Promise.all(
-    configuration.map((member) =>
-      probe(trust.dialer, addresses.reached(member), member.id, clusterId, TIMEOUT_MS),
-    ),
-  );
-  return answers.some((answer) => {
-    if (answer.kind !== "answered") return false;
-    const { role, term, members, configurationIndex, commitIndex } = answer.status;
+  const statuses = await probeAll({ trust, addresses }, configuration, clusterId, TIMEOUT_MS);
+  return statuses.some((status) => {
+    if (status === null) return false;
+    const { role, term, members, configurationIndex, commitIndex } = status;
     // The leader of an earlier term may not know that this server was added.
     const isFinal =
       role === "leader" && term >= node.status().currentTerm && configurationIndex <= commitIndex;

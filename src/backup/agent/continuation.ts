@@ -1,5 +1,6 @@
 /** Decides which history of an archive a cluster continues. Without proof, it begins a new one (K5). */
-import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
+import { answersOf, askAll } from "../../base/ask-all.ts";
+import { RaftKvError } from "../../base/errors.ts";
 import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
 import type { LogReply } from "../../net/wire/wire.ts";
 import { entriesFromWire } from "../../net/wire/codec.ts";
@@ -81,10 +82,8 @@ async function isContinued(history: ClusterCatalogue, member: LogReply, sources:
   if (last === undefined || hasForeignPart(history, member)) return false;
   if (last.trace !== undefined) return kinshipOf(last, member) === "own";
   if (last.timeMs === member.timeMs && last.revision === member.revision) return true;
-  const answers = await Promise.all(
-    sources.all.map((source) => hasTimeOf(source, member.clusterId, last).catch(nullIfExpected)),
-  );
-  if (answers.every((answer) => answer === null)) throw new RaftKvError("unavailable", "no member answers");
+  const answers = answersOf(await askAll(sources.all, (source) => hasTimeOf(source, member.clusterId, last)));
+  if (answers.length === 0) throw new RaftKvError("unavailable", "no member answers");
   return answers.includes(true);
 }
 

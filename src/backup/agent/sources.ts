@@ -1,4 +1,5 @@
 /** The members that an agent reads from: those at its addresses, those behind a frontend, and those that a member names. */
+import { askAll } from "../../base/ask-all.ts";
 import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import { reportedVersion, STAMPS_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
@@ -79,11 +80,7 @@ export class RemoteSources implements Sources {
       if (reply.isCurrent && named.size > 0)
         confirmed.set(reply.clusterId, named.union(confirmed.get(reply.clusterId) ?? NONE));
     };
-    await Promise.all(
-      this.#addresses()
-        .values()
-        .map((address) => search(address).catch(nullIfExpected)),
-    );
+    await askAll(this.#addresses(), search);
     const wanted = new Set([this.#followed, ...this.#found.values().map(({ clusterId }) => clusterId)]);
     for (const [clusterId, known] of this.#members) {
       // Only a member that is up to date shows that another one was removed.

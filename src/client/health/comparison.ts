@@ -6,6 +6,7 @@
  *   3. Each hashes its keys at that revision. A compaction or an election in between starts all over.
  *   4. Each hashes the rest of its state. That has no history, so they must meet at an entry that none has applied yet.
  */
+import { askAll } from "../../base/ask-all.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { MemberVerdict } from "../../net/wire/wire.ts";
@@ -55,15 +56,12 @@ async function compareOnce(ids: readonly number[], calls: MemberCalls): Promise<
   /** Calls the members that have no verdict yet. */
   const ask = async <T>(what: string, call: (id: number) => Promise<T>): Promise<ReadonlyMap<number, T>> => {
     const answers = new Map<number, T>();
-    const askOne = async (id: number): Promise<void> => {
-      try {
-        answers.set(id, await call(id));
-      } catch (error) {
-        if (!(error instanceof RaftKvError)) throw error;
-        verdicts.push({ id, state: "unknown", why: `${what} failed (${error.message})` });
-      }
-    };
-    await Promise.all(ids.filter((id) => !verdicts.some((each) => each.id === id)).map(askOne));
+    const undecided = ids.filter((id) => !verdicts.some((each) => each.id === id));
+    for (const { member: id, answer } of await askAll(undecided, call)) {
+      if (answer instanceof RaftKvError)
+        verdicts.push({ id, state: "unknown", why: `${what} failed (${answer.message})` });
+      else answers.set(id, answer);
+    }
     return answers;
   };
   const read = (): Promise<ReadonlyMap<number, number>> => ask("a linearizable read", (id) => calls.read(id));

@@ -9,8 +9,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { pause } from "../../engine/node/clock.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Dialer } from "../../net/dialer.ts";
-import { askStatus } from "../../net/probe.ts";
-import type { ServerStatus } from "../../net/wire/wire.ts";
+import { statusesAt } from "../../net/probe.ts";
 import type { Creation } from "./creation.ts";
 import { MIN_VOTERS } from "./rejoin.ts";
 import type { System } from "../system.ts";
@@ -83,23 +82,18 @@ function withClaim(search: AutoRejoin, { claim: { id, members } }: ClaimedError)
 }
 
 async function findKnown({ own, contacts, dialer }: AutoRejoin): Promise<KnownMember | null> {
-  const answers = await Promise.all(
-    [...own, ...contacts].map((at) => askStatus(dialer, at, ANSWER_TIMEOUT_MS)),
-  );
-  const [status] = answers.filter(isRunning).toSorted((a, b) => b.lastApplied - a.lastApplied);
+  const statuses = await statusesAt(dialer, [...own, ...contacts], ANSWER_TIMEOUT_MS);
+  const running = statuses.filter(({ clusterId }) => clusterId !== "");
+  const [status] = running.toSorted((a, b) => b.lastApplied - a.lastApplied);
   const id = status?.members.find(({ address }) => own.includes(address))?.id;
   if (status === undefined || id === undefined) return null;
   // Holding the port proves that the member has ended only if this is the machine that has its address.
-  if (answers.filter(isRunning).some((other) => other.id === id && other.clusterId === status.clusterId))
+  if (running.some((other) => other.id === id && other.clusterId === status.clusterId))
     throw new DuplicateError(id, own.join(", "));
   if (status.unstarted.some((member) => member.id === id))
     return { id, creation: { kind: "join", contacts } };
   const members = status.members.filter(({ voter }) => voter);
   return { id, creation: { kind: "rejoin", clusterId: status.clusterId, members } };
-}
-
-function isRunning(answer: ServerStatus | RaftKvError): answer is ServerStatus {
-  return !(answer instanceof RaftKvError) && answer.clusterId !== "";
 }
 
 function isRefusal(error: unknown): error is RaftKvError {

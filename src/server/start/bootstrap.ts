@@ -19,6 +19,7 @@
  * If all servers have lost their disks, the flags create another, empty cluster. It has a new id, so that servers that
  * joined the old cluster later do not mix with it (P10).
  */
+import { answersOf, askAll, type Outcome } from "../../base/ask-all.ts";
 import { defined } from "../../base/assert.ts";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import { formatPeers } from "../../base/config/peers.ts";
@@ -34,7 +35,7 @@ import type { ArchiveSource, RestoreSource } from "../../backup/restore-source.t
 import { isServerData, serverFiles } from "../../engine/storage/server-files.ts";
 import { createServerStorage, eraseServer, type Beginning } from "../../engine/storage/server-storage.ts";
 import { type Identity, NEW_CLUSTER } from "../../engine/storage/storage.ts";
-import { askStatus } from "../../net/probe.ts";
+import { callOnce } from "../../net/probe.ts";
 import { logRestored, openBackup, sameStateAdvice } from "./restoring.ts";
 import { holdingPort, type NewServer, checkDisk } from "./new-server.ts";
 import { MIN_VOTERS } from "./rejoin.ts";
@@ -120,19 +121,26 @@ async function createOrLeaveNothing(
 
 /** Returns the other members that are not waiting for the new cluster. */
 export async function absentMembers(
-  { id: ownId, addresses, trust }: NewServer,
+  server: NewServer,
   members: Configuration,
 ): Promise<readonly { readonly id: ServerId; readonly why: string }[]> {
-  const ask = async (member: Member): Promise<string | null> => {
-    const address = addresses.reached(member);
-    const status = await askStatus(trust.dialer, address, STATUS_TIMEOUT_MS);
-    if (status instanceof RaftKvError)
-      return `${address} does not respond (${status.message.replace(`${address}: `, "")})`;
-    return status.clusterId === "" ? null : `${address} already runs cluster ${status.clusterId}`;
-  };
-  const others = members.filter(({ id }) => id !== ownId);
-  const reasons = await Promise.all(others.map(ask));
-  return others.flatMap(({ id }, at) => (typeof reasons[at] === "string" ? [{ id, why: reasons[at] }] : []));
+  const others = members.filter(({ id }) => id !== server.id);
+  return (await askStatuses(server, others)).flatMap(({ member, answer }) => {
+    const { id } = member;
+    const address = server.addresses.reached(member);
+    if (answer instanceof RaftKvError)
+      return { id, why: `${address} does not respond (${answer.message.replace(`${address}: `, "")})` };
+    return answer.clusterId === "" ? [] : { id, why: `${address} already runs cluster ${answer.clusterId}` };
+  });
+}
+
+function askStatuses(
+  { addresses, trust }: NewServer,
+  members: Configuration,
+): Promise<readonly Outcome<Member, ServerStatus>[]> {
+  return askAll(members, (member) =>
+    callOnce(trust.dialer, addresses.reached(member), "Status", {}, STATUS_TIMEOUT_MS),
+  );
 }
 
 type DrawnIds = Omit<BootstrapArgs, "peers">;
@@ -171,29 +179,20 @@ class WaitingServer {
   }
 
   async untilCreated(stop: AbortSignal, clusterId: string): Promise<void> {
-    const { id, addresses, trust, system } = this.#server;
+    const { id, system } = this.#server;
     const isLowest = this.#members[0]?.id === id;
     // When the server with the lowest id runs the cluster, it has sent the id to all others. The others prove nothing:
     // they may have received the id a moment before this server.
     const polled = isLowest ? this.#members.slice(1) : this.#members.slice(0, 1);
     let logAtMs = system.clock.nowMs();
     for (;;) {
-      const answers = await Promise.all(
-        polled.map(async (member) => {
-          return {
-            member,
-            status: await askStatus(trust.dialer, addresses.reached(member), STATUS_TIMEOUT_MS),
-          };
-        }),
-      );
+      const outcomes = await askStatuses(this.#server, polled);
       if (this.#creation !== null) return this.#creation;
-      const missing = answers.filter(({ member, status }) => !this.#isWaiting(member, status));
+      const missing = outcomes.filter(({ member, answer }) => !this.#isWaiting(member, answer));
       // With other first members, a claim may come from the new cluster, just before its id.
       if (isLowest) this.#claims?.refuseClaimed();
       if (isLowest && missing.length === 0 && (polled.length > 0 || this.#claims?.isUncalled() !== false)) {
-        const versions = answers.map(({ status }) =>
-          reportedVersion((status as ServerStatus).supportedVersion),
-        );
+        const versions = answersOf(outcomes).map((status) => reportedVersion(status.supportedVersion));
         const firstVersion = Math.min(SUPPORTED_VERSION, ...versions);
         const hasLongIds = firstVersion >= LONG_IDS_VERSION;
         return this.#createCluster(polled, {

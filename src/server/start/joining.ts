@@ -28,7 +28,7 @@ import { RpcClient } from "../../net/rpc-client.ts";
 import type { ServerStatus, WireMember } from "../../net/wire/wire.ts";
 import { HOW_TO_SHARE } from "../../api/peer/peer-check.ts";
 import { createServerStorage } from "../../engine/storage/server-storage.ts";
-import { askStatus } from "../../net/probe.ts";
+import { statusesAt } from "../../net/probe.ts";
 import { fetchUsers } from "./first-users.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
 import { fetchSecret } from "../shared-secret.ts";
@@ -89,12 +89,10 @@ async function findLeader(
 /** Returns why there is no confirmed leader, if there is none. */
 async function askOnce(server: NewServer, contacts: readonly string[]): Promise<ConfirmedLeader | string> {
   const { id, addresses } = server;
-  const answers = await Promise.all(
-    contacts.map((contact) => askStatus(server.trust.dialer, contact, ANSWER_TIMEOUT_MS)),
-  );
+  const statuses = await statusesAt(server.trust.dialer, contacts, ANSWER_TIMEOUT_MS);
   // A contact may be a removed server: it knows no leader, but possibly a later term than the cluster.
-  const [latest, ...others] = answers
-    .flatMap((answer) => (answer instanceof RaftKvError || answer.members.length === 0 ? [] : [answer]))
+  const [latest, ...others] = statuses
+    .filter(({ members }) => members.length > 0)
     .toSorted((a, b) => Number(leaderOf(b) !== null) - Number(leaderOf(a) !== null) || b.term - a.term);
   if (latest === undefined) return `no server of a cluster responds at ${contacts.join(", ")}: start one`;
   const { clusterId } = latest;

@@ -2,7 +2,7 @@
 import { RaftKvError } from "../../base/errors.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Dialer } from "../../net/dialer.ts";
-import { askStatus } from "../../net/probe.ts";
+import { statusesAt } from "../../net/probe.ts";
 import type { ServerStatus, WireMember } from "../../net/wire/wire.ts";
 import type { Creation } from "./creation.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
@@ -56,12 +56,8 @@ async function find(
 ): Promise<{ readonly id: ServerId; readonly status: ServerStatus }> {
   const giveUpAtMs = clock.nowMs() + SEARCH_MS;
   for (;;) {
-    const answers = await Promise.all(
-      contacts.map((contact) => askStatus(dialer, contact, ANSWER_TIMEOUT_MS)),
-    );
-    const [status] = answers
-      .flatMap((answer) => (answer instanceof RaftKvError ? [] : [answer]))
-      .toSorted((a, b) => b.lastApplied - a.lastApplied);
+    const statuses = await statusesAt(dialer, contacts, ANSWER_TIMEOUT_MS);
+    const [status] = statuses.toSorted((a, b) => b.lastApplied - a.lastApplied);
     const found = status && candidatesOf(status).find(({ address }) => own.includes(address));
     if (status !== undefined && found !== undefined) return { id: found.id, status };
     if (stop.aborted || clock.nowMs() > giveUpAtMs || status?.role === "leader") {

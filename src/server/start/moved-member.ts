@@ -5,8 +5,8 @@
  * until the cluster lists that URL. The others keep the report in memory, and use it when the listed URLs fail (net/peer-urls.ts).
  */
 import type { Trust } from "../../auth/identity.ts";
+import { askAll } from "../../base/ask-all.ts";
 import { formatAddress, formatUrl, type ServerUrl } from "../../base/config/peers.ts";
-import { nullIfExpected } from "../../base/errors.ts";
 import { isLoopback } from "../../base/loopback.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
@@ -47,7 +47,9 @@ export async function reportMove(
       hasWarned = true;
     }
     const others = members.filter((member) => member !== self);
-    await Promise.all(others.map(({ address }) => report(trust, address, { clusterId, id, peerUrl })));
+    // Earlier releases refuse this request, because it has no member name.
+    const request = { clusterId, id, peerUrl };
+    await askAll(others, ({ address }) => callOnce(trust.asServer, address, "Publish", request, TIMEOUT_MS));
   }
 }
 
@@ -58,13 +60,4 @@ function unlistedUrl(own: readonly ServerUrl[], listed: readonly ServerUrl[]): S
   return (
     own.find(({ host }) => host !== "0.0.0.0" && host !== "::" && (isLocal || !isLoopback(host))) ?? null
   );
-}
-
-/** Earlier releases refuse the call, because it has no name. */
-async function report(
-  trust: Trust,
-  address: string,
-  request: { clusterId: string; id: ServerId; peerUrl: string },
-): Promise<void> {
-  await callOnce(trust.asServer, address, "Publish", request, TIMEOUT_MS).catch(nullIfExpected);
 }

@@ -1,5 +1,6 @@
 /** Checks that a member is the process which responds at its listed address. The listed address wins over any other (P19). */
 import type { Trust } from "../../auth/identity.ts";
+import { askAll, answersOf } from "../../base/ask-all.ts";
 import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import type { Addresses } from "../../client/addresses.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
@@ -63,12 +64,15 @@ async function refuseOtherAddress(
   others: readonly Member[],
 ): Promise<void> {
   const { addresses, processId } = member;
-  const statuses = await Promise.all(others.map((other) => statusAt(member, other)));
-  const owner = others.find((_, at) => statuses[at]?.processId === processId);
+  const outcomes = await askAll(others, (other) => statusAt(member, other));
+  const owner = outcomes.find(
+    ({ answer }) => !(answer instanceof RaftKvError) && answer?.processId === processId,
+  )?.member;
   if (owner === undefined) return;
   const address = addresses.advertised(owner);
   // The cluster may have given this member the address while it was down.
-  if (statuses.some((status) => memberOf(status?.members ?? [], self.id)?.address === address)) return;
+  if (answersOf(outcomes).some((status) => memberOf(status?.members ?? [], self.id)?.address === address))
+    return;
   throw new RaftKvError(
     "failedPrecondition",
     `this process has the files of server ${self.id}, but runs at ${address}, the address of server ${owner.id}. The cluster lists ` +

@@ -28,7 +28,7 @@ import { readRemains, type Remains } from "../../engine/storage/rebuild/remains.
 import { withoutAdvice } from "../../engine/storage/refusal.ts";
 import { listServers, type ServerFiles } from "../../engine/storage/server-files.ts";
 import { takeLock } from "../../engine/storage/server-storage.ts";
-import { askStatus } from "../../net/probe.ts";
+import { statusesAt } from "../../net/probe.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 import { freeDiskBytes } from "../disk-sizes.ts";
 import type { ServerProcess } from "../options.ts";
@@ -152,9 +152,7 @@ async function attempt(
   isRetired: boolean,
 ): Promise<string | null> {
   const { fs, files, id, trust, addresses } = server;
-  const answers = await Promise.all(contacts.map((at) => askStatus(trust.dialer, at, STATUS_TIMEOUT_MS)));
-  const running = answers
-    .filter((answer): answer is ServerStatus => !(answer instanceof RaftKvError))
+  const running = (await statusesAt(trust.dialer, contacts, STATUS_TIMEOUT_MS))
     .filter((status) => status.clusterId === clusterId)
     .toSorted((a, b) => b.lastApplied - a.lastApplied);
   const [latest] = running;

@@ -17,6 +17,7 @@
  * Creating the state file is the last action of step 3, and atomic. A crash before it may leave a log without a state
  * file. The next start treats that as damage (rebuilding.ts).
  */
+import { answersOf, askAll } from "../../base/ask-all.ts";
 import { RaftKvError, nullIfExpected } from "../../base/errors.ts";
 import { reportedVersion, tooOld, INCARNATIONS_VERSION } from "../../engine/kv/cluster-version.ts";
 import { memberOf, type Configuration } from "../../engine/raft/configuration.ts";
@@ -120,7 +121,8 @@ async function askVoters(
     if (found.kind === "silent") return `server ${member.id} does not respond at ${address}`;
     return `${found.server} runs at ${address}, not server ${member.id} of cluster ${clusterId}`;
   };
-  const answers = await Promise.all(members.filter((member) => member.id !== id).map(ask));
+  const others = members.filter((member) => member.id !== id);
+  const answers = answersOf(await askAll(others, ask));
   const voters = answers.filter((answer) => typeof answer !== "string");
   // Holding the port proves that the member has ended only if this is the machine that has its address.
   const listed = memberOf(voters[0]?.members ?? [], id);

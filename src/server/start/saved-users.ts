@@ -3,7 +3,8 @@
  * those of the snapshot and the log. If neither is certain, the member does not start: it might serve clients that have not logged in.
  */
 import { checkPeer } from "../../api/peer/peer-check.ts";
-import { isDamage, nullIfExpected } from "../../base/errors.ts";
+import { answersOf, askAll } from "../../base/ask-all.ts";
+import { isDamage, nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import { AuthState } from "../../engine/kv/auth/auth-state.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import type { Recovered } from "../../engine/storage/storage.ts";
@@ -46,16 +47,13 @@ async function usersOfOthers(
   recovered: Recovered,
 ): Promise<AuthState | null> {
   const others = latestConfiguration(recovered).filter(({ id }) => id !== recovered.identity.serverId);
-  const answers = await Promise.all(
-    others.map(async (member) => {
-      const address = addresses.reached(member);
-      const check = await checkPeer(trust, address).catch(nullIfExpected);
-      if (check === null || (check.authEnabled && check.users === "")) return [];
-      // Without authentication, the users can wait for the log.
-      return [check.authEnabled ? decodeUsers(check.users, address) : new AuthState()];
-    }),
-  );
-  return answers.flat().toSorted((a, b) => b.revision - a.revision)[0] ?? null;
+  const checks = await askAll(others, (member) => checkPeer(trust, addresses.reached(member)));
+  const states = checks.flatMap(({ member, answer }) => {
+    if (answer instanceof RaftKvError || (answer.authEnabled && answer.users === "")) return [];
+    // Without authentication, the users can wait for the log.
+    return answer.authEnabled ? decodeUsers(answer.users, addresses.reached(member)) : new AuthState();
+  });
+  return states.toSorted((a, b) => b.revision - a.revision)[0] ?? null;
 }
 
 /** Returns the users of the snapshot, if the member applies all its later changes of them before it opens its ports; otherwise null. */
@@ -78,10 +76,8 @@ export async function mayNeedLogin(
   // The users file may be missing.
   if (saved.isInitial && (snapshotHasUsers || log.some(({ entries }) => entries.values().some(changesUsers))))
     return true;
-  const others = await Promise.all(
-    contacts.map((address) => checkPeer(trust, address).catch(nullIfExpected)),
-  );
-  return others.some((other) => other?.authEnabled === true);
+  const checks = await askAll(contacts, (address) => checkPeer(trust, address));
+  return answersOf(checks).some(({ authEnabled }) => authEnabled);
 }
 
 function changesUsers({ payload }: Entry): boolean {

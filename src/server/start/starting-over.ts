@@ -11,7 +11,7 @@ import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { emptyFiles } from "../../engine/storage/rebuild/rebuild.ts";
 import { isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
 import { takeLock } from "../../engine/storage/server-storage.ts";
-import { probe } from "../../net/probe.ts";
+import { probeAll } from "../../net/probe.ts";
 import { emptyDiskBytes, freeDiskBytes } from "../disk-sizes.ts";
 import type { MemberFiles } from "../files.ts";
 import type { ServerProcess } from "../options.ts";
@@ -33,7 +33,7 @@ export async function startOverIfOutgrown(
   stop: AbortSignal,
   halt: () => Promise<void>,
 ): Promise<void> {
-  const { options, log, trust, addresses, system } = process;
+  const { options, log, system } = process;
   const voters = (): Configuration => node.status().configuration.filter(({ voter }) => voter);
   const proven = new Set<string>();
   const follower: Follower = {
@@ -46,22 +46,10 @@ export async function startOverIfOutgrown(
     voterCount: () => voters().length,
     freeBytes: async () => (await freeDiskBytes(system, options.stateDirectory)) ?? Infinity,
     emptyDiskBytes: () => emptyDiskBytes(system, serverFiles(options.stateDirectory, options.id).directory),
-    askOtherVoters: () =>
-      Promise.all(
-        voters()
-          .filter(({ id }) => id !== options.id)
-          .map(async (other) => {
-            const at = addresses.reached(other);
-            const found = await probe(
-              trust.dialer,
-              at,
-              other.id,
-              member.identity.clusterId,
-              STATUS_TIMEOUT_MS,
-            );
-            return found.kind === "answered" ? found.status : null;
-          }),
-      ),
+    askOtherVoters: () => {
+      const others = voters().filter(({ id }) => id !== options.id);
+      return probeAll(process, others, member.identity.clusterId, STATUS_TIMEOUT_MS);
+    },
     onObstacle: (reason) => log.error(`${NO_ROOM}, and it keeps them`, { reason }),
   };
   if (!(await untilOutgrown(follower, stop))) return;

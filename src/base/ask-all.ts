@@ -1,0 +1,22 @@
+import { expectedError, RaftKvError } from "./errors.ts";
+
+export interface Outcome<Member, Answer> {
+  readonly member: Member;
+  /** The code of an error distinguishes a member that refuses from one that does not respond. */
+  readonly answer: Answer | RaftKvError;
+}
+
+/** Asks all members at once, and resolves to the outcomes in their order. `ask` needs a deadline. Rejects only for a bug. */
+export function askAll<Member, Answer>(
+  members: Iterable<Member>,
+  ask: (member: Member) => Promise<Answer>,
+): Promise<readonly Outcome<Member, Answer>[]> {
+  return Promise.all(
+    Array.from(members, async (member) => ({ member, answer: await ask(member).catch(expectedError) })),
+  );
+}
+
+/** Returns the answers, without the members that have refused or not responded. */
+export function answersOf<Answer>(outcomes: readonly Outcome<unknown, Answer>[]): readonly Answer[] {
+  return outcomes.flatMap(({ answer }) => (answer instanceof RaftKvError ? [] : [answer]));
+}
