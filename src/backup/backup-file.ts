@@ -5,6 +5,7 @@
  */
 import { createHash } from "node:crypto";
 import { RaftKvError } from "../base/errors.ts";
+import { loadSegments } from "../engine/storage/snapshot/checkpoint-loading.ts";
 import { BoltReader, isBoltFile } from "../etcd-files/bbolt/reader.ts";
 import { checkSnapshotHash, importDatabase, type ImportProgress } from "../etcd-files/import.ts";
 import { withRaftkvBucket } from "../etcd-files/raftkv-bucket.ts";
@@ -15,7 +16,6 @@ import { corrupted } from "../engine/storage/refusal.ts";
 import { chunksOf, loadSnapshot, SnapshotEnd } from "../engine/storage/snapshot/snapshot-file.ts";
 import type { SnapshotContent } from "../engine/storage/storage.ts";
 import {
-  loadSegment,
   openPart,
   PIECE_BYTES,
   spoolFileOf,
@@ -46,7 +46,7 @@ export async function readBackupFile(
   const content = await loadSnapshot(path, firstFileOf(path, chunksOf(fs, path)));
   const whole = await openPart(fs, path, content.info.totalBytes);
   return orClose(whole.file, async () => {
-    await loadSegments(content, whole);
+    await loadSegmentsFrom(whole, content);
     if (whole.file.size > content.info.totalBytes) await checkTrailer(whole, content.info.totalBytes);
     // The file was only read, so a failure to close it loses nothing.
     return { ...content, [Symbol.asyncDispose]: () => whole.file.close().catch(() => {}) };
@@ -73,7 +73,7 @@ async function readEtcdSnapshot(
   });
 }
 
-/** That file is text, so a zero byte shows early that this is something else. */
+/** Yields the checkpoint with which a backup begins. It is text, so a zero byte shows early that the file is no backup. */
 async function* firstFileOf(path: string, chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
   const end = new SnapshotEnd();
   for await (const chunk of chunks) {
@@ -85,22 +85,18 @@ async function* firstFileOf(path: string, chunks: AsyncIterable<Uint8Array>): As
   }
 }
 
-async function loadSegments(
-  { state: { store }, segmentList, file }: SnapshotContent,
-  whole: FilePart,
-): Promise<void> {
-  let start = file.size;
-  for (const info of segmentList?.segments ?? []) {
-    const [keys, values] = [
-      { ...whole, start },
-      { ...whole, start: start + info.keys.size },
-    ];
-    const segment = await loadSegment(store, info, segmentList?.historyStart ?? 0, keys);
-    await verifyPart(values, info.values);
-    [segment.keys.file, segment.values.file] = [spoolFileOf(keys), spoolFileOf(values)];
-    start = values.start + info.values.size;
-  }
-  store.restoreRevisions(store.revision, store.compactedRevision);
+function loadSegmentsFrom(whole: FilePart, content: SnapshotContent): Promise<void> {
+  let start = content.file.size;
+  return loadSegments(content, {
+    closesKeys: false,
+    keys: async () => ({ ...whole, start }),
+    async values(info) {
+      const values = { ...whole, start: start + info.keys.size };
+      await verifyPart(values, info.values);
+      start = values.start + info.values.size;
+      return spoolFileOf(values);
+    },
+  });
 }
 
 async function checkTrailer({ path, file }: FilePart, snapshotBytes: number): Promise<void> {

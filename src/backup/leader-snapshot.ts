@@ -1,4 +1,3 @@
-import { crc32 } from "node:zlib";
 import { RaftKvError } from "../base/errors.ts";
 import { checkReply, type FrontendClient } from "../client/frontend-client.ts";
 import type { Dialer } from "../net/dialer.ts";
@@ -6,8 +5,8 @@ import { leaderOf } from "../net/wire/leader-of.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import { snapshotInfoFromWire, snapshotInfoToWire } from "../net/wire/snapshot-codec.ts";
 import type { ClusterStatus, MemberStatus } from "../net/wire/wire.ts";
-import { checksumText } from "../engine/storage/text-record.ts";
 import type { SnapshotInfo } from "../engine/storage/storage.ts";
+import { downloadSnapshot } from "./snapshot-download.ts";
 
 /** The pause before a cluster without a leader is asked again. */
 const POLL_MS = 200;
@@ -88,33 +87,14 @@ export async function takeSnapshotOf(
     }
     checkReply(reply);
     const info = snapshotInfoFromWire(reply);
-    const chunks = (signal: AbortSignal) => readChunks(server, info, timeoutMs, signal);
+    const chunks = (signal: AbortSignal): AsyncGenerator<Uint8Array> =>
+      downloadSnapshot(address, info, async (offset) => {
+        if (signal.aborted) throw new RaftKvError("unavailable", "interrupted");
+        return (await server.call("ReadSnapshot", { ...snapshotInfoToWire(info), offset }, timeoutMs)).data;
+      });
     return { serverId: id, isConfirmed: !request.withoutLeader, info, chunks, [Symbol.dispose]: close };
   } catch (error) {
     close();
     throw error;
   }
-}
-
-async function* readChunks(
-  server: RpcClient<"KeyValueStore">,
-  info: SnapshotInfo,
-  timeoutMs: number,
-  signal: AbortSignal,
-): AsyncGenerator<Uint8Array> {
-  let checksum = 0;
-  for (let offset = 0; offset < info.totalBytes;) {
-    if (signal.aborted) throw new RaftKvError("unavailable", "interrupted");
-    const request = { ...snapshotInfoToWire(info), offset };
-    const { data } = await server.call("ReadSnapshot", request, timeoutMs);
-    if (data.length === 0) throw damaged(server, `it ends at byte ${offset} instead of ${info.totalBytes}`);
-    yield data;
-    offset += data.length;
-    checksum = crc32(data, checksum);
-  }
-  if (checksumText(checksum) !== info.checksum) throw damaged(server, "its checksum is wrong");
-}
-
-function damaged({ address }: RpcClient<"KeyValueStore">, what: string): RaftKvError {
-  return new RaftKvError("corruption", `${address} sent a damaged snapshot: ${what}`);
 }

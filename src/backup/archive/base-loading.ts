@@ -2,15 +2,10 @@
 import { setImmediate } from "node:timers/promises";
 import type { FileSum } from "../../engine/kv/store/value-segment.ts";
 import { corrupted } from "../../engine/storage/refusal.ts";
+import { loadSegments } from "../../engine/storage/snapshot/checkpoint-loading.ts";
 import { loadSnapshot, SnapshotEnd } from "../../engine/storage/snapshot/snapshot-file.ts";
 import type { SnapshotContent } from "../../engine/storage/storage.ts";
-import {
-  loadSegment,
-  spoolFileOf,
-  SumCheck,
-  type FilePart,
-} from "../../engine/storage/values/segment-reading.ts";
-import type { MovableFile } from "../../engine/storage/values/value-files.ts";
+import { spoolFileOf, SumCheck, type FilePart } from "../../engine/storage/values/segment-reading.ts";
 import type { ScratchFile } from "./scratch-file.ts";
 
 /** Where the segments go. The store reads from these files. */
@@ -38,23 +33,18 @@ export async function loadBase(
     return { path, file, start };
   };
   const content = await loadSnapshot(path, checkpointOf(pieces));
-  const { segments = [], historyStart = 0 } = content.segmentList ?? {};
-  const { store } = content.state;
-  for (const info of segments) {
-    const keys = await copy(info.keys, shared);
-    const segment = await loadSegment(store, info, historyStart, keys);
-    const own = (await createOwn?.()) ?? null;
-    const values: MovableFile = {
-      ...spoolFileOf(await copy(info.values, own ?? shared)),
-      ...(own !== null && { moveTo: own.finish() }),
-    };
-    segment.keys.file = spoolFileOf(keys);
-    segment.values.file = values;
-  }
+  await loadSegments(content, {
+    closesKeys: false,
+    keys: (info) => copy(info.keys, shared),
+    async values(info) {
+      const own = (await createOwn?.()) ?? null;
+      const file = spoolFileOf(await copy(info.values, own ?? shared));
+      return own === null ? file : { ...file, moveTo: own.finish() };
+    },
+  });
   // The envelope is checked to its end only now.
   if ((await pieces.next(({ length }) => length)).length > 0)
     throw corrupted(path, null, "it has bytes after its last segment");
-  store.restoreRevisions(store.revision, store.compactedRevision);
   return content;
 }
 

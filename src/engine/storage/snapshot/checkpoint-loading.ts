@@ -1,11 +1,6 @@
 import { UnsortedKeys } from "../../kv/store/index/unsorted-keys.ts";
 import { SegmentLoader } from "../../kv/store/segment-loader.ts";
-import {
-  SEGMENT_PARTS,
-  type FileSum,
-  type SegmentInfo,
-  type ValueSegment,
-} from "../../kv/store/value-segment.ts";
+import type { FileSum, SegmentInfo, ValueSegment } from "../../kv/store/value-segment.ts";
 import type { FileSystem, ReadFile } from "../fs/file-system.ts";
 import { corrupted } from "../refusal.ts";
 import {
@@ -18,7 +13,7 @@ import {
 } from "../values/segment-reading.ts";
 import { valueFileName } from "../server-files.ts";
 import type { SnapshotContent } from "../storage.ts";
-import type { OpenSegment } from "../values/value-files.ts";
+import type { MovableFile, OpenSegment } from "../values/value-files.ts";
 import { needsReplacement } from "../read-outcome.ts";
 import { isDamage, RaftKvError } from "../../../base/errors.ts";
 
@@ -33,6 +28,38 @@ const NO_FILE: ReadFile = {
   close: async () => {},
 };
 
+/** Where the segments of a snapshot are: in a directory, in a backup file, or in a stream. Their parts are asked for in order. */
+interface SegmentSource {
+  /** Whether the keys files are closed after loading. Otherwise the store keeps reading them. */
+  readonly closesKeys: boolean;
+  keys(info: SegmentInfo, at: number): Promise<FilePart>;
+  /** The source checks the values, or leaves that to later reads. */
+  values(info: SegmentInfo, at: number, segment: ValueSegment): Promise<MovableFile>;
+}
+
+/** Completes the store of a snapshot with its segments. Rejects as `source`, and with RaftKvError "corruption" or "io". */
+export async function loadSegments(
+  { state: { store }, segmentList }: SnapshotContent,
+  source: SegmentSource,
+  reader: BlockingReader | null = null,
+): Promise<void> {
+  const { segments = [], historyStart = 0 } = segmentList ?? {};
+  const records = segments.reduce((sum, info) => sum + info.records, 0);
+  const seed = segments.reduce((sum, { keys }) => sum ^ keys.checksum, 0);
+  const unsorted = reader === null ? null : new UnsortedKeys(store.keys, records, seed);
+  const load = async (info: SegmentInfo, keys: FilePart): Promise<ValueSegment> =>
+    reader?.load(new SegmentLoader(store, info, historyStart, unsorted), keys, info.keys) ??
+    loadSegment(store, info, historyStart, keys);
+  for (const [at, info] of segments.entries()) {
+    const keys = await source.keys(info, at);
+    const segment = await load(info, keys).finally(() => (source.closesKeys ? keys.file.close() : null));
+    if (!source.closesKeys) segment.keys.file = spoolFileOf(keys);
+    segment.values.file = await source.values(info, at, segment);
+  }
+  unsorted?.sortInto(store.index);
+  store.restoreRevisions(store.revision, store.compactedRevision);
+}
+
 /**
  * Completes the store of a snapshot with the segments that have these numbers in a server's directory. The values of the newest
  * segments are checked, up to `verifiedBytes`. With `repairsValues`, a damaged values file only marks its segment. One that
@@ -43,35 +70,28 @@ const NO_FILE: ReadFile = {
 export async function loadCheckpoint(
   fs: FileSystem,
   directory: string,
-  { state: { store }, segmentList }: SnapshotContent,
+  content: SnapshotContent,
   numbers: readonly number[],
   verifiedBytes: number,
   repairsValues = false,
   mayBlock = false,
 ): Promise<readonly OpenSegment[]> {
-  const { segments = [], historyStart = 0 } = segmentList ?? {};
+  const segments = content.segmentList?.segments ?? [];
   if (numbers.length !== segments.length) {
     throw corrupted(directory, null, "the state file and its checkpoint name different numbers of segments");
   }
-  const records = segments.reduce((sum, info) => sum + info.records, 0);
-  const seed = segments.reduce((sum, { keys }) => sum ^ keys.checksum, 0);
-  const unsorted = mayBlock ? new UnsortedKeys(store.keys, records, seed) : null;
   const reader = mayBlock ? new BlockingReader() : null;
-  const load = async (info: SegmentInfo, keys: FilePart): Promise<ValueSegment> =>
-    reader?.load(new SegmentLoader(store, info, historyStart, unsorted), keys, info.keys) ??
-    loadSegment(store, info, historyStart, keys);
   const verify = async (part: FilePart, sum: FileSum): Promise<void> =>
     reader === null ? verifyPart(part, sum) : reader.verify(part, sum);
   const opened: OpenSegment[] = [];
   let laterBytes = segments.reduce((sum, { values }) => sum + values.size, 0);
-  try {
-    for (const [at, info] of segments.entries()) {
+  const source: SegmentSource = {
+    closesKeys: true,
+    keys: (info, at) =>
+      openPart(fs, `${directory}/${valueFileName(numbers[at] ?? 0, "keys")}`, info.keys.size),
+    async values(info, at, segment) {
       const number = numbers[at] ?? 0;
-      const [keysPath = "", valuesPath = ""] = SEGMENT_PARTS.map(
-        (part) => `${directory}/${valueFileName(number, part)}`,
-      );
-      const keys = await openPart(fs, keysPath, info.keys.size);
-      const segment = await load(info, keys).finally(() => keys.file.close());
+      const valuesPath = `${directory}/${valueFileName(number, "values")}`;
       const mark = (error: unknown): void => {
         if (!repairsValues || !needsReplacement(error)) throw error;
         segment.markDamaged(error.message);
@@ -82,17 +102,18 @@ export async function loadCheckpoint(
         const rest = await fs.openRead(valuesPath, true);
         return { path: valuesPath, file: rest ?? NO_FILE, start: 0 };
       });
-      segment.values.file = spoolFileOf(values);
       opened.push({ number, segment, values });
       if (laterBytes <= verifiedBytes) await verify(values, info.values).catch(mark);
       laterBytes -= info.values.size;
-    }
+      return spoolFileOf(values);
+    },
+  };
+  try {
+    await loadSegments(content, source, reader);
   } catch (error) {
     await closeSegments(opened);
     throw error;
   }
-  unsorted?.sortInto(store.index);
-  store.restoreRevisions(store.revision, store.compactedRevision);
   return opened;
 }
 

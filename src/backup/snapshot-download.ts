@@ -1,0 +1,23 @@
+import { crc32 } from "node:zlib";
+import { RaftKvError } from "../base/errors.ts";
+import type { SnapshotInfo } from "../engine/storage/storage.ts";
+import { checksumText } from "../engine/storage/text-record.ts";
+
+/** Yields a member's snapshot, and verifies its checksum before the end. Throws as `readAt`, and RaftKvError "corruption", which names `sender`. */
+export async function* downloadSnapshot(
+  sender: string,
+  info: Pick<SnapshotInfo, "totalBytes" | "checksum">,
+  readAt: (offset: number) => Promise<Uint8Array>,
+): AsyncGenerator<Uint8Array> {
+  const damaged = (what: string): RaftKvError =>
+    new RaftKvError("corruption", `${sender} sent a damaged snapshot: ${what}`);
+  let checksum = 0;
+  for (let offset = 0; offset < info.totalBytes;) {
+    const data = await readAt(offset);
+    if (data.length === 0) throw damaged(`it ends at byte ${offset} instead of ${info.totalBytes}`);
+    checksum = crc32(data, checksum);
+    offset += data.length;
+    yield data;
+  }
+  if (checksumText(checksum) !== info.checksum) throw damaged("its checksum is wrong");
+}
