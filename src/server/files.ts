@@ -1,6 +1,7 @@
 /** The first stage of a start: creates or rebuilds the files of a member if necessary (start/start-plan.ts), and opens them. */
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { NodeParts } from "../engine/node/node-parts.ts";
+import { logFileBytes } from "../engine/node/upkeep/disk-policy.ts";
 import { DiskSpace } from "../engine/node/upkeep/disk-space.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import { planStandIn } from "../etcd-files/member-directory.ts";
@@ -13,7 +14,7 @@ import { ForceMark } from "../client/forcing.ts";
 import { createOrForce } from "./start/forcing.ts";
 import { usersAtStart } from "./start/saved-users.ts";
 import type { ServerProcess } from "./options.ts";
-import { freeDiskBytes, logFileBytes } from "./disk-sizes.ts";
+import { freeDiskBytes } from "./disk-sizes.ts";
 import { pinnedFileSystem, type PinnedFileSystem } from "../engine/storage/fs/pinned-file-system.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { countRebuilds } from "../engine/storage/rebuild/damaged-files.ts";
@@ -86,7 +87,7 @@ async function createAndOpen(
   const { storage, recovered } = await openServerStorage(fs, stateDirectory, id, {
     whenFull: (error) => diskSpace.whenFull(error),
     reserve,
-    maxLogFileBytes: await logFileBytes(system, stateDirectory),
+    maxLogFileBytes: logFileBytes((await system.diskSize(stateDirectory))?.totalBytes ?? 0),
   });
   if (options.forced === null) await new ForceMark(fs, stateDirectory, id).clear();
   const claimed = `${serverFiles(stateDirectory, id).directory}/${CLAIMED_MARK}`;

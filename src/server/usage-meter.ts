@@ -1,4 +1,5 @@
 import type { Usage } from "../net/wire/wire.ts";
+import { freeDiskBytes } from "./disk-sizes.ts";
 import type { System } from "./system.ts";
 
 const MAX_AGE_MS = 5000;
@@ -13,8 +14,8 @@ export function usageMeter(system: System, directory: string): () => Usage | nul
   const update = async (): Promise<void> => {
     dueMs = Infinity;
     const diskBytes = await system.directoryBytes(directory);
-    const disk = await system.diskSize(directory);
-    usage = { memoryBytes: system.residentBytes(), diskBytes, freeDiskBytes: disk?.freeBytes ?? 0 };
+    const freeBytes = await freeDiskBytes(system, directory);
+    usage = { memoryBytes: system.residentBytes(), diskBytes, freeDiskBytes: freeBytes ?? 0 };
     dueMs = system.clock.nowMs() + MAX_AGE_MS;
   };
   return () => {

@@ -1,4 +1,5 @@
 /** The problems that a member's vitals announce, before any call fails. */
+import { LOW_DISK_BYTES } from "../../engine/node/upkeep/disk-policy.ts";
 import { CERTIFICATE_WARNING_SECONDS } from "../../net/wire/arguments.ts";
 import type { ServerStatus, Vitals } from "../../net/wire/wire.ts";
 
@@ -20,9 +21,6 @@ type Warning = readonly [kind: Kind, text: string];
 const NEAR = 0.9;
 /** A healthy index can stay at 90 % of its limit, where the history is compacted to make room. */
 const INDEX_NEAR = 0.95;
-
-/** A server learns of a full disk from its next write. Below this much free space, that is near. */
-const LOW_DISK_BYTES = 16 * 1024 * 1024;
 
 /** Members of earlier releases report only their free disk space. */
 export function vitalWarnings(server: ServerStatus): readonly Warning[] {

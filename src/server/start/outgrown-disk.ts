@@ -1,5 +1,6 @@
 /** Decides when a follower gives up its files, because the leader's snapshot does not fit beside them (I9). starting-over.ts does it. */
 import { pause, type Clock } from "../../engine/node/clock.ts";
+import { bytesToInstall } from "../../engine/node/upkeep/disk-policy.ts";
 import type { DiskSpace } from "../../engine/node/upkeep/disk-space.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
@@ -10,9 +11,6 @@ const LOOK_MS = 1000;
 const PATIENCE_MS = 10_000;
 /** For a member that began empty in this process. Each time costs a transfer. */
 const REPEAT_MS = 600_000;
-/** The log and the first checkpoint need space beside the snapshot. */
-const SPARE_SHARE = 0.1;
-const SPARE_BYTES = 4 * 1024 * 1024;
 
 export type OtherVoter = Pick<
   ServerStatus,
@@ -61,7 +59,7 @@ export async function untilOutgrown(follower: Follower, stop: AbortSignal): Prom
     // A leader keeps its log for a follower with a full disk, so it may never offer the snapshot.
     const { snapshotIndex = 0, snapshotBytes } = others.find((other) => other?.role === "leader") ?? {};
     if (snapshotBytes === undefined || snapshotIndex <= follower.appliedIndex()) continue;
-    const neededBytes = (1 + SPARE_SHARE) * snapshotBytes + SPARE_BYTES;
+    const neededBytes = bytesToInstall(snapshotBytes);
     if (neededBytes <= (await follower.freeBytes())) continue;
     let obstacle: string | null;
     if (neededBytes > (await follower.emptyDiskBytes()))

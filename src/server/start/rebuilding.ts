@@ -14,6 +14,7 @@ import { readFileHandler, fetchValuesHandler, remoteSource } from "../../api/pee
 import { backoffMs, type Backoff } from "../../base/backoff.ts";
 import { isDiskFull, RaftKvError } from "../../base/errors.ts";
 import { pause } from "../../engine/node/clock.ts";
+import { DAMAGED_COPY_SHARE } from "../../engine/node/upkeep/disk-policy.ts";
 import { memberOf, type Configuration } from "../../engine/raft/configuration.ts";
 import { makeDirectoryDurably } from "../../engine/storage/fs/durable-files.ts";
 import {
@@ -46,8 +47,6 @@ const STATUS_TIMEOUT_MS = 2000;
 const BACKOFF: Backoff = { firstMs: 250, maxMs: 4000 };
 /** Short, because the others may be unable to elect a leader until the next attempt has rebuilt this member. */
 const FIND_LEADER_MS = 2000;
-/** Of the free disk space, for the copy of a damaged file. */
-const MAX_KEPT_SHARE = 0.1;
 const RETIRED =
   "the files of this member are retired. It rejoins as soon as a majority of the voters runs without it: start all members";
 const WAITING =
@@ -83,7 +82,7 @@ export async function rebuild(server: DamagedServer, isAlone: boolean = false): 
       if (left !== null && (await repair(fs, files))) left = await findDamage(fs, files, id);
     if (left !== null && isAlone) throw left.error;
     if (left !== null) await rebuildFromOthers(server, left);
-    const room = ((await freeDiskBytes(server.system, files.directory)) ?? Infinity) * MAX_KEPT_SHARE;
+    const room = ((await freeDiskBytes(server.system, files.directory)) ?? Infinity) * DAMAGED_COPY_SHARE;
     const kept = await keepDamagedFile(fs, files, { ...damaged, bytes: damaged.bytes.subarray(0, room) });
     // For a missing file, the copy is of the state file that names it.
     const isCopy = damaged.bytes.length > 0 && damage.error.message.startsWith(`${damage.path}:`);

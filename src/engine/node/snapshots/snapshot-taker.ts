@@ -18,6 +18,7 @@ import { entryByteLength, type LogIndex } from "../../raft/entry.ts";
 import type { RaftStatus } from "../../raft/raft.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { SnapshotInfo, SnapshotWriter } from "../../storage/storage.ts";
+import { tightLogBytes } from "../upkeep/disk-policy.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
 import type { LogFeed } from "../feed/log-feed.ts";
 import type { NodeContext } from "../node-parts.ts";
@@ -40,8 +41,6 @@ const IDLE_MS = 10_000;
 /** Collected segments are deleted after the next checkpoint. One is taken for that, but not more often than this. */
 const RECLAIM_MS = 1000;
 const TIGHT_RECLAIM_MS = 50;
-/** On a tight disk, the log is dropped when it is larger than this, and than half of the room. */
-const TIGHT_LOG_BYTES = 256 * 1024;
 
 /**
  * A quiet server drops its whole log, unless it `keepsWhenQuiet`, if the files take more than this share of its segments, or of
@@ -221,9 +220,7 @@ export class SnapshotTaker {
     const { machine, storage, diskSpace } = this.#node;
     if (!diskSpace.isTight || !this.#takesCheckpoints) return false;
     const pauseMs = machine.appliedIndex > snapshotIndex ? TIGHT_RECLAIM_MS : QUIET_MS;
-    return (
-      nowMs >= this.#lastMs + pauseMs && storage.logBytes > Math.max(TIGHT_LOG_BYTES, diskSpace.roomBytes / 2)
-    );
+    return nowMs >= this.#lastMs + pauseMs && storage.logBytes > tightLogBytes(diskSpace.roomBytes);
   }
 
   /** Returns whether a snapshot would replace a damaged file (P13). */

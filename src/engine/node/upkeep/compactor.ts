@@ -12,6 +12,7 @@ import type { Clock, Timer } from "../clock.ts";
 import type { HistoryOptions } from "../node-parts.ts";
 import type { Node } from "../node.ts";
 import type { Capacity } from "./capacity.ts";
+import { MIN_HISTORY_BYTES } from "./disk-policy.ts";
 
 /** The defaults of cluster version 1, whose members may hold the history in memory. */
 const FIRST_VERSION_HISTORY: HistoryOptions = { revisions: 1_000_000, bytes: 256 * 1024 * 1024 };
@@ -24,8 +25,6 @@ const CHANGE_BYTES = 72;
 /** From this share of the index's limit on, the history makes room for keys. It keeps MIN_HISTORY_SHARE, for watches. */
 const COMPACTING_SHARE = 0.9;
 const MIN_HISTORY_SHARE = 0.05;
-/** A disk that something else has filled does not take the last changes from the watches. */
-const MIN_HISTORY_BYTES = 16 * 1024 * 1024;
 
 /** A compaction ends watches that are behind it, so a retention does not propose one for every revision. */
 const REVISION_INTERVAL_MS = 5000;

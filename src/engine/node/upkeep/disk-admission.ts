@@ -7,17 +7,17 @@ import type { Command } from "../../kv/commands/command.ts";
 import type { ServerId } from "../../raft/entry.ts";
 import { majority } from "../../raft/quorum.ts";
 import type { NodeContext } from "../node-parts.ts";
-import { COPIES, updateShareOf } from "./reserve-keeper.ts";
 import { needsSpace, possiblePuts } from "../../kv/commands/declarations.ts";
+import {
+  COPIES,
+  IN_FLIGHT_SHARE,
+  SMALL_UPDATE_BYTES,
+  SUCCESSOR_BYTES,
+  updateShareOf,
+} from "./disk-policy.ts";
 
 /** A follower that has been silent for so many election timeouts is no help to a majority. */
 const SILENT_TIMEOUTS = 2;
-/** Reports lag behind the log, so the writes in flight may take only this share of the room. */
-const IN_FLIGHT_SHARE = 1 / 4;
-/** The others need this much room to take over. So leadership does not circle among disks that are about equally full. */
-const SUCCESSOR_BYTES = 8 * 1024 * 1024;
-/** Programs often update a key before they delete it, as Kubernetes does. Commands up to this size count as small. */
-const SMALL_UPDATE_BYTES = 64 * 1024;
 /** Kubernetes compacts only after it has written this key. So that write passes now and then, whatever other updates have used. */
 const COMPACTOR = { key: "compact_rev_key", maxBytes: 512, pauseMs: 10_000 } as const;
 

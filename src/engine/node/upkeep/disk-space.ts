@@ -1,17 +1,16 @@
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import type { RaftKvError } from "../../../base/errors.ts";
 import type { Clock, Timer } from "../clock.ts";
+import { TIGHT_BYTES } from "./disk-policy.ts";
 
 const BACKOFF: Backoff = { firstMs: 100, maxMs: 1000 };
-/** About what a member can write between two ordinary checkpoints. */
-const TIGHT_BYTES = 256 * 1024 * 1024;
 
 /** Knows from the server's writes whether the disk is full (P6), and when to repeat a write that was refused. */
 export class DiskSpace {
   /** The space for new data, and whether that is nearly used up. Set by reserve-keeper.ts. */
   roomBytes = Infinity;
   isShort = false;
-  /** What is left of the part of the reserve that small updates may use. Set there too. */
+  /** What is left of the part of the reserve that small updates may use. Set by reserve-keeper.ts. */
   updateBytes = Infinity;
   /** A leader's snapshot has found no space, and no chunk has fitted since. Set by snapshot-receiver.ts. */
   hasRefusedSnapshot = false;
