@@ -63,7 +63,7 @@ const EDGES: Readonly<Record<string, string>> = {
   "net/": "deadlines of calls, sockets",
   "auth/cluster-secret.ts": "draws the secret",
   "routing/grpc-link.ts": "draws the id of a process",
-  "api/rpc-server.ts": "ends the process after a bug",
+  "api/calls/pipeline.ts": "ends the process after a bug",
   "client/": "deadlines of calls to servers, times of events",
   "base/self-command.ts": "the path of this executable",
   "base/deadline.ts": "deadlines of calls",

@@ -1,29 +1,34 @@
-import { assert, defined } from "../base/assert.ts";
-import { describeError, RaftKvError } from "../base/errors.ts";
+import { defined } from "../base/assert.ts";
 import type { HttpHandler } from "../net/grpc/http1/http1.ts";
 import type { Caller } from "../net/grpc/server/connection-limit.ts";
 import type { Method, ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcServer, type GrpcServerOptions } from "../net/grpc/server/server.ts";
-import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
 import { TurnQueue } from "../net/grpc/server/turn-queue.ts";
-import { unary } from "../net/grpc/server/unary-method.ts";
-import { MAY_BE_LARGE } from "./etcd/kv/answer-size.ts";
 import type { RateGate } from "./limits/rate-gate.ts";
 import { listensOn } from "../auth/cluster-secret.ts";
-import { MAX_MESSAGE_BYTES, services, type RpcDefinition, type ServiceName } from "../net/wire/definition.ts";
-import { ERRORS } from "../net/wire/error-codes.ts";
+import { MAX_MESSAGE_BYTES, type ServiceName } from "../net/wire/definition.ts";
 import type { Guard } from "../auth/guard.ts";
 import type { CallOrigin } from "../auth/identity.ts";
-import { METHODS, pathsWhere } from "../net/methods.ts";
+import { METHODS, pathsWhere, RPC } from "../net/methods.ts";
 import { MAX_ETCD_REQUEST_BYTES, MAX_RAISED_REQUEST_BYTES } from "../net/wire/arguments.ts";
 import type { Outgoing, Rpc, ServiceRpcs } from "../net/wire/wire.ts";
+import type { CallRecord } from "../net/grpc/server/call-record.ts";
+import type { Declaration } from "../net/declaration.ts";
+import {
+  type Handler,
+  type ServedMethod,
+  isUrgent,
+  serveUnary,
+  type CallPipeline,
+} from "./calls/pipeline.ts";
 
 /** What a handler knows about its call besides the request. */
 export interface CallContext extends CallOrigin {
   /** Milliseconds until the client gives up; null: it has no deadline. */
   readonly remainingMs: number | null;
+  readonly record: CallRecord;
 }
 
 /** One function per RPC. A RaftKvError becomes a gRPC status, and a GrpcError stays one; any other error is a bug, and ends the process. */
@@ -37,11 +42,11 @@ export type Handlers<S extends ServiceName> = {
     : never;
 };
 
-type UnaryHandler = (request: unknown, context: CallContext) => Promise<object>;
+const URGENT = pathsWhere(isUrgent);
 
-const URGENT = pathsWhere(({ peer }) => peer === "urgent" || peer === "commands");
-
-const PROBES = /^\/(?:raft\.\w+\/Status$|grpc\.health\.)/;
+const PROBES = pathsWhere(
+  ({ isNative, name, service }) => (isNative && name === "Status") || service === "Health",
+);
 
 /**
  * Calls that a connection may have open. Some clients use one connection for all their watches, and could not put any more when
@@ -51,9 +56,6 @@ const MAX_OPEN_CALLS = 65_536;
 
 /** What a caller can count on at servers of every release. */
 export const MAX_CALLS_PER_CONNECTION = 1000;
-
-/** Responses with longer texts are encoded when their client has room for them. */
-const SMALL_TEXT_LENGTH = 8192;
 
 /** As in etcd: a request that exceeds its limit by more is refused as a message, with RESOURCE_EXHAUSTED. */
 const MESSAGE_SLACK_BYTES = 512 * 1024;
@@ -89,6 +91,9 @@ export interface RpcServerOptions {
   readonly maxRequestBytes?: number;
   /** Delays the calls that limits have rates for. */
   readonly gate?: RateGate | null;
+  readonly access?: CallPipeline["access"];
+  /** Leaves out the methods that only members call. */
+  readonly isForClients?: boolean;
   /** See GrpcServerOptions. */
   readonly speaksLast?: boolean;
   /** See GrpcServerOptions. */
@@ -99,7 +104,8 @@ export interface RpcServerOptions {
 export class RpcServer {
   readonly #methods = new Map<string, Method>();
   readonly queue: TurnQueue;
-  readonly #peerPaths = new Set<string>();
+  readonly #pipeline: CallPipeline;
+  readonly #isForClients: boolean;
   readonly #server: GrpcPort;
   readonly #gate: RateGate | null;
   #graceMs = CLOSE_GRACE_MS;
@@ -115,6 +121,8 @@ export class RpcServer {
     onDropped,
     guard = null,
     gate = null,
+    access,
+    isForClients = false,
     tls = null,
     observe,
     maxRequestBytes = MAX_ETCD_REQUEST_BYTES,
@@ -123,6 +131,8 @@ export class RpcServer {
   }: RpcServerOptions = {}) {
     this.queue = queue;
     this.#gate = gate;
+    this.#pipeline = { queue, access };
+    this.#isForClients = isForClients;
     this.#server = transport({
       tls,
       ...(onRefused === undefined ? {} : { onRefused }),
@@ -130,7 +140,7 @@ export class RpcServer {
       ...(observe === undefined ? {} : { observe }),
       ...(onDropped === undefined ? {} : { onDropped }),
       turns: this.queue,
-      isUrgent: (path) => this.#peerPaths.has(path),
+      isUrgent: (path) => URGENT.has(path),
       callerOf,
       methods: this.#methods,
       http: http ?? (() => new Response(null, { status: 404 })),
@@ -138,7 +148,7 @@ export class RpcServer {
       // Enough for the largest message in base64.
       maxBodyBytes: 2 * (maxRequestBytes + MESSAGE_SLACK_BYTES),
       maxMessageBytes: (path) => {
-        if (!path.startsWith("/raft.")) return maxRequestBytes + MESSAGE_SLACK_BYTES;
+        if (METHODS.get(path)?.isNative !== true) return maxRequestBytes + MESSAGE_SLACK_BYTES;
         return METHODS.get(path)?.peer === "commands"
           ? MAX_RAISED_REQUEST_BYTES + MAX_MESSAGE_BYTES
           : MAX_MESSAGE_BYTES;
@@ -148,20 +158,24 @@ export class RpcServer {
   }
 
   add<S extends ServiceName>(name: S, handlers: Handlers<S>): void {
+    const declared: Readonly<Record<string, Declaration>> = RPC[name];
     for (const [method, handler] of Object.entries(handlers)) {
-      const definition = defined(services[name][method], `no RPC ${name}.${method}`);
-      const queue = URGENT.has(definition.path) ? null : this.queue;
-      if (queue === null) this.#peerPaths.add(definition.path);
-      this.addMethods([[definition.path, methodOf(definition, handler as UnaryHandler, queue)]]);
+      const rpc = defined(declared[method], `no RPC ${name}.${method}`);
+      this.addMethods([serveUnary(this.#pipeline, rpc, handler as Handler<unknown>)]);
     }
   }
 
-  /** Serves methods that are not in raft.proto. */
-  addMethods(methods: Iterable<readonly [path: string, method: Method]>): void {
+  addMethods(methods: Iterable<ServedMethod>): void {
     for (const [path, method] of methods) {
-      assert(METHODS.has(path), `net/methods.ts has no row for ${path}`);
+      const rpc = defined(METHODS.get(path), `net/methods.ts has no row for ${path}`);
+      if (this.#isForClients && rpc.peer !== undefined) continue;
       this.#methods.set(path, this.#gate?.before(path, method, this.queue) ?? method);
     }
+  }
+
+  /** Returns the paths of the declared methods that have no handler. */
+  unserved(): readonly string[] {
+    return [...METHODS.keys()].filter((path) => !this.#methods.has(path));
   }
 
   /** Serves a connection that was made in another way than to the port. */
@@ -191,56 +205,5 @@ function callerOf(path: string): Caller {
   const row = METHODS.get(path);
   // Anybody can make an open call, so it must not keep a spare connection.
   if (row?.rights === "raft") return "member";
-  return row?.peer !== undefined || PROBES.test(path) ? "probe" : "client";
-}
-
-function methodOf(
-  { path, requestDeserialize, responseSerialize, frameResponse }: RpcDefinition,
-  handler: UnaryHandler,
-  queue: TurnQueue | null,
-): Method {
-  return unary(
-    (bytes, call) => {
-      let request: unknown;
-      try {
-        request = requestDeserialize(bytes);
-      } catch (error) {
-        throw new GrpcError(STATUS.internal, `the request cannot be decoded: ${describeError(error)}`);
-      }
-      void handler(request, call).then(
-        (response) =>
-          queue === null ? call.reply(responseSerialize(response)) : succeed(call, response, frameResponse),
-        (error: unknown) => fail(call, error),
-      );
-    },
-    queue,
-    METHODS.get(path)?.largeAnswer === true ? MAY_BE_LARGE : null,
-  );
-}
-
-/** Long texts and lists are not copied until the client has room for them. */
-function succeed(call: ServerCall, response: object, frame: RpcDefinition["frameResponse"]): void {
-  const values: readonly unknown[] = Object.values(response);
-  const mayWait = values.some(mayBeLong) && !values.some((value) => value instanceof Uint8Array);
-  const { error, code, value } = response as Readonly<Record<string, unknown>>;
-  if (typeof error === "string" && error !== "") call.replyError = typeof code === "string" ? code : "ERROR";
-  if (mayWait && typeof value === "string") call.sentBytes += value.length;
-  call.send(mayWait ? () => frame(response) : frame(response));
-  call.end();
-}
-
-function mayBeLong(value: unknown): boolean {
-  return typeof value === "string" ? value.length > SMALL_TEXT_LENGTH : Array.isArray(value);
-}
-
-function fail(call: ServerCall, error: unknown): void {
-  if (error instanceof GrpcError) return call.fail(error);
-  const status = error instanceof RaftKvError ? STATUS[ERRORS[error.code].status] : STATUS.internal;
-  call.fail(new GrpcError(status, describeError(error)));
-  // A bug must end the process, not hide behind one failed call.
-  if (!(error instanceof RaftKvError)) setImmediate(() => raise(error));
-}
-
-function raise(error: unknown): never {
-  throw error;
+  return row?.peer !== undefined || PROBES.has(path) ? "probe" : "client";
 }

@@ -3,7 +3,8 @@
  *
  * All of it applies once a port uses TLS or authentication is enabled. Until then, anybody may call everything.
  */
-import { METHODS, type Kind } from "../net/methods.ts";
+import { METHODS } from "../net/methods.ts";
+import type { Kind } from "../net/declaration.ts";
 
 /** The least that a caller must be, once authentication is enabled. */
 export type Caller = "anybody" | "user" | "root" | "server";

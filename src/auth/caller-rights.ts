@@ -4,13 +4,14 @@ import type { Permission } from "../engine/kv/auth/permission.ts";
 import type { Guard } from "./guard.ts";
 import { identityOf, type CallOrigin } from "./identity.ts";
 import type { CallerRights } from "../net/wire/wire.ts";
+import { RPC } from "../net/methods.ts";
 
 const EVERYTHING: Permission = { range: { start: "", end: null }, access: "readWrite" };
 
 /** Returns the answer to WhoAmI. It grants nothing: each call is checked by itself. */
 export function callerRights(call: CallOrigin, guard: Guard, auth: AuthState): CallerRights {
-  const mayManage = guard.allows(call, "/raft.FrontEnd/TransferLeadership");
-  const mayUseKeys = guard.allows(call, "/raft.FrontEnd/Get");
+  const mayManage = guard.allows(call, RPC.FrontEnd.TransferLeadership.path);
+  const mayUseKeys = guard.allows(call, RPC.FrontEnd.Get.path);
   const identity = identityOf(call);
   const user = identity.kind === "user" ? identity.name : "";
   const ofRoles = auth.users.get(user)?.roles.flatMap((role) => auth.roles.get(role) ?? []) ?? [];

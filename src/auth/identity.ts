@@ -19,7 +19,7 @@ import type { Metadata } from "../net/grpc/metadata.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
-import { pathsWhere } from "../net/methods.ts";
+import { pathsWhere, RPC } from "../net/methods.ts";
 import type { Credentials } from "../net/credentials.ts";
 import { ClusterSecret, type SecretProofs } from "./cluster-secret.ts";
 
@@ -32,7 +32,12 @@ export type Identity =
   | { readonly kind: "server" };
 
 /** What a call says about who makes it. */
-export type CallOrigin = Pick<ServerCall, "header" | "connection"> & { [IDENTITY]?: Identity };
+export type CallOrigin = Pick<ServerCall, "header" | "connection"> &
+  Identified & { readonly record?: object };
+
+interface Identified {
+  [IDENTITY]?: Identity;
+}
 
 /** Only this file sets it. A WeakMap with an entry for each call slows down every garbage collection. */
 const IDENTITY: unique symbol = Symbol("identity");
@@ -44,10 +49,9 @@ const AS = "raftkv-as";
 const PROOF = "raftkv-proof";
 const FROM = "raftkv-from";
 const FROM_PORT = "raftkv-port";
-const AUTHENTICATE = "/etcdserverpb.Auth/Authenticate";
 /** These calls need the address of their client. Password guesses are limited for each address, revisions record it, and load is counted by it. */
 const WITH_ADDRESS = pathsWhere(
-  ({ rights }, path) => path === AUTHENTICATE || rights === "keys" || rights === "history",
+  ({ rights }, path) => path === RPC.Auth.Authenticate.path || rights === "keys" || rights === "history",
 );
 const STRANGER = "stranger";
 const NOTHING: Metadata = [];
@@ -77,7 +81,12 @@ interface ProvenClient {
 
 /** Returns who makes the call. Until `identify` was called, the caller is anonymous. */
 export function identityOf(call: CallOrigin): Identity {
-  return call[IDENTITY] ?? ANONYMOUS;
+  return noteOf(call)[IDENTITY] ?? ANONYMOUS;
+}
+
+/** A copy of a call with another deadline has the same record. */
+function noteOf(call: CallOrigin): Identified {
+  return call.record ?? call;
 }
 
 /** Returns the token that Authenticate has given to the client. Some clients send it as `authorization`. */
@@ -132,7 +141,7 @@ export class Trust {
     const token = named.kind === "server" ? null : tokenOf(call);
     const identity: Identity =
       token === null || userOf === null ? named : { kind: "user", name: userOf(token) };
-    call[IDENTITY] = identity;
+    noteOf(call)[IDENTITY] = identity;
     return identity;
   }
 

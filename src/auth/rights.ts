@@ -19,7 +19,9 @@ import type { StateReader } from "../engine/kv/state-reader.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { Authority, Guard } from "./guard.ts";
 import { identityOf, tokenOf, type CallOrigin, type Identity } from "./identity.ts";
-import type { Need } from "../engine/kv/auth/needs.ts";
+import type { KeyAccess } from "../net/requests/request-format.ts";
+import { METHODS } from "../net/methods.ts";
+import { type Need, needsOfOperation } from "../engine/kv/auth/needs.ts";
 import { declarationOf } from "../engine/kv/commands/declarations.ts";
 
 /** Returns what a call of this user needs. It is called when the store has its latest state. */
@@ -154,6 +156,11 @@ export class Rights {
     return () => declarationOf(content).needs(content, this.#machine.store);
   }
 
+  needsOfKeys(keys: KeyAccess | null): Needs {
+    const operation = keys?.isFiltered ? null : keys?.operation;
+    return operation ? () => needsOfOperation(operation, this.#machine.store) : NO_NEEDS;
+  }
+
   /** Whether this server has begun without data and is still behind. It may have keys from before authentication was enabled. */
   get isCatchingUp(): boolean {
     this.#noteProgress();
@@ -214,7 +221,7 @@ function isOfClient(call: Caller): call is CallOrigin {
 }
 
 function refusal(call: Caller, identity: Identity): GrpcError {
-  if (call.header(":path")?.startsWith("/raft.") !== true) {
+  if (METHODS.get(call.header(":path") ?? "")?.isNative !== true) {
     return new GrpcError(STATUS.permissionDenied, "etcdserver: permission denied");
   }
   const who = identity.kind === "user" ? `the user ${textOf(identity.name)}` : "the caller";

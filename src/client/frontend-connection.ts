@@ -8,7 +8,7 @@ import { REASON_TRAILER, STATUS } from "../net/grpc/status.ts";
 import { codeOfStatus, reasonOf } from "../net/wire/error-codes.ts";
 import { explanationOf } from "../net/wire/etcd-errors.ts";
 import type { RpcCodec } from "../net/wire/rpc-codec.ts";
-import { pathsWhere } from "../net/methods.ts";
+import { pathsWhere, RPC } from "../net/methods.ts";
 import { MAX_MESSAGE_BYTES } from "../net/wire/definition.ts";
 import { channelCredentials, grpcJs } from "./grpc-libraries.ts";
 
@@ -141,7 +141,7 @@ export class FrontendConnection implements Disposable {
     });
     const details = explanationOf(error.details, reason);
     const explain = (code: ErrorCode, message: string) => new RaftKvError(code, message, { cause: error });
-    const see = path === "/raft.FrontEnd/Status" ? "see the log of that process" : 'see "raftkv status"';
+    const see = path === RPC.FrontEnd.Status.path ? "see the log of that process" : 'see "raftkv status"';
     const unanswered = (message: string) => {
       return READS.has(path)
         ? explain("unavailable", `${message}: ${see}`)

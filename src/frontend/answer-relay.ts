@@ -48,7 +48,7 @@ export async function relayAnswer(relayed: RelayedCall): Promise<void> {
     bytes <= MAX_GATHERED_BYTES || (bytes <= MAX_UNREPEATABLE_BYTES && repeat === null && isRead());
   const takesWhole = (bytes: number): boolean =>
     bytes <= UNCLAIMED_BYTES ||
-    (isGathered(bytes) && (!isRead() || call.reserveAnswer(bytes, request.length)));
+    (isGathered(bytes) && (!isRead() || call.memory.reserveAnswer(bytes, request.length)));
   try {
     for (let hasOwnConnection = false; ;) {
       const answer = await ask(request, { takesWhole, hasOwnConnection });
@@ -58,13 +58,14 @@ export async function relayAnswer(relayed: RelayedCall): Promise<void> {
       }
       const isLong = !isGathered(answer.byteLength);
       // What has arrived of a write cannot wait for room, so it counts like a request.
-      if (isLong) call.reserveAnswer(OWN_WINDOW_BYTES, request.length + (isRead() ? 0 : OWN_WINDOW_BYTES));
+      if (isLong)
+        call.memory.reserveAnswer(OWN_WINDOW_BYTES, request.length + (isRead() ? 0 : OWN_WINDOW_BYTES));
       if (isLong && (hasOwnConnection || !isRead())) {
         await passThrough(relayed, answer);
         break;
       }
       answer.call.cancel();
-      await call.roomForAnswer(0);
+      await call.memory.roomForAnswer(0);
       if (call.isOver) throw CANCELLED;
       hasOwnConnection = isLong;
     }

@@ -4,7 +4,7 @@ import type { FrontendReply } from "../client/frontend-reply.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import { reasonOf } from "../net/wire/error-codes.ts";
 
-export type DelayedCaller = Pick<ServerCall, "releaseClaim" | "sendHeaders">;
+export type DelayedCaller = Pick<ServerCall, "memory" | "sendHeaders">;
 
 /** A client with less time left has reached its deadline. */
 const MIN_WAIT_MS = 1000;
@@ -27,7 +27,7 @@ export class DelayedCalls {
     this.#calls.set(caller, bytes);
     this.#bytes += bytes;
     if (this.#calls.size > this.#maxCalls || this.#bytes > this.#maxBytes) return;
-    caller.releaseClaim();
+    caller.memory.releaseClaim();
     announceDelay(caller);
   }
 

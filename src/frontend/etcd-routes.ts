@@ -10,21 +10,16 @@ import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cu
 import { RANGE_REQUEST, TXN_REQUEST } from "../engine/kv/txn/etcd-fields.ts";
 import { OPERATION } from "../engine/kv/txn/transaction-codec.ts";
 import { frameMessage } from "../net/grpc/message.ts";
-import { CALL_BYTES, type ServerCall } from "../net/grpc/server/server-call.ts";
+import { type ServerCall } from "../net/grpc/server/server-call.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
 import { streaming, type ServerStream } from "../net/grpc/server/streaming-method.ts";
 import type { TurnQueue } from "../net/grpc/server/turn-queue.ts";
 import { unary } from "../net/grpc/server/unary-method.ts";
-import { METHODS, type MethodRow } from "../net/methods.ts";
+import { METHODS, RPC } from "../net/methods.ts";
 import { fieldIn } from "../net/wire/etcd-codec.ts";
 import { ANSWER_LOST, etcdError, NOT_PROPOSED } from "../net/wire/etcd-errors.ts";
-import { answerSizeOfWrite } from "../api/etcd/kv/answer-size.ts";
-import { AUTHENTICATE } from "../api/etcd/auth/auth-service.ts";
 import { isServing } from "../api/http/probes.ts";
 import { healthWatch } from "../api/etcd/cluster/health-service.ts";
-import { decoded, type EtcdMethod } from "../api/etcd/method.ts";
-import { RANGE_STREAM } from "../api/etcd/kv/range-stream.ts";
-import { SNAPSHOT } from "../api/etcd/cluster/snapshot-service.ts";
 import type { CurrentCluster } from "../client/current-cluster.ts";
 import type { FrontendReply } from "../client/frontend-reply.ts";
 import { repeatedRange, repeatedTransaction, type Repeat } from "../api/etcd/kv/repeated-read.ts";
@@ -36,10 +31,11 @@ import { RelayedWatches } from "./relayed-watches.ts";
 import { isWrite, WHOLE, type PassedKind, type Router } from "./router.ts";
 import { relayStream } from "./stream-relay.ts";
 import { relayQueued, relayWaiting } from "./waiting-calls.ts";
-
-const RANGE = "/etcdserverpb.KV/Range";
-
-const TXN = "/etcdserverpb.KV/Txn";
+import { CALL_BYTES } from "../net/grpc/server/call-memory.ts";
+import type { Declaration } from "../net/declaration.ts";
+import type { ServedMethod } from "../api/calls/pipeline.ts";
+import { answerSizeOf } from "../api/etcd/kv/answer-size.ts";
+import { decoded } from "../net/requests/request-cursor.ts";
 
 /** Returns whether a TxnRequest, which a server has accepted, has only ranges and such transactions. */
 function onlyReads(request: MessageCursor): boolean {
@@ -70,51 +66,56 @@ const actionIn = fieldIn("AlarmRequest", "action", 0);
 
 /** For the route "byRequest". */
 const KINDS: Readonly<Record<string, KindOf>> = {
-  [RANGE]: rangeKind,
-  "/etcdserverpb.Cluster/MemberList": (request) => (isLinearizable(request) ? "read" : "localRead"),
+  [RPC.KV.Range.path]: rangeKind,
+  [RPC.Cluster.MemberList.path]: (request) => (isLinearizable(request) ? "read" : "localRead"),
   // The action 0 lists the alarms.
-  "/etcdserverpb.Maintenance/Alarm": (request) => (actionIn(request) === 0 ? "read" : "writeWithoutIds"),
+  [RPC.Maintenance.Alarm.path]: (request) => (actionIn(request) === 0 ? "read" : "writeWithoutIds"),
 };
 
-const LEASE_GRANT = "/etcdserverpb.Lease/LeaseGrant";
-const KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive";
-const WATCH = "/etcdserverpb.Watch/Watch";
-const OBSERVE = "/v3electionpb.Election/Observe";
-
 const REPEATS: ReadonlyMap<string, Repeat> = new Map([
-  [RANGE, repeatedRange],
-  [TXN, repeatedTransaction],
+  [RPC.KV.Range.path, repeatedRange],
+  [RPC.KV.Txn.path, repeatedTransaction],
 ]);
 
-export function etcdRoutes(router: Router, current: CurrentCluster, queue: TurnQueue): readonly EtcdMethod[] {
+export function etcdRoutes(
+  router: Router,
+  current: CurrentCluster,
+  queue: TurnQueue,
+): readonly ServedMethod[] {
   const leaders = new LeaderStreams(current);
   const pass = async (path: string, request: Buffer, call: ServerCall, kind: PassedKind): Promise<Buffer> => {
     const reply = await router.pass(path, request, call, kind, WHOLE);
     if (reply.value !== undefined) return reply.value;
     throw reply.status ?? failure(reply, kind);
   };
-  const route = (path: string, kindOf: (request: Buffer) => PassedKind): EtcdMethod => {
+  const route = (path: string, kindOf: (request: Buffer) => PassedKind): ServedMethod => {
     // An answer begins to arrive whether or not its client has room.
-    const answerSize = answerSizeOfWrite(path);
+    const answerSize = answerSizeOf(defined(METHODS.get(path), path));
     const serve = (request: Buffer, call: ServerCall): void => {
       const kind = kindOf(request);
-      if (path === AUTHENTICATE && request.length < CALL_BYTES) call.releaseClaim();
+      if (path === RPC.Auth.Authenticate.path && request.length < CALL_BYTES) call.memory.releaseClaim();
       const ask: RelayedCall["ask"] = async (asked, taking) => {
         const reply = await router.pass(path, asked, call, kind, taking);
         const answer = reply.value ?? reply.arriving;
         if (answer !== undefined) return answer;
         throw reply.status ?? failure(reply, kind);
       };
-      const isRead = (): boolean => !isWrite(kind) || (path === TXN && onlyReads(new MessageCursor(request)));
+      const isRead = (): boolean =>
+        !isWrite(kind) || (path === RPC.KV.Txn.path && onlyReads(new MessageCursor(request)));
       void relayAnswer({ call, request, ask, isRead, repeat: REPEATS.get(path) ?? null });
     };
     return [path, unary(serve, queue, answerSize)];
   };
-  const routed = ([path, { frontend }]: readonly [string, MethodRow]): readonly EtcdMethod[] => {
+  const routed = ([path, { frontend }]: readonly [string, Declaration]): readonly ServedMethod[] => {
     if (frontend === undefined || frontend === "own") return [];
     if (frontend === "queued") {
       return [
-        [path, relayQueued(leaders, path, (request, call) => pass(LEASE_GRANT, request, call, "write"))],
+        [
+          path,
+          relayQueued(leaders, path, (request, call) =>
+            pass(RPC.Lease.LeaseGrant.path, request, call, "write"),
+          ),
+        ],
       ];
     }
     if (frontend !== "byRequest") return [route(path, () => frontend)];
@@ -123,12 +124,18 @@ export function etcdRoutes(router: Router, current: CurrentCluster, queue: TurnQ
   };
   return [
     ...[...METHODS].flatMap(routed),
-    [RANGE_STREAM, pagedRange((request, call) => pass(RANGE, request, call, decoded(request, rangeKind)))],
+    [
+      RPC.KV.RangeStream.path,
+      pagedRange((request, call) => pass(RPC.KV.Range.path, request, call, decoded(request, rangeKind))),
+    ],
     healthWatch(() => isServing(current), queue),
-    [OBSERVE, relayWaiting(leaders, OBSERVE)],
-    [SNAPSHOT, streaming((stream) => relaySnapshot(leaders, stream))],
-    [KEEP_ALIVE, relayStream(leaders, KEEP_ALIVE, () => new RelayedRenewals())],
-    [WATCH, relayStream(leaders, WATCH, () => new RelayedWatches())],
+    [RPC.Election.Observe.path, relayWaiting(leaders, RPC.Election.Observe.path)],
+    [RPC.Maintenance.Snapshot.path, streaming((stream) => relaySnapshot(leaders, stream))],
+    [
+      RPC.Lease.LeaseKeepAlive.path,
+      relayStream(leaders, RPC.Lease.LeaseKeepAlive.path, () => new RelayedRenewals()),
+    ],
+    [RPC.Watch.Watch.path, relayStream(leaders, RPC.Watch.Watch.path, () => new RelayedWatches())],
   ];
 }
 
@@ -144,7 +151,7 @@ async function relaySnapshot(leaders: LeaderStreams, stream: ServerStream): Prom
     }
   };
   try {
-    await leaders.askAnyMember(stream, SNAPSHOT, (upstream) => {
+    await leaders.askAnyMember(stream, RPC.Maintenance.Snapshot.path, (upstream) => {
       relayed = relay(upstream);
       return relayed.catch((error: unknown) => (hasBegun ? ignoreGrpcError(error) : Promise.reject(error)));
     });

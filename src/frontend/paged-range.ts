@@ -17,12 +17,9 @@ import type { Method, ServerCall } from "../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { streaming, type ServerStream } from "../net/grpc/server/streaming-method.ts";
 import { revisionOf } from "../api/etcd/header.ts";
-import {
-  CHUNK_BYTES,
-  decodeStreamedRange,
-  FIRST_CHUNK_KEYS,
-  MAX_CHUNK_KEYS,
-} from "../api/etcd/kv/range-stream.ts";
+import { CHUNK_BYTES, FIRST_CHUNK_KEYS, MAX_CHUNK_KEYS, streamable } from "../api/etcd/kv/range-stream.ts";
+import { decodeRange } from "../engine/kv/txn/transaction-codec.ts";
+import { decoded } from "../net/requests/request-cursor.ts";
 
 /** Sends a RangeRequest. */
 type ReadRange = (request: Buffer, call: ServerCall) => Promise<Buffer>;
@@ -35,7 +32,7 @@ export function pagedRange(read: ReadRange): Method {
 }
 
 async function sendPages(read: ReadRange, stream: ServerStream, request: Buffer): Promise<void> {
-  const operation = decodeStreamedRange(request);
+  const operation = streamable(decoded(request, decodeRange));
   if (operation.sortBy !== "key") return sendSorted(read, stream, request);
   let left = operation.limit > 0 ? operation.limit : Infinity;
   let [start, revision, maxKeys] = ["", operation.revision, FIRST_CHUNK_KEYS];
@@ -43,7 +40,7 @@ async function sendPages(read: ReadRange, stream: ServerStream, request: Buffer)
   for (;;) {
     // In this order: a chunk that leaves releases the call's claim, also one that still waits.
     await stream.room();
-    await stream.call.roomForAnswer(CHUNK_BYTES);
+    await stream.call.memory.roomForAnswer(CHUNK_BYTES);
     // Of a field that occurs twice, the last one counts.
     const changed = encodeMessage([
       [RANGE_REQUEST.key, start],
@@ -67,7 +64,7 @@ async function sendPages(read: ReadRange, stream: ServerStream, request: Buffer)
 }
 
 async function sendSorted(read: ReadRange, stream: ServerStream, request: Buffer): Promise<void> {
-  await stream.call.roomForAnswer(CHUNK_BYTES);
+  await stream.call.memory.roomForAnswer(CHUNK_BYTES);
   const page = pageOf(await read(request, stream.call));
   const fields: Buffer[] = [];
   let [bytes, maxKeys] = [0, FIRST_CHUNK_KEYS];

@@ -7,7 +7,6 @@
  */
 import { RaftKvError } from "../base/errors.ts";
 import { budgetFromNow, deadlineIn, type CallBudget } from "../base/deadline.ts";
-import { AUTHENTICATE } from "../api/etcd/auth/auth-service.ts";
 import { frameMessage } from "../net/grpc/message.ts";
 import type { Metadata } from "../net/grpc/metadata.ts";
 import { ServerCall } from "../net/grpc/server/server-call.ts";
@@ -36,6 +35,7 @@ import type { KeyHandlers } from "../api/native/frontend-service.ts";
 import { ArrivingAnswer, type TakesWhole } from "./arriving-answer.ts";
 import { DelayedCalls, waitsAgain, type DelayedCaller } from "./delayed-calls.ts";
 import { LocalReads } from "./local-reads.ts";
+import { RPC } from "../net/methods.ts";
 
 export interface RouterLimits extends TextLimits {
   /** Bytes of the keys and values of all calls in flight. */
@@ -122,11 +122,11 @@ async function getWhenRoom(router: Router, request: GetKey, call: CallContext): 
     const reply = await router.get(request, call.remainingMs, router.trust.credentialsOf(call));
     const bytes = reply.value?.length ?? 0;
     if (bytes <= UNCLAIMED_BYTES || !(call instanceof ServerCall)) return reply;
-    return call.reserveAnswer(bytes, request.key.length) ? reply : call;
+    return call.memory.reserveAnswer(bytes, request.key.length) ? reply : call;
   };
   const first = await tryGet();
   if (!(first instanceof ServerCall)) return first;
-  await first.roomForAnswer(0);
+  await first.memory.roomForAnswer(0);
   const second = first.isOver ? first : await tryGet();
   return second instanceof ServerCall ? failedReply("UNAVAILABLE", "the call was cancelled") : second;
 }
@@ -251,7 +251,7 @@ export class Router {
         attempts.push(attempt);
         attempt.call.send(message, true);
       };
-    const callerMs = caller.remainingMs ?? (path === AUTHENTICATE ? LOGIN_MS : null);
+    const callerMs = caller.remainingMs ?? (path === RPC.Auth.Authenticate.path ? LOGIN_MS : null);
     let reply: PassedReply = await this.#route(kind, request.length, callerMs, sendWith);
     while (this.#delayed.remove(caller) && waitsAgain(caller, reply)) {
       // Attempts that have ended need no cancelling, and would pile up.

@@ -32,7 +32,7 @@ export class Upstream extends ClientStream {
 
   admits(byteLength: number): boolean {
     if (byteLength < MIN_CLAIMED_BYTES) return true;
-    this.#arriving ??= this.#downstream.claimMessage(byteLength, () => this.call.allowRest());
+    this.#arriving ??= this.#downstream.memory.claimMessage(byteLength, () => this.call.allowRest());
     return this.#arriving.isGranted || this.#arriving.isReleased;
   }
 

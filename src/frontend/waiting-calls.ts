@@ -11,10 +11,10 @@ import { NO_LEASE } from "../engine/kv/key-version.ts";
 import { HEADER } from "../engine/kv/txn/etcd-fields.ts";
 import { encodeFields, fieldIn } from "../net/wire/etcd-codec.ts";
 import { ANSWER_LOST } from "../net/wire/etcd-errors.ts";
-import { decoded } from "../api/etcd/method.ts";
 import { NEW_LEASE_SECONDS } from "../api/etcd/locks/queue.ts";
 import { coversEarlierAttempts, isUncertain } from "../client/attempt-outcome.ts";
 import { ignoreGrpcError, type LeaderStreams } from "./leader-streams.ts";
+import { decoded } from "../net/requests/request-cursor.ts";
 
 /** Sends a LeaseGrantRequest. */
 export type GrantLease = (request: Buffer, call: ServerCall) => Promise<Buffer>;

@@ -1,231 +1,194 @@
 /**
- * Every method that RaftKV serves. The guard, the ports, a frontend's routes, the JSON gateway, the metrics and the table in
- * docs/security.md are made from these rows. A new method needs its row here, and its handler.
+ * The declaration of every method that RaftKV serves: who may call it, its keys, its route at a frontend, and its JSON paths. The
+ * pipeline, the ports, the JSON gateway, the metrics and the table in docs/security.md are made from these rows.
  */
+import {
+  CAMPAIGN,
+  DELETE,
+  ELECTION,
+  LEASE_CHANGE,
+  LOCK,
+  PROCLAIM,
+  PUT,
+  RANGE,
+  RESIGN,
+  TXN,
+  UNLOCK,
+} from "./requests/etcd-requests.ts";
+import { CHILDREN } from "./wire/sizes-codec.ts";
+import { type Declaration, betweenMembers, etcdRpc, rpc, service } from "./declaration.ts";
+import { GET_ARG, GET_KEY, PAST_CHANGES, PUT_MANY, PUT_ONE, withCodec } from "./requests/native-requests.ts";
+import { LIST_LIMITS, REMOVE_LIMIT, SET_LIMIT } from "./wire/limit-codec.ts";
+import { MOMENT } from "./wire/history-codec.ts";
+import { NO_KEYS } from "./requests/request-format.ts";
 
-/** auth/call-rights.ts says which callers each of these admits. */
-export type Kind = "open" | "keys" | "history" | "cluster" | "raft";
-
-/** How a frontend serves a method (frontend/etcd-routes.ts). */
-export type FrontendRoute =
-  /** Goes to the leader with ids, so that a repetition takes effect once. */
-  | "write"
-  | "read"
-  /** Any member may answer, if there is no leader. */
-  | "localRead"
-  /** One of the three above, depending on the request. */
-  | "byRequest"
-  /** Waits for its turn at the leader, and keeps its place at the next one. */
-  | "queued"
-  /** Has a handler of its own. */
-  | "own";
-
-export interface MethodRow {
-  readonly rights: Kind;
-  /** With a route, the frontend's guard leaves the check of the rights to the handler, or to the member that gets the call. */
-  readonly frontend?: FrontendRoute;
-  /** Its paths in the JSON gateway, after "/v3/". */
-  readonly json?: readonly string[];
-  /** At a member, the handler checks the rights, once the member knows the latest ones. */
-  readonly checkedLater?: true;
-  /**
-   * Only members call it, and ports for clients do not have it. "queued" waits for its turn like a client's call. "urgent" is served at
-   * once, so that a flood of clients delays no heartbeat. "commands" is urgent, and must hold whatever another member has admitted,
-   * whose limit may be higher.
-   */
-  readonly peer?: "queued" | "urgent" | "commands";
-  /** It waits in no queue, and is frequent or has a deadline that moves, so its caller sends no deadline. */
-  readonly hidesTimeout?: true;
-  readonly stream?: "server" | "bidi";
-  /** It can wait without end. */
-  readonly endless?: true;
-  /** It waits by design: for a lock, a process or a transfer of data. Its time would raise etcd's alert for slow requests. */
-  readonly untimed?: true;
-  /** Any request may have a large answer (api/etcd/kv/answer-size.ts). */
-  readonly largeAnswer?: true;
-  /** Its outcome is never in doubt, although its route is not "read" or "localRead". */
-  readonly harmless?: true;
-}
-
-const SERVICES: Readonly<Record<string, Readonly<Record<string, MethodRow>>>> = {
-  "raft.FrontEnd": {
-    StartRaft: { rights: "cluster", frontend: "own", json: ["raftkv/StartRaft"], untimed: true },
-    NewCluster: { rights: "cluster", frontend: "own", json: ["raftkv/NewCluster"], untimed: true },
-    StartServer: { rights: "cluster", frontend: "own", json: ["raftkv/StartServer"], untimed: true },
-    StopServer: { rights: "cluster", frontend: "own", json: ["raftkv/StopServer"], untimed: true },
-    ReplaceServer: { rights: "cluster", frontend: "own", untimed: true },
-    Get: { rights: "keys", frontend: "own", checkedLater: true, largeAnswer: true, harmless: true },
-    Put: { rights: "keys", frontend: "own", checkedLater: true },
-    PutMany: { rights: "keys", frontend: "own", checkedLater: true },
-    Status: { rights: "open", json: ["raftkv/Status"], harmless: true },
-    CompareMembers: { rights: "open", untimed: true, harmless: true },
-    WhoAmI: { rights: "open", json: ["raftkv/WhoAmI"] },
-    AddMember: { rights: "cluster", frontend: "own", untimed: true },
-    PromoteMember: { rights: "cluster", frontend: "own" },
-    RemoveMember: { rights: "cluster", frontend: "own" },
-    TransferLeadership: { rights: "cluster", frontend: "own", json: ["raftkv/TransferLeadership"] },
-  },
-  "raft.KeyValueStore": {
-    ping: { rights: "open" },
-    GetState: { rights: "open" },
-    Status: { rights: "open", harmless: true },
-    WhoAmI: { rights: "open" },
+export const RPC = {
+  FrontEnd: service("raft.FrontEnd", {
+    StartRaft: rpc("cluster", NO_KEYS, "own", ["raftkv/StartRaft"], { untimed: true }),
+    NewCluster: rpc("cluster", NO_KEYS, "own", ["raftkv/NewCluster"], { untimed: true }),
+    StartServer: rpc("cluster", NO_KEYS, "own", ["raftkv/StartServer"], { untimed: true }),
+    StopServer: rpc("cluster", NO_KEYS, "own", ["raftkv/StopServer"], { untimed: true }),
+    ReplaceServer: rpc("cluster", NO_KEYS, "own", [], { untimed: true }),
+    Get: rpc("keys", GET_KEY, "own", [], { largeAnswer: true, harmless: true, check: "inHandler" }),
+    Put: rpc("keys", PUT_ONE, "own", [], { check: "inHandler" }),
+    PutMany: rpc("keys", PUT_MANY, "own", [], { check: "inHandler" }),
+    Status: rpc("open", NO_KEYS, "own", ["raftkv/Status"], { harmless: true }),
+    CompareMembers: rpc("open", NO_KEYS, "own", [], { untimed: true, harmless: true }),
+    WhoAmI: rpc("open", NO_KEYS, "own", ["raftkv/WhoAmI"]),
+    AddMember: rpc("cluster", NO_KEYS, "own", [], { untimed: true }),
+    PromoteMember: rpc("cluster", NO_KEYS, "own", []),
+    RemoveMember: rpc("cluster", NO_KEYS, "own", []),
+    TransferLeadership: rpc("cluster", NO_KEYS, "own", ["raftkv/TransferLeadership"]),
+  }),
+  KeyValueStore: service("raft.KeyValueStore", {
+    ping: rpc("open", NO_KEYS, null, []),
+    GetState: rpc("open", NO_KEYS, null, []),
+    Status: rpc("open", NO_KEYS, null, [], { harmless: true }),
+    WhoAmI: rpc("open", NO_KEYS, null, []),
     // A new member calls it before it can prove anything.
-    CheckPeer: { rights: "open", peer: "queued" },
-    Get: { rights: "keys", checkedLater: true },
-    Put: { rights: "keys", checkedLater: true },
-    PutMany: { rights: "keys", checkedLater: true },
-    TakeSnapshot: { rights: "cluster", untimed: true },
-    ReadSnapshot: { rights: "cluster" },
-    AddMember: { rights: "cluster", untimed: true },
-    PromoteMember: { rights: "cluster" },
-    RemoveMember: { rights: "cluster" },
-    TransferLeadership: { rights: "cluster" },
-    AppendEntries: { rights: "raft", peer: "commands", hidesTimeout: true },
-    RequestVote: { rights: "raft", peer: "urgent" },
-    InstallSnapshot: { rights: "raft", peer: "urgent", hidesTimeout: true },
-    ReadIndex: { rights: "raft", peer: "urgent", hidesTimeout: true },
-    TimeoutNow: { rights: "raft", peer: "urgent" },
-    HashState: { rights: "raft", peer: "urgent" },
-    FetchValues: { rights: "raft", peer: "commands" },
-    Forward: { rights: "raft", peer: "commands", hidesTimeout: true },
-    AskLeader: { rights: "raft", peer: "urgent", hidesTimeout: true },
-    Bootstrap: { rights: "raft", peer: "queued" },
-    ReadFile: { rights: "raft", peer: "queued" },
-    Reincarnate: { rights: "raft", peer: "queued" },
-    Claim: { rights: "raft", peer: "queued" },
-    Publish: { rights: "raft", peer: "queued" },
-    ReportRates: { rights: "raft", peer: "urgent" },
-  },
-  "raft.History": {
-    Changes: { rights: "keys", frontend: "read", json: ["raftkv/Changes"], largeAnswer: true },
-    Moment: { rights: "keys", frontend: "read", json: ["raftkv/Moment"] },
-  },
-  "raft.Sizes": {
-    Children: {
-      rights: "keys",
-      frontend: "read",
-      json: ["raftkv/Children"],
+    CheckPeer: rpc("open", NO_KEYS, null, [], { peer: "queued" }),
+    Get: rpc("keys", GET_ARG, null, [], { check: "inHandler" }),
+    Put: rpc("keys", PUT_ONE, null, [], { check: "inHandler" }),
+    PutMany: rpc("keys", PUT_MANY, null, [], { check: "inHandler" }),
+    TakeSnapshot: rpc("cluster", NO_KEYS, null, [], { untimed: true }),
+    ReadSnapshot: rpc("cluster", NO_KEYS, null, []),
+    AddMember: rpc("cluster", NO_KEYS, null, [], { untimed: true }),
+    PromoteMember: rpc("cluster", NO_KEYS, null, []),
+    RemoveMember: rpc("cluster", NO_KEYS, null, []),
+    TransferLeadership: rpc("cluster", NO_KEYS, null, []),
+    AppendEntries: betweenMembers("commands", { hidesTimeout: true }),
+    RequestVote: betweenMembers("urgent"),
+    InstallSnapshot: betweenMembers("urgent", { hidesTimeout: true }),
+    ReadIndex: betweenMembers("urgent", { hidesTimeout: true }),
+    TimeoutNow: betweenMembers("urgent"),
+    HashState: betweenMembers("urgent"),
+    FetchValues: betweenMembers("commands"),
+    Forward: betweenMembers("commands", { hidesTimeout: true }),
+    AskLeader: betweenMembers("urgent", { hidesTimeout: true }),
+    Bootstrap: betweenMembers("queued"),
+    ReadFile: betweenMembers("queued"),
+    Reincarnate: betweenMembers("queued"),
+    Claim: betweenMembers("queued"),
+    Publish: betweenMembers("queued"),
+    ReportRates: betweenMembers("urgent"),
+  }),
+  History: service("raft.History", {
+    Changes: rpc("keys", PAST_CHANGES, "read", ["raftkv/Changes"], { largeAnswer: true }),
+    Moment: rpc("keys", withCodec(MOMENT), "read", ["raftkv/Moment"], { check: "linearizable" }),
+  }),
+  Sizes: service("raft.Sizes", {
+    Children: rpc("keys", withCodec(CHILDREN), "read", ["raftkv/Children"], {
       largeAnswer: true,
       untimed: true,
-    },
-  },
-  "raft.Backup": {
-    ReadLog: { rights: "cluster", frontend: "own", untimed: true, harmless: true },
-    TakeBase: { rights: "cluster", frontend: "own", untimed: true, harmless: true },
-    ReadBase: { rights: "cluster", frontend: "own", harmless: true },
-    ReadHash: { rights: "cluster", frontend: "own", untimed: true, harmless: true },
-    ReadLineage: { rights: "keys", frontend: "own", harmless: true },
-    ForgetArchive: { rights: "cluster", frontend: "own" },
-    ReportArchived: { rights: "cluster", frontend: "own", untimed: true, harmless: true },
-  },
-  "raft.Load": {
-    Top: { rights: "cluster", frontend: "own", json: ["raftkv/Top"], harmless: true },
-  },
-  "raft.Limits": {
-    SetLimit: { rights: "cluster", frontend: "write", json: ["raftkv/SetLimit"] },
-    RemoveLimit: { rights: "cluster", frontend: "write", json: ["raftkv/RemoveLimit"] },
-    ListLimits: { rights: "cluster", frontend: "read", json: ["raftkv/ListLimits"] },
-  },
-  "etcdserverpb.KV": {
-    Range: { rights: "keys", frontend: "byRequest", json: ["kv/range"], largeAnswer: true, harmless: true },
-    RangeStream: { rights: "keys", frontend: "own", stream: "server" },
-    Put: { rights: "keys", frontend: "write", json: ["kv/put"] },
-    DeleteRange: { rights: "keys", frontend: "write", json: ["kv/deleterange"] },
-    Txn: { rights: "keys", frontend: "write", json: ["kv/txn"], largeAnswer: true },
-    Compact: { rights: "history", frontend: "write", json: ["kv/compaction"] },
-  },
-  "etcdserverpb.Watch": {
-    Watch: {
-      rights: "keys",
-      frontend: "own",
-      json: ["watch"],
-      stream: "bidi",
-      endless: true,
-      harmless: true,
-    },
-  },
-  "etcdserverpb.Lease": {
-    LeaseGrant: { rights: "keys", frontend: "write", json: ["lease/grant"] },
-    LeaseRevoke: { rights: "keys", frontend: "write", json: ["lease/revoke", "kv/lease/revoke"] },
-    LeaseKeepAlive: {
-      rights: "keys",
-      frontend: "own",
-      json: ["lease/keepalive"],
-      stream: "bidi",
-      harmless: true,
-    },
-    LeaseTimeToLive: { rights: "keys", frontend: "read", json: ["lease/timetolive", "kv/lease/timetolive"] },
-    LeaseLeases: { rights: "keys", frontend: "localRead", json: ["lease/leases", "kv/lease/leases"] },
-  },
-  "etcdserverpb.Cluster": {
-    MemberList: { rights: "keys", frontend: "byRequest", json: ["cluster/member/list"] },
-    MemberAdd: { rights: "cluster", frontend: "write", json: ["cluster/member/add"] },
-    MemberUpdate: { rights: "cluster", frontend: "write", json: ["cluster/member/update"] },
-    MemberPromote: { rights: "cluster", frontend: "write", json: ["cluster/member/promote"] },
-    MemberRemove: { rights: "cluster", frontend: "write", json: ["cluster/member/remove"] },
-  },
-  "etcdserverpb.Maintenance": {
+      check: "linearizable",
+    }),
+  }),
+  Backup: service("raft.Backup", {
+    ReadLog: rpc("cluster", NO_KEYS, "own", [], { untimed: true, harmless: true }),
+    TakeBase: rpc("cluster", NO_KEYS, "own", [], { untimed: true, harmless: true }),
+    ReadBase: rpc("cluster", NO_KEYS, "own", [], { harmless: true }),
+    ReadHash: rpc("cluster", NO_KEYS, "own", [], { untimed: true, harmless: true }),
+    ReadLineage: rpc("keys", NO_KEYS, "own", [], { harmless: true }),
+    ForgetArchive: rpc("cluster", NO_KEYS, "own", []),
+    ReportArchived: rpc("cluster", NO_KEYS, "own", [], { untimed: true, harmless: true, uncounted: true }),
+  }),
+  Load: service("raft.Load", {
+    Top: rpc("cluster", NO_KEYS, "own", ["raftkv/Top"], { harmless: true, uncounted: true }),
+  }),
+  Limits: service("raft.Limits", {
+    SetLimit: rpc("cluster", withCodec(SET_LIMIT), "write", ["raftkv/SetLimit"], { check: "linearizable" }),
+    RemoveLimit: rpc("cluster", withCodec(REMOVE_LIMIT), "write", ["raftkv/RemoveLimit"], {
+      check: "linearizable",
+    }),
+    ListLimits: rpc("cluster", withCodec(LIST_LIMITS), "read", ["raftkv/ListLimits"], {
+      uncounted: true,
+      check: "inHandler",
+    }),
+  }),
+  KV: service("etcdserverpb.KV", {
+    Range: etcdRpc("keys", RANGE, "byRequest", ["kv/range"], { largeAnswer: true, harmless: true }),
+    RangeStream: etcdRpc("keys", RANGE, "own", [], { stream: "server" }),
+    Put: etcdRpc("keys", PUT, "write", ["kv/put"], { borrowsRequest: true }),
+    DeleteRange: etcdRpc("keys", DELETE, "write", ["kv/deleterange"], { borrowsRequest: true }),
+    Txn: etcdRpc("keys", TXN, "write", ["kv/txn"], { largeAnswer: true, borrowsRequest: true }),
+    Compact: etcdRpc("history", NO_KEYS, "write", ["kv/compaction"]),
+  }),
+  Watch: service("etcdserverpb.Watch", {
+    Watch: etcdRpc("keys", NO_KEYS, "own", ["watch"], { stream: "bidi", endless: true, harmless: true }),
+  }),
+  Lease: service("etcdserverpb.Lease", {
+    LeaseGrant: etcdRpc("keys", LEASE_CHANGE, "write", ["lease/grant"]),
+    LeaseRevoke: etcdRpc("keys", LEASE_CHANGE, "write", ["lease/revoke", "kv/lease/revoke"]),
+    LeaseKeepAlive: etcdRpc("keys", NO_KEYS, "own", ["lease/keepalive"], { stream: "bidi", harmless: true }),
+    LeaseTimeToLive: etcdRpc("keys", NO_KEYS, "read", ["lease/timetolive", "kv/lease/timetolive"]),
+    LeaseLeases: etcdRpc("keys", NO_KEYS, "localRead", ["lease/leases", "kv/lease/leases"]),
+  }),
+  Cluster: service("etcdserverpb.Cluster", {
+    MemberList: etcdRpc("keys", NO_KEYS, "byRequest", ["cluster/member/list"]),
+    MemberAdd: etcdRpc("cluster", NO_KEYS, "write", ["cluster/member/add"]),
+    MemberUpdate: etcdRpc("cluster", NO_KEYS, "write", ["cluster/member/update"]),
+    MemberPromote: etcdRpc("cluster", NO_KEYS, "write", ["cluster/member/promote"]),
+    MemberRemove: etcdRpc("cluster", NO_KEYS, "write", ["cluster/member/remove"]),
+  }),
+  Maintenance: service("etcdserverpb.Maintenance", {
     // With authentication, only root activates and ends alarms.
-    Alarm: { rights: "keys", frontend: "byRequest", json: ["maintenance/alarm"] },
-    Status: { rights: "keys", frontend: "localRead", json: ["maintenance/status"] },
-    Hash: { rights: "history", frontend: "localRead", json: ["maintenance/hash"] },
-    HashKV: { rights: "history", frontend: "localRead", json: ["maintenance/hashkv"] },
-    Defragment: { rights: "history", frontend: "localRead", json: ["maintenance/defragment"] },
-    Snapshot: { rights: "cluster", frontend: "own", json: ["maintenance/snapshot"], stream: "server" },
-    MoveLeader: { rights: "cluster", frontend: "write", json: ["maintenance/transfer-leadership"] },
-  },
-  "etcdserverpb.Auth": {
-    Authenticate: { rights: "open", frontend: "read", json: ["auth/authenticate"] },
-    AuthStatus: { rights: "open", frontend: "read", json: ["auth/status"] },
+    Alarm: etcdRpc("keys", NO_KEYS, "byRequest", ["maintenance/alarm"]),
+    Status: etcdRpc("keys", NO_KEYS, "localRead", ["maintenance/status"]),
+    Hash: etcdRpc("history", NO_KEYS, "localRead", ["maintenance/hash"]),
+    HashKV: etcdRpc("history", NO_KEYS, "localRead", ["maintenance/hashkv"]),
+    Defragment: etcdRpc("history", NO_KEYS, "localRead", ["maintenance/defragment"]),
+    Snapshot: etcdRpc("cluster", NO_KEYS, "own", ["maintenance/snapshot"], { stream: "server" }),
+    MoveLeader: etcdRpc("cluster", NO_KEYS, "write", ["maintenance/transfer-leadership"]),
+  }),
+  Auth: service("etcdserverpb.Auth", {
+    Authenticate: etcdRpc("open", NO_KEYS, "read", ["auth/authenticate"]),
+    AuthStatus: etcdRpc("open", NO_KEYS, "read", ["auth/status"]),
     // Users may look at themselves and at their own roles.
-    UserGet: { rights: "keys", frontend: "read", json: ["auth/user/get"] },
-    RoleGet: { rights: "keys", frontend: "read", json: ["auth/role/get"] },
-    AuthEnable: { rights: "cluster", frontend: "write", json: ["auth/enable"] },
-    AuthDisable: { rights: "cluster", frontend: "write", json: ["auth/disable"] },
-    UserAdd: { rights: "cluster", frontend: "write", json: ["auth/user/add"] },
-    UserList: { rights: "cluster", frontend: "read", json: ["auth/user/list"] },
-    UserDelete: { rights: "cluster", frontend: "write", json: ["auth/user/delete"] },
-    UserChangePassword: { rights: "cluster", frontend: "write", json: ["auth/user/changepw"] },
-    UserGrantRole: { rights: "cluster", frontend: "write", json: ["auth/user/grant"] },
-    UserRevokeRole: { rights: "cluster", frontend: "write", json: ["auth/user/revoke"] },
-    RoleAdd: { rights: "cluster", frontend: "write", json: ["auth/role/add"] },
-    RoleList: { rights: "cluster", frontend: "read", json: ["auth/role/list"] },
-    RoleDelete: { rights: "cluster", frontend: "write", json: ["auth/role/delete"] },
-    RoleGrantPermission: { rights: "cluster", frontend: "write", json: ["auth/role/grant"] },
-    RoleRevokePermission: { rights: "cluster", frontend: "write", json: ["auth/role/revoke"] },
-  },
-  "v3lockpb.Lock": {
-    Lock: { rights: "keys", frontend: "queued", json: ["lock/lock"], endless: true, untimed: true },
-    Unlock: { rights: "keys", frontend: "write", json: ["lock/unlock"] },
-  },
-  "v3electionpb.Election": {
-    Campaign: {
-      rights: "keys",
-      frontend: "queued",
-      json: ["election/campaign"],
+    UserGet: etcdRpc("keys", NO_KEYS, "read", ["auth/user/get"]),
+    RoleGet: etcdRpc("keys", NO_KEYS, "read", ["auth/role/get"]),
+    AuthEnable: etcdRpc("cluster", NO_KEYS, "write", ["auth/enable"]),
+    AuthDisable: etcdRpc("cluster", NO_KEYS, "write", ["auth/disable"]),
+    UserAdd: etcdRpc("cluster", NO_KEYS, "write", ["auth/user/add"]),
+    UserList: etcdRpc("cluster", NO_KEYS, "read", ["auth/user/list"]),
+    UserDelete: etcdRpc("cluster", NO_KEYS, "write", ["auth/user/delete"]),
+    UserChangePassword: etcdRpc("cluster", NO_KEYS, "write", ["auth/user/changepw"]),
+    UserGrantRole: etcdRpc("cluster", NO_KEYS, "write", ["auth/user/grant"]),
+    UserRevokeRole: etcdRpc("cluster", NO_KEYS, "write", ["auth/user/revoke"]),
+    RoleAdd: etcdRpc("cluster", NO_KEYS, "write", ["auth/role/add"]),
+    RoleList: etcdRpc("cluster", NO_KEYS, "read", ["auth/role/list"]),
+    RoleDelete: etcdRpc("cluster", NO_KEYS, "write", ["auth/role/delete"]),
+    RoleGrantPermission: etcdRpc("cluster", NO_KEYS, "write", ["auth/role/grant"]),
+    RoleRevokePermission: etcdRpc("cluster", NO_KEYS, "write", ["auth/role/revoke"]),
+  }),
+  Lock: service("v3lockpb.Lock", {
+    Lock: etcdRpc("keys", LOCK, "queued", ["lock/lock"], { endless: true, untimed: true }),
+    Unlock: etcdRpc("keys", UNLOCK, "write", ["lock/unlock"], { unrated: true }),
+  }),
+  Election: service("v3electionpb.Election", {
+    Campaign: etcdRpc("keys", CAMPAIGN, "queued", ["election/campaign"], { endless: true, untimed: true }),
+    Proclaim: etcdRpc("keys", PROCLAIM, "write", ["election/proclaim"]),
+    Leader: etcdRpc("keys", ELECTION, "read", ["election/leader"], { check: "linearizable" }),
+    Observe: etcdRpc("keys", ELECTION, "own", ["election/observe"], {
+      stream: "server",
       endless: true,
-      untimed: true,
-    },
-    Proclaim: { rights: "keys", frontend: "write", json: ["election/proclaim"] },
-    Leader: { rights: "keys", frontend: "read", json: ["election/leader"] },
-    Observe: { rights: "keys", frontend: "own", json: ["election/observe"], stream: "server", endless: true },
-    Resign: { rights: "keys", frontend: "write", json: ["election/resign"] },
-  },
-  "grpc.health.v1.Health": {
-    Check: { rights: "open", frontend: "localRead" },
-    Watch: { rights: "open", frontend: "own", stream: "server" },
-  },
-};
+      unrated: true,
+    }),
+    Resign: etcdRpc("keys", RESIGN, "write", ["election/resign"], { unrated: true }),
+  }),
+  Health: service("grpc.health.v1.Health", {
+    Check: rpc("open", NO_KEYS, "localRead", []),
+    Watch: rpc("open", NO_KEYS, "own", [], { stream: "server" }),
+  }),
+} as const;
 
-/** By path, "/package.Service/Method". */
-export const METHODS: ReadonlyMap<string, MethodRow> = new Map(
-  Object.entries(SERVICES).flatMap(([service, methods]) =>
-    Object.entries(methods).map(([method, row]) => [`/${service}/${method}`, row] as const),
-  ),
+/** By path. */
+export const METHODS: ReadonlyMap<string, Declaration> = new Map(
+  Object.values(RPC)
+    .flatMap((methods) => Object.values<Declaration>(methods))
+    .map((method) => [method.path, method]),
 );
 
-export function pathsWhere(has: (row: MethodRow, path: string) => boolean): ReadonlySet<string> {
+export function pathsWhere(has: (row: Declaration, path: string) => boolean): ReadonlySet<string> {
   return new Set([...METHODS].filter(([path, row]) => has(row, path)).map(([path]) => path));
 }
 

@@ -17,7 +17,7 @@ import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
 import type { Pages } from "../api/http/http-service.ts";
 import { NO_SITES, type Sites } from "../api/http/other-sites.ts";
 import type { Description } from "../api/members.ts";
-import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../api/etcd/request-limits.ts";
+import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../net/requests/request-limits.ts";
 import { DEFAULT_BCRYPT_COST } from "../auth/passwords.ts";
 import type { TokenOptions } from "../auth/tokens.ts";
 import type { Creation } from "./start/creation.ts";

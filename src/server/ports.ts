@@ -4,12 +4,14 @@ import { RpcServer, type RpcServerOptions } from "../api/rpc-server.ts";
 import { httpService } from "../api/http/http-service.ts";
 import { memberHealth, serverHealth } from "../api/http/member-health.ts";
 import { NO_SITES } from "../api/http/other-sites.ts";
-import { clientCalls } from "../api/native/key-value-service.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import type { Services } from "./services.ts";
 import type { ServerProcess, ClientPort } from "./options.ts";
 import { clientPortGuard } from "./port-guard.ts";
+import { RPC } from "../net/methods.ts";
+import { assert } from "../base/assert.ts";
+import { serveUnary } from "../api/calls/pipeline.ts";
 
 const ONLY_GRPC = "this port serves only gRPC: see --listen-client-http-urls\n";
 
@@ -26,7 +28,7 @@ export class Ports {
     const { listening, clientPorts } = process.options;
     const { guard, queue, keyValueStore, frontEnd, etcd } = services;
     const onRefused = connectionLog(process.log, "connection refused");
-    const add = (at: Port, calls: Services["keyValueStore"]): RpcServer => {
+    const add = (at: Port, isForClients: boolean): RpcServer => {
       const server: RpcServer = new RpcServer({
         queue: process.system.newTurnQueue(),
         ...at,
@@ -40,24 +42,26 @@ export class Ports {
                 serve: (connection) => server.serve(connection),
               }),
         gate: services.rates.gate,
+        access: etcd.access,
+        isForClients,
         onRefused,
         onDropped: connectionLog(process.log, "connection closed"),
         observe: (path, call) => process.metrics.calls.begin(path, call),
       });
       this.#all.push({ server, at });
       if (at.serves === "metrics") return server;
-      server.add("KeyValueStore", calls);
+      server.add("KeyValueStore", keyValueStore);
       server.add("FrontEnd", frontEnd.handlers);
       server.add("Load", frontEnd.load);
       server.add("Backup", frontEnd.backup);
       server.addMethods(etcd.methods);
-      if (calls === keyValueStore) server.addMethods([services.rates.reportMethod]);
+      server.addMethods([serveUnary({ queue }, RPC.KeyValueStore.ReportRates, services.rates.onReport)]);
       return server;
     };
-    this.main = add({ ...listening, serves: "all", guard, queue }, keyValueStore);
-    for (const at of listening.further ?? []) add({ ...at, serves: "all", guard }, keyValueStore);
-    for (const at of clientPorts)
-      add({ ...at, guard: clientPortGuard(guard, at) }, clientCalls(keyValueStore));
+    this.main = add({ ...listening, serves: "all", guard, queue }, false);
+    assert(this.main.unserved().length === 0, `no handler serves ${this.main.unserved().join(", ")}`);
+    for (const at of listening.further ?? []) add({ ...at, serves: "all", guard }, false);
+    for (const at of clientPorts) add({ ...at, guard: clientPortGuard(guard, at) }, true);
   }
 
   /** Rejects with RaftKvError "io" if a port cannot be opened. The ports before it stay open. */

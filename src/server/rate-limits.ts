@@ -1,6 +1,4 @@
 /** Puts together what enforces the rates of limits at a member (api/limits/). */
-import type { EtcdMethod } from "../api/etcd/method.ts";
-import { demands } from "../api/limits/call-demand.ts";
 import type { LimitTally } from "../api/limits/limit-tally.ts";
 import { RateGate } from "../api/limits/rate-gate.ts";
 import { RateReports } from "../api/limits/rate-reports.ts";
@@ -8,11 +6,11 @@ import { Rates } from "../api/limits/rates.ts";
 import type { Rights } from "../auth/rights.ts";
 import type { Engine } from "./engine.ts";
 import type { ServerProcess } from "./options.ts";
+import type { Handler } from "../api/calls/pipeline.ts";
 
 export interface RateLimits {
   readonly gate: RateGate;
-  /** For the ports at which other members call. */
-  readonly reportMethod: EtcdMethod;
+  readonly onReport: Handler<object>;
   readonly stop: () => void;
 }
 
@@ -27,14 +25,14 @@ export function rateLimits(
     node.status().configuration.flatMap((member) => (member.id === id ? [] : [addresses.reached(member)]));
   const reports = new RateReports({ clusterId, id, dialer: trust.asServer, others });
   const rates = new Rates({ id, clock: system.clock, tally, tell: (uses) => reports.tell(uses) });
-  const gate = new RateGate({ rates, demands: demands(machine, requestLimits), rights, clock: system.clock });
+  const gate = new RateGate({ rates, machine, requestLimits, rights, clock: system.clock });
   const follow = (): void => rates.follow(machine.clusterInfo.limits);
   tally.rateUse = (limit, rate) => rates.useOf(limit, rate);
   follow();
   onApplied(follow);
   return {
     gate,
-    reportMethod: reports.method(rates),
+    onReport: reports.handler(rates),
     stop() {
       gate.stop();
       reports.close();

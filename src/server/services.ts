@@ -14,7 +14,7 @@ import { Accounting } from "../api/load/accounting.ts";
 import { FinishedCalls } from "../api/load/finished-calls.ts";
 import { Tokens } from "../auth/tokens.ts";
 import { serverHealth } from "../api/http/member-health.ts";
-import { CHECKED_LATER, keyValueService, type ServiceContext } from "../api/native/key-value-service.ts";
+import { keyValueService, type ServiceContext } from "../api/native/key-value-service.ts";
 import { MemberFrontEnd } from "../api/native/member-frontend.ts";
 import { OpenSnapshots } from "../api/native/open-snapshots.ts";
 import { KnownUsers } from "../auth/known-users.ts";
@@ -32,6 +32,7 @@ import { usageMeter } from "./usage-meter.ts";
 import { vitalsOf } from "./vitals.ts";
 import { guardRules } from "./port-guard.ts";
 import { claimHandler } from "./start/claims.ts";
+import { pathsWhere } from "../net/methods.ts";
 
 export interface Services {
   readonly guard: Guard;
@@ -53,8 +54,6 @@ export interface Services {
 interface Access extends Pick<Services, "guard" | "users" | "needsSecret"> {
   readonly tokens: Tokens;
   readonly rights: Rights;
-  /** The calls whose handlers check the rights. */
-  readonly checkedLater: Set<string>;
 }
 
 export function buildServices(server: ServerProcess, files: MemberFiles, engine: Engine): Services {
@@ -101,7 +100,7 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
         await checkPeers(trust, configuration, addresses, needsSecret && options.secretPath === null);
     },
   });
-  for (const [path] of etcd.methods) access.checkedLater.add(path);
+
   const context = nativeContext(server, files, engine, access, members, etcd);
   const frontEnd = new MemberFrontEnd({ ...context, via: options.via, accounting });
   const rates = rateLimits(server, engine, files.identity.clusterId, rights, etcd.limitTally);
@@ -147,19 +146,19 @@ function buildAccess(
     options.tokens,
   );
   const authority = authorityOf(users, (token) => tokens.userOf(token));
-  const checkedLater = new Set(CHECKED_LATER);
+
   const needsSecret = !acceptsOnlyCertificates(options.listening) && !options.isOpen;
   const rules = guardRules(options.listening, options);
   const guard = new Guard({
     ...rules,
     trust,
     authority: () => authority,
-    checkedLater,
+    checkedLater: pathsWhere(({ check }) => check !== "atStart"),
     onRefused: connectionLog(log, "call refused"),
   });
   const rights = new Rights(guard, node, machine, users);
   if (!rules.arePeersProven) warnOfUnprovenPeers(log, rights, users);
-  return { guard, users, tokens, rights, needsSecret, checkedLater };
+  return { guard, users, tokens, rights, needsSecret };
 }
 
 /** Returns what the services of raft.proto need. */

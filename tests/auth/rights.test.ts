@@ -14,6 +14,7 @@ import { authorityOf, reading, Rights } from "../../src/auth/rights.ts";
 import { authCommand } from "../engine/kv/auth/auth-arbitrary.ts";
 import { applyAll, machineAfter } from "../engine/kv/machines.ts";
 import { VirtualClock } from "../engine/node/virtual-clock.ts";
+import { CallRecord } from "../../src/net/grpc/server/call-record.ts";
 import { needsOfOperation } from "../../src/engine/kv/auth/needs.ts";
 
 const RANGE = singleKey("k");
@@ -31,6 +32,7 @@ const REVOKED: AuthChange = { kind: "revokeRole", user: "ann", role: "writer" };
 const ANN = {
   connection: { remoteAddress: "10.0.0.7" },
   header: (name: string) => (name === "token" ? "t" : null),
+  record: new CallRecord(),
   remainingMs: null,
 } as unknown as Caller;
 NO_TRUST.identify(ANN as never, () => "ann");

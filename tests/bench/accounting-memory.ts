@@ -10,6 +10,7 @@ import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
 import { STATUS } from "../../src/net/grpc/status.ts";
 import { MAX_SECONDS } from "../../src/net/wire/arguments.ts";
 import type { NumberRow } from "./number-table.ts";
+import { CallRecord } from "../../src/net/grpc/server/call-record.ts";
 
 const CLIENTS = 10_000;
 const PREFIXES = 1_000_000;
@@ -38,11 +39,11 @@ function callOf(index: number): ServerCall {
   const key = `${["/", "/registry/", "/registry/pods/", `/tenants/${index % CLIENTS}/jobs/`][index % 4]}${own}/${"x".repeat(60)}`;
   const request = Buffer.from(`\n${String.fromCharCode(key.length)}${key}`);
   return {
-    request,
-    receivedBytes: request.length,
-    sentBytes: ANSWER_BYTES,
-    steps: 0,
-    replyError: null,
+    record: Object.assign(new CallRecord(), {
+      request,
+      receivedBytes: request.length,
+      sentBytes: ANSWER_BYTES,
+    }),
   } as unknown as ServerCall;
 }
 

@@ -1,6 +1,5 @@
 import { createServer } from "node:net";
 import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
-import { answer } from "../../src/api/etcd/method.ts";
 import { byteStringOf } from "../../src/base/byte-string.ts";
 import { MessageCursor } from "../../src/base/protobuf/message-cursor.ts";
 import { decodePut, decodeTransaction } from "../../src/engine/kv/txn/transaction-codec.ts";
@@ -51,7 +50,10 @@ export async function fakeFrontend(
         await write(putsOf(new MessageCursor(request)).map(withString)),
         Buffer.alloc(0)
       );
-      void answer(call, respond());
+      void respond().then(
+        (response) => call.reply(response),
+        (error) => call.fail(error),
+      );
     });
   server.addMethods([
     ["/etcdserverpb.KV/Put", serving((request) => [decodePut(request)])],

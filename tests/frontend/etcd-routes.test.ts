@@ -16,7 +16,6 @@ import { MAX_MESSAGE_BYTES } from "../../src/net/wire/definition.ts";
 import { MAX_CALLS_PER_CONNECTION, RpcServer } from "../../src/api/rpc-server.ts";
 import { etcdError } from "../../src/net/wire/etcd-errors.ts";
 import { OldLeader } from "../../src/api/legacy/old-leader.ts";
-import { answer } from "../../src/api/etcd/method.ts";
 import { freePorts } from "../cluster/harness/free-ports.ts";
 import { waitFor } from "../cluster/harness/waiting.ts";
 import { bytes, EtcdApi, failure, type Response } from "../any-etcd/etcd-api.ts";
@@ -256,11 +255,7 @@ test("a client without a lease has the same one at each leader", async () => {
 
 test("an answer may be larger than any request", async () => {
   const value = Buffer.alloc(MAX_MESSAGE_BYTES + 1, "v");
-  serve(
-    0,
-    RANGE,
-    (call) => void answer(call, Promise.resolve(encodeMessage([[2, encodeMessage([[5, value]])]]))),
-  );
+  serve(0, RANGE, (call) => call.reply(encodeMessage([[2, encodeMessage([[5, value]])]])));
   const { kvs } = await client.call("KV/Range");
   expect(kvs[0]?.value.equals(value)).toBe(true);
 });

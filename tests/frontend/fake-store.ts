@@ -10,8 +10,8 @@ import type {
   StringArg,
   TransferArgs,
 } from "../../src/net/wire/wire.ts";
-import type { EtcdMethod } from "../../src/api/etcd/method.ts";
 import { freePorts } from "../cluster/harness/free-ports.ts";
+import type { ServedMethod } from "../../src/api/calls/pipeline.ts";
 
 /** The answer of a paused process. */
 export function never(): Promise<never> {
@@ -97,7 +97,7 @@ export class FakeStore {
   }
 
   /** Serves methods of etcd's clients. */
-  addMethods(methods: readonly EtcdMethod[]): void {
+  addMethods(methods: readonly ServedMethod[]): void {
     this.#server.addMethods(methods);
   }
 

@@ -32,11 +32,11 @@ export async function inTurns<R>(
       await repaired(queue, call, steps, step.value);
       continue;
     }
-    if (step.value === undefined) call.steps += 1;
+    if (step.value === undefined) call.record.steps += 1;
     const keeps = step.value ?? Math.max(1, kept);
     call.hold((keeps - kept) * REFERENCE_BYTES);
     kept = keeps;
-    if (kept > 0) await call.roomForAnswer(Math.max(LONG_WORK_BYTES, kept * REFERENCE_BYTES));
+    if (kept > 0) await call.memory.roomForAnswer(Math.max(LONG_WORK_BYTES, kept * REFERENCE_BYTES));
   }
 }
 

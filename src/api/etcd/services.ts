@@ -27,14 +27,15 @@ import { ResponseHeaders } from "./header.ts";
 import { kvService } from "./kv/kv-service.ts";
 import { leaseService } from "./lease/lease-service.ts";
 import { lockService } from "./locks/lock-service.ts";
-import type { EtcdMethod } from "./method.ts";
 import type { Passwords } from "../../auth/passwords.ts";
-import type { RequestLimits } from "./request-limits.ts";
+import type { RequestLimits } from "../../net/requests/request-limits.ts";
 import { snapshotMethod } from "./cluster/snapshot-service.ts";
 import { StoreAccess } from "./store-access.ts";
 import type { Tokens } from "../../auth/tokens.ts";
 import { watchMethod } from "./watch/watch-service.ts";
 import type { Routing } from "../../routing/routing.ts";
+import { RPC } from "../../net/methods.ts";
+import type { ServedMethod } from "../calls/pipeline.ts";
 
 export interface EtcdServicesOptions {
   readonly node: Node;
@@ -73,7 +74,7 @@ export interface EtcdServicesOptions {
 }
 
 export class EtcdServices {
-  readonly methods: readonly EtcdMethod[];
+  readonly methods: readonly ServedMethod[];
   readonly access: StoreAccess;
   readonly hub: WatchHub;
   readonly leaseClock: LeaseClock;
@@ -114,7 +115,7 @@ export class EtcdServices {
       ...limitService({ ...context, limitTally: this.limitTally, quotaUsage }),
       ...historyService(context, options.timeOfDay),
       sizesMethod(context),
-      ["/etcdserverpb.Watch/Watch", watchMethod(context)],
+      [RPC.Watch.Watch.path, watchMethod(context)],
     ];
   }
 

@@ -33,18 +33,16 @@ import type { ResponseHeaders } from "./header.ts";
 import { untilResumed } from "./resumed.ts";
 import { writeResult } from "../../engine/kv/txn/result-codec.ts";
 import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
+import type { KeyAccess } from "../../net/requests/request-format.ts";
 import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
 import { declarationOf } from "../../engine/kv/commands/declarations.ts";
 
 const MAX_WAIT_MS = 7000;
 
 /** What these methods need of a client's call. */
-export interface Caller extends Origin, Pick<ServerCall, "remainingMs"> {
+export interface Caller extends Origin, Pick<ServerCall, "remainingMs" | "record"> {
   /** The author of the client for which the server writes by itself. */
   readonly author?: string;
-  /** See ServerCall. */
-  raftBeganMs?: number;
-  raftEndedMs?: number;
 }
 
 export class StoreAccess {
@@ -79,6 +77,11 @@ export class StoreAccess {
     return this.whenReady(call, needs, () => {});
   }
 
+  /** As `whenReady`, with the rights that the keys of a request need. */
+  authorize<R>(call: Caller, keys: KeyAccess | null, handle: () => Promise<R>): Promise<R> {
+    return this.whenReady(call, this.#rights.needsOfKeys(keys), handle);
+  }
+
   /** As `ready`, and then resolves to what `read` returns. It takes one promise, and `await` would take several. */
   whenReady<R>(
     call: Caller,
@@ -90,7 +93,7 @@ export class StoreAccess {
     return attempt.then((readiness) => {
       const { kind } = readiness;
       if (kind === "ready") {
-        call.raftEndedMs = this.#clock.nowMs();
+        call.record.waitEndedMs = this.#clock.nowMs();
         this.#rights.check(call, needs);
         return read();
       }
@@ -107,8 +110,8 @@ export class StoreAccess {
   async local(call: Caller, needs: Needs): Promise<void> {
     if (this.#rights.isCatchingUp) return this.ready(call, needs);
     if (!this.#node.hasResumed) await this.resumed(call);
-    call.raftEndedMs = this.#clock.nowMs();
-    call.raftBeganMs ||= call.raftEndedMs;
+    call.record.waitEndedMs = this.#clock.nowMs();
+    call.record.waitBeganMs ||= call.record.waitEndedMs;
     this.#rights.check(call, needs);
   }
 
@@ -144,7 +147,7 @@ export class StoreAccess {
         if (outcome === "denied") continue;
         if (outcome === "timedOut") throw etcdError("request timed out");
         if (outcome instanceof GrpcError) throw outcome;
-        call.raftEndedMs = this.#clock.nowMs();
+        call.record.waitEndedMs = this.#clock.nowMs();
         return outcome;
       }
     };
@@ -209,7 +212,7 @@ export class StoreAccess {
     return this.#routing.writes
       .write(write.command, new Attempt(write, deadlineMs, this.#rights))
       .then((outcome) => {
-        write.call.raftEndedMs = this.#clock.nowMs();
+        write.call.record.waitEndedMs = this.#clock.nowMs();
         return outcome.kind === "denied" ? this.#attemptWhenReady(write, deadlineMs) : write.use(outcome);
       });
   }
@@ -233,8 +236,8 @@ export class StoreAccess {
   /** Also notes that the call begins to wait for consensus. */
   #deadlineOf(call: Caller): number {
     const nowMs = this.#clock.nowMs();
-    call.raftBeganMs ||= nowMs;
-    call.raftEndedMs = 0;
+    call.record.waitBeganMs ||= nowMs;
+    call.record.waitEndedMs = 0;
     return nowMs + Math.min(MAX_WAIT_MS, call.remainingMs ?? MAX_WAIT_MS);
   }
 }

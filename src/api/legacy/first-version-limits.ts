@@ -6,8 +6,8 @@ import type { Comparison, Transaction } from "../../engine/kv/txn/transaction.ts
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
 import { checkOverlap } from "../etcd/kv/transaction-check.ts";
-import type { EtcdContext } from "../etcd/method.ts";
-import { isRaised } from "../etcd/request-limits.ts";
+import type { EtcdContext } from "../etcd/context.ts";
+import { isRaised } from "../../net/requests/request-limits.ts";
 
 /** An old member does nothing else while it applies a transaction, so it could lose its leader. */
 const FIRST_VERSION_COMPARED = 100_000;

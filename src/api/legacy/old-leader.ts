@@ -19,6 +19,7 @@ import type { GenericResponse } from "../../net/wire/wire.ts";
 import { formatCallIds, ROUTED_CALL } from "../../routing/call-ids.ts";
 import type { Silence } from "../../routing/leader-link.ts";
 import { etcdRequestOf, type EtcdRequest } from "./old-requests.ts";
+import { METHODS } from "../../net/methods.ts";
 
 /** The response without its header, the leader's refusal, or what is known of a call without an answer. */
 export type OldReply = Buffer | GrpcError | Silence;
@@ -61,7 +62,7 @@ export class OldLeader {
 
   /** Sends a write in the API that its client has used, because the APIs have different limits. */
   async write(caller: Caller, command: Command, ids: RoutedCall, timeoutMs: number): Promise<OldReply> {
-    if (caller.header(":path")?.startsWith("/raft.") === true)
+    if (METHODS.get(caller.header(":path") ?? "")?.isNative === true)
       return this.#put(caller, command, ids, timeoutMs);
     const request = etcdRequestOf(command);
     if (request === null) return "unseen";

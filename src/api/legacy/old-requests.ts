@@ -4,10 +4,12 @@ import type { AuthChange } from "../../engine/kv/auth/auth-change.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import { encodeOperation } from "../../engine/kv/txn/transaction-codec.ts";
 import { encodeFields, type Fields } from "../../net/wire/etcd-codec.ts";
+import type { Declaration } from "../../net/declaration.ts";
+import { RPC } from "../../net/methods.ts";
 
 export type EtcdRequest = readonly [path: string, request: Buffer];
 
-const OPERATION_METHODS = { put: "KV/Put", delete: "KV/DeleteRange", transaction: "KV/Txn" } as const;
+const OPERATION_METHODS = { put: RPC.KV.Put, delete: RPC.KV.DeleteRange, transaction: RPC.KV.Txn } as const;
 
 const authRequests = new WeakMap<AuthChange, EtcdRequest>();
 
@@ -20,29 +22,29 @@ export function keepAuthRequest(change: AuthChange, request: EtcdRequest): void 
 export function etcdRequestOf(command: Command): EtcdRequest | null {
   switch (command.kind) {
     case "put":
-      return requestTo("KV/Put", "PutRequest", { key: command.key, value: command.value });
+      return requestTo(RPC.KV.Put, "PutRequest", { key: command.key, value: command.value });
     case "operation": {
       // A RequestOp has the request as its only field.
       const cursor = new MessageCursor(encodeOperation(command.operation));
       cursor.nextTag();
-      return [`/etcdserverpb.${OPERATION_METHODS[command.operation.kind]}`, cursor.view()];
+      return [OPERATION_METHODS[command.operation.kind].path, cursor.view()];
     }
     case "compact":
-      return requestTo("KV/Compact", "CompactionRequest", { revision: command.revision });
+      return requestTo(RPC.KV.Compact, "CompactionRequest", { revision: command.revision });
     case "grantLease":
-      return requestTo("Lease/LeaseGrant", "LeaseGrantRequest", {
+      return requestTo(RPC.Lease.LeaseGrant, "LeaseGrantRequest", {
         TTL: command.ttlSeconds,
         ID: command.lease,
       });
     case "revokeLease":
-      return requestTo("Lease/LeaseRevoke", "LeaseRevokeRequest", { ID: command.lease });
+      return requestTo(RPC.Lease.LeaseRevoke, "LeaseRevokeRequest", { ID: command.lease });
     case "auth":
       return authRequests.get(command.change) ?? null;
     case "clusterInfo": {
       if (command.change.kind !== "alarm") return null;
       const { alarm, isActive } = command.change;
       const action = isActive ? 1 : 2;
-      return requestTo("Maintenance/Alarm", "AlarmRequest", {
+      return requestTo(RPC.Maintenance.Alarm, "AlarmRequest", {
         action,
         memberID: BigInt(alarm.member),
         alarm: alarm.type,
@@ -53,6 +55,6 @@ export function etcdRequestOf(command: Command): EtcdRequest | null {
   }
 }
 
-function requestTo(method: string, type: string, fields: Fields): EtcdRequest {
-  return [`/etcdserverpb.${method}`, encodeFields(type, fields)];
+function requestTo({ path }: Declaration, type: string, fields: Fields): EtcdRequest {
+  return [path, encodeFields(type, fields)];
 }

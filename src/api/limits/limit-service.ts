@@ -18,18 +18,17 @@ import { callUnary } from "../../net/grpc/server/unary-call.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import {
   LIST_LIMITS,
-  REMOVE_LIMIT,
-  SET_LIMIT,
   type LimitChange,
   type LimitList,
   type LimitStatus,
   type MeasureUse,
 } from "../../net/wire/limit-codec.ts";
-import type { EtcdContext, EtcdMethod } from "../etcd/method.ts";
+import type { EtcdContext } from "../etcd/context.ts";
 import type { Members } from "../members.ts";
-import { codecMethod } from "../native/codec-method.ts";
 import type { LimitTally } from "./limit-tally.ts";
 import type { QuotaUsage } from "./quota-usage.ts";
+import { RPC } from "../../net/methods.ts";
+import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
 
 /** A member that takes longer is reported as silent. */
 const MEMBER_TIMEOUT_MS = 1000;
@@ -44,11 +43,11 @@ export interface LimitContext extends EtcdContext {
   readonly quotaUsage: QuotaUsage;
 }
 
-export function limitService(context: LimitContext): readonly EtcdMethod[] {
+export function limitService(context: LimitContext): readonly ServedMethod[] {
   return [
-    codecMethod(context, SET_LIMIT, (limit, call) => setLimit(context, limit, call)),
-    codecMethod(context, REMOVE_LIMIT, (limit, call) => removeLimit(context, limit, call)),
-    codecMethod(context, LIST_LIMITS, async ({ local }, call) => {
+    serveUnary(context, RPC.Limits.SetLimit, (limit, call) => setLimit(context, limit, call)),
+    serveUnary(context, RPC.Limits.RemoveLimit, (limit, call) => removeLimit(context, limit, call)),
+    serveUnary(context, RPC.Limits.ListLimits, async ({ local }, call) => {
       await (local ? context.access.local(call, ROOT) : context.access.ready(call, ROOT));
       return local ? { limits: ownStatuses(context), silentMembers: [] } : listOfCluster(context);
     }),
@@ -60,7 +59,6 @@ async function setLimit(
   limit: Limit,
   call: ServerCall,
 ): Promise<LimitChange> {
-  await access.ready(call, ROOT);
   const problem = limitProblem(limit);
   if (problem !== null) throw new RaftKvError("invalidArgument", problem);
   const { version, limits } = machine.clusterInfo;
@@ -83,7 +81,6 @@ async function removeLimit(
   { scope, name }: Limit,
   call: ServerCall,
 ): Promise<LimitChange> {
-  await access.ready(call, ROOT);
   const subject = { scope, name };
   const former = machine.clusterInfo.limits.find((each) => isSameSubject(each, subject)) ?? null;
   if (former !== null)

@@ -3,22 +3,26 @@
  * turn and no room for being served (net/grpc/README.md).
  */
 import type { Rights } from "../../auth/rights.ts";
-import { RaftKvError } from "../../base/errors.ts";
 import { failedReply } from "../../client/frontend-reply.ts";
 import type { Rate } from "../../engine/kv/limits.ts";
 import type { Clock, Timer } from "../../engine/node/clock.ts";
 import type { CallHandler, Method, ServerCall } from "../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
-import { services } from "../../net/wire/definition.ts";
 import { errorWith, etcdError } from "../../net/wire/etcd-errors.ts";
-import { beginDelay, endDelay } from "../load/delays.ts";
-import type { DemandOf } from "./call-demand.ts";
 import { announceDelay } from "./delay-notice.ts";
 import { subjectText } from "./limit-tally.ts";
 import type { Passage } from "./passage.ts";
 import type { RateQueue } from "./rate-queue.ts";
 import type { Rates } from "./rates.ts";
+import type { Declaration } from "../../net/declaration.ts";
+import { type Decoder, decoderOf, keysOfRequest, schemaOf } from "../calls/request.ts";
+import type { KeyRange } from "../../engine/kv/key-range.ts";
+import { METHODS } from "../../net/methods.ts";
+import type { RequestLimits } from "../../net/requests/request-limits.ts";
+import type { StateReader } from "../../engine/kv/state-reader.ts";
+import { demandOf } from "./call-demand.ts";
+import { failsInReply } from "../calls/pipeline.ts";
 
 /** So many bytes of waiting requests are kept aside. Further ones count for their connections, which then can send no more. */
 const MAX_ASIDE_BYTES = 64 * 1024 * 1024;
@@ -32,8 +36,9 @@ const UNITS: Readonly<Record<Rate, string>> = {
 
 export interface GateParts {
   readonly rates: Rates;
-  readonly demands: ReadonlyMap<string, DemandOf>;
-  readonly rights: Pick<Rights, "allows" | "userOf">;
+  readonly machine: Pick<StateReader, "store">;
+  readonly requestLimits: RequestLimits;
+  readonly rights: Pick<Rights, "allows" | "userOf" | "needsOfKeys" | "sightOf">;
   readonly clock: Clock;
 }
 
@@ -49,10 +54,10 @@ export class RateGate {
 
   /** Returns the method behind the gate. Its requests are read in the `turns` of its port. */
   before(path: string, method: Method, turns: TurnQueue): Method {
-    const { rates, demands } = this.parts;
-    const demandOf = demands.get(path);
-    if (demandOf === undefined) return method;
-    const route = { gate: this, path, demandOf, turns };
+    const { rates, requestLimits } = this.parts;
+    const rpc = METHODS.get(path);
+    if (rpc?.format.keys === undefined || rpc.unrated) return method;
+    const route = { gate: this, rpc, decode: decoderOf(rpc, requestLimits), turns };
     return (call) => (rates.isEmpty ? method(call) : new GatedCall(route, call, method(call)));
   }
 
@@ -64,8 +69,8 @@ export class RateGate {
 
 interface Route {
   readonly gate: RateGate;
-  readonly path: string;
-  readonly demandOf: DemandOf;
+  readonly rpc: Declaration;
+  readonly decode: Decoder<unknown>;
   readonly turns: TurnQueue;
 }
 
@@ -131,32 +136,36 @@ class GatedCall implements CallHandler {
   }
 
   refuse(error: GrpcError): void {
-    const [, service = "", name = ""] = this.#route.path.split("/");
-    // These two services have their failures in their replies.
-    const native = { "raft.FrontEnd": services.FrontEnd, "raft.KeyValueStore": services.KeyValueStore }[
-      service
-    ];
+    const { rpc } = this.#route;
     const code = error.status === STATUS.unavailable ? "UNAVAILABLE" : "OVERLOADED";
-    const reply = native?.[name]?.responseSerialize(failedReply(code, error.message));
+    const reply = failsInReply(rpc)
+      ? schemaOf(rpc)?.responseSerialize(failedReply(code, error.message))
+      : undefined;
     const call = this.#call;
-    if (!call.isOver) call.request = this.#request;
+    if (!call.isOver) call.record.request = this.#request;
     if (reply === undefined) call.fail(error);
     else {
-      call.replyError = code;
+      call.record.replyError = code;
       call.reply(reply);
     }
     this.cancelled();
   }
 
+  /** A call that its handler will refuse takes nothing from the rates, and is not delayed. */
   #passageOf(request: Buffer): Passage | null {
-    const { rates, rights } = this.#route.gate.parts;
+    const [{ gate, rpc, decode }, call] = [this.#route, this.#call];
+    const { rates, rights, machine } = gate.parts;
+    const keys = keysOfRequest(rpc, decode, call, request);
+    if (keys === null) return null;
+    const passageWithin = (visible: readonly KeyRange[] | null): Passage | null =>
+      rates.passageOf(demandOf(keys, machine.store, visible), () => rights.userOf(call));
     try {
-      const demand = this.#route.demandOf(request);
-      const passage = rates.passageOf(demand, () => rights.userOf(this.#call));
-      return passage !== null && rights.allows(this.#call, demand.needs) ? passage : null;
+      const passage = passageWithin(null);
+      if (passage === null || !rights.allows(call, rights.needsOfKeys(keys))) return null;
+      if (!keys.isFiltered || keys.operation?.kind !== "range") return passage;
+      return passageWithin(rights.sightOf(call, keys.operation.range).ranges);
     } catch (error) {
-      // The handler says what is wrong with the request.
-      if (error instanceof RaftKvError || error instanceof GrpcError) return null;
+      if (error instanceof GrpcError) return null;
       throw error;
     }
   }
@@ -165,7 +174,9 @@ class GatedCall implements CallHandler {
     const call = this.#call;
     const { gate } = this.#route;
     gate.waiting.add(this);
-    beginDelay(call, gate.parts.clock.nowMs());
+    call.record.delay = { beganMs: gate.parts.clock.nowMs(), endedMs: null };
+    // The decoded request is not counted as memory of the call.
+    call.record.decoded = null;
     // A small request would keep all that was read from the socket with it.
     if (request.buffer.byteLength > 2 * request.length) this.#request = Buffer.from(request);
     this.#isAside = gate.asideBytes + request.length <= MAX_ASIDE_BYTES;
@@ -173,7 +184,7 @@ class GatedCall implements CallHandler {
       gate.asideBytes += request.length;
       call.hold(-request.length);
     }
-    call.stepAside(!this.#isAside);
+    call.memory.stepAside(!this.#isAside);
     announceDelay(call);
     const { remainingMs } = call;
     if (remainingMs === null) return;
@@ -192,9 +203,9 @@ class GatedCall implements CallHandler {
     if (request === null || call.isOver) return this.cancelled();
     this.#hasPassed = true;
     if (passage !== null) {
-      endDelay(call, this.#route.gate.parts.clock.nowMs());
+      if (call.record.delay !== null) call.record.delay.endedMs = this.#route.gate.parts.clock.nowMs();
       const { onEnded } = call;
-      call.onAnswer = (bytes) => passage.answered(bytes);
+      call.record.onAnswer = (bytes) => passage.answered(bytes);
       call.onEnded = (status) => {
         passage.finish();
         onEnded?.(status);

@@ -1,14 +1,12 @@
 /** Carries the reports about rates between members. They are not in the log, and a lost one is not repeated. */
 import { defined } from "../../base/assert.ts";
-import { describeError } from "../../base/errors.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { callUnary } from "../../net/grpc/server/unary-call.ts";
-import { unary } from "../../net/grpc/server/unary-method.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { services } from "../../net/wire/definition.ts";
-import type { EtcdMethod } from "../etcd/method.ts";
 import type { NamedUse, Rates } from "./rates.ts";
+import type { Handler } from "../calls/pipeline.ts";
 
 const RPC = defined(services.KeyValueStore["ReportRates"], "raft.proto has no ReportRates");
 
@@ -65,19 +63,18 @@ export class RateReports {
     }
   }
 
-  /** Returns the method that takes the reports of the others. */
-  method(rates: Rates): EtcdMethod {
-    const method = unary((request, call) => {
-      const { clusterId, from, uses } = decode(request);
+  /** Returns the handler for the reports of the other members. */
+  handler(rates: Rates): Handler<object> {
+    return async (request) => {
+      const { clusterId, from, uses } = request as RatesReport;
       if (clusterId !== this.#parts.clusterId)
         throw new GrpcError(STATUS.failedPrecondition, "this server belongs to another cluster");
       rates.reported(
         from,
         uses.map(({ name, spent, waitedMs }) => ({ name: name.toString("latin1"), spent, waitedMs })),
       );
-      call.reply(Buffer.alloc(0));
-    });
-    return [RPC.path, method];
+      return {};
+    };
   }
 
   close(): void {
@@ -91,13 +88,5 @@ export class RateReports {
       client.close();
       this.#peers.delete(address);
     }
-  }
-}
-
-function decode(request: Buffer): RatesReport {
-  try {
-    return RPC.requestDeserialize(request) as RatesReport;
-  } catch (error) {
-    throw new GrpcError(STATUS.internal, `the request cannot be decoded: ${describeError(error)}`);
   }
 }

@@ -2,10 +2,11 @@
 import type { Clock, Timer } from "../../engine/node/clock.ts";
 import { COST, figuresOf, prefixOf, shares } from "./call-cost.ts";
 import { Figures } from "./figures.ts";
-import { watchOf, type FinishedCall, type FinishedCalls } from "./finished-calls.ts";
+import type { FinishedCall, FinishedCalls } from "./finished-calls.ts";
 import { LoadTables } from "./load-tables.ts";
-import { LIST_LIMITS } from "../../net/wire/limit-codec.ts";
-import { MAX_SECONDS, TOP } from "../../net/wire/arguments.ts";
+import { MAX_SECONDS } from "../../net/wire/arguments.ts";
+import { METHODS } from "../../net/methods.ts";
+import { keyUse } from "./key-uses.ts";
 
 /** So many calls of a second are all counted, and as many failures. Of further ones, a random sample is. */
 const EXACT_CALLS = 1000;
@@ -21,9 +22,6 @@ const OLD_ROWS = 64;
 
 /** Of more watches, a sample is looked at. */
 const EXACT_WATCHES = 4000;
-
-/** A member passes these calls on to all others, where it would appear as a client. */
-const UNCOUNTED: ReadonlySet<string> = new Set([TOP, LIST_LIMITS.path, "/raft.Backup/ReportArchived"]);
 
 export interface AccountingParts {
   readonly calls: FinishedCalls;
@@ -81,7 +79,7 @@ export class Accounting {
     this.#calls += 1;
     if (this.#exactCalls > 0) this.#exactCalls -= 1;
     else if (finished.hasFailed && this.#exactFailures > 0) this.#exactFailures -= 1;
-    else if (finished.bytesIn + finished.bytesOut < LARGE_BYTES && finished.call.steps === 0) {
+    else if (finished.bytesIn + finished.bytesOut < LARGE_BYTES && finished.call.record.steps === 0) {
       this.#untilSample -= 1;
       if (this.#untilSample > 0) return;
       // Clients that take turns would fool a fixed distance.
@@ -94,7 +92,7 @@ export class Accounting {
   #count(finished: FinishedCall, times: number): void {
     const tables = this.#current ?? this.#beginSecond();
     const { path } = finished;
-    if (UNCOUNTED.has(path)) return;
+    if (METHODS.get(path)?.uncounted) return;
     const uses = finished.uses();
     const load = figuresOf(finished, uses);
     const example = { method: path.slice(path.lastIndexOf("/") + 1), key: uses[0]?.key ?? "" };
@@ -144,7 +142,7 @@ export class Accounting {
         const one = isLagging ? lagging : inStep;
         load.add(one);
         if (seen++ % stride !== 0) continue;
-        key = prefixOf(watchOf(range));
+        key = prefixOf(keyUse("watch", range));
         tables.prefixes.add(key, one, stride);
       }
       if (load.watches > 0) tables.addClient(calls.clientOf(call), { method: "Watch", key }, load, 1);

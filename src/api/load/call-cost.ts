@@ -8,7 +8,7 @@ import { METHODS } from "../../net/methods.ts";
 import { Figures } from "./figures.ts";
 import type { FinishedCall } from "./finished-calls.ts";
 import { commonLength } from "./prefix-table.ts";
-import { MAX_USES, type KeyUse } from "./request-keys.ts";
+import { MAX_USES, type KeyUse } from "./key-uses.ts";
 
 /** These are weights, not measurements. A unit stands for about a microsecond of one member. */
 export const COST = {
@@ -48,7 +48,7 @@ export function figuresOf(finished: FinishedCall, uses: readonly KeyUse[]): Figu
     (kind === "events" ? COST.event : COST.call) +
     COST.write * load.writes +
     COST.byteIn * load.bytesIn +
-    Math.max(COST.byteOut * load.bytesOut, kind === "call" ? COST.step * call.steps : 0);
+    Math.max(COST.byteOut * load.bytesOut, kind === "call" ? COST.step * call.record.steps : 0);
   return load;
 }
 

@@ -5,18 +5,17 @@ import type { LogFields } from "../../base/observability/log-line.ts";
 import { isDebugLogged, type Logger } from "../../base/observability/logger.ts";
 import { SlowLog } from "../../base/observability/slow-log.ts";
 import type { Clock } from "../../engine/node/clock.ts";
-import type { Caller } from "../etcd/store-access.ts";
-import { pathsWhere } from "../../net/methods.ts";
+import { pathsWhere, RPC } from "../../net/methods.ts";
 import { SMALL_BYTES } from "../etcd/long-result.ts";
 import { statusName } from "../metrics/call-metrics.ts";
-import { delayMsOf } from "./delays.ts";
 import type { CallListener, FinishedCall } from "./finished-calls.ts";
 import { isSending, whenSent } from "./long-answers.ts";
+import type { CallRecord } from "../../net/grpc/server/call-record.ts";
 
 /** The status of a cluster waits for members that are down. */
-const WAITING = pathsWhere(({ untimed }, path) => untimed === true || path === "/raft.FrontEnd/Status");
+const WAITING = pathsWhere(({ untimed }, path) => untimed === true || path === RPC.FrontEnd.Status.path);
 /** The one stream that ends as soon as it can. */
-const RANGE_STREAM = "/etcdserverpb.KV/RangeStream";
+const RANGE_STREAM = RPC.KV.RangeStream.path;
 
 /** Returns the listener for `FinishedCalls`. `clock` must be the one that has timed the calls. */
 export function callLog(
@@ -46,7 +45,7 @@ export function callLog(
     const mayBeSlow = (call.isUnary && !WAITING.has(path)) || path === RANGE_STREAM;
     if (!mayBeSlow && !isDebug) return;
     const endMs = clock.nowMs();
-    const times = timesOf(call, elapsedMs, delayMsOf(call, endMs), endMs);
+    const times = timesOf(call.record, elapsedMs, endMs);
     const hasKeys = finished.uses().length > 0;
     if (!isLong) return judge(times, mayBeSlow, hasKeys, () => descriptionOf(finished));
     const description = descriptionOf(finished);
@@ -91,19 +90,19 @@ interface Times {
 }
 
 function timesOf(
-  { raftBeganMs = 0, raftEndedMs = 0 }: Caller,
+  { waitBeganMs, waitEndedMs, delay: held }: CallRecord,
   tookMs: number,
-  limitMs: number,
   endMs: number,
 ): Times {
+  const limitMs = held === null ? 0 : (held.endedMs ?? endMs) - held.beganMs;
   const delay = limitMs > 0 ? { limitMs } : {};
-  if (raftBeganMs === 0) return { tookMs, ...delay };
-  const raftEndMs = raftEndedMs < raftBeganMs ? endMs : raftEndedMs;
+  if (waitBeganMs === 0) return { tookMs, ...delay };
+  const raftEndMs = waitEndedMs < waitBeganMs ? endMs : waitEndedMs;
   return {
     tookMs,
-    queueMs: Math.max(0, tookMs - limitMs - (endMs - raftBeganMs)),
+    queueMs: Math.max(0, tookMs - limitMs - (endMs - waitBeganMs)),
     ...delay,
-    raftMs: raftEndMs - raftBeganMs,
+    raftMs: raftEndMs - waitBeganMs,
     storeMs: endMs - raftEndMs,
   };
 }
@@ -125,7 +124,7 @@ function descriptionOf(finished: FinishedCall): LogFields {
     ...(first === undefined ? {} : { key: bytesToJson(first.key) }),
     ...(first?.rangeEnd ? { rangeEnd: bytesToJson(first.rangeEnd) } : {}),
     ...(uses.length > 1 ? { operations: uses.length } : {}),
-    status: call.replyError ?? statusName(status),
+    status: call.record.replyError ?? statusName(status),
     bytesIn,
     bytesOut,
   };

@@ -2,10 +2,10 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import type { Guard } from "../../auth/guard.ts";
 import { identityOf, type CallOrigin } from "../../auth/identity.ts";
-import { onlyKeyOf, type KeyRange } from "../../engine/kv/key-range.ts";
+import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { STATUS } from "../../net/grpc/status.ts";
-import { keyUsesOf, MAX_KEY_BYTES, type KeyUse } from "./request-keys.ts";
+import { keyUsesOf, type KeyUse, keyUse } from "./key-uses.ts";
 
 /** Behind a frontend or the JSON gateway, this is the original client. */
 export interface Client {
@@ -32,7 +32,7 @@ export interface FinishedCall {
   readonly call: ServerCall;
   /** Of gRPC. */
   readonly status: number;
-  /** Also true if the status is OK, and the reply has an error (`call.replyError`). */
+  /** Also true if the status is OK, and the reply has an error (`call.record.replyError`). */
   readonly hasFailed: boolean;
   /** From the first byte until the answer was handed over, with all waiting. */
   readonly elapsedMs: number;
@@ -73,7 +73,7 @@ export class FinishedCalls {
   /** Calls between members are not reported. */
   ended(path: string, call: ServerCall, status: number, elapsedMs: number): void {
     if (this.#listeners.length === 0) return;
-    const finished = this.#describe("call", call, call.receivedBytes, call.sentBytes, null);
+    const finished = this.#describe("call", call, call.record.receivedBytes, call.record.sentBytes, null);
     finished.knownPath = path;
     finished.status = status;
     finished.elapsedMs = elapsedMs;
@@ -145,7 +145,7 @@ class Description implements FinishedCall {
   }
 
   get hasFailed(): boolean {
-    return this.status !== STATUS.ok || this.call.replyError !== null;
+    return this.status !== STATUS.ok || this.call.record.replyError !== null;
   }
 
   client(): Client {
@@ -153,14 +153,7 @@ class Description implements FinishedCall {
   }
 
   uses(): readonly KeyUse[] {
-    if (this.range !== null) return [watchOf(this.range)];
-    const { request } = this.call;
-    return request === null || this.kind !== "call" ? NO_USES : keyUsesOf(this.path, request);
+    if (this.range !== null) return [keyUse("watch", this.range)];
+    return this.kind === "call" ? keyUsesOf(this.path, this.call) : NO_USES;
   }
-}
-
-export function watchOf(range: KeyRange): KeyUse {
-  const { start, end } = range;
-  const rangeEnd = onlyKeyOf(range) === null ? (end ?? "\0").slice(0, MAX_KEY_BYTES) : "";
-  return { kind: "watch", key: start.slice(0, MAX_KEY_BYTES), rangeEnd, bytes: 0 };
 }

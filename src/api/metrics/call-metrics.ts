@@ -9,7 +9,7 @@ import {
 import type { MessageCounts, Traffic } from "../../net/grpc/http2/stream.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { STATUS } from "../../net/grpc/status.ts";
-import { isBetweenServers, METHODS } from "../../net/methods.ts";
+import { isBetweenServers, METHODS, RPC } from "../../net/methods.ts";
 import type { FinishedCalls } from "../load/finished-calls.ts";
 
 /** The names of gRPC's statuses in the metrics of other servers. */
@@ -26,7 +26,7 @@ export function statusName(status: number): string {
 }
 
 /** Members and frontends poll each other with this call. */
-const SERVER_STATUS = "/raft.KeyValueStore/Status";
+const SERVER_STATUS = RPC.KeyValueStore.Status.path;
 
 interface Calls {
   readonly labels: Readonly<Record<string, string>>;

@@ -1,27 +1,24 @@
 /** The service History of raft.proto. Like etcd's services, it fails with gRPC statuses. */
-import { NO_NEEDS } from "../../auth/rights.ts";
 import { changesPage } from "../../engine/kv/history/changes-page.ts";
 import { momentOf } from "../../engine/kv/history/moment.ts";
 import type { Steps } from "../../engine/kv/steps.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
-import type { AnswerSize } from "../../net/grpc/server/unary-method.ts";
-import { CHANGES, MOMENT } from "../../net/wire/history-codec.ts";
-import type { RpcCodec } from "../../net/wire/rpc-codec.ts";
-import { MAY_BE_LARGE } from "../etcd/kv/answer-size.ts";
 import { inSteps } from "../etcd/long-range.ts";
-import type { EtcdContext, EtcdMethod } from "../etcd/method.ts";
-import { codecMethod } from "./codec-method.ts";
+import type { EtcdContext } from "../etcd/context.ts";
+import type { Declaration } from "../../net/declaration.ts";
+import { RPC } from "../../net/methods.ts";
+import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
 
 /** A client's "now" may be so much ahead of this member's clock. */
 const CLOCK_SLACK_MS = 1000;
 
-export function historyService(context: EtcdContext, timeOfDay?: () => number): readonly EtcdMethod[] {
+export function historyService(context: EtcdContext, timeOfDay?: () => number): readonly ServedMethod[] {
   const { machine, rights } = context;
   return [
-    served(context, CHANGES, MAY_BE_LARGE, (query, call) =>
+    served(context, RPC.History.Changes, (query, call) =>
       changesPage(machine.store, query, rights.sightOf(call, query.range)),
     ),
-    served(context, MOMENT, null, function* (query) {
+    served(context, RPC.History.Moment, function* (query) {
       const moment = yield* momentOf(machine.store, query, (timeOfDay?.() ?? Infinity) + CLOCK_SLACK_MS);
       return "timeMs" in query && timeOfDay !== undefined ? { ...moment, clockMs: timeOfDay() } : moment;
     }),
@@ -29,14 +26,10 @@ export function historyService(context: EtcdContext, timeOfDay?: () => number): 
 }
 
 /** Returns a method that answers from the latest state of the store, in steps. */
-export function served<Query, Answer>(
+export function served<Query>(
   context: EtcdContext,
-  rpc: RpcCodec<Query, Answer>,
-  answerSize: AnswerSize | null,
-  find: (query: Query, call: ServerCall) => Steps<Answer>,
-): EtcdMethod {
-  const { access, queue } = context;
-  const answer = (query: Query, call: ServerCall): Promise<Answer> =>
-    access.whenReady(call, NO_NEEDS, () => inSteps(queue, call, find(query, call)));
-  return codecMethod(context, rpc, answer, answerSize);
+  rpc: Declaration<Query>,
+  find: (query: Query, call: ServerCall) => Steps<object>,
+): ServedMethod {
+  return serveUnary(context, rpc, (query, call) => inSteps(context.queue, call, find(query, call)));
 }

@@ -20,7 +20,6 @@ import type {
 import { sharedIdentity } from "../../engine/storage/storage.ts";
 import { probe } from "../../net/probe.ts";
 import type { ServerHealth } from "../../client/problems.ts";
-import { isBetweenServers, pathsWhere } from "../../net/methods.ts";
 import { reading, type Rights } from "../../auth/rights.ts";
 import { DamagedValue } from "../../engine/kv/damaged-values.ts";
 import { untilChanged } from "../etcd/damaged-value.ts";
@@ -48,15 +47,6 @@ export interface ServiceContext extends WriteContext, PeerContext {
   /** Reads nothing from the disk. 0 for a missing key. */
   readonly valueLength: (key: ByteString) => number;
   readonly rightsOf: (call: CallContext) => CallerRights;
-}
-
-/** Calls that check the rights of their caller themselves, when this server knows the latest ones. */
-export const CHECKED_LATER = pathsWhere(({ checkedLater }) => checkedLater === true);
-
-/** Returns the service without the calls between servers. */
-export function clientCalls(service: Handlers<"KeyValueStore">): Handlers<"KeyValueStore"> {
-  const kept = Object.entries(service).filter(([name]) => !isBetweenServers(`/raft.KeyValueStore/${name}`));
-  return Object.fromEntries(kept) as Handlers<"KeyValueStore">;
 }
 
 export function keyValueService(context: ServiceContext): Handlers<"KeyValueStore"> {
@@ -145,10 +135,12 @@ export async function getValue(
   const key = parseKey(request.arg, limits);
   // Without TLS, local reads always work, as clients of the original API expect.
   if (request.consistency === "LINEARIZABLE" || (rights.isCatchingUp && isEncrypted)) {
+    call.record.waitBeganMs = context.clock.nowMs();
     let readiness = await node.read();
     while (readiness.kind === "unavailable" && readiness.resume !== undefined && mayWaitAgain(call)) {
       readiness = await readiness.resume();
     }
+    call.record.waitEndedMs = context.clock.nowMs();
     const refusal = readRefusal(readiness);
     if (refusal !== null) return { key, ...refusal };
   }
@@ -156,9 +148,9 @@ export async function getValue(
   if (
     bytes > UNCLAIMED_BYTES &&
     call instanceof ServerCall &&
-    !call.reserveAnswer(bytes, request.arg.length)
+    !call.memory.reserveAnswer(bytes, request.arg.length)
   ) {
-    await call.roomForAnswer(0);
+    await call.memory.roomForAnswer(0);
     if (call.isOver) return { key, error: "the call was cancelled", code: "UNAVAILABLE" };
   }
   const denial = denialOf(() => rights.check(call, () => reading([key])));
@@ -179,7 +171,7 @@ export async function getValue(
   }
   // The value may have grown while the call waited.
   if (call instanceof ServerCall && (value?.length ?? 0) > Math.max(bytes, UNCLAIMED_BYTES))
-    call.reserveAnswer(value?.length ?? 0, request.arg.length);
+    call.memory.reserveAnswer(value?.length ?? 0, request.arg.length);
   if (value !== undefined && !holdsText(value)) {
     const error = "the value is not UTF-8 text; clients of etcd can read it";
     return { key, error, code: "FAILED_PRECONDITION" };

@@ -83,7 +83,12 @@ type TimedCall = CallContext & { readonly remainingMs: number };
 /** Returns the call with an earlier deadline, so that the client gets a reply instead of DEADLINE_EXCEEDED. */
 export function answeredInTime(call: CallContext, timeoutMs: number): TimedCall {
   const { ms } = budgetFromNow(call.remainingMs, timeoutMs);
-  return { connection: call.connection, header: (name) => call.header(name), remainingMs: ms };
+  return {
+    connection: call.connection,
+    header: (name) => call.header(name),
+    remainingMs: ms,
+    record: call.record,
+  };
 }
 
 export async function replyTo(serve: () => FrontendReply | Promise<FrontendReply>): Promise<FrontendReply> {

@@ -3,13 +3,14 @@ import { loadFrontendPort } from "../../base/config/config.ts";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import { FrontendConnection, type RpcDefinition } from "../../client/frontend-connection.ts";
 import type { Dialer } from "../../net/dialer.ts";
+import { RPC } from "../../net/methods.ts";
 
 /** How much earlier each address is tried than the next one. */
 const HEAD_START_MS = 200;
 
 /** A member answers this call and a frontend refuses it, both without asking another process. */
 const PROBE: RpcDefinition = {
-  path: "/raft.KeyValueStore/Status",
+  path: RPC.KeyValueStore.Status.path,
   requestSerialize: () => Buffer.alloc(0),
   responseDeserialize: () => ({}),
 };

@@ -12,6 +12,7 @@ import { encodeFields, fieldIn, fieldsIn } from "../../net/wire/etcd-codec.ts";
 import type { MemberStatus, MemberVerdict } from "../../net/wire/wire.ts";
 import { defined } from "../../base/assert.ts";
 import { compareMembers, type KeyHash, type MemberCalls } from "./comparison.ts";
+import { RPC } from "../../net/methods.ts";
 
 /** Makes HashKV hash the index, which reads no value and does not depend on compactions. */
 export const INDEX_HASH_HEADER = "raftkv-index-hash";
@@ -111,12 +112,12 @@ function status(client: Client): Promise<MessageCursor> {
 
 function maintenance(
   { rpc: { grpc, address }, within }: Client,
-  method: string,
+  method: keyof typeof RPC.Maintenance,
   request: Buffer,
   timeoutMs: number,
   metadata: Metadata = [],
 ): Promise<MessageCursor> {
-  const path = `/etcdserverpb.Maintenance/${method}`;
+  const { path } = RPC.Maintenance[method];
   return new Promise((resolve, reject) => {
     callUnary(
       grpc,

@@ -4,7 +4,6 @@ import { connectionLog } from "../../base/observability/connection-log.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import { services, type ServiceName } from "../../net/wire/definition.ts";
 import { Guard, NO_USERS, type Authority } from "../../auth/guard.ts";
-import { CALLS } from "../../auth/call-rights.ts";
 import { RpcServer, type Handlers } from "../../api/rpc-server.ts";
 import type { TlsPorts } from "../../net/tls.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
@@ -22,6 +21,7 @@ import { clientPortGuard, guardRules, type PortPolicy } from "../port-guard.ts";
 import { makeDirectoryDurably } from "../../engine/storage/fs/durable-files.ts";
 import { removeFile } from "../../engine/storage/fs/removal.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
+import { pathsWhere } from "../../net/methods.ts";
 
 /** A server whose files do not exist yet. */
 export interface NewServer extends TlsPorts {
@@ -61,7 +61,7 @@ export async function holdingPort<T>(
   const refusals = (service: ServiceName) =>
     Object.fromEntries(Object.keys(services[service]).map((name) => [name, refuse]));
   const log = system.createLogger("server", String(id));
-  const etcdPaths = [...CALLS.keys()].filter((path) => !path.startsWith("/raft."));
+  const etcdPaths = [...pathsWhere(({ isNative }) => !isNative)];
   const rpcServers: RpcServer[] = [];
   const guard = new Guard({
     ...guardRules(newServer, options ?? { isOpen: false, trustsClients: false }),

@@ -17,6 +17,7 @@ import { Ledger } from "./ledger.ts";
 import { Machine } from "./machine.ts";
 import { RpcNetwork, SimDialer } from "../world/rpc/rpc-network.ts";
 import { SECRET } from "../world/rpc/system.ts";
+import { pathOf } from "../world/clients/etcd-call.ts";
 
 const CALL_MS = 2000;
 const POLL_MS = 250;
@@ -124,12 +125,8 @@ export class Site {
   ): Promise<Fields | string> {
     const { grpc } = new RpcClient("KeyValueStore", address, dialer);
     return new Promise((resolve) => {
-      callUnary(
-        grpc,
-        `/etcdserverpb.${method}`,
-        frameMessage(body),
-        { timeoutMs: CALL_MS },
-        (answer, { error }) => resolve(answer === null ? (error?.message ?? "") : new Fields(answer)),
+      callUnary(grpc, pathOf(method), frameMessage(body), { timeoutMs: CALL_MS }, (answer, { error }) =>
+        resolve(answer === null ? (error?.message ?? "") : new Fields(answer)),
       );
     });
   }

@@ -1,7 +1,6 @@
 /** The services of a real server for the clients of etcd, with simulated time. */
-import { DEFAULT_REQUEST_LIMITS } from "../../api/etcd/request-limits.ts";
+import { DEFAULT_REQUEST_LIMITS } from "../../net/requests/request-limits.ts";
 import { EtcdServices } from "../../api/etcd/services.ts";
-import { demands } from "../../api/limits/call-demand.ts";
 import { RateGate } from "../../api/limits/rate-gate.ts";
 import { Rates } from "../../api/limits/rates.ts";
 import { Members } from "../../api/members.ts";
@@ -134,7 +133,7 @@ export function startServices(
   const follow = (): void => rates.follow(machine.clusterInfo.limits);
   follow();
   engine.onApplied(follow);
-  const gate = new RateGate({ rates, demands: demands(machine, DEFAULT_REQUEST_LIMITS), rights, clock });
+  const gate = new RateGate({ rates, machine, requestLimits: DEFAULT_REQUEST_LIMITS, rights, clock });
   const methods = new Map(etcd.methods.map(([path, method]) => [path, gate.before(path, method, queue)]));
   methods.set(...nativeGet({ node, rights, clock }, queue));
   return { routing, busyClock, methods };

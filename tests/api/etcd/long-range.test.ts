@@ -11,6 +11,7 @@ import { inTurns } from "../../../src/api/etcd/long-range.ts";
 import { responseInSteps } from "../../../src/api/etcd/long-result.ts";
 import { EVERY_KEY } from "../../engine/kv/command-arbitrary.ts";
 import { listOf, paceOf } from "../../engine/kv/stores.ts";
+import { CallRecord } from "../../../src/net/grpc/server/call-record.ts";
 
 const HEADER = Buffer.from("header");
 
@@ -64,7 +65,11 @@ test.each([
     transactionOf(resultOf(0, 0), transactionOf(), transactionOf(resultOf(4, 700_000)), resultOf(3000, 200)),
   ],
 ] as const)("a result with %s is encoded completely, in small pieces", async (_, result) => {
-  const call = { hold() {}, async roomForAnswer() {} } as unknown as ServerCall;
+  const call = {
+    hold() {},
+    record: new CallRecord(),
+    memory: { async roomForAnswer() {} },
+  } as unknown as ServerCall;
   const response = await inTurns(new TurnQueue(), call, responseInSteps(HEADER, result, new Pace(2048)));
   const pieces =
     "pieces" in response ? Array.from(response.pieces, (piece) => Buffer.from(piece)) : [response];
@@ -118,7 +123,12 @@ test("I4: a range ends when its client gives up", async () => {
     store.put(`k${n}`, "", NO_LEASE);
     store.commit();
   }
-  const call = { isOver: false, hold: () => (call.isOver = true), async roomForAnswer() {} };
+  const call = {
+    isOver: false,
+    hold: () => (call.isOver = true),
+    record: new CallRecord(),
+    memory: { async roomForAnswer() {} },
+  };
   const steps = readRange(store, EVERY_KEY, store.revision, paceOf(store));
   const reading = inTurns(new TurnQueue(), call as unknown as ServerCall, steps);
   await expect(reading).rejects.toThrow("context canceled");

@@ -1,13 +1,12 @@
 import { expect, test } from "bun:test";
-import { DEFAULT_REQUEST_LIMITS } from "../../../src/api/etcd/request-limits.ts";
-import { amountOf, demands } from "../../../src/api/limits/call-demand.ts";
-import { defined } from "../../../src/base/assert.ts";
+import { amountOf, demandOf } from "../../../src/api/limits/call-demand.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import { keysWithPrefix } from "../../../src/engine/kv/key-range.ts";
 import type { StateReader } from "../../../src/engine/kv/state-reader.ts";
+import { decodeRange } from "../../../src/engine/kv/txn/transaction-codec.ts";
+import { decoded } from "../../../src/net/requests/request-cursor.ts";
 
 const store = { get: (key: string) => (key === "/app/health" ? { valueLength: 5 } : null) };
-const methods = demands({ store } as unknown as StateReader, DEFAULT_REQUEST_LIMITS);
 
 test.each([
   ["health", "", 0],
@@ -20,7 +19,10 @@ test.each([
     [1, key],
     [2, rangeEnd],
   ]);
-  const demand = defined(methods.get("/etcdserverpb.KV/Range"), "Range has rates")(request);
+  const demand = demandOf(
+    { operation: decoded(request, decodeRange) },
+    store as unknown as StateReader["store"],
+  );
   expect(amountOf(demand, "readsPerSecond", keysWithPrefix(""))).toBe(reads);
   expect(amountOf(demand, "readsPerSecond", null)).toBe(reads);
 });

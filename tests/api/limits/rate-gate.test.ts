@@ -1,10 +1,9 @@
 /** Calls wait at the gate of a real gRPC server, while the time of the rates stands still. */
 import { expect, test } from "bun:test";
-import { demands } from "../../../src/api/limits/call-demand.ts";
 import { RateGate } from "../../../src/api/limits/rate-gate.ts";
 import { Rates } from "../../../src/api/limits/rates.ts";
 import { RpcServer } from "../../../src/api/rpc-server.ts";
-import { DEFAULT_REQUEST_LIMITS } from "../../../src/api/etcd/request-limits.ts";
+import { DEFAULT_REQUEST_LIMITS } from "../../../src/net/requests/request-limits.ts";
 import { waitUntil, deadlineIn } from "../../../src/base/deadline.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import type { StateReader } from "../../../src/engine/kv/state-reader.ts";
@@ -14,6 +13,8 @@ import { frameMessage } from "../../../src/net/grpc/message.ts";
 import { callUnary } from "../../../src/net/grpc/server/unary-call.ts";
 import { unary } from "../../../src/net/grpc/server/unary-method.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
+import { METHODS, RPC } from "../../../src/net/methods.ts";
+import { needsOfOperation } from "../../../src/engine/kv/auth/needs.ts";
 
 const PUT = "/etcdserverpb.KV/Put";
 const TXN = "/etcdserverpb.KV/Txn";
@@ -32,13 +33,21 @@ async function gated() {
   rates.follow([{ scope: "prefix", name: "/a/", writesPerSecond: 1, isDryRun: false }]);
   const gate = new RateGate({
     rates,
-    demands: demands({} as StateReader, DEFAULT_REQUEST_LIMITS),
-    rights: { allows: () => true, userOf: () => "" },
+    machine: {} as StateReader,
+    requestLimits: DEFAULT_REQUEST_LIMITS,
+    rights: {
+      needsOfKeys: (keys) => () =>
+        keys?.operation ? needsOfOperation(keys.operation, { leases: new Map() } as never) : [],
+      allows: (_, needs) =>
+        [...needs("")].every((need) => need !== "root" && !need.range.start.includes("denied")),
+      sightOf: () => ({ ranges: null, hasAddresses: false }),
+      userOf: () => "",
+    },
     clock,
   });
   const server = new RpcServer({ gate });
   const method = unary((_, call) => call.reply(Buffer.from("served")), server.queue);
-  server.addMethods([PUT, TXN, NATIVE_PUT].map((path) => [path, method]));
+  server.addMethods(METHODS.keys().map((path) => [path, method]));
   const connection = memoryConnection({});
   server.serve(connection.server);
   const client = new GrpcClient("", { maxMessageBytes: Infinity, open: () => connection.client });
@@ -80,4 +89,23 @@ test.each([
   expect(await answer).toContain(
     'the limit of 1 writes per second for the prefix "/a/" has delayed the call until its deadline: nothing was written',
   );
+});
+
+test.each([
+  [RPC.Election.Campaign.path, encodeMessage([[1, "/a/denied"]])],
+  [RPC.Lock.Lock.path, encodeMessage([[1, "/a/denied"]])],
+  [RPC.Election.Proclaim.path, encodeMessage([[1, encodeMessage([[2, "/a/denied/1"]])]])],
+])("Q3: a denied %s reaches its handler without using the rate", async (path, request) => {
+  using port = await gated();
+  expect(await port.send(path, request)).toBe("served");
+});
+
+test("Q3: the excess of a flood is refused, and neither another prefix nor a deletion waits behind it", async () => {
+  using port = await gated();
+  const flood = Array.from({ length: 90 }, () => port.send(PUT, putOf("/a/k", 1_000_000)));
+  expect(await Promise.any(flood)).toContain(
+    'for the prefix "/a/" has too many waiting calls: nothing was written',
+  );
+  expect(await port.send(PUT, putOf("/b/k", 30_000))).toBe("served");
+  expect(await port.send(RPC.KV.DeleteRange.path, encodeMessage([[1, "/a/k"]]))).toBe("served");
 });

@@ -2,7 +2,6 @@
 import { expect, test } from "bun:test";
 import type { Access } from "../../../src/api/limits/call-demand.ts";
 import { Rates } from "../../../src/api/limits/rates.ts";
-import { NO_NEEDS } from "../../../src/auth/rights.ts";
 import { keysWithPrefix, singleKey } from "../../../src/engine/kv/key-range.ts";
 import type { Limit } from "../../../src/engine/kv/limits.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
@@ -32,7 +31,7 @@ function clusterWith(numbers: Partial<Limit>) {
     for (const member of members) member.follow(changed === null ? [] : [limit]);
   };
   const call = (id: number, access: Access, onPassed: () => void, user = "") => {
-    const passage = members[id]?.passageOf({ branches: [[access]], needs: NO_NEEDS }, () => user) ?? null;
+    const passage = members[id]?.passageOf({ branches: [[access]] }, () => user) ?? null;
     if (passage?.enter(onPassed) !== false) onPassed();
     return passage;
   };

@@ -3,6 +3,7 @@ import { Accounting } from "../../../src/api/load/accounting.ts";
 import { FinishedCalls } from "../../../src/api/load/finished-calls.ts";
 import { NO_TRUST } from "../../../src/auth/identity.ts";
 import type { ServerCall } from "../../../src/net/grpc/server/server-call.ts";
+import { CallRecord } from "../../../src/net/grpc/server/call-record.ts";
 
 function member() {
   const calls = new FinishedCalls({ trust: NO_TRUST });
@@ -20,11 +21,7 @@ function member() {
     const fake = {
       connection,
       header: () => null,
-      request,
-      receivedBytes: 50,
-      sentBytes,
-      steps: 0,
-      replyError: null,
+      record: Object.assign(new CallRecord(), { request, receivedBytes: 50, sentBytes }),
     };
     const path = method.startsWith("/") ? method : `/etcdserverpb.KV/${method}`;
     calls.ended(path, fake as unknown as ServerCall, 0, elapsedMs);

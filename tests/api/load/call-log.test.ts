@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
 import { callLog } from "../../../src/api/load/call-log.ts";
-import { beginDelay } from "../../../src/api/load/delays.ts";
 import type { FinishedCall } from "../../../src/api/load/finished-calls.ts";
 import { followed } from "../../../src/api/load/long-answers.ts";
 import { humanLine, jsonLine, type LogFields } from "../../../src/base/observability/log-line.ts";
 import type { ServerCall } from "../../../src/net/grpc/server/server-call.ts";
+import { CallRecord } from "../../../src/net/grpc/server/call-record.ts";
 
 const RANGE = "/etcdserverpb.KV/Range";
 
@@ -15,12 +15,10 @@ function ended(path: string, elapsedMs: number, parts: object = {}, isDebug = fa
   let nowMs = 10_000;
   const call = {
     isUnary: true,
-    raftBeganMs: 0,
-    raftEndedMs: 0,
-    replyError: null,
+    record: Object.assign(new CallRecord(), parts),
     ...parts,
   } as unknown as ServerCall;
-  if ("isDelayed" in parts) beginDelay(call, 1010);
+  if ("isDelayed" in parts) call.record.delay = { beganMs: 1010, endedMs: null };
   const answer = "isLong" in parts ? followed(call, { byteLength: 1, pieces: [] }) : null;
   const finished: FinishedCall = {
     kind: "call",
@@ -50,14 +48,14 @@ function ended(path: string, elapsedMs: number, parts: object = {}, isDebug = fa
 test("a slow call is logged with its client, range, sizes and times", () => {
   const who = { client: "[::1]:5", user: "batch", method: RANGE, key: "/a/", rangeEnd: { base64: "/w==" } };
   const times = { tookMs: 400, queueMs: 10, raftMs: 340, storeMs: 50 };
-  expect(ended(RANGE, 400, { raftBeganMs: 9610, raftEndedMs: 9950 }).lines).toEqual([
+  expect(ended(RANGE, 400, { waitBeganMs: 9610, waitEndedMs: 9950 }).lines).toEqual([
     ["slow call", { ...who, status: "OK", bytesIn: 20, bytesOut: 9000, ...times }],
   ]);
 });
 
 test.each<[string, string, number, object, boolean]>([
-  ["", RANGE, 299, { raftBeganMs: 9800, raftEndedMs: 9999 }, false],
-  ["slow call", RANGE, 150, { raftBeganMs: 9860, raftEndedMs: 9870 }, false],
+  ["", RANGE, 299, { waitBeganMs: 9800, waitEndedMs: 9999 }, false],
+  ["slow call", RANGE, 150, { waitBeganMs: 9860, waitEndedMs: 9870 }, false],
   ["", RANGE, 9000, { isDelayed: true }, false],
   ["", "/v3lockpb.Lock/Lock", 9000, {}, false],
   ["", "/etcdserverpb.Watch/Watch", 9000, { isUnary: false }, false],

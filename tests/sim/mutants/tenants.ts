@@ -9,8 +9,8 @@ export const tenantMutants: readonly Mutant[] = [
     rule: "C10",
     what: "A serializable read needs no rights.",
     file: "src/api/etcd/store-access.ts",
-    find: "call.raftEndedMs;\n    this.#rights.check(call, needs);",
-    replace: "call.raftEndedMs;",
+    find: "call.record.waitEndedMs;\n    this.#rights.check(call, needs);",
+    replace: "call.record.waitEndedMs;",
     focus: TENANTS,
   },
   {

@@ -14,9 +14,12 @@ import { fieldIn, fieldsIn, type Fields } from "../../../net/wire/etcd-codec.ts"
 import { argumentError, etcdError } from "../../../net/wire/etcd-errors.ts";
 import { checkHashedPassword } from "../../legacy/first-version-limits.ts";
 import { keepAuthRequest } from "../../legacy/old-requests.ts";
-import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
+import { type EtcdContext } from "../context.ts";
 import type { Passwords } from "../../../auth/passwords.ts";
 import type { Tokens } from "../../../auth/tokens.ts";
+import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
+import { RPC } from "../../../net/methods.ts";
+import { decoded } from "../../../net/requests/request-cursor.ts";
 
 export interface AuthContext extends EtcdContext {
   readonly trust: Trust;
@@ -58,7 +61,9 @@ function changeOf<const N extends readonly string[]>(
   return (request) => make.bind(null, textsOf(request, type, names));
 }
 
-const CHANGES: Readonly<Record<string, ChangeOf>> = {
+type AuthMethod = keyof typeof RPC.Auth;
+
+const CHANGES: Readonly<Partial<Record<AuthMethod, ChangeOf>>> = {
   AuthEnable: changeOf("AuthEnableRequest", [], async (_, { machine, checkPeers, newSecret }) => {
     if (!machine.auth.isEnabled) await checkPeers();
     return { kind: "enable", tokenKey: newSecret() };
@@ -117,14 +122,12 @@ const CHANGES: Readonly<Record<string, ChangeOf>> = {
 
 const PERMISSION = fieldsIn("Permission", { permType: 0, key: "", range_end: "" });
 
-export const AUTHENTICATE = "/etcdserverpb.Auth/Authenticate";
-
-export function authService(context: AuthContext): readonly EtcdMethod[] {
+export function authService(context: AuthContext): readonly ServedMethod[] {
   const { headers, machine, access } = context;
 
-  const change = (name: string, decode: ChangeOf): EtcdMethod => {
-    const path = `/etcdserverpb.Auth/${name}`;
-    const serve: Serve = async (_, request, call) => {
+  const change = (name: AuthMethod, decode: ChangeOf): ServedMethod => {
+    const { path } = RPC.Auth[name];
+    const serve: Handler = async (request, call) => {
       const make = decode(request);
       // Nobody else may keep this server busy with hashes.
       await access.ready(call, NO_NEEDS);
@@ -135,7 +138,7 @@ export function authService(context: AuthContext): readonly EtcdMethod[] {
       await access.saved(context.usersSaved());
       return response;
     };
-    return [path, method(context, serve)];
+    return serveUnary(context, RPC.Auth[name], serve);
   };
 
   /**
@@ -143,29 +146,29 @@ export function authService(context: AuthContext): readonly EtcdMethod[] {
    * and throws GrpcError. `isOwn` tells whether users may read this about themselves, without the role root.
    */
   const read = (
-    rpc: string,
+    rpc: AuthMethod,
     names: readonly string[],
     fieldsOf: (name: ByteString, token: string | null) => Fields,
     isOwn: (user: ByteString, name: ByteString) => boolean = () => true,
-  ): EtcdMethod => {
+  ): ServedMethod => {
     const type = rpc.startsWith("Auth") ? rpc : `Auth${rpc}`;
-    const serve: Serve = async (_, request, call) => {
+    const serve: Handler = async (request, call) => {
       const [name = ""] = textsOf(request, `${type}Request`, names);
       const needs: Needs = (user) => (isOwn(user, name) ? [] : ["root"]);
       await access.ready(call, needs);
       return headers.message(machine.revision, `${type}Response`, fieldsOf(name, tokenOf(call)));
     };
-    return [`/etcdserverpb.Auth/${rpc}`, method(context, serve)];
+    return serveUnary(context, RPC.Auth[rpc], serve);
   };
 
-  const authenticate: Serve = async (_, request, call) => {
+  const authenticate: Handler = async (request, call) => {
     const [user, password] = textsOf(request, "AuthenticateRequest", ["name", "password"]);
     if (request.length > 2 * MAX_PASSWORD_BYTES) throw etcdError("request is too large");
     await access.ready(call, NO_NEEDS);
     const { auth } = machine;
     if (!auth.isEnabled) throw etcdError("authentication is not enabled");
     const { passwordHash = null, passwordRevision = 0 } = auth.users.get(user) ?? {};
-    call.releaseClaim();
+    call.memory.releaseClaim();
     const isCorrect = await context.passwords
       .isCorrect(user, password, passwordHash, context.trust.clientAddressOf(call), call)
       .catch((error: GrpcError) => Promise.reject(call.isOver ? error : context.rights.refused(call, error)));
@@ -177,8 +180,8 @@ export function authService(context: AuthContext): readonly EtcdMethod[] {
   };
 
   return [
-    ...Object.entries(CHANGES).map(([name, decode]) => change(name, decode)),
-    [AUTHENTICATE, method(context, authenticate)],
+    ...Object.entries(CHANGES).map(([name, decode]) => change(name as AuthMethod, decode)),
+    serveUnary(context, RPC.Auth.Authenticate, authenticate),
     read("AuthStatus", [], (_, token) => {
       // The call needs no token. As in etcd, one that is sent must be valid.
       if (machine.auth.isEnabled && token !== null) context.tokens.userOf(token);

@@ -6,9 +6,10 @@ import { encodeFields, fieldsIn } from "../../../net/wire/etcd-codec.ts";
 import { argumentError, etcdError } from "../../../net/wire/etcd-errors.ts";
 import { alarmMemberOf } from "../../../engine/node/checks/corruption-alarms.ts";
 import type { Members } from "../../members.ts";
-import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
-
-const ALARM = "/etcdserverpb.Maintenance/Alarm";
+import { type EtcdContext } from "../context.ts";
+import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
+import { RPC } from "../../../net/methods.ts";
+import { decoded } from "../../../net/requests/request-cursor.ts";
 
 /** Values of AlarmAction. */
 const ACTIVATE = 1;
@@ -25,7 +26,7 @@ export interface AlarmContext extends EtcdContext {
   readonly node: Pick<Node, "status" | "stall" | "isDiskShort">;
 }
 
-export function alarmMethod(context: AlarmContext): EtcdMethod {
+export function alarmMethod(context: AlarmContext): ServedMethod {
   const { headers, node, machine, access, rights, members } = context;
   const encoded = (alarms: readonly Alarm[]): Buffer =>
     encodeFields("AlarmResponse", {
@@ -44,9 +45,9 @@ export function alarmMethod(context: AlarmContext): EtcdMethod {
         : machine.clusterInfo;
     return encoded(alarms.filter(({ type }) => wanted === NONE || type === wanted));
   };
-  const listAtLeader = access.atLeader(ALARM, list);
+  const listAtLeader = access.atLeader(RPC.Maintenance.Alarm.path, list);
 
-  const serve: Serve = async (_, request, call) => {
+  const serve: Handler = async (request, call) => {
     const { action, alarm: asked } = decodeRequest(request);
     const isActive = action === ACTIVATE;
     if (isActive || action === DEACTIVATE) {
@@ -66,7 +67,7 @@ export function alarmMethod(context: AlarmContext): EtcdMethod {
     const fields = diskFull ? list(request) : await listAtLeader(call, request, NO_NEEDS);
     return Buffer.concat([headers.field(machine.revision), fields]);
   };
-  return [ALARM, method(context, serve)];
+  return serveUnary(context, RPC.Maintenance.Alarm, serve);
 }
 
 /** Returns an alarm as etcd lists it among the errors of Status. */

@@ -12,10 +12,10 @@ import { NO_NEEDS } from "../../../auth/rights.ts";
 import { memberFields, type ClusterContext } from "./cluster-service.ts";
 import { encodeFields, fieldIn, fieldsIn, type Fields } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, type EtcdErrorText } from "../../../net/wire/etcd-errors.ts";
-import { decoded, method, type EtcdMethod, type Serve } from "../method.ts";
 import type { Answerer } from "../../../routing/leader-desk.ts";
-
-const MOVE_LEADER = "/etcdserverpb.Maintenance/MoveLeader";
+import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
+import { RPC } from "../../../net/methods.ts";
+import { decoded } from "../../../net/requests/request-cursor.ts";
 
 /** A busy server must not be taken for a free address. etcdctl waits five seconds for the whole change. */
 const PROBE_TIMEOUT_MS = 2000;
@@ -35,14 +35,14 @@ interface ChangeContext extends ClusterContext {
 /** Makes a change at the leader. Resolves to the fields of the response, and rejects with GrpcError. */
 type Change = (context: ChangeContext, request: Buffer) => Promise<Fields>;
 
-export function clusterChanges(context: Omit<ChangeContext, "deadlineMs">): readonly EtcdMethod[] {
+export function clusterChanges(context: Omit<ChangeContext, "deadlineMs">): readonly ServedMethod[] {
   const { node, access, headers, clock } = context;
 
   // One change at a time: two new members would otherwise get the same id.
   let previous: Promise<unknown> = Promise.resolve();
 
-  const change = (name: string, make: Change): EtcdMethod => {
-    const path = `/etcdserverpb.Cluster/${name}`;
+  const change = (name: keyof typeof RPC.Cluster, make: Change): ServedMethod => {
+    const { path } = RPC.Cluster[name];
     const answerer: Answerer = async (request, timeoutMs) => {
       const deadlineMs = clock.nowMs() + timeoutMs;
       const fields = previous.then(() => {
@@ -53,11 +53,11 @@ export function clusterChanges(context: Omit<ChangeContext, "deadlineMs">): read
       return encodeFields(`${name}Response`, await fields);
     };
     const ask = access.atLeader(path, answerer, { isChange: true });
-    const serve: Serve = async (_, request, call) => {
+    const serve: Handler = async (request, call) => {
       const fields = await ask(call, request, NO_NEEDS);
       return Buffer.concat([headers.field(0), fields]);
     };
-    return [path, method(context, serve)];
+    return serveUnary(context, RPC.Cluster[name], serve);
   };
 
   const transfer: Answerer = async (request) => {
@@ -66,15 +66,15 @@ export function clusterChanges(context: Omit<ChangeContext, "deadlineMs">): read
     if (outcome.kind === "done" || (outcome.kind === "refused" && outcome.why === "self")) return NO_FIELDS;
     throw etcdError(outcome.kind === "refused" ? "bad leader transferee" : "request timed out");
   };
-  const askToTransfer = access.atLeader(MOVE_LEADER, transfer, { isChange: true });
-  const moveLeader: Serve = (_, request, call) => askToTransfer(call, request, NO_NEEDS);
+  const askToTransfer = access.atLeader(RPC.Maintenance.MoveLeader.path, transfer, { isChange: true });
+  const moveLeader: Handler = (request, call) => askToTransfer(call, request, NO_NEEDS);
 
   return [
     change("MemberAdd", add),
     change("MemberUpdate", update),
     change("MemberPromote", promote),
     change("MemberRemove", remove),
-    [MOVE_LEADER, method(context, moveLeader)],
+    serveUnary(context, RPC.Maintenance.MoveLeader, moveLeader),
   ];
 }
 

@@ -10,7 +10,9 @@ import { alarmText } from "./alarm-service.ts";
 import type { Fields } from "../../../net/wire/etcd-codec.ts";
 import { ETCD_VERSION } from "../header.ts";
 import { healthService } from "./health-service.ts";
-import { method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
+import { type EtcdContext } from "../context.ts";
+import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
+import { RPC } from "../../../net/methods.ts";
 
 /** etcdctl waits for 5 s. */
 const MAX_DEFRAGMENT_MS = 3000;
@@ -25,10 +27,10 @@ export interface ClusterContext extends EtcdContext {
   readonly clusterId: string;
 }
 
-export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
+export function clusterService(context: ClusterContext): readonly ServedMethod[] {
   const { headers, node, machine, access, rights, members, capacity, clock } = context;
 
-  const memberList: Serve = async (_, request, call) => {
+  const memberList: Handler = async (request, call) => {
     // The field `linearizable`.
     if (request.length > 0) await access.ready(call, NO_NEEDS);
     else await access.resumed(call);
@@ -36,7 +38,7 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
     return headers.message(0, "MemberListResponse", { members: memberFields(members) });
   };
 
-  const status: Serve = async (_context, _request, call) => {
+  const status: Handler = async (_, call) => {
     await access.resumed(call);
     rights.check(call, NO_NEEDS);
     const { leaderId, currentTerm, lastLogIndex, configuration, id, diskFull } = node.status();
@@ -67,7 +69,7 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
   const deadBytes = (): number => machine.store.usage.fileBytes - machine.store.usage.liveBytes;
 
   // Space comes back by itself. This waits for that, so that an alarm NOSPACE which is disarmed next does not return.
-  const defragment: Serve = async (_context, _request, call) => {
+  const defragment: Handler = async (_, call) => {
     rights.check(call, NO_NEEDS);
     const endMs = clock.nowMs() + MAX_DEFRAGMENT_MS;
     for (
@@ -85,10 +87,10 @@ export function clusterService(context: ClusterContext): readonly EtcdMethod[] {
     !hangs(serverProblems(serverHealth(node, machine, capacity)));
 
   return [
-    ["/etcdserverpb.Cluster/MemberList", method(context, memberList)],
-    ["/etcdserverpb.Maintenance/Status", method(context, status)],
+    serveUnary(context, RPC.Cluster.MemberList, memberList),
+    serveUnary(context, RPC.Maintenance.Status, status),
     // etcd answers this one without a header.
-    ["/etcdserverpb.Maintenance/Defragment", method(context, defragment)],
+    serveUnary(context, RPC.Maintenance.Defragment, defragment),
     ...healthService(isServing, context.queue),
   ];
 }

@@ -6,7 +6,7 @@ import { revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import type { StateHasher } from "../../../engine/node/checks/state-hasher.ts";
 import { NO_NEEDS } from "../../../auth/rights.ts";
 import { inSteps } from "../long-range.ts";
-import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
+import { type EtcdContext } from "../context.ts";
 import { fieldIn } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
 import { Pace } from "../../../engine/kv/steps.ts";
@@ -15,29 +15,33 @@ import { earlierKeyHash } from "../../../engine/kv/legacy/key-hash.ts";
 import { indexHash } from "../../../engine/kv/state/index-hash.ts";
 import { keyHash } from "../../../etcd-files/key-hash.ts";
 import { INDEX_HASH_HEADER, STATE_HASH_HEADER } from "../../../client/health/member-calls.ts";
+import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
+import { RPC } from "../../../net/methods.ts";
+import { decoded } from "../../../net/requests/request-cursor.ts";
 
 /** How many keys are hashed in one step. */
 const STEP = 1024;
 
-export function hashService(context: EtcdContext, hasher: StateHasher): readonly EtcdMethod[] {
+export function hashService(context: EtcdContext, hasher: StateHasher): readonly ServedMethod[] {
   return [
-    ["/etcdserverpb.Maintenance/Hash", method(context, hash)],
-    ["/etcdserverpb.Maintenance/HashKV", method(context, hashKv(hasher))],
+    serveUnary(context, RPC.Maintenance.Hash, hash(context)),
+    serveUnary(context, RPC.Maintenance.HashKV, hashKv(context, hasher)),
   ];
 }
 
-const hash: Serve = async (context, _, call) => {
-  const { access, machine, headers } = context;
-  await access.local(call, NO_NEEDS);
-  const { revision } = machine;
-  return headers.message(revision, "HashResponse", {
-    hash: await hashAt(context, revision, call, indexHash),
-  });
-};
+function hash(context: EtcdContext): Handler {
+  return async (_, call) => {
+    const { access, machine, headers } = context;
+    await access.local(call, NO_NEEDS);
+    const { revision } = machine;
+    return headers.message(revision, "HashResponse", {
+      hash: await hashAt(context, revision, call, indexHash),
+    });
+  };
+}
 
-const hashKv =
-  (hasher: StateHasher): Serve =>
-  async (context, request, call) => {
+function hashKv(context: EtcdContext, hasher: StateHasher): Handler {
+  return async (request, call) => {
     const { access, machine, headers } = context;
     const wanted = decoded(request, fieldIn("HashKVRequest", "revision", 0));
     await access.local(call, NO_NEEDS);
@@ -64,6 +68,7 @@ const hashKv =
     };
     return headers.message(machine.revision, "HashKVResponse", fields);
   };
+}
 
 /**
  * Resolves to the same number at all members that have the same compacted revision. The first step pins the store, and is taken

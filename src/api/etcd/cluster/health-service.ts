@@ -3,10 +3,11 @@ import { bytesTag, type MessageCursor } from "../../../base/protobuf/message-cur
 import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import { frameMessage } from "../../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
-import { streaming, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
+import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts";
 import type { TurnQueue } from "../../../net/grpc/server/turn-queue.ts";
-import { unary } from "../../../net/grpc/server/unary-method.ts";
-import { answer, decoded, type EtcdMethod } from "../method.ts";
+import { RPC } from "../../../net/methods.ts";
+import { type ServedMethod, serveStream, serveUnary } from "../../calls/pipeline.ts";
+import { decoded } from "../../../net/requests/request-cursor.ts";
 
 /** The only fields of the request and the response. This service is gRPC's own, and not in proto/. */
 const SERVICE_FIELD = 1;
@@ -23,18 +24,15 @@ const POLL_MS = 500;
 /** Must not reject. */
 type IsServing = () => Promise<boolean>;
 
-export function healthService(isServing: IsServing, queue: TurnQueue): readonly EtcdMethod[] {
+export function healthService(isServing: IsServing, queue: TurnQueue): readonly ServedMethod[] {
   const check = async (request: Buffer): Promise<Buffer> => {
     if (!decoded(request, isWholeServer)) throw new GrpcError(STATUS.notFound, "unknown service");
     return encodeMessage([[STATUS_FIELD, (await isServing()) ? SERVING : NOT_SERVING]]);
   };
-  return [
-    ["/grpc.health.v1.Health/Check", unary((request, call) => void answer(call, check(request)), queue)],
-    healthWatch(isServing, queue),
-  ];
+  return [serveUnary({ queue }, RPC.Health.Check, check), healthWatch(isServing, queue)];
 }
 
-export function healthWatch(isServing: IsServing, queue: TurnQueue): EtcdMethod {
+export function healthWatch(isServing: IsServing, queue: TurnQueue): ServedMethod {
   const status = async (): Promise<number> => ((await isServing()) ? SERVING : NOT_SERVING);
   /** What each stream was told last. They share one timer. */
   const watchers = new Map<ServerStream, number>();
@@ -52,16 +50,14 @@ export function healthWatch(isServing: IsServing, queue: TurnQueue): EtcdMethod 
     watchers.set(stream, present);
     stream.call.send(responseOf(present));
   };
-  const watch = async (stream: ServerStream): Promise<void> => {
-    const { value: request } = await stream[Symbol.asyncIterator]().next();
-    if (request === undefined) throw new GrpcError(STATUS.internal, "no request message");
+  const watch = async (request: Buffer, stream: ServerStream): Promise<void> => {
     if (decoded(request, isWholeServer)) tell(stream, await status());
     else stream.call.send(responseOf(SERVICE_UNKNOWN));
     if (!isPolling) void poll();
     await stream.over();
     watchers.delete(stream);
   };
-  return ["/grpc.health.v1.Health/Watch", streaming(watch, queue)];
+  return serveStream({ queue }, RPC.Health.Watch, watch);
 }
 
 function isWholeServer(request: MessageCursor): boolean {

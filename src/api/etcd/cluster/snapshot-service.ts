@@ -25,9 +25,9 @@ import { RETRY_MS } from "../../../routing/write-routing.ts";
 import { explained, untilChanged } from "../damaged-value.ts";
 import { ETCD_VERSION } from "../header.ts";
 import { checkLeader } from "../leader-requirement.ts";
-import type { EtcdContext, EtcdMethod } from "../method.ts";
-
-export const SNAPSHOT = "/etcdserverpb.Maintenance/Snapshot";
+import type { EtcdContext } from "../context.ts";
+import { RPC } from "../../../net/methods.ts";
+import type { ServedMethod } from "../../calls/pipeline.ts";
 
 /** Enough for an election. */
 const LEADER_MS = 2000;
@@ -52,13 +52,13 @@ export interface SnapshotContext extends Pick<
   readonly log: Pick<Logger, "warn">;
 }
 
-export function snapshotMethod(context: SnapshotContext): EtcdMethod {
+export function snapshotMethod(context: SnapshotContext): ServedMethod {
   const serve = (stream: ServerStream): Promise<void> =>
     sendBackup(context, stream).catch((error: unknown) => {
       if (error instanceof DamagedValue) throw explained(error);
       throw error instanceof RaftKvError ? new GrpcError(STATUS.unavailable, error.message) : error;
     });
-  return [SNAPSHOT, streaming(serve, context.queue)];
+  return [RPC.Maintenance.Snapshot.path, streaming(serve, context.queue)];
 }
 
 async function sendBackup(context: SnapshotContext, stream: ServerStream): Promise<void> {

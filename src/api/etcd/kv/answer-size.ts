@@ -2,9 +2,10 @@
 import { integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { DELETE_RANGE_REQUEST, PUT_REQUEST } from "../../../engine/kv/txn/etcd-fields.ts";
 import type { AnswerSize } from "../../../net/grpc/server/unary-method.ts";
-import { METHODS } from "../../../net/methods.ts";
-import { decoded } from "../method.ts";
-import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../request-limits.ts";
+import { RPC } from "../../../net/methods.ts";
+import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../../../net/requests/request-limits.ts";
+import type { Declaration } from "../../../net/declaration.ts";
+import { decoded } from "../../../net/requests/request-cursor.ts";
 
 /** So 128 are served for a connection, and 256 for all. */
 const EXPECTED_BYTES = 28 * 1024;
@@ -15,11 +16,11 @@ export const UNCLAIMED_BYTES = 32 * 1024;
 /** The method checks the size, by the limit that is configured. */
 const ANY_SIZE: RequestLimits = { ...DEFAULT_REQUEST_LIMITS, maxBytes: Infinity };
 
-export const MAY_BE_LARGE: AnswerSize = () => EXPECTED_BYTES;
+const MAY_BE_LARGE: AnswerSize = () => EXPECTED_BYTES;
 
 /** Returns null for a call that never returns values. The function throws GrpcError for a malformed request. */
-export function answerSizeOfWrite(path: string): AnswerSize | null {
-  if (METHODS.get(path)?.largeAnswer === true) return MAY_BE_LARGE;
+export function answerSizeOf({ path, largeAnswer }: Declaration): AnswerSize | null {
+  if (largeAnswer) return MAY_BE_LARGE;
   const field = PREV_KV[path];
   if (field === undefined) return null;
   const hasField = (cursor: MessageCursor): boolean => cursor.find(integerTag(field));
@@ -28,6 +29,6 @@ export function answerSizeOfWrite(path: string): AnswerSize | null {
 
 /** The number of the field `prev_kv`. */
 const PREV_KV: Readonly<Record<string, number>> = {
-  "/etcdserverpb.KV/Put": PUT_REQUEST.prev_kv,
-  "/etcdserverpb.KV/DeleteRange": DELETE_RANGE_REQUEST.prev_kv,
+  [RPC.KV.Put.path]: PUT_REQUEST.prev_kv,
+  [RPC.KV.DeleteRange.path]: DELETE_RANGE_REQUEST.prev_kv,
 };

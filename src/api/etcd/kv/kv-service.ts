@@ -1,5 +1,4 @@
 /** The service KV of etcd. */
-import { bytesTag, MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { MAX_RESULT_KEYS } from "../../../engine/kv/commands/admission.ts";
 import { DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import { readKey, revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
@@ -8,12 +7,7 @@ import { ViewedPut } from "../../../engine/kv/commands/command-codec.ts";
 import type { CommandContent, OperationCommand } from "../../../engine/kv/commands/command.ts";
 import { NO_LEASE, type Revision } from "../../../engine/kv/key-version.ts";
 import { writeResult } from "../../../engine/kv/txn/result-codec.ts";
-import {
-  decodeDelete,
-  decodePut,
-  decodeRange,
-  decodeTransaction,
-} from "../../../engine/kv/txn/transaction-codec.ts";
+import { decodeDelete, decodePut, decodeTransaction } from "../../../engine/kv/txn/transaction-codec.ts";
 import type {
   Operation,
   OperationResult,
@@ -22,58 +16,46 @@ import type {
   Transaction,
 } from "../../../engine/kv/txn/transaction.ts";
 import { ClientPin } from "../../../engine/watch/client-pin.ts";
-import { PUT_REQUEST } from "../../../engine/kv/txn/etcd-fields.ts";
 import { fieldIn } from "../../../net/wire/etcd-codec.ts";
 import { errorWith, etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
-import type { LongMessage, Method, ServerCall } from "../../../net/grpc/server/server-call.ts";
+import type { LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { checkComparisons, hasLowerLimits } from "../../legacy/first-version-limits.ts";
-import { answerSizeOfWrite } from "./answer-size.ts";
 import { inSteps, inTurns, underPin } from "../long-range.ts";
 import { responseInSteps, SMALL_BYTES, versionCount } from "../long-result.ts";
-import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
+import { type EtcdContext } from "../context.ts";
 import { ordersValues, readOrdered, keepsDamagedValue } from "./ordered-values.ts";
-import { RANGE_STREAM, rangeStream } from "./range-stream.ts";
+import { rangeStream } from "./range-stream.ts";
 import { repeatedAt } from "./repeated-read.ts";
 import { checkChanges, checkOverlap, comparesRanges, maxScansOf } from "./transaction-check.ts";
-import { needsOfOperation, type Need } from "../../../engine/kv/auth/needs.ts";
-
-const TXN = "/etcdserverpb.KV/Txn";
+import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
+import { RPC } from "../../../net/methods.ts";
+import { decoded } from "../../../net/requests/request-cursor.ts";
+import { type Need, needsOfOperation } from "../../../engine/kv/auth/needs.ts";
 
 const revisionIn = fieldIn("CompactionRequest", "revision", 0);
 
-export function kvService(context: EtcdContext): readonly EtcdMethod[] {
+export function kvService(context: EtcdContext): readonly ServedMethod[] {
+  const { Range, Put, DeleteRange, Txn, Compact } = RPC.KV;
   return [
-    ["/etcdserverpb.KV/Range", method(context, range)],
-    [RANGE_STREAM, rangeStream(context)],
-    write(context, "Put", (request) => plainPut(request) ?? commandOf(decodePut(request))),
-    write(context, "DeleteRange", (request) => ({ kind: "operation", operation: decodeDelete(request) })),
-    [TXN, borrowing(method(context, transaction, answerSizeOfWrite(TXN)))],
-    write(context, "Compact", (request) => ({ kind: "compact", revision: revisionIn(request) })),
+    serveUnary(context, Range, (operation, call) => range(context, operation, call)),
+    rangeStream(context),
+    serveUnary(context, Put, (put, call, bytes) => {
+      if (hasLowerLimits(context)) decoded(bytes, decodePut);
+      const content = put instanceof ViewedPut ? put : commandOf(put);
+      return content.kind === "operation"
+        ? readAndChange(context, call, content.operation)
+        : change(context, call, content);
+    }),
+    serveUnary(context, DeleteRange, (operation, call, bytes) => {
+      if (hasLowerLimits(context)) decoded(bytes, decodeDelete);
+      return change(context, call, { kind: "operation", operation });
+    }),
+    serveUnary(context, Txn, (operation, call, bytes) => transaction(context, operation, call, bytes)),
+    serveUnary(context, Compact, (bytes, call) =>
+      change(context, call, { kind: "compact", revision: decoded(bytes, revisionIn) }),
+    ),
   ];
-}
-
-function write(
-  context: EtcdContext,
-  name: string,
-  parse: (request: MessageCursor) => CommandContent,
-): EtcdMethod {
-  const path = `/etcdserverpb.KV/${name}`;
-  const serve: Serve = (_, request, call) => {
-    const content = decoded(request, parse, context.requestLimits);
-    if (hasLowerLimits(context)) decoded(request, parse);
-    const isPut = content.kind === "operation" && content.operation.kind === "put";
-    return isPut ? readAndChange(context, call, content.operation) : change(context, call, content);
-  };
-  return [path, borrowing(method(context, serve, answerSizeOfWrite(path)))];
-}
-
-/** The entry of a write has a copy of its values, and no answer repeats them. */
-function borrowing(served: Method): Method {
-  return (call) => {
-    call.borrowsRequest = true;
-    return served(call);
-  };
 }
 
 function change(
@@ -161,18 +143,6 @@ function read(
   return pinned(context, call, oldest, steps(), true);
 }
 
-/** Returns null unless the request is a key and then a value, as clients send most puts. Leaves the cursor where it is. */
-function plainPut({ bytes, at, end }: MessageCursor): CommandContent | null {
-  const cursor = new MessageCursor(bytes, at, end);
-  if (cursor.nextTag() !== bytesTag(PUT_REQUEST.key)) return null;
-  const key = cursor.byteString();
-  if (key === "" || cursor.nextTag() !== bytesTag(PUT_REQUEST.value)) return null;
-  const length = cursor.integer();
-  return cursor.at + length === end
-    ? new ViewedPut(key, { bytes, start: cursor.at, length }, null, null)
-    : null;
-}
-
 /** Most puts have no options. Their short form halves the time to apply them. */
 function commandOf(operation: PutOperation): CommandContent {
   const { key, value, lease, wantsFormer } = operation;
@@ -182,10 +152,13 @@ function commandOf(operation: PutOperation): CommandContent {
 }
 
 /** A transaction that only reads is not written to the log. */
-const transaction: Serve = (context, request, call) => {
-  const { requestLimits: limits } = context;
-  const operation = decoded(request, (cursor) => decodeTransaction(cursor, limits.maxOperations), limits);
-  checkChanges(operation, limits);
+function transaction(
+  context: EtcdContext,
+  operation: Transaction,
+  call: ServerCall,
+  request: Buffer,
+): Promise<Buffer | LongMessage> {
+  checkChanges(operation, context.requestLimits);
   if (hasLowerLimits(context) && !isReadOnly(operation))
     checkChanges(decoded(request, (cursor) => decodeTransaction(cursor)));
   return comparesRanges(operation)
@@ -193,7 +166,7 @@ const transaction: Serve = (context, request, call) => {
         serveTransaction(context, call, request, operation),
       )
     : serveTransaction(context, call, request, operation);
-};
+}
 
 /** Resolves when the limits of a transaction may be checked. */
 async function admitTransaction(
@@ -247,21 +220,20 @@ function isReadOnly(operation: Operation): boolean {
   return operation.success.every(isReadOnly) && operation.failure.every(isReadOnly);
 }
 
-const range: Serve = (context, request, call) => {
+function range(context: EtcdContext, operation: RangeOperation, call: ServerCall): ReturnType<Handler> {
   const { machine, access } = context;
-  const operation = decoded(request, decodeRange);
   const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
-  const respond = (): ReturnType<Serve> | null => answerRange(context, call, operation);
+  const respond = (): ReturnType<Handler> | null => answerRange(context, call, operation);
   return operation.serializable
     ? access.local(call, needs).then(respond)
     : access.whenReady(call, needs, respond);
-};
+}
 
 function answerRange(
   context: EtcdContext,
   call: ServerCall,
   operation: RangeOperation,
-): ReturnType<Serve> | null {
+): ReturnType<Handler> | null {
   const { machine, headers } = context;
   // Most ranges are one key, which would take 2 µs longer to read and encode in steps.
   const found = operation.revision === 0 ? readKey(machine.store, operation, machine.revision) : null;

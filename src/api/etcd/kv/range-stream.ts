@@ -6,21 +6,18 @@ import type { Pace, Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader, VersionId } from "../../../engine/kv/store/store-reader.ts";
 import type { DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import { VersionList } from "../../../engine/kv/store/version-list.ts";
-import { decodeRange } from "../../../engine/kv/txn/transaction-codec.ts";
 import type { RangeOperation, RangeResult } from "../../../engine/kv/txn/transaction.ts";
 import { ClientPin } from "../../../engine/watch/client-pin.ts";
 import { RANGE_STREAM_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
-import type { Method } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
-import { streaming, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
+import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts";
 import { etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
-import { checkLeader } from "../leader-requirement.ts";
 import { inSteps, underPin } from "../long-range.ts";
 import { asField, responseInSteps, whole } from "../long-result.ts";
-import { decoded, type EtcdContext } from "../method.ts";
-import { needsOfOperation, type Need } from "../../../engine/kv/auth/needs.ts";
-
-export const RANGE_STREAM = "/etcdserverpb.KV/RangeStream";
+import { type EtcdContext } from "../context.ts";
+import { RPC } from "../../../net/methods.ts";
+import { type ServedMethod, serveStream } from "../../calls/pipeline.ts";
+import { type Need, needsOfOperation } from "../../../engine/kv/auth/needs.ts";
 
 /** As in etcd, the first chunk has ten keys, and each one twice as many as the last. */
 export const FIRST_CHUNK_KEYS = 10;
@@ -28,9 +25,8 @@ export const MAX_CHUNK_KEYS = 2048;
 /** Of the keys and values of a chunk, unless it has only one. */
 export const CHUNK_BYTES = 1024 * 1024;
 
-/** Throws GrpcError if the request is malformed, or asks for what a stream cannot do. */
-export function decodeStreamedRange(request: Buffer): RangeOperation {
-  const operation = decoded(request, decodeRange);
+/** Throws GrpcError if the request asks for what a stream cannot do. */
+export function streamable(operation: RangeOperation): RangeOperation {
   const { order, sortBy, minModRevision, maxModRevision, minCreateRevision, maxCreateRevision } = operation;
   if (order === "descending" || (order === "ascending" && sortBy !== "key"))
     throw new GrpcError(STATUS.unimplemented, "RangeStream does not support custom sort orders");
@@ -39,23 +35,19 @@ export function decodeStreamedRange(request: Buffer): RangeOperation {
   return operation;
 }
 
-export function rangeStream(context: EtcdContext): Method {
+export function rangeStream(context: EtcdContext): ServedMethod {
   const { machine, access, clock } = context;
-  return streaming(async (stream) => {
-    for await (const request of stream) {
-      const { call } = stream;
-      checkLeader(context, call);
-      const operation = decodeStreamedRange(request);
-      const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
-      await (operation.serializable ? access.local(call, needs) : access.ready(call, needs));
-      const refusal = revisionRefusal(machine.store, operation.revision);
-      if (refusal !== null) throw etcdError(REFUSALS[refusal]);
-      const revision = operation.revision > 0 ? operation.revision : machine.revision;
-      const pin = new ClientPin(machine, clock, revision);
-      const send = operation.sortBy === "key" ? sendChunks : sendSorted;
-      return send(context, stream, { ...operation, revision }, pin).finally(() => pin.release());
-    }
-    throw new GrpcError(STATUS.internal, "no request message");
+  return serveStream(context, RPC.KV.RangeStream, async (request, stream) => {
+    const { call } = stream;
+    const operation = streamable(request);
+    const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
+    await (operation.serializable ? access.local(call, needs) : access.ready(call, needs));
+    const refusal = revisionRefusal(machine.store, operation.revision);
+    if (refusal !== null) throw etcdError(REFUSALS[refusal]);
+    const revision = operation.revision > 0 ? operation.revision : machine.revision;
+    const pin = new ClientPin(machine, clock, revision);
+    const send = operation.sortBy === "key" ? sendChunks : sendSorted;
+    return send(context, stream, { ...operation, revision }, pin).finally(() => pin.release());
   });
 }
 

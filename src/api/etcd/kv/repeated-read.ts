@@ -4,7 +4,7 @@ import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import { RANGE_REQUEST } from "../../../engine/kv/txn/etcd-fields.ts";
 import { decodeRange } from "../../../engine/kv/txn/transaction-codec.ts";
-import { decoded } from "../method.ts";
+import { decoded } from "../../../net/requests/request-cursor.ts";
 
 /** Returns a read as it is repeated. `revision` is in the header of its first answer. */
 export type Repeat = (request: Buffer, revision: Revision) => Buffer;

@@ -4,7 +4,11 @@ import type { ByteString } from "../../../base/byte-string.ts";
 import { isEmptyRange, onlyKeyOf, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { isTransaction, type Operation, type Transaction } from "../../../engine/kv/txn/transaction.ts";
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
-import { DEFAULT_REQUEST_LIMITS, maxOperationsInAll, type RequestLimits } from "../request-limits.ts";
+import {
+  DEFAULT_REQUEST_LIMITS,
+  maxOperationsInAll,
+  type RequestLimits,
+} from "../../../net/requests/request-limits.ts";
 
 /**
  * How often a transaction can scan the same key: as often as one without inner transactions can. Later writes wait meanwhile,

@@ -1,9 +1,7 @@
 import { createHash } from "node:crypto";
 import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
 import type { Caller } from "../store-access.ts";
-import type { EtcdContext } from "../method.ts";
-
-export const GRANT = "/etcdserverpb.Lease/LeaseGrant";
+import type { EtcdContext } from "../context.ts";
 
 const MAX_ID = 2n ** 63n - 1n;
 

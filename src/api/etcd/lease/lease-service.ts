@@ -13,17 +13,15 @@ import { encodeFields, fieldIn, fieldsIn } from "../../../net/wire/etcd-codec.ts
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
 import type { Answerer, Urgency } from "../../../routing/leader-desk.ts";
 import { lossOfLeader } from "../leader-requirement.ts";
-import { GRANT, grantLease } from "./lease-grant.ts";
+import { grantLease } from "./lease-grant.ts";
 import { RenewalGathering } from "./renewal-gathering.ts";
 import { inSteps } from "../long-range.ts";
 import { PIECE_KEYS } from "../long-result.ts";
-import { decoded, method, type EtcdContext, type EtcdMethod, type Serve } from "../method.ts";
-import { writingKeysOf, type Need } from "../../../engine/kv/auth/needs.ts";
-
-const REVOKE = "/etcdserverpb.Lease/LeaseRevoke";
-const KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive";
-const TIME_TO_LIVE = "/etcdserverpb.Lease/LeaseTimeToLive";
-const LEASES = "/etcdserverpb.Lease/LeaseLeases";
+import { type EtcdContext } from "../context.ts";
+import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
+import { RPC } from "../../../net/methods.ts";
+import { decoded } from "../../../net/requests/request-cursor.ts";
+import { type Need, writingKeysOf } from "../../../engine/kv/auth/needs.ts";
 
 /** A shorter TTL is raised: the lease must outlive an election. */
 const MIN_TTL_SECONDS = 2;
@@ -39,32 +37,36 @@ const revokedId = fieldIn("LeaseRevokeRequest", "ID", NO_LEASE);
 const askedId = fieldIn("LeaseTimeToLiveRequest", "ID", NO_LEASE);
 const wantsKeys = fieldIn("LeaseTimeToLiveRequest", "keys", false);
 
-export function leaseService(context: EtcdContext): readonly EtcdMethod[] {
+export function leaseService(context: EtcdContext): readonly ServedMethod[] {
   return [
-    [GRANT, method(context, grant)],
-    [REVOKE, method(context, revoke)],
-    [KEEP_ALIVE, keepAlive(context)],
-    [TIME_TO_LIVE, method(context, timeToLive(context))],
-    [LEASES, method(context, leases)],
+    serveUnary(context, RPC.Lease.LeaseGrant, grant(context)),
+    serveUnary(context, RPC.Lease.LeaseRevoke, revoke(context)),
+    [RPC.Lease.LeaseKeepAlive.path, keepAlive(context)],
+    serveUnary(context, RPC.Lease.LeaseTimeToLive, timeToLive(context)),
+    serveUnary(context, RPC.Lease.LeaseLeases, leases(context)),
   ];
 }
 
-const grant: Serve = async (context, request, call) => {
-  const { TTL: ttl, ID: id } = decoded(request, fieldsIn("LeaseGrantRequest", { TTL: 0, ID: NO_LEASE }));
-  if (ttl > MAX_TTL_SECONDS) {
-    // As in etcd, a caller without a valid token learns of that first.
-    await context.access.ready(call, NO_NEEDS);
-    throw etcdError("too large lease TTL");
-  }
-  return grantLease(context, call, Math.max(ttl, MIN_TTL_SECONDS), id);
-};
+function grant(context: EtcdContext): Handler {
+  return async (request, call) => {
+    const { TTL: ttl, ID: id } = decoded(request, fieldsIn("LeaseGrantRequest", { TTL: 0, ID: NO_LEASE }));
+    if (ttl > MAX_TTL_SECONDS) {
+      // As in etcd, a caller without a valid token learns of that first.
+      await context.access.ready(call, NO_NEEDS);
+      throw etcdError("too large lease TTL");
+    }
+    return grantLease(context, call, Math.max(ttl, MIN_TTL_SECONDS), id);
+  };
+}
 
-const revoke: Serve = async ({ access }, request, call) => {
-  return access.write(call, { kind: "revokeLease", lease: decoded(request, revokedId) });
-};
+function revoke({ access }: EtcdContext): Handler {
+  return async (request, call) => {
+    return access.write(call, { kind: "revokeLease", lease: decoded(request, revokedId) });
+  };
+}
 
-function timeToLive({ machine, headers, access, leaseClock, queue }: EtcdContext): Serve {
-  const ask = access.atLeader(TIME_TO_LIVE, async (request) => {
+function timeToLive({ machine, headers, access, leaseClock, queue }: EtcdContext): Handler {
+  const ask = access.atLeader(RPC.Lease.LeaseTimeToLive.path, async (request) => {
     const id = decoded(request, askedId);
     const lease = machine.store.leases.get(id);
     const keys = lease !== null && decoded(request, wantsKeys) ? [...lease.keys] : [];
@@ -82,7 +84,7 @@ function timeToLive({ machine, headers, access, leaseClock, queue }: EtcdContext
     );
     return Buffer.concat([times, ...pieces]);
   });
-  return async (_, request, call) => {
+  return async (request, call) => {
     const id = decoded(request, askedId);
     const hasKeys = decoded(request, wantsKeys);
     const needs = (): Iterable<Need> => (hasKeys ? reading(machine.store.leases.get(id)?.keys ?? []) : []);
@@ -92,17 +94,19 @@ function timeToLive({ machine, headers, access, leaseClock, queue }: EtcdContext
 }
 
 /** Needs no quorum, as in etcd. */
-const leases: Serve = async ({ machine, headers, access, queue }, _, call) => {
-  await access.local(call, function* () {
-    for (const { keys } of machine.store.leases.all()) yield* reading(keys);
-  });
-  const header = headers.field(machine.revision);
-  const all = machine.store.leases;
-  const steps = fieldsInSteps(all.all(), all.size, (some) =>
-    encodeFields("LeaseLeasesResponse", { leases: some.map(({ id }) => ({ ID: id })) }),
-  );
-  return Buffer.concat([header, ...(await inSteps(queue, call, steps))]);
-};
+function leases({ machine, headers, access, queue }: EtcdContext): Handler {
+  return async (_, call) => {
+    await access.local(call, function* () {
+      for (const { keys } of machine.store.leases.all()) yield* reading(keys);
+    });
+    const header = headers.field(machine.revision);
+    const all = machine.store.leases;
+    const steps = fieldsInSteps(all.all(), all.size, (some) =>
+      encodeFields("LeaseLeasesResponse", { leases: some.map(({ id }) => ({ ID: id })) }),
+    );
+    return Buffer.concat([header, ...(await inSteps(queue, call, steps))]);
+  };
+}
 
 /** Encodes the first `count` items. More may be added meanwhile. */
 function* fieldsInSteps<T>(
@@ -146,7 +150,7 @@ function keepAlive(context: EtcdContext): Method {
     arrived: (question) => leaseClock.extend(renewedIds(question)),
     needsApplied: (question) => !leaseClock.areSettled(renewedIds(question)),
   };
-  const ask = access.atLeader(KEEP_ALIVE, answer, { urgency });
+  const ask = access.atLeader(RPC.Lease.LeaseKeepAlive.path, answer, { urgency });
   const needsOf = (ids: readonly LeaseId[]): Needs =>
     function* () {
       for (const id of ids) yield* writingKeysOf(id, machine.store);

@@ -2,111 +2,98 @@
 import type { ByteString } from "../../../base/byte-string.ts";
 import { DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import { frameMessage } from "../../../net/grpc/message.ts";
-import type { Method } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
-import { streaming, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
+import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts";
 import { singleKey, type KeyRange } from "../../../engine/kv/key-range.ts";
-import { NO_LEASE, type LiveVersion, type Revision } from "../../../engine/kv/key-version.ts";
+import type { LiveVersion, Revision } from "../../../engine/kv/key-version.ts";
 import { encodeVersion } from "../../../engine/kv/txn/result-codec.ts";
 import { Pace, type Steps } from "../../../engine/kv/steps.ts";
 import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
 import type { ChangeList } from "../../../engine/watch/change-list.ts";
 import { RangeWatch, type WatchReceiver } from "../../../engine/watch/range-watch.ts";
-import { fieldIn, fieldNumber, fieldsIn } from "../../../net/wire/etcd-codec.ts";
+import { fieldIn, fieldNumber } from "../../../net/wire/etcd-codec.ts";
 import { errorWith, type Reason } from "../../../net/wire/etcd-errors.ts";
 import { revisionOf } from "../header.ts";
 import { lossOfLeader } from "../leader-requirement.ts";
 import { explained } from "../damaged-value.ts";
 import { inSteps } from "../long-range.ts";
-import { decoded, type EtcdContext, type EtcdMethod } from "../method.ts";
-import { firstOf, immediate, leaving, queueOf, takeTurn, transact, waiting } from "./queue.ts";
+import { type EtcdContext } from "../context.ts";
+import { firstOf, leaving, takeTurn, transact, waiting } from "./queue.ts";
+import { RPC } from "../../../net/methods.ts";
+import { type ServedMethod, serveStream, serveUnary } from "../../calls/pipeline.ts";
+import { decoded } from "../../../net/requests/request-cursor.ts";
+import { queueOf } from "../../../net/requests/etcd-requests.ts";
 import type { Need } from "../../../engine/kv/auth/needs.ts";
 
-const campaignIn = fieldsIn("CampaignRequest", { name: "", lease: NO_LEASE, value: "" });
-const proclamationIn = fieldsIn("ProclaimRequest", { leader: null, value: "" });
-const resignationIn = fieldsIn("ResignRequest", { leader: null });
-const leaderKeyIn = fieldsIn("LeaderKey", { key: "", rev: 0, lease: NO_LEASE });
-const nameIn = fieldIn("LeaderRequest", "name", "");
+export function electionService(context: EtcdContext): readonly ServedMethod[] {
+  const { headers, machine } = context;
 
-export function electionService(context: EtcdContext): readonly EtcdMethod[] {
-  const { headers, machine, access } = context;
-
-  const campaign = waiting(context, async (stream, request) => {
-    const { name, lease, value } = decoded(request, campaignIn);
+  const campaign = waiting(context, RPC.Election.Campaign, async ({ name, lease, value }, stream) => {
     const place = await takeTurn(context, stream, name, lease, value);
     if (place === null) throw electionError("verdict", "session is expired");
     const leader = { name, key: place.key, rev: place.createRevision, lease: place.lease };
     return headers.message(place.enteredRevision, "CampaignResponse", { leader });
   });
 
-  const proclaim = immediate(context, async (_, request, call) => {
-    const { leader, value } = decoded(request, proclamationIn);
-    const { key, rev: revision, lease } = required(leader);
-    const isLeader = {
-      range: singleKey(key),
-      field: "createRevision",
-      relation: "equal",
-      operand: revision,
-    } as const;
-    const put = { kind: "put", key, value, lease, wantsFormer: false } as const;
-    const transaction = { kind: "transaction", compare: [isLeader], success: [put], failure: [] } as const;
-    const response = await transact(context, call, transaction);
-    if (!decoded(response, fieldIn("TxnResponse", "succeeded", false)))
-      throw electionError("verdict", "not leader");
-    return headers.field(revisionOf(response));
-  });
+  const proclaim = serveUnary(
+    context,
+    RPC.Election.Proclaim,
+    async ({ key, rev: revision, lease, value }, call) => {
+      const isLeader = {
+        range: singleKey(key),
+        field: "createRevision",
+        relation: "equal",
+        operand: revision,
+      } as const;
+      const put = { kind: "put", key, value, lease, wantsFormer: false } as const;
+      const transaction = { kind: "transaction", compare: [isLeader], success: [put], failure: [] } as const;
+      const response = await transact(context, call, transaction);
+      if (!decoded(response, fieldIn("TxnResponse", "succeeded", false)))
+        throw electionError("verdict", "not leader");
+      return headers.field(revisionOf(response));
+    },
+  );
 
-  const resign = immediate(context, async (_, request, call) => {
-    const { key, rev: revision } = required(decoded(request, resignationIn).leader);
+  const resign = serveUnary(context, RPC.Election.Resign, async ({ key, rev: revision }, call) => {
     return headers.field(revisionOf(await transact(context, call, leaving(key, revision))));
   });
 
-  const leader = immediate(context, async (_, request, call) => {
-    const range = queueOf(decoded(request, nameIn));
-    await access.ready(call, () => [{ access: "read", range }]);
+  const leader = serveUnary(context, RPC.Election.Leader, async (name, call) => {
+    const range = queueOf(name);
     const { store, revision } = machine;
     const found = await inSteps(context.queue, call, leaderAt(store, range, revision));
     if (found === null) throw electionError("other", "no leader");
     return Buffer.concat([headers.field(revision), found.field]);
   });
 
-  return [
-    ["/v3electionpb.Election/Campaign", campaign],
-    ["/v3electionpb.Election/Proclaim", proclaim],
-    ["/v3electionpb.Election/Leader", leader],
-    ["/v3electionpb.Election/Observe", observe(context)],
-    ["/v3electionpb.Election/Resign", resign],
-  ];
+  return [campaign, proclaim, leader, observe(context), resign];
 }
 
 /** Sends each leader, and each of its values. */
-function observe(context: EtcdContext): Method {
+function observe(context: EtcdContext): ServedMethod {
   const { rights } = context;
-  return streaming(async (stream) => {
-    for await (const request of stream) {
-      const range = queueOf(decoded(request, nameIn));
-      const needs = (): readonly Need[] => [{ access: "read", range }];
-      await context.access.ready(stream.call, needs);
-      const holder = rights.check(stream.call, needs);
-      const loss = Promise.withResolvers<never>();
-      const observer = new Observer(context, stream, range);
-      const forget = rights.onChange(() => {
-        const refusal = rights.refusalOf(holder, needs);
-        if (refusal === null) return;
-        // At once: the changes that were applied in the same turn come next.
-        observer.close();
-        loss.reject(refusal);
-      });
-      observer.start();
-      try {
-        await Promise.race([stream.over(), lossOfLeader(context, stream.call), loss.promise]);
-      } finally {
-        forget();
-        observer.close();
-      }
-      return;
+  return serveStream(context, RPC.Election.Observe, async (name, stream) => {
+    const range = queueOf(name);
+    const needs = (): readonly Need[] => [{ access: "read", range }];
+    await context.access.ready(stream.call, needs);
+    const holder = rights.check(stream.call, needs);
+    const loss = Promise.withResolvers<never>();
+    const observer = new Observer(context, stream, range);
+    const forget = rights.onChange(() => {
+      const refusal = rights.refusalOf(holder, needs);
+      if (refusal === null) return;
+      // At once: the changes that were applied in the same turn come next.
+      observer.close();
+      loss.reject(refusal);
+    });
+    observer.start();
+    try {
+      await Promise.race([stream.over(), lossOfLeader(context, stream.call), loss.promise]);
+    } finally {
+      forget();
+      observer.close();
     }
-  }, context.queue);
+  });
 }
 
 class Observer implements WatchReceiver {
@@ -235,11 +222,6 @@ function leaderOf(version: LiveVersion): Leader {
     modRevision: version.modRevision,
     field: encodeVersion(fieldNumber("LeaderResponse", "kv"), version),
   };
-}
-
-function required(leader: ByteString | null): ReturnType<typeof leaderKeyIn> {
-  if (leader === null) throw new GrpcError(STATUS.unknown, '"leader" field must be provided');
-  return decoded(Buffer.from(leader, "latin1"), leaderKeyIn);
 }
 
 function electionError(reason: Reason, why: string): GrpcError {

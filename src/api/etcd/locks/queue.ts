@@ -5,9 +5,8 @@
 import type { ByteString } from "../../../base/byte-string.ts";
 import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { frameMessage } from "../../../net/grpc/message.ts";
-import type { Method } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
-import { streaming, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
+import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts";
 import { singleKey, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type LiveVersion, type Revision } from "../../../engine/kv/key-version.ts";
 import { patiently } from "../../../engine/kv/damaged-values.ts";
@@ -24,7 +23,12 @@ import { revisionOf } from "../header.ts";
 import { lossOfLeader } from "../leader-requirement.ts";
 import { grantLease } from "../lease/lease-grant.ts";
 import { inSteps } from "../long-range.ts";
-import { decoded, method, type EtcdContext, type Serve } from "../method.ts";
+import { type EtcdContext } from "../context.ts";
+import { CallRecord } from "../../../net/grpc/server/call-record.ts";
+import type { Declaration } from "../../../net/declaration.ts";
+import { type ServedMethod, serveStream } from "../../calls/pipeline.ts";
+import { keyInQueue, queueOf } from "../../../net/requests/etcd-requests.ts";
+import { decoded } from "../../../net/requests/request-cursor.ts";
 
 /** Of a lease that is granted because the client named none. */
 export const NEW_LEASE_SECONDS = 60;
@@ -32,14 +36,14 @@ export const NEW_LEASE_SECONDS = 60;
 export const CALLS_AGAIN = "raftkv-calls-again";
 
 /** What the server does by itself. */
-const ITSELF: Caller = { connection: null, header: () => null, remainingMs: null };
+const ITSELF: Caller = { connection: null, header: () => null, remainingMs: null, record: new CallRecord() };
 
 /** Writes that the client may not live to see have no deadline. If they were cut short, its key would block the others. */
 function withoutDeadline({ call }: ServerStream): Caller {
-  const { connection } = call;
+  const { connection, record } = call;
   // One call of a frontend becomes several writes here.
   const header = (name: string): string | null => (name === ROUTED_CALL ? null : call.header(name));
-  return { connection, header, remainingMs: null };
+  return { connection, header, record, remainingMs: null };
 }
 
 export interface Place {
@@ -50,46 +54,17 @@ export interface Place {
   readonly enteredRevision: Revision;
 }
 
-/** Returns the keys under "<name>/". `keysWithPrefix` takes quadratic time: 4.7 s for a name of 80,000 bytes 0xff. */
-export function queueOf(name: ByteString): KeyRange {
-  return { start: `${name}/`, end: `${name}0` };
-}
-
 /** Serves one request, for as long as it takes. Only streams learn that their client has given up. */
-export function waiting(
+export function waiting<Request>(
   context: EtcdContext,
-  serve: (stream: ServerStream, request: Buffer) => Promise<Buffer>,
-): Method {
-  return streaming(async (stream) => {
-    for await (const request of stream) {
-      const response = withoutCodes(serve(stream, request));
-      return stream.send(frameMessage(await Promise.race([response, lossOfLeader(context, stream.call)])));
-    }
-  }, context.queue);
+  rpc: Declaration<Request>,
+  serve: (request: Request, stream: ServerStream) => Promise<Buffer>,
+): ServedMethod {
+  return serveStream(context, rpc, async (request, stream) => {
+    const response = await Promise.race([serve(request, stream), lossOfLeader(context, stream.call)]);
+    await stream.send(frameMessage(response));
+  });
 }
-
-/** Serves one request at once. */
-export function immediate(context: EtcdContext, serve: Serve): Method {
-  return method(context, (...request) => withoutCodes(serve(...request)));
-}
-
-/** In etcd, these services are clients of the others, and pass on only the text of an error that is the caller's fault. */
-async function withoutCodes<R>(response: Promise<R>): Promise<R> {
-  try {
-    return await response;
-  } catch (error) {
-    const isRefusal = error instanceof GrpcError && REFUSALS.has(error.status);
-    throw isRefusal ? new GrpcError(STATUS.unknown, error.message) : error;
-  }
-}
-
-const REFUSALS: ReadonlySet<number> = new Set([
-  STATUS.invalidArgument,
-  STATUS.notFound,
-  STATUS.failedPrecondition,
-  STATUS.permissionDenied,
-  STATUS.unauthenticated,
-]);
 
 /**
  * Resolves when it is the client's turn, and to null if its lease has ended. A client that gives up loses its place. Rejects
@@ -106,7 +81,7 @@ export async function takeTurn(
   const caller = withoutDeadline(stream);
   const forCaller: Caller = { ...ITSELF, author: rights.authorOf(caller) };
   const lease = givenLease === NO_LEASE ? await newLease(context, caller) : givenLease;
-  const key = `${name}/${lease.toString(16)}`;
+  const key = keyInQueue(name, lease);
   const enteredRevision = revisionOf(await transact(context, caller, entering(key, value, lease)));
   let createRevision: Revision | undefined;
   for (;;) {

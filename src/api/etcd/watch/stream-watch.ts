@@ -12,9 +12,9 @@ import type { StreamSteps } from "../../load/finished-calls.ts";
 import { WAIT } from "../damaged-value.ts";
 import { underPin } from "../long-range.ts";
 import { SMALL_BYTES } from "../long-result.ts";
-import { MAX_RESPONSE_BYTES } from "../method.ts";
 import type { WatchCreation, WatchId } from "./watch-messages.ts";
 import type { WatchOutbox } from "./watch-outbox.ts";
+import { MAX_RESPONSE_BYTES } from "../../calls/responses.ts";
 
 /** So many lists of changes may wait in the outbox for one watch. With more, it falls behind and shares no encoding. */
 const MAX_WAITING = 4;

@@ -13,7 +13,7 @@ import {
   WATCH_REQUEST,
   WATCH_RESPONSE,
 } from "../../../engine/kv/txn/etcd-fields.ts";
-import { requestCursor } from "../request-cursor.ts";
+import { requestCursor } from "../../../net/requests/request-cursor.ts";
 
 /** Clients may choose any int64. It is a bigint only where a number would be rounded. */
 export type WatchId = number | bigint;

@@ -4,9 +4,10 @@
  */
 import { frameMessage } from "../message.ts";
 import { MESSAGE_BYTES } from "../message-stream.ts";
-import { CALL_BYTES, type CallHandler, type Method, type ServerCall } from "./server-call.ts";
+import { type CallHandler, type Method, type ServerCall } from "./server-call.ts";
 import { callErrorOf, GrpcError, STATUS } from "../status.ts";
 import type { Task, TurnQueue } from "./turn-queue.ts";
+import { CALL_BYTES } from "./call-memory.ts";
 
 /** How many messages of one stream are served at a time. */
 const MAX_IN_FLIGHT = 1000;
@@ -52,7 +53,7 @@ class AnsweredStream implements CallHandler, Task {
   message(message: Buffer): void {
     const call = this.#call;
     if (call.isOver) return;
-    if (message.length <= CALL_BYTES) call.request ??= message;
+    if (message.length <= CALL_BYTES) call.record.request ??= message;
     call.hold(message.length + MESSAGE_BYTES);
     this.#requests.push(message);
     this.#advance(false);

@@ -5,7 +5,6 @@ import { ERROR } from "../http2/frame.ts";
 import type { FixedFields } from "../http2/hpack/header-encoder.ts";
 import { HeaderField } from "../http2/hpack/header-table.ts";
 import { checkTrailers, valueOf } from "../http2/request-head.ts";
-import type { Claim } from "../http2/room.ts";
 import type { Content, MessageCounts, Stream, StreamEnd, StreamListener, Traffic } from "../http2/stream.ts";
 import { MessageReader, PREFIX_BYTES, prefixOf, sendMessage, type MessageReceiver } from "../message.ts";
 import { metadataFields, metadataOf, type Metadata } from "../metadata.ts";
@@ -13,6 +12,8 @@ import { callErrorOf, encodeStatusMessage, GrpcError, REASON_TRAILER, STATUS } f
 import type { ByteStream } from "../tcp-socket.ts";
 import { parseTimeout } from "../timeout.ts";
 import { TurnQueue } from "./turn-queue.ts";
+import { CallMemory } from "./call-memory.ts";
+import { CallRecord } from "./call-record.ts";
 
 /**
  * Serves a call that has just begun, and returns what handles the client's messages. Once `ServerCall.beginWork` was
@@ -50,9 +51,6 @@ export interface LongMessage {
   readonly isRepeatable?: boolean;
 }
 
-/** What a call takes beside its messages while it is served. A connection can have 1,024 served at a time, and all together 3,072. */
-export const CALL_BYTES = 4096;
-
 const RESPONSE: FixedFields = [
   new HeaderField(":status", "200"),
   new HeaderField("content-type", "application/grpc"),
@@ -71,19 +69,11 @@ export class ServerCall implements StreamListener {
   onCancelled: (() => void) | null = null;
   /** Called with the status, once. */
   onEnded: ((status: number) => void) | null = null;
-  /** Gets what `sentBytes` grows by. When a client gives up a long message, it gets the unsent rest as a negative number. */
-  onAnswer: ((bytes: number) => void) | null = null;
-  /** The one request of a call that has no others, from its arrival until `onEnded` has returned. */
-  request: Buffer | null = null;
+
   /** A method that takes one request sets this if it uses no view of it after `end`. Another call then gets its buffer. */
   borrowsRequest = false;
-  /** For `onEnded`: the code of a failure that the reply reports, and not the status. */
-  replyError: string | null = null;
-  /** Of messages with their prefixes. What is sent counts when it is handed over, however slowly the client reads. */
-  receivedBytes = 0;
-  sentBytes = 0;
-  /** How often long work for this call has paused for other calls. */
-  steps = 0;
+  readonly record: CallRecord = new CallRecord();
+  readonly memory: CallMemory;
   readonly connection: ByteStream;
   readonly #fields: readonly HeaderField[];
   readonly #stream: Stream;
@@ -101,9 +91,7 @@ export class ServerCall implements StreamListener {
   /** While one of these is true, the call counts as one of its connection, also after a reset. */
   #isWorking = false;
   #isErrorQueued = false;
-  /** See `claim`. */
-  #claim: Claim | null = null;
-  #onRoom: (() => void) | null = null;
+
   #onDrained: (() => void) | null = null;
   /** Of the long messages with pieces that are not taken yet; null: the call has sent none. */
   #releases: Set<() => void> | null = null;
@@ -113,6 +101,7 @@ export class ServerCall implements StreamListener {
     this.connection = connection;
     this.#stream = stream;
     this.#fields = fields;
+    this.memory = new CallMemory(stream);
     const timeout = valueOf(fields, "grpc-timeout");
     const timeoutMs = timeout === null ? null : parseTimeout(timeout);
     this.#deadlineMs = timeoutMs === null ? null : performance.now() + timeoutMs;
@@ -167,6 +156,7 @@ export class ServerCall implements StreamListener {
     this.#handler = method(this);
     if (this.#isCompressed && !this.#isOver)
       this.#gzip = new GzipRequests(this.#stream, maxMessageBytes, this.#handler, this.#refuse.bind(this));
+    this.memory.gzip = this.#gzip;
     this.#reader = new MessageReader(
       this.#stream,
       maxMessageBytes,
@@ -185,66 +175,6 @@ export class ServerCall implements StreamListener {
   beginWork(): void {
     this.#isWorking = true;
     this.#stream.beginWork();
-  }
-
-  /** The request keeps the room in which it has arrived until `claim` is granted. */
-  keepArrival(): void {
-    this.#stream.keepsArrival = true;
-  }
-
-  /**
-   * Claims room for serving the call, until it has been answered. Returns true if there is some now; otherwise `granted` follows, unless
-   * the call fails first.
-   */
-  claim(bytes: number, waiter: { granted(): void }): boolean {
-    const stream = this.#stream;
-    this.#claim = stream.memory.serving.claim(bytes, () => {
-      stream.releaseArrival();
-      waiter.granted();
-    });
-    if (this.#claim.isGranted) stream.releaseArrival();
-    return this.#claim.isGranted;
-  }
-
-  /** Gives back the room of `claim`. For a small call that waits long, so that thousands of them delay no other call. */
-  releaseClaim(): void {
-    this.#claim?.release();
-  }
-
-  /** For a request that waits long before `claim`. It gives back the room in which it has arrived, or keeps it only in its connection's share. */
-  stepAside(keepsShare: boolean): void {
-    if (keepsShare) return this.#stream.arrival?.makePrivate();
-    this.#stream.releaseArrival();
-    this.#gzip?.releaseRoom();
-  }
-
-  /** Resolves when there is room to gather what a long answer needs, or the call is over. The room lasts until the answer has left. */
-  roomForAnswer(bytes: number): Promise<void> {
-    return new Promise((resolve) => {
-      this.#onRoom = resolve;
-      if (this.#isOver || this.#stream.claimDeparture(bytes, resolve).isGranted) resolve();
-      this.#stream.departure?.growTo(bytes);
-    });
-  }
-
-  /**
-   * Claims room for an answer that comes from elsewhere, until the call is closed. Returns whether there is some now; `roomForAnswer`
-   * waits for it. From now on the client decides how long the call lasts, so its `keptBytes` delay no other client.
-   */
-  reserveAnswer(bytes: number, keptBytes: number): boolean {
-    if (this.#isOver) return false;
-    const stream = this.#stream;
-    stream.keepsDeparture = true;
-    const departure = (stream.departure ??= stream.memory.leaving.claim(bytes, () => this.#onRoom?.()));
-    departure.resize(bytes);
-    this.#claim?.makePrivate();
-    this.#claim?.resize(CALL_BYTES + keptBytes);
-    return departure.isGranted;
-  }
-
-  /** Claims room for one of many messages that come from elsewhere. The caller must release it. */
-  claimMessage(bytes: number, onGranted: () => void): Claim {
-    return this.#stream.claimLeaving(bytes, onGranted);
   }
 
   /** Resolves when everything that was sent has left the call's queue, or the call is over. */
@@ -277,7 +207,7 @@ export class ServerCall implements StreamListener {
   sendPart(part: Content): void {
     if (this.#isOver) return;
     this.sendHeaders();
-    if (typeof part !== "function") this.#countSent(part.length);
+    if (typeof part !== "function") this.record.countSent(part.length);
     this.#stream.sendData(part);
   }
 
@@ -286,12 +216,12 @@ export class ServerCall implements StreamListener {
     if (this.#isOver) return release?.();
     const stream = this.#stream;
     if (stream.messages !== null) stream.messages.sent += 1;
-    this.#countSent(PREFIX_BYTES + byteLength);
+    this.record.countSent(PREFIX_BYTES + byteLength);
     const iterator = pieces[Symbol.iterator]();
     const releases = (this.#releases ??= new Set());
     const finish = (): void => {
       if (!releases.delete(finish)) return;
-      if (restBytes > 0) this.onAnswer?.(-restBytes);
+      if (restBytes > 0) this.record.onAnswer?.(-restBytes);
       iterator.return?.();
       release?.();
     };
@@ -328,7 +258,7 @@ export class ServerCall implements StreamListener {
       PREFIX.writeUInt32BE(message.length, 1);
       if (!stream.sendAtOnce(PREFIX, message)) sendMessage(this, message);
       else {
-        this.#countSent(PREFIX_BYTES + message.length);
+        this.record.countSent(PREFIX_BYTES + message.length);
         if (stream.messages !== null) stream.messages.sent += 1;
       }
     }
@@ -369,7 +299,7 @@ export class ServerCall implements StreamListener {
 
   data(bytes: Buffer, start: number, end: number, isLast: boolean): void {
     if (this.#isOver) return;
-    this.receivedBytes += end - start;
+    this.record.receivedBytes += end - start;
     if (this.#stream.traffic !== null) this.#stream.traffic.receivedBytes += end - start;
     try {
       this.#reader?.read(bytes, start, end);
@@ -394,18 +324,13 @@ export class ServerCall implements StreamListener {
 
   closed({ kind }: StreamEnd): void {
     if (this.#releases !== null) for (const finish of this.#releases) finish();
-    if (!this.#isWorking) this.#claim?.release();
+    if (!this.#isWorking) this.memory.releaseClaim();
     if (kind === "complete" || this.#isOver) return;
     const { onCancelled } = this;
     this.#over(STATUS.cancelled);
     this.#isLost = kind === "lost";
     onCancelled?.();
     this.#handler?.cancelled();
-  }
-
-  #countSent(bytes: number): void {
-    this.sentBytes += bytes;
-    this.onAnswer?.(bytes);
   }
 
   #refuse(error: GrpcError): void {
@@ -419,10 +344,11 @@ export class ServerCall implements StreamListener {
     this.#gzip?.close();
     // The handler may refer to the request, and the client may never read the answer.
     this.onCancelled = null;
-    this.#onRoom?.();
+    this.memory.callEnded();
     this.#onDrained?.();
     this.onEnded?.(status);
-    this.request = null;
+    this.record.request = null;
+    this.record.decoded = null;
   }
 
   #finish(error: GrpcError): void {
@@ -442,13 +368,7 @@ export class ServerCall implements StreamListener {
 
   #finishWork(): void {
     this.#isWorking = false;
-    const { unsentBytes, keepsDeparture } = this.#stream;
-    if (unsentBytes === 0 || this.#releases !== null || keepsDeparture) this.#claim?.release();
-    else {
-      // A client that does not read the answers that exist already cannot ask for more.
-      this.#claim?.makePrivate();
-      this.#claim?.resize(unsentBytes);
-    }
+    this.memory.workEnded(this.#releases !== null);
     if (!this.#isErrorQueued) this.#stream.finishWork();
   }
 

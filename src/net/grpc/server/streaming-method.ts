@@ -1,9 +1,10 @@
 import { describeError } from "../../../base/errors.ts";
 import { MessageStream } from "../message-stream.ts";
-import { CALL_BYTES, type CallHandler, type Method, type ServerCall } from "./server-call.ts";
+import { type CallHandler, type Method, type ServerCall } from "./server-call.ts";
 import { callErrorOf, GrpcError, STATUS } from "../status.ts";
 import { TurnQueue } from "./turn-queue.ts";
 import { raise } from "../tcp-socket.ts";
+import { CALL_BYTES } from "./call-memory.ts";
 
 const OWN_TURNS = new TurnQueue();
 
@@ -77,7 +78,7 @@ export class ServerStream extends MessageStream implements CallHandler {
   }
 
   override message(message: Buffer): void {
-    if (!this.call.isOver && message.length <= CALL_BYTES) this.call.request ??= message;
+    if (!this.call.isOver && message.length <= CALL_BYTES) this.call.record.request ??= message;
     super.message(message);
   }
 

@@ -1,7 +1,8 @@
 import { defined } from "../../../base/assert.ts";
-import { CALL_BYTES, type CallHandler, type Method, type ServerCall } from "./server-call.ts";
+import { type CallHandler, type Method, type ServerCall } from "./server-call.ts";
 import { GrpcError, STATUS } from "../status.ts";
 import type { Task, TurnQueue } from "./turn-queue.ts";
+import { CALL_BYTES } from "./call-memory.ts";
 
 /**
  * Serves one message. It must answer with `call.send` and `call.end`, or with `call.fail`, now or later, also if the
@@ -41,7 +42,7 @@ class UnaryCall implements CallHandler, Task {
     this.#serve = serve;
     this.#queue = queue;
     this.#answerSize = answerSize;
-    if (queue !== null) call.keepArrival();
+    if (queue !== null) call.memory.keepArrival();
   }
 
   get isUnary(): boolean {
@@ -51,7 +52,7 @@ class UnaryCall implements CallHandler, Task {
   message(message: Buffer): void {
     if (this.#request !== null) throw new GrpcError(STATUS.internal, "more than one request message");
     this.#request = message;
-    if (!this.#call.isOver) this.#call.request = message;
+    if (!this.#call.isOver) this.#call.record.request = message;
     this.#call.hold(message.length);
     // Some clients need a window even to say that nothing follows.
     this.#call.allowMore();
@@ -64,7 +65,7 @@ class UnaryCall implements CallHandler, Task {
     const bytes = CALL_BYTES + this.#request.length + (this.#answerSize?.(this.#request) ?? 0);
     call.beginWork();
     if (queue === null) return this.run();
-    this.#waitsForRoom = !call.claim(bytes, this);
+    this.#waitsForRoom = !call.memory.claim(bytes, this);
     if (this.#waitsForRoom) return;
     if (queue.hasTime) this.run();
     else queue.add(this, call.connection);

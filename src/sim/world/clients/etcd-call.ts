@@ -12,6 +12,8 @@ import type { SimCluster } from "../cluster.ts";
 import { Fields, headerOf, type EtcdRequest } from "./etcd-messages.ts";
 import type { RunningServer } from "../running-server.ts";
 import type { SimServer } from "../server.ts";
+import { CallRecord } from "../../../net/grpc/server/call-record.ts";
+import { UNLIMITED_MEMORY } from "../rpc/served-call.ts";
 
 /** A server waits for its client when more messages are on their way. */
 const MAX_UNREAD = 2;
@@ -133,7 +135,8 @@ export function refusalOf({ status, message }: GrpcError): string | null {
 /** The server's end: what the services use of ServerCall. Memory is not limited here. */
 export class MemoryCall {
   readonly connection: object;
-  onAnswer: ServerCall["onAnswer"] = null;
+  readonly record: CallRecord = new CallRecord();
+  readonly memory = UNLIMITED_MEMORY;
   onEnded: ServerCall["onEnded"] = null;
   isOver = false;
   /** The client reads nothing until then. */
@@ -221,7 +224,7 @@ export class MemoryCall {
   send(content: Content): void {
     if (this.isOver) return;
     const bytes = typeof content === "function" ? content() : content;
-    this.onAnswer?.(bytes.length);
+    this.record.countSent(bytes.length);
     if (this.#queue.length === 0) this.#write(bytes);
     else this.#queue.push({ pieces: [Buffer.from(bytes)].values() });
   }
@@ -229,7 +232,7 @@ export class MemoryCall {
   sendLong({ byteLength, pieces, release }: LongMessage): void {
     if (this.isOver) return release?.();
     this.send(prefixOf(byteLength));
-    this.onAnswer?.(byteLength);
+    this.record.countSent(byteLength);
     if (this.#queue.push({ pieces: pieces[Symbol.iterator](), release }) === 1) this.#planPiece();
   }
 
@@ -256,18 +259,10 @@ export class MemoryCall {
     this.fail(new GrpcError(STATUS.deadlineExceeded, "the deadline has passed"));
   }
 
-  releaseClaim(): void {}
   beginWork(): void {}
   allowMore(): void {}
-  keepArrival(): void {}
   hold(): void {}
-  stepAside(): void {}
   sendHeaders(): void {}
-  claim(): boolean {
-    return true;
-  }
-
-  async roomForAnswer(): Promise<void> {}
 
   /** Takes a piece when the client has room. So the store may have changed since the message was sent. */
   #planPiece(): void {
@@ -346,6 +341,6 @@ export class MemoryCall {
   }
 }
 
-function pathOf(method: string): string {
+export function pathOf(method: string): string {
   return `/${method.includes(".") ? "" : "etcdserverpb."}${method}`;
 }

@@ -5,8 +5,18 @@ import type { Metadata } from "../../../net/grpc/metadata.ts";
 import type { LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import type { GrpcServerOptions } from "../../../net/grpc/server/server.ts";
 import { callErrorOf, GrpcError, STATUS } from "../../../net/grpc/status.ts";
+import type { CallMemory } from "../../../net/grpc/server/call-memory.ts";
+import { CallRecord } from "../../../net/grpc/server/call-record.ts";
 
 const PAUSE_MS = 5;
+
+export const UNLIMITED_MEMORY: Partial<CallMemory> = {
+  claim: () => true,
+  releaseClaim: () => {},
+  keepArrival: () => {},
+  stepAside: () => {},
+  roomForAnswer: async () => {},
+};
 
 export interface UnaryRequest {
   readonly path: string;
@@ -21,6 +31,8 @@ export class ServedCall {
   readonly connection: object;
   readonly remainingMs: number | null;
   readonly isDrained = true;
+  readonly record: CallRecord = new CallRecord();
+  readonly memory = UNLIMITED_MEMORY;
   isOver = false;
   readonly #request: UnaryRequest;
   readonly #answer: (outcome: Buffer | GrpcError) => void;
@@ -96,13 +108,8 @@ export class ServedCall {
 
   beginWork(): void {}
   allowMore(): void {}
-  keepArrival(): void {}
+
   hold(): void {}
-  stepAside(): void {}
-  async roomForAnswer(): Promise<void> {}
-  claim(): boolean {
-    return true;
-  }
 
   #end(outcome: Buffer | GrpcError): void {
     if (!this.isOver) this.#answer(outcome);

@@ -4,9 +4,9 @@ import type { LongMessage, ServerCall } from "../../../../src/net/grpc/server/se
 import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { ResponseHeaders } from "../../../../src/api/etcd/header.ts";
 import { repeatedTransaction } from "../../../../src/api/etcd/kv/repeated-read.ts";
-import { DEFAULT_REQUEST_LIMITS } from "../../../../src/api/etcd/request-limits.ts";
+import { DEFAULT_REQUEST_LIMITS } from "../../../../src/net/requests/request-limits.ts";
 import { kvService } from "../../../../src/api/etcd/kv/kv-service.ts";
-import type { EtcdContext } from "../../../../src/api/etcd/method.ts";
+import type { EtcdContext } from "../../../../src/api/etcd/context.ts";
 import { decodeCommand, encodeCommand, ViewedPut } from "../../../../src/engine/kv/commands/command-codec.ts";
 import type { CommandContent } from "../../../../src/engine/kv/commands/command.ts";
 import { waitFor } from "../../../cluster/harness/waiting.ts";
@@ -14,6 +14,7 @@ import { machineAfter } from "../../../engine/kv/machines.ts";
 import { put } from "../../../engine/node/node-cluster.ts";
 import { VirtualClock } from "../../../engine/node/virtual-clock.ts";
 import { call as callOnce, closeAll, newClient, startServer } from "../../../net/grpc/serving.ts";
+import { CallRecord } from "../../../../src/net/grpc/server/call-record.ts";
 
 afterEach(closeAll);
 
@@ -53,9 +54,9 @@ test.each([
       header: () => null,
       hold() {},
       beginWork() {},
-      keepArrival() {},
+      record: new CallRecord(),
       allowMore() {},
-      claim: () => true,
+      memory: { keepArrival() {}, claim: () => true },
       sendLong: ({ byteLength }: LongMessage) => (counts.long += Number(byteLength > 1_000_000)),
       end: () => (counts.ended += 1),
     };

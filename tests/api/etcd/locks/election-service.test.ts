@@ -2,7 +2,7 @@
 import { afterEach, expect, test } from "bun:test";
 import { electionService } from "../../../../src/api/etcd/locks/election-service.ts";
 import { ResponseHeaders } from "../../../../src/api/etcd/header.ts";
-import type { EtcdContext } from "../../../../src/api/etcd/method.ts";
+import type { EtcdContext } from "../../../../src/api/etcd/context.ts";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { WatchHub } from "../../../../src/engine/watch/watch-hub.ts";

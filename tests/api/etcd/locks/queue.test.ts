@@ -5,7 +5,7 @@ import { singleKey } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { WatchHub } from "../../../../src/engine/watch/watch-hub.ts";
-import type { EtcdContext } from "../../../../src/api/etcd/method.ts";
+import type { EtcdContext } from "../../../../src/api/etcd/context.ts";
 import { takeTurn } from "../../../../src/api/etcd/locks/queue.ts";
 
 test("L4: a server that is behind gives no lock to a client whose lease has ended meanwhile", async () => {

@@ -2,6 +2,8 @@
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import { invalid } from "../../base/received.ts";
 import { DEFAULT_REQUEST_LIMITS, maxOperationsInAll, type RequestLimits } from "./request-limits.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import { argumentError } from "../wire/etcd-errors.ts";
 
 /**
  * Tags, lengths and numbers in one request, for each operation of the largest transaction. A request with millions of tiny fields
@@ -37,5 +39,15 @@ class CountingCursor extends MessageCursor {
 
   override message(): MessageCursor {
     return new CountingCursor(super.message(), this.#count);
+  }
+}
+
+/** Throws GrpcError if the request is malformed or contradicts itself. */
+export function decoded<R>(request: Buffer, decode: (cursor: MessageCursor) => R, limits?: RequestLimits): R {
+  try {
+    return decode(requestCursor(request, limits));
+  } catch (error) {
+    if (error instanceof RaftKvError) throw argumentError(error);
+    throw error;
   }
 }

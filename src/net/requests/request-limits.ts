@@ -1,6 +1,6 @@
 /** How large a request of etcd's API may be. The member that a client calls decides that: the others take whatever it has admitted. */
 import { MAX_OPERATIONS } from "../../engine/kv/commands/admission.ts";
-import { MAX_ETCD_REQUEST_BYTES } from "../../net/wire/arguments.ts";
+import { MAX_ETCD_REQUEST_BYTES } from "../wire/arguments.ts";
 
 export interface RequestLimits {
   /** In a branch of a transaction. */

@@ -1,0 +1,155 @@
+/**
+ * The stages of a call at a member. Its declaration (net/methods.ts) decides what each does, and they share its `record`.
+ *
+ *   admit       the kind of caller, unless the rights are checked later (auth/guard.ts)
+ *   decode      the request, once (request.ts)
+ *   limit       it by the rates of its keys, if its caller may touch those (../limits/rate-gate.ts)
+ *   authorise   it by the latest rights
+ *   handle      it
+ *   answer      with the response (responses.ts), or with the status of an error
+ *   account     for it (../load/finished-calls.ts)
+ *
+ * RpcServer puts the first, the third and the last around every method. All are composed at the start, so a call looks nothing up.
+ */
+import type { Declaration } from "../../net/declaration.ts";
+import { ERRORS } from "../../net/wire/error-codes.ts";
+import { GrpcError, STATUS, callErrorOf } from "../../net/grpc/status.ts";
+import type { Method, ServerCall } from "../../net/grpc/server/server-call.ts";
+import { RPC } from "../../net/methods.ts";
+import { RaftKvError, describeError } from "../../base/errors.ts";
+import type { RequestLimits } from "../../net/requests/request-limits.ts";
+import { type ServeStream, type ServerStream, streaming } from "../../net/grpc/server/streaming-method.ts";
+import type { StoreAccess } from "../etcd/store-access.ts";
+import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
+import { answerSizeOf } from "../etcd/kv/answer-size.ts";
+import { checkLeader } from "../etcd/leader-requirement.ts";
+import { decoderOf, schemaOf } from "./request.ts";
+import { sendBytes, sendReply } from "./responses.ts";
+import { unary } from "../../net/grpc/server/unary-method.ts";
+
+/** A method with its path. */
+export type ServedMethod = readonly [path: string, method: Method];
+
+/** Resolves to a message, its bytes or a LongMessage; to null if it has replied itself. `bytes` are those of the request. */
+export type Handler<Request = Buffer> = (
+  request: Request,
+  call: ServerCall,
+  bytes: Buffer,
+) => Promise<object | null>;
+
+export interface CallPipeline {
+  /** Clients' calls wait here for their turn, so that they delay no heartbeat. */
+  readonly queue: TurnQueue;
+  readonly requestLimits?: RequestLimits;
+  /** Absent: the metadata "hasleader" has no effect. */
+  readonly hasLeader?: () => boolean;
+  /** For the check "linearizable". Only a process without a store may lack it. */
+  readonly access?: Pick<StoreAccess, "authorize"> | undefined;
+}
+
+/** In etcd, locks and elections are clients of the other services, and pass on only the text of these errors. */
+const REFUSALS: ReadonlySet<number> = new Set([
+  STATUS.invalidArgument,
+  STATUS.notFound,
+  STATUS.failedPrecondition,
+  STATUS.permissionDenied,
+  STATUS.unauthenticated,
+]);
+
+/** Returns a method with one request and one response. */
+export function serveUnary<Request>(
+  pipeline: CallPipeline,
+  rpc: Declaration<Request>,
+  handler: Handler<Request>,
+): ServedMethod {
+  const handle = handling(pipeline, rpc, handler);
+  const respond = responder(rpc);
+  const serve = (bytes: Buffer, call: ServerCall): void => {
+    try {
+      void handle(call, bytes).then(
+        (response) => (response === null ? undefined : respond(call, response)),
+        (error: unknown) => call.fail(statusOf(rpc, error)),
+      );
+    } catch (error) {
+      call.fail(statusOf(rpc, error));
+    }
+  };
+  // A member builds the answer to a range only when its client has room.
+  const answerSize = rpc.path === RPC.KV.Range.path ? null : answerSizeOf(rpc);
+  const method = unary(serve, isUrgent(rpc) ? null : pipeline.queue, answerSize);
+  const borrowing: Method = (call) => {
+    call.borrowsRequest = true;
+    return method(call);
+  };
+  return [rpc.path, rpc.borrowsRequest ? borrowing : method];
+}
+
+/** Returns a method with one request, whose handler sends the responses, and learns when its client gives up. */
+export function serveStream<Request>(
+  pipeline: CallPipeline,
+  rpc: Declaration<Request>,
+  handler: (request: Request, stream: ServerStream) => Promise<void>,
+): ServedMethod {
+  const serve = async (stream: ServerStream): Promise<void> => {
+    const handle = handling(pipeline, rpc, (request) => handler(request, stream));
+    for await (const bytes of stream) return handle(stream.call, bytes);
+    throw new GrpcError(STATUS.internal, "no request message");
+  };
+  const mapped: ServeStream = (stream) =>
+    serve(stream).catch((error: unknown) => Promise.reject(statusOf(rpc, error)));
+  return [rpc.path, streaming(mapped, pipeline.queue)];
+}
+
+export function isUrgent({ peer }: Declaration): boolean {
+  return peer === "urgent" || peer === "commands";
+}
+
+/** Returns whether a method reports its failures in its reply, as the original API does. */
+export function failsInReply({ service }: Declaration): boolean {
+  return service === "FrontEnd" || service === "KeyValueStore";
+}
+
+function handling<Request, Result>(
+  { requestLimits, hasLeader, access }: CallPipeline,
+  rpc: Declaration<Request>,
+  handler: (request: Request, call: ServerCall, bytes: Buffer) => Promise<Result>,
+): (call: ServerCall, bytes: Buffer) => Promise<Result> {
+  const decode = decoderOf(rpc, requestLimits);
+  const leader = hasLeader === undefined ? null : { hasLeader };
+  const authorized: typeof handler =
+    rpc.check !== "linearizable" || access === undefined
+      ? handler
+      : (request, call, bytes) =>
+          access.authorize(call, rpc.format.keys?.(request) ?? null, () => handler(request, call, bytes));
+  return (call, bytes) => {
+    if (leader !== null) checkLeader(leader, call);
+    return authorized(decode(call, bytes), call, bytes);
+  };
+}
+
+function responder(rpc: Declaration): (call: ServerCall, response: object) => void {
+  const [{ encode }, schema] = [rpc.format, schemaOf(rpc)];
+  if (encode !== undefined) return (call, response) => sendBytes(call, encode(response));
+  if (schema === undefined) return sendBytes as (call: ServerCall, response: object) => void;
+  if (isUrgent(rpc)) return (call, response) => call.reply(schema.responseSerialize(response));
+  return (call, response) => sendReply(call, response, schema.frameResponse);
+}
+
+/** Returns what a call ends with. Any other error than GrpcError or RaftKvError is a bug, and ends the process. */
+function statusOf(rpc: Declaration, error: unknown): GrpcError {
+  if (error instanceof GrpcError) {
+    const hidesStatus = (rpc.service === "Lock" || rpc.service === "Election") && rpc.stream === undefined;
+    return hidesStatus && REFUSALS.has(error.status) ? new GrpcError(STATUS.unknown, error.message) : error;
+  }
+  if (!(error instanceof RaftKvError)) {
+    setImmediate(() => {
+      throw error;
+    });
+    return new GrpcError(STATUS.internal, describeError(error));
+  }
+  const readsStore = rpc.check !== "atStart" && !failsInReply(rpc);
+  return (
+    (readsStore ? callErrorOf(error) : null) ??
+    new GrpcError(STATUS[ERRORS[error.code].status], describeError(error))
+  );
+}

@@ -1,0 +1,49 @@
+/** A request is decoded once, by the first stage that needs it. */
+import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../../net/requests/request-limits.ts";
+import type { Declaration } from "../../net/declaration.ts";
+import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import type { KeyAccess } from "../../net/requests/request-format.ts";
+import { RaftKvError, describeError } from "../../base/errors.ts";
+import { type RpcDefinition, type ServiceName, services } from "../../net/wire/definition.ts";
+import type { ServerCall } from "../../net/grpc/server/server-call.ts";
+
+export type Decoder<Request> = (call: Pick<ServerCall, "record">, bytes: Buffer) => Request;
+
+/** Returns the messages of a method of raft.proto. */
+export function schemaOf({ isNative, service, name }: Declaration): RpcDefinition | undefined {
+  return isNative ? services[service as ServiceName]?.[name] : undefined;
+}
+
+/** The decoder throws GrpcError or RaftKvError. */
+export function decoderOf<Request>(
+  rpc: Declaration<Request>,
+  limits: RequestLimits = DEFAULT_REQUEST_LIMITS,
+): Decoder<Request> {
+  const decode = rpc.format.decode ?? bySchema(schemaOf(rpc));
+  return ({ record }, bytes) => (record.decoded ??= decode(bytes, limits)) as Request;
+}
+
+/** Returns null for a request without keys, and for a malformed one, whose handler says what is wrong. */
+export function keysOfRequest(
+  rpc: Declaration,
+  decode: Decoder<unknown>,
+  call: Pick<ServerCall, "record">,
+  bytes: Buffer,
+): KeyAccess | null {
+  try {
+    return rpc.format.keys?.(decode(call, bytes)) ?? null;
+  } catch (error) {
+    if (error instanceof RaftKvError || error instanceof GrpcError) return null;
+    throw error;
+  }
+}
+
+function bySchema(schema: RpcDefinition | undefined): (bytes: Buffer) => unknown {
+  return (bytes) => {
+    try {
+      return schema?.requestDeserialize(bytes) ?? bytes;
+    } catch (error) {
+      throw new GrpcError(STATUS.internal, `the request cannot be decoded: ${describeError(error)}`);
+    }
+  };
+}

@@ -1,0 +1,49 @@
+/** Sends the one response of a call, without holding more of it than its client has room for. */
+import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import type { LongMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
+import type { RpcDefinition } from "../../net/wire/definition.ts";
+import { followed } from "../load/long-answers.ts";
+
+/** Longer responses do not count as held: one alone could fill the memory budget, and would never be delivered. */
+const MAX_HELD_BYTES = 64 * 1024 * 1024;
+const PIECE_BYTES = 256 * 1024;
+
+/** The largest message that clients can allow. */
+export const MAX_RESPONSE_BYTES = 2 ** 31 - 1;
+
+/** Responses with longer texts are encoded when their client has room for them. */
+const SMALL_TEXT_LENGTH = 8192;
+
+export function sendBytes(call: ServerCall, message: Buffer | LongMessage): void {
+  const isWhole = message instanceof Uint8Array;
+  if (isWhole && message.length <= MAX_HELD_BYTES) return call.reply(message);
+  if (message.byteLength > MAX_RESPONSE_BYTES) {
+    if (!isWhole) message.release?.();
+    const what = `a response of ${message.byteLength} bytes, the limit is ${MAX_RESPONSE_BYTES}: set "limit"`;
+    return call.fail(new GrpcError(STATUS.resourceExhausted, what));
+  }
+  call.sendLong(
+    followed(call, isWhole ? { byteLength: message.length, pieces: piecesOf(message) } : message),
+  );
+  call.end();
+}
+
+function* piecesOf(message: Buffer): Generator<Buffer> {
+  for (let at = 0; at < message.length; at += PIECE_BYTES) yield message.subarray(at, at + PIECE_BYTES);
+}
+
+/** Long texts and lists are not copied until the client has room for them. */
+export function sendReply(call: ServerCall, response: object, frame: RpcDefinition["frameResponse"]): void {
+  const values: readonly unknown[] = Object.values(response);
+  const mayWait = values.some(mayBeLong) && !values.some((value) => value instanceof Uint8Array);
+  const { error, code, value } = response as Readonly<Record<string, unknown>>;
+  if (typeof error === "string" && error !== "")
+    call.record.replyError = typeof code === "string" ? code : "ERROR";
+  if (mayWait && typeof value === "string") call.record.sentBytes += value.length;
+  call.send(mayWait ? () => frame(response) : frame(response));
+  call.end();
+}
+
+function mayBeLong(value: unknown): boolean {
+  return typeof value === "string" ? value.length > SMALL_TEXT_LENGTH : Array.isArray(value);
+}

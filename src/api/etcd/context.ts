@@ -1,0 +1,28 @@
+/** What the handlers that read or write the store need. */
+import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
+import type { StateReader } from "../../engine/kv/state-reader.ts";
+import type { LeaseClock } from "../../engine/lease/lease-clock.ts";
+import type { WatchHub } from "../../engine/watch/watch-hub.ts";
+import type { Rights } from "../../auth/rights.ts";
+import type { StreamSteps } from "../load/finished-calls.ts";
+import type { ResponseHeaders } from "./header.ts";
+import type { LeaderContext } from "./leader-requirement.ts";
+import type { RequestLimits } from "../../net/requests/request-limits.ts";
+import type { StoreAccess } from "./store-access.ts";
+
+export interface EtcdContext extends LeaderContext {
+  /** Returns a random text that nobody can guess. */
+  readonly newSecret: () => string;
+  /** For reading only. */
+  readonly machine: StateReader;
+  readonly access: StoreAccess;
+  readonly rights: Rights;
+  readonly headers: ResponseHeaders;
+  readonly finished?: StreamSteps | undefined;
+  readonly hub: WatchHub;
+  readonly leaseClock: LeaseClock;
+  /** Of writes and transactions. */
+  readonly requestLimits: RequestLimits;
+  /** Clients' calls wait here for their turn, so that they delay no heartbeat. */
+  readonly queue: TurnQueue;
+}

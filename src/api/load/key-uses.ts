@@ -1,0 +1,67 @@
+/** Lists the keys of a request for the log and the accounting, shortened and without values. */
+import type { ByteString } from "../../base/byte-string.ts";
+import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../../net/requests/request-limits.ts";
+import { type KeyRange, onlyKeyOf, singleKey } from "../../engine/kv/key-range.ts";
+import { METHODS } from "../../net/methods.ts";
+import type { Operation } from "../../engine/kv/txn/transaction.ts";
+import type { ServerCall } from "../../net/grpc/server/server-call.ts";
+import { decoderOf, keysOfRequest } from "../calls/request.ts";
+
+/** One operation of a request. */
+export interface KeyUse {
+  readonly kind: "read" | "write" | "compare" | "watch";
+  /** At most MAX_KEY_BYTES of it. */
+  readonly key: ByteString;
+  /** As in etcd: "" for a single key, "\0" for no end. */
+  readonly rangeEnd: ByteString;
+  /** The size of the operation in the request, with its value. */
+  readonly bytes: number;
+}
+
+const MAX_KEY_BYTES = 256;
+
+/** Of one request. The rest is not looked at. */
+export const MAX_USES = 256;
+
+/** The tags and lengths of a key and its value. */
+const FRAMING_BYTES = 4;
+
+/** A request that was refused for its size still has keys. */
+const ANY_SIZE: RequestLimits = { ...DEFAULT_REQUEST_LIMITS, maxBytes: Infinity };
+
+/** Returns the operations of a request in their order, with both branches of a transaction. */
+export function keyUsesOf(path: string, call: Pick<ServerCall, "record">): readonly KeyUse[] {
+  const [rpc, { request, decoded }] = [METHODS.get(path), call.record];
+  if (rpc?.format.keys === undefined || (request ?? decoded) === null) return [];
+  const { operation, name } =
+    keysOfRequest(rpc, decoderOf(rpc, ANY_SIZE), call, request ?? Buffer.alloc(0)) ?? {};
+  const uses: KeyUse[] = [];
+  if (operation) addUses(uses, operation);
+  return name === undefined ? uses : uses.map(({ kind }) => keyUse(kind, singleKey(name)));
+}
+
+function addUses(uses: KeyUse[], operation: Operation): void {
+  if (uses.length >= MAX_USES) return;
+  if (operation.kind === "put") uses.push(keyUse("write", singleKey(operation.key), operation.value?.length));
+  else if (operation.kind !== "transaction")
+    uses.push(keyUse(operation.kind === "range" ? "read" : "write", operation.range));
+  else {
+    for (const { range } of operation.compare.slice(0, MAX_USES - uses.length))
+      uses.push(keyUse("compare", range));
+    for (const each of [...operation.success, ...operation.failure]) addUses(uses, each);
+  }
+}
+
+export function keyUse(kind: KeyUse["kind"], range: KeyRange, valueBytes: number = 0): KeyUse {
+  const { start, end } = range;
+  const rangeEnd = onlyKeyOf(range) === null ? (end ?? "\0") : "";
+  const bytes = start.length + rangeEnd.length + valueBytes + FRAMING_BYTES;
+  return { kind, key: beginning(start), rangeEnd: beginning(rangeEnd), bytes };
+}
+
+/** Returns a copy, because a slice would keep the whole key in memory. */
+function beginning(key: ByteString): ByteString {
+  return key.length <= MAX_KEY_BYTES
+    ? key
+    : Buffer.from(key.slice(0, MAX_KEY_BYTES), "latin1").toString("latin1");
+}

@@ -1,0 +1,135 @@
+/** The requests of etcd's API that touch keys. */
+import type { ByteString } from "../../base/byte-string.ts";
+import type {
+  DeleteOperation,
+  Operation,
+  PutOperation,
+  RangeOperation,
+  Transaction,
+} from "../../engine/kv/txn/transaction.ts";
+import { GrpcError, STATUS } from "../grpc/status.ts";
+import { type KeyAccess, type RequestFormat, deleteOf, putOf, readOf } from "./request-format.ts";
+import type { KeyRange } from "../../engine/kv/key-range.ts";
+import { type LeaseId, NO_LEASE, type Revision } from "../../engine/kv/key-version.ts";
+import { MessageCursor, bytesTag } from "../../base/protobuf/message-cursor.ts";
+import { PUT_REQUEST } from "../../engine/kv/txn/etcd-fields.ts";
+import { ViewedPut } from "../../engine/kv/commands/command-codec.ts";
+import {
+  decodeDelete,
+  decodePut,
+  decodeRange,
+  decodeTransaction,
+} from "../../engine/kv/txn/transaction-codec.ts";
+import { decoded } from "./request-cursor.ts";
+import { fieldIn, fieldsIn } from "../wire/etcd-codec.ts";
+
+const itself = (operation: Operation): KeyAccess => ({ operation });
+
+export const RANGE: RequestFormat<RangeOperation> = {
+  decode: (bytes) => decoded(bytes, decodeRange),
+  keys: itself,
+};
+
+export const PUT: RequestFormat<ViewedPut | PutOperation> = {
+  decode: (bytes, limits) => decoded(bytes, anyPut, limits),
+  keys: (put) => itself(put instanceof ViewedPut ? putOf(put.key, put.valueBytes) : put),
+};
+
+export const DELETE: RequestFormat<DeleteOperation> = {
+  decode: (bytes, limits) => decoded(bytes, decodeDelete, limits),
+  keys: itself,
+};
+
+export const TXN: RequestFormat<Transaction> = {
+  decode: (bytes, limits) =>
+    decoded(bytes, (cursor) => decodeTransaction(cursor, limits.maxOperations), limits),
+  keys: itself,
+};
+
+/** A grant or a revocation counts as a write of its user. */
+export const LEASE_CHANGE: RequestFormat<Buffer> = { keys: () => ({ operation: null }) };
+
+interface Candidate {
+  readonly name: ByteString;
+  readonly lease: LeaseId;
+  readonly value: ByteString;
+}
+
+interface LeaderKey extends Omit<Candidate, "value"> {
+  readonly key: ByteString;
+  readonly rev: Revision;
+}
+
+export const LOCK: RequestFormat<Candidate> = {
+  decode: (bytes) => ({
+    ...decoded(bytes, fieldsIn("LockRequest", { name: "", lease: NO_LEASE })),
+    value: "",
+  }),
+  keys: entering,
+};
+
+export const CAMPAIGN: RequestFormat<Candidate> = {
+  decode: (bytes) => decoded(bytes, fieldsIn("CampaignRequest", { name: "", lease: NO_LEASE, value: "" })),
+  keys: entering,
+};
+
+export const UNLOCK: RequestFormat<ByteString> = {
+  decode: (bytes) => decoded(bytes, fieldsIn("UnlockRequest", { key: "" })).key,
+  keys: (key) => itself(deleteOf(key)),
+};
+
+export const PROCLAIM: RequestFormat<LeaderKey & Candidate> = {
+  decode(bytes) {
+    const { leader, value } = decoded(bytes, fieldsIn("ProclaimRequest", { leader: null, value: "" }));
+    return { ...leaderKeyOf(leader), value };
+  },
+  keys: ({ name, key, value, lease }) => ({ name, operation: { ...putOf(key, value), lease } }),
+};
+
+export const RESIGN: RequestFormat<LeaderKey> = {
+  decode: (bytes) => leaderKeyOf(decoded(bytes, fieldsIn("ResignRequest", { leader: null })).leader),
+  keys: ({ name, key }) => ({ name, operation: deleteOf(key) }),
+};
+
+/** The request is the name of an election. */
+export const ELECTION: RequestFormat<ByteString> = {
+  decode: (bytes) => decoded(bytes, fieldIn("LeaderRequest", "name", "")),
+  keys: (name) => ({ name, operation: readOf(queueOf(name)) }),
+};
+
+/** Returns the keys under "<name>/". `keysWithPrefix` takes quadratic time: 4.7 s for a name of 80,000 bytes 0xff. */
+export function queueOf(name: ByteString): KeyRange {
+  return { start: `${name}/`, end: `${name}0` };
+}
+
+export function keyInQueue(name: ByteString, lease: LeaseId): ByteString {
+  return `${name}/${lease.toString(16)}`;
+}
+
+function entering({ name, lease, value }: Candidate): KeyAccess {
+  return { name, operation: { ...putOf(keyInQueue(name, lease), value), lease } };
+}
+
+function leaderKeyOf(leader: ByteString | null): LeaderKey {
+  if (leader === null) throw new GrpcError(STATUS.unknown, '"leader" field must be provided');
+  return decoded(
+    Buffer.from(leader, "latin1"),
+    fieldsIn("LeaderKey", { name: "", key: "", rev: 0, lease: NO_LEASE }),
+  );
+}
+
+function anyPut(cursor: MessageCursor): ViewedPut | PutOperation {
+  return plainPut(cursor) ?? decodePut(cursor);
+}
+
+/** Returns null unless the request is a key and then a value, as clients send most puts. Leaves the cursor where it is. */
+function plainPut({ bytes, at, end }: MessageCursor): ViewedPut | null {
+  const cursor = new MessageCursor(bytes, at, end);
+  if (cursor.nextTag() !== bytesTag(PUT_REQUEST.key)) return null;
+  const key = cursor.byteString();
+  if (key === "" || cursor.nextTag() !== bytesTag(PUT_REQUEST.value)) return null;
+  const length = cursor.integer();
+  return cursor.at + length === end
+    ? new ViewedPut(key, { bytes, start: cursor.at, length }, null, null)
+    : null;
+}

@@ -1,0 +1,40 @@
+/** The requests of raft.proto that touch keys, or have a codec of their own. */
+import { CHANGES } from "../wire/history-codec.ts";
+import type { ChangesQuery } from "../../engine/kv/history/history-types.ts";
+import { type EncodedWrite, splitWrite } from "../../engine/kv/commands/write-codec.ts";
+import type { GetKey, KeyValue, PutManyArgs, StringArg } from "../wire/wire.ts";
+import { type KeyAccess, type RequestFormat, putOf, readOf } from "./request-format.ts";
+import type { PutOperation } from "../../engine/kv/txn/transaction.ts";
+import type { RpcCodec } from "../wire/rpc-codec.ts";
+import { singleKey } from "../../engine/kv/key-range.ts";
+
+export const GET_KEY: RequestFormat<GetKey> = { keys: ({ key }) => getting(key) };
+export const GET_ARG: RequestFormat<StringArg> = { keys: ({ arg }) => getting(arg) };
+export const PUT_ONE: RequestFormat<KeyValue> = { keys: (write) => ({ operation: putting(write) }) };
+
+export const PUT_MANY: RequestFormat<PutManyArgs> = {
+  keys({ writes }) {
+    const success = writes.map((bytes) => putting(splitWrite(bytes)));
+    return { operation: { kind: "transaction", compare: [], success, failure: [] } };
+  },
+};
+
+export const PAST_CHANGES: RequestFormat<ChangesQuery> = {
+  ...withCodec(CHANGES),
+  keys: ({ range }) => ({ operation: readOf(range), isFiltered: true }),
+};
+
+/** Returns the format of a method without keys, whose handler gets and returns other types than the messages. */
+export function withCodec<Request, Answer extends object>(
+  codec: RpcCodec<Request, Answer>,
+): RequestFormat<Request> {
+  return { decode: codec.decodeRequest, encode: (answer) => codec.encodeAnswer(answer as Answer) };
+}
+
+function getting(key: Buffer): KeyAccess {
+  return { operation: readOf(singleKey(key.toString("latin1"))) };
+}
+
+function putting({ key, value }: EncodedWrite): PutOperation {
+  return putOf(key.toString("latin1"), { bytes: value, start: 0, length: value.length });
+}
