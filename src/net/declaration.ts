@@ -1,5 +1,6 @@
 /** What the declaration of a method says. The declarations are in methods.ts. */
 import { NO_KEYS, type RequestFormat } from "./requests/request-format.ts";
+import type { MethodNames } from "./wire/wire.ts";
 
 /** auth/call-rights.ts says which callers each of these admits. */
 export type Kind = "open" | "keys" | "history" | "cluster" | "raft";
@@ -98,12 +99,16 @@ type Declared<Rows> = {
   readonly [M in keyof Rows]: Rows[M] extends Row<infer Request> ? Declaration<Request> : never;
 };
 
-export function service<Rows extends Readonly<Record<string, Row<unknown>>>>(
-  fullName: string,
+/** gRPC's own service is not in proto/. */
+type Names = MethodNames & { readonly "grpc.health.v1.Health": "Check" | "Watch" };
+
+/** Every method of the service in its .proto file needs a row. */
+export function service<Name extends keyof Names, Rows extends Readonly<Record<Names[Name], Row<unknown>>>>(
+  fullName: Name,
   rows: Rows,
 ): Declared<Rows> {
   const common = { service: fullName.split(".").at(-1), isNative: fullName.startsWith("raft.") };
-  const methods = Object.entries(rows).map(([name, row]) => [
+  const methods = Object.entries<Row<unknown>>(rows).map(([name, row]) => [
     name,
     { ...row, ...common, name, path: `/${fullName}/${name}` },
   ]);

@@ -11,7 +11,7 @@ export type Decoder<Request> = (call: Pick<ServerCall, "record">, bytes: Buffer)
 
 /** Returns the messages of a method of raft.proto. */
 export function schemaOf({ isNative, service, name }: Declaration): RpcDefinition | undefined {
-  return isNative ? services[service as ServiceName]?.[name] : undefined;
+  return isNative ? services[service as ServiceName][name] : undefined;
 }
 
 /** The decoder throws GrpcError or RaftKvError. */

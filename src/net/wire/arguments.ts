@@ -98,7 +98,6 @@ function checkSize(name: string, bytes: Buffer, maxBytes: number): void {
   throw invalid(`the ${name} has ${bytes.length} bytes; the maximum is ${maxBytes}`);
 }
 
-
 /** The highest `seconds` and `limit` of TopArgs. */
 export const MAX_SECONDS = 30;
 export const MAX_ROWS = 200;
