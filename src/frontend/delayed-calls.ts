@@ -1,8 +1,9 @@
-/** The calls of etcd's clients that wait for a rate at a member. They give back their room, so that other calls pass them. */
-import { announceDelay } from "../api/limits/delay-notice.ts";
+/** The calls that wait for a rate at a member. They give back their room, so that other calls pass them. */
+import { announceDelay, CROWDED } from "../api/limits/delay-notice.ts";
 import type { FrontendReply } from "../client/frontend-reply.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import { reasonOf } from "../net/wire/error-codes.ts";
+import type { Metadata } from "../net/grpc/metadata.ts";
 
 export type DelayedCaller = Pick<ServerCall, "memory" | "sendHeaders">;
 
@@ -16,17 +17,23 @@ export class DelayedCalls {
   readonly #calls = new Map<DelayedCaller, number>();
   #bytes = 0;
 
-  /** Beyond these bounds, calls keep their room. Otherwise they would take all that the frontend may have in flight. */
+  /** Beyond these bounds, members are asked to delay no more calls, which would take all that the frontend may have in flight. */
   constructor(maxCalls: number, maxBytes: number) {
     this.#maxCalls = maxCalls;
     this.#maxBytes = maxBytes;
+  }
+
+  /** Returns the metadata of an attempt. */
+  marked(metadata: Metadata): Metadata {
+    const isCrowded = this.#calls.size >= this.#maxCalls || this.#bytes >= this.#maxBytes;
+    return isCrowded ? [...metadata, [CROWDED, "1"]] : metadata;
   }
 
   add(caller: DelayedCaller, bytes: number): void {
     if (this.#calls.has(caller)) return;
     this.#calls.set(caller, bytes);
     this.#bytes += bytes;
-    if (this.#calls.size > this.#maxCalls || this.#bytes > this.#maxBytes) return;
+
     caller.memory.releaseClaim();
     announceDelay(caller);
   }

@@ -10,7 +10,7 @@ import { bytesTag, integerTag, MessageCursor } from "../base/protobuf/message-cu
 import { RANGE_REQUEST, TXN_REQUEST } from "../engine/kv/txn/etcd-fields.ts";
 import { OPERATION } from "../engine/kv/txn/transaction-codec.ts";
 import { frameMessage } from "../net/grpc/message.ts";
-import { type ServerCall } from "../net/grpc/server/server-call.ts";
+import type { ServerCall } from "../net/grpc/server/server-call.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
 import { streaming, type ServerStream } from "../net/grpc/server/streaming-method.ts";
 import type { TurnQueue } from "../net/grpc/server/turn-queue.ts";

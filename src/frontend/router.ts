@@ -16,7 +16,7 @@ import { parseRequestId } from "../engine/kv/commands/write-ids.ts";
 import { checkPut, checkPutMany, parseKey, type TextLimits } from "../net/wire/arguments.ts";
 import type { Trust } from "../auth/identity.ts";
 import { NO_CREDENTIALS } from "../net/credentials.ts";
-import type { GenericResponse, GetKey, KeyValue, PutManyArgs } from "../net/wire/wire.ts";
+import type { GetKey, KeyValue, PutManyArgs } from "../net/wire/wire.ts";
 import {
   getOutcome,
   MAYBE_DONE,
@@ -36,6 +36,8 @@ import { ArrivingAnswer, type TakesWhole } from "./arriving-answer.ts";
 import { DelayedCalls, waitsAgain, type DelayedCaller } from "./delayed-calls.ts";
 import { LocalReads } from "./local-reads.ts";
 import { RPC } from "../net/methods.ts";
+import type { RequestOf, ResponseOf } from "../net/rpc-client.ts";
+import { isDelayed } from "../api/limits/delay-notice.ts";
 
 export interface RouterLimits extends TextLimits {
   /** Bytes of the keys and values of all calls in flight. */
@@ -99,6 +101,12 @@ interface ClientCall {
   readonly run: (cluster: ClusterConnection, budget: CallBudget) => Promise<CallResult>;
 }
 
+interface NativeCall {
+  readonly credentials: typeof NO_CREDENTIALS;
+  readonly caller: CallContext | undefined;
+  readonly bytes: number;
+}
+
 /** The same in each attempt at one call. */
 type WireIds = Pick<KeyValue, "routerId" | "routerCall" | "routerPending">;
 
@@ -106,8 +114,9 @@ type WireIds = Pick<KeyValue, "routerId" | "routerCall" | "routerPending">;
 export function routedKeys(router: Router): KeyHandlers {
   return {
     Get: (request, call) => getWhenRoom(router, request, call),
-    Put: (request, call) => router.put(request, call.remainingMs, router.trust.credentialsOf(call)),
-    PutMany: (request, call) => router.putMany(request, call.remainingMs, router.trust.credentialsOf(call)),
+    Put: (request, call) => router.put(request, call.remainingMs, router.trust.credentialsOf(call), call),
+    PutMany: (request, call) =>
+      router.putMany(request, call.remainingMs, router.trust.credentialsOf(call), call),
   };
 }
 
@@ -119,7 +128,7 @@ function arrivingOutcome(arriving: ArrivingAnswer): AttemptOutcome {
 /** Drops a large value for which the client has no room, and reads it again when there is some. */
 async function getWhenRoom(router: Router, request: GetKey, call: CallContext): Promise<FrontendReply> {
   const tryGet = async (): Promise<FrontendReply | ServerCall> => {
-    const reply = await router.get(request, call.remainingMs, router.trust.credentialsOf(call));
+    const reply = await router.get(request, call.remainingMs, router.trust.credentialsOf(call), call);
     const bytes = reply.value?.length ?? 0;
     if (bytes <= UNCLAIMED_BYTES || !(call instanceof ServerCall)) return reply;
     return call.memory.reserveAnswer(bytes, request.key.length) ? reply : call;
@@ -154,6 +163,7 @@ export class Router {
     message: KeyValue,
     callerMs: number | null,
     credentials = NO_CREDENTIALS,
+    caller?: CallContext,
   ): Promise<FrontendReply> {
     const { key, value, clientId, requestId } = message;
     try {
@@ -163,10 +173,10 @@ export class Router {
       throw error;
     }
     const request = { key, value, clientId, requestId };
-    return this.#write(key.length + value.length, callerMs, (ids) => (client, timeoutMs, done) => {
-      const settle = (result: GenericResponse | RaftKvError): void => done(putOutcome(result));
-      client.send("Put", { ...request, ...ids }, timeoutMs, settle, credentials(client.address));
-    });
+    const call = { credentials, caller, bytes: key.length + value.length };
+    return this.#write(call.bytes, callerMs, (ids) =>
+      this.#send("Put", { ...request, ...ids }, call, putOutcome),
+    );
   }
 
   /** Like `put`. Only the leader, which decodes the writes, checks the single ones. */
@@ -174,6 +184,7 @@ export class Router {
     message: PutManyArgs,
     callerMs: number | null,
     credentials = NO_CREDENTIALS,
+    caller?: CallContext,
   ): Promise<FrontendReply> {
     const { writes, clientId, requestId } = message;
     let bytes: number;
@@ -184,14 +195,19 @@ export class Router {
       throw error;
     }
     const request = { writes, clientId, requestId };
-    return this.#write(bytes, callerMs, (ids) => (client, timeoutMs, done) => {
-      const settle = (result: GenericResponse | RaftKvError): void => done(putOutcome(result));
-      client.send("PutMany", { ...request, ...ids }, timeoutMs, settle, credentials(client.address));
-    });
+    const call = { credentials, caller, bytes };
+    return this.#write(bytes, callerMs, (ids) =>
+      this.#send("PutMany", { ...request, ...ids }, call, putOutcome),
+    );
   }
 
   /** Like `put`. For a missing key the value is "" and `found` is false. */
-  async get(message: GetKey, callerMs: number | null, credentials = NO_CREDENTIALS): Promise<FrontendReply> {
+  async get(
+    message: GetKey,
+    callerMs: number | null,
+    credentials = NO_CREDENTIALS,
+    caller?: CallContext,
+  ): Promise<FrontendReply> {
     const { key, consistency } = message;
     try {
       parseKey(key, this.#options.limits);
@@ -200,11 +216,8 @@ export class Router {
       if (error instanceof RaftKvError) return refusedReply(error);
       throw error;
     }
-    const send: SendAttempt = (client, timeoutMs, done) => {
-      const request = { arg: key, consistency: consistency === "LOCAL" ? "LOCAL" : "LINEARIZABLE" } as const;
-      const settle = (result: KeyValue | RaftKvError): void => done(getOutcome(result));
-      client.send("Get", request, timeoutMs, settle, credentials(client.address));
-    };
+    const request = { arg: key, consistency: consistency === "LOCAL" ? "LOCAL" : "LINEARIZABLE" } as const;
+    const send = this.#send("Get", request, { credentials, caller, bytes: key.length }, getOutcome);
     if (consistency !== "LOCAL") return this.#read(key.length, callerMs, send);
     const run: ClientCall["run"] = (cluster, budget) => this.#localReads.read(cluster, send, budget);
     return this.#admit(callerMs, { bytes: key.length, run });
@@ -232,7 +245,7 @@ export class Router {
         if (caller.isOver) return done(GIVEN_UP);
         const options = {
           timeoutMs,
-          metadata: [...metadata, ...this.trust.credentialsOf(caller)(client.address)],
+          metadata: this.#delayed.marked([...metadata, ...this.trust.credentialsOf(caller)(client.address)]),
         };
         const own = taking.hasOwnConnection ? client.dialer.newClient(client.address, OWN_CONNECTION) : null;
         const attempt = new ArrivingAnswer(
@@ -262,6 +275,32 @@ export class Router {
     for (const attempt of attempts)
       if (attempt !== reply.arriving && !attempt.call.isOver) attempt.call.cancel();
     return reply;
+  }
+
+  /** Makes one attempt at a call of the original API. */
+  #send<M extends "Get" | "Put" | "PutMany">(
+    method: M,
+    request: RequestOf<"KeyValueStore", M>,
+    { credentials, caller, bytes }: NativeCall,
+    outcomeOf: (result: ResponseOf<"KeyValueStore", M> | RaftKvError) => AttemptOutcome,
+  ): SendAttempt {
+    const delayed = this.#delayed;
+    return (client, timeoutMs, done) => {
+      const settle = (result: Parameters<typeof outcomeOf>[0]): void => {
+        if (caller instanceof ServerCall) delayed.remove(caller);
+        done(outcomeOf(result));
+      };
+      client.send(
+        method,
+        request,
+        timeoutMs,
+        settle,
+        delayed.marked(credentials(client.address)),
+        (headers) => {
+          if (caller instanceof ServerCall && isDelayed(headers)) delayed.add(caller, bytes);
+        },
+      );
+    };
   }
 
   #route(

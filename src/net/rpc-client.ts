@@ -1,7 +1,7 @@
 import { defined } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { type Dialer, PLAIN_DIALER } from "./dialer.ts";
-import type { CallEnd } from "./grpc/client/client-call.ts";
+import type { CallEnd, ResponseHandler } from "./grpc/client/client-call.ts";
 import type { GrpcClient } from "./grpc/client/client.ts";
 import type { PaceListener } from "./grpc/http2/pacer.ts";
 import type { Traffic } from "./grpc/http2/stream.ts";
@@ -79,15 +79,23 @@ export class RpcClient<S extends ServiceName> {
     timeoutMs: number,
     done: (outcome: ResponseOf<S, M> | RaftKvError) => void,
     credentials: Metadata = [],
+    began?: ResponseHandler["began"],
   ): void {
     const definition = defined(services[this.#service][method], `no RPC ${this.#service}.${method}`);
     const message = definition.shareRequest(request);
     this.#traffic.sentBytes += message.length;
     const options = { timeoutMs, hidesTimeout: HIDE_TIMEOUT.has(definition.path), metadata: credentials };
-    callUnary(this.grpc, definition.path, message, options, (answer, end) => {
-      this.#traffic.receivedBytes += answer?.length ?? 0;
-      done(answer === null ? this.#errorOf(end) : this.#decoded(answer, definition.responseDeserialize));
-    });
+    callUnary(
+      this.grpc,
+      definition.path,
+      message,
+      options,
+      (answer, end) => {
+        this.#traffic.receivedBytes += answer?.length ?? 0;
+        done(answer === null ? this.#errorOf(end) : this.#decoded(answer, definition.responseDeserialize));
+      },
+      began,
+    );
   }
 
   /** Calls in flight still end. */

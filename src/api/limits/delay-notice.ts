@@ -5,6 +5,9 @@ import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 
 const DELAYED = "raftkv-delayed";
 
+/** Metadata of a frontend that holds many delayed calls already. The member then refuses the excess of a flood. */
+export const CROWDED = "raftkv-crowded";
+
 export function announceDelay(call: Pick<ServerCall, "sendHeaders">): void {
   call.sendHeaders([[DELAYED, "1"]]);
 }

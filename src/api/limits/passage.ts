@@ -3,7 +3,7 @@ import type { Clock } from "../../engine/node/clock.ts";
 import type { LimitTally } from "./limit-tally.ts";
 import type { RateQueue, Waiter } from "./rate-queue.ts";
 
-export interface Charge extends Pick<Waiter, "amount"> {
+export interface Charge extends Pick<Waiter, "amount" | "isDeletion"> {
   readonly queue: RateQueue;
 }
 
@@ -36,13 +36,19 @@ export class Passage {
     return this.#waiting?.queue ?? null;
   }
 
+  /** See RateQueue.crowdOf. */
+  get crowd(): number {
+    return this.#waiting?.queue.crowdOf(this.#waiting) ?? 0;
+  }
+
   /** Returns true if the call may be served now. Otherwise `onPassed` follows, unless the call leaves. */
   enter(onPassed: () => void): boolean {
     for (let charge = this.#ahead.shift(); charge !== undefined; charge = this.#ahead.shift()) {
-      const { queue, amount } = charge;
+      const { queue, amount, isDeletion } = charge;
       const place: Place = {
         queue,
         amount,
+        isDeletion,
         sinceMs: this.#parts.clock.nowMs(),
         spent: 0,
         passed: (spent) => {

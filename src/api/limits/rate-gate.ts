@@ -10,7 +10,7 @@ import type { CallHandler, Method, ServerCall } from "../../net/grpc/server/serv
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import { errorWith, etcdError } from "../../net/wire/etcd-errors.ts";
-import { announceDelay } from "./delay-notice.ts";
+import { announceDelay, CROWDED } from "./delay-notice.ts";
 import { subjectText } from "./limit-tally.ts";
 import type { Passage } from "./passage.ts";
 import type { RateQueue } from "./rate-queue.ts";
@@ -23,9 +23,12 @@ import type { RequestLimits } from "../../net/requests/request-limits.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import { demandOf } from "./call-demand.ts";
 import { failsInReply } from "../calls/pipeline.ts";
+import { CALL_BYTES } from "../../net/grpc/server/call-memory.ts";
 
-/** So many bytes of waiting requests are kept aside. Further ones count for their connections, which then can send no more. */
+/** So many bytes of requests may wait. Further calls are refused, because they would block their connections. */
 const MAX_ASIDE_BYTES = 64 * 1024 * 1024;
+/** So many calls of each rate may still wait then, within as many bytes again: a flood must not take all places. */
+const RESERVED_CALLS = 16;
 
 const UNITS: Readonly<Record<Rate, string>> = {
   writesPerSecond: "writes",
@@ -80,7 +83,7 @@ class GatedCall implements CallHandler {
   readonly #handler: CallHandler;
   /** Until the handler gets it. */
   #request: Buffer | null = null;
-  #isAside = false;
+
   #hasPassed = false;
   #hasEnded = false;
   #passage: Passage | null = null;
@@ -131,7 +134,7 @@ class GatedCall implements CallHandler {
     const request = this.#request;
     if (request === null || this.#call.isOver) return this.cancelled();
     this.#passage = this.#passageOf(request);
-    if (this.#passage?.enter(() => this.#pass()) === false) this.#wait(request);
+    if (this.#passage?.enter(() => this.#pass()) === false) this.#wait(request, this.#passage);
     else this.#pass();
   }
 
@@ -170,30 +173,35 @@ class GatedCall implements CallHandler {
     }
   }
 
-  #wait(request: Buffer): void {
+  #wait(request: Buffer, passage: Passage): void {
     const call = this.#call;
     const { gate } = this.#route;
+    const bytes = gate.asideBytes + CALL_BYTES + request.length;
+    const isCrowded = bytes > MAX_ASIDE_BYTES || call.header(CROWDED) !== null;
+    if (isCrowded && (passage.crowd > RESERVED_CALLS || bytes > 2 * MAX_ASIDE_BYTES))
+      return this.#refuseBecause("has too many waiting calls");
     gate.waiting.add(this);
     call.record.delay = { beganMs: gate.parts.clock.nowMs(), endedMs: null };
     // The decoded request is not counted as memory of the call.
     call.record.decoded = null;
     // A small request would keep all that was read from the socket with it.
     if (request.buffer.byteLength > 2 * request.length) this.#request = Buffer.from(request);
-    this.#isAside = gate.asideBytes + request.length <= MAX_ASIDE_BYTES;
-    if (this.#isAside) {
-      gate.asideBytes += request.length;
-      call.hold(-request.length);
-    }
-    call.memory.stepAside(!this.#isAside);
+    gate.asideBytes = bytes;
+    call.hold(-request.length);
+    call.memory.stepAside();
     announceDelay(call);
     const { remainingMs } = call;
     if (remainingMs === null) return;
     // The error must arrive before the client gives up, and a call that passes at the last moment needs time to be served.
     const marginMs = Math.min(250, Math.max(remainingMs / 10, Math.min(50, remainingMs / 4)));
-    this.#deadline = gate.parts.clock.setTimer(remainingMs - marginMs, () => {
-      const queue = this.#passage?.queue ?? null;
-      if (queue !== null) this.refuse(refusalBy(queue));
-    });
+    this.#deadline = gate.parts.clock.setTimer(remainingMs - marginMs, () =>
+      this.#refuseBecause("has delayed the call until its deadline"),
+    );
+  }
+
+  #refuseBecause(why: string): void {
+    const queue = this.#passage?.queue ?? null;
+    if (queue !== null) this.refuse(refusalBy(queue, why));
   }
 
   #pass(): void {
@@ -227,15 +235,14 @@ class GatedCall implements CallHandler {
     const { gate } = this.#route;
     this.#request = null;
     this.#deadline?.cancel();
-    gate.waiting.delete(this);
-    if (this.#isAside) gate.asideBytes -= request.length;
+    if (gate.waiting.delete(this)) gate.asideBytes -= CALL_BYTES + request.length;
     else this.#call.hold(-request.length);
     return request;
   }
 }
 
-function refusalBy({ limit, rate }: RateQueue): GrpcError {
+function refusalBy({ limit, rate }: RateQueue, why: string): GrpcError {
   const what = `${limit[rate]} ${UNITS[rate]} per second for ${subjectText(limit)}`;
-  const text = `the limit of ${what} has delayed the call until its deadline: nothing was written or read`;
+  const text = `the limit of ${what} ${why}: nothing was written or read`;
   return errorWith("overloaded", STATUS.resourceExhausted, `etcdserver: ${text}`);
 }

@@ -33,6 +33,8 @@ const USE_SECONDS = 3;
 export interface Waiter {
   /** null: the size of an answer, which is not known yet. */
   readonly amount: number | null;
+  /** Deleting is the remedy for a flood, so deletions overtake other calls. They get up to half of the rate that way. */
+  readonly isDeletion?: boolean | undefined;
   readonly sinceMs: number;
   /** Called when it has left the queue, with what was spent for it. */
   passed(spent: number): void;
@@ -61,6 +63,9 @@ export class RateQueue {
   #grownAtMs: number;
   #spacedUntilMs = 0;
   readonly #waiters = new Set<Waiter>();
+  /** The waiters that are deletions. */
+  readonly #deletions = new Set<Waiter>();
+  #nextOvertakingMs = -Infinity;
   /** The first waiting call of each other member. */
   readonly #elsewhere = new Map<number, { readonly sinceMs: number; readonly untilMs: number }>();
   /** With the times at which they stop counting. */
@@ -105,7 +110,13 @@ export class RateQueue {
 
   /** Returns whether a new call has to wait, or would have to without a dry run. */
   delays(waiter: Waiter): boolean {
+    if (waiter.isDeletion && this.#deletions.size === 0 && this.#untilOvertakingMs() <= 0) return false;
     return !this.#isRemoved && (this.#waiters.size > 0 || this.#delayOf(waiter) > 0);
+  }
+
+  /** Returns how many calls wait with this one, and are not overtaken by it. */
+  crowdOf({ isDeletion }: Waiter): number {
+    return (isDeletion ? this.#deletions : this.#waiters).size;
   }
 
   /** Returns what it has spent for the call. For an unknown amount that is a guess, and `measured` must follow. */
@@ -113,15 +124,19 @@ export class RateQueue {
     if (waiter.amount === null) this.#unmeasured.set(waiter, this.#clock.nowMs() + UNMEASURED_MS);
     const amount = waiter.amount ?? this.#lastAnswerBytes ?? 0;
     this.spend(amount);
+    if (waiter.isDeletion)
+      this.#nextOvertakingMs = this.#grownAtMs + 2 * (1 + this.#elsewhere.size) * this.durationOf(amount);
     return amount;
   }
 
   add(waiter: Waiter): void {
-    if (this.#waiters.add(waiter).size === 1) this.#wakeIn(0);
+    if (waiter.isDeletion) this.#deletions.add(waiter);
+    if (this.#waiters.add(waiter).size === 1 || this.#deletions.size === 1) this.#wakeIn(0);
     this.#onNews();
   }
 
   remove(waiter: Waiter): void {
+    this.#deletions.delete(waiter);
     if (this.#waiters.delete(waiter)) this.#wakeIn(0);
   }
 
@@ -189,6 +204,15 @@ export class RateQueue {
     this.#grownAtMs = nowMs;
   }
 
+  /** Returns Infinity while no call waits that a deletion could overtake. */
+  #untilOvertakingMs(): number {
+    const nowMs = this.#clock.nowMs();
+    const isFlooded =
+      this.#waiters.size > this.#deletions.size ||
+      this.#elsewhere.values().some(({ untilMs }) => untilMs > nowMs);
+    return isFlooded ? Math.ceil(this.#nextOvertakingMs - nowMs) : Infinity;
+  }
+
   /** Returns how long the first call has to wait, unless something changes. */
   #delayOf({ amount, sinceMs }: Waiter): number {
     const nowMs = this.#clock.nowMs();
@@ -229,11 +253,15 @@ export class RateQueue {
   }
 
   #serve(): void {
-    for (const waiter of this.#waiters) {
+    for (let [first] = this.#waiters; first !== undefined; [first] = this.#waiters) {
       const isFree = this.#isRemoved || this.#limit.isDryRun;
-      const delayMs = isFree ? 0 : this.#delayOf(waiter);
+      const [deletion] = this.#deletions;
+      const overtakingMs = deletion === undefined ? Infinity : this.#untilOvertakingMs();
+      const delayMs = isFree ? 0 : Math.min(overtakingMs, this.#delayOf(first));
       if (delayMs > 0) return this.#wakeIn(delayMs);
+      const waiter = deletion !== undefined && overtakingMs <= 0 ? deletion : first;
       this.#waiters.delete(waiter);
+      this.#deletions.delete(waiter);
       waiter.passed(isFree ? 0 : this.take(waiter));
     }
   }

@@ -71,7 +71,7 @@ export class Rates {
     for (const { queue, range } of this.#byName.values()) {
       if (range === null && queue.limit.name !== (user ??= userOf())) continue;
       const amount = amountOf(demand, queue.rate, range);
-      if (amount !== 0) charges.push({ queue, amount });
+      if (amount !== 0) charges.push({ queue, amount, isDeletion: demand.isDeletion });
     }
     if (charges.length === 0) return null;
     // The tightest comes first, so that a flood which waits for it takes nothing from those who share the others.

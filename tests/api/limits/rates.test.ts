@@ -7,6 +7,7 @@ import type { Limit } from "../../../src/engine/kv/limits.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 
 const PUT: Access = { isWrite: true, range: singleKey("/a/k"), bytes: 100 };
+const DELETE: Access = { isWrite: true, range: keysWithPrefix("/a/"), bytes: 3 };
 const LIST: Access = { isWrite: false, range: keysWithPrefix("/"), bytes: null };
 
 function clusterWith(numbers: Partial<Limit>) {
@@ -31,7 +32,8 @@ function clusterWith(numbers: Partial<Limit>) {
     for (const member of members) member.follow(changed === null ? [] : [limit]);
   };
   const call = (id: number, access: Access, onPassed: () => void, user = "") => {
-    const passage = members[id]?.passageOf({ branches: [[access]] }, () => user) ?? null;
+    const passage =
+      members[id]?.passageOf({ branches: [[access]], isDeletion: access === DELETE }, () => user) ?? null;
     if (passage?.enter(onPassed) !== false) onPassed();
     return passage;
   };
@@ -126,4 +128,13 @@ test("the use of a rate includes the calls that a dry run lets pass", async () =
   await clock.advance(1000);
   const limit: Limit = { scope: "prefix", name: "/a/", isDryRun: true };
   expect(members.map((member) => member.useOf(limit, "writesPerSecond"))).toEqual([10, 0, 0]);
+});
+
+test("Q3: a flood of deletions keeps to the rate, and leaves a part of it to other writes", async () => {
+  const { clock, state, flood } = clusterWith({ writesPerSecond: 100 });
+  flood([0, 1], DELETE);
+  flood([2], { ...DELETE });
+  await clock.advance(10_000);
+  expect(state.served.reduce((sum, each) => sum + each)).toBeWithin(950, 1050);
+  expect(state.served[2]).toBeGreaterThan(200);
 });

@@ -14,7 +14,7 @@ import { fieldIn, fieldsIn, type Fields } from "../../../net/wire/etcd-codec.ts"
 import { argumentError, etcdError } from "../../../net/wire/etcd-errors.ts";
 import { checkHashedPassword } from "../../legacy/first-version-limits.ts";
 import { keepAuthRequest } from "../../legacy/old-requests.ts";
-import { type EtcdContext } from "../context.ts";
+import type { EtcdContext } from "../context.ts";
 import type { Passwords } from "../../../auth/passwords.ts";
 import type { Tokens } from "../../../auth/tokens.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";

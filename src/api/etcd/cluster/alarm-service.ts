@@ -6,7 +6,7 @@ import { encodeFields, fieldsIn } from "../../../net/wire/etcd-codec.ts";
 import { argumentError, etcdError } from "../../../net/wire/etcd-errors.ts";
 import { alarmMemberOf } from "../../../engine/node/checks/corruption-alarms.ts";
 import type { Members } from "../../members.ts";
-import { type EtcdContext } from "../context.ts";
+import type { EtcdContext } from "../context.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
 import { decoded } from "../../../net/requests/request-cursor.ts";

@@ -10,7 +10,7 @@ import { alarmText } from "./alarm-service.ts";
 import type { Fields } from "../../../net/wire/etcd-codec.ts";
 import { ETCD_VERSION } from "../header.ts";
 import { healthService } from "./health-service.ts";
-import { type EtcdContext } from "../context.ts";
+import type { EtcdContext } from "../context.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
 

@@ -6,7 +6,7 @@ import { revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import type { StateHasher } from "../../../engine/node/checks/state-hasher.ts";
 import { NO_NEEDS } from "../../../auth/rights.ts";
 import { inSteps } from "../long-range.ts";
-import { type EtcdContext } from "../context.ts";
+import type { EtcdContext } from "../context.ts";
 import { fieldIn } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
 import { Pace } from "../../../engine/kv/steps.ts";

@@ -23,7 +23,7 @@ import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { checkComparisons, hasLowerLimits } from "../../legacy/first-version-limits.ts";
 import { inSteps, inTurns, underPin } from "../long-range.ts";
 import { responseInSteps, SMALL_BYTES, versionCount } from "../long-result.ts";
-import { type EtcdContext } from "../context.ts";
+import type { EtcdContext } from "../context.ts";
 import { ordersValues, readOrdered, keepsDamagedValue } from "./ordered-values.ts";
 import { rangeStream } from "./range-stream.ts";
 import { repeatedAt } from "./repeated-read.ts";

@@ -14,7 +14,7 @@ import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts"
 import { etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
 import { inSteps, underPin } from "../long-range.ts";
 import { asField, responseInSteps, whole } from "../long-result.ts";
-import { type EtcdContext } from "../context.ts";
+import type { EtcdContext } from "../context.ts";
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveStream } from "../../calls/pipeline.ts";
 import { type Need, needsOfOperation } from "../../../engine/kv/auth/needs.ts";

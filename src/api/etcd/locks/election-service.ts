@@ -17,7 +17,7 @@ import { revisionOf } from "../header.ts";
 import { lossOfLeader } from "../leader-requirement.ts";
 import { explained } from "../damaged-value.ts";
 import { inSteps } from "../long-range.ts";
-import { type EtcdContext } from "../context.ts";
+import type { EtcdContext } from "../context.ts";
 import { firstOf, leaving, takeTurn, transact, waiting } from "./queue.ts";
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveStream, serveUnary } from "../../calls/pipeline.ts";

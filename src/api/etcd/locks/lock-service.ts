@@ -2,7 +2,7 @@
 import { STATUS } from "../../../net/grpc/status.ts";
 import { errorWith, etcdError } from "../../../net/wire/etcd-errors.ts";
 import { revisionOf } from "../header.ts";
-import { type EtcdContext } from "../context.ts";
+import type { EtcdContext } from "../context.ts";
 import { takeTurn, transact, waiting } from "./queue.ts";
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveUnary } from "../../calls/pipeline.ts";

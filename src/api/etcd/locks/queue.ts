@@ -23,7 +23,7 @@ import { revisionOf } from "../header.ts";
 import { lossOfLeader } from "../leader-requirement.ts";
 import { grantLease } from "../lease/lease-grant.ts";
 import { inSteps } from "../long-range.ts";
-import { type EtcdContext } from "../context.ts";
+import type { EtcdContext } from "../context.ts";
 import { CallRecord } from "../../../net/grpc/server/call-record.ts";
 import type { Declaration } from "../../../net/declaration.ts";
 import { type ServedMethod, serveStream } from "../../calls/pipeline.ts";

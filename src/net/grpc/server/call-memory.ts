@@ -43,8 +43,7 @@ export class CallMemory {
   }
 
   /** Gives back the room in which a request has arrived, before it waits long for something else than `claim`. */
-  stepAside(keepsShare: boolean): void {
-    if (keepsShare) return this.#stream.arrival?.makePrivate();
+  stepAside(): void {
     this.#stream.releaseArrival();
     this.gzip?.releaseRoom();
   }

@@ -13,17 +13,20 @@ export function callUnary(
   request: SharedContent,
   options: CallOptions,
   done: UnaryDone,
+  began?: ResponseHandler["began"],
 ): ClientCall {
-  const call = client.call(path, options, new UnaryResponse(done));
+  const call = client.call(path, options, new UnaryResponse(done, began));
   call.send(request, true);
   return call;
 }
 
 class UnaryResponse implements ResponseHandler {
+  readonly began: NonNullable<ResponseHandler["began"]>;
   readonly #done: UnaryDone;
   #answer: Buffer | null = null;
 
-  constructor(done: UnaryDone) {
+  constructor(done: UnaryDone, began: ResponseHandler["began"] = ignoreHeaders) {
+    this.began = began;
     this.#done = done;
   }
 
@@ -40,5 +43,7 @@ class UnaryResponse implements ResponseHandler {
 
   drained(): void {}
 }
+
+function ignoreHeaders(): void {}
 
 const NO_ANSWER = new GrpcError(STATUS.internal, "the call succeeded without an answer");
