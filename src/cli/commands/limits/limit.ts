@@ -38,7 +38,7 @@ const SUBJECT_OPTIONS = {
   "for-user": option(
     "NAME",
     authName,
-    "The limit is for the calls of this user. Without a PREFIX, --user means this. Give --user root as well to log in",
+    "The limit is for the calls of this user. A colon is part of the name. Without a PREFIX, --user NAME does the same, and a second --user logs in",
   ),
   ...BASE64_OPTION,
 };
@@ -48,17 +48,17 @@ export const limitSetCommand = withUserAsSubject(
     name: "limit set",
     summary: "Limit the keys under a prefix, or the calls of a user",
     details:
-      "A quota refuses the writes that would exceed it, and never a delete. A rate delays calls, and refuses them only at their " +
+      "A prefix quota refuses the writes that would exceed it, and never a delete. A rate delays calls, and refuses them only at their " +
       "deadline. The numbers are for the whole cluster. The limit replaces an earlier one of the same prefix or user as a whole. " +
       `A cluster has at most ${MAX_LIMITS} limits, with names of up to ${MAX_LIMIT_NAME_BYTES} bytes. ` +
       `1MB is 1,000,000 bytes, and 1MiB is 1,048,576.`,
     arguments: { prefix: PREFIX },
     options: {
-      keys: option("COUNT", limitCount, "Quota: the most keys under the prefix"),
+      keys: option("COUNT", limitCount, "Prefix quota: the most keys under the prefix"),
       bytes: option(
         "SIZE",
         limitSize,
-        "Quota: the most bytes of these keys and their values, without history",
+        "Prefix quota: the most bytes of these keys and their values, without history",
       ),
       "writes-per-second": option("COUNT", limitCount, "Rate of writes"),
       "write-bytes-per-second": option("SIZE", limitSize, "Rate of the bytes that are written"),
@@ -87,7 +87,10 @@ export const limitSetCommand = withUserAsSubject(
       if (limit.scope === "user") {
         const { users } = await values.etcd.call("Auth/UserList", {});
         const { enabled } = await values.etcd.call("Auth/AuthStatus", {});
-        if (!enabled) lines.push("it has no effect until authentication is enabled");
+        if (!enabled)
+          lines.push(
+            "authentication is disabled, so it holds only for clients whose certificate has this name",
+          );
         else if (!users.includes(values["for-user"] ?? ""))
           lines.push('there is no such user yet: see "raftkv user list"');
       }
