@@ -37,15 +37,17 @@ export class LimitTally {
   readonly #log: Logger;
   readonly #clock: Pick<Clock, "nowMs">;
   readonly #bySubject = new Map<string, Counts>();
+  /** By `kindOf`. Removed limits stay included, because Prometheus takes a falling counter for a restart. */
+  readonly #totals = new Map<string, number>();
 
-  /** `limits` returns those that this member has applied. */
+  /** `limits` returns the limits that this member has applied. */
   constructor(limits: () => readonly Limit[], log: Logger, clock: Pick<Clock, "nowMs">) {
     this.#limits = limits;
     this.#log = log;
     this.#clock = clock;
   }
 
-  /** Counts a call that was refused or delayed, or would have been if the limit were no dry run. */
+  /** Counts a call that was refused or delayed, or would have been outside a dry run. */
   reached(limit: Limit, measure: Measure): void {
     const nowMs = this.#clock.nowMs();
     const count = (this.#countsOf(limit)[measure] ??= {
@@ -55,6 +57,7 @@ export class LimitTally {
       nextLogMs: -Infinity,
     });
     count.reached += 1;
+    this.#totals.set(kindOf(limit, measure), this.#totalOf(limit, measure) + 1);
     count.reachedAtMs = nowMs;
     if (nowMs < count.nextLogMs) return;
     const effect = isQuota(measure) ? "writes are refused" : "calls are delayed";
@@ -82,15 +85,23 @@ export class LimitTally {
     });
   }
 
-  metrics(): readonly Metric[] {
-    const samples = this.#limits().flatMap((limit) =>
-      MEASURES.filter((measure) => limit[measure] !== undefined).map((measure): Sample<number> => [
-        { scope: limit.scope, name: nameText(limit), measure, dry_run: `${limit.isDryRun}` },
-        this.countOf(limit, measure),
-      ]),
-    );
+  /** /metrics needs no login. So with authentication it names no user or prefix, and has one sum for each kind of limit. */
+  metrics(isAuthEnabled: boolean): readonly Metric[] {
+    const samples = new Map<string, Sample<number>>();
+    for (const limit of this.#limits()) {
+      const name = isAuthEnabled ? {} : { name: nameText(limit) };
+      for (const measure of MEASURES.filter((each) => limit[each] !== undefined)) {
+        const labels = { scope: limit.scope, ...name, measure, dry_run: `${limit.isDryRun}` };
+        const count = isAuthEnabled ? this.#totalOf(limit, measure) : this.countOf(limit, measure);
+        samples.set(JSON.stringify(labels), [labels, count]);
+      }
+    }
     const help = "Calls that a limit has refused or delayed, or would have without a dry run.";
-    return samples.length === 0 ? [] : [counter("raftkv_limit_reached_total", help, samples)];
+    return samples.size === 0 ? [] : [counter("raftkv_limit_reached_total", help, [...samples.values()])];
+  }
+
+  #totalOf(limit: Limit, measure: Measure): number {
+    return this.#totals.get(kindOf(limit, measure)) ?? 0;
   }
 
   #countsOf(limit: Limit): Counts["byMeasure"] {
@@ -111,7 +122,11 @@ export class LimitTally {
   }
 }
 
-/** Returns the prefix or the user as text. Different names stay different: bytes that are no UTF-8 are escaped. */
+function kindOf({ scope, isDryRun }: Limit, measure: Measure): string {
+  return `${scope} ${measure} ${isDryRun}`;
+}
+
+/** Returns the prefix or the user as text. Different names stay different: bytes that are not UTF-8 are escaped. */
 function nameText({ name }: LimitSubject): string {
   const text = Buffer.from(name, "latin1").toString();
   return text.includes("\ufffd")

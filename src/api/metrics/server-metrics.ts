@@ -1,4 +1,4 @@
-/** What a server tells Prometheus. Where etcd has the same number, it has the same name here, so that its dashboards and alerts work. */
+/** A member's metrics. Those that etcd also has keep etcd's names, so that its dashboards and alerts work. */
 import type { LimitTally } from "../limits/limit-tally.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
@@ -16,7 +16,7 @@ import { hexIdOf, type ClusterIds } from "../../engine/storage/member-ids.ts";
 import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
 import { archiveWarnings } from "../../client/health/archives.ts";
 
-/** What counts watches and leases. */
+/** The services that count limited calls, watches and leases. */
 interface Services {
   readonly limitTally: Pick<LimitTally, "metrics">;
   readonly hub: WatchHub;
@@ -99,7 +99,7 @@ export class ServerMetrics {
       ),
       ...archiveMetrics(node.feed.archive.statuses()),
       ...activity(machine, services),
-      ...services.limitTally.metrics(),
+      ...services.limitTally.metrics(machine.auth.isEnabled),
       ...this.work.read(),
       ...this.peers.read(node.status(), cluster),
       ...this.calls.read(),

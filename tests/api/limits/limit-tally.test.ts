@@ -31,3 +31,14 @@ test("a dry run, a raised quota and a removed one refuse nothing", () => {
     expect(tally.isEnforcing(QUOTAS)).toBe(false);
   }
 });
+
+test("with authentication, limits of one kind share a counter, which does not fall when one is removed", () => {
+  const { now, tally } = reached(LIMIT);
+  const other = { ...LIMIT, name: "/b/" };
+  now.limits = [LIMIT, other];
+  tally.reached(other, "keys");
+  const before = JSON.stringify(tally.metrics(true));
+  expect(before).toContain('[{"scope":"prefix","measure":"keys","dry_run":"false"},2]');
+  now.limits = [other];
+  expect(JSON.stringify(tally.metrics(true))).toBe(before);
+});

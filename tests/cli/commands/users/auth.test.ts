@@ -47,6 +47,12 @@ async function passwordFile(name: string, password: string): Promise<string> {
   return path;
 }
 
+/** Resolves to the samples of limits that the member shows to a caller without a login. */
+async function limitMetrics(): Promise<readonly string[]> {
+  const response = await fetch(`http://127.0.0.1:${at.serverPort}/metrics`);
+  return (await response.text()).split("\n").filter((line) => line.startsWith("raftkv_limit_"));
+}
+
 test("from no users to a cluster in which each user may do what its roles allow", async () => {
   const root = await passwordFile("root.password", "root's");
   const alice = await passwordFile("alice.password", "alice's");
@@ -55,6 +61,10 @@ test("from no users to a cluster in which each user may do what its roles allow"
   expect(await run("auth enable")).toEndWith(": root user does not exist");
   // A script may name a user before that is needed.
   expect(await run("get config --user root")).toBe("1");
+  expect(await run("limit set --user batch --writes-per-second 5")).toEndWith(
+    "authentication is disabled, so it holds only for clients whose certificate has this name",
+  );
+  expect(await limitMetrics()).toEqual([expect.stringContaining('name="batch"')]);
 
   const steps: readonly (readonly [line: string, output: string])[] = [
     [`user add root --new-password-file ${root}`, "created the user root"],
@@ -105,6 +115,22 @@ test("from no users to a cluster in which each user may do what its roles allow"
   expect(await runAsRoot("user list --json")).toBe('{"users":["alice","root"]}');
   expect(await runAsRoot("user get alice")).toBe("ROLE\nweb");
   expect(await runAsRoot("user get alice --json")).toBe('{"name":"alice","roles":["web"]}');
+});
+
+test("with authentication, /metrics names no limited user or prefix", async () => {
+  await runAsRoot("limit set /payroll/ --keys 5");
+  expect((await limitMetrics()).toSorted()).toEqual([
+    'raftkv_limit_reached_total{scope="prefix",measure="keys",dry_run="false"} 0',
+    'raftkv_limit_reached_total{scope="user",measure="writesPerSecond",dry_run="false"} 0',
+  ]);
+});
+
+test("NAME:PASSWORD, as etcdctl takes it, is neither stored as a name nor shown", async () => {
+  const added = await atTerminal("user add dave:hunter2", ["x\r", "x\r"]);
+  expect(added.shown).toContain("may contain a password");
+  const changed = await atTerminal("user password dave:hunter2", ["x\r", "x\r"]);
+  expect(changed.shown).toContain("user name not found");
+  expect(added.shown + changed.shown).not.toContain("hunter2");
 });
 
 test("role get lists the rights that were granted, and role revoke takes them", async () => {
