@@ -2,6 +2,7 @@
 import { expect, test } from "bun:test";
 import { existsSync, readFileSync } from "node:fs";
 import { dirname, join } from "node:path";
+import { commandsPage } from "../src/release/commands-page.ts";
 
 const ROOT = join(import.meta.dir, "..");
 
@@ -50,6 +51,10 @@ test.each(ALL_PAGES)("the links of %s lead to existing files and headings", (pag
 test("the README links to every page of docs/", () => {
   const linked = new Set(linksOf("README.md").map(({ file }) => file));
   expect(find("docs/*.md").filter((page) => !linked.has(page))).toEqual([]);
+});
+
+test("docs/commands.md is what src/release/commands-page.ts prints", () => {
+  expect(read("docs/commands.md")).toBe(commandsPage());
 });
 
 test("only docs/upgrades.md calls a release by its commit", () => {

@@ -68,7 +68,7 @@ import { backupForgetCommand } from "./commands/backup/backup-forget.ts";
 import { backupProveCommand } from "./commands/backup/backup-prove.ts";
 
 /** All commands that `raftkv --help` lists. */
-const COMMANDS: CommandGroups = {
+export const COMMANDS: CommandGroups = {
   "Keys and values": [
     putCommand,
     getCommand,

@@ -61,7 +61,7 @@ function examplesOf({ examples = [] }: CliCommand): readonly string[] {
   return examples.map((example) => `  raftkv ${example}`);
 }
 
-function optionsOf({ options }: CliCommand): readonly string[] {
+export function optionsOf({ options }: Pick<CliCommand, "options">): readonly string[] {
   return columns(Object.entries(options).map(describeOption));
 }
 

@@ -1,0 +1,60 @@
+/** Prints the reference of all commands: `bun src/release/commands-page.ts > docs/commands.md`. */
+import { COMMANDS } from "../cli/command-line.ts";
+import { frontendCommand } from "../cli/commands/serve/frontend.ts";
+import { serverCommand } from "../cli/commands/serve/server.ts";
+import { connectionOptions } from "../cli/shared/client-command.ts";
+import type { CliCommand } from "../cli/shared/command.ts";
+import { commandHelp, optionsOf } from "../cli/shared/help.ts";
+
+const INTRODUCTION = `<!-- Made from src/cli/commands/: bun src/release/commands-page.ts > docs/commands.md -->
+
+# Commands
+
+This page has the text of \`raftkv COMMAND --help\` for every command. [API](api.md#the-command-line) explains addresses, durations and the
+names of members.`;
+
+// --timeout stays with each command, because its default differs.
+const { timeout: _timeout, ...CONNECTION } = connectionOptions(0);
+
+export function commandsPage(): string {
+  const groups = Object.entries({ "Running a cluster": [frontendCommand, serverCommand], ...COMMANDS });
+  const sections = [
+    INTRODUCTION,
+    groups.map(([heading, commands]) => `- **${heading}:** ${commands.map(linkTo).join(", ")}`).join("\n"),
+    "## Connection options",
+    codeBlock(optionsOf({ options: CONNECTION }).join("\n")),
+    ...groups.flatMap(([heading, commands]) => [`## ${heading}`].concat(commands.map(sectionOf))),
+  ];
+  return `${sections.join("\n\n")}\n`;
+}
+
+function titleOf({ name }: CliCommand): string {
+  return `raftkv ${name}`.trimEnd();
+}
+
+function linkTo(command: CliCommand): string {
+  return `[\`${command.name || "raftkv"}\`](#${titleOf(command).replaceAll(" ", "-")})`;
+}
+
+function sectionOf(command: CliCommand): string {
+  return `### ${titleOf(command)}\n\n${descriptionOf(command)}`;
+}
+
+function descriptionOf(command: CliCommand): string {
+  if (command.name === "etcd")
+    return `${command.summary}. [The flags of etcd](etcd-flags.md) lists its options.`;
+  const connects = Object.entries(CONNECTION).every(
+    ([name, { help }]) => command.options[name]?.help === help,
+  );
+  if (!connects) return codeBlock(commandHelp(command));
+  const options = Object.fromEntries(
+    Object.entries(command.options).filter(([name]) => !(name in CONNECTION)),
+  );
+  return `${codeBlock(commandHelp({ ...command, options }))}\n\nIt also takes the [connection options](#connection-options).`;
+}
+
+function codeBlock(text: string): string {
+  return `\`\`\`\n${text}\n\`\`\``;
+}
+
+if (import.meta.main) process.stdout.write(commandsPage());
