@@ -22,6 +22,7 @@ export const NARROWED_FIELDS: Readonly<Record<string, string>> = {
     '"elected" | "unreachable" | "reachable" | "restarted" | "added" | "promoted" | "removed"',
   "raft.MemberVerdict.state": '"equal" | "differs" | "unknown"',
   "raft.MeasureUse.measure": 'Exclude<keyof Limit, "prefix" | "user" | "dryRun">',
+  "raft.MomentReply.outcome": '"found" | "compacted" | "unknown" | "future" | "ambiguous"',
   "raft.Permission.access": 'import("../src/engine/kv/auth/permission.ts").Access',
 };
 

@@ -624,7 +624,7 @@ export interface MomentArgs {
 }
 
 export interface MomentReply {
-  readonly outcome: string;
+  readonly outcome: "found" | "compacted" | "unknown" | "future" | "ambiguous";
   readonly revision: number;
   readonly timeMs: number;
   readonly lastCandidate?: number;

@@ -4,79 +4,54 @@ import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
 import { etcdSchema } from "../net/wire/etcd-schema.ts";
 import { callingUser } from "./frontend-client.ts";
 import { FrontendConnection, type RpcDefinition } from "./frontend-connection.ts";
+import type { Messages, Services } from "../../proto/index.ts";
+import { MessageCodec, type CodecOptions } from "../net/wire/message-codec.ts";
 
-/** A KeyValue of etcd. Integers are texts: they may have 64 bits. */
-export interface EtcdKeyValue {
-  readonly key: Buffer;
-  readonly value: Buffer;
-  readonly create_revision: string;
-  readonly mod_revision: string;
-  readonly version: string;
-  readonly lease: string;
-}
+/** Integers are signed, and strings: they may have 64 bits, and commands print them as JSON. */
+const OPTIONS: CodecOptions = {
+  kinds: {
+    int64: "decimal",
+    uint64: "decimal",
+    uint32: "number",
+    bool: "bool",
+    enum: "enum",
+    string: "string",
+    bytes: "bytes",
+  },
+  maxFields: Infinity,
+};
 
-export interface EtcdEvent {
-  readonly type: "PUT" | "DELETE";
-  readonly kv: EtcdKeyValue;
-}
+/** A generated type as OPTIONS decodes it. Servers always send the header of a response and the key of an event. */
+type Received<Value> = Value extends bigint
+  ? string
+  : Value extends Buffer
+    ? Value
+    : {
+        readonly [Field in keyof Value]: Received<
+          Field extends "header" | "kv" ? NonNullable<Value[Field]> : Value[Field]
+        >;
+      };
 
-interface Header {
-  readonly revision: string;
-}
+/** A generated type as a command sends it. */
+type Sent<Value> = Value extends bigint
+  ? string | number
+  : Value extends Buffer
+    ? Uint8Array
+    : { readonly [Field in keyof Value]?: Sent<Value[Field]> };
 
-/** What an operator can change about users and roles. */
-type AuthChange =
-  | "AuthEnable"
-  | "AuthDisable"
-  | "UserAdd"
-  | "UserChangePassword"
-  | "UserDelete"
-  | "UserGrantRole"
-  | "UserRevokeRole"
-  | "RoleAdd"
-  | "RoleDelete"
-  | "RoleGrantPermission"
-  | "RoleRevokePermission";
+export type EtcdKeyValue = Received<Messages["mvccpb.KeyValue"]>;
+export type EtcdEvent = Received<Messages["mvccpb.Event"]>;
+export type EtcdPermission = Messages["authpb.Permission"];
+export type WatchResponse = Received<Messages["etcdserverpb.WatchResponse"]>;
 
-export interface EtcdPermission {
-  readonly permType: "READ" | "WRITE" | "READWRITE";
-  readonly key: Buffer;
-  readonly range_end: Buffer;
-}
+type Prefixed<Service extends string, Rpcs> = { [M in keyof Rpcs & string as `${Service}/${M}`]: Rpcs[M] };
 
-export interface EtcdRpcs extends Readonly<Record<`Auth/${AuthChange}`, { readonly header: Header }>> {
-  readonly "KV/Range": {
-    readonly header: Header;
-    readonly kvs: readonly EtcdKeyValue[];
-    readonly more: boolean;
-    readonly count: string;
-  };
-  readonly "KV/Put": { readonly header: Header };
-  readonly "KV/Txn": {
-    readonly header: Header;
-    readonly succeeded: boolean;
-    readonly responses: readonly { readonly response_range?: EtcdRpcs["KV/Range"] }[];
-  };
-  readonly "KV/DeleteRange": { readonly header: Header; readonly deleted: string };
-  readonly "Lease/LeaseGrant": { readonly ID: string; readonly TTL: string };
-  readonly "Lease/LeaseRevoke": { readonly header: Header };
-  readonly "Lease/LeaseTimeToLive": { readonly TTL: string; readonly grantedTTL: string };
-  readonly "Lock/Lock": { readonly key: Buffer };
-  readonly "Auth/AuthStatus": { readonly header: Header; readonly enabled: boolean };
-  readonly "Auth/Authenticate": { readonly token: string };
-  readonly "Auth/UserList": { readonly users: readonly string[] };
-  readonly "Auth/UserGet": { readonly roles: readonly string[] };
-  readonly "Auth/RoleList": { readonly roles: readonly string[] };
-  readonly "Auth/RoleGet": { readonly perm: readonly EtcdPermission[] };
-}
+type EtcdRpcs = Prefixed<"KV", Services["etcdserverpb.KV"]> &
+  Prefixed<"Lease", Services["etcdserverpb.Lease"]> &
+  Prefixed<"Auth", Services["etcdserverpb.Auth"]> &
+  Prefixed<"Lock", Services["v3lockpb.Lock"]>;
 
-export interface WatchResponse {
-  readonly header: Header;
-  readonly canceled: boolean;
-  readonly cancel_reason: string;
-  readonly compact_revision: string;
-  readonly events: readonly EtcdEvent[];
-}
+type EtcdResponse<M extends keyof EtcdRpcs> = Received<EtcdRpcs[M]["response"]>;
 
 const PACKAGES: Readonly<Record<string, string>> = { Lock: "v3lockpb" };
 
@@ -90,17 +65,17 @@ export class EtcdClient implements Disposable {
   }
 
   /** Rejects with RaftKvError. */
-  async call<M extends keyof EtcdRpcs & string>(
+  async call<M extends keyof EtcdRpcs>(
     method: M,
-    request: object,
+    request: Sent<EtcdRpcs[M]["request"]> & object,
     timeoutMs?: number,
-  ): Promise<EtcdRpcs[M]> {
+  ): Promise<EtcdResponse<M>> {
     try {
-      return (await this.#connection.call(definitionOf(method), request, timeoutMs)) as EtcdRpcs[M];
+      return (await this.#connection.call(definitionOf(method), request, timeoutMs)) as EtcdResponse<M>;
     } catch (error) {
       if (!(error instanceof RaftKvError) || error.code !== "permissionDenied" || !method.startsWith("KV/"))
         throw error;
-      // The error of etcd does not say whom it is about.
+      // The error of etcd does not name the user.
       const user = await callingUser(this.#connection);
       if (user === null) throw error;
       throw new RaftKvError(error.code, `${error.message}: no role of the user ${user} permits this`, {
@@ -110,7 +85,10 @@ export class EtcdClient implements Disposable {
   }
 
   /** Yields what a watch reports, until `signal` is aborted. Rejects with RaftKvError when the connection is lost. */
-  watch(creation: object, signal: AbortSignal): AsyncGenerator<WatchResponse> {
+  watch(
+    creation: Sent<Messages["etcdserverpb.WatchCreateRequest"]>,
+    signal: AbortSignal,
+  ): AsyncGenerator<WatchResponse> {
     const request = { create_request: creation };
     const responses = this.#connection.stream(definitionOf("Watch/Watch"), request, signal);
     return responses as AsyncGenerator<WatchResponse>;
@@ -120,7 +98,7 @@ export class EtcdClient implements Disposable {
   async renew(id: string, signal: AbortSignal): Promise<number> {
     const rpc = definitionOf("Lease/LeaseKeepAlive");
     for await (const response of this.#connection.stream(rpc, { ID: id }, signal)) {
-      return Number((response as { readonly TTL: string }).TTL);
+      return Number((response as EtcdResponse<"Lease/LeaseKeepAlive">).TTL);
     }
     throw new RaftKvError("unavailable", "interrupted");
   }
@@ -135,12 +113,11 @@ function definitionOf(name: string): RpcDefinition {
   const [service = "", method = ""] = name.split("/");
   const fullName = `${PACKAGES[service] ?? "etcdserverpb"}.${service}`;
   const rpc = etcdSchema().lookupService(fullName).methods[method];
-  const request = defined(rpc?.resolvedRequestType, `no RPC ${name}`);
-  const response = defined(rpc?.resolvedResponseType, `no RPC ${name}`);
+  const request = MessageCodec.of(defined(rpc?.resolvedRequestType, `no RPC ${name}`), OPTIONS);
+  const response = MessageCodec.of(defined(rpc?.resolvedResponseType, `no RPC ${name}`), OPTIONS);
   return {
     path: `/${fullName}/${method}`,
-    requestSerialize: (message) => Buffer.from(request.encode(request.fromObject(message)).finish()),
-    responseDeserialize: (bytes) =>
-      response.toObject(response.decode(bytes), { longs: String, enums: String, defaults: true }),
+    requestSerialize: (message) => request.encode(message),
+    responseDeserialize: (bytes) => response.decode(bytes),
   };
 }

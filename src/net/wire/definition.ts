@@ -8,6 +8,7 @@ import { firstWrites } from "../../engine/kv/commands/write-codec.ts";
 import { AS_CURSOR, MessageCodec } from "./message-codec.ts";
 import { BYTES_FIELDS, CURSOR_FIELD } from "../../../proto/field-types.ts";
 import type { ServiceRpcs } from "./wire.ts";
+import type { Messages } from "../../../proto/index.ts";
 
 /** An RPC with messages as in wire.ts. */
 export interface RpcDefinition {
@@ -40,6 +41,13 @@ export const services = Object.fromEntries(
     .map((service) => [service.name, serviceOf(service)]),
 ) as Readonly<Record<ServiceName, RpcDefinitions>>;
 
+/** Returns the codec of a message of raft.proto. */
+export function codecOf<Name extends keyof Messages & `raft.${string}`>(
+  name: Name,
+): MessageCodec<Messages[Name]> {
+  return MessageCodec.of(schema.lookupType(name));
+}
+
 function loadSchema(): protobuf.Root {
   const { root } = protobuf.parse(protoText, { keepCase: true });
   for (const name of [...BYTES_FIELDS, CURSOR_FIELD]) (root.lookup(name) as protobuf.Field).type = "bytes";
@@ -54,8 +62,8 @@ function serviceOf({ methodsArray }: protobuf.Service): RpcDefinitions {
 function definitionOf(method: protobuf.Method): RpcDefinition {
   method.resolve();
   const { name, parent, resolvedRequestType, resolvedResponseType } = method;
-  const request = new MessageCodec(defined(resolvedRequestType, `${name} has no request`));
-  const response = new MessageCodec(defined(resolvedResponseType, `${name} has no response`));
+  const request = MessageCodec.of(defined(resolvedRequestType, `${name} has no request`));
+  const response = MessageCodec.of(defined(resolvedResponseType, `${name} has no response`));
   const sharesCommands = name === "AppendEntries" || name === "Forward";
   return {
     path: `/raft.${parent?.name}/${name}`,

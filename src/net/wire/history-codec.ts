@@ -12,52 +12,21 @@ import type {
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId } from "../../engine/kv/key-version.ts";
 import { rangeOf } from "../../engine/kv/txn/transaction-codec.ts";
-import { schema } from "./definition.ts";
-import { MessageCodec } from "./message-codec.ts";
+import { codecOf } from "./definition.ts";
 import type { RpcCodec } from "./rpc-codec.ts";
-
-interface ChangesArgs extends Required<Omit<ChangesQuery, "range">> {
-  readonly key: Buffer;
-  readonly rangeEnd: Buffer;
-}
-
-export interface WireStamp extends Pick<Stamp, "timeMs" | "user" | "address"> {
-  readonly lease: string;
-  readonly expired: boolean;
-}
-
-/** In JSON, bytes are strings in base64. */
-export interface WireVersion<Bytes = Buffer> extends Omit<PastVersion, "lease" | "value"> {
-  readonly lease: string;
-  readonly value: Bytes;
-}
-
-export interface WireChange<Bytes = Buffer> {
-  readonly key: Bytes;
-  readonly current: WireVersion<Bytes>;
-  readonly stamp: WireStamp | null;
-  readonly previous: WireVersion<Bytes> | null;
-  readonly previousCompacted: boolean;
-}
-
-export interface ChangesReply<Bytes = Buffer> extends Omit<ChangesPage, "changes" | "isPartial"> {
-  readonly changes: readonly WireChange<Bytes>[];
-  readonly partial: boolean;
-}
-
-const codecs = new Map<string, MessageCodec>();
-
-function codec(message: string): MessageCodec {
-  const found = codecs.get(message) ?? new MessageCodec(schema.lookupType(`raft.${message}`));
-  codecs.set(message, found);
-  return found;
-}
+import type {
+  Change as WireChange,
+  ChangesArgs,
+  Outgoing,
+  PastVersion as WireVersion,
+  Stamp as WireStamp,
+} from "./wire.ts";
 
 export const CHANGES: RpcCodec<ChangesQuery, ChangesPage> = {
   path: "/raft.History/Changes",
-  encodeRequest: ({ range, ...rest }) => codec("ChangesArgs").encode({ ...rest, ...wireRange(range) }),
+  encodeRequest: ({ range, ...rest }) => codecOf("raft.ChangesArgs").encode({ ...rest, ...wireRange(range) }),
   decodeRequest: (bytes) => {
-    const { key, rangeEnd, ...rest } = codec("ChangesArgs").decode(bytes) as ChangesArgs;
+    const { key, rangeEnd, ...rest } = codecOf("raft.ChangesArgs").decode(bytes);
     for (const name of ["firstRevision", "lastRevision", "limit"] as const)
       if (rest[name] < 0) throw invalid(`${name} must not be negative`);
     if (key.length + rangeEnd.length === 0)
@@ -65,33 +34,33 @@ export const CHANGES: RpcCodec<ChangesQuery, ChangesPage> = {
     return { ...rest, range: rangeOf(key.toString("latin1"), rangeEnd.toString("latin1")) };
   },
   encodeAnswer: ({ changes, isPartial, ...rest }) =>
-    codec("ChangesReply").encode({ ...rest, changes: changes.map(wireChange), partial: isPartial }),
+    codecOf("raft.ChangesReply").encode({ ...rest, changes: changes.map(wireChange), partial: isPartial }),
   decodeAnswer: (bytes) => {
-    const { changes, partial, ...rest } = codec("ChangesReply").decode(bytes) as ChangesReply;
+    const { changes, partial, ...rest } = codecOf("raft.ChangesReply").decode(bytes);
     return { ...rest, changes: changes.map(changeOf), isPartial: partial };
   },
 };
 
 export const MOMENT: RpcCodec<MomentQuery, Moment> = {
   path: "/raft.History/Moment",
-  encodeRequest: (query) => codec("MomentArgs").encode(query),
+  encodeRequest: (query) => codecOf("raft.MomentArgs").encode(query),
   decodeRequest: (bytes) => {
-    const { revision, timeMs } = codec("MomentArgs").decode(bytes) as Omit<Moment, "outcome">;
+    const { revision, timeMs } = codecOf("raft.MomentArgs").decode(bytes);
     if (revision < 0) throw invalid("revision must not be negative");
     if (revision > 0 && timeMs !== 0) throw invalid("give either revision or timeMs");
     return revision > 0 ? { revision } : { timeMs };
   },
-  encodeAnswer: (moment) => codec("MomentReply").encode(moment),
-  decodeAnswer: (bytes) => codec("MomentReply").decode(bytes) as Moment,
+  encodeAnswer: (moment) => codecOf("raft.MomentReply").encode(moment),
+  decodeAnswer: (bytes) => codecOf("raft.MomentReply").decode(bytes),
 };
 
-function wireRange({ start, end }: KeyRange): object {
+function wireRange({ start, end }: KeyRange): Outgoing<ChangesArgs> {
   // No key is empty, so the range that ends at "\0" has none, like one that ends where it starts.
   if (end === "" || end === "\0") return { key: "\x01", rangeEnd: "\x01" };
   return { key: start, rangeEnd: end ?? "\0" };
 }
 
-function wireChange({ key, stamp, previous, isPreviousCompacted, ...current }: Change): object {
+function wireChange({ key, stamp, previous, isPreviousCompacted, ...current }: Change): Outgoing<WireChange> {
   return {
     key,
     current: { ...current, lease: leaseText(current.lease) },

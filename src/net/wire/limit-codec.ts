@@ -2,9 +2,9 @@
 import { textOf } from "../../base/byte-string.ts";
 import { invalid } from "../../base/received.ts";
 import { MEASURES, type Limit, type Measure } from "../../engine/kv/limits.ts";
-import { schema } from "./definition.ts";
-import { MessageCodec } from "./message-codec.ts";
+import { codecOf } from "./definition.ts";
 import type { RpcCodec } from "./rpc-codec.ts";
+import type { Limit as LimitMessage, ListLimitsArgs, Outgoing } from "./wire.ts";
 
 export interface LimitChange {
   readonly former: Limit | null;
@@ -27,24 +27,14 @@ export interface LimitList {
   readonly silentMembers: readonly string[];
 }
 
-interface LimitMessage extends Readonly<Partial<Record<Measure, number>>> {
-  readonly prefix: Buffer;
-  readonly user: string;
-  readonly dryRun: boolean;
-}
-
-function codec(message: string): MessageCodec {
-  return new MessageCodec(schema.lookupType(`raft.${message}`));
-}
-
 function changeRpc(method: string): RpcCodec<Limit, LimitChange> {
   return {
     path: `/raft.Limits/${method}`,
-    encodeRequest: (limit) => codec("Limit").encode(messageOf(limit)),
-    decodeRequest: (bytes) => limitOf(codec("Limit").decode(bytes) as LimitMessage),
-    encodeAnswer: ({ former }) => codec("LimitChange").encode({ former: former && messageOf(former) }),
+    encodeRequest: (limit) => codecOf("raft.Limit").encode(messageOf(limit)),
+    decodeRequest: (bytes) => limitOf(codecOf("raft.Limit").decode(bytes)),
+    encodeAnswer: ({ former }) => codecOf("raft.LimitChange").encode({ former: former && messageOf(former) }),
     decodeAnswer: (bytes) => {
-      const { former } = codec("LimitChange").decode(bytes) as { readonly former: LimitMessage | null };
+      const { former } = codecOf("raft.LimitChange").decode(bytes);
       return { former: former && limitOf(former) };
     },
   };
@@ -53,25 +43,22 @@ function changeRpc(method: string): RpcCodec<Limit, LimitChange> {
 export const SET_LIMIT: RpcCodec<Limit, LimitChange> = changeRpc("SetLimit");
 export const REMOVE_LIMIT: RpcCodec<Limit, LimitChange> = changeRpc("RemoveLimit");
 
-export const LIST_LIMITS: RpcCodec<{ readonly local: boolean }, LimitList> = {
+export const LIST_LIMITS: RpcCodec<ListLimitsArgs, LimitList> = {
   path: "/raft.Limits/ListLimits",
-  encodeRequest: (request) => codec("ListLimitsArgs").encode(request),
-  decodeRequest: (bytes) => codec("ListLimitsArgs").decode(bytes) as { readonly local: boolean },
+  encodeRequest: (request) => codecOf("raft.ListLimitsArgs").encode(request),
+  decodeRequest: (bytes) => codecOf("raft.ListLimitsArgs").decode(bytes),
   encodeAnswer: ({ limits, silentMembers }) =>
-    codec("LimitList").encode({
+    codecOf("raft.LimitList").encode({
       limits: limits.map(({ limit, uses }) => ({ limit: messageOf(limit), uses })),
       silentMembers,
     }),
   decodeAnswer: (bytes) => {
-    const { limits, silentMembers } = codec("LimitList").decode(bytes) as {
-      readonly limits: readonly { readonly limit: LimitMessage; readonly uses: readonly MeasureUse[] }[];
-      readonly silentMembers: readonly string[];
-    };
+    const { limits, silentMembers } = codecOf("raft.LimitList").decode(bytes);
     return { limits: limits.map(({ limit, uses }) => ({ limit: limitOf(limit), uses })), silentMembers };
   },
 };
 
-function messageOf({ scope, name, isDryRun, ...numbers }: Limit): object {
+function messageOf({ scope, name, isDryRun, ...numbers }: Limit): Outgoing<LimitMessage> {
   return { ...numbers, [scope]: scope === "user" ? (textOf(name) ?? name) : name, dryRun: isDryRun };
 }
 

@@ -1,43 +1,59 @@
 /**
- * Encodes and decodes protobuf messages as plain objects with all their fields. protobufjs creates several objects for each
- * message and each 64-bit integer, which took a server 1.2 µs longer for a small call.
+ * Encodes and decodes any message of a schema as a plain object with all its fields. The codecs of protobufjs would replace
+ * invalid UTF-8, cannot limit the work for a request, and create an object for each 64-bit integer.
  *
  * An encoded field is a tag, which is the field number times 8 plus the wire type, and its value.
  */
 import protobuf from "protobufjs";
 import { assert } from "../../base/assert.ts";
 import type { ByteChain } from "../../base/byte-chain.ts";
-import { RaftKvError } from "../../base/errors.ts";
 import { ChainWriter } from "../../base/protobuf/chain-writer.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
-import { part } from "../../base/part.ts";
 import { writePrefix } from "../grpc/message.ts";
-import type { ListWriter } from "./wire.ts";
+import type { ListWriter, Outgoing } from "./wire.ts";
+import { invalid } from "../../base/received.ts";
 
 /** The wire types in use: integers, and everything that begins with its length. */
 const INTEGER = 0;
 const WITH_LENGTH = 2;
-
-/**
- * Of one message; each element of a repeated field counts. Valid messages have at most 5,000. A million empty entries in an
- * AppendEntries took 0.7 s and 370 MB, and 8 million fit into a message.
- */
-const MAX_FIELDS = 10_000;
-const TOO_MANY_FIELDS = `a message has more than ${MAX_FIELDS} fields`;
 
 /** The option of a field of type bytes that is received as a MessageCursor, which spares a copy. */
 export const AS_CURSOR = "asCursor";
 
 type Message = Record<string, unknown>;
 
-type Kind = "int64" | "bool" | "enum" | "string" | "bytes" | "cursor" | "message";
+/** The form of a field in TypeScript. "unsigned" is a bigint, and "decimal" is an exact integer as a string. */
+type Kind = IntegerKind | "string" | "byteString" | "bytes" | "cursor" | "message";
+
+const INTEGER_KINDS = ["number", "bigint", "unsigned", "decimal", "bool", "enum"] as const;
+type IntegerKind = (typeof INTEGER_KINDS)[number];
+
+export interface CodecOptions {
+  /** The kind for each scalar type of protobuf, and for "enum". */
+  readonly kinds: Readonly<Record<string, Kind>>;
+  /** The decoder refuses a message with more fields. Each element of a repeated field counts. */
+  readonly maxFields: number;
+}
+
+/**
+ * The options for raft.proto. Its valid messages have at most 5,000 fields. A million empty entries in an AppendEntries would
+ * take 0.7 s and 370 MB, and 8 million fit into a message.
+ */
+const RAFT_OPTIONS: CodecOptions = {
+  kinds: { int64: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" },
+  maxFields: 10_000,
+};
 
 /** What a received message has in place of an absent field. */
 const ABSENT: Readonly<Record<Kind, unknown>> = {
-  int64: 0,
+  number: 0,
+  bigint: 0n,
+  unsigned: 0n,
+  decimal: "0",
   bool: false,
   enum: 0,
   string: "",
+  byteString: "",
   bytes: Buffer.alloc(0),
   cursor: null,
   message: null,
@@ -50,24 +66,38 @@ interface Field {
   readonly isRepeated: boolean;
   /** What a received message has if the field is absent. undefined: the message lacks the field, too. */
   readonly absent: unknown;
-  /** Of an enum. */
+  /** The values of an enum. */
   readonly names: Readonly<Record<number, string>>;
   readonly numbers: Readonly<Record<string, number>>;
-  /** Of a message. */
+  /** The codec of a nested message. */
   readonly message: MessageCodec | null;
 }
 
 /** Used for every message: encoding one never calls anything that encodes another one. */
 const writer = new ChainWriter();
 
-export class MessageCodec {
+const codecs = new Map<CodecOptions, Map<protobuf.Type, MessageCodec>>();
+
+export class MessageCodec<M extends object = object> {
   /** In the order in which they are written: the highest number first. */
   readonly #fields: readonly Field[];
   readonly #byNumber: readonly (Field | undefined)[];
   readonly #absent: Readonly<Message>;
+  readonly #maxFields: number;
 
-  constructor(type: protobuf.Type) {
-    this.#fields = type.fieldsArray.map(fieldOf).toSorted((a, b) => b.tag - a.tag);
+  /** Returns the codec of a message, whose generated type is `M`. */
+  static of<M extends object = object>(
+    type: protobuf.Type,
+    options: CodecOptions = RAFT_OPTIONS,
+  ): MessageCodec<M> {
+    return (codecs.get(options)?.get(type) ?? new MessageCodec(type, options)) as MessageCodec<M>;
+  }
+
+  private constructor(type: protobuf.Type, options: CodecOptions) {
+    // The codec is registered before its fields, because a transaction can contain transactions.
+    codecs.getOrInsert(options, new Map()).set(type, this);
+    this.#maxFields = options.maxFields;
+    this.#fields = type.fieldsArray.map((field) => fieldOf(field, options)).toSorted((a, b) => b.tag - a.tag);
     const byNumber: Field[] = [];
     for (const field of this.#fields) byNumber[field.tag >>> 3] = field;
     this.#byNumber = byNumber;
@@ -77,14 +107,14 @@ export class MessageCodec {
   }
 
   /** The message begins after `freeBytes` that the caller must fill. */
-  encode(message: object, freeBytes = 0): Buffer {
+  encode(message: Outgoing<M>, freeBytes = 0): Buffer {
     writer.clear();
     this.#write(message as Message);
     return writer.toBuffer(freeBytes);
   }
 
   /** Returns the message with its prefix (grpc/message.ts). Long values of type bytes are not copied, and must stay as they are. */
-  frameShared(message: object): Buffer | ByteChain {
+  frameShared(message: Outgoing<M>): Buffer | ByteChain {
     writer.clear();
     this.#write(message as Message);
     writePrefix(writer);
@@ -92,8 +122,23 @@ export class MessageCodec {
   }
 
   /** Long values of type bytes are views of `bytes`. Throws if `bytes` is not a valid message. */
-  decode(bytes: Buffer): object {
-    return this.#read(new MessageCursor(bytes, 0, bytes.length));
+  decode(bytes: Buffer): M {
+    return this.read(new MessageCursor(bytes, 0, bytes.length));
+  }
+
+  /** Decodes the message at a cursor, which may limit the work. If a field occurs twice, the last value counts. */
+  read(cursor: MessageCursor): M {
+    const message: Message = { ...this.#absent };
+    for (let fields = 0; cursor.at < cursor.end; fields++) {
+      if (fields === this.#maxFields) throw invalid(`a message has more than ${fields} fields`);
+      const tag = cursor.integer();
+      const field = this.#byNumber[tag >>> 3];
+      if (field?.tag !== tag) cursor.skip(tag & 7);
+      else if (!field.isRepeated) message[field.name] = readValue(field, cursor);
+      else if (message[field.name] === field.absent) message[field.name] = [readValue(field, cursor)];
+      else (message[field.name] as unknown[]).push(readValue(field, cursor));
+    }
+    return message as M;
   }
 
   #write(message: Message): void {
@@ -109,8 +154,15 @@ export class MessageCodec {
   #writeField(field: Field, value: unknown): void {
     const before = writer.byteLength;
     switch (field.kind) {
-      case "int64":
+      case "number":
         writer.integer(value as number);
+        break;
+      case "bigint":
+      case "unsigned":
+      case "decimal":
+        if (value === 0 && field.absent !== undefined) return;
+        if (typeof value === "number") writer.integer(value);
+        else writer.bigInteger(BigInt(value as bigint | string));
         break;
       case "bool":
         writer.integer(value === true ? 1 : 0);
@@ -121,6 +173,7 @@ export class MessageCodec {
       case "string":
         writer.text(value as string);
         break;
+      case "byteString":
       case "bytes":
       case "cursor":
         if (typeof value === "string") writer.byteString(value);
@@ -132,57 +185,55 @@ export class MessageCodec {
     if ((field.tag & 7) === WITH_LENGTH) writer.integer(writer.byteLength - before);
     writer.integer(field.tag);
   }
+}
 
-  #read(cursor: MessageCursor): Message {
-    const message: Message = { ...this.#absent };
-    for (let fields = 0; cursor.at < cursor.end; fields++) {
-      if (fields === MAX_FIELDS) throw new RaftKvError("invalidArgument", TOO_MANY_FIELDS);
-      const tag = cursor.integer();
-      const field = this.#byNumber[tag >>> 3];
-      if (field?.tag !== tag) cursor.skip(tag & 7);
-      else if (!field.isRepeated) message[field.name] = this.#readField(field, cursor);
-      else if (message[field.name] === field.absent) message[field.name] = [this.#readField(field, cursor)];
-      else (message[field.name] as unknown[]).push(this.#readField(field, cursor));
+function readValue(field: Field, cursor: MessageCursor): unknown {
+  switch (field.kind) {
+    case "number":
+      return cursor.integer();
+    case "bool":
+      return cursor.integer() !== 0;
+    case "bytes":
+      return cursor.view();
+    case "cursor":
+      return cursor.message();
+    case "enum": {
+      const value = cursor.integer();
+      return field.names[value] ?? value;
     }
-    return message;
-  }
-
-  #readField(field: Field, cursor: MessageCursor): unknown {
-    const value = cursor.integer();
-    switch (field.kind) {
-      case "int64":
-        return value;
-      case "bool":
-        return value !== 0;
-      case "enum":
-        return field.names[value] ?? value;
-      default:
+    case "string": {
+      const length = cursor.integer();
+      cursor.advance(length);
+      return cursor.bytes.toString("utf8", cursor.at - length, cursor.at);
     }
-    const start = cursor.at;
-    cursor.advance(value);
-    if (field.kind === "string") return cursor.bytes.toString("utf8", start, cursor.at);
-    if (field.kind === "bytes") return part(cursor.bytes, start, cursor.at);
-    if (field.kind === "cursor") return new MessageCursor(cursor.bytes, start, cursor.at);
-    return field.message === null
-      ? null
-      : field.message.#read(new MessageCursor(cursor.bytes, start, cursor.at));
+    case "message":
+      return field.message?.read(cursor.message());
+    case "byteString":
+      return cursor.byteString();
+    case "bigint":
+      return cursor.bigInteger();
+    case "unsigned":
+      return BigInt.asUintN(64, cursor.bigInteger());
+    case "decimal":
+      return String(cursor.exactInteger());
   }
 }
 
-function fieldOf(field: protobuf.Field): Field {
+function fieldOf(field: protobuf.Field, options: CodecOptions): Field {
   const type = field.resolve().resolvedType;
   const values = type instanceof protobuf.Enum ? type : null;
-  const message = type instanceof protobuf.Type ? new MessageCodec(type) : null;
-  let kind = field.type as Kind;
-  if (values !== null) kind = "enum";
+  const message = type instanceof protobuf.Type ? MessageCodec.of(type, options) : null;
+  let kind = options.kinds[values === null ? field.type : "enum"];
   if (message !== null) kind = "message";
   if (field.getOption(AS_CURSOR) === true) kind = "cursor";
-  const hasLength = kind === "string" || kind === "bytes" || kind === "cursor" || kind === "message";
-  assert(kind in ABSENT && (hasLength || !field.repeated), `${field.fullName} has an unsupported type`);
+  assert(kind !== undefined, `${field.fullName} has an unsupported type`);
+  const hasLength = !INTEGER_KINDS.includes(kind as IntegerKind);
+  // Packed lists are not decoded. The only one has the filters of a watch, and servers decode that request by hand.
+  assert(hasLength || !field.repeated || field.name === "filters", `${field.fullName} is a packed list`);
   const names = values?.valuesById ?? {};
   let absent = kind === "enum" ? names[0] : ABSENT[kind];
   if (field.repeated) absent = NONE;
-  // "optional" in proto3.
+  // The field is optional, or part of a oneof.
   else if (field.partOf !== null) absent = undefined;
   return {
     name: field.name,

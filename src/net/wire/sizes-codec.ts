@@ -6,24 +6,20 @@ import {
   type Sizes,
   type SizesQuery,
 } from "../../engine/kv/sizes/size-types.ts";
-import { schema } from "./definition.ts";
-import { MessageCodec } from "./message-codec.ts";
+import { codecOf } from "./definition.ts";
 import type { RpcCodec } from "./rpc-codec.ts";
-
-type ChildrenArgs = Pick<SizesQuery, "limit" | "byName" | "withoutDeleted"> &
-  Readonly<Record<"prefix" | "containing" | "separator" | "start" | "end", Buffer>>;
 
 /** Each key is searched for these texts, within one step. */
 const MAX_SEARCHED_BYTES = 1024;
 
-const ARGS = new MessageCodec(schema.lookupType("raft.ChildrenArgs"));
-const REPLY = new MessageCodec(schema.lookupType("raft.ChildrenReply"));
+const ARGS = codecOf("raft.ChildrenArgs");
+const REPLY = codecOf("raft.ChildrenReply");
 
 export const CHILDREN: RpcCodec<SizesQuery, Sizes> = {
   path: "/raft.Sizes/Children",
   encodeRequest: ({ range, ...rest }) => ARGS.encode({ ...rest, start: range.start, end: range.end ?? "" }),
   decodeRequest: (bytes) => {
-    const args = ARGS.decode(bytes) as ChildrenArgs;
+    const args = ARGS.decode(bytes);
     const { limit, byName, withoutDeleted } = args;
     if (limit < 0 || limit > MAX_CHILDREN) throw invalid(`limit must be from 0 to ${MAX_CHILDREN}`);
     for (const name of ["containing", "separator"] as const) {
@@ -42,7 +38,7 @@ export const CHILDREN: RpcCodec<SizesQuery, Sizes> = {
   },
   encodeAnswer: (sizes) => REPLY.encode(sizes),
   decodeAnswer: (bytes) => {
-    const sizes = REPLY.decode(bytes) as Sizes<Buffer>;
+    const sizes = REPLY.decode(bytes);
     const children = sizes.children.map(({ name, isPrefix, stem, size }) => {
       return { name: name.toString("latin1"), isPrefix, stem: stem.toString("latin1"), size };
     });

@@ -20,7 +20,7 @@ const { root } = protobuf.parse(
   { keepCase: true },
 );
 const library = root.lookupType("Everything");
-const codec = new MessageCodec(library);
+const codec = MessageCodec.of(library);
 
 const NOTHING = {
   number: 0,

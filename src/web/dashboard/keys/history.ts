@@ -4,6 +4,7 @@ import type { KeyRange } from "../../../engine/kv/key-range.ts";
 import { call } from "../api.ts";
 import { formatLease, formatMoment } from "../format.ts";
 import { rangeJson, type Version } from "./store.ts";
+import type { AsJson, ChangesReply, PastVersion, Stamp } from "../../../net/wire/wire.ts";
 
 const PAGE_VERSIONS = 10;
 const PAGE_CHANGES = 1000;
@@ -14,34 +15,9 @@ const FOUND_KEYS = 100;
 /** The gRPC status from a leader of an earlier release. */
 const UNIMPLEMENTED = 12;
 
-/** The message Stamp. */
-interface StampJson {
-  readonly timeMs: number;
-  readonly user: string;
-  readonly address: string;
-  readonly lease: string;
-  readonly expired: boolean;
-}
-
-interface VersionJson extends Pick<Version, "revision" | "version" | "lease"> {
-  readonly value: string;
-}
-
-interface ChangesJson {
-  readonly changes: readonly {
-    readonly key: string;
-    readonly current: VersionJson;
-    readonly stamp?: StampJson | null;
-    readonly previous?: VersionJson | null;
-    readonly previousCompacted: boolean;
-  }[];
-  readonly cursor: string;
-  readonly compactedRevision: number;
-}
-
 export interface PastChange extends Version {
   /** null: unknown. */
-  readonly stamp: StampJson | null;
+  readonly stamp: Stamp | null;
   /** null: the key did not exist, unless `isPreviousCompacted`. */
   readonly previous: Version | null;
   readonly isPreviousCompacted: boolean;
@@ -99,7 +75,7 @@ export async function findDeletions(range: KeyRange, known: Deletions | null): P
 }
 
 /** Says when a change was made, and by whom. */
-export function describeStamp(stamp: StampJson | null): string {
+export function describeStamp(stamp: Stamp | null): string {
   if (stamp === null) return "Time and author unknown";
   const { timeMs, user, address, lease, expired } = stamp;
   const facts = [
@@ -113,7 +89,7 @@ export function describeStamp(stamp: StampJson | null): string {
 }
 
 async function readPage(query: object): Promise<History> {
-  const page = await call<ChangesJson>("raftkv/Changes", { ...query, newestFirst: true }).catch(
+  const page = await call<AsJson<ChangesReply>>("raftkv/Changes", { ...query, newestFirst: true }).catch(
     (cause: unknown) => {
       if (!(cause instanceof Error) || cause.cause !== UNIMPLEMENTED) throw cause;
       throw new Error("The leader runs an earlier release, which cannot show the history.", { cause });
@@ -128,6 +104,6 @@ async function readPage(query: object): Promise<History> {
   return { changes, cursor: page.cursor, compactedRevision: page.compactedRevision };
 }
 
-function versionOf(key: string, { revision, version, lease, value }: VersionJson): Version {
+function versionOf(key: string, { revision, version, lease, value }: AsJson<PastVersion>): Version {
   return { key: atob(key), value: atob(value), revision, version, lease: lease || "0" };
 }

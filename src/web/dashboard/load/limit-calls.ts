@@ -10,6 +10,7 @@ import {
 import { call } from "../api.ts";
 import { formatCount, utf8Of } from "../format.ts";
 import { formatName } from "./name.ts";
+import type { AsJson, Limit as WireLimit, LimitList, MeasureUse } from "../../../net/wire/wire.ts";
 
 export const MEASURE_LABELS: Readonly<Record<Measure, string>> = {
   keys: "Keys",
@@ -20,29 +21,17 @@ export const MEASURE_LABELS: Readonly<Record<Measure, string>> = {
   readBytesPerSecond: "Read bytes per second",
 };
 
-interface LimitJson extends Partial<Record<Measure, number | null>> {
-  readonly prefix: string;
-  readonly user: string;
-  readonly dryRun: boolean;
-}
-
-interface Use {
-  readonly measure: Measure;
-  readonly used?: number | null;
-  readonly reached: number;
-}
-
-export interface LimitsInUse<L = Limit> {
-  readonly limits: readonly { readonly limit: L; readonly uses: readonly Use[] }[];
+export interface LimitsInUse {
+  readonly limits: readonly { readonly limit: Limit; readonly uses: readonly MeasureUse[] }[];
   readonly silentMembers: readonly string[];
 }
 
 export async function fetchLimits(): Promise<LimitsInUse> {
-  const { limits, silentMembers } = await call<LimitsInUse<LimitJson>>("raftkv/ListLimits");
+  const { limits, silentMembers } = await call<AsJson<LimitList>>("raftkv/ListLimits");
   return { limits: limits.map(({ limit, uses }) => ({ limit: limitOfJson(limit), uses })), silentMembers };
 }
 
-function limitOfJson(json: LimitJson): Limit {
+function limitOfJson(json: AsJson<WireLimit>): Limit {
   const measures = MEASURES.flatMap((measure) =>
     typeof json[measure] === "number" ? [[measure, json[measure]] as const] : [],
   );

@@ -1,7 +1,7 @@
 /** Asks for the figures of `raftkv top`, and keeps the totals for the charts. */
 import type { ByteString } from "../../../base/byte-string.ts";
 import type { LimitSubject } from "../../../engine/kv/limits.ts";
-import type { ClientLoad, LoadFigures, PrefixLoad, TopReply } from "../../../net/wire/wire.ts";
+import type { ClientLoad, LoadFigures, PrefixLoad, TopReply, AsJson } from "../../../net/wire/wire.ts";
 import { call } from "../api.ts";
 import { utf8Of } from "../format.ts";
 import { formatName } from "./name.ts";
@@ -10,15 +10,6 @@ const WINDOW_SECONDS = 5;
 const ROWS = 15;
 /** How far back the charts go. */
 const KEPT_MS = 15 * 60_000;
-
-type ClientJson = Omit<ClientLoad, "key"> & { readonly key: string };
-type PrefixJson = Omit<PrefixLoad, "prefix"> & { readonly prefix: string };
-
-interface TopJson extends Omit<TopReply, "clients" | "hosts" | "prefixes"> {
-  readonly clients: readonly ClientJson[];
-  readonly hosts: readonly ClientJson[];
-  readonly prefixes: readonly PrefixJson[];
-}
 
 export interface LoadRow {
   readonly name: string;
@@ -41,7 +32,7 @@ export interface Top extends Pick<TopReply, "total" | "members"> {
 }
 
 export async function fetchTop(last: Top | null): Promise<Top> {
-  const { windowMs, total, members, clients, hosts, prefixes } = await call<TopJson>("raftkv/Top", {
+  const { windowMs, total, members, clients, hosts, prefixes } = await call<AsJson<TopReply>>("raftkv/Top", {
     seconds: WINDOW_SECONDS,
     limit: ROWS,
   });
@@ -66,7 +57,7 @@ export async function fetchTop(last: Top | null): Promise<Top> {
   };
 }
 
-function clientRow({ address, port, user, method, key, load }: ClientJson): LoadRow {
+function clientRow({ address, port, user, method, key, load }: AsJson<ClientLoad>): LoadRow {
   const host = address.includes(":") ? `[${address}]` : address;
   const name: ByteString = utf8Of(user);
   return {
@@ -78,7 +69,7 @@ function clientRow({ address, port, user, method, key, load }: ClientJson): Load
   };
 }
 
-function prefixRow({ prefix, isRest, isNested, load }: PrefixJson): LoadRow {
+function prefixRow({ prefix, isRest, isNested, load }: AsJson<PrefixLoad>): LoadRow {
   const name = atob(prefix);
   const detail = [
     isRest && "without the longer prefixes in this table",
