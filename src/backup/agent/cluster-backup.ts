@@ -223,13 +223,12 @@ export class ClusterBackup {
   async #write(): Promise<void> {
     await this.#waits.until(() => this.#history.branch !== undefined);
     const subject = { prepare: () => this.#prepareProof(), replaceBase: () => void (this.#isBaseDue = true) };
+    const progress = { queue: this.#queue, reader: this.#reader };
     await Promise.all([
       this.#queue.upload(this.#parts.store, this.#history, this.#failureLog("write to the archive")),
       this.#tend(),
       this.#prover.run(subject),
-      keepTidying(this.#parts, this.#history, this.#waits, { queue: this.#queue, reader: this.#reader }, () =>
-        this.#prover.suspect(),
-      ),
+      keepTidying(this.#parts, this.#history, this.#waits, progress, () => this.#prover.suspect()),
       this.#watchForGaps(),
     ]);
   }
