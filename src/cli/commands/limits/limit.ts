@@ -48,8 +48,8 @@ export const limitSetCommand = withUserAsSubject(
     name: "limit set",
     summary: "Limit the keys under a prefix, or the calls of a user",
     details:
-      "A prefix quota refuses the writes that would exceed it, and never a delete. A rate delays calls, and refuses them only at their " +
-      "deadline. The numbers are for the whole cluster. The limit replaces an earlier one of the same prefix or user as a whole. " +
+      "A prefix quota refuses the writes that would exceed it, and never a delete. A rate delays calls, and refuses them at their " +
+      "deadline, or when too many wait. The numbers are for the whole cluster. The limit replaces an earlier one of the same prefix or user as a whole. " +
       `A cluster has at most ${MAX_LIMITS} limits, with names of up to ${MAX_LIMIT_NAME_BYTES} bytes. ` +
       `1MB is 1,000,000 bytes, and 1MiB is 1,048,576.`,
     arguments: { prefix: PREFIX },
