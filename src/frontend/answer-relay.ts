@@ -14,7 +14,7 @@ import { bytesTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
 import { HEADER } from "../engine/kv/txn/etcd-fields.ts";
 import { prefixOf, sendMessage } from "../net/grpc/message.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
-import { GrpcError, STATUS } from "../net/grpc/status.ts";
+import { GrpcError, STATUS, isDataLoss } from "../net/grpc/status.ts";
 import { ANSWER_LOST } from "../net/wire/etcd-errors.ts";
 import { UNCLAIMED_BYTES } from "../api/etcd/kv/answer-size.ts";
 import { revisionOf } from "../api/etcd/header.ts";
@@ -61,7 +61,10 @@ export async function relayAnswer(relayed: RelayedCall): Promise<void> {
       if (isLong)
         call.memory.reserveAnswer(OWN_WINDOW_BYTES, request.length + (isRead() ? 0 : OWN_WINDOW_BYTES));
       if (isLong && (hasOwnConnection || !isRead())) {
-        await passThrough(relayed, answer);
+        await passThrough(relayed, answer).catch((error: unknown) => {
+          if (error instanceof GrpcError && isDataLoss(error)) call.abort(error, isRead());
+          throw error;
+        });
         break;
       }
       answer.call.cancel();
@@ -95,7 +98,7 @@ async function passThrough(
     const next = await ask(again, { takesWhole: () => false, hasOwnConnection: true }).catch(
       (error: unknown) => {
         // The client has not asked for the revision, so it must not hear that it is compacted.
-        throw error instanceof GrpcError ? ANSWER_LOST : error;
+        throw error instanceof GrpcError && !isDataLoss(error) ? ANSWER_LOST : error;
       },
     );
     if (next instanceof Uint8Array) throw ANSWER_LOST;
@@ -106,7 +109,7 @@ async function passThrough(
   }
 }
 
-/** Sends what the client lacks. Resolves to false if the server is lost. Rejects if the answer begins otherwise than what was sent. */
+/** Sends what the client lacks. Resolves to false if the server is lost. Rejects if a value is lost, or the answer differs from what was sent. */
 async function sendRest(call: ServerCall, answer: ArrivingAnswer, sent: Progress): Promise<boolean> {
   let headerBytes = headerOf(answer).length;
   const skipped: Progress = { bytes: 0, checksum: 0 };
@@ -127,7 +130,7 @@ async function sendRest(call: ServerCall, answer: ArrivingAnswer, sent: Progress
     }
     return true;
   } catch (error) {
-    if (error instanceof GrpcError && error !== ANSWER_LOST) return false;
+    if (error instanceof GrpcError && error !== ANSWER_LOST && !isDataLoss(error)) return false;
     throw error;
   } finally {
     answer.call.cancel();

@@ -63,8 +63,6 @@ longTest("results beyond 32 MiB, the quota and its recovery, and a damaged value
   const stateDirectory = join(members.directory, "m1.etcd");
   await damageValue(join(stateDirectory, "server_0"), "wwww");
   const get = (key: string) => restored.call("KV/Range", { key: bytes(key) });
-  // A long response that has begun can only be reset, in a way that lets clients repeat the read.
-  expect(await get("victim").catch(String)).toMatch(/^(?:Error: )?1[45] /);
   expect(await get("victim").catch(String)).toMatch(/15 the value of key "victim" .* no member has a copy/);
   expect(await get("intact")).toMatchObject({ count: "1" });
   member.signal("SIGTERM");

@@ -58,7 +58,7 @@ export function* responseInSteps(
   if (count === 0) return encoded();
   if (count <= FEW_KEYS && resultBytes(result, SMALL_BYTES) <= SMALL_BYTES) return yield* patiently(encoded);
   const body = yield* measure(result, pace);
-  // A message that has begun cannot end with an explanation.
+  // Not every client reads a status that arrives within a message, so known damage fails the call before it.
   for (const list of listsOf(result)) yield* patiently(() => list.checkKnown());
   const { byteLength, pieces } = joined([whole(header), body]);
   if (body.byteLength > SMALL_BYTES) return { byteLength, pieces: gathered(pieces) };

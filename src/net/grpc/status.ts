@@ -50,6 +50,11 @@ export const DAMAGED = new GrpcError(
   "damaged",
 );
 
+/** Returns whether the data is lost at every server. After DAMAGED, another server may have it. */
+export function isDataLoss(error: GrpcError): boolean {
+  return error.status === STATUS.dataLoss && error.reason !== DAMAGED.reason;
+}
+
 /** Returns what a call ends with when its handler throws; null for a bug. A damaged file has stopped its server already. */
 export function callErrorOf(error: unknown): GrpcError | null {
   if (isDamage(error)) return DAMAGED;

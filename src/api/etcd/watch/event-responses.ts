@@ -1,4 +1,5 @@
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
+import { DamagedValue } from "../../../engine/kv/damaged-values.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import { Pace, type Steps } from "../../../engine/kv/steps.ts";
 import type { ShownVersion, VersionView } from "../../../engine/kv/store/store-reader.ts";
@@ -34,6 +35,7 @@ export class Selection {
   readonly #former: VersionView | null;
   readonly #pieceBytes: number;
   #steps: Steps<void> | null;
+  #lost: DamagedValue | null = null;
 
   constructor(changes: ChangeList, creation: WatchCreation, pieceBytes: number, newNumber: () => number) {
     this.#pieceBytes = pieceBytes;
@@ -47,9 +49,23 @@ export class Selection {
     return this.#steps === null;
   }
 
+  /** A value of these events that is known to be lost. */
+  get lostValue(): DamagedValue | null {
+    return this.#lost?.search === "lost" && !this.#lost.isGone ? this.#lost : null;
+  }
+
+  /** For `catch`: remembers a lost value, and rethrows anything but a damaged one. */
+  noteDamage(error: unknown): void {
+    if (!(error instanceof DamagedValue)) throw error;
+    if (error.search === "lost") this.#lost = error;
+  }
+
   /** The next call overwrites the result. */
   formerOf(changes: ChangeList, change: ShownVersion): ShownVersion | null {
-    const id = this.#former === null ? null : changes.formerIdOf(change);
+    return this.#shown(this.#former === null ? null : changes.formerIdOf(change));
+  }
+
+  #shown(id: number | null): ShownVersion | null {
     return id === null ? null : (this.#former?.show(id) ?? null);
   }
 
@@ -60,7 +76,14 @@ export class Selection {
     for (const id of changes.ids()) {
       const change = view.show(id);
       if (change.version !== 0 ? creation.wantsPuts : creation.wantsDeletions) {
-        const bytes = eventBytes(change, this.formerOf(changes, change));
+        const formerId = this.#former === null ? null : changes.formerIdOf(change);
+        const bytes = eventBytes(change, this.#shown(formerId));
+        try {
+          changes.store.checkKnown(id);
+          if (formerId !== null) changes.store.checkKnown(formerId);
+        } catch (error) {
+          this.noteDamage(error);
+        }
         if (piece === null || piece.bytes + bytes > this.#pieceBytes || piece.changes.length === PIECE_KEYS) {
           piece = { number: newNumber(), changes: changes.empty(), bytes: 0 };
           this.pieces.push(piece);
@@ -149,6 +172,7 @@ export class EventResponses {
         rest.pop();
       } catch (error) {
         out.cutTo(before);
+        selection.noteDamage(error);
         yield waitOrThrow(error);
       }
       if (pace.isOverdue()) yield PAUSE;

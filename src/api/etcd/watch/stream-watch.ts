@@ -9,7 +9,7 @@ import { PAUSE, type LongMessage, type ServerCall } from "../../../net/grpc/serv
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { EventResponses, Selection } from "./event-responses.ts";
 import type { StreamSteps } from "../../load/finished-calls.ts";
-import { WAIT } from "../damaged-value.ts";
+import { WAIT, explained } from "../damaged-value.ts";
 import { underPin } from "../long-range.ts";
 import { SMALL_BYTES } from "../long-result.ts";
 import type { WatchCreation, WatchId } from "./watch-messages.ts";
@@ -163,6 +163,10 @@ export class StreamWatch implements WatchReceiver {
       pin?.release();
       const what = `a response of ${byteLength} bytes, the limit is ${MAX_RESPONSE_BYTES}: set "fragment"`;
       this.#owner.fail(new GrpcError(STATUS.resourceExhausted, what));
+    } else if (selection.lostValue !== null) {
+      // etcd's Go client ignores a status within a message, and would resume the watch forever.
+      pin?.release();
+      this.#owner.fail(explained(selection.lostValue));
     } else if (pin !== null && selection.bytes > SMALL_BYTES) this.#sendLong(messages, pin);
     else if (this.#sendAtOnce(messages)) pin?.release();
     else {

@@ -8,7 +8,14 @@ import { checkTrailers, valueOf } from "../http2/request-head.ts";
 import type { Content, MessageCounts, Stream, StreamEnd, StreamListener, Traffic } from "../http2/stream.ts";
 import { MessageReader, PREFIX_BYTES, prefixOf, sendMessage, type MessageReceiver } from "../message.ts";
 import { metadataFields, metadataOf, type Metadata } from "../metadata.ts";
-import { callErrorOf, encodeStatusMessage, GrpcError, REASON_TRAILER, STATUS } from "../status.ts";
+import {
+  callErrorOf,
+  encodeStatusMessage,
+  GrpcError,
+  REASON_TRAILER,
+  STATUS,
+  isDataLoss,
+} from "../status.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import { parseTimeout } from "../timeout.ts";
 import { TurnQueue } from "./turn-queue.ts";
@@ -42,12 +49,12 @@ export interface LongMessage {
   readonly byteLength: number;
   /**
    * The next piece is taken when the client has room for it. A piece must stay as it is until then, and no longer. About 256 KiB is
-   * a good size. If taking one throws GrpcError, the call is reset.
+   * a good size. If taking one throws GrpcError, the call ends with `abort`.
    */
   readonly pieces: Iterable<Uint8Array>;
   /** Called once, when the last piece was taken, or the call has ended for any reason and no piece will be taken any more. */
   readonly release?: () => void;
-  /** Whether the call has changed nothing. After DATA_LOSS, the reset then asks the client to repeat it: a reset has no explanation. */
+  /** Whether the call has changed nothing. See `abort`. */
   readonly isRepeatable?: boolean;
 }
 
@@ -243,11 +250,26 @@ export class ServerCall implements StreamListener {
       } catch (error) {
         const known = callErrorOf(error);
         if (known === null) throw error;
-        const asksAgain = isRepeatable && known.status === STATUS.dataLoss;
-        stream.reset(asksAgain ? ERROR.refusedStream : ERROR.internal, known.message);
+        this.abort(known, isRepeatable);
         return NO_DATA;
       }
     });
+  }
+
+  /**
+   * Ends the call within a message, also after `end`, and drops what is queued. Only a loss of data is reported with its status. grpc-go
+   * ignores a status within a message, so a reset asks it to repeat a call that has changed nothing. That call can fail before its message.
+   */
+  abort(error: GrpcError, isRepeatable: boolean): void {
+    const stream = this.#stream;
+    const isGo = this.header("user-agent")?.includes("grpc-go/") === true;
+    if (isDataLoss(error) && !(isRepeatable && isGo)) {
+      this.#cancel(error.status, false);
+      stream.sendHeaders(NO_FIELDS, trailersOf(error), true);
+    } else {
+      const asksAgain = isRepeatable && error.status === STATUS.dataLoss;
+      stream.reset(asksAgain ? ERROR.refusedStream : ERROR.internal, error.message);
+    }
   }
 
   /** Sends a message that has no prefix yet and must stay as it is, and ends the call successfully. */
@@ -325,10 +347,14 @@ export class ServerCall implements StreamListener {
   closed({ kind }: StreamEnd): void {
     if (this.#releases !== null) for (const finish of this.#releases) finish();
     if (!this.#isWorking) this.memory.releaseClaim();
-    if (kind === "complete" || this.#isOver) return;
+    if (kind !== "complete") this.#cancel(STATUS.cancelled, kind === "lost");
+  }
+
+  #cancel(status: number, isLost: boolean): void {
+    if (this.#isOver) return;
     const { onCancelled } = this;
-    this.#over(STATUS.cancelled);
-    this.#isLost = kind === "lost";
+    this.#over(status);
+    this.#isLost = isLost;
     onCancelled?.();
     this.#handler?.cancelled();
   }
@@ -372,18 +398,22 @@ export class ServerCall implements StreamListener {
     if (!this.#isErrorQueued) this.#stream.finishWork();
   }
 
-  #sendError({ status, message, trailers, reason }: GrpcError): void {
+  #sendError(error: GrpcError): void {
     if (this.#stream.isClosed) return;
-    const fields = [
-      new HeaderField("grpc-status", String(status)),
-      ...(message === "" ? [] : [new HeaderField("grpc-message", encodeStatusMessage(message))]),
-      ...(reason === "" ? [] : [new HeaderField(REASON_TRAILER, reason)]),
-      ...trailers,
-    ];
+    const fields = trailersOf(error);
     // Without messages, headers and trailers are one.
     if (this.#hasSentHeaders) this.#stream.sendTrailers(NO_FIELDS, fields);
     else this.#stream.sendHeaders(RESPONSE, fields, true);
   }
+}
+
+function trailersOf({ status, message, trailers, reason }: GrpcError): readonly HeaderField[] {
+  return [
+    new HeaderField("grpc-status", String(status)),
+    ...(message === "" ? [] : [new HeaderField("grpc-message", encodeStatusMessage(message))]),
+    ...(reason === "" ? [] : [new HeaderField(REASON_TRAILER, reason)]),
+    ...trailers,
+  ];
 }
 
 /** Used by every `reply`. */
