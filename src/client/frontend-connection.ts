@@ -8,7 +8,7 @@ import { REASON_TRAILER, STATUS } from "../net/grpc/status.ts";
 import { codeOfStatus, reasonOf } from "../net/wire/error-codes.ts";
 import { explanationOf } from "../net/wire/etcd-errors.ts";
 import type { RpcCodec } from "../net/wire/rpc-codec.ts";
-import { pathsWhere, RPC } from "../net/methods.ts";
+import { pathsWhere, RPC, pathOf } from "../net/methods.ts";
 import { MAX_MESSAGE_BYTES } from "../net/wire/definition.ts";
 import { channelCredentials, grpcJs } from "./grpc-libraries.ts";
 
@@ -63,12 +63,16 @@ export class FrontendConnection implements Disposable {
 
   /** Makes a call that earlier releases lack. `purpose` continues the error "the cluster is too old". Rejects with RaftKvError. */
   async callIfKnown<Request extends object, Answer extends object>(
-    { path, encodeRequest, decodeAnswer }: RpcCodec<Request, Answer>,
+    codec: RpcCodec<Request, Answer>,
     request: Request,
     purpose: string,
   ): Promise<Answer> {
     try {
-      const definition = { path, requestSerialize: encodeRequest, responseDeserialize: decodeAnswer };
+      const definition = {
+        path: pathOf(codec),
+        requestSerialize: codec.encodeRequest,
+        responseDeserialize: codec.decodeAnswer,
+      };
       return (await this.call(definition, request)) as Answer;
     } catch (error) {
       if (!isUnknownCall(error)) throw error;

@@ -61,8 +61,8 @@ type KindOf = (request: MessageCursor) => PassedKind;
 
 const rangeKind: KindOf = (request) => (isSerializable(request) ? "localRead" : "read");
 
-const isLinearizable = fieldIn("MemberListRequest", "linearizable", false);
-const actionIn = fieldIn("AlarmRequest", "action", 0);
+const isLinearizable = fieldIn("MemberListRequest", "linearizable");
+const actionIn = fieldIn("AlarmRequest", "action");
 
 /** For the route "byRequest". */
 const KINDS: Readonly<Record<string, KindOf>> = {

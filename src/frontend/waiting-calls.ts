@@ -25,14 +25,14 @@ const LEAVING_MS = 60_000;
 const CONTENT = bytesTag(HEADER + 1);
 
 /** A CampaignRequest begins like a LockRequest. */
-const leaseIn = fieldIn("LockRequest", "lease", NO_LEASE);
+const leaseIn = fieldIn("LockRequest", "lease");
 
 /** Relays Lock or Campaign. Without a lease, the client gets one here: each server would grant another one. */
 export function relayQueued(leaders: LeaderStreams, path: string, grant: GrantLease): Method {
   return relayWaiting(leaders, path, async (request, call) => {
     if (decoded(request, leaseIn) !== NO_LEASE) return request;
     const granted = await grant(encodeFields("LeaseGrantRequest", { TTL: NEW_LEASE_SECONDS }), call);
-    const lease = decoded(granted, fieldIn("LeaseGrantResponse", "ID", NO_LEASE));
+    const lease = decoded(granted, fieldIn("LeaseGrantResponse", "ID"));
     return Buffer.concat([request, encodeFields("LockRequest", { lease })]);
   });
 }

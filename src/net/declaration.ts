@@ -1,6 +1,8 @@
 /** What the declaration of a method says. The declarations are in methods.ts. */
-import { NO_KEYS, type RequestFormat } from "./requests/request-format.ts";
-import type { MethodNames } from "./wire/wire.ts";
+import { NO_KEYS, type RequestFormat, type BySchema } from "./requests/request-format.ts";
+import type { MethodNames, Rpc } from "./wire/wire.ts";
+import type { Decoded } from "./wire/etcd-codec.ts";
+import type { Services } from "../../proto/index.ts";
 
 /** auth/call-rights.ts says which callers each of these admits. */
 export type Kind = "open" | "keys" | "history" | "cluster" | "raft";
@@ -91,13 +93,24 @@ export function rpc<Request>(
 export const etcdRpc: typeof rpc = (rights, format, frontend, json, traits) =>
   rpc(rights, format, frontend, json, { check: "inHandler", ...traits });
 
-export function betweenMembers(peer: NonNullable<Traits["peer"]>, traits: Traits = {}): Row<Buffer> {
+export function betweenMembers(peer: NonNullable<Traits["peer"]>, traits: Traits = {}): Row<BySchema> {
   return rpc("raft", NO_KEYS, null, [], { ...traits, peer });
 }
 
-type Declared<Rows> = {
-  readonly [M in keyof Rows]: Rows[M] extends Row<infer Request> ? Declaration<Request> : never;
+type Declared<Name, Rows> = {
+  readonly [M in keyof Rows]: Rows[M] extends Row<infer Request>
+    ? Declaration<[Request] extends [BySchema] ? GeneratedRequest<Name, M> : Request>
+    : never;
 };
+
+/** The request of a method as the pipeline decodes it by the schema. A service without a schema gets the bytes. */
+type GeneratedRequest<Name, M> = Name extends keyof Services
+  ? Services[Name][M & keyof Services[Name]] extends Rpc<infer Request, unknown>
+    ? Name extends `raft.${string}`
+      ? Request
+      : Decoded<Request>
+    : never
+  : Buffer;
 
 /** gRPC's own service is not in proto/. */
 type Names = MethodNames & { readonly "grpc.health.v1.Health": "Check" | "Watch" };
@@ -106,11 +119,11 @@ type Names = MethodNames & { readonly "grpc.health.v1.Health": "Check" | "Watch"
 export function service<Name extends keyof Names, Rows extends Readonly<Record<Names[Name], Row<unknown>>>>(
   fullName: Name,
   rows: Rows,
-): Declared<Rows> {
+): Declared<Name, Rows> {
   const common = { service: fullName.split(".").at(-1), isNative: fullName.startsWith("raft.") };
   const methods = Object.entries<Row<unknown>>(rows).map(([name, row]) => [
     name,
     { ...row, ...common, name, path: `/${fullName}/${name}` },
   ]);
-  return Object.fromEntries(methods) as Declared<Rows>;
+  return Object.fromEntries(methods) as Declared<Name, Rows>;
 }

@@ -31,7 +31,7 @@ import { unary } from "../../net/grpc/server/unary-method.ts";
 export type ServedMethod = readonly [path: string, method: Method];
 
 /** Resolves to a message, its bytes or a LongMessage; to null if it has replied itself. `bytes` are those of the request. */
-export type Handler<Request = Buffer> = (
+export type Handler<Request = unknown> = (
   request: Request,
   call: ServerCall,
   bytes: Buffer,

@@ -6,6 +6,8 @@ import type { KeyAccess } from "../../net/requests/request-format.ts";
 import { RaftKvError, describeError } from "../../base/errors.ts";
 import { type RpcDefinition, type ServiceName, services } from "../../net/wire/definition.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
+import { requestIn } from "../../net/wire/etcd-codec.ts";
+import { decoded } from "../../net/requests/request-cursor.ts";
 
 export type Decoder<Request> = (call: Pick<ServerCall, "record">, bytes: Buffer) => Request;
 
@@ -19,7 +21,7 @@ export function decoderOf<Request>(
   rpc: Declaration<Request>,
   limits: RequestLimits = DEFAULT_REQUEST_LIMITS,
 ): Decoder<Request> {
-  const decode = rpc.format.decode ?? bySchema(schemaOf(rpc));
+  const decode = rpc.format.decode ?? bySchema(rpc);
   return ({ record }, bytes) => (record.decoded ??= decode(bytes, limits)) as Request;
 }
 
@@ -38,10 +40,17 @@ export function keysOfRequest(
   }
 }
 
-function bySchema(schema: RpcDefinition | undefined): (bytes: Buffer) => unknown {
+function bySchema(rpc: Declaration): (bytes: Buffer) => unknown {
+  // gRPC's own service is not in proto/.
+  if (rpc.service === "Health") return (bytes) => bytes;
+  const schema = schemaOf(rpc);
+  if (schema === undefined) {
+    const decode = requestIn(rpc.service, rpc.name);
+    return (bytes) => decoded(bytes, decode);
+  }
   return (bytes) => {
     try {
-      return schema?.requestDeserialize(bytes) ?? bytes;
+      return schema.requestDeserialize(bytes);
     } catch (error) {
       throw new GrpcError(STATUS.internal, `the request cannot be decoded: ${describeError(error)}`);
     }

@@ -5,7 +5,7 @@ import type { Revision } from "../../engine/kv/key-version.ts";
 import { HEADER, RESPONSE_HEADER } from "../../engine/kv/txn/etcd-fields.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import { etcdClusterIdOf, memberIdOf, type LongIds } from "../../engine/storage/member-ids.ts";
-import { encodeFields, type Fields } from "../../net/wire/etcd-codec.ts";
+import { encodeFields, type Fields, type Etcd } from "../../net/wire/etcd-codec.ts";
 
 /** The etcd whose API this is. Some clients turn each part into a number. */
 export const ETCD_VERSION = "3.7.0";
@@ -40,7 +40,7 @@ export class ResponseHeaders {
   }
 
   /** Returns a response off the hot path. `type` is its name in proto/etcd. */
-  message(revision: Revision, type: string, fields: Fields): Buffer {
+  message<Type extends keyof Etcd>(revision: Revision, type: Type, fields: Fields<Type>): Buffer {
     return Buffer.concat([this.field(revision), encodeFields(type, fields)]);
   }
 

@@ -3,7 +3,7 @@ import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { AuthChange } from "../../engine/kv/auth/auth-change.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
 import { encodeOperation } from "../../engine/kv/txn/transaction-codec.ts";
-import { encodeFields, type Fields } from "../../net/wire/etcd-codec.ts";
+import { encodeFields, type Fields, type Etcd } from "../../net/wire/etcd-codec.ts";
 import type { Declaration } from "../../net/declaration.ts";
 import { RPC } from "../../net/methods.ts";
 
@@ -55,6 +55,10 @@ export function etcdRequestOf(command: Command): EtcdRequest | null {
   }
 }
 
-function requestTo({ path }: Declaration, type: string, fields: Fields): EtcdRequest {
+function requestTo<Type extends keyof Etcd>(
+  { path }: Declaration,
+  type: Type,
+  fields: Fields<Type>,
+): EtcdRequest {
   return [path, encodeFields(type, fields)];
 }

@@ -136,7 +136,7 @@ async function statusesAt(trust: Trust, address: string): Promise<readonly Limit
   const client = new RpcClient("KeyValueStore", address, trust.asServer);
   const request = frameMessage(LIST_LIMITS.encodeRequest({ local: true }));
   const answer = await new Promise<Buffer | null>((resolve) => {
-    callUnary(client.grpc, LIST_LIMITS.path, request, { timeoutMs: MEMBER_TIMEOUT_MS }, resolve);
+    callUnary(client.grpc, RPC.Limits.ListLimits.path, request, { timeoutMs: MEMBER_TIMEOUT_MS }, resolve);
   });
   client.close();
   return answer === null ? null : LIST_LIMITS.decodeAnswer(answer).limits;

@@ -18,6 +18,11 @@ const MAX_INTEGER = 2 ** 63 - 1024;
 export const WHOLE = new BigInt64Array(1);
 export const HALVES = new Int32Array(WHOLE.buffer);
 
+/** Returns the nearest number that is still an int64. `Number` would round 2^63 - 1 up, and that is written as a negative one. */
+export function nearestInteger(value: bigint): number {
+  return Math.min(Number(value), MAX_INTEGER);
+}
+
 /** Returns the tag of a field of type int64, bool or enum. */
 export function integerTag(field: number): number {
   return 8 * field + INTEGER;

@@ -8,7 +8,7 @@ import { frameMessage } from "../../net/grpc/message.ts";
 import type { Metadata } from "../../net/grpc/metadata.ts";
 import { callUnary } from "../../net/grpc/server/unary-call.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
-import { encodeFields, fieldIn, fieldsIn } from "../../net/wire/etcd-codec.ts";
+import { encodeFields, fieldsIn, type Etcd } from "../../net/wire/etcd-codec.ts";
 import type { MemberStatus, MemberVerdict } from "../../net/wire/wire.ts";
 import { defined } from "../../base/assert.ts";
 import { compareMembers, type KeyHash, type MemberCalls } from "./comparison.ts";
@@ -52,7 +52,7 @@ export async function compareAt(
   const within = (ms: number): number => Math.max(1, Math.min(ms, Math.ceil(endMs - clock.nowMs())));
   const at = (id: number): Client => ({ rpc: defined(clients.get(id), "a member has a client"), within });
   const rest: MemberCalls["rest"] = {
-    appliedIndex: async (id) => fieldIn("StatusResponse", "raftAppliedIndex", 0)(await status(at(id))),
+    appliedIndex: async (id) => Number((await status(at(id))).raftAppliedIndex),
     hash: (id, index) => stateHash(at(id), index),
   };
   const usesIndex = running.every(canCompare);
@@ -82,8 +82,7 @@ async function read(client: Client): Promise<number> {
     client.within(READ_MS),
   );
   if (code !== "OK") throw new RaftKvError("unavailable", error);
-  const header = fieldIn("StatusResponse", "header", "")(await status(client));
-  return fieldIn("ResponseHeader", "revision", 0)(new MessageCursor(Buffer.from(header, "latin1")));
+  return Number((await status(client)).header?.revision ?? 0);
 }
 
 async function hash(client: Client, revision: number, usesIndex: boolean): Promise<KeyHash> {
@@ -95,19 +94,19 @@ async function hash(client: Client, revision: number, usesIndex: boolean): Promi
     HASH_MS,
     usesIndex ? [[INDEX_HASH_HEADER, "1"]] : [],
   );
-  const fields = fieldsIn("HashKVResponse", { hash: 0, compact_revision: 0n })(answer);
+  const fields = fieldsIn("HashKVResponse")(answer);
   return { hash: fields.hash, basis: usesIndex ? 0 : Number(fields.compact_revision) };
 }
 
 async function stateHash(client: Client, index: number): Promise<KeyHash> {
   const request = encodeFields("HashKVRequest", { revision: index });
   const answer = await maintenance(client, "HashKV", request, HASH_MS, [[STATE_HASH_HEADER, "1"]]);
-  const fields = fieldsIn("HashKVResponse", { hash: 0, hash_revision: 0 })(answer);
-  return { hash: fields.hash, basis: fields.hash_revision };
+  const fields = fieldsIn("HashKVResponse")(answer);
+  return { hash: fields.hash, basis: Number(fields.hash_revision) };
 }
 
-function status(client: Client): Promise<MessageCursor> {
-  return maintenance(client, "Status", Buffer.alloc(0), READ_MS);
+function status(client: Client): Promise<Etcd["StatusResponse"]> {
+  return maintenance(client, "Status", Buffer.alloc(0), READ_MS).then(fieldsIn("StatusResponse"));
 }
 
 function maintenance(

@@ -8,10 +8,17 @@ import type {
   Transaction,
 } from "../../engine/kv/txn/transaction.ts";
 import { GrpcError, STATUS } from "../grpc/status.ts";
-import { type KeyAccess, type RequestFormat, deleteOf, putOf, readOf } from "./request-format.ts";
+import {
+  type KeyAccess,
+  type RequestFormat,
+  deleteOf,
+  putOf,
+  readOf,
+  type BySchema,
+} from "./request-format.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
-import { type LeaseId, NO_LEASE, type Revision } from "../../engine/kv/key-version.ts";
-import { MessageCursor, bytesTag } from "../../base/protobuf/message-cursor.ts";
+import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
+import { MessageCursor, bytesTag, nearestInteger } from "../../base/protobuf/message-cursor.ts";
 import { PUT_REQUEST } from "../../engine/kv/txn/etcd-fields.ts";
 import { ViewedPut } from "../../engine/kv/commands/command-codec.ts";
 import {
@@ -21,7 +28,7 @@ import {
   decodeTransaction,
 } from "../../engine/kv/txn/transaction-codec.ts";
 import { decoded } from "./request-cursor.ts";
-import { fieldIn, fieldsIn } from "../wire/etcd-codec.ts";
+import { fieldIn, fieldsIn, type Etcd } from "../wire/etcd-codec.ts";
 
 const itself = (operation: Operation): KeyAccess => ({ operation });
 
@@ -47,53 +54,48 @@ export const TXN: RequestFormat<Transaction> = {
 };
 
 /** A grant or a revocation counts as a write of its user. */
-export const LEASE_CHANGE: RequestFormat<Buffer> = { keys: () => ({ operation: null }) };
+export const LEASE_CHANGE: RequestFormat<BySchema> = { keys: () => ({ operation: null }) };
 
-interface Candidate {
-  readonly name: ByteString;
-  readonly lease: LeaseId;
-  readonly value: ByteString;
-}
+type Candidate = Etcd["CampaignRequest"];
 
-interface LeaderKey extends Omit<Candidate, "value"> {
-  readonly key: ByteString;
+interface LeaderKey extends Omit<Etcd["LeaderKey"], "rev"> {
   readonly rev: Revision;
 }
 
 export const LOCK: RequestFormat<Candidate> = {
   decode: (bytes) => ({
-    ...decoded(bytes, fieldsIn("LockRequest", { name: "", lease: NO_LEASE })),
+    ...decoded(bytes, fieldsIn("LockRequest")),
     value: "",
   }),
   keys: entering,
 };
 
 export const CAMPAIGN: RequestFormat<Candidate> = {
-  decode: (bytes) => decoded(bytes, fieldsIn("CampaignRequest", { name: "", lease: NO_LEASE, value: "" })),
+  decode: (bytes) => decoded(bytes, fieldsIn("CampaignRequest")),
   keys: entering,
 };
 
 export const UNLOCK: RequestFormat<ByteString> = {
-  decode: (bytes) => decoded(bytes, fieldsIn("UnlockRequest", { key: "" })).key,
+  decode: (bytes) => decoded(bytes, fieldsIn("UnlockRequest")).key,
   keys: (key) => itself(deleteOf(key)),
 };
 
 export const PROCLAIM: RequestFormat<LeaderKey & Candidate> = {
   decode(bytes) {
-    const { leader, value } = decoded(bytes, fieldsIn("ProclaimRequest", { leader: null, value: "" }));
+    const { leader, value } = decoded(bytes, fieldsIn("ProclaimRequest"));
     return { ...leaderKeyOf(leader), value };
   },
   keys: ({ name, key, value, lease }) => ({ name, operation: { ...putOf(key, value), lease } }),
 };
 
 export const RESIGN: RequestFormat<LeaderKey> = {
-  decode: (bytes) => leaderKeyOf(decoded(bytes, fieldsIn("ResignRequest", { leader: null })).leader),
+  decode: (bytes) => leaderKeyOf(decoded(bytes, fieldsIn("ResignRequest")).leader),
   keys: ({ name, key }) => ({ name, operation: deleteOf(key) }),
 };
 
 /** The request is the name of an election. */
 export const ELECTION: RequestFormat<ByteString> = {
-  decode: (bytes) => decoded(bytes, fieldIn("LeaderRequest", "name", "")),
+  decode: (bytes) => decoded(bytes, fieldIn("LeaderRequest", "name")),
   keys: (name) => ({ name, operation: readOf(queueOf(name)) }),
 };
 
@@ -110,12 +112,9 @@ function entering({ name, lease, value }: Candidate): KeyAccess {
   return { name, operation: { ...putOf(keyInQueue(name, lease), value), lease } };
 }
 
-function leaderKeyOf(leader: ByteString | null): LeaderKey {
+function leaderKeyOf(leader: Etcd["LeaderKey"] | null): LeaderKey {
   if (leader === null) throw new GrpcError(STATUS.unknown, '"leader" field must be provided');
-  return decoded(
-    Buffer.from(leader, "latin1"),
-    fieldsIn("LeaderKey", { name: "", key: "", rev: 0, lease: NO_LEASE }),
-  );
+  return { ...leader, rev: nearestInteger(leader.rev) };
 }
 
 function anyPut(cursor: MessageCursor): ViewedPut | PutOperation {

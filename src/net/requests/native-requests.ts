@@ -28,7 +28,7 @@ export const PAST_CHANGES: RequestFormat<ChangesQuery> = {
 export function withCodec<Request, Answer extends object>(
   codec: RpcCodec<Request, Answer>,
 ): RequestFormat<Request> {
-  return { decode: codec.decodeRequest, encode: (answer) => codec.encodeAnswer(answer as Answer) };
+  return { codec, decode: codec.decodeRequest, encode: (answer) => codec.encodeAnswer(answer as Answer) };
 }
 
 function getting(key: Buffer): KeyAccess {

@@ -21,6 +21,8 @@ export interface KeyAccess {
 }
 
 export interface RequestFormat<Request> {
+  /** The codec with which clients call the method, if it has one of its own. */
+  readonly codec?: object;
   /** Throws GrpcError or RaftKvError. Absent: by the schema of the method. */
   decode?(bytes: Buffer, limits: RequestLimits): Request;
   /** Absent: the handler returns bytes, or a message of the schema. */
@@ -29,8 +31,11 @@ export interface RequestFormat<Request> {
   keys?(request: Request): KeyAccess;
 }
 
+/** Stands for the generated type of a request, which `service` in declaration.ts puts in its place. */
+export type BySchema = "bySchema";
+
 /** For a method that neither reads nor writes keys. */
-export const NO_KEYS: RequestFormat<Buffer> = {};
+export const NO_KEYS: RequestFormat<BySchema> = {};
 
 export function putOf(key: ByteString, value: ByteString | ByteRange): PutOperation {
   return { kind: "put", key, value, lease: NO_LEASE, wantsFormer: false };

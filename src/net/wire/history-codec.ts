@@ -23,7 +23,6 @@ import type {
 } from "./wire.ts";
 
 export const CHANGES: RpcCodec<ChangesQuery, ChangesPage> = {
-  path: "/raft.History/Changes",
   encodeRequest: ({ range, ...rest }) => codecOf("raft.ChangesArgs").encode({ ...rest, ...wireRange(range) }),
   decodeRequest: (bytes) => {
     const { key, rangeEnd, ...rest } = codecOf("raft.ChangesArgs").decode(bytes);
@@ -42,7 +41,6 @@ export const CHANGES: RpcCodec<ChangesQuery, ChangesPage> = {
 };
 
 export const MOMENT: RpcCodec<MomentQuery, Moment> = {
-  path: "/raft.History/Moment",
   encodeRequest: (query) => codecOf("raft.MomentArgs").encode(query),
   decodeRequest: (bytes) => {
     const { revision, timeMs } = codecOf("raft.MomentArgs").decode(bytes);

@@ -27,9 +27,9 @@ export interface LimitList {
   readonly silentMembers: readonly string[];
 }
 
-function changeRpc(method: string): RpcCodec<Limit, LimitChange> {
+/** Returns a new object for each method, because `pathOf` finds a method by its codec. */
+function changeRpc(): RpcCodec<Limit, LimitChange> {
   return {
-    path: `/raft.Limits/${method}`,
     encodeRequest: (limit) => codecOf("raft.Limit").encode(messageOf(limit)),
     decodeRequest: (bytes) => limitOf(codecOf("raft.Limit").decode(bytes)),
     encodeAnswer: ({ former }) => codecOf("raft.LimitChange").encode({ former: former && messageOf(former) }),
@@ -40,11 +40,10 @@ function changeRpc(method: string): RpcCodec<Limit, LimitChange> {
   };
 }
 
-export const SET_LIMIT: RpcCodec<Limit, LimitChange> = changeRpc("SetLimit");
-export const REMOVE_LIMIT: RpcCodec<Limit, LimitChange> = changeRpc("RemoveLimit");
+export const SET_LIMIT: RpcCodec<Limit, LimitChange> = changeRpc();
+export const REMOVE_LIMIT: RpcCodec<Limit, LimitChange> = changeRpc();
 
 export const LIST_LIMITS: RpcCodec<ListLimitsArgs, LimitList> = {
-  path: "/raft.Limits/ListLimits",
   encodeRequest: (request) => codecOf("raft.ListLimitsArgs").encode(request),
   decodeRequest: (bytes) => codecOf("raft.ListLimitsArgs").decode(bytes),
   encodeAnswer: ({ limits, silentMembers }) =>

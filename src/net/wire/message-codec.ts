@@ -5,7 +5,7 @@
  * An encoded field is a tag, which is the field number times 8 plus the wire type, and its value.
  */
 import protobuf from "protobufjs";
-import { assert } from "../../base/assert.ts";
+import { assert, defined } from "../../base/assert.ts";
 import type { ByteChain } from "../../base/byte-chain.ts";
 import { ChainWriter } from "../../base/protobuf/chain-writer.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
@@ -139,6 +139,24 @@ export class MessageCodec<M extends object = object> {
       else (message[field.name] as unknown[]).push(readValue(field, cursor));
     }
     return message as M;
+  }
+
+  /** Decodes the first occurrence of a field that is not repeated, and reads no further. */
+  readFirst<Name extends keyof M>(cursor: MessageCursor, name: Name): M[Name] {
+    const field = this.#named(name);
+    assert(!field.isRepeated, "a repeated field needs the whole message");
+    return (cursor.find(field.tag) ? readValue(field, cursor) : field.absent) as M[Name];
+  }
+
+  numberOf(name: keyof M): number {
+    return this.#named(name).tag >>> 3;
+  }
+
+  #named(name: PropertyKey): Field {
+    return defined(
+      this.#fields.find((field) => field.name === name),
+      "the generated types are stale",
+    );
   }
 
   #write(message: Message): void {

@@ -1,6 +1,5 @@
 /** Converts the request and the answer of one call to their messages in raft.proto, and back. The decoders throw RaftKvError "invalidArgument". */
 export interface RpcCodec<Request, Answer> {
-  readonly path: string;
   readonly encodeRequest: (request: Request) => Buffer;
   readonly decodeRequest: (bytes: Buffer) => Request;
   readonly encodeAnswer: (answer: Answer) => Buffer;

@@ -16,7 +16,6 @@ const ARGS = codecOf("raft.ChildrenArgs");
 const REPLY = codecOf("raft.ChildrenReply");
 
 export const CHILDREN: RpcCodec<SizesQuery, Sizes> = {
-  path: "/raft.Sizes/Children",
   encodeRequest: ({ range, ...rest }) => ARGS.encode({ ...rest, start: range.start, end: range.end ?? "" }),
   decodeRequest: (bytes) => {
     const args = ARGS.decode(bytes);

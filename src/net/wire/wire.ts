@@ -35,7 +35,7 @@ export type ServiceRpcs = {
   readonly [Name in keyof Services as Name extends `raft.${infer Short}` ? Short : never]: Services[Name];
 };
 
-/** The names of the methods of each service of all .proto files, by its full name, such as "etcdserverpb.KV". @public */
+/** The names of the methods of each service of all .proto files, by its full name, such as "etcdserverpb.KV". */
 export type MethodNames = { readonly [Name in keyof Services]: keyof Services[Name] };
 
 /** Writes a repeated field, the last value first. It spares a buffer for each value. */

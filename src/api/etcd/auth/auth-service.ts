@@ -3,14 +3,14 @@ import { textOf, type ByteString } from "../../../base/byte-string.ts";
 import type { AuthChange } from "../../../engine/kv/auth/auth-change.ts";
 import { ROOT } from "../../../engine/kv/log-rules.ts";
 import { bcryptCost } from "../../../engine/kv/auth/password-hash.ts";
-import { encodePermission } from "../../../engine/kv/auth/permission-message.ts";
+import { permissionFields } from "../../../engine/kv/auth/permission-message.ts";
 import { ACCESS, type Permission } from "../../../engine/kv/auth/permission.ts";
 import { isEmptyRange } from "../../../engine/kv/key-range.ts";
 import { rangeOf } from "../../../engine/kv/txn/transaction-codec.ts";
 import { tokenOf, type Trust } from "../../../auth/identity.ts";
-import { NO_NEEDS, type Needs } from "../../../auth/rights.ts";
+import { NO_NEEDS } from "../../../auth/rights.ts";
 import type { GrpcError } from "../../../net/grpc/status.ts";
-import { fieldIn, fieldsIn, type Fields } from "../../../net/wire/etcd-codec.ts";
+import type { Fields, Etcd } from "../../../net/wire/etcd-codec.ts";
 import { argumentError, etcdError } from "../../../net/wire/etcd-errors.ts";
 import { checkHashedPassword } from "../../legacy/first-version-limits.ts";
 import { keepAuthRequest } from "../../legacy/old-requests.ts";
@@ -19,7 +19,7 @@ import type { Passwords } from "../../../auth/passwords.ts";
 import type { Tokens } from "../../../auth/tokens.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
-import { decoded } from "../../../net/requests/request-cursor.ts";
+import type { Declaration } from "../../../net/declaration.ts";
 
 export interface AuthContext extends EtcdContext {
   readonly trust: Trust;
@@ -38,132 +38,100 @@ const MAX_PASSWORD_BYTES = 1024;
 /** All logins wait while one hash is checked. At this cost, that takes some 4 s. */
 const MAX_BCRYPT_COST = 16;
 
-/** Decodes a request, and returns what makes the change of it. Both throw GrpcError. */
-type ChangeOf = (request: Buffer) => (context: AuthContext) => AuthChange | Promise<AuthChange>;
-
-/** Decodes the fields `names` of a request as bytes. The first is the name of a user or a role. Throws GrpcError. */
-function textsOf<const N extends readonly string[]>(request: Buffer, type: string, names: N): Texts<N> {
-  const fields = decoded(request, fieldsIn(type, Object.fromEntries(names.map((name) => [name, ""]))));
-  const texts = Object.values(fields);
-  const [name = ""] = texts;
-  if (name.length > MAX_NAME_BYTES) throw argumentError(`a name has more than ${MAX_NAME_BYTES} bytes`);
-  if (textOf(name) === null) throw argumentError("a name is not valid UTF-8");
-  return texts as Texts<N>;
+/** Throws GrpcError if the request is about a user or a role whose name is not valid. */
+function checkName({ name, user, role }: Named): void {
+  const subject = name ?? user ?? role ?? "";
+  if (subject.length > MAX_NAME_BYTES) throw argumentError(`a name has more than ${MAX_NAME_BYTES} bytes`);
+  if (textOf(subject) === null) throw argumentError("a name is not valid UTF-8");
 }
 
-type Texts<N> = { readonly [K in keyof N]: ByteString };
+/** The first of these fields that a request has is its subject. */
+type Named = Readonly<Partial<Record<"name" | "user" | "role", ByteString>>>;
 
-function changeOf<const N extends readonly string[]>(
-  type: string,
-  names: N,
-  make: (texts: Texts<N>, context: AuthContext) => AuthChange | Promise<AuthChange>,
-): ChangeOf {
-  return (request) => make.bind(null, textsOf(request, type, names));
+/** Returns a method that changes users or roles. `changeOf` throws GrpcError. */
+function changing<Request extends Named>(
+  context: AuthContext,
+  rpc: Declaration<Request>,
+  changeOf: (request: Request) => AuthChange | Promise<AuthChange>,
+): ServedMethod {
+  const { access } = context;
+  return serveUnary(context, rpc, async (request, call, bytes) => {
+    checkName(request);
+    // The rights come first, so that other callers cannot keep this server busy with hashes.
+    await access.ready(call, NO_NEEDS);
+    const content = { kind: "auth", change: await changeOf(request) } as const;
+    keepAuthRequest(content.change, [rpc.path, bytes]);
+    const response = await access.write(call, content);
+    // Otherwise a power failure now could let anybody call StartRaft, although authentication was enabled.
+    await access.saved(context.usersSaved());
+    return response;
+  });
 }
 
-type AuthMethod = keyof typeof RPC.Auth;
-
-const CHANGES: Readonly<Partial<Record<AuthMethod, ChangeOf>>> = {
-  AuthEnable: changeOf("AuthEnableRequest", [], async (_, { machine, checkPeers, newSecret }) => {
-    if (!machine.auth.isEnabled) await checkPeers();
-    return { kind: "enable", tokenKey: newSecret() };
-  }),
-  AuthDisable: changeOf("AuthDisableRequest", [], () => ({ kind: "disable" })),
-  UserAdd: changeOf(
-    "AuthUserAddRequest",
-    ["name", "password", "options", "hashedPassword"],
-    async ([user, password, options, hashed], context) => {
-      if (user === "") throw etcdError("user name is empty");
-      const hasNoPassword = decoded(
-        Buffer.from(options, "latin1"),
-        fieldIn("UserAddOptions", "no_password", false),
-      );
-      return {
-        kind: "addUser",
-        user,
-        passwordHash: hasNoPassword ? null : await hashOf(password, hashed, context),
-      };
-    },
-  ),
-  UserChangePassword: changeOf(
-    "AuthUserChangePasswordRequest",
-    ["name", "password", "hashedPassword"],
-    async ([user, password, hashed], context) => {
-      return { kind: "setPassword", user, passwordHash: await hashOf(password, hashed, context) };
-    },
-  ),
-  UserDelete: changeOf("AuthUserDeleteRequest", ["name"], ([user]) => ({ kind: "deleteUser", user })),
-  UserGrantRole: changeOf("AuthUserGrantRoleRequest", ["user", "role"], ([user, role]) => {
-    return { kind: "grantRole", user, role };
-  }),
-  UserRevokeRole: changeOf("AuthUserRevokeRoleRequest", ["name", "role"], ([user, role]) => {
-    return { kind: "revokeRole", user, role };
-  }),
-  RoleAdd: changeOf("AuthRoleAddRequest", ["name"], ([role]) => {
-    if (role === "") throw etcdError("role name is empty");
-    return { kind: "addRole", role };
-  }),
-  RoleDelete: changeOf("AuthRoleDeleteRequest", ["role"], ([role]) => ({ kind: "deleteRole", role })),
-  RoleGrantPermission: changeOf("AuthRoleGrantPermissionRequest", ["name", "perm"], ([role, permission]) => {
-    const { permType, key, range_end } = decoded(Buffer.from(permission, "latin1"), PERMISSION);
-    const [range, access] = [rangeOf(key, range_end), ACCESS[permType]];
-    if (access === undefined) throw argumentError("unknown type of permission");
-    if (range.start === "" || isEmptyRange(range)) throw etcdError("invalid auth management");
-    return { kind: "grantPermission", role, range, access };
-  }),
-  RoleRevokePermission: changeOf(
-    "AuthRoleRevokePermissionRequest",
-    ["role", "key", "range_end"],
-    ([role, key, rangeEnd]) => {
-      return { kind: "revokePermission", role, range: rangeOf(key, rangeEnd) };
-    },
-  ),
-};
-
-const PERMISSION = fieldsIn("Permission", { permType: 0, key: "", range_end: "" });
+function changes(context: AuthContext): readonly ServedMethod[] {
+  const { Auth } = RPC;
+  return [
+    changing(context, Auth.AuthEnable, async () => {
+      if (!context.machine.auth.isEnabled) await context.checkPeers();
+      return { kind: "enable", tokenKey: context.newSecret() };
+    }),
+    changing(context, Auth.AuthDisable, () => ({ kind: "disable" })),
+    changing(context, Auth.UserAdd, async ({ name, password, options, hashedPassword }) => {
+      if (name === "") throw etcdError("user name is empty");
+      const passwordHash = options?.no_password ? null : await hashOf(password, hashedPassword, context);
+      return { kind: "addUser", user: name, passwordHash };
+    }),
+    changing(context, Auth.UserChangePassword, async ({ name, password, hashedPassword }) => {
+      const passwordHash = await hashOf(password, hashedPassword, context);
+      return { kind: "setPassword", user: name, passwordHash };
+    }),
+    changing(context, Auth.UserDelete, ({ name }) => ({ kind: "deleteUser", user: name })),
+    changing(context, Auth.UserGrantRole, ({ user, role }) => ({ kind: "grantRole", user, role })),
+    changing(context, Auth.UserRevokeRole, ({ name, role }) => ({ kind: "revokeRole", user: name, role })),
+    changing(context, Auth.RoleAdd, ({ name }) => {
+      if (name === "") throw etcdError("role name is empty");
+      return { kind: "addRole", role: name };
+    }),
+    changing(context, Auth.RoleDelete, ({ role }) => ({ kind: "deleteRole", role })),
+    changing(context, Auth.RoleGrantPermission, ({ name, perm }) => {
+      if (perm === null) throw etcdError("invalid auth management");
+      const [range, access] = [rangeOf(perm.key, perm.range_end), ACCESS[perm.permType]];
+      if (access === undefined) throw argumentError("unknown type of permission");
+      if (range.start === "" || isEmptyRange(range)) throw etcdError("invalid auth management");
+      return { kind: "grantPermission", role: name, range, access };
+    }),
+    changing(context, Auth.RoleRevokePermission, ({ role, key, range_end }) => {
+      return { kind: "revokePermission", role, range: rangeOf(key, range_end) };
+    }),
+  ];
+}
 
 export function authService(context: AuthContext): readonly ServedMethod[] {
   const { headers, machine, access } = context;
 
-  const change = (name: AuthMethod, decode: ChangeOf): ServedMethod => {
-    const { path } = RPC.Auth[name];
-    const serve: Handler = async (request, call) => {
-      const make = decode(request);
-      // Nobody else may keep this server busy with hashes.
-      await access.ready(call, NO_NEEDS);
-      const content = { kind: "auth", change: await make(context) } as const;
-      keepAuthRequest(content.change, [path, request]);
-      const response = await access.write(call, content);
-      // Otherwise a power failure now could let anybody call StartRaft, although authentication was enabled.
-      await access.saved(context.usersSaved());
-      return response;
-    };
-    return serveUnary(context, RPC.Auth[name], serve);
-  };
-
   /**
-   * `names` has the field of the request that names a user or a role, if there is one. `fieldsOf` returns the fields after the header,
-   * and throws GrpcError. `isOwn` tells whether users may read this about themselves, without the role root.
+   * `fieldsOf` returns the fields of the response after the header, and throws GrpcError. `isOwn` returns whether a user may
+   * read this without the role root.
    */
-  const read = (
-    rpc: AuthMethod,
-    names: readonly string[],
-    fieldsOf: (name: ByteString, token: string | null) => Fields,
-    isOwn: (user: ByteString, name: ByteString) => boolean = () => true,
-  ): ServedMethod => {
-    const type = rpc.startsWith("Auth") ? rpc : `Auth${rpc}`;
-    const serve: Handler = async (request, call) => {
-      const [name = ""] = textsOf(request, `${type}Request`, names);
-      const needs: Needs = (user) => (isOwn(user, name) ? [] : ["root"]);
-      await access.ready(call, needs);
-      return headers.message(machine.revision, `${type}Response`, fieldsOf(name, tokenOf(call)));
-    };
-    return serveUnary(context, RPC.Auth[rpc], serve);
-  };
+  const read = <Request extends Named, Type extends keyof Etcd>(
+    rpc: Declaration<Request>,
+    type: Type,
+    fieldsOf: (request: Request, token: string | null) => Fields<Type>,
+    isOwn: (user: ByteString, request: Request) => boolean = () => true,
+  ): ServedMethod =>
+    serveUnary(context, rpc, async (request, call) => {
+      checkName(request);
+      await access.ready(call, (user) => (isOwn(user, request) ? [] : ["root"]));
+      return headers.message(machine.revision, type, fieldsOf(request, tokenOf(call)));
+    });
 
-  const authenticate: Handler = async (request, call) => {
-    const [user, password] = textsOf(request, "AuthenticateRequest", ["name", "password"]);
-    if (request.length > 2 * MAX_PASSWORD_BYTES) throw etcdError("request is too large");
+  const authenticate: Handler<Etcd["AuthenticateRequest"]> = async (
+    { name: user, password },
+    call,
+    bytes,
+  ) => {
+    checkName({ user });
+    if (bytes.length > 2 * MAX_PASSWORD_BYTES) throw etcdError("request is too large");
     await access.ready(call, NO_NEEDS);
     const { auth } = machine;
     if (!auth.isEnabled) throw etcdError("authentication is not enabled");
@@ -180,34 +148,38 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
   };
 
   return [
-    ...Object.entries(CHANGES).map(([name, decode]) => change(name as AuthMethod, decode)),
+    ...changes(context),
     serveUnary(context, RPC.Auth.Authenticate, authenticate),
-    read("AuthStatus", [], (_, token) => {
+    read(RPC.Auth.AuthStatus, "AuthStatusResponse", (_, token) => {
       // The call needs no token. As in etcd, one that is sent must be valid.
       if (machine.auth.isEnabled && token !== null) context.tokens.userOf(token);
       return { enabled: machine.auth.isEnabled, authRevision: machine.auth.revision };
     }),
-    read("UserList", [], () => ({ users: [...machine.auth.users.keys()].toSorted() })),
-    read("RoleList", [], () => ({ roles: [...machine.auth.roles.keys()].toSorted() })),
+    read(RPC.Auth.UserList, "AuthUserListResponse", () => ({
+      users: [...machine.auth.users.keys()].toSorted(),
+    })),
+    read(RPC.Auth.RoleList, "AuthRoleListResponse", () => ({
+      roles: [...machine.auth.roles.keys()].toSorted(),
+    })),
     read(
-      "UserGet",
-      ["name"],
-      (name) => {
+      RPC.Auth.UserGet,
+      "AuthUserGetResponse",
+      ({ name }) => {
         const user = machine.auth.users.get(name);
         if (user === undefined) throw etcdError("user name not found");
         return { roles: user.roles };
       },
-      (user, name) => user === name,
+      (user, { name }) => user === name,
     ),
     read(
-      "RoleGet",
-      ["role"],
-      (name) => {
+      RPC.Auth.RoleGet,
+      "AuthRoleGetResponse",
+      ({ role: name }) => {
         const permissions = machine.auth.roles.get(name);
         if (permissions === undefined) throw etcdError("role name not found");
-        return { perm: (name === ROOT ? [EVERYTHING] : permissions).map(encodePermission) };
+        return { perm: (name === ROOT ? [EVERYTHING] : permissions).map(permissionFields) };
       },
-      (user, role) => machine.auth.users.get(user)?.roles.includes(role) === true,
+      (user, { role }) => machine.auth.users.get(user)?.roles.includes(role) === true,
     ),
   ];
 }

@@ -2,7 +2,7 @@
 import { isSameAlarm, NO_SPACE, type Alarm } from "../../../engine/kv/cluster-info.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import { NO_NEEDS } from "../../../auth/rights.ts";
-import { encodeFields, fieldsIn } from "../../../net/wire/etcd-codec.ts";
+import { encodeFields, fieldsIn, type Etcd } from "../../../net/wire/etcd-codec.ts";
 import { argumentError, etcdError } from "../../../net/wire/etcd-errors.ts";
 import { alarmMemberOf } from "../../../engine/node/checks/corruption-alarms.ts";
 import type { Members } from "../../members.ts";
@@ -36,7 +36,7 @@ export function alarmMethod(context: AlarmContext): ServedMethod {
     Buffer.concat([headers.field(machine.revision), encoded(alarms)]);
 
   const list = (request: Buffer): Buffer => {
-    const wanted = decodeRequest(request).alarm.type;
+    const wanted = alarmOf(decoded(request, fieldsIn("AlarmRequest"))).type;
     const { id, diskFull } = node.status();
     const ofDisk = { member: alarmMemberOf(id), type: NO_SPACE };
     const { alarms } =
@@ -47,8 +47,9 @@ export function alarmMethod(context: AlarmContext): ServedMethod {
   };
   const listAtLeader = access.atLeader(RPC.Maintenance.Alarm.path, list);
 
-  const serve: Handler = async (request, call) => {
-    const { action, alarm: asked } = decodeRequest(request);
+  const serve: Handler<Etcd["AlarmRequest"]> = async (request, call, bytes) => {
+    const { action } = request;
+    const asked = alarmOf(request);
     const isActive = action === ACTIVATE;
     if (isActive || action === DEACTIVATE) {
       await access.ready(call, () => ["root"]);
@@ -64,7 +65,7 @@ export function alarmMethod(context: AlarmContext): ServedMethod {
     // Lists the full disk of this server, or else that of the leader, which stops all writes.
     const { diskFull } = node.status();
     if (diskFull) await access.resumed(call);
-    const fields = diskFull ? list(request) : await listAtLeader(call, request, NO_NEEDS);
+    const fields = diskFull ? list(bytes) : await listAtLeader(call, bytes, NO_NEEDS);
     return Buffer.concat([headers.field(machine.revision), fields]);
   };
   return serveUnary(context, RPC.Maintenance.Alarm, serve);
@@ -87,11 +88,7 @@ function shownMember(members: MemberIds, { member }: Alarm): bigint {
   return id === null ? BigInt(member) : members.memberIdOf(id);
 }
 
-function decodeRequest(request: Buffer): { readonly action: number; readonly alarm: Alarm } {
-  const { action, memberID, alarm } = decoded(
-    request,
-    fieldsIn("AlarmRequest", { action: 0, memberID: 0n, alarm: NONE }),
-  );
+function alarmOf({ memberID, alarm }: Etcd["AlarmRequest"]): Alarm {
   if (TYPES[alarm] === undefined) throw argumentError("unknown alarm type");
-  return { action, alarm: { member: String(memberID), type: alarm } };
+  return { member: String(memberID), type: alarm };
 }

@@ -33,7 +33,7 @@ interface ChangeContext extends ClusterContext {
 }
 
 /** Makes a change at the leader. Resolves to the fields of the response, and rejects with GrpcError. */
-type Change = (context: ChangeContext, request: Buffer) => Promise<Fields>;
+type Change = (context: ChangeContext, request: Buffer) => Promise<Fields<"MemberAddResponse">>;
 
 export function clusterChanges(context: Omit<ChangeContext, "deadlineMs">): readonly ServedMethod[] {
   const { node, access, headers, clock } = context;
@@ -53,21 +53,21 @@ export function clusterChanges(context: Omit<ChangeContext, "deadlineMs">): read
       return encodeFields(`${name}Response`, await fields);
     };
     const ask = access.atLeader(path, answerer, { isChange: true });
-    const serve: Handler = async (request, call) => {
+    const serve: Handler = async (_, call, request) => {
       const fields = await ask(call, request, NO_NEEDS);
       return Buffer.concat([headers.field(0), fields]);
     };
-    return serveUnary(context, RPC.Cluster[name], serve);
+    return serveUnary<unknown>(context, RPC.Cluster[name], serve);
   };
 
   const transfer: Answerer = async (request) => {
-    const target = decoded(request, fieldIn("MoveLeaderRequest", "targetID", 0n));
+    const target = decoded(request, fieldIn("MoveLeaderRequest", "targetID"));
     const outcome = await node.transferLeadership(serverOf(context, target, "bad leader transferee"));
     if (outcome.kind === "done" || (outcome.kind === "refused" && outcome.why === "self")) return NO_FIELDS;
     throw etcdError(outcome.kind === "refused" ? "bad leader transferee" : "request timed out");
   };
   const askToTransfer = access.atLeader(RPC.Maintenance.MoveLeader.path, transfer, { isChange: true });
-  const moveLeader: Handler = (request, call) => askToTransfer(call, request, NO_NEEDS);
+  const moveLeader: Handler = (_, call, request) => askToTransfer(call, request, NO_NEEDS);
 
   return [
     change("MemberAdd", add),
@@ -79,8 +79,8 @@ export function clusterChanges(context: Omit<ChangeContext, "deadlineMs">): read
 }
 
 const add: Change = async (context, request) => {
-  const { address, peerUrls } = decodePeerUrls(request, "MemberAddRequest");
-  const isLearner = decoded(request, fieldIn("MemberAddRequest", "isLearner", false));
+  const { peerURLs: peerUrls, isLearner } = decoded(request, fieldsIn("MemberAddRequest"));
+  const address = addressOf(peerUrls);
   const learners = context.members.list().filter((member) => member.isLearner);
   if (isLearner && learners.length >= context.maxLearners) throw etcdError(REFUSALS.tooMany);
   const id = context.members.unusedId();
@@ -89,12 +89,13 @@ const add: Change = async (context, request) => {
   await record(context, id, { ...UNSTARTED, peerUrls, isLearner });
   await commit(context, { kind: "add", id, address });
   const added = context.members.list().filter((member) => member.id === id);
-  return { member: memberFields(context.members, added), members: memberFields(context.members) };
+  return { member: memberFields(context.members, added)[0], members: memberFields(context.members) };
 };
 
 const update: Change = async (context, request) => {
-  const id = serverOf(context, decoded(request, fieldIn("MemberUpdateRequest", "ID", 0n)));
-  const { address, peerUrls } = decodePeerUrls(request, "MemberUpdateRequest");
+  const { ID, peerURLs: peerUrls } = decoded(request, fieldsIn("MemberUpdateRequest"));
+  const id = serverOf(context, ID);
+  const address = addressOf(peerUrls);
   const member = context.members.list().find((each) => each.id === id);
   if (member === undefined) throw etcdError("member not found");
   await recordSchemes(context, peerUrls);
@@ -107,14 +108,14 @@ const update: Change = async (context, request) => {
 };
 
 const promote: Change = async (context, request) => {
-  const id = serverOf(context, decoded(request, fieldIn("MemberPromoteRequest", "ID", 0n)));
+  const id = serverOf(context, decoded(request, fieldIn("MemberPromoteRequest", "ID")));
   if (context.members.unstarted().some((member) => member.id === id)) throw etcdError(REFUSALS.notCaughtUp);
   await commit(context, { kind: "promote", id });
   return { members: memberFields(context.members) };
 };
 
 const remove: Change = async (context, request) => {
-  const id = serverOf(context, decoded(request, fieldIn("MemberRemoveRequest", "ID", 0n)));
+  const id = serverOf(context, decoded(request, fieldIn("MemberRemoveRequest", "ID")));
   await commit(context, { kind: "remove", id });
   return { members: memberFields(context.members) };
 };
@@ -173,14 +174,10 @@ async function requireFreeAddress(
   throw etcdError(REFUSALS.addressTaken);
 }
 
-function decodePeerUrls(
-  request: Buffer,
-  type: string,
-): { readonly address: string; readonly peerUrls: readonly string[] } {
-  const peerUrls = decoded(request, fieldsIn(type, { peerURLs: [] })).peerURLs;
+function addressOf(peerUrls: readonly string[]): string {
   const address = peerUrls.length > MAX_PEER_URLS ? null : peerAddressOf(peerUrls);
   if (address === null) throw etcdError("given member URLs are invalid");
-  return { address, peerUrls };
+  return address;
 }
 
 const REFUSALS: Readonly<Record<ChangeRefusal, EtcdErrorText>> = {

@@ -7,7 +7,7 @@ import type { Members } from "../../members.ts";
 import { hangs, serverProblems } from "../../../client/problems.ts";
 import { NO_NEEDS } from "../../../auth/rights.ts";
 import { alarmText } from "./alarm-service.ts";
-import type { Fields } from "../../../net/wire/etcd-codec.ts";
+import type { Etcd } from "../../../net/wire/etcd-codec.ts";
 import { ETCD_VERSION } from "../header.ts";
 import { healthService } from "./health-service.ts";
 import type { EtcdContext } from "../context.ts";
@@ -30,9 +30,8 @@ export interface ClusterContext extends EtcdContext {
 export function clusterService(context: ClusterContext): readonly ServedMethod[] {
   const { headers, node, machine, access, rights, members, capacity, clock } = context;
 
-  const memberList: Handler = async (request, call) => {
-    // The field `linearizable`.
-    if (request.length > 0) await access.ready(call, NO_NEEDS);
+  const memberList: Handler<Etcd["MemberListRequest"]> = async ({ linearizable }, call) => {
+    if (linearizable) await access.ready(call, NO_NEEDS);
     else await access.resumed(call);
     rights.check(call, NO_NEEDS);
     return headers.message(0, "MemberListResponse", { members: memberFields(members) });
@@ -99,7 +98,7 @@ export function clusterService(context: ClusterContext): readonly ServedMethod[]
 export function memberFields(
   members: Members,
   listed: ReturnType<Members["list"]> = members.list(),
-): readonly Fields[] {
+): readonly Etcd["Member"][] {
   return listed.map(({ id, name, peerUrls, clientUrls, isLearner }) => {
     return { ID: members.memberIdOf(id), name, peerURLs: peerUrls, clientURLs: clientUrls, isLearner };
   });

@@ -7,7 +7,7 @@ import type { StateHasher } from "../../../engine/node/checks/state-hasher.ts";
 import { NO_NEEDS } from "../../../auth/rights.ts";
 import { inSteps } from "../long-range.ts";
 import type { EtcdContext } from "../context.ts";
-import { fieldIn } from "../../../net/wire/etcd-codec.ts";
+import type { Etcd } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
 import { Pace } from "../../../engine/kv/steps.ts";
 import { ETCD_HASH_VERSION } from "../../../engine/kv/cluster-version.ts";
@@ -17,7 +17,7 @@ import { keyHash } from "../../../etcd-files/key-hash.ts";
 import { INDEX_HASH_HEADER, STATE_HASH_HEADER } from "../../../client/health/member-calls.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
-import { decoded } from "../../../net/requests/request-cursor.ts";
+import { nearestInteger } from "../../../base/protobuf/message-cursor.ts";
 
 /** How many keys are hashed in one step. */
 const STEP = 1024;
@@ -40,10 +40,10 @@ function hash(context: EtcdContext): Handler {
   };
 }
 
-function hashKv(context: EtcdContext, hasher: StateHasher): Handler {
+function hashKv(context: EtcdContext, hasher: StateHasher): Handler<Etcd["HashKVRequest"]> {
   return async (request, call) => {
     const { access, machine, headers } = context;
-    const wanted = decoded(request, fieldIn("HashKVRequest", "revision", 0));
+    const wanted = nearestInteger(request.revision);
     await access.local(call, NO_NEEDS);
     if (call.header(STATE_HASH_HEADER) !== null) {
       const state = await hasher.withoutKeys(wanted);

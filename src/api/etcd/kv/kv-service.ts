@@ -16,7 +16,6 @@ import type {
   Transaction,
 } from "../../../engine/kv/txn/transaction.ts";
 import { ClientPin } from "../../../engine/watch/client-pin.ts";
-import { fieldIn } from "../../../net/wire/etcd-codec.ts";
 import { errorWith, etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
 import type { LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
@@ -32,8 +31,7 @@ import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipelin
 import { RPC } from "../../../net/methods.ts";
 import { decoded } from "../../../net/requests/request-cursor.ts";
 import { type Need, needsOfOperation } from "../../../engine/kv/auth/needs.ts";
-
-const revisionIn = fieldIn("CompactionRequest", "revision", 0);
+import { nearestInteger } from "../../../base/protobuf/message-cursor.ts";
 
 export function kvService(context: EtcdContext): readonly ServedMethod[] {
   const { Range, Put, DeleteRange, Txn, Compact } = RPC.KV;
@@ -52,8 +50,8 @@ export function kvService(context: EtcdContext): readonly ServedMethod[] {
       return change(context, call, { kind: "operation", operation });
     }),
     serveUnary(context, Txn, (operation, call, bytes) => transaction(context, operation, call, bytes)),
-    serveUnary(context, Compact, (bytes, call) =>
-      change(context, call, { kind: "compact", revision: decoded(bytes, revisionIn) }),
+    serveUnary(context, Compact, ({ revision }, call) =>
+      change(context, call, { kind: "compact", revision: nearestInteger(revision) }),
     ),
   ];
 }

@@ -9,7 +9,7 @@ import { sortedKeys } from "../../../engine/kv/sorting.ts";
 import type { Steps } from "../../../engine/kv/steps.ts";
 import { LEASE_KEEP_ALIVE_REQUEST, LEASE_KEEP_ALIVE_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
 import { NO_NEEDS, reading, type Needs } from "../../../auth/rights.ts";
-import { encodeFields, fieldIn, fieldsIn } from "../../../net/wire/etcd-codec.ts";
+import { encodeFields, fieldIn, type Etcd } from "../../../net/wire/etcd-codec.ts";
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
 import type { Answerer, Urgency } from "../../../routing/leader-desk.ts";
 import { lossOfLeader } from "../leader-requirement.ts";
@@ -33,9 +33,9 @@ const MAX_RENEWAL_ATTEMPTS = 3;
 
 const writer = new MessageWriter();
 
-const revokedId = fieldIn("LeaseRevokeRequest", "ID", NO_LEASE);
-const askedId = fieldIn("LeaseTimeToLiveRequest", "ID", NO_LEASE);
-const wantsKeys = fieldIn("LeaseTimeToLiveRequest", "keys", false);
+// A member of an earlier release passes a request on as it is, and has checked the rights for the first value of each field.
+const askedId = fieldIn("LeaseTimeToLiveRequest", "ID");
+const wantsKeys = fieldIn("LeaseTimeToLiveRequest", "keys");
 
 export function leaseService(context: EtcdContext): readonly ServedMethod[] {
   return [
@@ -47,25 +47,28 @@ export function leaseService(context: EtcdContext): readonly ServedMethod[] {
   ];
 }
 
-function grant(context: EtcdContext): Handler {
-  return async (request, call) => {
-    const { TTL: ttl, ID: id } = decoded(request, fieldsIn("LeaseGrantRequest", { TTL: 0, ID: NO_LEASE }));
+function grant(context: EtcdContext): Handler<Etcd["LeaseGrantRequest"]> {
+  return async ({ TTL: ttl, ID: id }, call) => {
     if (ttl > MAX_TTL_SECONDS) {
       // As in etcd, a caller without a valid token learns of that first.
       await context.access.ready(call, NO_NEEDS);
       throw etcdError("too large lease TTL");
     }
-    return grantLease(context, call, Math.max(ttl, MIN_TTL_SECONDS), id);
+    return grantLease(context, call, Math.max(Number(ttl), MIN_TTL_SECONDS), id);
   };
 }
 
-function revoke({ access }: EtcdContext): Handler {
-  return async (request, call) => {
-    return access.write(call, { kind: "revokeLease", lease: decoded(request, revokedId) });
-  };
+function revoke({ access }: EtcdContext): Handler<Etcd["LeaseRevokeRequest"]> {
+  return ({ ID }, call) => access.write(call, { kind: "revokeLease", lease: ID });
 }
 
-function timeToLive({ machine, headers, access, leaseClock, queue }: EtcdContext): Handler {
+function timeToLive({
+  machine,
+  headers,
+  access,
+  leaseClock,
+  queue,
+}: EtcdContext): Handler<Etcd["LeaseTimeToLiveRequest"]> {
   const ask = access.atLeader(RPC.Lease.LeaseTimeToLive.path, async (request) => {
     const id = decoded(request, askedId);
     const lease = machine.store.leases.get(id);
@@ -85,10 +88,10 @@ function timeToLive({ machine, headers, access, leaseClock, queue }: EtcdContext
     return Buffer.concat([times, ...pieces]);
   });
   return async (request, call) => {
-    const id = decoded(request, askedId);
-    const hasKeys = decoded(request, wantsKeys);
+    const { ID: id, keys: hasKeys } = request;
     const needs = (): Iterable<Need> => (hasKeys ? reading(machine.store.leases.get(id)?.keys ?? []) : []);
-    const fields = await ask(call, request, needs);
+    // Encoded again, so that the leader answers for the lease whose rights are checked, even if the request has two ids.
+    const fields = await ask(call, encodeFields("LeaseTimeToLiveRequest", request), needs);
     return Buffer.concat([headers.field(machine.revision), fields]);
   };
 }

@@ -48,7 +48,7 @@ export function electionService(context: EtcdContext): readonly ServedMethod[] {
       const put = { kind: "put", key, value, lease, wantsFormer: false } as const;
       const transaction = { kind: "transaction", compare: [isLeader], success: [put], failure: [] } as const;
       const response = await transact(context, call, transaction);
-      if (!decoded(response, fieldIn("TxnResponse", "succeeded", false)))
+      if (!decoded(response, fieldIn("TxnResponse", "succeeded")))
         throw electionError("verdict", "not leader");
       return headers.field(revisionOf(response));
     },

@@ -206,8 +206,5 @@ function changeOf(
 }
 
 async function newLease(context: EtcdContext, caller: Caller): Promise<LeaseId> {
-  return decoded(
-    await grantLease(context, caller, NEW_LEASE_SECONDS),
-    fieldIn("LeaseGrantResponse", "ID", NO_LEASE),
-  );
+  return decoded(await grantLease(context, caller, NEW_LEASE_SECONDS), fieldIn("LeaseGrantResponse", "ID"));
 }

@@ -3,12 +3,21 @@ import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
 import { onlyKeyOf } from "../key-range.ts";
 import { ACCESS, type Permission } from "./permission.ts";
 
-/** Returns an authpb.Permission of etcd. */
-export function encodePermission({ range, access }: Permission): Buffer {
-  const end = range.end ?? "\0";
+/** Returns the fields of an authpb.Permission of etcd. */
+export function permissionFields({ range, access }: Permission): {
+  permType: number;
+  key: string;
+  range_end: string;
+} {
+  const end = onlyKeyOf(range) === null ? (range.end ?? "\0") : "";
+  return { permType: ACCESS.indexOf(access), key: range.start, range_end: end };
+}
+
+export function encodePermission(permission: Permission): Buffer {
+  const { permType, key, range_end } = permissionFields(permission);
   return encodeMessage([
-    [1, ACCESS.indexOf(access)],
-    [2, range.start],
-    [3, onlyKeyOf(range) === null ? end : ""],
+    [1, permType],
+    [2, key],
+    [3, range_end],
   ]);
 }

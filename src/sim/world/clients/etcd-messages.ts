@@ -6,6 +6,7 @@ import type { LeaseId, Revision } from "../../../engine/kv/key-version.ts";
 import type { KeyValue } from "../../model/key-history.ts";
 import type { Operation } from "../../../engine/kv/txn/transaction.ts";
 import type { RpcCodec } from "../../../net/wire/rpc-codec.ts";
+import { pathOf } from "../../../net/methods.ts";
 
 export interface EtcdRequest {
   /** "Service/Method". */
@@ -21,7 +22,7 @@ export function request(method: string, ...fields: readonly Field[]): EtcdReques
 
 /** Returns a request for a method of raft.proto. */
 export function nativeRequest<Query, Answer>(rpc: RpcCodec<Query, Answer>, query: Query): EtcdRequest {
-  return { method: rpc.path.slice(1), body: rpc.encodeRequest(query) };
+  return { method: pathOf(rpc).slice(1), body: rpc.encodeRequest(query) };
 }
 
 /** Returns a field that is a message. */
