@@ -7,10 +7,11 @@ import type { Rights } from "../auth/rights.ts";
 import type { Engine } from "./engine.ts";
 import type { ServerProcess } from "./options.ts";
 import type { Handler } from "../api/calls/pipeline.ts";
+import type { RatesReport } from "../net/wire/wire.ts";
 
 export interface RateLimits {
   readonly gate: RateGate;
-  readonly onReport: Handler<object>;
+  readonly onReport: Handler<RatesReport>;
   readonly stop: () => void;
 }
 

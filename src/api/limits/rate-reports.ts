@@ -7,18 +7,13 @@ import { RpcClient } from "../../net/rpc-client.ts";
 import { services } from "../../net/wire/definition.ts";
 import type { NamedUse, Rates } from "./rates.ts";
 import type { Handler } from "../calls/pipeline.ts";
+import type { Outgoing, RatesReport } from "../../net/wire/wire.ts";
 
 const RPC = defined(services.KeyValueStore["ReportRates"], "raft.proto has no ReportRates");
 
 /** A member that hangs gets no more than this. It would take all reports at once when it goes on, and have a debt that nobody owes. */
 const MAX_UNANSWERED = 10;
 const TIMEOUT_MS = 30_000;
-
-interface RatesReport {
-  readonly clusterId: string;
-  readonly from: number;
-  readonly uses: readonly (Omit<NamedUse, "name"> & { readonly name: Buffer })[];
-}
 
 interface Peer {
   readonly client: RpcClient<"KeyValueStore">;
@@ -46,8 +41,7 @@ export class RateReports {
   tell(uses: readonly NamedUse[]): void {
     if (this.#isClosed) return;
     const { clusterId, id, dialer, others } = this.#parts;
-    const named = uses.map((use) => ({ ...use, name: Buffer.from(use.name, "latin1") }));
-    const message = RPC.frameRequest({ clusterId, from: id, uses: named } satisfies RatesReport);
+    const message = RPC.frameRequest({ clusterId, from: id, uses } satisfies Outgoing<RatesReport>);
     const addresses = others();
     this.#keepOnly(addresses);
     for (const address of addresses) {
@@ -64,9 +58,8 @@ export class RateReports {
   }
 
   /** Returns the handler for the reports of the other members. */
-  handler(rates: Rates): Handler<object> {
-    return async (request) => {
-      const { clusterId, from, uses } = request as RatesReport;
+  handler(rates: Rates): Handler<RatesReport> {
+    return async ({ clusterId, from, uses }) => {
       if (clusterId !== this.#parts.clusterId)
         throw new GrpcError(STATUS.failedPrecondition, "this server belongs to another cluster");
       rates.reported(
