@@ -22,6 +22,7 @@ import { LIST_LIMITS, REMOVE_LIMIT, SET_LIMIT } from "./wire/limit-codec.ts";
 import { MOMENT } from "./wire/history-codec.ts";
 import { NO_KEYS } from "./requests/request-format.ts";
 import { defined } from "../base/assert.ts";
+import type { ServiceName } from "./wire/definition.ts";
 
 export const RPC = {
   FrontEnd: service("raft.FrontEnd", {
@@ -180,7 +181,7 @@ export const RPC = {
     Check: rpc("open", NO_KEYS, "localRead", []),
     Watch: rpc("open", NO_KEYS, "own", [], { stream: "server" }),
   }),
-} as const;
+} as const satisfies Record<ServiceName, object> & Record<string, object>;
 
 /** By path. */
 export const METHODS: ReadonlyMap<string, Declaration> = new Map(

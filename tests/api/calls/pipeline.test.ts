@@ -1,0 +1,65 @@
+import { expect, test } from "bun:test";
+import { anonymousCall } from "../call-context.ts";
+import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
+import { NO_TRUST, identityOf } from "../../../src/auth/identity.ts";
+import { RpcServer } from "../../../src/api/rpc-server.ts";
+import type { StoreAccess } from "../../../src/api/etcd/store-access.ts";
+import { answeredInTime } from "../../../src/api/native/native-write.ts";
+import { callUnary } from "../../../src/net/grpc/server/unary-call.ts";
+import { decoderOf } from "../../../src/api/calls/request.ts";
+import { etcdError } from "../../../src/net/wire/etcd-errors.ts";
+import { frameMessage } from "../../../src/net/grpc/message.ts";
+import { memoryConnection } from "../../../src/net/grpc/memory-socket.ts";
+import { putOf } from "../../../src/net/requests/request-format.ts";
+import { rpc, service } from "../../../src/net/declaration.ts";
+import { serveUnary } from "../../../src/api/calls/pipeline.ts";
+
+test("a new method with keys is decoded once, and its handler runs only with the rights to them", async () => {
+  const steps: string[] = [];
+  const format = {
+    decode: (bytes: Buffer) => (steps.push("decode"), bytes.toString()),
+    keys: (key: string) => ({ operation: putOf(key, "") }),
+  };
+  const { Lock } = service("v3lockpb.Lock", {
+    Lock: rpc("keys", format, null, []),
+    Unlock: rpc("keys", format, null, []),
+  });
+  const authorize: StoreAccess["authorize"] = async (_, keys, handle) => {
+    if (JSON.stringify(keys).includes("denied")) throw etcdError("permission denied");
+    return handle();
+  };
+  const server = new RpcServer();
+  const method = serveUnary(
+    { queue: server.queue, access: { authorize } },
+    Lock,
+    async (key, call, bytes) => {
+      steps.push(`handle ${decoderOf(Lock)(call, bytes)}`);
+      return Buffer.from(key);
+    },
+  );
+  server.addMethods([method]);
+  const connection = memoryConnection({});
+  server.serve(connection.server);
+  const client = new GrpcClient("", { maxMessageBytes: Infinity, open: () => connection.client });
+  const send = (key: string) =>
+    new Promise((resolve) => {
+      callUnary(
+        client,
+        Lock.path,
+        frameMessage(Buffer.from(key)),
+        { timeoutMs: Infinity },
+        (answer, { error }) => resolve(answer?.toString() ?? error?.message),
+      );
+    });
+  expect([await send("denied"), await send("own")]).toEqual(["etcdserver: permission denied", "own"]);
+  expect(steps).toEqual(["decode", "decode", "handle own"]);
+  client.close();
+});
+
+test("a call of the original API notes its times and its user where the log reads them", () => {
+  const call = { ...anonymousCall(), header: (name: string) => (name === "token" ? "t" : null) };
+  const copy = answeredInTime(call, 1000);
+  copy.record.waitBeganMs = 5;
+  NO_TRUST.identify(copy, () => "alice");
+  expect([call.record.waitBeganMs, identityOf(call)]).toEqual([5, { kind: "user", name: "alice" }]);
+});
