@@ -152,6 +152,22 @@ test("imports go downwards", () => {
   expect(wrong).toEqual([]);
 });
 
+test("no imports form a circle, type imports included", () => {
+  const importsOf = new Map(modules.map(({ path, imports }) => [path, imports]));
+  const finished = new Set<string>();
+  const circles: string[] = [];
+  const visit = (path: string, importers: readonly string[]): void => {
+    if (finished.has(path)) return;
+    const chain = [...importers, path];
+    if (importers.includes(path)) return void circles.push(chain.slice(chain.indexOf(path)).join(" -> "));
+    for (const name of importsOf.get(path) ?? [])
+      if (name.startsWith(".")) visit(join(path, "..", name), chain);
+    finished.add(path);
+  };
+  for (const { path } of modules) visit(path, []);
+  expect(circles).toEqual([]);
+});
+
 test("src/README.md lists every folder, each after the folders that it imports", () => {
   const listed = Array.from(
     readFileSync(join(SOURCE, "README.md"), "utf8").matchAll(/^([a-z-]+)\/ {2,}/gm),

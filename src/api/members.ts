@@ -16,7 +16,7 @@ import type { Member, ServerId } from "../engine/raft/entry.ts";
 import type { PeerWithUrls, PeerUrls } from "../net/peer-urls.ts";
 import type { Addresses } from "../client/addresses.ts";
 import { memberIdOf, serverIdOf } from "../engine/storage/member-ids.ts";
-import type { Identity } from "../engine/storage/storage.ts";
+import type { Identity } from "../engine/storage/identity.ts";
 
 /** The attributes that a server chooses itself. */
 export type Description = Pick<MemberAttributes, "name" | "clientUrls">;

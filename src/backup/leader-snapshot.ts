@@ -5,8 +5,8 @@ import { leaderOf } from "../net/wire/leader-of.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import { snapshotInfoFromWire, snapshotInfoToWire } from "../net/wire/snapshot-codec.ts";
 import type { ClusterStatus, MemberStatus } from "../net/wire/wire.ts";
-import type { SnapshotInfo } from "../engine/storage/storage.ts";
 import { downloadSnapshot } from "./snapshot-download.ts";
+import type { SnapshotInfo } from "../engine/storage/snapshot/snapshot-stream.ts";
 
 /** The pause before a cluster without a leader is asked again. */
 const POLL_MS = 200;

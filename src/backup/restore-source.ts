@@ -1,6 +1,5 @@
 /** What every way of restoring reads: a snapshot file, or a point of an archive. */
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
-import type { SnapshotInfo } from "../engine/storage/storage.ts";
 import type { KvState } from "../engine/kv/state/kv-state.ts";
 import type { ImportProgress } from "../etcd-files/import.ts";
 import { openArchivedState } from "./archive/archived-state.ts";
@@ -10,6 +9,7 @@ import type { ArchiveReading } from "./archive/replay.ts";
 import { bumpRevision, readBumpedBackup } from "./backup-file.ts";
 import type { ObjectStore } from "./objects/object-store.ts";
 import { historyId } from "./archive/coverage-text.ts";
+import type { SnapshotInfo } from "../engine/storage/snapshot/snapshot-stream.ts";
 
 export interface ArchiveSource {
   /** Called only if there is something to restore: a member that has data must start without the archive. */

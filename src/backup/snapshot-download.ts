@@ -1,7 +1,7 @@
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../base/errors.ts";
-import type { SnapshotInfo } from "../engine/storage/storage.ts";
 import { checksumText } from "../engine/storage/text-record.ts";
+import type { SnapshotInfo } from "../engine/storage/snapshot/snapshot-stream.ts";
 
 /** Yields a member's snapshot, and verifies its checksum before the end. Throws as `readAt`, and RaftKvError "corruption", which names `sender`. */
 export async function* downloadSnapshot(

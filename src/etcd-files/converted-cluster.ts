@@ -11,10 +11,10 @@ import { MAX_MEMBERS, type Configuration } from "../engine/raft/configuration.ts
 import type { ServerId } from "../engine/raft/entry.ts";
 import { restoredBeginning } from "../engine/storage/recovery/restored-state.ts";
 import type { Beginning } from "../engine/storage/server-storage.ts";
-import type { Identity } from "../engine/storage/storage.ts";
 import { notConverted, type EtcdDirectory } from "./data-directory.ts";
 import type { LongIds } from "../engine/storage/member-ids.ts";
 import { NO_LINEAGE } from "../engine/kv/state/lineage.ts";
+import type { Identity } from "../engine/storage/identity.ts";
 
 /** Members that are stopped one after the other have equal data at different indexes and terms. So the log begins again. */
 export const FIRST_POSITION = { index: 1, term: 1 } as const;

@@ -8,7 +8,7 @@ import { planStandIn } from "../etcd-files/member-directory.ts";
 import { Reserve } from "../engine/storage/fs/reserve.ts";
 import { serverFiles, CLAIMED_MARK, END_MARK } from "../engine/storage/server-files.ts";
 import { openServerStorage } from "../engine/storage/server-storage.ts";
-import type { Recovered, Identity } from "../engine/storage/storage.ts";
+import type { Recovered } from "../engine/storage/storage.ts";
 import { createServer } from "./start/creation.ts";
 import { ForceMark } from "../client/forcing.ts";
 import { createOrForce } from "./start/forcing.ts";
@@ -24,6 +24,7 @@ import { rebuild, replaceRetired } from "./start/rebuilding.ts";
 import { chooseStart, gatherFacts } from "./start/start-plan.ts";
 import { secondClusterError } from "./start/claims.ts";
 import { OtherHistoryError } from "../engine/storage/recovery/corrupt-mark.ts";
+import type { Identity } from "../engine/storage/identity.ts";
 
 export interface MemberFiles extends Pick<NodeParts, "storage" | "recovered" | "diskSpace" | "reserve"> {
   readonly fs: PinnedFileSystem;

@@ -20,10 +20,55 @@ import type { Description } from "../api/members.ts";
 import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../net/requests/request-limits.ts";
 import { DEFAULT_BCRYPT_COST } from "../auth/passwords.ts";
 import type { TokenOptions } from "../auth/tokens.ts";
-import type { Creation } from "./start/creation.ts";
 import type { ForcedStart } from "../client/forcing.ts";
 import { OS_SYSTEM, type System } from "./system.ts";
 import type { PortPolicy } from "./port-guard.ts";
+import type { Configuration } from "../engine/raft/configuration.ts";
+import type { ArchiveSource } from "../backup/restore-source.ts";
+import type { ConvertedMembers } from "../etcd-files/converted-cluster.ts";
+import type { EtcdDirectory } from "../etcd-files/data-directory.ts";
+
+export interface Conversion extends ConvertedMembers {
+  /** `convert` disposes of it. */
+  readonly etcd: EtcdDirectory;
+}
+
+/** What the first members must agree on besides their addresses. */
+export interface Origin {
+  /** Tells clusters with the same addresses apart; null: none. */
+  readonly token: string | null;
+  /** The backup whose data the cluster begins with; null: it is empty. */
+  readonly backupPath: string | null;
+  /** Set if `backupPath` is an archive. */
+  readonly archive?: ArchiveSource | null;
+  /** What is added to the revision of the backup. */
+  readonly bump: number;
+}
+
+/** A cluster that is to be created. */
+export interface NewCluster {
+  /** Ascending by id. */
+  readonly members: Configuration;
+  /** Default: no token and no backup. */
+  readonly origin?: Origin;
+  /** Default: a random one. */
+  readonly clusterId?: string;
+  /** For errors: the flags that must be the same at all members. */
+  readonly sharedFlags: string;
+  /** For errors: returns how to replace a member of the cluster that has lost its disk. */
+  readonly howToReplace: (clusterId: string) => string;
+}
+
+/** How a server gets its files. */
+export type Creation =
+  /** As one of the first `members` of a cluster, which is created when all of them are running. */
+  | ({ readonly kind: "bootstrap" } & NewCluster)
+  /** From the files of a stopped member of etcd. */
+  | ({ readonly kind: "convert" } & Conversion)
+  /** As a replacement for a member that has lost its disk. `members` are all voters. */
+  | { readonly kind: "rejoin"; readonly clusterId: string; readonly members: Configuration }
+  /** To be added to the cluster that has servers at the `contacts`, "host:port". */
+  | { readonly kind: "join"; readonly contacts: readonly string[] };
 
 /** What every start must give. */
 interface RequiredOptions {

@@ -41,6 +41,7 @@ import { serveTenants } from "./faults/targeted/tenants.ts";
 import { startTenants } from "./world/clients/tenants/workload.ts";
 import { LifecycleRun } from "./lifecycle/lifecycle.ts";
 import type { SimulationResult } from "./result.ts";
+import { awaitLatentDamage } from "./faults/damage/latent-damage.ts";
 
 /** No run needs nearly as many. */
 const MAX_EVENTS = 3_000_000;
@@ -148,6 +149,8 @@ class Simulation {
         randomFaults,
         runUntil: (durationUs, isDone) => this.#runUntil(durationUs, isDone),
       });
+      healed.endFaults();
+      awaitLatentDamage(healed);
       healed.heal();
       serveTenants(healed);
       injectTargetedFaults(healed);

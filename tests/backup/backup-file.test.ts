@@ -5,7 +5,7 @@ import { readBackupFile } from "../../src/backup/backup-file.ts";
 import { onBothFileSystems } from "../engine/storage/fs/both-file-systems.ts";
 import { sampleMachine, writeSnapshot } from "../engine/storage/sample-snapshot.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
-import type { SnapshotInfo } from "../../src/engine/storage/storage.ts";
+import type { SnapshotInfo } from "../../src/engine/storage/snapshot/snapshot-stream.ts";
 
 async function infoOf(fs: FileSystem, path: string): Promise<SnapshotInfo> {
   await using backup = await readBackupFile(fs, path);

@@ -5,7 +5,6 @@ import { counter, invalid } from "../../base/received.ts";
 import type { Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { MAX_CHUNK_BYTES } from "../../engine/node/peer-message.ts";
-import type { Identity } from "../../engine/storage/storage.ts";
 import type {
   BackupTarget,
   BaseReply,
@@ -20,6 +19,7 @@ import type { OpenSnapshots } from "../native/open-snapshots.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { LINEAGE_VERSION } from "../../engine/kv/cluster-version.ts";
 import { MAX_ARCHIVES } from "../../engine/node/feed/archive-progress.ts";
+import type { Identity } from "../../engine/storage/identity.ts";
 
 /** A member that takes longer to catch up with the leader answers with what it has, so that the agent can ask another one. */
 const CONFIRM_MS = 150;

@@ -7,7 +7,6 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { Caller as Origin, Needs, Rights } from "../../auth/rights.ts";
 import { ViewedPut } from "../../engine/kv/commands/command-codec.ts";
 import type { Command, CommandContent, RoutedCall } from "../../engine/kv/commands/command.ts";
-import type { Answer } from "../../engine/kv/retries/sessions.ts";
 import type { CommandResult } from "../../engine/kv/state-machine.ts";
 import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
@@ -36,6 +35,7 @@ import type { OperationResult } from "../../engine/kv/txn/transaction.ts";
 import type { KeyAccess } from "../../net/requests/request-format.ts";
 import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
 import { declarationOf } from "../../engine/kv/commands/declarations.ts";
+import type { Answer } from "../../engine/kv/retries/remembered-calls.ts";
 
 const MAX_WAIT_MS = 7000;
 

@@ -2,7 +2,6 @@
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { CurrentCluster } from "../../client/current-cluster.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
-import type { Identity } from "../../engine/storage/storage.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { MemberLoad, TopArgs, TopReply } from "../../net/wire/wire.ts";
 import { MAX_ROWS, MAX_SECONDS } from "../../net/wire/arguments.ts";
@@ -10,6 +9,7 @@ import { passOn } from "../pass-on.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import type { Accounting } from "./accounting.ts";
 import { LoadTables } from "./load-tables.ts";
+import type { Identity } from "../../engine/storage/identity.ts";
 
 const DEFAULT_SECONDS = 5;
 const DEFAULT_ROWS = 20;

@@ -23,11 +23,11 @@ import type { Member, ServerId } from "../../engine/raft/entry.ts";
 import { invalid } from "../../base/received.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import type { AddMemberArgs, GenericResponse, TransferArgs } from "../../net/wire/wire.ts";
-import type { Identity } from "../../engine/storage/storage.ts";
 import type { Probe } from "../../net/probe.ts";
 import { commitChange } from "../configuration-change.ts";
 import type { Addresses } from "../../client/addresses.ts";
 import { changeRefusal, notLeader, refusedChange, transferRefusal, type Refusal } from "./refusal.ts";
+import type { Identity } from "../../engine/storage/identity.ts";
 
 export interface MembershipContext {
   readonly node: Pick<

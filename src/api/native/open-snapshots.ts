@@ -1,6 +1,6 @@
 import { RaftKvError } from "../../base/errors.ts";
 import type { Clock, Timer } from "../../engine/node/clock.ts";
-import type { SnapshotInfo, SnapshotSource } from "../../engine/storage/storage.ts";
+import type { SnapshotInfo, SnapshotSource } from "../../engine/storage/snapshot/snapshot-stream.ts";
 
 /** Clients read a snapshot in chunks, without long pauses. */
 const IDLE_MS = 30_000;

@@ -5,7 +5,6 @@ import { invalid } from "../../base/received.ts";
 import { parseUrl } from "../../base/config/peers.ts";
 import { reportedVersion, tooOld, INCARNATIONS_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { Node } from "../../engine/node/node.ts";
-import type { Identity } from "../../engine/storage/storage.ts";
 import {
   appendEntriesFromWire,
   appendEntriesReplyToWire,
@@ -24,6 +23,7 @@ import { sendClaim } from "./peer-check.ts";
 import type { Addresses } from "../../client/addresses.ts";
 import { memberOf } from "../../engine/raft/configuration.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
+import type { Identity } from "../../engine/storage/identity.ts";
 
 export interface PeerContext {
   readonly node: Node;

@@ -9,7 +9,7 @@ import { flag, type Parameter } from "../shared/command.ts";
 import { UsageError, type Done } from "../shared/result.ts";
 import { bumpOf } from "../shared/revision-bump.ts";
 import { clientLimitsOf } from "./client-limits.ts";
-import { dataDirectoryOf, readFlags, type Flags, type Settings } from "./flags.ts";
+import { dataDirectoryOf, readFlags } from "./flags.ts";
 import { locateNewMember } from "./initial-cluster.ts";
 import { checkLogOutputs, withUsableLogFlags } from "./log-outputs.ts";
 import { checkClientPorts, checkPeerPort } from "./ports.ts";
@@ -21,6 +21,7 @@ import {
   warnOfUnused,
 } from "../legacy/tolerance.ts";
 import { serverIn } from "../../server/start/locating.ts";
+import type { Flags, Settings } from "./flag-table.ts";
 
 export const CHECK_FLAG: Parameter<boolean> = flag(
   "Not in etcd: report what a start with these flags would refuse, and change nothing. etcd may be running",

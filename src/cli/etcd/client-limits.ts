@@ -4,7 +4,7 @@ import { DEFAULT_BCRYPT_COST } from "../../auth/passwords.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { MAX_RAISED_REQUEST_BYTES } from "../../net/wire/arguments.ts";
 import type { ServerOptions } from "../../server/options.ts";
-import type { Flags } from "./flags.ts";
+import type { Flags } from "./flag-table.ts";
 
 /** What etcd takes for --auth-token-ttl=0. */
 const DEFAULT_TOKEN_SECONDS = 300;

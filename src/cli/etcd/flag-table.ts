@@ -5,7 +5,7 @@
 import { COMPACTION_MODES, retentionValue } from "../../base/config/retention.ts";
 import { goDurationMs, oneOf } from "../../base/config/value-reader.ts";
 import { RESTORE_OPTIONS } from "../shared/archive/restore-options.ts";
-import { flag, option, type Parameter, type Parameters } from "../shared/command.ts";
+import { flag, option, type Parameter, type Parameters, type ValuesOf } from "../shared/command.ts";
 import { BUMP_OPTIONS } from "../shared/revision-bump.ts";
 import { filePath } from "../shared/values.ts";
 import {
@@ -21,6 +21,16 @@ import {
   tlsVersion,
   tokenKind,
 } from "./flag-values.ts";
+
+export type Flags = ValuesOf<typeof HONOURED>;
+
+export interface Settings {
+  readonly flags: Flags;
+  /** The names of the settings that have no effect, by the reason. */
+  readonly ignored: ReadonlyMap<string, readonly string[]>;
+  /** The names of those that must not keep the member from starting (legacy/tolerance.ts). */
+  readonly tolerated: ReadonlySet<string>;
+}
 
 function onUnlessFalse(help: string): Parameter<boolean> {
   return { ...flag(help), default: "true" };

@@ -1,10 +1,10 @@
 /** Reads flags as etcd does: with one dash or two, from variables such as ETCD_DATA_DIR, or from the file of --config-file. */
 import { resolve } from "node:path";
-import type { Parameters, ValuesOf } from "../shared/command.ts";
+import type { Parameters } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
 import { suggestion } from "../shared/suggestion.ts";
 import { settingsInFile, type Setting } from "./config-file.ts";
-import { HONOURED, OWN_FLAGS, REFUSED, WITHOUT_MEANING } from "./flag-table.ts";
+import { HONOURED, OWN_FLAGS, REFUSED, WITHOUT_MEANING, type Flags, type Settings } from "./flag-table.ts";
 import {
   IGNORED_SWITCHES,
   isToleratedFlag,
@@ -13,16 +13,6 @@ import {
 } from "../legacy/tolerance.ts";
 
 export type { NamedUrl } from "./flag-values.ts";
-
-export type Flags = ValuesOf<typeof HONOURED>;
-
-export interface Settings {
-  readonly flags: Flags;
-  /** The names of the settings that have no effect, by the reason. */
-  readonly ignored: ReadonlyMap<string, readonly string[]>;
-  /** The names of those that must not keep the member from starting (legacy/tolerance.ts). */
-  readonly tolerated: ReadonlySet<string>;
-}
 
 type Environment = Readonly<Record<string, string | undefined>>;
 

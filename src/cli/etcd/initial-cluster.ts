@@ -13,7 +13,7 @@ import type { AutoRejoin } from "../../server/start/auto-rejoin.ts";
 import { restoredArchiveOf } from "../shared/archive/restore-options.ts";
 import { UsageError } from "../shared/result.ts";
 import { bumpOf } from "../shared/revision-bump.ts";
-import type { Flags, NamedUrl } from "./flags.ts";
+import type { NamedUrl } from "./flags.ts";
 import {
   findAddedMember,
   findLostMember,
@@ -22,6 +22,7 @@ import {
   type LocatedMember,
 } from "../../server/start/locating.ts";
 import { OS_SYSTEM } from "../../server/system.ts";
+import type { Flags } from "./flag-table.ts";
 
 /** As in etcd: the name of a new pod can take a while to appear in DNS. */
 const RESOLVE_MS = 30_000;

@@ -6,8 +6,8 @@ import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { LogOutputs } from "../../base/observability/logger.ts";
 import { RotatedLog, type Rotation } from "../../base/observability/rotated-log.ts";
 import { UsageError } from "../shared/result.ts";
-import type { Flags, Settings } from "./flags.ts";
 import { tolerating } from "../legacy/tolerance.ts";
+import type { Flags, Settings } from "./flag-table.ts";
 
 /** Under systemd, stderr leads to the journal. The files in /dev cannot be opened then, because it is a socket. */
 const STREAMS: ReadonlyMap<string, number> = new Map([

@@ -16,8 +16,8 @@ import { PeerUrls } from "../../net/peer-urls.ts";
 import { serverTls, clientTls, acceptsOnlyCertificates } from "../../net/tls.ts";
 import type { ClientPort, ServerOptions } from "../../server/options.ts";
 import { UsageError } from "../shared/result.ts";
-import type { Flags } from "./flags.ts";
 import { hasCa, protocolOf, restrictions, tlsOptions, type Side } from "./tls-flags.ts";
+import type { Flags } from "./flag-table.ts";
 
 const log = createLogger("server", "tls");
 

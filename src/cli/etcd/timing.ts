@@ -1,5 +1,5 @@
 import type { Config } from "../../base/config/config.ts";
-import type { Flags } from "./flags.ts";
+import type { Flags } from "./flag-table.ts";
 
 const MAX_TICK_MS = 50;
 

@@ -9,7 +9,7 @@ import type { TlsFiles, TlsProtocol } from "../../net/grpc/tls/tls-credentials.t
 import type { TlsOptions } from "../../net/tls.ts";
 import { createCa, createCertificate } from "../shared/certificates.ts";
 import { UsageError } from "../shared/result.ts";
-import type { Flags } from "./flags.ts";
+import type { Flags } from "./flag-table.ts";
 
 /** The prefix of the flags for clients, and for members. */
 export type Side = "" | "peer-";

@@ -6,8 +6,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import type { Parameters } from "../shared/command.ts";
 import { UsageError } from "../shared/result.ts";
-import { HONOURED } from "../etcd/flag-table.ts";
-import type { Flags, Settings } from "../etcd/flags.ts";
+import { HONOURED, type Flags, type Settings } from "../etcd/flag-table.ts";
 
 /** As patterns, they also cover flags that etcd does not have. */
 const IGNORED_OPTIONS =

@@ -12,7 +12,6 @@ import { freezeState, partsOf, type FrozenState, type KvState, type StateParts }
 import { MAX_ANSWER_BYTES, RETRY_WINDOW_CAPACITY } from "./log-rules.ts";
 import { encodeShortResult } from "./txn/result-codec.ts";
 import { RetryWindow } from "./retries/retry-window.ts";
-import type { Answer, RememberedCall } from "./retries/sessions.ts";
 import { StateHash } from "./state/state-hash.ts";
 import type { Steps } from "./steps.ts";
 import { DamagedValue } from "./damaged-values.ts";
@@ -24,6 +23,7 @@ import { DEFAULT_TUNING, type StoreTuning } from "./store/tuning.ts";
 import type { OperationResult } from "./txn/transaction.ts";
 import { LineageRecorder, type Lineage, type SummedEntry } from "./state/lineage.ts";
 import { needsSpace, declarationOf } from "./commands/declarations.ts";
+import type { Answer, RememberedCall } from "./retries/remembered-calls.ts";
 
 /** The result of a command. For the client, the first two are success. */
 export type CommandResult =

@@ -1,7 +1,8 @@
 import type { LogIndex, ServerId, Term } from "../raft/entry.ts";
 import type { RaftEvent } from "../raft/event.ts";
-import type { LeaderFault } from "./checks/leader-fitness.ts";
 import type { Repair } from "./repair/repairs.ts";
+
+export type LeaderFault = "followersCannotCall" | "entriesDoNotArrive";
 
 /** Something that happened in the core or its driver. For logs and traces, never for decisions. */
 export type NodeEvent =

@@ -19,7 +19,6 @@ import type { ProposeResult, Raft, RaftStatus } from "../raft/raft.ts";
 import type { Asker } from "../raft/reads.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
 import { CorruptStateError } from "../storage/recovery/corrupt-mark.ts";
-import type { SnapshotInfo, SnapshotSource } from "../storage/storage.ts";
 import { CorruptionCheck } from "./checks/corruption-check.ts";
 import { DiskStall } from "./checks/disk-stall.ts";
 import { HistoryGuard } from "./checks/history-guard.ts";
@@ -48,6 +47,7 @@ import { DiskAdmission } from "./upkeep/disk-admission.ts";
 import { ReserveKeeper } from "./upkeep/reserve-keeper.ts";
 import { StoreUpkeep } from "./upkeep/store-upkeep.ts";
 import { proposalOf } from "../kv/commands/proposal.ts";
+import type { SnapshotInfo, SnapshotSource } from "../storage/snapshot/snapshot-stream.ts";
 
 /** The core gives up a transfer after one election timeout. The election that follows it takes a few more. */
 const TRANSFER_ELECTION_TIMEOUTS = 4;

@@ -15,8 +15,8 @@ import type {
   TimeoutNow,
   TimeoutNowReply,
 } from "../raft/message.ts";
-import type { SnapshotInfo } from "../storage/storage.ts";
 import type { Asker } from "../raft/reads.ts";
+import type { SnapshotInfo } from "../storage/snapshot/snapshot-stream.ts";
 
 /** Of a snapshot of format 4, and of a backup: release 0.1 refuses more. */
 export const MAX_CHUNK_BYTES = 256 * 1024;

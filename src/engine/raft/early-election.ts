@@ -12,12 +12,6 @@
 import type { RequestVote } from "./message.ts";
 import type { RaftState } from "./state.ts";
 
-export interface EarlyElection {
-  readonly endTick: number;
-  /** When a follower or candidate asks for pre-votes again. Infinity: a candidate waits for votes. */
-  retryTick: number;
-}
-
 export function beginEarlyElection(state: RaftState): void {
   state.earlyElection = { endTick: state.nowTick + state.options.electionTimeoutMaxTicks, retryTick: 0 };
   awaitRival(state);

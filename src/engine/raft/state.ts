@@ -3,7 +3,6 @@ import type { OutgoingReply, OutgoingRequest, ReadOutcome, RpcId } from "./batch
 import type { Configuration } from "./configuration.ts";
 import { ConfigurationHistory } from "./configuration-history.ts";
 import { Durability } from "./durability.ts";
-import type { EarlyElection } from "./early-election.ts";
 import type { Entry, LogIndex, Payload, ServerId, Term } from "./entry.ts";
 import type { RaftEvent, StepDownReason } from "./event.ts";
 import { Log } from "./log.ts";
@@ -14,6 +13,12 @@ import type { Progress } from "./progress.ts";
 import type { Role } from "./role.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
 import { endsAbstention, type HardState } from "./hard-state.ts";
+
+export interface EarlyElection {
+  readonly endTick: number;
+  /** When a follower or candidate asks for pre-votes again. Infinity: a candidate waits for votes. */
+  retryTick: number;
+}
 
 /**
  * How much one message can raise currentTerm. Elections never get this far, but a mistyped request may carry the

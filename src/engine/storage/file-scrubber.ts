@@ -10,8 +10,8 @@
  */
 import type { LogIndex } from "../raft/entry.ts";
 import type { FileSystem } from "./fs/file-system.ts";
-import { lastIndexOf, type DiskLog, type LogFile } from "./log/disk-log.ts";
-import { hasIntactHeader, MAX_HEADER_BYTES } from "./log/log-file.ts";
+import { lastIndexOf, type DiskLog } from "./log/disk-log.ts";
+import { hasIntactHeader, MAX_HEADER_BYTES, type LogFile } from "./log/log-file.ts";
 import { keepWhileRunning } from "./rebuild/damaged-files.ts";
 import type { StreamedFile } from "./snapshot/snapshot-stream.ts";
 import { decodeStateFile, type StateFile, encodeStateFile } from "./state-file.ts";

@@ -14,17 +14,16 @@ import { openPart } from "./values/segment-reading.ts";
 import type { DiskLog } from "./log/disk-log.ts";
 import { preparedSnapshotName, receivedSnapshotName, snapshotName } from "./server-files.ts";
 import { IncomingSnapshotFile } from "./snapshot/incoming-snapshot.ts";
-import { snapshotInfoOf, SnapshotStream, type StreamedFile } from "./snapshot/snapshot-stream.ts";
+import {
+  snapshotInfoOf,
+  SnapshotStream,
+  type StreamedFile,
+  type SnapshotInfo,
+  type SnapshotSource,
+} from "./snapshot/snapshot-stream.ts";
 import { SnapshotFileWriter } from "./snapshot/snapshot-writer.ts";
 import type { ServerState, StateFile } from "./state-file.ts";
-import type {
-  SnapshotContent,
-  SnapshotInfo,
-  IncomingSnapshot,
-  SnapshotSource,
-  SnapshotWriter,
-  Storage,
-} from "./storage.ts";
+import type { SnapshotContent, IncomingSnapshot, SnapshotWriter, Storage } from "./storage.ts";
 import type { ValueFiles } from "./values/value-files.ts";
 import type { SegmentSet } from "../kv/store/segment-set.ts";
 import { SEGMENT_PARTS, type FileSum, type SegmentInfo } from "../kv/store/value-segment.ts";

@@ -84,7 +84,7 @@ import {
 import { readServer, requireServer } from "./recovery/server-recovery.ts";
 import { SnapshotFileWriter } from "./snapshot/snapshot-writer.ts";
 import { encodeStateFile, StateFile, type ServerState, writeStateCopy } from "./state-file.ts";
-import type { Identity, Recovered, Storage } from "./storage.ts";
+import type { Recovered, Storage } from "./storage.ts";
 import { copySegments, ValueFiles, type OpenSegment } from "./values/value-files.ts";
 import { SEGMENT_PARTS } from "../kv/store/value-segment.ts";
 import { raisedTo } from "./raised-format.ts";
@@ -93,6 +93,7 @@ import { EndMark } from "./log/end-mark.ts";
 import { SpareCopies } from "./rebuild/spare-copies.ts";
 import { discardSetAside, listSetAside, setAside } from "./rebuild/set-aside.ts";
 import { clearLeftOvers } from "./recovery/left-overs.ts";
+import type { Identity } from "./identity.ts";
 
 /** The small files that describe a server's other files. They must not outlive them. */
 const MARKS: readonly string[] = [

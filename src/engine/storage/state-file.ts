@@ -35,10 +35,10 @@ import { decodeFormat1State } from "./legacy/format1-state.ts";
 import { checksumText } from "./text-record.ts";
 import { corrupted, unusable, wrongFormat } from "./refusal.ts";
 import { FORMAT, serverFiles, stateFileServer, STATE_COPY } from "./server-files.ts";
-import type { Identity } from "./storage.ts";
 import { formatOf, NEWEST_FORMAT, versionAt, type RaisedAt } from "./raised-format.ts";
 import { nullIfExpected } from "../../base/errors.ts";
 import { outcomeOf } from "./read-outcome.ts";
+import type { Identity } from "./identity.ts";
 
 export interface ServerState {
   readonly identity: Identity;

@@ -2,7 +2,7 @@ import { SUPPORTED_VERSION } from "../kv/cluster-version.ts";
 import type { KvState } from "../kv/state/kv-state.ts";
 import type { Configuration } from "../raft/configuration.ts";
 import type { Persist } from "../raft/batch.ts";
-import type { Entry, LogIndex, ServerId } from "../raft/entry.ts";
+import type { Entry, LogIndex } from "../raft/entry.ts";
 import type { HardState } from "../raft/hard-state.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
 import type { FrozenSegment } from "../kv/store/frozen-store.ts";
@@ -13,27 +13,8 @@ import type { FileScrubber } from "./file-scrubber.ts";
 import type { EntryLimits, LogClaim, OldEntries } from "./log/kept-log.ts";
 import { type LongIds, NEW_LONG_IDS } from "./member-ids.ts";
 import type { ValueName, Copy } from "../kv/damaged-values.ts";
-
-/** What a server's files belong to. Written when the server is created. Only --force-new-cluster changes it. */
-export interface Identity {
-  /** Random; every StartRaft draws another one. */
-  readonly clusterId: string;
-  readonly serverId: ServerId;
-  /** See Member.incarnation. Absent: 0. */
-  readonly incarnation?: number;
-  /** The members when the server was created. Empty if it is to be added to a cluster, whose log names them. */
-  readonly members: Configuration;
-  /** The log entry that made them the members; absent if they were from the start. */
-  readonly membersFrom?: LogIndex;
-  /** The clusters that this server has survived (forced-cluster.ts), the oldest first; absent if there are none. */
-  readonly formerClusters?: readonly string[];
-  /** The server has bootstrapped an empty cluster of one with --auto-rejoin, maybe for lack of its files (server/start/claims.ts). */
-  readonly yieldsToClaims?: true;
-  /** See member-ids.ts. Absent: the members have small ids. */
-  readonly longIds?: LongIds;
-  /** The cluster version before the first entry of the log, and so the same at all members. Absent: 1. A snapshot has its own. */
-  readonly firstVersion?: number;
-}
+import type { Identity } from "./identity.ts";
+import type { SnapshotInfo, SnapshotSource } from "./snapshot/snapshot-stream.ts";
 
 /** Of a new cluster whose first members all run this release. */
 export const NEW_CLUSTER: Pick<Identity, "longIds" | "firstVersion"> = {
@@ -82,14 +63,6 @@ export interface SnapshotContent {
   readonly segmentList: SegmentList | null;
   /** Of the file alone. */
   readonly file: FileSum;
-}
-
-/** Identifies a snapshot with its segments (snapshot-stream.ts): two with the same info have the same content. */
-export interface SnapshotInfo {
-  readonly position: SnapshotPosition;
-  readonly totalBytes: number;
-  /** CRC-32 of all bytes, 8 lowercase hex digits. */
-  readonly checksum: string;
 }
 
 /** The files of a running server. `persist` takes one call at a time; the snapshot calls may run beside it. */
@@ -166,14 +139,6 @@ export interface IncomingSnapshot {
   finish(): Promise<SnapshotContent>;
   /** Deletes the file, finished or not, unless it is in use. */
   abandon(): Promise<void>;
-}
-
-/** A snapshot that is open for reading. */
-export interface SnapshotSource {
-  readonly info: SnapshotInfo;
-  /** Returns the bytes from `offset` on; fewer than `maxBytes` only at the end of the file. */
-  read(offset: number, maxBytes: number): Promise<Uint8Array>;
-  close(): Promise<void>;
 }
 
 /** Returns whether two snapshot files have the same content. */

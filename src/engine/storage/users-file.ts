@@ -16,9 +16,9 @@ import { AuthState } from "../kv/auth/auth-state.ts";
 import type { SmallFile } from "./file-scrubber.ts";
 import { replaceFile } from "./fs/durable-files.ts";
 import type { FileSystem } from "./fs/file-system.ts";
-import type { Identity } from "./storage.ts";
 import { decodeTextRecord, encodeTextRecord } from "./text-record.ts";
 import { succeeds } from "./read-outcome.ts";
+import type { Identity } from "./identity.ts";
 
 /** Whose users they are. */
 type Owner = Pick<Identity, "clusterId" | "serverId">;

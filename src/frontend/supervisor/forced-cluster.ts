@@ -16,7 +16,6 @@ import type { ServerId } from "../../engine/raft/entry.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
 import { decodeStateFile } from "../../engine/storage/state-file.ts";
 import { findSurvivor, serversIn } from "../../engine/storage/recovery/stopped-server.ts";
-import type { Identity } from "../../engine/storage/storage.ts";
 import { usersPath } from "../../engine/storage/users-file.ts";
 import { ForceMark, forceNewCluster, type ForcedStart } from "../../client/forcing.ts";
 import { readClusterRecord } from "./cluster-record.ts";
@@ -24,6 +23,7 @@ import type { LocalServers } from "./local-servers.ts";
 import { serversWithFiles, setServerAside } from "./stopped-servers.ts";
 import { readNamed } from "../../engine/storage/recovery/log-recovery.ts";
 import { removeFile } from "../../engine/storage/fs/removal.ts";
+import type { Identity } from "../../engine/storage/identity.ts";
 
 /**
  * Makes the steps above as far as they are due. `forced` null: the frontend was started without the flag. The caller holds the

@@ -10,11 +10,11 @@ import { pause } from "../../engine/node/clock.ts";
 import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { statusesAt } from "../../net/probe.ts";
-import type { Creation } from "./creation.ts";
 import { MIN_VOTERS } from "./rejoin.ts";
 import type { System } from "../system.ts";
 import { ClaimedError } from "./claims.ts";
 import { DuplicateError } from "./own-address.ts";
+import type { Creation } from "../options.ts";
 
 const ANSWER_TIMEOUT_MS = 2000;
 const RETRY_MS = 2000;

@@ -31,10 +31,10 @@ import { RpcClient } from "../../net/rpc-client.ts";
 import type { Handlers } from "../../api/rpc-server.ts";
 import type { BootstrapArgs, ServerStatus } from "../../net/wire/wire.ts";
 import { restoredBeginning } from "../../engine/storage/recovery/restored-state.ts";
-import type { ArchiveSource, RestoreSource } from "../../backup/restore-source.ts";
+import type { RestoreSource } from "../../backup/restore-source.ts";
 import { isServerData, serverFiles } from "../../engine/storage/server-files.ts";
 import { createServerStorage, eraseServer, type Beginning } from "../../engine/storage/server-storage.ts";
-import { type Identity, NEW_CLUSTER } from "../../engine/storage/storage.ts";
+import { NEW_CLUSTER } from "../../engine/storage/storage.ts";
 import { callOnce } from "../../net/probe.ts";
 import { logRestored, openBackup, sameStateAdvice } from "./restoring.ts";
 import { holdingPort, type NewServer, checkDisk } from "./new-server.ts";
@@ -42,6 +42,8 @@ import { MIN_VOTERS } from "./rejoin.ts";
 import { fetchSecret } from "../shared-secret.ts";
 import { SUPPORTED_VERSION, reportedVersion, LONG_IDS_VERSION } from "../../engine/kv/cluster-version.ts";
 import { ClaimListener } from "./claims.ts";
+import type { Identity } from "../../engine/storage/identity.ts";
+import type { Origin, NewCluster } from "../options.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
 const CREATE_TIMEOUT_MS = 10_000;
@@ -52,33 +54,7 @@ const WHY_ALL =
   "A new cluster needs all its members once, because one that does not answer may have the data of an existing cluster. " +
   "Start them, or leave them out of the first members and add them later";
 
-/** What the first members must agree on besides their addresses. */
-export interface Origin {
-  /** Tells clusters with the same addresses apart; null: none. */
-  readonly token: string | null;
-  /** The backup whose data the cluster begins with; null: it is empty. */
-  readonly backupPath: string | null;
-  /** Set if `backupPath` is an archive. */
-  readonly archive?: ArchiveSource | null;
-  /** What is added to the revision of the backup. */
-  readonly bump: number;
-}
-
 const EMPTY_ORIGIN: Origin = { token: null, backupPath: null, bump: 0 };
-
-/** A cluster that is to be created. */
-export interface NewCluster {
-  /** Ascending by id. */
-  readonly members: Configuration;
-  /** Default: no token and no backup. */
-  readonly origin?: Origin;
-  /** Default: a random one. */
-  readonly clusterId?: string;
-  /** For errors: the flags that must be the same at all members. */
-  readonly sharedFlags: string;
-  /** For errors: returns how to replace a member of the cluster that has lost its disk. */
-  readonly howToReplace: (clusterId: string) => string;
-}
 
 /**
  * Creates the server's files as soon as all members are running, this server among them.

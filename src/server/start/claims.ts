@@ -14,9 +14,9 @@ import type { Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { CLAIMED_MARK, type ServerFiles } from "../../engine/storage/server-files.ts";
-import type { Identity } from "../../engine/storage/storage.ts";
 import type { ClaimArgs, Recipient } from "../../net/wire/wire.ts";
 import { invalid } from "../../base/received.ts";
+import type { Identity } from "../../engine/storage/identity.ts";
 
 /** A running cluster calls a restarted member within one second (F6). */
 const LISTEN_MS = 3000;

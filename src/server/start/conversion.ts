@@ -34,7 +34,6 @@ import {
   convertedCluster,
   FIRST_POSITION,
   type ConvertedCluster,
-  type ConvertedMembers,
 } from "../../etcd-files/converted-cluster.ts";
 import { notConverted, type EtcdDirectory } from "../../etcd-files/data-directory.ts";
 import { createServerStorage } from "../../engine/storage/server-storage.ts";
@@ -49,18 +48,14 @@ import { fetchSecret } from "../shared-secret.ts";
 import { systemClock } from "../system.ts";
 import { SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
 import { longIdsField } from "../../engine/storage/member-ids.ts";
-import type { Identity } from "../../engine/storage/storage.ts";
+import type { Identity } from "../../engine/storage/identity.ts";
+import type { Conversion } from "../options.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
 const POLL_MS = 50;
 /** How long a member goes on answering after step 2, so that the others come to the same result. */
 const LINGER_MS = 300;
 const LOG_INTERVAL_MS = 5000;
-
-export interface Conversion extends ConvertedMembers {
-  /** `convert` disposes of it. */
-  readonly etcd: EtcdDirectory;
-}
 
 /**
  * Creates the server's files. Rejects with RaftKvError: "failedPrecondition" if the files cannot be converted or the members

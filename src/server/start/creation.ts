@@ -1,26 +1,15 @@
 import { createLogger } from "../../base/observability/logger.ts";
-import type { Configuration } from "../../engine/raft/configuration.ts";
 import { decodeFormat1State } from "../../engine/storage/legacy/format1-state.ts";
 import { unusable } from "../../engine/storage/refusal.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
 import { decodeStateFile } from "../../engine/storage/state-file.ts";
-import { bootstrap, type NewCluster } from "./bootstrap.ts";
-import { convert, type Conversion } from "./conversion.ts";
+import { bootstrap } from "./bootstrap.ts";
+import { convert } from "./conversion.ts";
 import { join } from "./joining.ts";
 import type { NewServer } from "./new-server.ts";
 import { rejoin } from "./rejoin.ts";
 import { readNamed } from "../../engine/storage/recovery/log-recovery.ts";
-
-/** How a server gets its files. */
-export type Creation =
-  /** As one of the first `members` of a cluster, which is created when all of them are running. */
-  | ({ readonly kind: "bootstrap" } & NewCluster)
-  /** From the files of a stopped member of etcd. */
-  | ({ readonly kind: "convert" } & Conversion)
-  /** As a replacement for a member that has lost its disk. `members` are all voters. */
-  | { readonly kind: "rejoin"; readonly clusterId: string; readonly members: Configuration }
-  /** To be added to the cluster that has servers at the `contacts`, "host:port". */
-  | { readonly kind: "join"; readonly contacts: readonly string[] };
+import type { Creation, NewCluster } from "../options.ts";
 
 /**
  * Creates the server's files. Does nothing if they exist, unless `creation` is "convert": a service manager starts a server

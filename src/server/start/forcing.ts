@@ -9,8 +9,9 @@ import { probe } from "../../net/probe.ts";
 import { ForceMark, forceNewCluster, type ForcedStart } from "../../client/forcing.ts";
 import { checkPeer, sendClaim } from "../../api/peer/peer-check.ts";
 import type { Addresses } from "../../client/addresses.ts";
-import { createServer, type Creation } from "./creation.ts";
+import { createServer } from "./creation.ts";
 import type { NewServer } from "./new-server.ts";
+import type { Creation } from "../options.ts";
 
 const POLL_MS = 1000;
 /** A leader asks at every so many polls. */

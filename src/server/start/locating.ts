@@ -4,12 +4,12 @@ import type { ServerId } from "../../engine/raft/entry.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { statusesAt } from "../../net/probe.ts";
 import type { ServerStatus, WireMember } from "../../net/wire/wire.ts";
-import type { Creation } from "./creation.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { hasDamagedState } from "../../engine/storage/rebuild/damage.ts";
 import { listServers, serverFiles } from "../../engine/storage/server-files.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
+import type { Creation } from "../options.ts";
 
 /** Enough for an election, if a majority of the cluster is running. */
 const SEARCH_MS = 10_000;

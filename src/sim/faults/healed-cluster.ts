@@ -13,7 +13,6 @@ import type { DirectClient } from "../world/clients/direct-client.ts";
 import { MAX_LEASE_US } from "../world/clients/leaseholder.ts";
 import type { SimServer } from "../world/server.ts";
 import type { SimWatcher } from "../world/clients/watcher.ts";
-import { awaitLatentDamage } from "./damage/latent-damage.ts";
 import type { RandomFaults } from "./random-faults.ts";
 
 /** Twenty election timeouts. */
@@ -56,8 +55,7 @@ export class HealedCluster {
     return this.#parts.clients;
   }
 
-  /** Ends all faults and repairs what they broke. Throws a Violation if the servers do not agree soon. */
-  heal(): void {
+  endFaults(): void {
     const { cluster, clients, directClients, randomFaults } = this.#parts;
     const { network, servers, settings } = cluster;
     this.beginPhase("all faults end: the servers must agree soon");
@@ -66,7 +64,10 @@ export class HealedCluster {
     for (const { disk } of servers) disk.settings = { ...settings.disk, fsyncError: 0, slow: 0 };
     for (const client of [...clients, ...directClients]) client.stop();
     randomFaults.end();
-    awaitLatentDamage(this);
+  }
+
+  /** Repairs what the faults broke. Throws a Violation if the servers do not agree soon. */
+  heal(): void {
     this.converge("after healing");
     this.endAlarms();
     this.endLeases();

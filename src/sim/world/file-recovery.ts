@@ -14,7 +14,6 @@ import type { ServerId } from "../../engine/raft/entry.ts";
 import { isMarkedRetired, unmarkDamaged } from "../../engine/storage/rebuild/damage.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
 import { eraseServer } from "../../engine/storage/server-storage.ts";
-import type { Identity } from "../../engine/storage/storage.ts";
 import type { Engine } from "../../server/engine.ts";
 import { newProcess } from "../../server/server.ts";
 import { join } from "../../server/start/joining.ts";
@@ -26,6 +25,7 @@ import { SimProcess } from "./process.ts";
 import type { RpcNetwork } from "./rpc/rpc-network.ts";
 import { PORT, simulatedOptions } from "./rpc/system.ts";
 import { CLUSTER_ID } from "./server-files.ts";
+import type { Identity } from "../../engine/storage/identity.ts";
 
 const CONFIG = defaultConfig();
 

@@ -2,15 +2,28 @@
 import { RaftKvError } from "../../base/errors.ts";
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import { termOfRequest } from "../checks/observers.ts";
-import type { ServerParts, SimServer } from "./server.ts";
+import type { Node } from "../../engine/node/node.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import type { Checks } from "../checks/checks.ts";
+import type { Environment } from "../environment.ts";
+
+interface CalledServer {
+  readonly id: ServerId;
+  readonly node: Node | null;
+  readonly isStopping: boolean;
+}
+
+type Parts = Environment & { readonly checks: Checks };
 
 export class PeerRequests {
-  readonly #server: SimServer;
-  readonly #parts: ServerParts;
+  readonly #server: CalledServer;
+  readonly #parts: Parts;
+  readonly #onVoted: () => void;
   /** Those that are not answered, and when they came. */
   readonly #requests = new Map<PeerRequest, number>();
 
-  constructor(server: SimServer, parts: ServerParts) {
+  constructor(server: CalledServer, parts: Parts, onVoted: () => void) {
+    this.#onVoted = onVoted;
     this.#server = server;
     this.#parts = parts;
   }
@@ -46,7 +59,7 @@ export class PeerRequests {
     const isKeptOut = isFromLeader && !node.histories.isAccepted(request);
     if (!this.#server.isStopping && !isKeptOut) checks.sawTerm(termOfRequest(request), after);
     const hasVoted = checks.timeouts.handled(request, after) && request.kind === "requestVote";
-    if (hasVoted) this.#parts.onCrashPoint(this.#server, "voted");
+    if (hasVoted) this.#onVoted();
     void this.#answer(request, answered, reply);
   }
 

@@ -2,10 +2,25 @@
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 import { openServerStorage } from "../../engine/storage/server-storage.ts";
 import { Violation } from "../checks/violation.ts";
-import { STATE_DIRECTORY } from "./disk.ts";
-import type { ServerParts, SimServer } from "./server.ts";
+import { STATE_DIRECTORY, type SimDisk } from "./disk.ts";
+import type { ServerId } from "../../engine/raft/entry.ts";
+import type { Checks } from "../checks/checks.ts";
+import type { Environment } from "../environment.ts";
 
-export function countEvent(server: SimServer, event: NodeEvent, { faults, checks }: ServerParts): void {
+interface CheckedServer {
+  readonly id: ServerId;
+  readonly disk: SimDisk;
+  readonly isDamaged: boolean;
+  readonly state:
+    | { readonly kind: "running"; readonly machine: { setbacks: number } }
+    | { readonly kind: "empty" | "down" | "starting" | "refused" };
+  candidacies: number;
+  installs: number;
+}
+
+type Parts = Environment & { readonly checks: Checks };
+
+export function countEvent(server: CheckedServer, event: NodeEvent, { faults, checks }: Parts): void {
   switch (event.kind) {
     case "snapshotTaken":
       faults.count("snapshotTaken");
@@ -40,7 +55,7 @@ export function countEvent(server: SimServer, event: NodeEvent, { faults, checks
  * storage reports a write as durable: random power losses seldom hit the moment between that and an fsync that comes too
  * late, or between two steps of an installation.
  */
-export function checkPowerLoss(server: SimServer, { checks, fail }: ServerParts): void {
+export function checkPowerLoss(server: CheckedServer, { checks, fail }: Parts): void {
   if (server.state.kind !== "running" || server.isDamaged) return;
   const expected = checks.diskOf(server.id);
   if (!server.disk.isDirty && !expected.isInstalling) return;

@@ -104,7 +104,7 @@ export class SimServer implements Endpoint {
     this.id = id;
     this.#parts = parts;
     this.#clockRate = clockRate;
-    this.#requests = new PeerRequests(this, parts);
+    this.#requests = new PeerRequests(this, parts, () => this.#atCrashPoint("voted"));
     this.disk = new SimDisk(parts, parts.settings.disk, {
       onOperation: (operation) => this.#atCrashPoint(crashPointOfOperation(operation)),
       onStateReplaced: () => checkPowerLoss(this, this.#parts),
@@ -274,7 +274,7 @@ export class SimServer implements Endpoint {
     const running = { process, node, storage, machine, queues, services };
     this.#state = { kind: "running", ...running, pendingClients: new Set(), stopping: false };
     checks.timeouts.started(this.id);
-    this.#requests = new PeerRequests(this, this.#parts);
+    this.#requests = new PeerRequests(this, this.#parts, () => this.#atCrashPoint("voted"));
     this.recovery.serve(process, engine, recovered.identity);
     void node.replay();
     engine.start();

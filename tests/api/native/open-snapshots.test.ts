@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { OpenSnapshots } from "../../../src/api/native/open-snapshots.ts";
-import type { SnapshotSource } from "../../../src/engine/storage/storage.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
+import type { SnapshotSource } from "../../../src/engine/storage/snapshot/snapshot-stream.ts";
 
 /** A snapshot of ten bytes. */
 class FakeSource implements SnapshotSource {

@@ -10,9 +10,7 @@ import { ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot
 import type {
   Recovered,
   SnapshotContent,
-  SnapshotInfo,
   IncomingSnapshot,
-  SnapshotSource,
   SnapshotWriter,
   Storage,
 } from "../../../src/engine/storage/storage.ts";
@@ -22,6 +20,7 @@ import { SegmentLoader } from "../../../src/engine/kv/store/segment-loader.ts";
 import type { SegmentSet } from "../../../src/engine/kv/store/segment-set.ts";
 import type { SpoolFile } from "../../../src/engine/kv/store/spool.ts";
 import { SEGMENT_PARTS } from "../../../src/engine/kv/store/value-segment.ts";
+import type { SnapshotInfo, SnapshotSource } from "../../../src/engine/storage/snapshot/snapshot-stream.ts";
 
 /** The first line is the configuration, the second has the segments, and each other line is a section of the state. */
 interface SnapshotFile {

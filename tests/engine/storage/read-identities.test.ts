@@ -3,8 +3,8 @@ import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
 import type { FileSystem } from "../../../src/engine/storage/fs/file-system.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { encodeStateFile, readIdentities } from "../../../src/engine/storage/state-file.ts";
-import type { Identity } from "../../../src/engine/storage/storage.ts";
 import { MEMBERS } from "./sample-log.ts";
+import type { Identity } from "../../../src/engine/storage/identity.ts";
 
 const STATE_DIR = "/state";
 

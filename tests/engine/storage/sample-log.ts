@@ -11,7 +11,8 @@ import { MemoryDisk, type MemoryFileSystem } from "../../../src/sim/world/memory
 import { LogRecords, type LogRecord } from "../../../src/engine/storage/log/log-record.ts";
 import type { LogOptions } from "../../../src/engine/storage/log/disk-log.ts";
 import { createServerStorage, openServerStorage } from "../../../src/engine/storage/server-storage.ts";
-import type { Identity, SnapshotInfo } from "../../../src/engine/storage/storage.ts";
+import type { Identity } from "../../../src/engine/storage/identity.ts";
+import type { SnapshotInfo } from "../../../src/engine/storage/snapshot/snapshot-stream.ts";
 
 export const MEMBERS = initialConfiguration([0, 1, 2]);
 

@@ -11,14 +11,9 @@ import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import type { FileSystem } from "../../../src/engine/storage/fs/file-system.ts";
 import type { SnapshotHeader } from "../../../src/engine/storage/snapshot/snapshot-file.ts";
 import { SnapshotFileWriter } from "../../../src/engine/storage/snapshot/snapshot-writer.ts";
-import type {
-  SnapshotContent,
-  SnapshotInfo,
-  SnapshotWriter,
-  Storage,
-} from "../../../src/engine/storage/storage.ts";
+import type { SnapshotContent, SnapshotWriter, Storage } from "../../../src/engine/storage/storage.ts";
 import { IDENTITY, MEMBERS, puts } from "./sample-log.ts";
-import { snapshotInfoOf } from "../../../src/engine/storage/snapshot/snapshot-stream.ts";
+import { snapshotInfoOf, type SnapshotInfo } from "../../../src/engine/storage/snapshot/snapshot-stream.ts";
 import { stateDigest } from "../../../src/sim/checks/state-digest.ts";
 
 export const HEADER: SnapshotHeader = {

@@ -6,8 +6,8 @@ import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
 import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { encodeStateFile } from "../../../src/engine/storage/state-file.ts";
-import type { Identity } from "../../../src/engine/storage/storage.ts";
 import { findUnrecordedCluster } from "../../../src/frontend/supervisor/lost-record.ts";
+import type { Identity } from "../../../src/engine/storage/identity.ts";
 
 /** Returns the cluster that is found by the state files of these servers. */
 async function findAmong(...identities: readonly Identity[]): Promise<Cluster | null> {

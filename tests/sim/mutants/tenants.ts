@@ -35,7 +35,7 @@ export const tenantMutants: readonly Mutant[] = [
     name: "deletion-frees-no-quota",
     rule: "Q1",
     what: "A deleted value still counts for its quota.",
-    file: "src/engine/kv/store/deletions.ts",
+    file: "src/engine/kv/store/writing/deletions.ts",
     find: '"keyLength") - valueLength',
     replace: '"keyLength")',
     focus: TENANTS,

@@ -14,9 +14,13 @@ import { createLogger } from "../../../base/observability/logger.ts";
 import { Addresses } from "../../../client/addresses.ts";
 import { serverFiles } from "../../../engine/storage/server-files.ts";
 import { startOrRejoin } from "../../../server/start/auto-rejoin.ts";
-import type { Creation } from "../../../server/start/creation.ts";
 import { etcdRequestBytesFor } from "../../../net/wire/arguments.ts";
-import { DEFAULT_OPTIONS, type Listening, type ServerOptions } from "../../../server/options.ts";
+import {
+  DEFAULT_OPTIONS,
+  type Listening,
+  type ServerOptions,
+  type Creation,
+} from "../../../server/options.ts";
 import { startServer, type RunningServer } from "../../../server/server.ts";
 import { serverEnvironment } from "../../../frontend/supervisor/launcher.ts";
 import { processName } from "../../../frontend/supervisor/process-table.ts";

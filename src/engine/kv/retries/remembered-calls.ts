@@ -1,6 +1,26 @@
 import { CallMap } from "./call-map.ts";
 import { FifoList, type Link } from "./fifo-list.ts";
-import type { RememberedCall } from "./sessions.ts";
+import type { ByteString } from "../../../base/byte-string.ts";
+import type { CommandRefusal } from "../commands/command.ts";
+import type { Revision } from "../key-version.ts";
+
+/** The first answer to an operation. */
+export interface Answer {
+  /** Of the store, after the operation. */
+  readonly revision: Revision;
+  /** The response without its header: see result-codec.ts. */
+  readonly response: ByteString;
+}
+
+/** A call that was new. */
+export interface RememberedCall {
+  readonly routerId: number;
+  readonly routerCall: number;
+  /** The call's log index. */
+  readonly index: number;
+  /** What a repetition is told, or why the call was refused. null: a repetition learns only that the call was applied. */
+  readonly answer: Answer | CommandRefusal | null;
+}
 
 /** The calls that Sessions remembers, in the order of the log. Every routed write passes through here, so it builds no names. */
 export class RememberedCalls {

@@ -21,30 +21,10 @@
  *
  * All this follows from the log alone, so it is the same on every server (C3).
  */
-import type { ByteString } from "../../../base/byte-string.ts";
-import type { CommandRefusal, RoutedCall } from "../commands/command.ts";
+import type { RoutedCall } from "../commands/command.ts";
 import { FifoMap } from "./fifo-map.ts";
-import type { Revision } from "../key-version.ts";
 import { MAX_RELEASED, SESSION_CAPACITY } from "../log-rules.ts";
-import { RememberedCalls } from "./remembered-calls.ts";
-
-/** A call that was new. */
-export interface RememberedCall {
-  readonly routerId: number;
-  readonly routerCall: number;
-  /** The call's log index. */
-  readonly index: number;
-  /** What a repetition is told, or why the call was refused. null: a repetition learns only that the call was applied. */
-  readonly answer: Answer | CommandRefusal | null;
-}
-
-/** The first answer to an operation. */
-export interface Answer {
-  /** Of the store, after the operation. */
-  readonly revision: Revision;
-  /** The response without its header: see result-codec.ts. */
-  readonly response: ByteString;
-}
+import { RememberedCalls, type RememberedCall } from "./remembered-calls.ts";
 
 export interface Session {
   /** The frontend sends no call below this number again. */

@@ -19,7 +19,7 @@ import { onlyKeyOf, type KeyRange } from "../key-range.ts";
 import { NO_LEASE, type KeyVersion, type LeaseId, type LiveVersion, type Revision } from "../key-version.ts";
 import { Leases } from "../leases.ts";
 import { Pace, type Steps } from "../steps.ts";
-import { Deletions } from "./deletions.ts";
+import { Deletions } from "./writing/deletions.ts";
 import { History, type ChangeNumber } from "./history.ts";
 import { KeyIndex, type Place } from "./index/key-index.ts";
 import { KeyTable, type KeyRef } from "./key-table.ts";

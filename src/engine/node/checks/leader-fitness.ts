@@ -16,6 +16,7 @@ import { majority } from "../../raft/quorum.ts";
 import type { RaftStatus } from "../../raft/raft.ts";
 import type { NodeContext } from "../node-parts.ts";
 import { FollowerReport } from "./follower-report.ts";
+import type { LeaderFault } from "../node-event.ts";
 
 const CHECK_EVERY_MS = 100;
 /** With the election that follows, of up to 2 s with etcd's flags, the cluster serves again within 5 s. */
@@ -24,8 +25,6 @@ const PATIENCE_MS = 2500;
 const CALM_PATIENCES = 2;
 /** A minute, unless the election timeout is raised. */
 const REPEAT_PATIENCES = 24;
-
-export type LeaderFault = "followersCannotCall" | "entriesDoNotArrive";
 
 /** For how long a follower has lacked the entry after `matchIndex` without a sign of progress. */
 interface Wait {

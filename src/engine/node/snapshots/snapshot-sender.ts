@@ -16,11 +16,11 @@ import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { memberOf } from "../../raft/configuration.ts";
 import type { ServerId, Term } from "../../raft/entry.ts";
 import type { InstallSnapshot, InstallSnapshotReply } from "../../raft/message.ts";
-import type { SnapshotSource } from "../../storage/storage.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
 import type { NodeContext } from "../node-parts.ts";
 import { sendOldEntries } from "./old-entries.ts";
 import type { PeerReply, SnapshotChunk, SnapshotChunkReply } from "../peer-message.ts";
+import type { SnapshotSource } from "../../storage/snapshot/snapshot-stream.ts";
 
 /** A transfer is given up after this many messages in a row without progress. */
 const MAX_SETBACKS = 5;

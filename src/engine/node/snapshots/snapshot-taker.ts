@@ -17,12 +17,13 @@ import type { Configuration } from "../../raft/configuration.ts";
 import { entryByteLength, type LogIndex } from "../../raft/entry.ts";
 import type { RaftStatus } from "../../raft/raft.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
-import type { SnapshotInfo, SnapshotWriter } from "../../storage/storage.ts";
+import type { SnapshotWriter } from "../../storage/storage.ts";
 import { tightLogBytes } from "../upkeep/disk-policy.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
 import type { LogFeed } from "../feed/log-feed.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { RevisionStore } from "../../kv/store/revision-store.ts";
+import type { SnapshotInfo } from "../../storage/snapshot/snapshot-stream.ts";
 
 /** The pause after a snapshot that failed. */
 const RETRY_AFTER_MS = 5000;

@@ -9,8 +9,8 @@ import type { LogIndex, ServerId, Term } from "../../raft/entry.ts";
 import type { HardState } from "../../raft/hard-state.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { corrupted } from "../refusal.ts";
-import type { Identity } from "../storage.ts";
 import { checksumText } from "../text-record.ts";
+import type { Identity } from "../identity.ts";
 
 export interface Format1State {
   readonly identity: Identity;

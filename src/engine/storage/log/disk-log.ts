@@ -21,7 +21,7 @@ import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { orClose, type AppendFile, type FileSystem } from "../fs/file-system.ts";
 import { KeptLog, type EntryLimits, type OldEntries } from "./kept-log.ts";
 import { LogRecords } from "./log-record.ts";
-import { encodeLogFileHeader, type LogOwner } from "./log-file.ts";
+import { encodeLogFileHeader, type LogOwner, type LogFile } from "./log-file.ts";
 import { logFileName } from "../server-files.ts";
 import { cutFile, removeFile } from "../fs/removal.ts";
 import { needsReplacement } from "../read-outcome.ts";
@@ -38,19 +38,6 @@ const WRITE_BYTES = 1024 * 1024;
 export interface LogOptions {
   /** A log file of this size is full. At least 1. */
   readonly maxLogFileBytes?: number | undefined;
-}
-
-/** What the log keeps in memory of a log file: 16 bytes for each entry. */
-export interface LogFile {
-  /** The name of its file. */
-  readonly name: string;
-  readonly firstIndex: LogIndex;
-  /** The term of the entry before `firstIndex`. */
-  readonly previousTerm: Term;
-  /** Where the record of each entry starts, in bytes. */
-  readonly offsets: number[];
-  /** The term of each entry. */
-  readonly terms: Term[];
 }
 
 /** What recovery finds in the files of the log. */

@@ -7,8 +7,8 @@ import type { Entry, LogIndex } from "../../raft/entry.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { decodeLogRecord, END } from "./log-record.ts";
-import type { LogFile } from "./disk-log.ts";
 import { removeFile } from "../fs/removal.ts";
+import type { LogFile } from "./log-file.ts";
 
 export interface OldEntries {
   readonly previous: SnapshotPosition;

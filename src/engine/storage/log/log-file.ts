@@ -23,6 +23,19 @@ import { FORMAT } from "../server-files.ts";
 import { decodeTextRecord, encodeTextRecord, firstRecordOf } from "../text-record.ts";
 import { isDamage, type RaftKvError } from "../../../base/errors.ts";
 
+/** What the log keeps in memory of a log file: 16 bytes for each entry. */
+export interface LogFile {
+  /** The name of its file. */
+  readonly name: string;
+  readonly firstIndex: LogIndex;
+  /** The term of the entry before `firstIndex`. */
+  readonly previousTerm: Term;
+  /** Where the record of each entry starts, in bytes. */
+  readonly offsets: number[];
+  /** The term of each entry. */
+  readonly terms: Term[];
+}
+
 /** The unit that a disk writes completely or not at all, in bytes. */
 export const SECTOR_BYTES = 512;
 

@@ -34,7 +34,7 @@ import {
 } from "../server-files.ts";
 import { loadSnapshot } from "../snapshot/snapshot-file.ts";
 import { decodeStateFile, encodeStateFile, type ServerState } from "../state-file.ts";
-import type { Identity, SnapshotContent } from "../storage.ts";
+import type { SnapshotContent } from "../storage.ts";
 import { isMarkedDamaged } from "./damage.ts";
 import { localSource, readFrom, STATE_FILE, type FileSource } from "./file-source.ts";
 import { provenSuffix, readFragment, type LogFragment, type LogSuffix } from "./log-fragment.ts";
@@ -46,6 +46,7 @@ import { unnamedFiles } from "../recovery/left-overs.ts";
 import { removeFile, renameOver } from "../fs/removal.ts";
 import { EndMark } from "../log/end-mark.ts";
 import { nullIfExpected } from "../../../base/errors.ts";
+import type { Identity } from "../identity.ts";
 
 /** A member whose state file, or the copy of it, could be read. */
 interface Donor {

@@ -10,7 +10,8 @@ import {
 } from "../../kv/cluster-version.ts";
 import type { KvState } from "../../kv/state/kv-state.ts";
 import type { Beginning } from "../server-storage.ts";
-import type { Identity, SnapshotInfo } from "../storage.ts";
+import type { Identity } from "../identity.ts";
+import type { SnapshotInfo } from "../snapshot/snapshot-stream.ts";
 
 /** Revisions are exact up to 2^53. The other half is left for writes. */
 export const MAX_BUMPED_REVISION = 2 ** 52;

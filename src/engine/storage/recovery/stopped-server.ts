@@ -23,10 +23,11 @@ import { readFormat1Server } from "../legacy/format1-server.ts";
 import { unusable } from "../refusal.ts";
 import { serverFiles, stateFileServer, type ServerFiles } from "../server-files.ts";
 import { readWithoutSegments, withSegments } from "./server-recovery.ts";
-import type { Identity, SnapshotContent } from "../storage.ts";
+import type { SnapshotContent } from "../storage.ts";
 import { latestUsers } from "../users-file.ts";
 import type { OpenSegment } from "../values/value-files.ts";
 import type { LeftOvers } from "./left-overs.ts";
+import type { Identity } from "../identity.ts";
 
 export interface StoppedServer {
   readonly files: ServerFiles;

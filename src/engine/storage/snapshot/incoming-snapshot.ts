@@ -7,13 +7,8 @@ import type { FileSystem } from "../fs/file-system.ts";
 import { corrupted } from "../refusal.ts";
 import { SumCheck } from "../values/segment-reading.ts";
 import { readSnapshotFile, SnapshotEnd } from "./snapshot-file.ts";
-import type { StreamedFile } from "./snapshot-stream.ts";
-import {
-  isSameSnapshot,
-  type IncomingSnapshot,
-  type SnapshotContent,
-  type SnapshotInfo,
-} from "../storage.ts";
+import type { StreamedFile, SnapshotInfo } from "./snapshot-stream.ts";
+import { isSameSnapshot, type IncomingSnapshot, type SnapshotContent } from "../storage.ts";
 import type { OpenSegment, ValueFiles } from "../values/value-files.ts";
 
 export interface Destination {

@@ -9,8 +9,23 @@ import { SEGMENT_PARTS, type FileSum, type SegmentInfo } from "../../kv/store/va
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { openPart, SumCheck, type FilePart } from "../values/segment-reading.ts";
-import type { SnapshotInfo, SnapshotSource } from "../storage.ts";
 import { checksumText } from "../text-record.ts";
+
+/** Identifies a snapshot with its segments (snapshot-stream.ts): two with the same info have the same content. */
+export interface SnapshotInfo {
+  readonly position: SnapshotPosition;
+  readonly totalBytes: number;
+  /** CRC-32 of all bytes, 8 lowercase hex digits. */
+  readonly checksum: string;
+}
+
+/** A snapshot that is open for reading. */
+export interface SnapshotSource {
+  readonly info: SnapshotInfo;
+  /** Returns the bytes from `offset` on; fewer than `maxBytes` only at the end of the file. */
+  read(offset: number, maxBytes: number): Promise<Uint8Array>;
+  close(): Promise<void>;
+}
 
 export interface StreamedFile {
   readonly path: string;

@@ -1,9 +1,7 @@
 import type { ByteChain } from "../../../base/byte-chain.ts";
 import type { HeaderField } from "./hpack/header-table.ts";
 import type { FixedFields } from "./hpack/header-encoder.ts";
-import type { Intake } from "./intake.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
-import type { Outbox } from "./outbox.ts";
 import type { Claim } from "./room.ts";
 
 /** How a stream ended. */
@@ -72,11 +70,21 @@ export interface MessageCounts {
 
 /** What a stream needs of its connection. */
 export interface StreamOwner {
-  readonly intake: Intake;
-  readonly outbox: Pick<Outbox, "headers" | "ready" | "isFree" | "dataAtOnce">;
+  readonly intake: {
+    readonly streamWindowBytes: number;
+    readonly stalls: { progressed(): void };
+    claimRest(stream: Stream): void;
+    updateWindow(streamId: number, increment: number): void;
+  };
+  readonly outbox: {
+    readonly isFree: boolean;
+    headers(stream: Stream, fixed: FixedFields, others: readonly HeaderField[], isLast: boolean): void;
+    dataAtOnce(stream: Stream, head: Uint8Array, rest: Uint8Array): boolean;
+    ready(stream: Stream): void;
+  };
   readonly memory: MemoryAccount;
   reset(stream: Stream, code: number, reason: string): void;
-  /** The stream makes us hold `bytes` more, or less if below 0. */
+  /** The stream makes the connection hold `bytes` more, or less if below 0. */
   hold(stream: Stream, bytes: number): void;
   /** The handler of a stream has finished. */
   finished(stream: Stream): void;

@@ -3,9 +3,9 @@ import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.t
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { readSnapshotFile } from "../../../../src/engine/storage/snapshot/snapshot-file.ts";
-import type { Identity } from "../../../../src/engine/storage/storage.ts";
 import { append, group, IDENTITY, puts, term } from "../sample-log.ts";
 import { writeSnapshot } from "../sample-snapshot.ts";
+import type { Identity } from "../../../../src/engine/storage/identity.ts";
 
 /** The snapshot covers entries 1 to 5 of term 2. The log has entries 6 to 20 of term 3, in segments of about 5. */
 export async function writeInspectedServer(

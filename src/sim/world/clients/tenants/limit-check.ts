@@ -10,8 +10,8 @@ import type { ModelEntry, ModelPoint, StoreModel } from "../../../model/store-mo
 import type { SimCluster } from "../../cluster.ts";
 import type { EtcdRequest } from "../etcd-messages.ts";
 import { requiredRights } from "./required-rights.ts";
-import type { TenantCall } from "./tenant.ts";
 import { possibleEffect } from "../../../../api/limits/write-effect.ts";
+import type { TenantCall } from "./tenant-call.ts";
 
 const BY_QUOTA = /prefix "(.*)" is (\d+) (keys|bytes), and (\S+) are in use. The write would add (-?\d+)/;
 const BY_RATE = /limit of (\d+) (.*) per second for the (\w+) "(.*)" has delayed/;

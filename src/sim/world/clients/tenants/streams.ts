@@ -5,7 +5,8 @@ import type { ModelPoint } from "../../../model/store-model.ts";
 import { EtcdCall } from "../etcd-call.ts";
 import { headerOf, request, type Fields } from "../etcd-messages.ts";
 import { creation, watchMessageOf } from "../watch-messages.ts";
-import { TenantCall, verdictIn, type Tenant } from "./tenant.ts";
+import { verdictIn, type Tenant } from "./tenant.ts";
+import { TenantCall } from "./tenant-call.ts";
 
 const MAX_STREAM_US = 4_000_000;
 const OPTIONS = {

@@ -1,64 +1,15 @@
 /** A client that logs in. Each answer must agree with the rights and limits of the model at some point during the call. */
 import { GrpcError } from "../../../../net/grpc/status.ts";
 import { check } from "../../../checks/violation.ts";
-import { TOKEN_LIFETIME_MS, verdictAt, type Login, type Right, type Verdict } from "../../../model/rights.ts";
-import type { ModelPoint, StoreModel } from "../../../model/store-model.ts";
-import type { SimCluster } from "../../cluster.ts";
+import type { Verdict } from "../../../model/rights.ts";
+import type { StoreModel } from "../../../model/store-model.ts";
 import type { SimServer } from "../../server.ts";
 import { DirectClient } from "../direct-client.ts";
-import { refusalOf, type Caller } from "../etcd-call.ts";
+import { refusalOf } from "../etcd-call.ts";
 import { Fields, request, type EtcdRequest } from "../etcd-messages.ts";
 import { LimitCheck } from "./limit-check.ts";
 import { isCheckedLocally, requiredRights } from "./required-rights.ts";
-
-interface Session extends Login {
-  readonly token: string;
-  /** The token was issued between these times. */
-  readonly sentUs: number;
-  readonly answeredUs: number;
-}
-
-export class TenantCall implements Caller {
-  /** No other call has it, so the author of an entry identifies its call. */
-  readonly address: string;
-  readonly token: string | null;
-  readonly session: Session | null;
-  /** What the called server had applied when the request arrived. */
-  appliedIndex = 0;
-  readonly #cluster: SimCluster;
-  readonly #sentUs: number;
-
-  constructor({ cluster, session }: Tenant) {
-    this.address = `fd00::${[0, 0, 0].map(() => cluster.random.int(1, 9999)).join(":")}`;
-    this.token = session?.token ?? null;
-    this.session = session;
-    this.#cluster = cluster;
-    this.#sentUs = cluster.timeline.nowUs;
-  }
-
-  arrived(appliedIndex: number): void {
-    this.appliedIndex = appliedIndex;
-  }
-
-  /** Checks that the model gives the verdict `found` at one of the points. */
-  judge(what: string, found: Verdict, points: readonly ModelPoint[], rights: readonly Right[]): void {
-    const { session } = this;
-    const { timeline, settings, checks } = this.#cluster;
-    const slackMs = settings.clockDrift > 0 ? Infinity : 2;
-    const mayBeValid = !session || (this.#sentUs - session.answeredUs) / 1000 < TOKEN_LIFETIME_MS + slackMs;
-    const mayBeExpired = session && (timeline.nowUs - session.sentUs) / 1000 > TOKEN_LIFETIME_MS - slackMs;
-    const logins = [...(mayBeValid ? [session] : []), ...(mayBeExpired ? [{ ...session, epoch: -1 }] : [])];
-    const verdictsAt = (point: ModelPoint): readonly Verdict[] =>
-      logins.map((login) => verdictAt(point, checks.stateMachine.model.history, login, rights));
-    check(
-      "Rights",
-      points.some((point) => verdictsAt(point).includes(found)),
-      () => {
-        return `${what} by ${session?.user ?? "nobody"}: ${found}, instead of ${[...new Set(points.flatMap(verdictsAt))].join(" or ")}`;
-      },
-    );
-  }
-}
+import { type Session, TenantCall } from "./tenant-call.ts";
 
 /** Returns "allowed" for an error that is not about rights. */
 export function verdictIn(error: string): Verdict {

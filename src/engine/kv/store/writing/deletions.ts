@@ -6,15 +6,15 @@
  * its records afterwards. That is safe because the log has the entry until the next checkpoint, which needs all records first.
  * Between its commit and its last record, nothing is freed or collected.
  */
-import type { KeyRange } from "../key-range.ts";
-import { NO_LEASE, type Revision } from "../key-version.ts";
-import type { Pace, Steps } from "../steps.ts";
-import type { ChangeNumber } from "./history.ts";
-import type { Place } from "./index/key-index.ts";
-import type { RevisionStore } from "./revision-store.ts";
-import { RECORD_HEAD_BYTES, writeDeletionHead, type ValueSegment } from "./value-segment.ts";
-import { KEY, LENGTH, MOD, SEGMENT, sink, type VersionId } from "./version-table.ts";
-import { THRESHOLDS } from "./tuning.ts";
+import { NO_LEASE, type Revision } from "../../key-version.ts";
+import type { ChangeNumber } from "../history.ts";
+import type { Place } from "../index/key-index.ts";
+import type { WrittenStore } from "./written-store.ts";
+import { RECORD_HEAD_BYTES, writeDeletionHead, type ValueSegment } from "../value-segment.ts";
+import { KEY, LENGTH, MOD, SEGMENT, sink, type VersionId } from "../version-table.ts";
+import { THRESHOLDS } from "../tuning.ts";
+import type { KeyRange } from "../../key-range.ts";
+import type { Pace, Steps } from "../../steps.ts";
 
 /** Gets the version that a deleted key had. */
 type OnDeleted = (former: VersionId) => void;
@@ -27,12 +27,12 @@ interface Unrecorded {
 }
 
 export class Deletions {
-  readonly #store: RevisionStore;
+  readonly #store: WrittenStore;
   #unrecorded: Unrecorded | null = null;
   /** Whether the running deletion adds to `#unrecorded`. */
   #isPostponing = false;
 
-  constructor(store: RevisionStore) {
+  constructor(store: WrittenStore) {
     this.#store = store;
   }
 

@@ -1,0 +1,18 @@
+import type { Leases } from "../../leases.ts";
+import type { Stamps } from "../stamps.ts";
+import type { Revision } from "../../key-version.ts";
+import type { QueriedStore } from "../store-queries.ts";
+import type { StoreReader } from "../store-reader.ts";
+
+/** What the code that changes a store needs of it. */
+export interface WrittenStore
+  extends
+    QueriedStore,
+    Pick<
+      StoreReader,
+      "compactedRevision" | "counts" | "onResize" | "stepKeys" | "count" | "keyOf" | "numberOf"
+    > {
+  readonly leases: Leases;
+  readonly stamps: Stamps;
+  readonly historyStart: Revision;
+}
