@@ -1,5 +1,4 @@
 /** Carries the reports about rates between members. They are not in the log, and a lost one is not repeated. */
-import { defined } from "../../base/assert.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { callUnary } from "../../net/grpc/server/unary-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
@@ -9,7 +8,7 @@ import type { NamedUse, Rates } from "./rates.ts";
 import type { Handler } from "../calls/pipeline.ts";
 import type { Outgoing, RatesReport } from "../../net/wire/wire.ts";
 
-const RPC = defined(services.KeyValueStore["ReportRates"], "raft.proto has no ReportRates");
+const RPC = services.KeyValueStore.ReportRates;
 
 /** A member that hangs gets no more than this. It would take all reports at once when it goes on, and have a debt that nobody owes. */
 const MAX_UNANSWERED = 10;

@@ -39,7 +39,7 @@ export const services = Object.fromEntries(
   (schema.lookup("raft") as protobuf.Namespace).nestedArray
     .filter((item) => item instanceof protobuf.Service)
     .map((service) => [service.name, serviceOf(service)]),
-) as Readonly<Record<ServiceName, RpcDefinitions>>;
+) as { readonly [S in ServiceName]: RpcDefinitions & Readonly<Record<keyof ServiceRpcs[S], RpcDefinition>> };
 
 /** Returns the codec of a message of raft.proto. */
 export function codecOf<Name extends keyof Messages & `raft.${string}`>(

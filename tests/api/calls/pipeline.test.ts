@@ -25,7 +25,7 @@ test("a new method with keys is decoded once, and its handler runs only with the
     Unlock: rpc("keys", format, null, []),
   });
   const authorize: StoreAccess["authorize"] = async (_, keys, handle) => {
-    if (JSON.stringify(keys).includes("denied")) throw etcdError("permission denied");
+    if (Bun.inspect(keys).includes("denied")) throw etcdError("permission denied");
     return handle();
   };
   const server = new RpcServer();

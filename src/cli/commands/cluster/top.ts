@@ -1,5 +1,4 @@
 import { setTimeout as sleep } from "node:timers/promises";
-import { defined } from "../../../base/assert.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { FrontendConnection, isUnknownCall } from "../../../client/frontend-connection.ts";
@@ -38,7 +37,7 @@ export const topCommand = clientCommand({
   async run({ once, interval, window, limit, json, address, timeout, dialer }) {
     const ask = async (connection: FrontendConnection): Promise<TopReply> => {
       try {
-        const rpc = defined(services.Load["Top"], "no RPC Load.Top");
+        const rpc = services.Load.Top;
         return (await connection.call(rpc, { seconds: window, limit })) as TopReply;
       } catch (error) {
         if (!isUnknownCall(error)) throw error;
