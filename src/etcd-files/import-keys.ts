@@ -63,7 +63,7 @@ export function importKeys(bolt: BoltReader, store: RevisionStore, progress: Key
   if (segment.size > 0) segment.loadInto(store, last.revision);
   progress.indexed(segment.size);
   store.restoreRevisions(Math.max(last.revision, compacted), compacted);
-  while (store.tidy(false) !== null) progress.indexed(0);
+  while (store.reclaimer.tidy(false) !== null) progress.indexed(0);
 }
 
 /** After the compacted revision, no change is missing. */

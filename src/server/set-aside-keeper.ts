@@ -14,6 +14,7 @@ import { serverFiles, type ServerFiles } from "../engine/storage/server-files.ts
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import type { ServerProcess } from "./options.ts";
+import { copyOf } from "../engine/kv/store/value-copy.ts";
 
 const POLL_MS = 1000;
 /** Between two listings of a directory that had no set-aside files, and between two attempts at a proof. */
@@ -87,8 +88,8 @@ export class SetAsideKeeper {
     const { node, machine } = this.#engine;
     const damaged = await damagedValuesOf(localSource(this.#member.fs, this.#files), this.#proven);
     // Reading a damaged value begins its repair.
-    for (const name of damaged) machine.store.copyOf(name);
-    return damaged.length === 0 && node.damagedValues === 0 && (await node.read()).kind === "ready";
+    for (const name of damaged) copyOf(machine.store, name);
+    return damaged.length === 0 && node.health.damagedValues === 0 && (await node.read()).kind === "ready";
   }
 }
 

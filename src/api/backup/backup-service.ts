@@ -172,8 +172,8 @@ function catchesUp({ node, clock }: BackupContext): Promise<boolean> {
 }
 
 async function takeBase({ node, snapshots }: BackupContext): Promise<BaseReply> {
-  await node.takeSnapshot();
-  const source = await node.openSnapshot();
+  await node.maintenance.takeSnapshot();
+  const source = await node.maintenance.openSnapshot();
   if (source !== null) snapshots.add(source);
   const mark = source === null ? null : node.feed.markAt(source.info.position.index);
   if (source === null || mark === null)

@@ -32,16 +32,16 @@ export function serverHealth(
     id,
     ...(leaderId === null ? {} : { leaderId }),
     diskFull,
-    ...(node.stall === null ? {} : { stall: node.stall }),
+    ...(node.health.stall === null ? {} : { stall: node.health.stall }),
     abstains,
     alarms: [...(clusterInfo.isOutOfSpace ? ["NOSPACE"] : []), ...(clusterInfo.isCorrupt ? ["CORRUPT"] : [])],
     diverged: configuration.filter((each) =>
       outvoted.some(({ member }) => member === alarmMemberOf(each.id)),
     ),
     forked,
-    ...(node.isDiskShort ? { diskShort: true } : {}),
+    ...(node.health.isDiskShort ? { diskShort: true } : {}),
     ...(capacity.keyShortage === null ? {} : { indexFull: true }),
-    ...(node.damagedValues === 0 ? {} : { damagedValues: node.damagedValues }),
+    ...(node.health.damagedValues === 0 ? {} : { damagedValues: node.health.damagedValues }),
     ...(repairs !== null && repairs.total > 0
       ? { repairs: repairs.total, diskFailing: repairs.areRepeated }
       : {}),

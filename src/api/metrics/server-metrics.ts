@@ -50,7 +50,7 @@ export class ServerMetrics {
     const { id, role, leaderId, commitIndex, configuration, diskFull } = node.status();
     const { usage, compactedRevision } = machine.store;
     const isLearner = configuration.some((member) => member.id === id && !member.voter);
-    const { pending, failed } = node.proposals;
+    const { pending, failed } = node.health.proposals;
     return [
       gauge("etcd_server_id", "The id of this server.", [[{ server_id: hexIdOf(cluster, id) }, 1]]),
       gauge("etcd_server_version", "The etcd whose API this is.", [[{ server_version: ETCD_VERSION }, 1]]),
@@ -88,9 +88,9 @@ export class ServerMetrics {
       gauge("etcd_debugging_mvcc_current_revision", "The last revision.", machine.revision),
       gauge("etcd_debugging_mvcc_compact_revision", "The last compacted revision.", compactedRevision),
       gauge("etcd_mvcc_db_open_read_transactions", "Readers that hold a revision.", usage.pins),
-      gauge("raftkv_disk_stalled", "Whether a write to the disk hangs.", node.stall === "disk"),
+      gauge("raftkv_disk_stalled", "Whether a write to the disk hangs.", node.health.stall === "disk"),
       gauge("raftkv_disk_full", "Whether writes wait for free disk space.", diskFull),
-      gauge("raftkv_disk_short", "Whether the disk is full except for its reserve.", node.isDiskShort),
+      gauge("raftkv_disk_short", "Whether the disk is full except for its reserve.", node.health.isDiskShort),
       ...resourceMetrics(capacity),
       counter(
         "raftkv_repairs_total",

@@ -47,8 +47,8 @@ async function takeSnapshot(
     if (refusal !== null) return refusal;
   }
   try {
-    await node.takeSnapshot();
-    const source = await node.openSnapshot();
+    await node.maintenance.takeSnapshot();
+    const source = await node.maintenance.openSnapshot();
     if (source === null) return { error: "the snapshot was replaced; retry", code: "UNAVAILABLE" };
     snapshots.add(source);
     return snapshotInfoToWire(source.info);

@@ -266,13 +266,13 @@ export class KvStateMachine {
   #run(command: Command): CommandResult | null {
     switch (command.kind) {
       case "put":
-        this.#store.put(command.key, command.valueBytes ?? command.value, NO_LEASE);
+        this.#store.writer.put(command.key, command.valueBytes ?? command.value, NO_LEASE);
         return this.#applied("");
       case "putMany":
-        for (const [key, value] of lastWrites(command.writes)) this.#store.put(key, value, NO_LEASE);
+        for (const [key, value] of lastWrites(command.writes)) this.#store.writer.put(key, value, NO_LEASE);
         return this.#applied("");
       case "baseWrites":
-        for (const [key, value] of lastWrites(command.writes)) this.#store.putBase(key, value);
+        for (const [key, value] of lastWrites(command.writes)) this.#store.writer.putBase(key, value);
         return this.#applied("");
       case "auth":
         return this.#changeAuth(command.change);
@@ -309,7 +309,7 @@ export class KvStateMachine {
   }
 
   #applied(response: ByteString): CommandResult & { readonly kind: "applied" } {
-    this.#store.commit(this.#author);
+    this.#store.writer.commit(this.#author);
     return { kind: "applied", answer: { revision: this.#store.revision, response } };
   }
 

@@ -25,7 +25,7 @@ import { HistoryGuard } from "./checks/history-guard.ts";
 import { LeaderFitness } from "./checks/leader-fitness.ts";
 import { LeaderWatch } from "./checks/leader-watch.ts";
 import { LogFeed } from "./feed/log-feed.ts";
-import { LinearizableReads, requireReady, type Confirmation, type Readiness } from "./linearizable-reads.ts";
+import { LinearizableReads, type Confirmation, type Readiness } from "./linearizable-reads.ts";
 import { Messenger } from "./messenger.ts";
 import type { NodeContext, NodeObserver, NodeParts } from "./node-parts.ts";
 import type { PeerReply, PeerRequest } from "./peer-message.ts";
@@ -33,31 +33,25 @@ import type { ChangeOutcome, ProposalRefusal, CommandOutcome, AcceptedOutcome } 
 import { PendingTransfers, type TransferOutcome } from "./pending-transfers.ts";
 import { Persister } from "./persister.ts";
 import { Proposer } from "./proposer.ts";
-import { ScrubScheduler } from "./repair/scrub-scheduler.ts";
-import { ValueRepair } from "./repair/value-repair.ts";
 import { recoveredRaft, Resumption } from "./resumption.ts";
-import { SnapshotReceiver } from "./snapshots/snapshot-receiver.ts";
-import { SnapshotTaker } from "./snapshots/snapshot-taker.ts";
 import { StateHasher } from "./checks/state-hasher.ts";
 import { Ticker } from "./ticker.ts";
 import { TimeOfDay } from "./checks/time-of-day.ts";
 import { VersionCheck } from "./checks/version-check.ts";
 import { Applier, type AppliedCommand } from "./applier.ts";
 import { DiskAdmission } from "./upkeep/disk-admission.ts";
-import { ReserveKeeper } from "./upkeep/reserve-keeper.ts";
-import { StoreUpkeep } from "./upkeep/store-upkeep.ts";
 import { proposalOf } from "../kv/commands/proposal.ts";
-import type { SnapshotInfo, SnapshotSource } from "../storage/snapshot/snapshot-stream.ts";
+import { Maintenance } from "./upkeep/maintenance.ts";
+import { NodeHealth } from "./checks/node-health.ts";
 
 /** The core gives up a transfer after one election timeout. The election that follows it takes a few more. */
 const TRANSFER_ELECTION_TIMEOUTS = 4;
 /** How long a leader that stops waits for its successor. */
 const STOPPING_TRANSFER_MS = 500;
 
-/** What hangs: this server's disk, or a write of this leader that no majority saves. */
-export type Stall = "disk" | "commit";
-
 export class Node {
+  readonly maintenance: Maintenance;
+  readonly health: NodeHealth;
   readonly feed: LogFeed;
   readonly histories: HistoryGuard;
   readonly #context: NodeContext;
@@ -73,13 +67,7 @@ export class Node {
   readonly #resumption: Resumption;
   readonly #transfers: PendingTransfers;
   readonly #messenger: Messenger;
-  readonly #snapshotReceiver: SnapshotReceiver;
-  readonly #snapshotTaker: SnapshotTaker;
   readonly #applier: Applier;
-  readonly #upkeep: StoreUpkeep;
-  readonly #scrubs: ScrubScheduler;
-  readonly #valueRepair: ValueRepair;
-  readonly #reserveKeeper: ReserveKeeper | null;
   readonly hasher: StateHasher;
   readonly #corruptionCheck: CorruptionCheck;
   readonly #versionCheck: VersionCheck;
@@ -100,8 +88,6 @@ export class Node {
     const context = { ...parts, raft: this.#raft, incarnation, wake, fail: this.#fail.bind(this) };
     this.histories = new HistoryGuard(context, execute);
     this.#context = { ...context, transport: this.histories.transport };
-    this.#reserveKeeper =
-      parts.reserve === undefined ? null : new ReserveKeeper(this.#context, parts.reserve);
     const admission = new DiskAdmission(this.#context, (to) => void this.transferLeadership(to));
     this.time = new TimeOfDay(this.#context);
     const { time } = this;
@@ -130,7 +116,7 @@ export class Node {
         if (this.#raft.tick()) this.wake();
         this.#leaderWatch.tick();
         fitness.tick();
-        this.#reserveKeeper?.tick();
+        this.maintenance.tick();
         admission.tick();
       },
       () => this.#input((raft) => raft.stalled()),
@@ -140,13 +126,10 @@ export class Node {
       (sequence) => this.#persisted(sequence),
       (error) => this.#fail(error),
     );
-    this.#snapshotReceiver = new SnapshotReceiver(this.#context, (request) => this.#messenger.ask(request));
     this.feed = new LogFeed(this.#context);
-    this.#snapshotTaker = new SnapshotTaker(this.#context, this.feed);
+    this.maintenance = new Maintenance(this.#context, this.#messenger, this.feed, this.#reads);
+    this.health = new NodeHealth(this.#context, this.#proposer);
     this.#applier = new Applier(this.#context, (entry, applied) => this.#applied(entry, applied));
-    this.#upkeep = new StoreUpkeep(this.#context);
-    this.#scrubs = new ScrubScheduler(this.#context);
-    this.#valueRepair = new ValueRepair(this.#context);
     this.hasher = new StateHasher(this.#context);
     this.#corruptionCheck = new CorruptionCheck(this.#context, this.hasher, execute);
     this.#versionCheck = new VersionCheck(this.#context, execute);
@@ -167,7 +150,7 @@ export class Node {
   start(): void {
     if (!this.#messenger.updatePeers(this.#raft.status())) return;
     this.#ticker.start();
-    this.#scrubs.start();
+    this.maintenance.start();
     this.#corruptionCheck.start();
   }
 
@@ -213,56 +196,12 @@ export class Node {
     return this.#context.machine.clusterInfo.version;
   }
 
-  get stall(): Stall | null {
-    if (this.#raft.status().diskStalled) return "disk";
-    return this.#proposer.writes.hasOverdue ? "commit" : null;
-  }
-
-  /** How many values are damaged, and have no copy here yet. */
-  get damagedValues(): number {
-    return this.#context.machine.store.segments.damaged.missing.size;
-  }
-
-  /** See ValueRepair. */
-  untilRepaired(): Promise<void> {
-    return this.#valueRepair.untilRepaired();
-  }
-
-  /** The size of the latest snapshot, with its segments; 0 if there is none. */
-  get snapshotBytes(): number {
-    return this.#context.storage.snapshotInfo?.totalBytes ?? 0;
-  }
-
-  /** Whether little but the reserve is left of the disk (I8). */
-  get isDiskShort(): boolean {
-    return this.#context.diskSpace.isShort;
-  }
-
-  get keyCount(): number {
-    return this.#context.machine.size;
-  }
-
-  /** Writes of clients: how many wait to be committed, and how many have ended with an unknown outcome. */
-  get proposals(): { readonly pending: number; readonly failed: number } {
-    return { pending: this.#proposer.writes.count, failed: this.#proposer.writes.unknownCount };
-  }
-
   /**
    * Resolves to "ready" when this server, whatever its role, has applied everything that was acknowledged anywhere before
    * the call. Then `get` reads linearizably (dissertation §6.4).
    */
   read(): Promise<Readiness> {
     return this.#reads.read();
-  }
-
-  /** `asker`: the follower on whose behalf this server asks. */
-  confirmLeadership(asker?: Asker): Confirmation {
-    return this.#reads.confirmLeadership(asker);
-  }
-
-  /** See PinLimit. */
-  freeCompacted(): Promise<void> {
-    return this.#upkeep.pinLimit.freeCompacted();
   }
 
   /** Resolves when the command is applied on this server, or when its outcome cannot be known any more. */
@@ -288,6 +227,11 @@ export class Node {
   /** On a leader, no entry after this one changes users or roles. 0 on other servers. */
   get rightsIndex(): LogIndex {
     return this.#proposer.rightsIndex;
+  }
+
+  /** `asker`: the follower on whose behalf this server asks. */
+  confirmLeadership(asker?: Asker): Confirmation {
+    return this.#reads.confirmLeadership(asker);
   }
 
   learnCommitted(position: SnapshotPosition): void {
@@ -325,28 +269,12 @@ export class Node {
       return Promise.reject(new RaftKvError("unavailable", "the server is stopping"));
     const refusal = this.histories.refusalOf(request);
     if (refusal !== null) return refusal;
-    if (request.kind === "snapshotChunk") return this.#snapshotReceiver.handle(request);
+    if (request.kind === "snapshotChunk") return this.maintenance.snapshotReceiver.handle(request);
     if (request.kind === "readIndex") return this.#reads.handle(request);
     if (request.kind === "versions") return Promise.resolve(this.#versionCheck.reply());
-    if (request.kind === "fetchValues") return Promise.resolve(this.#valueRepair.handle(request));
+    if (request.kind === "fetchValues") return Promise.resolve(this.maintenance.valueRepair.handle(request));
     if (request.kind === "hashState") return Promise.resolve(this.hasher.handle(request));
     return this.#messenger.handle(request);
-  }
-
-  /**
-   * Takes a snapshot now. Resolves when it is in use. It covers everything that this server had applied before the call;
-   * on the leader, everything that was acknowledged anywhere. Rejects with RaftKvError "notLeader" when the leadership is
-   * lost before that can be confirmed, and with "unavailable", "diskFull" or "overloaded".
-   */
-  async takeSnapshot(): Promise<SnapshotInfo> {
-    if (this.#raft.status().role === "leader") requireReady(await this.read());
-    await this.#valueRepair.untilRepaired();
-    return this.#snapshotTaker.takeNow();
-  }
-
-  /** Opens the snapshot in use; null if there is none. Close it before the node stops. */
-  openSnapshot(): Promise<SnapshotSource | null> {
-    return this.#context.storage.openSnapshot();
   }
 
   #input(feed: (raft: Raft) => void): void {
@@ -365,7 +293,7 @@ export class Node {
   readonly #beginTurn = (): void => {
     if (this.#state === "running") for (const observer of this.#observers) observer.beforeTurn?.();
     this.#isTurnRequested = false;
-    if (this.#state === "running") this.#upkeep.update(this.#snapshotTaker.owesCheckpoint);
+    if (this.#state === "running") this.maintenance.beforeTurn();
     if (this.#state === "running") this.#turn();
   };
 
@@ -390,25 +318,21 @@ export class Node {
     this.#reads.settle(batch.reads, status);
     this.#resumption.update(status);
     this.#transfers.update(status);
-    this.#scrubs.update();
-    this.#reserveKeeper?.update();
-    this.#snapshotTaker.update(status);
-    this.#snapshotReceiver.update();
+    this.maintenance.afterTurn(status);
     this.#versionCheck.update(status);
-    this.#valueRepair.update();
     for (const observer of this.#observers) observer.afterTurn?.();
     if (this.#raft.hasMore || (this.#applier.hasMore && this.#context.machine.awaited === null)) this.wake();
   }
 
   #install(position: SnapshotPosition): void {
-    const state = this.#snapshotReceiver.takeState(position);
-    this.#snapshotTaker.interrupt();
+    const state = this.maintenance.snapshotReceiver.takeState(position);
+    this.maintenance.snapshotTaker.interrupt();
     this.hasher.cancel();
     this.#applier.clear();
-    this.#upkeep.retire();
+    this.maintenance.upkeep.retire();
     this.#context.machine.restore(state);
     this.feed.installed();
-    this.#valueRepair.followStore();
+    this.maintenance.valueRepair.followStore();
   }
 
   /** Returns false if no later entry may be applied. */
@@ -423,7 +347,7 @@ export class Node {
       this.#proposer.applied(index, term, result);
       if (command.kind === "clusterInfo" && this.#versionCheck.stopsAt(this.clusterVersion)) return false;
     }
-    this.#snapshotTaker.applied(payload.kind === "command" ? payload.command.length : 0);
+    this.maintenance.snapshotTaker.applied(payload.kind === "command" ? payload.command.length : 0);
     this.hasher.applied(index);
     return true;
   }
@@ -431,7 +355,7 @@ export class Node {
   #persisted(sequence: number): void {
     this.#context.diskSpace.written();
     this.#diskStall.written();
-    this.#snapshotTaker.persisted();
+    this.maintenance.snapshotTaker.persisted();
     this.#input((raft) => raft.persisted(sequence));
   }
 
@@ -440,7 +364,7 @@ export class Node {
     this.#input((raft) => raft.setDiskFull(isFull));
     if (isFull) {
       this.#proposer.giveUp("the disk is full");
-      this.#snapshotTaker.diskFull();
+      this.maintenance.snapshotTaker.diskFull();
     }
     this.#context.onEvent(isFull ? { kind: "diskFull", why } : { kind: "diskHasSpace" });
   }
@@ -459,12 +383,14 @@ export class Node {
     this.#ticker.stop();
     this.#leaderWatch.stop();
     this.#corruptionCheck.stop();
-    this.#valueRepair.stop();
+    this.maintenance.valueRepair.stop();
     this.hasher.cancel();
     this.feed.stop();
     transport.close();
     diskSpace.close();
-    this.#stopSnapshots().catch((error: unknown) => this.#fail(error));
+    Promise.all([this.maintenance.stop(), this.#messenger.stop()]).catch((error: unknown) =>
+      this.#fail(error),
+    );
     this.#proposer.giveUp(why);
     this.#reads.stop();
     this.#transfers.cancel();
@@ -480,19 +406,8 @@ export class Node {
     }
     // The disk may have failed in the meantime.
     if (this.#state === "running") this.#halt("stopping", "the server is stopping");
-    await Promise.all([this.#persister.idle(), this.#stopSnapshots()]);
+    await Promise.all([this.#persister.idle(), this.maintenance.stop(), this.#messenger.stop()]);
     if (this.#state === "stopping") await this.#resumption.saveStop().catch(this.#context.fail);
     await this.#context.storage.close(keepsValues);
-  }
-
-  async #stopSnapshots(): Promise<void> {
-    await Promise.all([
-      this.#upkeep.stop(),
-      this.#scrubs.stop(),
-      this.#reserveKeeper?.stop(),
-      this.#snapshotTaker.stop(),
-      this.#messenger.stop(),
-      this.#snapshotReceiver.stop(),
-    ]);
   }
 }

@@ -59,7 +59,9 @@ export function authDigest({ revision, tokenKey, users, roles }: AuthState): str
 }
 
 function keysDigest(store: RevisionStore): string {
-  const versions = [...store.versionsAt(ALL_KEYS, store.reachedRevision)].filter((each) => each !== null);
+  const versions = [...store.versionsAt(ALL_KEYS, store.writer.reachedRevision)].filter(
+    (each) => each !== null,
+  );
   return digestOf(
     versions.map(({ key, valueLength, valueChecksum, createRevision, modRevision, version, lease }) => {
       return [key, valueLength, valueChecksum, createRevision, modRevision, version, `${lease}`];

@@ -23,7 +23,7 @@ export function damageValues(healed: HealedCluster): void {
   for (const key of keys)
     if (!execute(healed, { kind: "put", key, value: valueOf(key), request: null, routed: null })) return;
   healed.converge("before values are damaged");
-  for (const { node } of healed.members) healed.outcomeOf(node.takeSnapshot().catch(() => null));
+  for (const { node } of healed.members) healed.outcomeOf(node.maintenance.takeSnapshot().catch(() => null));
   for (const [at, server] of servers.entries())
     for (const key of keys.toSpliced(at, 1)) damage(healed, server, valueOf(key));
   if (random.chance(0.7)) execute(healed, comparing(keys));
@@ -53,7 +53,7 @@ function valueOf(key: string): string {
 }
 
 function isWhole({ disk, id, node }: SimServer): boolean {
-  return node?.damagedValues === 0 && areFilesValid(disk, id);
+  return node?.health.damagedValues === 0 && areFilesValid(disk, id);
 }
 
 function execute(healed: HealedCluster, command: Command): boolean {

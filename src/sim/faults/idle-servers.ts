@@ -63,7 +63,7 @@ export function checkIdleServers(healed: HealedCluster): void {
 function checkBackups(healed: HealedCluster): void {
   for (const what of ["a snapshot", "another snapshot"]) {
     const outcomes = healed.outcomeOf(
-      Promise.allSettled(healed.members.map(({ node }) => node.takeSnapshot())),
+      Promise.allSettled(healed.members.map(({ node }) => node.maintenance.takeSnapshot())),
     );
     check(
       "Pending requests are answered",
@@ -94,7 +94,7 @@ function checkLogLengths(healed: HealedCluster): void {
     healed.run(WAIT_US);
     healed.converge("after one more entry");
     for (const { node } of members) {
-      node.takeSnapshot().catch((error: unknown) => {
+      node.maintenance.takeSnapshot().catch((error: unknown) => {
         // A leader that cannot confirm its leadership refuses.
         if (!(error instanceof RaftKvError)) fail(error);
       });

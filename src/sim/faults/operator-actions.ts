@@ -62,7 +62,7 @@ export class OperatorActions {
     if (node === null || isPaused) return false;
     const acknowledged = node.status().role === "leader" ? checks.answers.acknowledgedIndex : 0;
     const before = Math.max(node.appliedIndex, acknowledged);
-    node
+    node.maintenance
       .takeSnapshot()
       .then(({ position }) => checks.answers.answeringRead(id, before, position.index))
       .catch((error: unknown) => {

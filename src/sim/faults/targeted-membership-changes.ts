@@ -150,7 +150,7 @@ function undoRemoval(healed: HealedCluster): void {
     return `server ${server.id} is cut off, and no other server leads: ${healed.describe()}`;
   });
   if (random.chance(0.5)) {
-    healed.outcomeOf(node.takeSnapshot());
+    healed.outcomeOf(node.maintenance.takeSnapshot());
   } else {
     server.stop();
     healed.runUntil(CONVERGENCE_US, () => server.node === null);

@@ -72,7 +72,7 @@ test("M5: an added server catches up as a non-voter and is then promoted", async
   expect(await service.add(3)).toEqual({ success: true });
   expect(service.probed).toEqual(["127.0.0.1:9004"]);
   expect(service.members()).toBe("0,1,2,3/");
-  expect(service.cluster.node(3).keyCount).toBe(20);
+  expect(service.cluster.node(3).health.keyCount).toBe(20);
 });
 
 test("V4: a server that is too old for the cluster is not added", async () => {

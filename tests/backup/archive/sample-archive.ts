@@ -68,7 +68,7 @@ export class SampleCluster {
       const command = encodeCommand({ ...each, timeMs, author: "10.0.0.7:4711 alice" });
       this.#entries.push({ index, term: 1, payload: { kind: "command", command } });
       machine.apply(index, decodeForApplying(command));
-      while (machine.store.tidy(true) !== null);
+      while (machine.store.reclaimer.tidy(true) !== null);
       this.states.push({ index, revision: machine.revision, timeMs, digest: stateDigest(machine) });
     }
     return this;

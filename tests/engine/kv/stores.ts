@@ -3,10 +3,11 @@ import type { KeyRange } from "../../../src/engine/kv/key-range.ts";
 import { NO_LEASE, type KeyVersion, type LiveVersion } from "../../../src/engine/kv/key-version.ts";
 import { readRange, revisionRefusal } from "../../../src/engine/kv/txn/range-read.ts";
 import { complete, Pace } from "../../../src/engine/kv/steps.ts";
-import { RevisionStore, type VersionNumbers } from "../../../src/engine/kv/store/revision-store.ts";
+import { RevisionStore } from "../../../src/engine/kv/store/revision-store.ts";
 import { VersionList } from "../../../src/engine/kv/store/version-list.ts";
 import { runTransaction, type TransactionOutcome } from "../../../src/engine/kv/txn/transaction-run.ts";
 import type { RangeOperation, RangeResult, Transaction } from "../../../src/engine/kv/txn/transaction.ts";
+import type { VersionNumbers } from "../../../src/engine/kv/store/writing/store-writer.ts";
 
 /** A key with its value, as etcd describes it. */
 export interface Pair extends VersionNumbers {
@@ -21,7 +22,7 @@ export function pairOf({ key, value, createRevision, modRevision, version, lease
 export function listOf(pairs: readonly Pair[]): VersionList {
   const store = new RevisionStore();
   for (const { lease } of pairs) if (lease !== NO_LEASE) store.leases.grant(lease, 1);
-  const ids = pairs.map((pair) => store.restore(pair.key, pair, pair.value, false));
+  const ids = pairs.map((pair) => store.writer.restore(pair.key, pair, pair.value, false));
   return new VersionList(store, ids);
 }
 
@@ -42,7 +43,7 @@ export function rangeIn(store: RevisionStore, operation: RangeOperation): RangeR
 
 /** Runs a transaction as an entry of 08cada9, without committing it. */
 export function outcomeIn(store: RevisionStore, transaction: Transaction): TransactionOutcome {
-  const run = { store, writer: store, pace: paceOf(store), revision: Infinity, maxResultKeys: null };
+  const run = { store, writer: store.writer, pace: paceOf(store), revision: Infinity, maxResultKeys: null };
   return complete(runTransaction(run, transaction));
 }
 
@@ -57,5 +58,5 @@ export function changesIn(store: RevisionStore, range: KeyRange, since: number):
 
 /** Frees and collects all that can be. */
 export function tidy(store: RevisionStore): void {
-  while (store.tidy(true) !== null);
+  while (store.reclaimer.tidy(true) !== null);
 }

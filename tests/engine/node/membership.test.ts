@@ -63,7 +63,7 @@ describe("a new server", () => {
     await promote(cluster, 0, 3);
     await cluster.until(() => votersOf(cluster.node(3).status().configuration).length === 4);
     expect(await cluster.finish(cluster.node(3).read())).toEqual({ kind: "ready" });
-    expect(cluster.node(3).keyCount).toBe(50);
+    expect(cluster.node(3).health.keyCount).toBe(50);
     // Three of the four voters are a majority, two are not.
     cluster.isolate(1);
     await fill(cluster, 0, 10);
@@ -105,7 +105,7 @@ describe("a new server", () => {
     await change(cluster, 0, add(1));
     await cluster.until(() => node.appliedIndex === 200);
     await cluster.clock.advance(100);
-    const taken = node.takeSnapshot().catch((error: unknown) => error);
+    const taken = node.maintenance.takeSnapshot().catch((error: unknown) => error);
     expect(await cluster.finish(taken)).toMatchObject({ code: "unavailable" });
     expect(cluster.storage(1).prepareCount).toBe(0);
     cluster.intercept = (_from, _to, request) => request;

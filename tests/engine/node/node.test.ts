@@ -33,8 +33,8 @@ describe("the driver", () => {
     const node = cluster.node(0);
     const calls: string[] = [];
     node.observe({
-      beforeTurn: () => calls.push(`before ${node.keyCount}`),
-      afterTurn: () => calls.push(`after ${node.keyCount}`),
+      beforeTurn: () => calls.push(`before ${node.health.keyCount}`),
+      afterTurn: () => calls.push(`after ${node.health.keyCount}`),
     });
     await cluster.finish(node.execute(put("k", "v")));
     expect(calls.join()).toContain("before 0,after 1");
@@ -195,9 +195,9 @@ test("all inputs before a turn share it, and committed entries beyond one batch 
   const cluster = await withLeader(1);
   const { timerCount } = cluster.clock;
   for (let count = 0; count < 150; count++) void cluster.node(0).execute(put("k", "v"));
-  expect([cluster.clock.timerCount, cluster.node(0).proposals.pending]).toEqual([timerCount + 1, 150]);
+  expect([cluster.clock.timerCount, cluster.node(0).health.proposals.pending]).toEqual([timerCount + 1, 150]);
   await cluster.clock.advance(1);
-  expect(cluster.node(0).proposals).toEqual({ pending: 0, failed: 0 });
+  expect(cluster.node(0).health.proposals).toEqual({ pending: 0, failed: 0 });
 });
 
 test("W1: watches learn of changes once per turn, and also before a compaction", async () => {

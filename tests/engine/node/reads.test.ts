@@ -176,7 +176,7 @@ describe("a former leader", () => {
     await deposeServer0(cluster, "k", "new");
     const taken = cluster
       .node(0)
-      .takeSnapshot()
+      .maintenance.takeSnapshot()
       .catch((error: unknown) => error);
     expect(await cluster.finish(taken)).toMatchObject({ code: "notLeader" });
     expect(cluster.storage(0).prepareCount).toBe(0);
@@ -254,7 +254,7 @@ describe("a follower", () => {
     await cluster.until(() => reading.outcome !== null);
     expect(reading.outcome).toEqual({ kind: "ready" });
     expect(cluster.count("installed", 2)).toBeGreaterThan(0);
-    expect(cluster.node(2).keyCount).toBe(300);
+    expect(cluster.node(2).health.keyCount).toBe(300);
   });
 
   test("I3: fails reads after 2 s if it is behind the leader", async () => {

@@ -84,7 +84,7 @@ export class Member {
   /** Takes steps of freeing and collecting, and writes the full chunks. */
   async tidy(steps = Infinity): Promise<void> {
     const { store } = this.machine;
-    for (let left = steps; left > 0 && store.tidy(true) !== null; left--);
+    for (let left = steps; left > 0 && store.reclaimer.tidy(true) !== null; left--);
     for (const segments of [store.segments, ...this.#retired]) {
       if (segments.needsStorage) await untilThereIsRoom(() => this.storage.spill(segments));
     }

@@ -7,8 +7,8 @@ import { ChangeList } from "../../../src/engine/watch/change-list.ts";
 function changesAt(revisions: readonly number[], compactedRevision = 0): ChangeList {
   const store = new RevisionStore();
   for (let revision = 2; revision <= 6; revision++) {
-    store.put("a", `v${revision}`, NO_LEASE);
-    store.commit();
+    store.writer.put("a", `v${revision}`, NO_LEASE);
+    store.writer.commit();
   }
   const list = new ChangeList(store, compactedRevision);
   for (const revision of revisions) list.add(store.history.firstFrom(revision));

@@ -48,7 +48,7 @@ class Fixture {
     const { machine } = this;
     machine.apply(machine.appliedIndex + 1, { ...content, request: null, routed: null } as never);
     this.hub.applied();
-    while (machine.store.tidy(true) !== null);
+    while (machine.store.reclaimer.tidy(true) !== null);
   }
 
   put(key: string): void {

@@ -34,7 +34,7 @@ export const clientMutants: readonly Mutant[] = [
     file: "src/engine/kv/state-machine.ts",
     find: 'if (routed !== null && admission !== "new") {',
     replace:
-      'if (routed !== null && admission !== "new") {\n      if (command.kind === "put" && admission === "repeated") this.#store.put(command.key, command.value, NO_LEASE);\n      this.#store.commit();',
+      'if (routed !== null && admission !== "new") {\n      if (command.kind === "put" && admission === "repeated") this.#store.writer.put(command.key, command.value, NO_LEASE);\n      this.#store.writer.commit();',
   },
   {
     name: "acknowledged-when-logged",
@@ -135,8 +135,8 @@ export const clientMutants: readonly Mutant[] = [
     rule: "P8",
     what: "When a batch writes a key twice, the first value remains.",
     file: "src/engine/kv/state-machine.ts",
-    find: "of lastWrites(command.writes)) this.#store.put(",
-    replace: "of lastWrites(command.writes.toReversed())) this.#store.put(",
+    find: "of lastWrites(command.writes)) this.#store.writer.put(",
+    replace: "of lastWrites(command.writes.toReversed())) this.#store.writer.put(",
     focus: BATCHES,
   },
   {

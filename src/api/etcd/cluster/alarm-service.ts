@@ -23,7 +23,7 @@ type MemberIds = Pick<Members, "memberIdOf" | "serverIdOf">;
 
 export interface AlarmContext extends EtcdContext {
   readonly members: MemberIds;
-  readonly node: Pick<Node, "status" | "stall" | "isDiskShort">;
+  readonly node: Pick<Node, "status" | "health">;
 }
 
 export function alarmMethod(context: AlarmContext): ServedMethod {
@@ -40,7 +40,7 @@ export function alarmMethod(context: AlarmContext): ServedMethod {
     const { id, diskFull } = node.status();
     const ofDisk = { member: alarmMemberOf(id), type: NO_SPACE };
     const { alarms } =
-      diskFull || node.isDiskShort
+      diskFull || node.health.isDiskShort
         ? machine.clusterInfo.after({ kind: "alarm", alarm: ofDisk, isActive: true })
         : machine.clusterInfo;
     return encoded(alarms.filter(({ type }) => wanted === NONE || type === wanted));
@@ -61,7 +61,7 @@ export function alarmMethod(context: AlarmContext): ServedMethod {
     }
     rights.check(call, NO_NEEDS);
     // "etcdctl endpoint health" relies on this call, which at etcd needs a write.
-    if (node.stall !== null) throw etcdError("request timed out");
+    if (node.health.stall !== null) throw etcdError("request timed out");
     // Lists the full disk of this server, or else that of the leader, which stops all writes.
     const { diskFull } = node.status();
     if (diskFull) await access.resumed(call);

@@ -52,8 +52,8 @@ export function clusterService(context: ClusterContext): readonly ServedMethod[]
       raftAppliedIndex: machine.appliedIndex,
       errors: [
         ...(leaderId === null ? ["etcdserver: no leader"] : []),
-        ...(node.stall === "disk" ? ["the disk hangs"] : []),
-        ...(diskFull || node.isDiskShort ? ["the disk is full"] : []),
+        ...(node.health.stall === "disk" ? ["the disk hangs"] : []),
+        ...(diskFull || node.health.isDiskShort ? ["the disk is full"] : []),
         ...machine.clusterInfo.alarms.map((alarm) => alarmText(members, alarm)),
       ],
       dbSizeInUse: Math.max(1, liveBytes),

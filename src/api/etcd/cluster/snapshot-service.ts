@@ -47,7 +47,7 @@ export interface SnapshotContext extends Pick<
   EtcdContext,
   "machine" | "rights" | "queue" | "clock" | "hasLeader"
 > {
-  readonly node: Pick<Node, "read" | "status" | "termAt" | "untilRepaired">;
+  readonly node: Pick<Node, "read" | "status" | "termAt" | "maintenance">;
   readonly clusterId: string;
   readonly log: Pick<Logger, "warn">;
 }
@@ -85,7 +85,7 @@ async function sendBackup(context: SnapshotContext, stream: ServerStream): Promi
       if (step === null || step.done === true) return;
       if (step.value instanceof DamagedValue) {
         if (!(await untilChanged(clock, call, step.value))) throw step.value;
-        await context.node.untilRepaired();
+        await context.node.maintenance.valueRepair.untilRepaired();
       } else if (step.value !== null) await sendChunk(context, stream, step.value);
       progressMs = clock.nowMs();
     }

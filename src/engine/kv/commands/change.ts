@@ -41,7 +41,7 @@ export function* change(
   switch (command.kind) {
     case "operation": {
       const { operation, maxResultKeys = null } = command;
-      const run = { store, writer: store, pace, revision: Infinity, maxResultKeys };
+      const run = { store, writer: store.writer, pace, revision: Infinity, maxResultKeys };
       if (operation.kind === "transaction") return yield* runTransaction(run, operation);
       const single = { kind: "transaction", compare: [], success: [operation], failure: [] } as const;
       const outcome = yield* runTransaction(run, single);
@@ -61,7 +61,7 @@ export function* change(
       if (lease === null) return { kind: "refused", why: "leaseNotFound" };
       const keys = yield* sortedKeys([...lease.keys], pace);
       for (const key of keys) {
-        store.deleteIfSimple(singleKey(key), () => {});
+        store.writer.deleteIfSimple(singleKey(key), () => {});
         if (pace.spend(1 / 2)) yield;
       }
       store.leases.remove(command.lease);

@@ -11,8 +11,9 @@ import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../key-version.ts";
 import { isCount, isId, pack } from "../state/sections.ts";
 import type { FrozenStore } from "../store/frozen-store.ts";
-import type { RevisionStore, VersionNumbers } from "../store/revision-store.ts";
+import type { RevisionStore } from "../store/revision-store.ts";
 import { decodeChange, encodeChange, type ChangeRecord } from "./format4-change.ts";
+import type { VersionNumbers } from "../store/writing/store-writer.ts";
 
 /** About how large a section of changes is. */
 const PART_BYTES = 48 * 1024;
@@ -107,11 +108,11 @@ export class Format4Keys {
     }
     for (const [key, version] of versions) {
       if (version.modRevision >= historyStart) return false;
-      store.restore(key, version, version.value, false);
+      store.writer.restore(key, version, version.value, false);
       versions.delete(key);
     }
     for (let next = made.pop(); next !== undefined; next = made.pop())
-      store.restore(next[0], next[1], next[1].value, true);
+      store.writer.restore(next[0], next[1], next[1].value, true);
     return true;
   }
 }

@@ -112,10 +112,10 @@ export class SegmentLoader {
     const start = end - head.keyLength;
     const locate = (id: VersionId): void => this.#locate(id, head);
     if (unsorted === null)
-      return this.#store.restore(bytes.toString("latin1", start, end), head, locate, isChange);
+      return this.#store.writer.restore(bytes.toString("latin1", start, end), head, locate, isChange);
     const { latest, refs } = unsorted;
     const key = unsorted.numberOf(bytes, start, end, hash);
-    return (latest[key] = this.#store.restoreUnindexed(
+    return (latest[key] = this.#store.writer.restoreUnindexed(
       latest[key] as VersionId,
       refs[key] as number,
       head,

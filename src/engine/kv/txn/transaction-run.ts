@@ -13,7 +13,6 @@ import { exceedsImpliedLimit } from "../legacy/result-size.ts";
 import { readKey, readRange, revisionRefusal } from "./range-read.ts";
 import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
 import { DamagedValue, isCopy } from "../damaged-values.ts";
-import type { RevisionStore } from "../store/revision-store.ts";
 import type { LostValue } from "../store/segment-set.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
 import { orderOfValue } from "../store/stored-version.ts";
@@ -30,11 +29,12 @@ import type {
   TransactionRefusal,
   TransactionResult,
 } from "./transaction.ts";
+import type { StoreWriter } from "../store/writing/store-writer.ts";
 
 export interface Run {
   readonly store: StoreReader;
-  /** The same store. Absent for a transaction that only reads. */
-  readonly writer?: RevisionStore;
+  /** Absent for a transaction that only reads. */
+  readonly writer?: StoreWriter;
   readonly pace: Pace;
   /** For a transaction that only reads: its revision, which the caller pins. Infinity: it is the entry that is being applied. */
   readonly revision: Revision;
@@ -240,7 +240,9 @@ function* perform(run: Run, { succeeded, operations }: Decided): Steps<Transacti
   for (const operation of operations) {
     if (operation.kind === "decided") results.push(yield* perform(run, operation));
     else if (operation.kind === "put")
-      results.push(put(writerOf(run), operation, operation.value ?? (yield* keptValue(store, operation))));
+      results.push(
+        put(store, writerOf(run), operation, operation.value ?? (yield* keptValue(store, operation))),
+      );
     else if (operation.kind === "delete") {
       const former: VersionId[] = [];
       let count = 0;
@@ -267,7 +269,7 @@ function* perform(run: Run, { succeeded, operations }: Decided): Steps<Transacti
   return { kind: "transaction", succeeded, results };
 }
 
-function writerOf({ writer }: Run): RevisionStore {
+function writerOf({ writer }: Run): StoreWriter {
   return defined(writer, "only an entry of the log changes the store");
 }
 
@@ -299,16 +301,17 @@ function* keptValue(store: StoreReader, { key }: PutOperation): Steps<ByteRange 
 }
 
 function put(
-  store: RevisionStore,
+  store: StoreReader,
+  writer: StoreWriter,
   { key, lease, wantsFormer }: PutOperation,
   value: ByteString | ByteRange | LostValue,
 ): PutResult {
   const former = wantsFormer || lease === null ? store.at(key, Infinity) : null;
-  store.put(key, value, lease ?? former?.lease ?? NO_LEASE);
+  writer.put(key, value, lease ?? former?.lease ?? NO_LEASE);
   const ids = wantsFormer && former !== null ? [former.id] : [];
   return {
     kind: "put",
-    revision: store.reachedRevision,
+    revision: writer.reachedRevision,
     former: new VersionList(store, ids),
   };
 }

@@ -12,6 +12,7 @@ import { withoutAdvice } from "../../storage/refusal.ts";
 import { pause, type Timer } from "../clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { FetchValues, FetchValuesReply } from "../peer-message.ts";
+import { copyOf } from "../../kv/store/value-copy.ts";
 
 /** The limits of one request. A single value may be larger. */
 const BATCH_VALUES = 128;
@@ -109,7 +110,7 @@ export class ValueRepair {
   handle({ values: names }: FetchValues): FetchValuesReply {
     const { store, appliedIndex } = this.#node.machine;
     const copies = copiesOf(names, (name) => {
-      const stored = store.copyOf(name);
+      const stored = copyOf(store, name);
       if (stored instanceof DamagedValue) return this.#ownCopy(stored);
       return stored ?? this.#node.storage.spareCopy(name);
     });

@@ -76,11 +76,11 @@ export class Compactor implements HistoryOptions {
   }
 
   #keepLimits(node: CompactingNode): void {
-    const { history, revision: latest, compactedRevision, isFreeing } = this.#machine.store;
+    const { history, revision: latest, compactedRevision, reclaimer } = this.#machine.store;
     const { revisions, bytes } = this;
     if (history.length <= revisions && history.byteLength <= bytes) return;
     // The history still counts what the last compaction has ended, until that is freed.
-    if (this.#isCompacting || isFreeing) return;
+    if (this.#isCompacting || reclaimer.isFreeing) return;
     // The oldest changes may be smaller than those that came since the last compaction. And a limit can fall.
     const share = Math.max(COMPACTED_SHARE, 1 - bytes / history.byteLength, 1 - revisions / history.length);
     // One revision can have more changes than that.

@@ -52,7 +52,7 @@ export class PinLimit {
   /** Resolves when everything that is compacted has been freed, whatever clients have pinned, or after MAX_WAIT_MS. */
   freeCompacted(): Promise<void> {
     const { machine, clock, wake } = this.#node;
-    if (!machine.store.isFreeing) return Promise.resolve();
+    if (!machine.store.reclaimer.isFreeing) return Promise.resolve();
     this.#waiting ??= {
       freed: Promise.withResolvers(),
       timer: clock.setTimer(MAX_WAIT_MS, () => this.stop()),
@@ -72,9 +72,9 @@ export class PinLimit {
   /** Called at the beginning of each turn, after the store's upkeep. */
   update(): void {
     const { machine, history: limits, clock, wake, onEvent } = this.#node;
-    const { isFreeing, compactedRevision, history, segments } = machine.store;
-    if (!isFreeing) this.stop();
-    const isPinned = isFreeing && segments.pins.revision < compactedRevision;
+    const { reclaimer, compactedRevision, history, segments } = machine.store;
+    if (!reclaimer.isFreeing) this.stop();
+    const isPinned = reclaimer.isFreeing && segments.pins.revision < compactedRevision;
     if (!isPinned) this.#whenPinned = null;
     else
       this.#whenPinned ??= {

@@ -40,7 +40,7 @@ export class StoreUpkeep {
     try {
       const startMs = clock.nowMs();
       const lacksSpace = diskSpace.isFull || (diskSpace.isTight && owesCheckpoint);
-      const done = store.tidy(!isWriting && this.#pause === null && !lacksSpace);
+      const done = store.reclaimer.tidy(!isWriting && this.#pause === null && !lacksSpace);
       if (done === "freed") {
         meter?.freed(clock.nowMs() - startMs);
         wake();

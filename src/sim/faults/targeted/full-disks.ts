@@ -14,7 +14,7 @@ export function takeSnapshotOnFullDisk(healed: HealedCluster): void {
   // Without a new entry, the last snapshot would do.
   healed.outcomeOf(node.execute({ kind: "put", key: "end", value: "snapshot", request: null, routed: null }));
   server.disk.fill(random.skewed(0, server.disk.usedBytes));
-  healed.outcomeOf(Promise.allSettled([node.takeSnapshot()]));
+  healed.outcomeOf(Promise.allSettled([node.maintenance.takeSnapshot()]));
   server.disk.freeSpace();
   healed.converge("after a snapshot on a full disk");
 }

@@ -34,7 +34,7 @@ export class Stamped extends KvStateMachine {
 
   compact(revision: number): void {
     this.run({ kind: "compact", revision }, 1);
-    while (this.store.tidy(true) !== null);
+    while (this.store.reclaimer.tidy(true) !== null);
   }
 
   /** Returns the changes of all pages. */

@@ -22,9 +22,9 @@ function write(
   ...writes: readonly (readonly [string, number | null])[]
 ): RevisionStore {
   for (const [key, length] of writes) {
-    if (length === null) complete(store.deleteRange(singleKey(key), store.newPace(), () => {}));
-    else store.put(key, "v".repeat(length), NO_LEASE);
-    store.commit();
+    if (length === null) complete(store.writer.deleteRange(singleKey(key), store.newPace(), () => {}));
+    else store.writer.put(key, "v".repeat(length), NO_LEASE);
+    store.writer.commit();
   }
   return store;
 }
@@ -67,7 +67,7 @@ test("compacted history does not count, whether it is freed or not", () => {
   const store = sample();
   store.compact(store.revision);
   do expect(rows(sizesOf(store))).toEqual(["/a/ 2 30 0", "b:\xff 1 5 0", "/a 1 2 0"]);
-  while (store.tidy(false) !== null);
+  while (store.reclaimer.tidy(false) !== null);
 });
 
 test("only readable keys count, and once if rights overlap", () => {
@@ -99,7 +99,7 @@ test("steps end within the versions of one key, and later writes and compactions
   for (let step = 0; step < 2; step++) {
     expect(steps.next().done).toBe(false);
     write(store, ["/hot", 9], ["b:\xff", null], ["new", 1]).compact(store.revision);
-    while (store.tidy(false) !== null);
+    while (store.reclaimer.tidy(false) !== null);
   }
   expect(complete(steps)).toEqual(expected);
   expect(store.usage.pins).toBe(0);

@@ -10,14 +10,15 @@ import { changesFrom, paceOf, tidy } from "../stores.ts";
 function storeAfterDeletions(segmentBytes: number): RevisionStore {
   const store = new RevisionStore();
   store.segments.tuning = { segmentBytes, chunkBytes: 64, stepKeys: 3 };
-  for (let n = 0; n < 200; n++) store.put(`${"ab"[n % 2]}${n}`, "value", NO_LEASE);
-  store.commit();
+  for (let n = 0; n < 200; n++) store.writer.put(`${"ab"[n % 2]}${n}`, "value", NO_LEASE);
+  store.writer.commit();
   for (const prefix of ["a", "b"]) {
-    for (const _ of store.deleteRange(keysWithPrefix(prefix), paceOf(store), () => {})) store.tidy(true);
-    store.put("same revision", "", NO_LEASE);
-    store.commit();
-    store.put("b99", "again", NO_LEASE);
-    store.commit();
+    for (const _ of store.writer.deleteRange(keysWithPrefix(prefix), paceOf(store), () => {}))
+      store.reclaimer.tidy(true);
+    store.writer.put("same revision", "", NO_LEASE);
+    store.writer.commit();
+    store.writer.put("b99", "again", NO_LEASE);
+    store.writer.commit();
   }
   return store;
 }

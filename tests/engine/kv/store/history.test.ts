@@ -87,9 +87,9 @@ test("W3: a compaction frees what the changes of its revision have replaced, as 
 test("S5: a key that was put and deleted in the compacted revision keeps both changes in format 4", () => {
   const machine = new KvStateMachine();
   const { store } = machine;
-  store.put("k", "v", 0n);
-  complete(store.deleteRange(singleKey("k"), paceOf(store), () => {}));
-  store.commit();
+  store.writer.put("k", "v", 0n);
+  complete(store.writer.deleteRange(singleKey("k"), paceOf(store), () => {}));
+  store.writer.commit();
   store.compact(2);
   tidy(store);
   const copy = machineFrom(sectionsOf(machine), 1);

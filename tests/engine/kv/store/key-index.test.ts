@@ -18,12 +18,12 @@ const ORDERS = {
 /** Sets the keys, or removes them from the index. */
 function change(store: RevisionStore, keys: readonly string[], value: string | null): void {
   for (const key of keys) {
-    if (value === null) complete(store.deleteRange(singleKey(key), paceOf(store), () => {}));
-    else store.put(key, value, 0n);
+    if (value === null) complete(store.writer.deleteRange(singleKey(key), paceOf(store), () => {}));
+    else store.writer.put(key, value, 0n);
   }
-  store.commit();
-  store.put("0000", "", 0n);
-  store.commit();
+  store.writer.commit();
+  store.writer.put("0000", "", 0n);
+  store.writer.commit();
   store.compact(store.revision);
   tidy(store);
 }

@@ -31,8 +31,8 @@ class StoreOnDisk {
   constructor(order: readonly number[], valueBytes: number) {
     this.#valueBytes = valueBytes;
     for (const n of order) {
-      this.store.put(keyOf(n), this.valueOf(n), NO_LEASE);
-      this.store.commit();
+      this.store.writer.put(keyOf(n), this.valueOf(n), NO_LEASE);
+      this.store.writer.commit();
     }
     for (const segment of this.store.segments.all()) {
       const { values } = segment;

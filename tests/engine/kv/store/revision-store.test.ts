@@ -19,10 +19,10 @@ type Change = readonly [key: string, value: string | null];
 
 function change(store: RevisionStore, ...changes: readonly Change[]): void {
   for (const [key, value] of changes) {
-    if (value === null) complete(store.deleteRange(singleKey(key), paceOf(store), () => {}));
-    else store.put(key, value, NO_LEASE);
+    if (value === null) complete(store.writer.deleteRange(singleKey(key), paceOf(store), () => {}));
+    else store.writer.put(key, value, NO_LEASE);
   }
-  store.commit();
+  store.writer.commit();
 }
 
 function at(store: RevisionStore, revision: number, range = ALL): string {
@@ -186,10 +186,10 @@ test("a range that is read in steps does not change with the store", () => {
 
 test("the size in bytes counts the present keys and values besides the history", () => {
   const store = new RevisionStore();
-  store.put("kept", "old value", 0n);
-  store.put("deleted", "value", 0n);
-  store.commit();
-  store.put("kept", "new", 0n);
+  store.writer.put("kept", "old value", 0n);
+  store.writer.put("deleted", "value", 0n);
+  store.writer.commit();
+  store.writer.put("kept", "new", 0n);
   change(store, ["deleted", null]);
   expect(store.byteLength - store.history.byteLength).toBe(RECORD_HEAD_BYTES + "kept".length + "new".length);
 });
@@ -229,7 +229,7 @@ test("I4: a step frees at most 2,048 changes", () => {
   const store = new RevisionStore();
   for (let n = 0; n < 3000; n += 1) change(store, ["a", "1"]);
   store.compact(store.revision);
-  const steps = [1, 2, 3].map(() => [store.tidy(false), store.history.length]);
+  const steps = [1, 2, 3].map(() => [store.reclaimer.tidy(false), store.history.length]);
   expect(steps).toEqual([
     ["freed", 952],
     ["freed", 1],
@@ -270,7 +270,7 @@ test("compacted versions give back their rows, and collected segments their size
 
 test("O2: a write of revision 1 leaves nothing of the version that it replaces", () => {
   const store = new RevisionStore();
-  for (const value of ["1", "2", "3"]) store.putBase("a", value);
+  for (const value of ["1", "2", "3"]) store.writer.putBase("a", value);
   expect([at(store, 1), store.history.byteLength]).toEqual(["a3", 0]);
 });
 

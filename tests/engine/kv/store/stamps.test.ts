@@ -4,6 +4,7 @@ import { ALL_KEYS } from "../../../../src/engine/kv/store/revision-store.ts";
 import { SegmentLoader } from "../../../../src/engine/kv/store/segment-loader.ts";
 import { Stamped } from "../history/stamped.ts";
 import { loaded, sectionsOf } from "../machines.ts";
+import { copyOf } from "../../../../src/engine/kv/store/value-copy.ts";
 
 /** Returns what a start makes of a checkpoint. */
 function restarted(machine: Stamped): Stamped {
@@ -91,9 +92,9 @@ test("G6: a damaged block is replaced by the copy of another member, and a lost 
   };
   const damaged = damage(100);
   expect(() => stamps.at(100)).toThrow(damaged);
-  segments.mend(damaged, other.store.copyOf(damaged.value) as Buffer);
+  segments.mend(damaged, copyOf(other.store, damaged.value) as Buffer);
   damage(200).search = "lost";
-  while (machine.store.tidy(true) !== null);
+  while (machine.store.reclaimer.tidy(true) !== null);
   expect(segments.damaged.missing.size).toBe(0);
   const next = restarted(machine);
   expect([100, 200].map((at) => next.store.stamps.at(at)?.timeMs)).toEqual([100, undefined]);

@@ -11,8 +11,8 @@ import { changesFrom, changesIn, paceOf, tidy } from "../stores.ts";
 /** Returns a store after a put of each key, one per revision from 2 on. */
 function storeAfter(keys: readonly string[], store = new RevisionStore()): RevisionStore {
   for (const key of keys) {
-    store.put(key, "", NO_LEASE);
-    store.commit();
+    store.writer.put(key, "", NO_LEASE);
+    store.writer.commit();
   }
   return store;
 }
@@ -64,10 +64,10 @@ test.each([1, 8, 64])("the changes of a range are those of the history, in steps
   store.index.leafKeys = 4;
   for (let n = 0; n < 1500; n++) {
     const key = n % 23 < 2 ? `m${(n * n) % 37}` : `${"az"[n % 2]}${n % 11}`;
-    if (n % 5 === 0) complete(store.deleteRange(singleKey(key), paceOf(store), () => {}));
-    else store.put(key, "", NO_LEASE);
+    if (n % 5 === 0) complete(store.writer.deleteRange(singleKey(key), paceOf(store), () => {}));
+    else store.writer.put(key, "", NO_LEASE);
     // The last transaction is still running.
-    if (n % 3 === 0 && n < 1450) store.commit();
+    if (n % 3 === 0 && n < 1450) store.writer.commit();
   }
   for (const range of ["m", "m1", "m36", "n", "a"].map(keysWithPrefix)) {
     for (let since = 2; since <= store.revision; since += 59) {
@@ -103,7 +103,7 @@ test("old versions are found in any order, while their key changes and older one
     check(oldest);
     unpin();
     tidy(store);
-    if (round % 2 === 1) complete(store.deleteRange(singleKey(key), paceOf(store), () => {}));
+    if (round % 2 === 1) complete(store.writer.deleteRange(singleKey(key), paceOf(store), () => {}));
     storeAfter(
       listed(200, () => "other"),
       store,

@@ -53,10 +53,10 @@ test("keys that are sorted after the last record give the same store as keys tha
     const store = new RevisionStore();
     store.leases.grant(7n, 1);
     for (const [at, key] of keys.entries()) {
-      store.put(key, "", at % 3 === 0 ? 7n : NO_LEASE);
-      store.commit();
-      if (at % 4 === 0) complete(store.deleteRange(singleKey(key), paceOf(store), () => {}));
-      store.commit();
+      store.writer.put(key, "", at % 3 === 0 ? 7n : NO_LEASE);
+      store.writer.commit();
+      if (at % 4 === 0) complete(store.writer.deleteRange(singleKey(key), paceOf(store), () => {}));
+      store.writer.commit();
     }
     expect(contentOf(reloaded(store, seed), keys)).toEqual(contentOf(store, keys));
   });

@@ -10,8 +10,8 @@ import { Pace } from "../../../../src/engine/kv/steps.ts";
 function storeAfter(puts: readonly string[]): RevisionStore {
   const store = new RevisionStore();
   for (const put of puts) {
-    store.put(put.slice(0, -1), put.slice(-1), 0n);
-    store.commit();
+    store.writer.put(put.slice(0, -1), put.slice(-1), 0n);
+    store.writer.commit();
   }
   return store;
 }
@@ -67,8 +67,8 @@ test("I4: many keys are read and sorted in steps, a page in one, and equal ones 
 
 /** Deletes all keys, and returns how often that has paused. */
 function pausesOfDeleting(store: RevisionStore): number {
-  const { length } = [...store.deleteRange(EVERY_KEY.range, new Pace(16), () => {})];
-  store.commit();
+  const { length } = [...store.writer.deleteRange(EVERY_KEY.range, new Pace(16), () => {})];
+  store.writer.commit();
   return length;
 }
 

@@ -454,9 +454,9 @@ test.each([3, 600, 70_000])(
 
 test("a result may have exactly 32 MiB, of the values that it returns and 256 bytes for each key", () => {
   const store = new RevisionStore();
-  store.put("a", "x".repeat(2 ** 19 - 512), NO_LEASE);
-  store.put("b", "beyond the limit", NO_LEASE);
-  store.commit();
+  store.writer.put("a", "x".repeat(2 ** 19 - 512), NO_LEASE);
+  store.writer.put("b", "beyond the limit", NO_LEASE);
+  store.writer.commit();
   const full = Array.from({ length: 64 }, () => ({ ...EVERY_KEY, limit: 1 }));
   const deletion = { kind: "delete", range: singleKey("b"), wantsFormer: false } as const;
   const outcomeOf = (...operations: Operation[]) => outcomeIn(store, transaction([], operations)).kind;

@@ -8,7 +8,7 @@ import { sortByValue } from "../../../../src/engine/kv/txn/value-order.ts";
 /** Returns the positions of the first `count` values in the order, and how many values were read. */
 function sorted(values: readonly string[], direction: number, count: number): [number[], number] {
   const store = new RevisionStore();
-  for (const [at, value] of values.entries()) store.put(`${at}`, value, NO_LEASE);
+  for (const [at, value] of values.entries()) store.writer.put(`${at}`, value, NO_LEASE);
   const ids = values.map((_, at) => store.idAt(`${at}`, Infinity) ?? 0);
   const reads = spyOn(store, "readValue");
   complete(sortByValue(store, ids, direction, count, new Pace(4)));

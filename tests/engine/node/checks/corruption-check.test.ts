@@ -24,7 +24,7 @@ async function clusterWith(damaged: readonly number[]): Promise<NodeCluster> {
   await cluster.clock.advance(100);
   for (const id of damaged) {
     const { store } = defined(cluster.machines.get(id), "a member");
-    store.restore("a", defined(store.get("a"), "the key"), `wrong${id}`, false);
+    store.writer.restore("a", defined(store.get("a"), "the key"), `wrong${id}`, false);
   }
   await cluster.clock.advance(2000);
   return cluster;

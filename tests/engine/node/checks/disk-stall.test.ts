@@ -21,15 +21,19 @@ test("P11: a single server reports the stall, ends a write after seven seconds, 
   const node = cluster.node(0);
   const outcome = await putWithStall(cluster, [0]);
   await cluster.clock.advance(2800);
-  expect(node.stall).toBeNull();
+  expect(node.health.stall).toBeNull();
   await cluster.clock.advance(4000);
-  expect([node.stall, node.status().diskFull, outcome.kind]).toEqual(["disk", false, "pending"]);
+  expect([node.health.stall, node.status().diskFull, outcome.kind]).toEqual(["disk", false, "pending"]);
   expect(await node.execute(put("k", "never"))).toEqual({ kind: "diskStalled" });
   expect(await cluster.finish(node.read())).toEqual({ kind: "ready" });
   await cluster.clock.advance(200);
   expect(outcome.kind).toBe("unknown");
   await cluster.clock.advance(1000);
-  expect([node.stall, node.get("k"), node.proposals]).toEqual([null, "v", { pending: 0, failed: 1 }]);
+  expect([node.health.stall, node.get("k"), node.health.proposals]).toEqual([
+    null,
+    "v",
+    { pending: 0, failed: 1 },
+  ]);
   await fill(cluster, 0, 3);
   expect([cluster.count("diskStalled"), cluster.count("diskResponds")]).toEqual([1, 1]);
 });
@@ -39,10 +43,10 @@ test.each([0, 2])("P11: the others go on without server %d, which catches up lat
   expect(await putWithStall(cluster, [id])).toEqual({ kind: "done" });
   await cluster.clock.advance(3500);
   const leader = [0, 1, 2].find((each) => cluster.isReady(each)) ?? id;
-  expect([cluster.node(id).stall, cluster.node(leader).stall]).toEqual(["disk", null]);
+  expect([cluster.node(id).health.stall, cluster.node(leader).health.stall]).toEqual(["disk", null]);
   await fill(cluster, leader, 3);
   await cluster.clock.advance(5000);
-  expect([cluster.node(id).stall, cluster.node(id).keyCount]).toEqual([null, 4]);
+  expect([cluster.node(id).health.stall, cluster.node(id).health.keyCount]).toEqual([null, 4]);
 });
 
 test("P11: a leader whose followers' disks hang ends a write, which still counts against its limits", async () => {
@@ -50,7 +54,7 @@ test("P11: a leader whose followers' disks hang ends a write, which still counts
   const node = cluster.node(0);
   const outcome = await putWithStall(cluster, [1, 2]);
   await cluster.clock.advance(7000);
-  expect([outcome.kind, node.stall, node.proposals.pending]).toEqual(["unknown", "commit", 1]);
+  expect([outcome.kind, node.health.stall, node.health.proposals.pending]).toEqual(["unknown", "commit", 1]);
   await cluster.clock.advance(1500);
-  expect([node.stall, node.get("k")]).toEqual([null, "v"]);
+  expect([node.health.stall, node.get("k")]).toEqual([null, "v"]);
 });

@@ -74,7 +74,7 @@ test("V1: a snapshot has the version", async () => {
   install(cluster, 2, 0);
   await fill(cluster, 0, 5);
   await cluster.until(() => cluster.node(0).clusterVersion === 2);
-  await cluster.finish(cluster.node(0).takeSnapshot());
+  await cluster.finish(cluster.node(0).maintenance.takeSnapshot());
   expect(cluster.killAndStart(0).clusterVersion).toBe(2);
 });
 
@@ -92,7 +92,7 @@ test.each(["entry", "leader"])("V4: a program stops when the %s shows that it is
   cluster.killAndStart(2);
   await cluster.until(() => cluster.failures.length > 0);
   expect(cluster.failures).toEqual([tooOld(3, 2)]);
-  expect(cluster.node(2).keyCount).toBe(0);
+  expect(cluster.node(2).health.keyCount).toBe(0);
 });
 
 test("V2: a round begins only when the previous one has ended", async () => {

@@ -7,6 +7,7 @@ import { DamagedValue, UnreadableError } from "../../../../src/engine/kv/damaged
 import { RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import type { PutOperation, Transaction } from "../../../../src/engine/kv/txn/transaction.ts";
 import { fill, ledByServer0, put, type NodeCluster } from "../node-cluster.ts";
+import { copyOf } from "../../../../src/engine/kv/store/value-copy.ts";
 
 const valueOf = (key: string): string => key.padEnd(20, ".");
 
@@ -51,7 +52,7 @@ function putIf(key: string, relation: "equal" | "greater", operand: string): Com
 async function filled(size: number, keys: number): Promise<NodeCluster> {
   const cluster = await ledByServer0(size);
   await fill(cluster, 0, keys);
-  await cluster.until(() => cluster.nodes.values().every(({ keyCount }) => keyCount === keys));
+  await cluster.until(() => cluster.nodes.values().every(({ health }) => health.keyCount === keys));
   return cluster;
 }
 
@@ -73,7 +74,7 @@ test("G6: two members wait in an entry for the only copy, whose member is down a
   const cluster = await ledByServer0(3);
   cluster.isolate(2);
   await fill(cluster, 0, 3);
-  await cluster.until(() => cluster.node(1).keyCount === 3);
+  await cluster.until(() => cluster.node(1).health.keyCount === 3);
   for (const id of [0, 1]) damage(cluster, id, isK1);
   void cluster.node(0).execute(putIf("k1", "greater", "k"));
   await cluster.until(() => cluster.count("valueMissing") === 2);
@@ -95,11 +96,11 @@ test("G6: bytes with another checksum are no copy", async () => {
 test("G6: a member supplies both values of a key that was put twice in one revision", () => {
   const store = new RevisionStore();
   const names = ["first", "second"].map((value) => {
-    store.put("k", value, NO_LEASE);
+    store.writer.put("k", value, NO_LEASE);
     return store.at("k", Infinity) ?? expect.unreachable();
   });
-  store.commit();
-  expect(names.map((name) => store.copyOf(name)?.toString())).toEqual(["first", "second"]);
+  store.writer.commit();
+  expect(names.map((name) => copyOf(store, name)?.toString())).toEqual(["first", "second"]);
 });
 
 test.each([1, 3])(

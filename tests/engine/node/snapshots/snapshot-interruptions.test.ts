@@ -12,7 +12,7 @@ async function beforeTransfer(): Promise<{ cluster: NodeCluster; whole: Snapshot
   await cluster.until(() => cluster.node(2).appliedIndex === 1);
   await cluster.loseContact(2);
   await fill(cluster, 0, 20);
-  await cluster.finish(cluster.node(0).takeSnapshot());
+  await cluster.finish(cluster.node(0).maintenance.takeSnapshot());
   const { info, bytes } = defined(cluster.storage(0).snapshot, "the leader has a snapshot");
   return { cluster, whole: { kind: "snapshotChunk", term: 1, leaderId: 0, info, offset: 0, data: bytes } };
 }
@@ -67,7 +67,7 @@ test("S4: a follower stops writing its own snapshot when it installs the leader'
   const { cluster, whole } = await beforeTransfer();
   const store = cluster.storage(2);
   store.snapshotDelayMs = 50;
-  const taken = cluster.node(2).takeSnapshot();
+  const taken = cluster.node(2).maintenance.takeSnapshot();
   await cluster.clock.advance(1);
   store.snapshotDelayMs = 1;
   await cluster.finish(cluster.node(2).handleRequest(whole));
@@ -93,7 +93,7 @@ test("S4: a leader does not send its older snapshot while the newer one is not d
   const { cluster } = await beforeTransfer();
   await fill(cluster, 0, 1);
   cluster.storage(0).delayMs = null;
-  void cluster.node(0).takeSnapshot();
+  void cluster.node(0).maintenance.takeSnapshot();
   await cluster.until(() => cluster.count("compacted", 0) === 2);
   cluster.heal();
   await cluster.clock.advance(500);
@@ -103,7 +103,7 @@ test("S4: a leader does not send its older snapshot while the newer one is not d
 test("W1: watches learn of an installed snapshot", async () => {
   const { cluster, whole } = await beforeTransfer();
   const told: number[] = [];
-  cluster.onApplied = (id) => id === 2 && told.push(cluster.node(2).keyCount);
+  cluster.onApplied = (id) => id === 2 && told.push(cluster.node(2).health.keyCount);
   await cluster.finish(cluster.node(2).handleRequest(whole));
   expect(told).toEqual([20]);
 });

@@ -64,7 +64,7 @@ describe("a snapshot is due when the log has grown", () => {
     await cluster.until(
       () => cluster.storage(0).snapshotInfo !== null && cluster.storage(0).prepared === null,
     );
-    await cluster.finish(cluster.node(0).takeSnapshot());
+    await cluster.finish(cluster.node(0).maintenance.takeSnapshot());
     const before = cluster.count("snapshotTaken");
     await fill(cluster, 0, 19, { valueLength: 10_000 });
     await cluster.clock.advance(100);
@@ -79,7 +79,7 @@ describe("a snapshot is due when the log has grown", () => {
     await cluster.until(
       () => cluster.storage(0).snapshotInfo !== null && cluster.storage(0).prepared === null,
     );
-    await cluster.finish(cluster.node(0).takeSnapshot());
+    await cluster.finish(cluster.node(0).maintenance.takeSnapshot());
     const before = cluster.count("snapshotTaken");
     await fill(cluster, 0, 4, { valueLength: 10_000 });
     await cluster.clock.advance(20_000);
@@ -119,7 +119,7 @@ describe("taking a snapshot", () => {
     const { index } = cluster.storage(0).snapshotInfo?.position ?? { index: 0 };
     cluster.killAndStart(0);
     expect(cluster.node(0).appliedIndex).toBe(index);
-    await cluster.until(() => cluster.node(0).keyCount === 500);
+    await cluster.until(() => cluster.node(0).health.keyCount === 500);
   });
 
   test("S2: the log is compacted up to `keepEntries` before the snapshot", async () => {
@@ -174,7 +174,7 @@ describe("a snapshot on demand", () => {
     const cluster = await singleServer({});
     await fill(cluster, 0, 50);
     const { lastLogIndex } = cluster.node(0).status();
-    const taken = cluster.node(0).takeSnapshot();
+    const taken = cluster.node(0).maintenance.takeSnapshot();
     await cluster.clock.advance(50);
     const info = await taken;
     expect(info.position.index).toBe(lastLogIndex);
@@ -184,9 +184,9 @@ describe("a snapshot on demand", () => {
   test("returns the last snapshot if nothing was applied since", async () => {
     const cluster = await singleServer({});
     await fill(cluster, 0, 50);
-    void cluster.node(0).takeSnapshot();
+    void cluster.node(0).maintenance.takeSnapshot();
     await cluster.clock.advance(50);
-    const again = cluster.node(0).takeSnapshot();
+    const again = cluster.node(0).maintenance.takeSnapshot();
     await cluster.clock.advance(50);
     expect((await again).position.index).toBe(cluster.node(0).appliedIndex);
     expect(cluster.storage(0).prepareCount).toBe(1);
@@ -196,10 +196,10 @@ describe("a snapshot on demand", () => {
     const cluster = await singleServer({});
     cluster.storage(0).snapshotDelayMs = 50;
     await fill(cluster, 0, 50);
-    const first = cluster.node(0).takeSnapshot();
+    const first = cluster.node(0).maintenance.takeSnapshot();
     await cluster.clock.advance(10);
     await fill(cluster, 0, 1);
-    const others = [cluster.node(0).takeSnapshot(), cluster.node(0).takeSnapshot()];
+    const others = [cluster.node(0).maintenance.takeSnapshot(), cluster.node(0).maintenance.takeSnapshot()];
     await cluster.clock.advance(1000);
     const indexes = (await Promise.all([first, ...others])).map(({ position }) => position.index);
     expect(indexes).toEqual([51, 52, 52]);
@@ -212,7 +212,7 @@ describe("a snapshot on demand", () => {
     cluster.storage(0).fullForSnapshots = true;
     const taken = cluster
       .node(0)
-      .takeSnapshot()
+      .maintenance.takeSnapshot()
       .catch((error: unknown) => error);
     await cluster.clock.advance(50);
     expect(await taken).toMatchObject({ code: "diskFull" });
@@ -225,7 +225,7 @@ describe("a snapshot on demand", () => {
     cluster.storage(0).snapshotDelayMs = 50;
     const taken = cluster
       .node(0)
-      .takeSnapshot()
+      .maintenance.takeSnapshot()
       .catch((error: unknown) => error);
     await cluster.clock.advance(10);
     expect(cluster.storage(0).prepared).toBe("unfinished");
@@ -241,7 +241,7 @@ describe("a snapshot on demand", () => {
 test("I3: a finished snapshot no longer keeps compacted history in memory", async () => {
   const cluster = await singleServer({});
   await fill(cluster, 0, 5);
-  await cluster.finish(cluster.node(0).takeSnapshot());
+  await cluster.finish(cluster.node(0).maintenance.takeSnapshot());
   await cluster.finish(
     cluster.node(0).execute({ kind: "compact", revision: 6, request: null, routed: null }),
   );

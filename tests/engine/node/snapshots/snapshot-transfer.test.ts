@@ -20,7 +20,7 @@ async function withLaggard(missed = 300, snapshots: Partial<SnapshotOptions> = {
 
 function isCaughtUp(cluster: NodeCluster): boolean {
   const [leader, laggard] = [cluster.node(0), cluster.node(2)];
-  return laggard.appliedIndex === leader.appliedIndex && laggard.keyCount === leader.keyCount;
+  return laggard.appliedIndex === leader.appliedIndex && laggard.health.keyCount === leader.health.keyCount;
 }
 
 function bytesOf(chunks: readonly SnapshotChunk[]): number {
@@ -225,7 +225,7 @@ describe("a disturbed transfer", () => {
     cluster.isolate(0);
     await cluster.until(() => cluster.isReady(1));
     await cluster.until(() => cluster.node(2).appliedIndex === cluster.node(1).appliedIndex);
-    expect(cluster.node(2).keyCount).toBe(300);
+    expect(cluster.node(2).health.keyCount).toBe(300);
     expect(chunks.at(-1)?.leaderId).toBe(1);
     cluster.heal();
     await cluster.until(() => isCaughtUp(cluster) && cluster.storage(0).openSources === 0);
@@ -243,7 +243,7 @@ describe("a disturbed transfer", () => {
     cluster.heal();
     await cluster.until(() => isHalfWay(cluster, chunks));
     cluster.isolate(0);
-    await cluster.until(() => cluster.isReady(1) && cluster.node(2).keyCount === 300);
+    await cluster.until(() => cluster.isReady(1) && cluster.node(2).health.keyCount === 300);
     await cluster.until(() => cluster.storage(2).received === null);
     expect(cluster.count("installed", 2)).toBe(0);
   });
@@ -262,7 +262,7 @@ describe("a disturbed transfer", () => {
     await cluster.until(() => isCaughtUp(cluster));
     expect(cluster.count("installed", 2)).toBe(1);
     await cluster.until(() => cluster.storage(2).prepared === null);
-    expect(cluster.node(2).keyCount).toBe(420);
+    expect(cluster.node(2).health.keyCount).toBe(420);
     expect(cluster.failures).toEqual([]);
   });
 

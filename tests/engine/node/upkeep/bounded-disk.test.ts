@@ -101,7 +101,7 @@ describe("disk usage", () => {
     async (first) => {
       const machine = await singleServer();
       await peakBytes(machine, 4, first, UNIT);
-      if (first > 0) void machine.node.takeSnapshot();
+      if (first > 0) void machine.node.maintenance.takeSnapshot();
       const peak = await peakBytes(machine, 4, 150, UNIT);
       expect(machine.node.status().firstLogIndex).toBeGreaterThan(100);
       // What the log has is in value segments, too, which go after the next checkpoint.

@@ -96,13 +96,13 @@ describe("a full disk", () => {
   test("P6: makes a requested snapshot fail at once, unless the last one contains everything", async () => {
     const cluster = await withLeader(1);
     await fill(cluster, 0, 10);
-    void cluster.node(0).takeSnapshot();
+    void cluster.node(0).maintenance.takeSnapshot();
     await cluster.clock.advance(50);
     cluster.storage(0).full = true;
     void cluster.node(0).execute(put("k1", "later"));
     await cluster.clock.advance(10);
     expect(cluster.node(0).status().diskFull).toBe(true);
-    const info = await cluster.finish(cluster.node(0).takeSnapshot());
+    const info = await cluster.finish(cluster.node(0).maintenance.takeSnapshot());
     expect(cluster.storage(0).snapshotInfo).toEqual(info);
     cluster.storage(0).full = false;
     await cluster.until(() => !cluster.node(0).status().diskFull, 1100);
@@ -110,7 +110,7 @@ describe("a full disk", () => {
     void cluster.node(0).execute(put("k2", "later"));
     await cluster.clock.advance(10);
     const { prepareCount } = cluster.storage(0);
-    expect(await cluster.finish(cluster.node(0).takeSnapshot().catch(codeOf))).toBe("diskFull");
+    expect(await cluster.finish(cluster.node(0).maintenance.takeSnapshot().catch(codeOf))).toBe("diskFull");
     expect(cluster.storage(0).prepareCount).toBe(prepareCount);
   });
 
@@ -118,7 +118,7 @@ describe("a full disk", () => {
     const cluster = await withLeader(1);
     await fill(cluster, 0, 10);
     cluster.storage(0).snapshotDelayMs = 1000;
-    const taken = cluster.node(0).takeSnapshot().catch(codeOf);
+    const taken = cluster.node(0).maintenance.takeSnapshot().catch(codeOf);
     await cluster.clock.advance(10);
     cluster.storage(0).full = true;
     void cluster.node(0).execute(put("k1", "later"));
@@ -134,7 +134,7 @@ describe("a full disk", () => {
     const asked = Array.from({ length: 100 }, () =>
       cluster
         .node(0)
-        .takeSnapshot()
+        .maintenance.takeSnapshot()
         .then(() => "taken", codeOf),
     );
     await cluster.clock.advance(1000);

@@ -114,11 +114,11 @@ test("I8: the calls of Kubernetes get a member out of a disk without a free byte
     const key = `pod-${pod}`;
     await execute(ifVersion(key, 1, { kind: "delete", range: only(key), wantsFormer: false }));
   }
-  expect(node.keyCount).toBe(2);
+  expect(node.health.keyCount).toBe(2);
   expect(await execute(ifVersion("compact_rev_key", 0, setting("compact_rev_key", "1")))).toBe("done");
   expect(await execute({ kind: "compact", revision: machine.revision, ...NO_IDS })).toBe("done");
   await clock.advance(3000);
-  expect([await execute(put("new", VALUE)), node.isDiskShort, failures]).toEqual(["done", false, []]);
+  expect([await execute(put("new", VALUE)), node.health.isDiskShort, failures]).toEqual(["done", false, []]);
 });
 
 test("I8: deleting half of the keys and compacting gets a member out of a disk without a free byte", async () => {
@@ -134,12 +134,16 @@ test("I8: deleting half of the keys and compacting gets a member out of a disk w
   await first.node.stop();
   disk.capacityBytes = disk.usedBytes;
   const { node, machine, execute } = await start(disk, clock, failures);
-  expect([node.keyCount, node.isDiskShort]).toEqual([stored, true]);
+  expect([node.health.keyCount, node.health.isDiskShort]).toEqual([stored, true]);
   expect(await execute(put("k", VALUE))).toBe("diskFull");
   const operation = { kind: "delete", range: { start: "0", end: "1" }, wantsFormer: false } as const;
   expect(await execute({ kind: "operation", operation, ...NO_IDS })).toBe("done");
   expect(await execute({ kind: "compact", revision: machine.revision, ...NO_IDS })).toBe("done");
   await clock.advance(3000);
-  expect([await execute(put("k", VALUE)), node.isDiskShort, node.get("1-1")]).toEqual(["done", false, VALUE]);
+  expect([await execute(put("k", VALUE)), node.health.isDiskShort, node.get("1-1")]).toEqual([
+    "done",
+    false,
+    VALUE,
+  ]);
   expect(failures).toEqual([]);
 });

@@ -337,7 +337,7 @@ test("G5: the segment with the compacted revision is collected, and a restart at
     await member.tidy(steps);
     await member.write(later);
     await member.checkpoint();
-    isDone = member.machine.store.tidy(true) === null;
+    isDone = member.machine.store.reclaimer.tidy(true) === null;
     await member.storage.close();
     const restarted = await Member.start(disk.mount(), tuning);
     await restarted.tidy();

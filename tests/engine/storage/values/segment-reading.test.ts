@@ -10,8 +10,8 @@ const KEYS = [50_000, 1, 100_000, 300_000, 2, 90_000].map((length, at) => String
 /** Returns the keys of a store that is loaded from a keys file after `change`. */
 function loadedKeys(change: (file: Buffer) => Buffer): unknown[] {
   const store = new RevisionStore();
-  for (const key of KEYS) store.put(key, "", NO_LEASE);
-  store.commit();
+  for (const key of KEYS) store.writer.put(key, "", NO_LEASE);
+  store.writer.commit();
   const copy = new RevisionStore();
   copy.restoreRevisions(store.revision, 0);
   for (const segment of store.segments.all()) {

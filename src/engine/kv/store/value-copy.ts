@@ -1,0 +1,41 @@
+/** Finds a value by its name, for the repair of a damaged copy. */
+import type { ByteString } from "../../../base/byte-string.ts";
+import type { KeyVersion, Revision } from "../key-version.ts";
+import { DamagedValue, type ValueName } from "../damaged-values.ts";
+import { FORMER, MOD, NO_VERSION } from "./version-table.ts";
+import type { RevisionStore } from "./revision-store.ts";
+
+/** Returns a value for another member, also one that is compacted but not freed; null if the store lacks it. */
+export function copyOf(
+  store: RevisionStore,
+  { key, modRevision, valueLength, valueChecksum }: ValueName,
+): Buffer | DamagedValue | null {
+  const stamps = key === "" ? store.stamps.recordOf(modRevision) : null;
+  const version =
+    stamps?.valueChecksum === valueChecksum ? stamps : versionWith(store, key, modRevision, valueChecksum);
+  if (version?.modRevision !== modRevision) return null;
+  if (version.valueLength !== valueLength) return null;
+  const bytes = Buffer.allocUnsafe(valueLength);
+  try {
+    version.readValue(bytes, 0);
+    return bytes;
+  } catch (error) {
+    if (error instanceof DamagedValue) return error;
+    throw error;
+  }
+}
+
+/** Unlike `at`, also finds a version that another one of the same revision has replaced. */
+function versionWith(
+  store: RevisionStore,
+  key: ByteString,
+  modRevision: Revision,
+  checksum: number,
+): KeyVersion | null {
+  const { versions } = store;
+  let id = store.index.latest(key);
+  for (; id !== NO_VERSION && versions.wide(id, MOD) >= modRevision; id = versions.get(id, FORMER))
+    if (versions.wide(id, MOD) === modRevision && versions.checksum(id) === checksum)
+      return store.version(id);
+  return null;
+}

@@ -1,0 +1,87 @@
+/** Frees the memory and the disk space of compacted versions, in steps. */
+import type { Revision } from "../../key-version.ts";
+import type { Deletions } from "./deletions.ts";
+import { FORMER, KEY, MOD, NO_VERSION, type VersionId } from "../version-table.ts";
+import type { WrittenStore } from "./written-store.ts";
+
+export class Reclaimer {
+  readonly #store: WrittenStore;
+  readonly #deletions: Deletions;
+  /** Changes before this one have no former version any more. */
+  #released = 0;
+
+  constructor(store: WrittenStore, deletions: Deletions) {
+    this.#store = store;
+    this.#deletions = deletions;
+  }
+
+  /** Whether `tidy` has not freed everything yet that is compacted. */
+  get isFreeing(): boolean {
+    return this.#hasUnfreed(this.#store.compactedRevision);
+  }
+
+  /**
+   * Does a step of recording deletions, or else of freeing compacted versions, or else of collecting segments.
+   * Returns which; null if there is nothing to do. Throws DamagedValue only if this store is not repaired from other members.
+   */
+  tidy(mayCollect: boolean): "recorded" | "freed" | "collected" | null {
+    if (this.#deletions.recordSome()) return "recorded";
+    if (this.#store.segments.damaged.missing.size > 0) this.#store.stamps.freeLost();
+    if (this.#free()) return "freed";
+    return mayCollect && this.#store.segments.collect(this.#store.historyStart) ? "collected" : null;
+  }
+
+  #hasUnfreed(end: Revision): boolean {
+    const { history } = this.#store;
+    const next = Math.max(this.#released, history.start);
+    return this.#store.historyStart < end || (next < history.end && history.revisionOf(next) <= end);
+  }
+
+  /** Frees the changes before the oldest revision that is needed, and what the changes of that revision have replaced. */
+  #free(): boolean {
+    const { history, versions } = this.#store;
+    if (!this.isFreeing) return false;
+    const end = Math.min(this.#store.compactedRevision, this.#store.segments.pins.revision);
+    if (!this.#hasUnfreed(end)) return false;
+    let left = this.#store.stepKeys;
+    for (; left > 0 && this.#store.historyStart < end; left--) {
+      const id = history.idOf(history.start);
+      history.dropOldest();
+      this.#store.counts.compactedChanges += 1;
+      this.freeFormer(id);
+      if (!versions.isLive(id)) this.#freeDeletion(id);
+    }
+    this.#released = Math.max(this.#released, history.start);
+    for (; left > 0 && this.#released < history.end && history.revisionOf(this.#released) <= end; left--) {
+      const id = history.idOf(this.#released++);
+      const former = versions.get(id, FORMER);
+      // A version of the same revision is still in the history.
+      if (former !== NO_VERSION && versions.wide(former, MOD) < end) this.freeFormer(id);
+    }
+    return true;
+  }
+
+  freeFormer(id: VersionId): void {
+    const former = this.#store.versions.get(id, FORMER);
+    if (former === NO_VERSION) return;
+    this.#store.versions.set(id, FORMER, NO_VERSION);
+    this.#freeVersion(former);
+  }
+
+  /** A deletion that a later version has replaced is freed with the change that has made that one. */
+  #freeDeletion(id: VersionId): void {
+    const key = this.#store.versions.get(id, KEY);
+    const place = this.#store.index.seek(this.#store.keys.text(key));
+    if (this.#store.index.found(place) !== id) return;
+    this.#store.index.remove(place);
+    this.#freeVersion(id);
+    this.#store.keys.free(key);
+  }
+
+  #freeVersion(id: VersionId): void {
+    this.#store.history.byteLength -= this.#store.segments.bytesOf(id);
+    this.#store.stamps.count(this.#store.versions.wide(id, MOD), -1);
+    this.#store.segments.kill(id);
+    this.#store.versions.free(id);
+  }
+}

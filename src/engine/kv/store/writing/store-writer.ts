@@ -1,0 +1,197 @@
+/** Adds versions to a store: the changes of a transaction, or the content of a snapshot. */
+import type { ByteRange, ByteString } from "../../../../base/byte-string.ts";
+import { onlyKeyOf, type KeyRange } from "../../key-range.ts";
+import { NO_LEASE, type KeyVersion, type LeaseId, type Revision } from "../../key-version.ts";
+import type { Pace, Steps } from "../../steps.ts";
+import type { Deletions } from "./deletions.ts";
+import type { Place } from "../index/key-index.ts";
+import type { KeyRef } from "../key-table.ts";
+import type { LostValue } from "../segment-set.ts";
+import { CREATE, FORMER, KEY, MOD, NO_VERSION, ORDINAL, VERSION, type VersionId } from "../version-table.ts";
+import type { WrittenStore } from "./written-store.ts";
+import type { Reclaimer } from "./reclaimer.ts";
+
+/** The numbers of a version. `version` is 0 for a deletion. */
+export type VersionNumbers = Pick<KeyVersion, "createRevision" | "modRevision" | "version" | "lease">;
+
+export class StoreWriter {
+  readonly #store: WrittenStore;
+  readonly #deletions: Deletions;
+  readonly #reclaimer: Reclaimer;
+  #revision: Revision = 1;
+  #size = 0;
+  /** The number of keys after the changes of the running transaction. */
+  #reachedSize = 0;
+  /** How many changes the running transaction has made. */
+  #changes = 0;
+
+  constructor(store: WrittenStore, deletions: Deletions, reclaimer: Reclaimer) {
+    this.#store = store;
+    this.#deletions = deletions;
+    this.#reclaimer = reclaimer;
+  }
+
+  /** The revision of the last commit. */
+  get revision(): Revision {
+    return this.#revision;
+  }
+
+  /** The number of keys at the last commit. */
+  get size(): number {
+    return this.#size;
+  }
+
+  /** The revision that a running transaction has reached: the next one as soon as it has changed something. */
+  get reachedRevision(): Revision {
+    return this.#revision + Number(this.#changes > 0);
+  }
+
+  /** Sets a key in the next revision. The transaction ends with `commit`. */
+  put(key: ByteString, value: ByteString | ByteRange | LostValue, lease: LeaseId): void {
+    const { versions } = this.#store;
+    const place = this.#store.index.seek(key);
+    const former = this.#store.index.found(place);
+    const modRevision = this.#revision + 1;
+    const isNew = !versions.isLive(former);
+    const createRevision = isNew ? modRevision : versions.wide(former, CREATE);
+    const version = isNew ? 1 : versions.wide(former, VERSION) + 1;
+    const id = this.#newVersion(former, key, { createRevision, modRevision, version, lease });
+    this.#store.segments.append(id, value, false);
+    this.#link(place, id, key, true);
+    this.#changes += 1;
+    this.#store.counts.puts += 1;
+    this.#store.counts.putBytes += key.length + value.length;
+  }
+
+  /** Sets a key at revision 1, without history: frozen content sees it, too. As `put` once there are later revisions. */
+  putBase(key: ByteString, value: ByteString): void {
+    if (this.reachedRevision > 1) return this.put(key, value, NO_LEASE);
+    const id = this.restore(
+      key,
+      { createRevision: 1, modRevision: 1, version: 1, lease: NO_LEASE },
+      value,
+      false,
+    );
+    this.#reclaimer.freeFormer(id);
+  }
+
+  /** Deletes the keys of a range in the next revision, as `put`. Calls `deleted` with the version that each one had. */
+  *deleteRange(range: KeyRange, pace: Pace, deleted: (former: VersionId) => void): Steps<void> {
+    this.#store.counts.deletes += 1;
+    for (let rest: KeyRange | null = range, isFirst = true; rest !== null; isFirst = false) {
+      const before = this.#changes;
+      const places: Place[] = [];
+      rest = this.#store.index.visit(rest, pace.stepKeys, false, (_, place) => places.push(place) > 0);
+      this.#remove(places, deleted);
+      if (isFirst && rest !== null) yield* this.#deletions.beginRange(rest, pace);
+      if (pace.spend(rest === null ? this.#changes - before : pace.stepKeys)) yield;
+    }
+    this.#deletions.endRange();
+  }
+
+  /** As `deleteRange`, if the range is one key or has none. That costs less than a generator does. Otherwise returns false. */
+  deleteIfSimple(range: KeyRange, deleted: (former: VersionId) => void): boolean {
+    const key = onlyKeyOf(range);
+    if (key === null && this.#store.count(range) > 0) return false;
+    this.#store.counts.deletes += 1;
+    if (key !== null && this.#store.index.latest(key) !== NO_VERSION)
+      this.#remove([this.#store.index.seek(key)], deleted);
+    return true;
+  }
+
+  #remove(places: readonly Place[], deleted: (former: VersionId) => void): void {
+    const count = this.#deletions.remove(places, this.#revision + 1, deleted);
+    this.#changes += count;
+    this.#reachedSize -= count;
+  }
+
+  /** Ends a transaction. The revision stays if it has changed nothing. Without an author, it gets no stamp. */
+  commit(author: ByteString | null = null): void {
+    if (this.#changes > 0) this.#store.stamps.add(this.#revision + 1, this.#changes, author);
+    this.#revision = this.reachedRevision;
+    this.#size = this.#reachedSize;
+    this.#changes = 0;
+  }
+
+  /**
+   * Adds a version to a store that is being built. Changes come in the order of their revisions, and after the version that their
+   * key had before the history. A function in place of the value must `locate` a record that exists.
+   */
+  restore(
+    key: ByteString,
+    numbers: VersionNumbers,
+    value: ByteString | ((id: VersionId) => void),
+    isChange: boolean,
+  ): VersionId {
+    const place = this.#store.index.seek(key);
+    const id = this.#newVersion(this.#store.index.found(place), key, numbers);
+    if (typeof value === "string") this.#store.segments.append(id, value, !isChange);
+    else value(id);
+    this.#link(place, id, key, isChange);
+    this.#store.stamps.count(numbers.modRevision, 1);
+    return id;
+  }
+
+  /** As `restore`, for a caller that knows the former version, and fills the index itself. */
+  restoreUnindexed(
+    former: VersionId,
+    key: KeyRef,
+    numbers: VersionNumbers,
+    locate: (id: VersionId) => void,
+    isChange: boolean,
+  ): VersionId {
+    const id = this.#newVersion(former, key, numbers);
+    locate(id);
+    this.#account(id, null, isChange);
+    this.#store.stamps.count(numbers.modRevision, 1);
+    return id;
+  }
+
+  /** Makes the restored versions visible. */
+  commitRestored(revision: Revision): void {
+    this.#revision = revision;
+    this.#size = this.#reachedSize;
+  }
+
+  #newVersion(former: VersionId, key: ByteString | KeyRef, numbers: VersionNumbers): VersionId {
+    const { versions } = this.#store;
+    const id = versions.allocate();
+    versions.setWide(id, MOD, numbers.modRevision);
+    versions.setWide(id, CREATE, numbers.createRevision);
+    versions.setWide(id, VERSION, numbers.version);
+    versions.setLease(id, numbers.lease);
+    if (typeof key === "number") versions.set(id, KEY, key);
+    else versions.set(id, KEY, former === NO_VERSION ? this.#store.keys.add(key) : versions.get(former, KEY));
+    versions.set(id, FORMER, former);
+    versions.set(id, ORDINAL, this.#store.history.end);
+    return id;
+  }
+
+  /** Makes a version the latest one of its key. */
+  #link(place: Place, id: VersionId, key: ByteString, isChange: boolean): void {
+    if (this.#store.versions.get(id, FORMER) === NO_VERSION) this.#store.index.insert(place, id);
+    else this.#store.index.replace(place, id);
+    this.#account(id, key, isChange);
+  }
+
+  #account(id: VersionId, key: ByteString | null, isChange: boolean): void {
+    const { versions, history, segments } = this.#store;
+    const former = versions.get(id, FORMER);
+    const isLive = versions.isLive(id);
+    const wasLive = versions.isLive(former);
+    if (isChange) history.add(id);
+    history.byteLength += (isLive ? 0 : segments.bytesOf(id)) + (wasLive ? segments.bytesOf(former) : 0);
+    this.#reachedSize += Number(isLive) - Number(wasLive);
+    const from = wasLive ? versions.lease(former) : NO_LEASE;
+    const to = versions.lease(id);
+    if (from !== to) this.#store.leases.move(key ?? this.#store.keyOf(id), from, to);
+    this.#store.onResize?.(
+      key ?? this.#store.keyOf(id),
+      (isLive ? this.#sizeOf(id) : 0) - (wasLive ? this.#sizeOf(former) : 0),
+    );
+  }
+
+  #sizeOf(id: VersionId): number {
+    return this.#store.numberOf(id, "keyLength") + this.#store.numberOf(id, "valueLength");
+  }
+}
