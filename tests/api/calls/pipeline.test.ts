@@ -14,6 +14,11 @@ import { putOf } from "../../../src/net/requests/request-format.ts";
 import { rpc, service } from "../../../src/net/declaration.ts";
 import { serveUnary } from "../../../src/api/calls/pipeline.ts";
 
+const authorize: StoreAccess["authorize"] = async (_, keys, handle) => {
+  if (Bun.inspect(keys).includes("denied")) throw etcdError("permission denied");
+  return handle();
+};
+
 test("a new method with keys is decoded once, and its handler runs only with the rights to them", async () => {
   const steps: string[] = [];
   const format = {
@@ -24,10 +29,6 @@ test("a new method with keys is decoded once, and its handler runs only with the
     Lock: rpc("keys", format, null, []),
     Unlock: rpc("keys", format, null, []),
   });
-  const authorize: StoreAccess["authorize"] = async (_, keys, handle) => {
-    if (Bun.inspect(keys).includes("denied")) throw etcdError("permission denied");
-    return handle();
-  };
   const server = new RpcServer();
   const method = serveUnary(
     { queue: server.queue, access: { authorize } },
