@@ -156,6 +156,21 @@ export class Rights {
     return () => declarationOf(content).needs(content, this.#machine.store);
   }
 
+  /** Returns false if a request with these keys will be denied, as far as this member knows. */
+  mayTouch(call: CallOrigin, keys: KeyAccess): boolean {
+    const { within } = keys;
+    if (within === undefined) return this.allows(call, this.needsOfKeys(keys));
+    const { auth } = this.#users;
+    return this.allows(call, (user) => {
+      const permissions = auth.users.get(user)?.roles.flatMap((role) => auth.roles.get(role) ?? []) ?? [];
+      const granted = permissions.filter(({ range }) => !isEmptyRange(intersection(range, within)));
+      return granted.some(({ access }) => access !== "read") &&
+        granted.some(({ access }) => access !== "write")
+        ? []
+        : ["root"];
+    });
+  }
+
   needsOfKeys(keys: KeyAccess | null): Needs {
     const operation = keys?.isFiltered ? null : keys?.operation;
     return operation ? () => needsOfOperation(operation, this.#machine.store) : NO_NEEDS;

@@ -34,6 +34,8 @@ export class DelayedCalls {
     this.#calls.set(caller, bytes);
     this.#bytes += bytes;
 
+    // Members of release 0.3 refuse no excess.
+    if (this.#calls.size > 1.5 * this.#maxCalls || this.#bytes > 1.5 * this.#maxBytes) return;
     caller.memory.releaseClaim();
     announceDelay(caller);
   }

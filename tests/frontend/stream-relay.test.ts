@@ -4,6 +4,7 @@ import { RelayedRenewals } from "../../src/frontend/relayed-renewals.ts";
 import { relayStream } from "../../src/frontend/stream-relay.ts";
 import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
 import { waitFor } from "../cluster/harness/waiting.ts";
+import { CallRecord } from "../../src/net/grpc/server/call-record.ts";
 
 test("I4: the frontend keeps no further requests of a client that does not read its answers", async () => {
   const end = Promise.withResolvers<{ done: true }>();
@@ -15,7 +16,15 @@ test("I4: the frontend keeps no further requests of a client that does not read 
   const leaders = {
     follow: (_client: object, _path: string, relay: (next: object) => Promise<void>) => relay(upstream),
   };
-  const call = { isDrained: false, remainingMs: null, beginWork() {}, hold() {}, allowMore() {}, end() {} };
+  const call = {
+    record: new CallRecord(),
+    isDrained: false,
+    remainingMs: null,
+    beginWork() {},
+    hold() {},
+    allowMore() {},
+    end() {},
+  };
   const renewals = new RelayedRenewals();
   const handler = relayStream(
     leaders as unknown as LeaderStreams,

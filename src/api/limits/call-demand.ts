@@ -5,6 +5,7 @@ import type { Rate } from "../../engine/kv/limits.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Operation } from "../../engine/kv/txn/transaction.ts";
 import type { KeyAccess } from "../../net/requests/request-format.ts";
+import type { Priority } from "./rate-queue.ts";
 
 /** One read or one write. */
 export interface Access {
@@ -18,8 +19,8 @@ export interface Access {
 export interface Demand {
   /** One of these lists is done. The larger one counts. */
   readonly branches: readonly (readonly Access[])[];
-  /** Whether all its writes are deletions. */
-  readonly isDeletion?: boolean;
+  /** At the rates of writes. */
+  readonly priority?: Priority;
 }
 
 type Store = StateReader["store"];
@@ -29,13 +30,12 @@ const HEALTH_KEY = /(?:^|\/)health$/;
 
 /** Returns how much of a rate a call takes; null: the size of its answer. `within` is null for the limit of a user. */
 export function amountOf({ branches }: Demand, rate: Rate, within: KeyRange | null): number | null {
-  const isOfWrites = rate === "writesPerSecond" || rate === "writeBytesPerSecond";
   const isOfCalls = rate === "writesPerSecond" || rate === "readsPerSecond";
   let most = 0;
   for (const branch of branches) {
     let sum = 0;
     for (const { isWrite, range, bytes } of branch) {
-      if (isWrite !== isOfWrites || (within !== null && (range === null || !overlap(range, within))))
+      if (isWrite !== isOfWrites(rate) || (within !== null && (range === null || !overlap(range, within))))
         continue;
       const amount = isOfCalls ? 1 : bytes;
       if (amount === null) return null;
@@ -44,6 +44,10 @@ export function amountOf({ branches }: Demand, rate: Rate, within: KeyRange | nu
     most = Math.max(most, sum);
   }
   return most;
+}
+
+export function isOfWrites(rate: Rate): boolean {
+  return rate === "writesPerSecond" || rate === "writeBytesPerSecond";
 }
 
 function overlap(a: KeyRange, b: KeyRange): boolean {
@@ -61,8 +65,9 @@ export function demandOf(
     return {
       branches: (visible ?? [operation.range]).map((each) => [listing(intersection(each, operation.range))]),
     };
+  const isOfRange = operation.kind === "delete" && onlyKeyOf(operation.range) === null;
   const isDeletion = contains(operation, "delete") && !contains(operation, "put");
-  return { branches: branchesOf(operation, store), isDeletion };
+  return { branches: branchesOf(operation, store), priority: isOfRange ? 2 : isDeletion ? 1 : 0 };
 }
 
 function contains(operation: Operation, kind: Operation["kind"]): boolean {

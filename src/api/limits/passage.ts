@@ -3,7 +3,7 @@ import type { Clock } from "../../engine/node/clock.ts";
 import type { LimitTally } from "./limit-tally.ts";
 import type { RateQueue, Waiter } from "./rate-queue.ts";
 
-export interface Charge extends Pick<Waiter, "amount" | "isDeletion"> {
+export interface Charge extends Pick<Waiter, "amount" | "priority"> {
   readonly queue: RateQueue;
 }
 
@@ -44,11 +44,11 @@ export class Passage {
   /** Returns true if the call may be served now. Otherwise `onPassed` follows, unless the call leaves. */
   enter(onPassed: () => void): boolean {
     for (let charge = this.#ahead.shift(); charge !== undefined; charge = this.#ahead.shift()) {
-      const { queue, amount, isDeletion } = charge;
+      const { queue, amount, priority } = charge;
       const place: Place = {
         queue,
         amount,
-        isDeletion,
+        priority,
         sinceMs: this.#parts.clock.nowMs(),
         spent: 0,
         passed: (spent) => {

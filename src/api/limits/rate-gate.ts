@@ -27,8 +27,8 @@ import { CALL_BYTES } from "../../net/grpc/server/call-memory.ts";
 
 /** So many bytes of requests may wait. Further calls are refused, because they would block their connections. */
 const MAX_ASIDE_BYTES = 64 * 1024 * 1024;
-/** So many calls of each rate may still wait then, within as many bytes again: a flood must not take all places. */
-const RESERVED_CALLS = 16;
+/** About so many may still wait for each rate, up to twice the above in all: one flood must not take all places. */
+const RESERVED_BYTES = 4 * 1024 * 1024;
 
 const UNITS: Readonly<Record<Rate, string>> = {
   writesPerSecond: "writes",
@@ -41,7 +41,7 @@ export interface GateParts {
   readonly rates: Rates;
   readonly machine: Pick<StateReader, "store">;
   readonly requestLimits: RequestLimits;
-  readonly rights: Pick<Rights, "allows" | "userOf" | "needsOfKeys" | "sightOf">;
+  readonly rights: Pick<Rights, "mayTouch" | "userOf" | "sightOf">;
   readonly clock: Clock;
 }
 
@@ -164,7 +164,7 @@ class GatedCall implements CallHandler {
       rates.passageOf(demandOf(keys, machine.store, visible), () => rights.userOf(call));
     try {
       const passage = passageWithin(null);
-      if (passage === null || !rights.allows(call, rights.needsOfKeys(keys))) return null;
+      if (passage === null || !rights.mayTouch(call, keys)) return null;
       if (!keys.isFiltered || keys.operation?.kind !== "range") return passage;
       return passageWithin(rights.sightOf(call, keys.operation.range).ranges);
     } catch (error) {
@@ -178,7 +178,8 @@ class GatedCall implements CallHandler {
     const { gate } = this.#route;
     const bytes = gate.asideBytes + CALL_BYTES + request.length;
     const isCrowded = bytes > MAX_ASIDE_BYTES || call.header(CROWDED) !== null;
-    if (isCrowded && (passage.crowd > RESERVED_CALLS || bytes > 2 * MAX_ASIDE_BYTES))
+    const hasUsedReserve = (passage.crowd - 1) * (CALL_BYTES + request.length) > RESERVED_BYTES;
+    if (isCrowded && (hasUsedReserve || bytes > 2 * MAX_ASIDE_BYTES))
       return this.#refuseBecause("has too many waiting calls");
     gate.waiting.add(this);
     call.record.delay = { beganMs: gate.parts.clock.nowMs(), endedMs: null };

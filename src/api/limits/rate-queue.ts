@@ -30,11 +30,13 @@ const UNMEASURED_MS = 1000;
 /** The use is the mean of so many whole seconds. */
 const USE_SECONDS = 3;
 
+/** Deleting is the remedy for a flood. So a deletion of a range (2) or of a key (1) overtakes lower calls, with up to half of the rate. */
+export type Priority = 0 | 1 | 2;
+
 export interface Waiter {
   /** null: the size of an answer, which is not known yet. */
   readonly amount: number | null;
-  /** Deleting is the remedy for a flood, so deletions overtake other calls. They get up to half of the rate that way. */
-  readonly isDeletion?: boolean | undefined;
+  readonly priority?: Priority | undefined;
   readonly sinceMs: number;
   /** Called when it has left the queue, with what was spent for it. */
   passed(spent: number): void;
@@ -63,8 +65,8 @@ export class RateQueue {
   #grownAtMs: number;
   #spacedUntilMs = 0;
   readonly #waiters = new Set<Waiter>();
-  /** The waiters that are deletions. */
-  readonly #deletions = new Set<Waiter>();
+  /** The same waiters, by their priority. */
+  readonly #lanes = [new Set<Waiter>(), new Set<Waiter>(), new Set<Waiter>()] as const;
   #nextOvertakingMs = -Infinity;
   /** The first waiting call of each other member. */
   readonly #elsewhere = new Map<number, { readonly sinceMs: number; readonly untilMs: number }>();
@@ -110,13 +112,12 @@ export class RateQueue {
 
   /** Returns whether a new call has to wait, or would have to without a dry run. */
   delays(waiter: Waiter): boolean {
-    if (waiter.isDeletion && this.#deletions.size === 0 && this.#untilOvertakingMs() <= 0) return false;
     return !this.#isRemoved && (this.#waiters.size > 0 || this.#delayOf(waiter) > 0);
   }
 
-  /** Returns how many calls wait with this one, and are not overtaken by it. */
-  crowdOf({ isDeletion }: Waiter): number {
-    return (isDeletion ? this.#deletions : this.#waiters).size;
+  /** Returns how many calls wait with the same priority. */
+  crowdOf({ priority = 0 }: Waiter): number {
+    return this.#lanes[priority].size;
   }
 
   /** Returns what it has spent for the call. For an unknown amount that is a guess, and `measured` must follow. */
@@ -124,19 +125,18 @@ export class RateQueue {
     if (waiter.amount === null) this.#unmeasured.set(waiter, this.#clock.nowMs() + UNMEASURED_MS);
     const amount = waiter.amount ?? this.#lastAnswerBytes ?? 0;
     this.spend(amount);
-    if (waiter.isDeletion)
-      this.#nextOvertakingMs = this.#grownAtMs + 2 * (1 + this.#elsewhere.size) * this.durationOf(amount);
+
     return amount;
   }
 
   add(waiter: Waiter): void {
-    if (waiter.isDeletion) this.#deletions.add(waiter);
-    if (this.#waiters.add(waiter).size === 1 || this.#deletions.size === 1) this.#wakeIn(0);
+    this.#waiters.add(waiter);
+    if (this.#lanes[waiter.priority ?? 0].add(waiter).size === 1) this.#wakeIn(0);
     this.#onNews();
   }
 
   remove(waiter: Waiter): void {
-    this.#deletions.delete(waiter);
+    this.#lanes[waiter.priority ?? 0].delete(waiter);
     if (this.#waiters.delete(waiter)) this.#wakeIn(0);
   }
 
@@ -204,13 +204,12 @@ export class RateQueue {
     this.#grownAtMs = nowMs;
   }
 
-  /** Returns Infinity while no call waits that a deletion could overtake. */
-  #untilOvertakingMs(): number {
-    const nowMs = this.#clock.nowMs();
+  /** Returns the deletion that may overtake next, if other calls wait here or at another member. */
+  #overtaker(nowMs: number): Waiter | undefined {
+    const lane = this.#lanes[this.#lanes[2].size > 0 ? 2 : 1];
     const isFlooded =
-      this.#waiters.size > this.#deletions.size ||
-      this.#elsewhere.values().some(({ untilMs }) => untilMs > nowMs);
-    return isFlooded ? Math.ceil(this.#nextOvertakingMs - nowMs) : Infinity;
+      this.#waiters.size > lane.size || this.#elsewhere.values().some(({ untilMs }) => untilMs > nowMs);
+    return isFlooded ? lane.values().next().value : undefined;
   }
 
   /** Returns how long the first call has to wait, unless something changes. */
@@ -255,13 +254,16 @@ export class RateQueue {
   #serve(): void {
     for (let [first] = this.#waiters; first !== undefined; [first] = this.#waiters) {
       const isFree = this.#isRemoved || this.#limit.isDryRun;
-      const [deletion] = this.#deletions;
-      const overtakingMs = deletion === undefined ? Infinity : this.#untilOvertakingMs();
+      const nowMs = this.#clock.nowMs();
+      const deletion = this.#overtaker(nowMs);
+      const overtakingMs = deletion === undefined ? Infinity : Math.ceil(this.#nextOvertakingMs - nowMs);
       const delayMs = isFree ? 0 : Math.min(overtakingMs, this.#delayOf(first));
       if (delayMs > 0) return this.#wakeIn(delayMs);
       const waiter = deletion !== undefined && overtakingMs <= 0 ? deletion : first;
+      if (overtakingMs <= 0)
+        this.#nextOvertakingMs = nowMs + 2 * (1 + this.#elsewhere.size) * this.durationOf(waiter.amount);
       this.#waiters.delete(waiter);
-      this.#deletions.delete(waiter);
+      this.#lanes[waiter.priority ?? 0].delete(waiter);
       waiter.passed(isFree ? 0 : this.take(waiter));
     }
   }

@@ -2,7 +2,7 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import { keysWithPrefix, type KeyRange } from "../../engine/kv/key-range.ts";
 import { RATES, subjectId, type Limit, type Rate } from "../../engine/kv/limits.ts";
-import { amountOf, type Demand } from "./call-demand.ts";
+import { amountOf, type Demand, isOfWrites } from "./call-demand.ts";
 import type { LimitTally } from "./limit-tally.ts";
 import { Passage, type Charge } from "./passage.ts";
 import { RateQueue, type QueueMember, type RateUse } from "./rate-queue.ts";
@@ -71,7 +71,8 @@ export class Rates {
     for (const { queue, range } of this.#byName.values()) {
       if (range === null && queue.limit.name !== (user ??= userOf())) continue;
       const amount = amountOf(demand, queue.rate, range);
-      if (amount !== 0) charges.push({ queue, amount, isDeletion: demand.isDeletion });
+      if (amount !== 0)
+        charges.push({ queue, amount, priority: isOfWrites(queue.rate) ? demand.priority : 0 });
     }
     if (charges.length === 0) return null;
     // The tightest comes first, so that a flood which waits for it takes nothing from those who share the others.

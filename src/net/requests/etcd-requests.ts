@@ -17,7 +17,7 @@ import {
   type BySchema,
 } from "./request-format.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
-import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
+import { type LeaseId, type Revision, NO_LEASE } from "../../engine/kv/key-version.ts";
 import { MessageCursor, bytesTag, nearestInteger } from "../../base/protobuf/message-cursor.ts";
 import { PUT_REQUEST } from "../../engine/kv/txn/etcd-fields.ts";
 import { ViewedPut } from "../../engine/kv/commands/command-codec.ts";
@@ -85,7 +85,7 @@ export const PROCLAIM: RequestFormat<LeaderKey & Candidate> = {
     const { leader, value } = decoded(bytes, fieldsIn("ProclaimRequest"));
     return { ...leaderKeyOf(leader), value };
   },
-  keys: ({ name, key, value, lease }) => ({ name, operation: { ...putOf(key, value), lease } }),
+  keys: ({ name, key, value, lease }) => ({ name, operation: checkedPut(key, value, lease) }),
 };
 
 export const RESIGN: RequestFormat<LeaderKey> = {
@@ -109,7 +109,13 @@ export function keyInQueue(name: ByteString, lease: LeaseId): ByteString {
 }
 
 function entering({ name, lease, value }: Candidate): KeyAccess {
-  return { name, operation: { ...putOf(keyInQueue(name, lease), value), lease } };
+  const operation = checkedPut(keyInQueue(name, lease), value, lease);
+  return { name, operation, ...(lease === NO_LEASE && { within: queueOf(name) }) };
+}
+
+/** The handlers compare a key before they put it, which needs the same right as to get its former version. */
+function checkedPut(key: ByteString, value: ByteString, lease: LeaseId): PutOperation {
+  return { ...putOf(key, value), lease, wantsFormer: true };
 }
 
 function leaderKeyOf(leader: Etcd["LeaderKey"] | null): LeaderKey {

@@ -18,6 +18,8 @@ export interface KeyAccess {
   readonly name?: ByteString;
   /** The caller needs no right to the whole range, and gets the part that it may read. */
   readonly isFiltered?: true;
+  /** The key of the operation is a sample: the handler chooses one in this range, and reads and writes it. */
+  readonly within?: KeyRange;
 }
 
 export interface RequestFormat<Request> {

@@ -14,7 +14,6 @@ import { callUnary } from "../../../src/net/grpc/server/unary-call.ts";
 import { unary } from "../../../src/net/grpc/server/unary-method.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 import { METHODS, RPC } from "../../../src/net/methods.ts";
-import { needsOfOperation } from "../../../src/engine/kv/auth/needs.ts";
 
 const PUT = "/etcdserverpb.KV/Put";
 const TXN = "/etcdserverpb.KV/Txn";
@@ -36,10 +35,7 @@ async function gated() {
     machine: {} as StateReader,
     requestLimits: DEFAULT_REQUEST_LIMITS,
     rights: {
-      needsOfKeys: (keys) => () =>
-        keys?.operation ? needsOfOperation(keys.operation, { leases: new Map() } as never) : [],
-      allows: (_, needs) =>
-        [...needs("")].every((need) => need !== "root" && !need.range.start.includes("denied")),
+      mayTouch: (_, { operation }) => operation?.kind !== "put" || !operation.key.includes("denied"),
       sightOf: () => ({ ranges: null, hasAddresses: false }),
       userOf: () => "",
     },
@@ -107,5 +103,9 @@ test("Q3: the excess of a flood is refused, and neither another prefix nor a del
     'for the prefix "/a/" has too many waiting calls: nothing was written',
   );
   expect(await port.send(PUT, putOf("/b/k", 30_000))).toBe("served");
-  expect(await port.send(RPC.KV.DeleteRange.path, encodeMessage([[1, "/a/k"]]))).toBe("served");
+  const waiting = port.gate.waiting.size;
+  const deletion = port.send(RPC.KV.DeleteRange.path, encodeMessage([[1, "/a/k"]]));
+  await port.untilWaiting(waiting + 1);
+  await port.clock.advance(0);
+  expect(await deletion).toBe("served");
 });

@@ -8,6 +8,7 @@ import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 
 const PUT: Access = { isWrite: true, range: singleKey("/a/k"), bytes: 100 };
 const DELETE: Access = { isWrite: true, range: keysWithPrefix("/a/"), bytes: 3 };
+const SWEEP: Access = { ...DELETE };
 const LIST: Access = { isWrite: false, range: keysWithPrefix("/"), bytes: null };
 
 function clusterWith(numbers: Partial<Limit>) {
@@ -33,7 +34,10 @@ function clusterWith(numbers: Partial<Limit>) {
   };
   const call = (id: number, access: Access, onPassed: () => void, user = "") => {
     const passage =
-      members[id]?.passageOf({ branches: [[access]], isDeletion: access === DELETE }, () => user) ?? null;
+      members[id]?.passageOf(
+        { branches: [[access]], priority: access === DELETE ? 1 : access === SWEEP ? 2 : 0 },
+        () => user,
+      ) ?? null;
     if (passage?.enter(onPassed) !== false) onPassed();
     return passage;
   };
@@ -137,4 +141,24 @@ test("Q3: a flood of deletions keeps to the rate, and leaves a part of it to oth
   await clock.advance(10_000);
   expect(state.served.reduce((sum, each) => sum + each)).toBeWithin(950, 1050);
   expect(state.served[2]).toBeGreaterThan(200);
+});
+
+test("Q3: the deletion of a range overtakes those of single keys", async () => {
+  const { clock, call, flood } = clusterWith({ writesPerSecond: 1 });
+  flood([0], DELETE);
+  let hasPassed = false;
+  call(0, SWEEP, () => (hasPassed = true));
+  await clock.advance(10);
+  expect(hasPassed).toBe(true);
+});
+
+test("Q3: a deletion helps no read past its rate", async () => {
+  const { clock, members, flood } = clusterWith({ readsPerSecond: 1 });
+  flood([0], LIST);
+  let hasPassed = false;
+  members[0]
+    ?.passageOf({ branches: [[DELETE, LIST]], priority: 1 }, () => "")
+    ?.enter(() => (hasPassed = true));
+  await clock.advance(3000);
+  expect(hasPassed).toBe(false);
 });
