@@ -2,7 +2,7 @@
 import type { Logger } from "../base/observability/logger.ts";
 import { gauge, type Metric } from "../base/observability/metrics.ts";
 import type { CertificateEnd, TlsCredentials } from "./grpc/tls/tls-credentials.ts";
-import { CERTIFICATE_WARNING_SECONDS } from "./wire/arguments.ts";
+import { CERTIFICATE_WARNING_SECONDS } from "./certificate-warning.ts";
 
 const DAY_MS = 86_400_000;
 const CHECK_MS = 5000;

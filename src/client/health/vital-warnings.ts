@@ -1,7 +1,7 @@
 /** The problems that a member's vitals announce, before any call fails. */
 import { LOW_DISK_BYTES } from "../../engine/node/upkeep/disk-policy.ts";
-import { CERTIFICATE_WARNING_SECONDS } from "../../net/wire/arguments.ts";
 import type { ServerStatus, Vitals } from "../../net/wire/wire.ts";
+import { CERTIFICATE_WARNING_SECONDS } from "../../net/certificate-warning.ts";
 
 type Kind =
   | "certificateExpired"

@@ -101,6 +101,3 @@ function checkSize(name: string, bytes: Buffer, maxBytes: number): void {
 /** The highest `seconds` and `limit` of TopArgs. */
 export const MAX_SECONDS = 30;
 export const MAX_ROWS = 200;
-
-/** Servers and `check` warn when `Vitals.certificateSecondsLeft` is below this. */
-export const CERTIFICATE_WARNING_SECONDS: number = 30 * 86_400;
