@@ -108,7 +108,8 @@ export class Guard {
     const { isEnabled } = authority;
     // The frontend of a stranger may be on a network although this server is not.
     if (!isEncrypted && !isEnabled && !isStranger(call)) return identityOf(call);
-    const { authenticated, otherwise } = KINDS[defined(CALLS.get(path), `${path} is missing in rights.ts`)];
+    const { authenticated, otherwise } =
+      KINDS[defined(CALLS.get(path), `net/methods.ts has no row for ${path}`)];
     const needed = isEnabled ? authenticated : otherwise;
     if (!isEnabled && authenticated !== "anybody" && isStranger(call)) {
       const what = "clients without a certificate need a user, but authentication is not enabled";

@@ -42,7 +42,6 @@ import { untilLeftBehind } from "./start/forcing.ts";
 import { startOverIfOutgrown } from "./start/starting-over.ts";
 import type { ServerOptions, ServerProcess } from "./options.ts";
 import { caughtUp, publish, removal } from "./publishing.ts";
-import { watchResources } from "./resources.ts";
 import { StandIn } from "./stand-in.ts";
 import { SetAsideKeeper } from "./set-aside-keeper.ts";
 import { watchOwnAddress } from "./start/own-address.ts";
@@ -121,7 +120,10 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   );
   engine.start();
   services.etcd.start();
-  const unwatch = watchResources(system, stateDirectory, (resources) => capacity.measured(resources));
+  // The memory is measured with the disk, because a container can be resized while it runs.
+  files.diskSpace.onMeasured = (freeDiskBytes) =>
+    capacity.measured({ memoryBytes: system.memoryLimitBytes(), freeDiskBytes });
+  files.diskSpace.onMeasured(null);
   log.info("serving", { hosts: listening.hosts, port: listening.port, pid: process.pid, version });
   const membership = { clock, node, members, addresses: server.addresses, trust, log, clusterId };
   // A server that joined may have been added by a client of etcd. One that had other options before has published those.
@@ -151,7 +153,6 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     async stop() {
       log.info("stopping");
       stopping.abort();
-      unwatch();
       unwatchCertificates();
       // Before the RPC server: the node transfers leadership, which takes messages from the others.
       await node.stop(true, async (transfer) => {

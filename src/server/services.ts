@@ -200,7 +200,7 @@ function nativeContext(
     }),
     readFile: readFileHandler(fs, serverFiles(stateDirectory, id), identity.clusterId),
     health: () => serverHealth(node, machine, capacity, metrics.repairs),
-    usage: usageMeter(system, serverFiles(stateDirectory, id).directory),
+    usage: usageMeter(system, serverFiles(stateDirectory, id).directory, capacity),
     vitals: () => vitalsOf(server, { machine, capacity }, etcd.limitTally),
     valueLength: (key) => machine.store.get(key)?.valueLength ?? 0,
     rightsOf: (call) => callerRights(call, guard, users.auth),

@@ -14,6 +14,8 @@ export class DiskSpace {
   updateBytes = Infinity;
   /** A leader's snapshot has found no space, and no chunk has fitted since. Set by snapshot-receiver.ts. */
   hasRefusedSnapshot = false;
+  /** Gets each measurement of reserve-keeper.ts. null: the file system reports no size. */
+  onMeasured: (freeBytes: number | null) => void = () => {};
   readonly #clock: Clock;
   #onChange: (isFull: boolean, why: string) => void = () => {};
   #isFull = false;

@@ -78,6 +78,7 @@ export class ReserveKeeper {
     const { diskSpace, clock, wake, onEvent } = this.#node;
     const reserve = this.#reserve;
     const disk = await this.#measurement();
+    diskSpace.onMeasured(disk.freeBytes === Infinity ? null : disk.freeBytes);
     let budget = diskBudget(disk, diskSpace.isShort);
     if (reserve.size !== budget.reserveBytes) {
       // A write may draw on the reserve before the resizing begins.
