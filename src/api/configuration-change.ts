@@ -2,7 +2,7 @@ import { pause, type Clock } from "../engine/node/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { ChangeOutcome } from "../engine/node/pending-proposals.ts";
 import { memberOf, type ConfigurationChange } from "../engine/raft/configuration.ts";
-import type { ServerId } from "../engine/raft/entry.ts";
+import type { MemberId } from "../engine/raft/entry.ts";
 
 interface ChangeContext {
   readonly node: Pick<Node, "status" | "execute" | "changeConfiguration">;
@@ -30,7 +30,7 @@ export async function commitChange(
  * Keeps the id of a member from the next new one, which a repeated removal would hit. The record is in the log before the removal,
  * so nothing waits for it.
  */
-function reserveId({ node }: ChangeContext, id: ServerId): void {
+function reserveId({ node }: ChangeContext, id: MemberId): void {
   if (memberOf(node.status().configuration, id) === null) return;
   const change = { kind: "member", id, attributes: {} } as const;
   void node.execute({ kind: "clusterInfo", change, request: null, routed: null });

@@ -12,7 +12,7 @@ import type { InfoChange, MemberAttributes } from "../engine/kv/cluster-info.ts"
 import type { StateReader } from "../engine/kv/state-reader.ts";
 import type { Node } from "../engine/node/node.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
-import type { Member, ServerId } from "../engine/raft/entry.ts";
+import type { Member, MemberId } from "../engine/raft/entry.ts";
 import type { PeerWithUrls, PeerUrls } from "../net/peer-urls.ts";
 import type { Addresses } from "../client/addresses.ts";
 import { memberIdOf, serverIdOf } from "../engine/storage/member-ids.ts";
@@ -72,12 +72,12 @@ export class Members {
   }
 
   /** Returns the id of a server in etcd's API. */
-  memberIdOf(id: ServerId): bigint {
+  memberIdOf(id: MemberId): bigint {
     return memberIdOf(this.cluster, id);
   }
 
   /** Returns the member or former member with this id of etcd's API; null if there is none, as for an id of another cluster. */
-  serverIdOf(memberId: bigint): ServerId | null {
+  serverIdOf(memberId: bigint): MemberId | null {
     return serverIdOf(this.cluster, this.#usedIds(), memberId);
   }
 
@@ -107,7 +107,7 @@ export class Members {
   }
 
   /** Returns an id above those of all members, and of all former members with attributes. */
-  unusedId(): ServerId {
+  unusedId(): MemberId {
     return Math.max(...this.#usedIds()) + 1;
   }
 
@@ -118,7 +118,7 @@ export class Members {
   }
 
   /** Makes steps 2 and 3 at the leader, as far as they are possible now. The member repeats the call until it sees the result. */
-  async publish(id: ServerId, description: Description): Promise<void> {
+  async publish(id: MemberId, description: Description): Promise<void> {
     const member = memberOf(this.#node.status().configuration, id);
     if (member === null) return;
     if (!this.#isRecorded(member, description)) {
@@ -131,7 +131,7 @@ export class Members {
     }
   }
 
-  #usedIds(): readonly ServerId[] {
+  #usedIds(): readonly MemberId[] {
     return [
       ...this.#node.status().configuration.map(({ id }) => id),
       ...this.#machine.clusterInfo.members.keys(),

@@ -1,4 +1,4 @@
-import type { Trust } from "../auth/identity.ts";
+import type { Authenticator } from "../auth/identity.ts";
 import { defined } from "../base/assert.ts";
 import { callUnary } from "../net/grpc/server/unary-call.ts";
 import type { RpcClient } from "../net/rpc-client.ts";
@@ -8,10 +8,10 @@ import type { CallContext } from "./rpc-server.ts";
 /** Calls a member in the name of the client of `call`. Rejects with the member's GrpcError, so that its status reaches that client. */
 export async function passOn(
   {
-    trust,
+    authenticator,
     call,
     timeoutMs,
-  }: { readonly trust: Trust; readonly call: CallContext; readonly timeoutMs: number },
+  }: { readonly authenticator: Authenticator; readonly call: CallContext; readonly timeoutMs: number },
   member: Pick<RpcClient<ServiceName>, "address" | "grpc">,
   [service, method]: readonly [ServiceName, string],
   args: object,
@@ -20,7 +20,7 @@ export async function passOn(
     services[service][method],
     `no RPC ${service}.${method}`,
   );
-  const options = { timeoutMs, metadata: trust.credentialsOf(call)(member.address) };
+  const options = { timeoutMs, metadata: authenticator.credentialsOf(call)(member.address) };
   const answer = await new Promise<Buffer>((resolve, reject) => {
     callUnary(member.grpc, path, frameRequest(args), options, (bytes, { error }) =>
       bytes === null ? reject(error) : resolve(bytes),

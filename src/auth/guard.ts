@@ -3,7 +3,7 @@ import { textOf, type ByteString } from "../base/byte-string.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import { TcpSocket } from "../net/grpc/tcp-socket.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
-import { identityOf, isStranger, type CallOrigin, type Identity, type Trust } from "./identity.ts";
+import { identityOf, isStranger, type CallOrigin, type Identity, type Authenticator } from "./identity.ts";
 import { CALLS, KINDS, type Caller } from "./call-rights.ts";
 
 /** What the cluster knows of its users. */
@@ -28,7 +28,7 @@ export interface GuardOptions {
   readonly isEncrypted: boolean;
   /** Whether the other servers have the same secret. With TLS, they have certificates, and this does not matter. */
   readonly arePeersProven?: boolean;
-  readonly trust: Trust;
+  readonly authenticator: Authenticator;
   readonly authority: () => Authority;
   /**
    * Calls that are checked later, with `authorize`: by the servers to which this process passes them on, with `credentialsOf`, or when
@@ -53,11 +53,11 @@ const WHO: Readonly<Record<Caller, string>> = {
 
 /** Checks whether callers have the right to what they call (rights.ts), before any handler runs. */
 export class Guard {
-  readonly trust: Trust;
+  readonly authenticator: Authenticator;
   readonly #options: GuardOptions;
 
   constructor(options: GuardOptions) {
-    this.trust = options.trust;
+    this.authenticator = options.authenticator;
     this.#options = options;
   }
 
@@ -88,7 +88,7 @@ export class Guard {
 
   /** Returns who makes a call, also where rights do not depend on that. A caller whose proof fails is anonymous. */
   identityOf(call: CallOrigin): Identity {
-    if (!this.#options.authority().isEnabled) return this.trust.provenIdentityOf(call);
+    if (!this.#options.authority().isEnabled) return this.authenticator.provenIdentityOf(call);
     if (identityOf(call).kind === "anonymous") this.allows(call, call.header(":path") ?? "");
     return identityOf(call);
   }
@@ -98,7 +98,7 @@ export class Guard {
     const identity = identityOf(call);
     const who = identity.kind === "user" ? ` by the user ${textOf(identity.name)}` : "";
     const reason = `${call.header(":path")}${who}: ${error.message}`;
-    this.#options.onRefused?.(this.trust.clientAddressOf(call), reason);
+    this.#options.onRefused?.(this.authenticator.clientAddressOf(call), reason);
     return error;
   }
 
@@ -118,7 +118,7 @@ export class Guard {
     if (needed === "anybody" || (needed === "server" && !isEncrypted && !arePeersProven)) {
       return identityOf(call);
     }
-    const identity = this.trust.identify(call, isEnabled ? authority.userOf.bind(authority) : null);
+    const identity = this.authenticator.identify(call, isEnabled ? authority.userOf.bind(authority) : null);
     if (!isAllowed(needed, identity, authority)) throw refusal(path, needed, identity);
     return identity;
   }
@@ -128,7 +128,7 @@ export class Guard {
 export function forClients(guard: Guard): Pick<Guard, "check"> {
   return {
     check(call, path) {
-      guard.trust.takeForClient(call.connection);
+      guard.authenticator.takeForClient(call.connection);
       guard.check(call, path);
     },
   };

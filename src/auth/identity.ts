@@ -94,7 +94,7 @@ export function tokenOf(call: Pick<CallOrigin, "header">): string | null {
   return call.header("token") ?? call.header("authorization")?.replace(/^Bearer /, "") ?? null;
 }
 
-export interface TrustOptions {
+export interface AuthenticatorOptions {
   /** Without credentials. */
   readonly dialer: Dialer;
   /** The file with the secret of the cluster; null: none. */
@@ -106,7 +106,7 @@ export interface TrustOptions {
 }
 
 /** How one process of the cluster recognises its callers, and proves itself to other processes. */
-export class Trust {
+export class Authenticator {
   /** For calls that need no rights, or that name their client. */
   readonly dialer: Dialer;
   /** With this, the process calls for itself. */
@@ -118,7 +118,7 @@ export class Trust {
   readonly #clients = new WeakMap<ByteStream, ProvenClient>();
 
   constructor(
-    { dialer, secretPath, distrustsClients = false, ownCertificate = null }: TrustOptions,
+    { dialer, secretPath, distrustsClients = false, ownCertificate = null }: AuthenticatorOptions,
     secret: SecretProofs = new ClusterSecret(secretPath),
   ) {
     this.dialer = dialer;
@@ -262,7 +262,7 @@ export class Trust {
 }
 
 /** Of a process without a secret or a certificate. */
-export const NO_TRUST: Trust = new Trust({ dialer: PLAIN_DIALER, secretPath: null });
+export const NO_AUTHENTICATOR: Authenticator = new Authenticator({ dialer: PLAIN_DIALER, secretPath: null });
 
 /**
  * Returns whether a certificate is one of a server. Without the extended key usage, it is for every use, and by default proves

@@ -21,13 +21,13 @@ import type { Authority, Guard } from "./guard.ts";
 import { identityOf, tokenOf, type CallOrigin, type Identity } from "./identity.ts";
 import type { KeyAccess } from "../net/requests/request-format.ts";
 import { METHODS } from "../net/methods.ts";
-import { type Need, needsOfOperation } from "../engine/kv/auth/needs.ts";
+import { type RequiredPermission, permissionsOfOperation } from "../engine/kv/auth/needs.ts";
 import { declarationOf } from "../engine/kv/commands/declarations.ts";
 
 /** Returns what a call of this user needs. It is called when the store has its latest state. */
-export type Needs = (user: ByteString) => Iterable<Need>;
+export type RequiredPermissions = (user: ByteString) => Iterable<RequiredPermission>;
 
-export const NO_NEEDS: Needs = () => [];
+export const NO_PERMISSIONS: RequiredPermissions = () => [];
 
 /** `connection` null: the server calls for itself. */
 export type Caller = Pick<CallOrigin, "header"> & { readonly connection: CallOrigin["connection"] | null };
@@ -86,7 +86,7 @@ export class Rights {
   }
 
   /** Throws GrpcError if the caller lacks a right. */
-  check(call: Caller, needs: Needs): Holder {
+  check(call: Caller, needs: RequiredPermissions): Holder {
     const identity = isOfClient(call) ? this.#guard.authorize(call) : ITSELF;
     const holder = { call, identity, passwordRevision: this.#passwordRevisionOf(identity) };
     const refusal = this.refusalOf(holder, needs);
@@ -97,7 +97,7 @@ export class Rights {
   /**
    * Returns why a caller that was checked before may not go on; null: it may. A new password ends what clients with the old one do.
    */
-  refusalOf(holder: Holder, needs: Needs): GrpcError | null {
+  refusalOf(holder: Holder, needs: RequiredPermissions): GrpcError | null {
     if (this.#permits(holder, needs)) return null;
     const { call, identity } = holder;
     // The guard has not identified a caller from before authentication was enabled, which may have a certificate or the secret.
@@ -115,7 +115,7 @@ export class Rights {
   }
 
   /** Returns whether `check` would pass. Reports no refusal. */
-  allows(call: Caller, needs: Needs): boolean {
+  allows(call: Caller, needs: RequiredPermissions): boolean {
     if (!isOfClient(call)) return true;
     if (!this.#guard.allows(call, call.header(":path") ?? "")) return false;
     if (!this.isEnabled) return true;
@@ -134,7 +134,7 @@ export class Rights {
   }
 
   authorOf(call: Caller, user: ByteString = this.userOf(call)): ByteString {
-    return isOfClient(call) ? authorOfClient(this.#guard.trust.clientAddressOf(call), user) : "";
+    return isOfClient(call) ? authorOfClient(this.#guard.authenticator.clientAddressOf(call), user) : "";
   }
 
   /** Returns what a caller that was checked may see of the history of a range. Throws GrpcError if it may read none of it. */
@@ -152,7 +152,7 @@ export class Rights {
     return { ranges, hasAddresses: false };
   }
 
-  needsOf(content: CommandContent): Needs {
+  needsOf(content: CommandContent): RequiredPermissions {
     return () => declarationOf(content).needs(content, this.#machine.store);
   }
 
@@ -171,9 +171,9 @@ export class Rights {
     });
   }
 
-  needsOfKeys(keys: KeyAccess | null): Needs {
+  needsOfKeys(keys: KeyAccess | null): RequiredPermissions {
     const operation = keys?.isFiltered ? null : keys?.operation;
-    return operation ? () => needsOfOperation(operation, this.#machine.store) : NO_NEEDS;
+    return operation ? () => permissionsOfOperation(operation, this.#machine.store) : NO_PERMISSIONS;
   }
 
   /** Whether this server has begun without data and is still behind. It may have keys from before authentication was enabled. */
@@ -213,7 +213,7 @@ export class Rights {
     this.#isCatchingUp = abstains || this.#machine.appliedIndex < commitIndex;
   }
 
-  #permits({ identity, passwordRevision }: Holder, needs: Needs): boolean {
+  #permits({ identity, passwordRevision }: Holder, needs: RequiredPermissions): boolean {
     const { auth } = this.#users;
     if (!auth.isEnabled || identity.kind === "server") return true;
     if (passwordRevision !== this.#passwordRevisionOf(identity)) return false;
@@ -244,6 +244,6 @@ function refusal(call: Caller, identity: Identity): GrpcError {
 }
 
 /** Returns what a user needs to read these keys. */
-export function* reading(keys: Iterable<ByteString>): Generator<Need, void, undefined> {
+export function* reading(keys: Iterable<ByteString>): Generator<RequiredPermission, void, undefined> {
   for (const key of keys) yield { access: "read", range: singleKey(key) };
 }

@@ -7,7 +7,7 @@ import { readBackupFile } from "./backup-file.ts";
 import { OsFileSystem } from "../engine/storage/fs/os-file-system.ts";
 import { spool } from "./backup-input.ts";
 import { formatLine } from "./json-lines.ts";
-import type { Past } from "./undo/past.ts";
+import type { HistorySource } from "./undo/history-source.ts";
 
 /** How many characters are yielded at a time. */
 const PART_LENGTH = 65_536;
@@ -60,7 +60,7 @@ const ENDED_LEASE_TTL = 1;
 
 /** Yields the keys and values of an earlier revision as JSON lines. Rejects with RaftKvError. */
 export async function* pastLines(
-  past: Past,
+  past: HistorySource,
   range: KeyRange,
   revision: Revision,
   signal: AbortSignal,

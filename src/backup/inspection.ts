@@ -10,7 +10,7 @@ import { usersWithoutBcrypt } from "../engine/kv/auth/password-hash.ts";
 import type { Command } from "../engine/kv/commands/command.ts";
 import { SEGMENT_PARTS, type SegmentInfo, type SegmentPart } from "../engine/kv/store/value-segment.ts";
 import type { Configuration } from "../engine/raft/configuration.ts";
-import type { Entry, LogIndex, ServerId, Term } from "../engine/raft/entry.ts";
+import type { Entry, LogIndex, MemberId, Term } from "../engine/raft/entry.ts";
 import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
 import { readBackupFile } from "./backup-file.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
@@ -99,7 +99,7 @@ export type StartOutcome =
   | { readonly kind: "running" };
 
 export interface ServerInspection {
-  readonly serverId: ServerId;
+  readonly serverId: MemberId;
   readonly files: readonly FileInspection[];
   readonly start: StartOutcome;
 }
@@ -113,7 +113,7 @@ const MAX_ATTEMPTS = 3;
 export async function inspectServer(
   fs: FileSystem,
   stateDir: string,
-  serverId: ServerId,
+  serverId: MemberId,
   isRunning: boolean,
 ): Promise<ServerInspection> {
   const readState = async (): Promise<Buffer> =>
@@ -193,7 +193,7 @@ function withoutSecrets(command: Command): Command {
 async function inspectFiles(
   fs: FileSystem,
   stateDir: string,
-  serverId: ServerId,
+  serverId: MemberId,
 ): Promise<readonly FileInspection[]> {
   const { stateFile, directory } = serverFiles(stateDir, serverId);
   if (!fs.exists(stateFile)) return [];
@@ -322,7 +322,7 @@ async function inspectFile(path: string, read: () => Promise<FileContent>): Prom
   }
 }
 
-async function predictStart(fs: FileSystem, stateDir: string, serverId: ServerId): Promise<StartOutcome> {
+async function predictStart(fs: FileSystem, stateDir: string, serverId: MemberId): Promise<StartOutcome> {
   try {
     const files = serverFiles(stateDir, serverId);
     const old = await readFormat1Server(fs, files, serverId);

@@ -1,6 +1,6 @@
 import { serverAddress, type Config } from "../base/config/config.ts";
 import type { PeerAddress } from "../base/config/peers.ts";
-import type { Member, ServerId } from "../engine/raft/entry.ts";
+import type { Member, MemberId } from "../engine/raft/entry.ts";
 
 type Located = Pick<Member, "id" | "address">;
 
@@ -10,7 +10,7 @@ type Located = Pick<Member, "id" | "address">;
  */
 export class Addresses {
   readonly #config: Config;
-  readonly #via: ReadonlyMap<ServerId, string>;
+  readonly #via: ReadonlyMap<MemberId, string>;
 
   /** `via`: servers that only this server reaches at another address, for example through a tunnel. */
   constructor(config: Config, via: readonly PeerAddress[]) {

@@ -41,11 +41,11 @@ export function getOutcome(result: KeyValue | RaftKvError): AttemptOutcome {
  */
 export function passedOutcome(
   answer: Buffer | null,
-  { error, isUnseen }: CallEnd,
+  { error, isUnprocessed }: CallEnd,
   isWrite: boolean,
 ): AttemptOutcome {
   if (answer !== null) return { kind: "answered", reply: { ...OK_REPLY, value: answer } };
-  if (isUnseen) return NOT_DONE;
+  if (isUnprocessed) return NOT_DONE;
   if (error === null || isUncertain(error)) return MAYBE_DONE;
   const code = !isWrite || coversEarlierAttempts(error) ? "OK" : "FAILED_PRECONDITION";
   return { kind: "answered", reply: { code, status: error } };

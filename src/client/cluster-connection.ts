@@ -1,6 +1,6 @@
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { RaftKvError } from "../base/errors.ts";
-import type { ServerId, Term } from "../engine/raft/entry.ts";
+import type { MemberId, Term } from "../engine/raft/entry.ts";
 import type { Dialer } from "../net/dialer.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
 import type { AddressOverrides, Cluster } from "./cluster.ts";
@@ -16,7 +16,7 @@ import { KnownMembers } from "./known-members.ts";
 
 /** The leader of one term. */
 export interface TermLeader {
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly term: Term;
 }
 
@@ -76,7 +76,7 @@ export class ClusterConnection {
   }
 
   /** Returns null for a server that is not a member. */
-  client(id: ServerId): ServerClient | null {
+  client(id: MemberId): ServerClient | null {
     return this.#clients.client(id);
   }
 
@@ -118,7 +118,7 @@ export class ClusterConnection {
   }
 
   /** Asks a server for its status. Resolves to null if it does not answer in time or is not the expected server. */
-  async status(id: ServerId, timeoutMs: number): Promise<ServerStatus | null> {
+  async status(id: MemberId, timeoutMs: number): Promise<ServerStatus | null> {
     const status = await this.#clients.status(id, timeoutMs);
     if (status !== null) this.#update(id, status);
     return status;
@@ -177,7 +177,7 @@ export class ClusterConnection {
     });
   }
 
-  #update(id: ServerId, status: ServerStatus): void {
+  #update(id: MemberId, status: ServerStatus): void {
     if (this.#closed) return;
     this.#updateMembers(status);
     const { role, term } = status;

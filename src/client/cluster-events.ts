@@ -1,4 +1,4 @@
-import type { ServerId, Term } from "../engine/raft/entry.ts";
+import type { MemberId, Term } from "../engine/raft/entry.ts";
 import type { ClusterEvent, MemberStatus } from "../net/wire/wire.ts";
 
 const MAX_EVENTS = 50;
@@ -10,7 +10,7 @@ export class ClusterEvents {
   #latest: readonly ClusterEvent[] = [];
   #members: readonly ObservedMember[] | null = null;
   /** The last process of each member that has responded. */
-  readonly #pids = new Map<ServerId, number>();
+  readonly #pids = new Map<MemberId, number>();
   #leaderTerm: Term = 0;
   #askedMs = -Infinity;
 
@@ -48,7 +48,7 @@ export class ClusterEvents {
     if (voter && !earlier.voter) this.#add("promoted", id);
   }
 
-  #add(kind: ClusterEvent["kind"], id: ServerId, term: Term = 0): void {
+  #add(kind: ClusterEvent["kind"], id: MemberId, term: Term = 0): void {
     this.#latest = [...this.#latest, { timeMs: Date.now(), kind, id, term }].slice(-MAX_EVENTS);
   }
 }

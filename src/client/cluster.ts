@@ -1,5 +1,5 @@
 import { initialConfiguration, type Configuration } from "../engine/raft/configuration.ts";
-import type { ServerId } from "../engine/raft/entry.ts";
+import type { MemberId } from "../engine/raft/entry.ts";
 
 /** A cluster as seen from outside. Its leader may know newer members. */
 export interface Cluster {
@@ -10,10 +10,10 @@ export interface Cluster {
 }
 
 /** Returns the "host:port" that config.ini gives a server. */
-export type AddressOf = (id: ServerId) => string;
+export type AddressOf = (id: MemberId) => string;
 
 /** Addresses given on the command line, by server id. They override those in the cluster's configuration. */
-export type AddressOverrides = ReadonlyMap<ServerId, string>;
+export type AddressOverrides = ReadonlyMap<MemberId, string>;
 
 export const CHANGING_MESSAGE = "the cluster is being started or searched for";
 export const NO_CLUSTER_MESSAGE = 'there is no cluster: create one with "raftkv new-cluster 3" or StartRaft';

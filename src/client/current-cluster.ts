@@ -1,4 +1,4 @@
-import type { Trust } from "../auth/identity.ts";
+import type { Authenticator } from "../auth/identity.ts";
 import { CHANGING_MESSAGE, NO_CLUSTER_MESSAGE, type Cluster } from "./cluster.ts";
 import { deadlineIn, remainingMs, type Deadline } from "../base/deadline.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
@@ -14,15 +14,18 @@ const URGENT_MS = 300;
 /** The cluster that calls are routed to. StartRaft replaces it; calls wait meanwhile. */
 export class CurrentCluster {
   /** Of the process that routes the calls. */
-  readonly trust: Trust;
+  readonly authenticator: Authenticator;
   readonly #options: Omit<ClusterConnectionOptions, "cluster" | "dialer">;
   /** Whether a cluster is being started or searched for. */
   #isChanging = true;
   #connection: ClusterConnection | null = null;
   readonly #waiters = new Set<() => void>();
 
-  constructor(trust: Trust, options: Omit<ClusterConnectionOptions, "cluster" | "dialer"> = {}) {
-    this.trust = trust;
+  constructor(
+    authenticator: Authenticator,
+    options: Omit<ClusterConnectionOptions, "cluster" | "dialer"> = {},
+  ) {
+    this.authenticator = authenticator;
     this.#options = options;
   }
 
@@ -40,7 +43,7 @@ export class CurrentCluster {
     this.#connection?.close();
     const isCluster = cluster !== null && cluster !== "changing";
     this.#connection = isCluster
-      ? new ClusterConnection({ ...this.#options, cluster, dialer: this.trust.dialer })
+      ? new ClusterConnection({ ...this.#options, cluster, dialer: this.authenticator.dialer })
       : null;
     for (const wake of this.#waiters) wake();
   }

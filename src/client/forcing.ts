@@ -7,10 +7,10 @@
  */
 import { randomUUID } from "node:crypto";
 import { dirname } from "node:path";
-import type { Trust } from "../auth/identity.ts";
+import type { Authenticator } from "../auth/identity.ts";
 import { RaftKvError } from "../base/errors.ts";
 import type { Logger } from "../base/observability/logger.ts";
-import type { ServerId } from "../engine/raft/entry.ts";
+import type { MemberId } from "../engine/raft/entry.ts";
 import { makeDirectoryDurably } from "../engine/storage/fs/durable-files.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { forceServerStorage, type FormerCluster } from "../engine/storage/recovery/forced-cluster.ts";
@@ -36,9 +36,9 @@ export interface ForcedStart {
 interface SurvivingServer {
   readonly fs: FileSystem;
   readonly stateDirectory: string;
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly addresses: Addresses;
-  readonly trust: Trust;
+  readonly authenticator: Authenticator;
 }
 
 /** Records that the last start of a server or a frontend had --force-new-cluster. */
@@ -46,7 +46,7 @@ export class ForceMark {
   readonly #fs: FileSystem;
   readonly #path: string;
 
-  constructor(fs: FileSystem, stateDirectory: string, owner: ServerId | "frontend") {
+  constructor(fs: FileSystem, stateDirectory: string, owner: MemberId | "frontend") {
     this.#fs = fs;
     this.#path = `${stateDirectory}/${owner === "frontend" ? owner : `server_${owner}`}.forced`;
   }
@@ -79,13 +79,13 @@ export class ForceMark {
 
 /** Rejects as forceServerStore, and with RaftKvError "failedPrecondition" while another member leads the cluster. */
 export async function forceNewCluster(
-  { fs, stateDirectory, id, addresses, trust }: SurvivingServer,
+  { fs, stateDirectory, id, addresses, authenticator }: SurvivingServer,
   bump: number,
   log: Logger,
   clusterId: string = randomUUID(),
 ): Promise<void> {
   const check = async ({ clusterId, others }: FormerCluster): Promise<void> => {
-    const statuses = await probeAll({ trust, addresses }, others, clusterId, STATUS_TIMEOUT_MS);
+    const statuses = await probeAll({ authenticator, addresses }, others, clusterId, STATUS_TIMEOUT_MS);
     const leader = others.find((_, at) => statuses[at]?.role === "leader");
     if (leader === undefined) return;
     const why = `server ${leader.id} at ${addresses.reached(leader)} leads the cluster, so two clusters would accept writes`;

@@ -19,7 +19,7 @@ export type RpcDefinition = Pick<
 
 /** They change nothing, so their outcome is never in doubt. */
 const READS = pathsWhere(
-  ({ frontend, harmless }) => harmless ?? (frontend === "read" || frontend === "localRead"),
+  ({ frontend, isSafeToRetry }) => isSafeToRetry ?? (frontend === "read" || frontend === "localRead"),
 );
 
 /**

@@ -13,13 +13,13 @@ import { FrontendConnection } from "./frontend-connection.ts";
 const PURPOSE = "to show its history";
 
 /** The past of a cluster, or of a restored store. Both methods reject with RaftKvError. */
-export interface HistorySource {
+export interface HistoryCalls {
   /** Rejects if `firstRevision` or the cursor is compacted, or a revision is in the future. */
   changes(query: ChangesQuery): Promise<ChangesPage>;
   moment(query: MomentQuery): Promise<Moment>;
 }
 
-export class HistoryClient implements HistorySource, Disposable {
+export class HistoryClient implements HistoryCalls, Disposable {
   readonly #connection: FrontendConnection;
 
   /** `address` is "host:port". `timeoutMs` limits each call. */
@@ -41,7 +41,7 @@ export class HistoryClient implements HistorySource, Disposable {
 }
 
 /** Yields the changes of all pages of a query. `limit` is the size of a page. */
-export async function* allChanges(source: HistorySource, query: ChangesQuery): AsyncGenerator<Change> {
+export async function* allChanges(source: HistoryCalls, query: ChangesQuery): AsyncGenerator<Change> {
   let cursor = query.cursor ?? "";
   do {
     const page = await source.changes({ ...query, cursor });

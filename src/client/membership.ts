@@ -7,7 +7,7 @@
 import { RaftKvError } from "../base/errors.ts";
 import { budgetFromNow, deadlineIn, remainingMs, type CallBudget, type Deadline } from "../base/deadline.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
-import type { ServerId } from "../engine/raft/entry.ts";
+import type { MemberId } from "../engine/raft/entry.ts";
 import { encodeText } from "../base/text.ts";
 import { NO_CREDENTIALS, type Credentials } from "../net/credentials.ts";
 import type { AddMemberArgs, GenericResponse } from "../net/wire/wire.ts";
@@ -40,17 +40,17 @@ export class Membership {
     return this.#change(changeWith("AddMember", args, credentials), callerMs);
   }
 
-  promote(id: ServerId, callerMs: number | null, credentials = NO_CREDENTIALS): Promise<FrontendReply> {
+  promote(id: MemberId, callerMs: number | null, credentials = NO_CREDENTIALS): Promise<FrontendReply> {
     return this.#change(changeWith("PromoteMember", { arg: id }, credentials), callerMs);
   }
 
-  remove(id: ServerId, callerMs: number | null, credentials = NO_CREDENTIALS): Promise<FrontendReply> {
+  remove(id: MemberId, callerMs: number | null, credentials = NO_CREDENTIALS): Promise<FrontendReply> {
     return this.#change(changeWith("RemoveMember", { arg: id }, credentials), callerMs);
   }
 
   /** Transfers leadership to server `to`; null: to the most up-to-date one. The reply's value is the new leader's id. */
   async transfer(
-    to: ServerId | null,
+    to: MemberId | null,
     callerMs: number | null,
     credentials = NO_CREDENTIALS,
   ): Promise<FrontendReply> {
@@ -70,16 +70,16 @@ export class Membership {
    * Makes a running server a voter, whatever it is now. This process does it for itself: the caller has been checked. One server at a time. Rejects with RaftKvError:
    * "failedPrecondition" if the leader refuses, "unknownOutcome" if it does after a doubtful attempt, or "unavailable".
    */
-  admit(id: ServerId, deadline: Deadline): Promise<void> {
+  admit(id: MemberId, deadline: Deadline): Promise<void> {
     const connecting = this.#current.connect(deadline);
     const admission = this.#lastAdmission.then(async () => this.#admit(id, await connecting, deadline));
     this.#lastAdmission = admission.catch(() => {});
     return admission;
   }
 
-  async #admit(id: ServerId, cluster: ClusterConnection | null, deadline: Deadline): Promise<void> {
+  async #admit(id: MemberId, cluster: ClusterConnection | null, deadline: Deadline): Promise<void> {
     if (cluster === null) throw errorOf(this.#current.absenceReply(remainingMs(deadline)));
-    const { credentials } = this.#current.trust.asServer;
+    const { credentials } = this.#current.authenticator.asServer;
     let refusals = 0;
     let isDoubtful = false;
     for (;;) {
@@ -117,7 +117,7 @@ export class Membership {
 
 function changeWith(
   method: "AddMember" | "PromoteMember" | "RemoveMember",
-  args: AddMemberArgs | { readonly arg: ServerId },
+  args: AddMemberArgs | { readonly arg: MemberId },
   credentials: Credentials,
 ): SendAttempt {
   return (client, timeoutMs, done) => {

@@ -1,4 +1,4 @@
-import type { Member, ServerId } from "../engine/raft/entry.ts";
+import type { Member, MemberId } from "../engine/raft/entry.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
@@ -8,13 +8,13 @@ export type ServerClient = RpcClient<"KeyValueStore">;
 
 /** A server's answer to Status; null if none came in time, or one from a server of another cluster. */
 export interface StatusAnswer {
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly status: ServerStatus | null;
 }
 
 /** A client for one address of a server. */
 export interface ServerConnection {
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly client: ServerClient;
 }
 
@@ -35,7 +35,7 @@ export class ServerClients {
     return this.#connections;
   }
 
-  get ids(): readonly ServerId[] {
+  get ids(): readonly MemberId[] {
     return [...new Set(this.#connections.map(({ id }) => id))];
   }
 
@@ -54,12 +54,12 @@ export class ServerClients {
   }
 
   /** Returns null for a server that is not in the list. */
-  client(id: ServerId): ServerClient | null {
+  client(id: MemberId): ServerClient | null {
     return this.#connections.find((connection) => connection.id === id)?.client ?? null;
   }
 
   /** Asks a server for its status. Resolves to null if it does not answer in time or is not the expected server. */
-  async status(id: ServerId, timeoutMs: number): Promise<ServerStatus | null> {
+  async status(id: MemberId, timeoutMs: number): Promise<ServerStatus | null> {
     const status = await this.client(id)
       ?.call("Status", {}, timeoutMs)
       .catch(() => null);
@@ -72,7 +72,7 @@ export class ServerClients {
   }
 
   /** Returns whether the status comes from server `id` of this cluster: another one may listen at its address. */
-  isExpected(id: ServerId, status: ServerStatus): boolean {
+  isExpected(id: MemberId, status: ServerStatus): boolean {
     return status.id === id && status.clusterId === this.#clusterId;
   }
 

@@ -8,7 +8,7 @@ import { RetryWindow } from "../engine/kv/retries/retry-window.ts";
 import { StateHash } from "../engine/kv/state/state-hash.ts";
 import { FrozenStore } from "../engine/kv/store/frozen-store.ts";
 import { MAX_MEMBERS, type Configuration } from "../engine/raft/configuration.ts";
-import type { ServerId } from "../engine/raft/entry.ts";
+import type { MemberId } from "../engine/raft/entry.ts";
 import { restoredBeginning } from "../engine/storage/recovery/restored-state.ts";
 import type { Beginning } from "../engine/storage/server-storage.ts";
 import { notConverted, type EtcdDirectory } from "./data-directory.ts";
@@ -20,9 +20,9 @@ import type { Identity } from "../engine/storage/identity.ts";
 export const FIRST_POSITION = { index: 1, term: 1 } as const;
 
 export interface ConvertedMembers {
-  readonly serverId: ServerId;
+  readonly serverId: MemberId;
   readonly members: Configuration;
-  readonly attributes: ReadonlyMap<ServerId, MemberAttributes>;
+  readonly attributes: ReadonlyMap<MemberId, MemberAttributes>;
   /** The ids that etcd gave the cluster and its members. */
   readonly longIds: LongIds;
 }

@@ -34,7 +34,7 @@ export type LoggedChange =
  * The fields of InternalRaftRequest that change no data of clients: the id and the header, reads, alarms, checkpoints of leases,
  * logins, and the version of the cluster.
  */
-const HARMLESS: ReadonlySet<number> = new Set([
+const SAFE_TO_RETRY: ReadonlySet<number> = new Set([
   1, 100, 3, 10, 11, 1012, 1013, 1102, 1106, 1107, 1202, 1300, 1302, 9900,
 ]);
 const REQUEST = {
@@ -67,7 +67,7 @@ function requestedChange(data: Buffer): LoggedChange | null {
   const cursor = new MessageCursor(data);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
     const field = Math.floor(tag / 8);
-    if (HARMLESS.has(field)) {
+    if (SAFE_TO_RETRY.has(field)) {
       cursor.skip(tag & 7);
       continue;
     }

@@ -45,7 +45,7 @@ export interface Moves {
 
 /** Neither a stand-in counts, nor the plain file that a conversion leaves (conversion-files.ts), nor empty directories. */
 export async function hasEtcdFiles(fs: FileSystem, directory: string): Promise<boolean> {
-  if (!(await hasMemberDirectory(fs, directory)) || (await standInId(fs, directory))) return false;
+  if (!(await hasMemberDirectory(fs, directory)) || (await placeholderId(fs, directory))) return false;
   const [snap, wal] = await Promise.all(
     ["snap", "wal"].map((name) => fs.listDirectory(`${directory}/${ETCD_FILES}/${name}`)),
   );
@@ -53,7 +53,7 @@ export async function hasEtcdFiles(fs: FileSystem, directory: string): Promise<b
 }
 
 /** Records that new files are to get a stand-in. */
-export async function planStandIn(fs: FileSystem, directory: string): Promise<void> {
+export async function planPlaceholderDb(fs: FileSystem, directory: string): Promise<void> {
   const path = `${directory}/${ID_FILE}`;
   if (!fs.exists(path)) await replaceFile(fs, path, new Uint8Array());
 }
@@ -62,11 +62,11 @@ export async function planStandIn(fs: FileSystem, directory: string): Promise<vo
  * Writes the stand-in, with `newId` unless the files have an id. The caller holds the lock of the server. Files of release 0.1 get
  * none, unless the operator has made "member": that program must go on naming their format as its reason to refuse them.
  */
-export async function writeStandIn(fs: FileSystem, directory: string, newId: string): Promise<void> {
+export async function writePlaceholderDb(fs: FileSystem, directory: string, newId: string): Promise<void> {
   const names = (await fs.listDirectory(directory)) ?? [];
   if (!names.includes(ID_FILE) && !names.includes(ETCD_FILES)) return;
   if (await hasEtcdFiles(fs, directory)) return;
-  const [own, shown] = [await ownId(fs, directory), await standInId(fs, directory)];
+  const [own, shown] = [await ownId(fs, directory), await placeholderId(fs, directory)];
   // The next start decides what became of a stand-in.
   if (own !== null) return;
   if (!shown) {
@@ -83,13 +83,13 @@ export async function writeStandIn(fs: FileSystem, directory: string, newId: str
  * start is meant for the data that is here, so it must not begin without. Rejects with RaftKvError
  * "failedPrecondition" for a stand-in of other files and while the server runs; "io"; "diskFull".
  */
-export async function followStandIn(
+export async function followPlaceholderDb(
   fs: FileSystem,
   directory: string,
   newId: string,
   needsData = false,
 ): Promise<Moves> {
-  const [own, shown] = [await ownId(fs, directory), await standInId(fs, directory)];
+  const [own, shown] = [await ownId(fs, directory), await placeholderId(fs, directory)];
   const former = `${directory}/${SET_ASIDE}${shown}`;
   const formerNames = shown ? await fs.listDirectory(former) : null;
   if (formerNames !== null) {
@@ -176,7 +176,7 @@ export async function ownId(fs: FileSystem, directory: string): Promise<string |
 }
 
 /** Resolves to null if there is no stand-in, and to "" for a file that is neither one nor a database. */
-async function standInId(fs: FileSystem, directory: string): Promise<string | null> {
+async function placeholderId(fs: FileSystem, directory: string): Promise<string | null> {
   const file = (await hasMemberDirectory(fs, directory))
     ? await fs.openRead(`${directory}/${STAND_IN}`)
     : null;

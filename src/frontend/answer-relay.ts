@@ -1,5 +1,5 @@
 /**
- * Takes the answer to a call of an etcd client from a server when the client has room for it (net/grpc/http2/room.ts). Only the
+ * Takes the answer to a call of an etcd client from a server when the client has room for it (net/grpc/http2/memory-semaphore.ts). Only the
  * first bytes of an answer tell its size:
  *
  *   up to 4 MiB   It is gathered, so the call can be repeated if the server is lost meanwhile.
@@ -19,8 +19,8 @@ import { ANSWER_LOST } from "../net/wire/etcd-errors.ts";
 import { UNCLAIMED_BYTES } from "../api/etcd/kv/answer-size.ts";
 import { revisionOf } from "../api/etcd/header.ts";
 import type { Repeat } from "../api/etcd/kv/repeated-read.ts";
-import type { ArrivingAnswer } from "./arriving-answer.ts";
-import { OWN_WINDOW_BYTES, type Taking } from "./router.ts";
+import type { StreamedResponse } from "./streamed-response.ts";
+import { OWN_WINDOW_BYTES, type BufferingPolicy } from "./router.ts";
 
 const MAX_GATHERED_BYTES = 4 * 1024 * 1024;
 const MAX_UNREPEATABLE_BYTES = 64 * 1024 * 1024;
@@ -34,7 +34,7 @@ export interface RelayedCall {
   readonly call: ServerCall;
   readonly request: Buffer;
   /** Sends a request to the cluster. Rejects with GrpcError. */
-  readonly ask: (request: Buffer, taking: Taking) => Promise<Buffer | ArrivingAnswer>;
+  readonly ask: (request: Buffer, buffering: BufferingPolicy) => Promise<Buffer | StreamedResponse>;
   /** Whether the call changes nothing. Asked only of those with large answers. */
   readonly isRead: () => boolean;
   /** null: no read of this method can continue at another server. */
@@ -87,7 +87,7 @@ interface Progress {
 
 async function passThrough(
   { call, request, ask, isRead, repeat }: RelayedCall,
-  first: ArrivingAnswer,
+  first: StreamedResponse,
 ): Promise<void> {
   const header = headerOf(first);
   const sent: Progress = { bytes: 0, checksum: 0 };
@@ -110,7 +110,7 @@ async function passThrough(
 }
 
 /** Sends what the client lacks. Resolves to false if the server is lost. Rejects if a value is lost, or the answer differs from what was sent. */
-async function sendRest(call: ServerCall, answer: ArrivingAnswer, sent: Progress): Promise<boolean> {
+async function sendRest(call: ServerCall, answer: StreamedResponse, sent: Progress): Promise<boolean> {
   let headerBytes = headerOf(answer).length;
   const skipped: Progress = { bytes: 0, checksum: 0 };
   const knownBytes = sent.bytes;
@@ -144,7 +144,7 @@ function add(progress: Progress, bytes: Buffer): void {
 }
 
 /** Returns the field `header` with its tag. */
-function headerOf({ head }: ArrivingAnswer): Buffer {
+function headerOf({ head }: StreamedResponse): Buffer {
   const cursor = new MessageCursor(head);
   if (cursor.nextTag() !== bytesTag(HEADER)) return head.subarray(0, 0);
   cursor.message();

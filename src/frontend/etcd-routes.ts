@@ -94,8 +94,8 @@ export function etcdRoutes(
     const serve = (request: Buffer, call: ServerCall): void => {
       const kind = kindOf(request);
       if (path === RPC.Auth.Authenticate.path && request.length < CALL_BYTES) call.memory.releaseClaim();
-      const ask: RelayedCall["ask"] = async (asked, taking) => {
-        const reply = await router.pass(path, asked, call, kind, taking);
+      const ask: RelayedCall["ask"] = async (asked, buffering) => {
+        const reply = await router.pass(path, asked, call, kind, buffering);
         const answer = reply.value ?? reply.arriving;
         if (answer !== undefined) return answer;
         throw reply.status ?? failure(reply, kind);

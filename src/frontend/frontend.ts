@@ -2,7 +2,7 @@
  * The frontend process. It routes clients' calls to the servers of a cluster, and either supervises servers on this
  * machine or is pointed at servers that run elsewhere. In the second case it has no files.
  */
-import type { Trust } from "../auth/identity.ts";
+import type { Authenticator } from "../auth/identity.ts";
 import { selfCommand } from "../base/self-command.ts";
 import { deadlineIn } from "../base/deadline.ts";
 import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
@@ -49,7 +49,7 @@ export interface FrontendBase {
   readonly config: Config;
   /** Of its port. */
   readonly tls: ServerTls | null;
-  readonly trust: Trust;
+  readonly authenticator: Authenticator;
 }
 
 export interface FrontendOptions extends FrontendBase {
@@ -82,9 +82,9 @@ export interface Frontend {
  * Supervisor.adopt, or as Supervisor.newCluster.
  */
 export async function startFrontend(options: FrontendOptions): Promise<Frontend> {
-  const { config, trust, initialServers, stop, forced = null, agentCommand = null } = options;
+  const { config, authenticator, initialServers, stop, forced = null, agentCommand = null } = options;
   const agent = agentCommand === null ? null : new AgentProcess(agentCommand);
-  const current = new CurrentCluster(trust, {
+  const current = new CurrentCluster(authenticator, {
     onMembers: (cluster) => {
       supervisor.follow(cluster);
       agent?.follow(cluster);
@@ -92,7 +92,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Frontend>
   });
   const supervisor = new Supervisor({
     config,
-    trust,
+    authenticator,
     fs: new OsFileSystem(),
     command: options.command ?? selfCommand(),
     logger: createLogger("frontend", "supervisor"),
@@ -152,13 +152,13 @@ export interface PointedFrontendOptions extends FrontendBase {
  * "io" if the port is in use.
  */
 export async function startPointedFrontend(options: PointedFrontendOptions): Promise<Frontend> {
-  const { seeds, trust } = options;
+  const { seeds, authenticator } = options;
   const logger = createLogger("frontend");
-  const current = new CurrentCluster(trust, { addresses: seedAddresses(seeds) });
+  const current = new CurrentCluster(authenticator, { addresses: seedAddresses(seeds) });
   const serving = await serve(options, current, noServerManager("frontend"));
   const stop = new AbortController();
   const search = async (): Promise<void> => {
-    const cluster = await findCluster(trust.dialer, seeds, logger, stop.signal);
+    const cluster = await findCluster(authenticator.dialer, seeds, logger, stop.signal);
     if (cluster === null || stop.signal.aborted) return;
     logger.info("cluster found", { ...cluster });
     current.set(cluster);
@@ -176,7 +176,13 @@ export async function startPointedFrontend(options: PointedFrontendOptions): Pro
 
 /** Serves the FrontEnd service, and keeps the cluster's members up to date. */
 async function serve(
-  { config, tls, trust, version, pages }: Pick<FrontendOptions, keyof FrontendBase | "version" | "pages">,
+  {
+    config,
+    tls,
+    authenticator,
+    version,
+    pages,
+  }: Pick<FrontendOptions, keyof FrontendBase | "version" | "pages">,
   current: CurrentCluster,
   servers: ServerManager,
 ): Promise<Pick<RpcServer, "drain" | "close">> {
@@ -184,7 +190,7 @@ async function serve(
   const membership = new Membership(current);
   const calls = new CallMetrics();
   const log = createLogger("frontend");
-  const certificates = new CertificateWatch([{ tls }, trust.dialer], log);
+  const certificates = new CertificateWatch([{ tls }, authenticator.dialer], log);
   const hosts = listenHosts(config.baseAddress);
   const isEncrypted = acceptsOnlyTls({ tls });
   const http = httpService({
@@ -202,7 +208,7 @@ async function serve(
   const authority = authorityOf(users, (token) => tokens.userOf(token));
   const guard = new Guard({
     isEncrypted,
-    trust,
+    authenticator,
     authority: () => authority,
     checkedLater: pathsWhere(({ frontend }) => frontend !== undefined),
     onRefused: connectionLog(log, "call refused"),

@@ -11,7 +11,7 @@ import { etcdError } from "../net/wire/etcd-errors.ts";
 import { CALLS_AGAIN } from "../api/etcd/locks/queue.ts";
 import { isUncertain } from "../client/attempt-outcome.ts";
 import type { ClusterConnection } from "../client/cluster-connection.ts";
-import type { ServerId } from "../engine/raft/entry.ts";
+import type { MemberId } from "../engine/raft/entry.ts";
 import type { CurrentCluster } from "../client/current-cluster.ts";
 import { Upstream } from "./upstream.ts";
 
@@ -120,7 +120,7 @@ export class LeaderStreams {
     const metadata: Metadata = [
       ["hasleader", `${needsLeader}`],
       [CALLS_AGAIN, "1"],
-      ...this.#current.trust.credentialsOf(call)(address),
+      ...this.#current.authenticator.credentialsOf(call)(address),
     ];
     const options = { timeoutMs: Infinity, metadata };
     const upstream = new Upstream(connection.client, path, options, call);
@@ -150,7 +150,7 @@ export class LeaderStreams {
       const isSuitable = connection.owner === owner && connection.client.address === address;
       if (isSuitable && connection.streams < MAX_STREAMS) return connection;
     }
-    const client = this.#current.trust.dialer.newClient(address, {
+    const client = this.#current.authenticator.dialer.newClient(address, {
       maxMessageBytes: Infinity,
       silenceMs: SILENCE_MS,
       streamWindowBytes: WINDOW_BYTES,
@@ -172,7 +172,7 @@ export class LeaderStreams {
 }
 
 /** Resolves to the member that has applied most; null if none answers. */
-async function mostAdvanced(cluster: ClusterConnection): Promise<ServerId | null> {
+async function mostAdvanced(cluster: ClusterConnection): Promise<MemberId | null> {
   const answers = (await cluster.statuses(SHORT_WAIT_MS)).flatMap(({ status }) => status ?? []);
   return answers.toSorted((a, b) => b.lastApplied - a.lastApplied)[0]?.id ?? null;
 }

@@ -1,6 +1,6 @@
 import { remainingMs, type CallBudget, type Deadline } from "../base/deadline.ts";
 import type { ServerClient } from "../client/server-clients.ts";
-import type { ServerId } from "../engine/raft/entry.ts";
+import type { MemberId } from "../engine/raft/entry.ts";
 import type { AttemptOutcome } from "../client/attempt-outcome.ts";
 import type { ClusterConnection } from "../client/cluster-connection.ts";
 import type { CallResult, SendAttempt } from "../client/leader-call.ts";
@@ -49,18 +49,18 @@ export class LocalReads {
   }
 
   /** Returns all members, starting with another one each time, and unhealthy ones last. */
-  #nextServers(cluster: ClusterConnection): readonly ServerId[] {
+  #nextServers(cluster: ClusterConnection): readonly MemberId[] {
     const ids = cluster.cluster.members.map(({ id }) => id);
     this.#turn = (this.#turn + 1) % ids.length;
     const rotated = [...ids.slice(this.#turn), ...ids.slice(0, this.#turn)];
-    const isUnhealthy = (id: ServerId): boolean => this.#healthOf(cluster.client(id)) === false;
+    const isUnhealthy = (id: MemberId): boolean => this.#healthOf(cluster.client(id)) === false;
     return [...rotated.filter((id) => !isUnhealthy(id)), ...rotated.filter(isUnhealthy)];
   }
 
   /** Resolves to null if the server has not confirmed its identity. */
   async #ask(
     cluster: ClusterConnection,
-    id: ServerId,
+    id: MemberId,
     send: SendAttempt,
     timeoutMs: number,
   ): Promise<AttemptOutcome | null> {

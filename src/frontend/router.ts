@@ -14,7 +14,7 @@ import { newRouterId } from "../routing/grpc-link.ts";
 import { CallIds, formatCallIds, ROUTED_CALL } from "../routing/call-ids.ts";
 import { parseRequestId } from "../engine/kv/commands/write-ids.ts";
 import { checkPut, checkPutMany, parseKey, type TextLimits } from "../net/wire/arguments.ts";
-import type { Trust } from "../auth/identity.ts";
+import type { Authenticator } from "../auth/identity.ts";
 import { NO_CREDENTIALS } from "../net/credentials.ts";
 import type { GetKey, KeyValue, PutManyArgs } from "../net/wire/wire.ts";
 import {
@@ -32,7 +32,7 @@ import { callLeader, unservedReply, type CallResult, type SendAttempt } from "..
 import { UNCLAIMED_BYTES } from "../api/etcd/kv/answer-size.ts";
 import type { CallContext } from "../api/rpc-server.ts";
 import type { KeyHandlers } from "../api/native/frontend-service.ts";
-import { ArrivingAnswer, type TakesWhole } from "./arriving-answer.ts";
+import { StreamedResponse, type TakesWhole } from "./streamed-response.ts";
 import { DelayedCalls, waitsAgain, type DelayedCaller } from "./delayed-calls.ts";
 import { LocalReads } from "./local-reads.ts";
 import { RPC } from "../net/methods.ts";
@@ -85,15 +85,15 @@ const OWN_CONNECTION = {
 };
 
 /** How the answer to a call of an etcd client is taken from the server. */
-export interface Taking {
+export interface BufferingPolicy {
   readonly takesWhole: TakesWhole;
   readonly hasOwnConnection: boolean;
 }
 
-export const WHOLE: Taking = { takesWhole: () => true, hasOwnConnection: false };
+export const WHOLE: BufferingPolicy = { takesWhole: () => true, hasOwnConnection: false };
 
 /** `arriving` is an answer that was not taken whole. Its receiver must read or cancel it. */
-export type PassedReply = FrontendReply & { readonly arriving?: ArrivingAnswer };
+export type PassedReply = FrontendReply & { readonly arriving?: StreamedResponse };
 
 interface ClientCall {
   /** Approximate memory for its keys and values. */
@@ -114,13 +114,14 @@ type WireIds = Pick<KeyValue, "routerId" | "routerCall" | "routerPending">;
 export function routedKeys(router: Router): KeyHandlers {
   return {
     Get: (request, call) => getWhenRoom(router, request, call),
-    Put: (request, call) => router.put(request, call.remainingMs, router.trust.credentialsOf(call), call),
+    Put: (request, call) =>
+      router.put(request, call.remainingMs, router.authenticator.credentialsOf(call), call),
     PutMany: (request, call) =>
-      router.putMany(request, call.remainingMs, router.trust.credentialsOf(call), call),
+      router.putMany(request, call.remainingMs, router.authenticator.credentialsOf(call), call),
   };
 }
 
-function arrivingOutcome(arriving: ArrivingAnswer): AttemptOutcome {
+function arrivingOutcome(arriving: StreamedResponse): AttemptOutcome {
   const reply: PassedReply = { ...OK_REPLY, arriving };
   return { kind: "answered", reply };
 }
@@ -128,7 +129,7 @@ function arrivingOutcome(arriving: ArrivingAnswer): AttemptOutcome {
 /** Drops a large value for which the client has no room, and reads it again when there is some. */
 async function getWhenRoom(router: Router, request: GetKey, call: CallContext): Promise<FrontendReply> {
   const tryGet = async (): Promise<FrontendReply | ServerCall> => {
-    const reply = await router.get(request, call.remainingMs, router.trust.credentialsOf(call), call);
+    const reply = await router.get(request, call.remainingMs, router.authenticator.credentialsOf(call), call);
     const bytes = reply.value?.length ?? 0;
     if (bytes <= UNCLAIMED_BYTES || !(call instanceof ServerCall)) return reply;
     return call.memory.reserveAnswer(bytes, request.key.length) ? reply : call;
@@ -141,7 +142,7 @@ async function getWhenRoom(router: Router, request: GetKey, call: CallContext): 
 }
 
 export class Router {
-  readonly trust: Trust;
+  readonly authenticator: Authenticator;
   readonly #options: RouterOptions;
   readonly #ids = new CallIds(newRouterId());
   readonly #localReads = new LocalReads();
@@ -150,7 +151,7 @@ export class Router {
   #inFlightBytes = 0;
 
   constructor(options: RouterOptions) {
-    this.trust = options.current.trust;
+    this.authenticator = options.current.authenticator;
     this.#options = options;
     this.#delayed = new DelayedCalls(MAX_CALLS / 2, options.limits.maxPendingBytes / 2);
   }
@@ -232,10 +233,10 @@ export class Router {
     request: Buffer,
     caller: Caller,
     kind: PassedKind,
-    taking: Taking,
+    buffering: BufferingPolicy,
   ): Promise<PassedReply> {
     const message = frameMessage(request);
-    const attempts: ArrivingAnswer[] = [];
+    const attempts: StreamedResponse[] = [];
     caller.onCancelled = () => {
       for (const { call } of attempts) call.cancel();
     };
@@ -245,17 +246,22 @@ export class Router {
         if (caller.isOver) return done(GIVEN_UP);
         const options = {
           timeoutMs,
-          metadata: this.#delayed.marked([...metadata, ...this.trust.credentialsOf(caller)(client.address)]),
+          metadata: this.#delayed.marked([
+            ...metadata,
+            ...this.authenticator.credentialsOf(caller)(client.address),
+          ]),
         };
-        const own = taking.hasOwnConnection ? client.dialer.newClient(client.address, OWN_CONNECTION) : null;
-        const attempt = new ArrivingAnswer(
+        const own = buffering.hasOwnConnection
+          ? client.dialer.newClient(client.address, OWN_CONNECTION)
+          : null;
+        const attempt = new StreamedResponse(
           own ?? client.grpc,
           path,
           options,
-          taking.takesWhole,
+          buffering.takesWhole,
           (answer, end) => {
             if (caller.isOver) done(GIVEN_UP);
-            else if (answer instanceof ArrivingAnswer) done(arrivingOutcome(answer));
+            else if (answer instanceof StreamedResponse) done(arrivingOutcome(answer));
             else done(passedOutcome(answer, end, isWrite(kind)));
           },
         );

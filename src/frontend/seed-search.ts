@@ -1,7 +1,7 @@
 /** Finds a cluster through the addresses of some of its servers. */
 import { RaftKvError } from "../base/errors.ts";
 import type { Logger } from "../base/observability/logger.ts";
-import type { ServerId } from "../engine/raft/entry.ts";
+import type { MemberId } from "../engine/raft/entry.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
@@ -10,7 +10,7 @@ import type { AddressOverrides, Cluster } from "../client/cluster.ts";
 /** An address at which to look for a server of the cluster. */
 export interface Seed {
   /** null: any server of the cluster. */
-  readonly id: ServerId | null;
+  readonly id: MemberId | null;
   /** "host:port". */
   readonly address: string;
 }

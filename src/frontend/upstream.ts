@@ -1,7 +1,7 @@
 import type { CallOptions } from "../net/grpc/client/client-call.ts";
 import { ClientStream } from "../net/grpc/client/client-stream.ts";
 import type { GrpcClient } from "../net/grpc/client/client.ts";
-import type { Claim } from "../net/grpc/http2/room.ts";
+import type { Claim } from "../net/grpc/http2/memory-semaphore.ts";
 import type { ServerCall } from "../net/grpc/server/server-call.ts";
 
 /** Smaller messages are limited by the window of their stream. */

@@ -55,7 +55,7 @@ interface Traits {
   /** Any request may have a large answer (api/etcd/kv/answer-size.ts). */
   readonly largeAnswer?: true;
   /** Its outcome is never in doubt, although its route is not "read" or "localRead". */
-  readonly harmless?: true;
+  readonly isSafeToRetry?: true;
 }
 
 interface Row<Request> extends Omit<Traits, "check"> {

@@ -31,11 +31,11 @@ export const RPC = {
     StartServer: rpc("cluster", NO_KEYS, "own", ["raftkv/StartServer"], { untimed: true }),
     StopServer: rpc("cluster", NO_KEYS, "own", ["raftkv/StopServer"], { untimed: true }),
     ReplaceServer: rpc("cluster", NO_KEYS, "own", [], { untimed: true }),
-    Get: rpc("keys", GET_KEY, "own", [], { largeAnswer: true, harmless: true, check: "inHandler" }),
+    Get: rpc("keys", GET_KEY, "own", [], { largeAnswer: true, isSafeToRetry: true, check: "inHandler" }),
     Put: rpc("keys", PUT_ONE, "own", [], { check: "inHandler" }),
     PutMany: rpc("keys", PUT_MANY, "own", [], { check: "inHandler" }),
-    Status: rpc("open", NO_KEYS, "own", ["raftkv/Status"], { harmless: true }),
-    CompareMembers: rpc("open", NO_KEYS, "own", [], { untimed: true, harmless: true }),
+    Status: rpc("open", NO_KEYS, "own", ["raftkv/Status"], { isSafeToRetry: true }),
+    CompareMembers: rpc("open", NO_KEYS, "own", [], { untimed: true, isSafeToRetry: true }),
     WhoAmI: rpc("open", NO_KEYS, "own", ["raftkv/WhoAmI"]),
     AddMember: rpc("cluster", NO_KEYS, "own", [], { untimed: true }),
     PromoteMember: rpc("cluster", NO_KEYS, "own", []),
@@ -45,7 +45,7 @@ export const RPC = {
   KeyValueStore: service("raft.KeyValueStore", {
     ping: rpc("open", NO_KEYS, null, []),
     GetState: rpc("open", NO_KEYS, null, []),
-    Status: rpc("open", NO_KEYS, null, [], { harmless: true }),
+    Status: rpc("open", NO_KEYS, null, [], { isSafeToRetry: true }),
     WhoAmI: rpc("open", NO_KEYS, null, []),
     // A new member calls it before it can prove anything.
     CheckPeer: rpc("open", NO_KEYS, null, [], { peer: "queued" }),
@@ -86,16 +86,20 @@ export const RPC = {
     }),
   }),
   Backup: service("raft.Backup", {
-    ReadLog: rpc("cluster", NO_KEYS, "own", [], { untimed: true, harmless: true }),
-    TakeBase: rpc("cluster", NO_KEYS, "own", [], { untimed: true, harmless: true }),
-    ReadBase: rpc("cluster", NO_KEYS, "own", [], { harmless: true }),
-    ReadHash: rpc("cluster", NO_KEYS, "own", [], { untimed: true, harmless: true }),
-    ReadLineage: rpc("keys", NO_KEYS, "own", [], { harmless: true }),
+    ReadLog: rpc("cluster", NO_KEYS, "own", [], { untimed: true, isSafeToRetry: true }),
+    TakeBase: rpc("cluster", NO_KEYS, "own", [], { untimed: true, isSafeToRetry: true }),
+    ReadBase: rpc("cluster", NO_KEYS, "own", [], { isSafeToRetry: true }),
+    ReadHash: rpc("cluster", NO_KEYS, "own", [], { untimed: true, isSafeToRetry: true }),
+    ReadLineage: rpc("keys", NO_KEYS, "own", [], { isSafeToRetry: true }),
     ForgetArchive: rpc("cluster", NO_KEYS, "own", []),
-    ReportArchived: rpc("cluster", NO_KEYS, "own", [], { untimed: true, harmless: true, uncounted: true }),
+    ReportArchived: rpc("cluster", NO_KEYS, "own", [], {
+      untimed: true,
+      isSafeToRetry: true,
+      uncounted: true,
+    }),
   }),
   Load: service("raft.Load", {
-    Top: rpc("cluster", NO_KEYS, "own", ["raftkv/Top"], { harmless: true, uncounted: true }),
+    Top: rpc("cluster", NO_KEYS, "own", ["raftkv/Top"], { isSafeToRetry: true, uncounted: true }),
   }),
   Limits: service("raft.Limits", {
     SetLimit: rpc("cluster", withCodec(SET_LIMIT), "write", ["raftkv/SetLimit"], { check: "linearizable" }),
@@ -108,7 +112,7 @@ export const RPC = {
     }),
   }),
   KV: service("etcdserverpb.KV", {
-    Range: etcdRpc("keys", RANGE, "byRequest", ["kv/range"], { largeAnswer: true, harmless: true }),
+    Range: etcdRpc("keys", RANGE, "byRequest", ["kv/range"], { largeAnswer: true, isSafeToRetry: true }),
     RangeStream: etcdRpc("keys", RANGE, "own", [], { stream: "server" }),
     Put: etcdRpc("keys", PUT, "write", ["kv/put"], { borrowsRequest: true }),
     DeleteRange: etcdRpc("keys", DELETE, "write", ["kv/deleterange"], { borrowsRequest: true }),
@@ -116,12 +120,15 @@ export const RPC = {
     Compact: etcdRpc("history", NO_KEYS, "write", ["kv/compaction"]),
   }),
   Watch: service("etcdserverpb.Watch", {
-    Watch: etcdRpc("keys", NO_KEYS, "own", ["watch"], { stream: "bidi", endless: true, harmless: true }),
+    Watch: etcdRpc("keys", NO_KEYS, "own", ["watch"], { stream: "bidi", endless: true, isSafeToRetry: true }),
   }),
   Lease: service("etcdserverpb.Lease", {
     LeaseGrant: etcdRpc("keys", LEASE_CHANGE, "write", ["lease/grant"]),
     LeaseRevoke: etcdRpc("keys", LEASE_CHANGE, "write", ["lease/revoke", "kv/lease/revoke"]),
-    LeaseKeepAlive: etcdRpc("keys", NO_KEYS, "own", ["lease/keepalive"], { stream: "bidi", harmless: true }),
+    LeaseKeepAlive: etcdRpc("keys", NO_KEYS, "own", ["lease/keepalive"], {
+      stream: "bidi",
+      isSafeToRetry: true,
+    }),
     LeaseTimeToLive: etcdRpc("keys", NO_KEYS, "read", ["lease/timetolive", "kv/lease/timetolive"]),
     LeaseLeases: etcdRpc("keys", NO_KEYS, "localRead", ["lease/leases", "kv/lease/leases"]),
   }),

@@ -8,7 +8,7 @@ import { reportedVersion, SUPPORTED_VERSION } from "../engine/kv/cluster-version
 import type { PeerReply, PeerRequest, SnapshotChunk } from "../engine/node/peer-message.ts";
 import type { ConnectionEnd, Transport } from "../engine/node/transport.ts";
 import type { Configuration } from "../engine/raft/configuration.ts";
-import { entryByteLength, type Member, type ServerId } from "../engine/raft/entry.ts";
+import { entryByteLength, type Member, type MemberId } from "../engine/raft/entry.ts";
 import {
   appendEntriesReplyFromWire,
   appendEntriesToWire,
@@ -47,9 +47,9 @@ interface Peer {
 
 /** Learns what passes between this server and the others. */
 export interface LinkObserver {
-  trafficOf(id: ServerId): Traffic;
+  trafficOf(id: MemberId): Traffic;
   /** Called again and again while large requests to the server are slow. */
-  slow(id: ServerId, bytesPerSecond: number): void;
+  slow(id: MemberId, bytesPerSecond: number): void;
 }
 
 /** Sends the requests of a node to the other servers over gRPC. The deadlines of entries and chunks measure silence (R12). */
@@ -59,7 +59,7 @@ export class PeerTransport implements Transport {
   readonly #electionTimeoutMs: number;
   readonly #dialer: Dialer;
   readonly #observer: LinkObserver | undefined;
-  readonly #peers = new Map<ServerId, Peer>();
+  readonly #peers = new Map<MemberId, Peer>();
 
   /**
    * `addressOf` returns a member's "host:port". `electionTimeoutMs` is the maximum election timeout. Votes have this
@@ -89,7 +89,7 @@ export class PeerTransport implements Transport {
     }
   }
 
-  send(to: ServerId, request: PeerRequest, settle: (reply: PeerReply | null) => void): void {
+  send(to: MemberId, request: PeerRequest, settle: (reply: PeerReply | null) => void): void {
     const peer = this.#peers.get(to);
     if (peer === undefined) {
       this.#dialer.failSoon(() => settle(null));
@@ -181,12 +181,12 @@ export class PeerTransport implements Transport {
     flushConnections();
   }
 
-  sinceProgressMs(to: ServerId): number | null {
+  sinceProgressMs(to: MemberId): number | null {
     const atMs = this.#peers.get(to)?.progressedAtMs ?? null;
     return atMs === null ? null : performance.now() - atMs;
   }
 
-  hold(to: ServerId, onEnd: (end: ConnectionEnd) => void): () => void {
+  hold(to: MemberId, onEnd: (end: ConnectionEnd) => void): () => void {
     const peer = this.#peers.get(to);
     if (peer !== undefined) return this.#dialer.hold(peer.urgent.address, onEnd);
     return this.#dialer.failSoon(() => onEnd("failed"));
@@ -200,7 +200,7 @@ export class PeerTransport implements Transport {
     return Math.max(timeoutMs, this.#electionTimeoutMs);
   }
 
-  #connect(id: ServerId, address: string): Peer {
+  #connect(id: MemberId, address: string): Peer {
     const newClient = (pace?: PaceListener): RpcClient<"KeyValueStore"> =>
       new RpcClient("KeyValueStore", address, this.#dialer, this.#observer?.trafficOf(id), pace);
     const pace: PaceListener = {
@@ -217,14 +217,14 @@ export class PeerTransport implements Transport {
   }
 
   /** A connection keeps its first proof of the secret. One from the moment in which the peer opened its port is never accepted. */
-  #reconnect(id: ServerId, peer: Peer): void {
+  #reconnect(id: MemberId, peer: Peer): void {
     if (this.#peers.get(id) !== peer) return;
     this.#disconnect(id, peer);
     this.#peers.set(id, this.#connect(id, peer.urgent.address));
   }
 
   /** Calls in flight still end, at their deadlines at the latest. */
-  #disconnect(id: ServerId, { urgent, entries, chunks }: Peer): void {
+  #disconnect(id: MemberId, { urgent, entries, chunks }: Peer): void {
     this.#peers.delete(id);
     for (const connection of [urgent, entries, chunks]) connection.close();
   }
@@ -243,7 +243,7 @@ function hashReplyFromWire({ hash, isPast }: WireHashStateReply): PeerReply {
   return { kind: "hashStateReply", hash, isPast };
 }
 
-function versionsFromWire(status: ServerStatus, id: ServerId, clusterId: string): PeerReply {
+function versionsFromWire(status: ServerStatus, id: MemberId, clusterId: string): PeerReply {
   if (status.id !== id || status.clusterId !== clusterId) {
     throw new RaftKvError("failedPrecondition", "another server has answered");
   }

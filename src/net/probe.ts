@@ -1,6 +1,6 @@
 import { answersOf, askAll } from "../base/ask-all.ts";
 import { RaftKvError, expectedError } from "../base/errors.ts";
-import type { Member, ServerId } from "../engine/raft/entry.ts";
+import type { Member, MemberId } from "../engine/raft/entry.ts";
 import type { Dialer } from "./dialer.ts";
 import { RpcClient, type RequestOf, type ResponseOf } from "./rpc-client.ts";
 import type { ServerStatus, ServiceRpcs } from "./wire/wire.ts";
@@ -15,7 +15,7 @@ export type Probe =
 export async function probe(
   dialer: Dialer,
   address: string,
-  id: ServerId,
+  id: MemberId,
   clusterId: string,
   timeoutMs: number,
 ): Promise<Probe> {
@@ -28,19 +28,19 @@ export async function probe(
 
 /** How a member calls the other members. */
 interface Caller {
-  readonly trust: { readonly dialer: Dialer };
+  readonly authenticator: { readonly dialer: Dialer };
   readonly addresses: { reached(member: Member): string };
 }
 
 /** Resolves to the status of each member; null if it does not answer, or another server has its address. */
 export async function probeAll(
-  { trust, addresses }: Caller,
+  { authenticator, addresses }: Caller,
   members: readonly Member[],
   clusterId: string,
   timeoutMs: number,
 ): Promise<readonly (ServerStatus | null)[]> {
   const outcomes = await askAll(members, (member) =>
-    probe(trust.dialer, addresses.reached(member), member.id, clusterId, timeoutMs),
+    probe(authenticator.dialer, addresses.reached(member), member.id, clusterId, timeoutMs),
   );
   return outcomes.map(({ answer }) => ("status" in answer ? answer.status : null));
 }

@@ -111,10 +111,10 @@ export class RpcClient<S extends ServiceName> {
     }
   }
 
-  #errorOf({ error, isUnseen }: CallEnd): RaftKvError {
+  #errorOf({ error, isUnprocessed }: CallEnd): RaftKvError {
     const cause = defined(error, "a call without answer has an error");
     if (cause.status === STATUS.unauthenticated) this.dialer.urls?.refused(this.address);
-    const code = isUnseen ? "unavailable" : codeOfStatus(cause.status, reasonOf(cause));
+    const code = isUnprocessed ? "unavailable" : codeOfStatus(cause.status, reasonOf(cause));
     return new RaftKvError(code, `${this.address}: ${cause.message}`, { cause });
   }
 }

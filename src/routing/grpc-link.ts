@@ -1,7 +1,7 @@
 /** The messages of leader-link.ts as the calls Forward and AskLeader of raft.proto: both ends. */
 import { randomBytes } from "node:crypto";
 import { RaftKvError } from "../base/errors.ts";
-import type { ServerId } from "../engine/raft/entry.ts";
+import type { MemberId } from "../engine/raft/entry.ts";
 import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
@@ -13,8 +13,8 @@ import type {
   ForwardReply,
   LeaderLink,
   LeaderRefusal,
-  Question,
-  QuestionReply,
+  LeaderRequest,
+  LeaderReply,
   Silence,
 } from "./leader-link.ts";
 
@@ -28,7 +28,7 @@ type Client = RpcClient<"KeyValueStore">;
 /** Two connections, so that the renewal of a lease does not wait behind a large write (W5). */
 interface Clients {
   readonly writes: Client;
-  readonly questions: Client;
+  readonly leaderRequests: Client;
 }
 
 /** Returns the id of this process for CallIds. */
@@ -38,15 +38,15 @@ export function newRouterId(): number {
 
 export class GrpcLink implements LeaderLink {
   readonly #clusterId: string;
-  readonly #addressOf: (id: ServerId) => string | null;
-  readonly #connect: (address: string, id: ServerId) => Clients;
+  readonly #addressOf: (id: MemberId) => string | null;
+  readonly #connect: (address: string, id: MemberId) => Clients;
   /** Of the server that was last taken for the leader. */
   #clients: Clients | null = null;
 
   /** `addressOf` returns "host:port"; null for a server that is no member. */
   constructor(
     clusterId: string,
-    addressOf: (id: ServerId) => string | null,
+    addressOf: (id: MemberId) => string | null,
     dialer: Dialer,
     observer?: LinkObserver,
   ) {
@@ -56,11 +56,11 @@ export class GrpcLink implements LeaderLink {
       writes: new RpcClient("KeyValueStore", address, dialer, observer?.trafficOf(id), {
         slow: (bytesPerSecond) => observer?.slow(id, bytesPerSecond),
       }),
-      questions: new RpcClient("KeyValueStore", address, dialer, observer?.trafficOf(id)),
+      leaderRequests: new RpcClient("KeyValueStore", address, dialer, observer?.trafficOf(id)),
     });
   }
 
-  forward(to: ServerId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void {
+  forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void {
     const client = this.#clientsOf(to)?.writes;
     if (client === undefined) return void Promise.resolve("unseen" as const).then(settle);
     client.send("Forward", { ...request, clusterId: this.#clusterId, to }, FORWARD_TIMEOUT_MS, (reply) => {
@@ -68,8 +68,8 @@ export class GrpcLink implements LeaderLink {
     });
   }
 
-  ask(to: ServerId, request: Question, settle: (reply: QuestionReply | Silence) => void): void {
-    const client = this.#clientsOf(to)?.questions;
+  ask(to: MemberId, request: LeaderRequest, settle: (reply: LeaderReply | Silence) => void): void {
+    const client = this.#clientsOf(to)?.leaderRequests;
     if (client === undefined) return void Promise.resolve("unseen" as const).then(settle);
     const { topic, body, checkedIndex, timeoutMs, asker } = request;
     const [askerId, askerTerm] = [asker?.id ?? 0, asker?.term ?? 0];
@@ -82,11 +82,11 @@ export class GrpcLink implements LeaderLink {
   /** Calls in flight still end. */
   close(): void {
     this.#clients?.writes.close();
-    this.#clients?.questions.close();
+    this.#clients?.leaderRequests.close();
     this.#clients = null;
   }
 
-  #clientsOf(id: ServerId): Clients | null {
+  #clientsOf(id: MemberId): Clients | null {
     const address = this.#addressOf(id);
     if (address !== this.#clients?.writes.address) this.close();
     if (address !== null) this.#clients ??= this.#connect(address, id);
@@ -96,18 +96,18 @@ export class GrpcLink implements LeaderLink {
   #silenceOf(client: Client, { code, cause }: RaftKvError): Silence {
     if (cause instanceof GrpcError && cause.status === STATUS.unimplemented) return "unimplemented";
     // A connection keeps its first proof of the secret, which may be from before the leader's start.
-    const isCurrent = client === this.#clients?.writes || client === this.#clients?.questions;
+    const isCurrent = client === this.#clients?.writes || client === this.#clients?.leaderRequests;
     if (code === "permissionDenied" && isCurrent) this.close();
     return ["unavailable", "permissionDenied", "failedPrecondition"].includes(code) ? "unseen" : "lost";
   }
 }
 
-export function questionFromWire(args: AskLeaderArgs): Question {
+export function leaderRequestFromWire(args: AskLeaderArgs): LeaderRequest {
   const { topic, body, checkedIndex, timeoutMs, askerId: id, askerTerm: term } = args;
   return { topic, body, checkedIndex, timeoutMs, asker: term === 0 ? undefined : { id, term } };
 }
 
-export function leaderReplyToWire(reply: ForwardReply | QuestionReply): Partial<WireLeaderReply> {
+export function leaderReplyToWire(reply: ForwardReply | LeaderReply): Partial<WireLeaderReply> {
   const { refusal, rightsIndex, committed } = reply;
   const common = {
     refusal: refusal ?? "",
@@ -122,7 +122,7 @@ export function leaderReplyToWire(reply: ForwardReply | QuestionReply): Partial<
     : { ...common, answer };
 }
 
-function fromWire(reply: WireLeaderReply): ForwardReply & QuestionReply {
+function fromWire(reply: WireLeaderReply): ForwardReply & LeaderReply {
   const { accepted, rightsIndex, committedIndex: index, committedTerm: term, status, error } = reply;
   const committed: SnapshotPosition | null = index === 0 ? null : { index, term };
   // A later release may know more reasons.

@@ -1,5 +1,5 @@
 /** The messages from a member to the leader. The simulator has a link of its own. */
-import type { LogIndex, ServerId } from "../engine/raft/entry.ts";
+import type { LogIndex, MemberId } from "../engine/raft/entry.ts";
 import type { Asker } from "../engine/raft/reads.ts";
 import type { SnapshotPosition } from "../engine/raft/snapshot-position.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
@@ -14,7 +14,7 @@ export interface Forward extends Checked {
   /** At least one, each with the ids of a routed call. */
   readonly commands: readonly Buffer[];
   /** Lets the leader send it the entries at once (R13). */
-  readonly from?: ServerId | undefined;
+  readonly from?: MemberId | undefined;
 }
 
 /** Why a leader has done nothing. */
@@ -53,8 +53,8 @@ export interface ForwardReply extends Refusable {
 }
 
 /** Asks for what only the leader knows or does outside the log, such as the renewal of a lease. */
-export interface Question extends Checked {
-  /** Selects the answerer: see `LeaderDesk.serve`. */
+export interface LeaderRequest extends Checked {
+  /** Selects the answerer: see `ForwardHandler.serve`. */
   readonly topic: string;
   readonly body: Buffer;
   readonly timeoutMs: number;
@@ -62,7 +62,7 @@ export interface Question extends Checked {
   readonly asker?: Asker | undefined;
 }
 
-export interface QuestionReply extends Refusable {
+export interface LeaderReply extends Refusable {
   /** Without meaning after a refusal. */
   readonly answer: Buffer | GrpcError;
 }
@@ -81,7 +81,7 @@ export type Silence =
  * takes effect (C8).
  */
 export interface LeaderLink {
-  forward(to: ServerId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void;
-  ask(to: ServerId, request: Question, settle: (reply: QuestionReply | Silence) => void): void;
+  forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void;
+  ask(to: MemberId, request: LeaderRequest, settle: (reply: LeaderReply | Silence) => void): void;
   close(): void;
 }

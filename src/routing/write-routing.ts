@@ -18,10 +18,10 @@ import type { Clock, Timer } from "../engine/node/clock.ts";
 import type { NodeLimits } from "../engine/node/node-parts.ts";
 import type { Node } from "../engine/node/node.ts";
 import { Pipeline } from "../engine/node/pipeline.ts";
-import type { LogIndex, ServerId, Term } from "../engine/raft/entry.ts";
+import type { LogIndex, MemberId, Term } from "../engine/raft/entry.ts";
 import { WIDE_FACTOR } from "../engine/raft/options.ts";
 import { CallIds } from "./call-ids.ts";
-import type { LeaderDesk } from "./leader-desk.ts";
+import type { ForwardHandler } from "./forward-handler.ts";
 import { LATER, type ForwardReply, type LeaderLink, type Silence, type Withheld } from "./leader-link.ts";
 import { PendingWrites, type PendingWrite, type WriteOutcome, type Writer } from "./pending-writes.ts";
 import { needsSpace } from "../engine/kv/commands/declarations.ts";
@@ -52,7 +52,7 @@ type Batch = readonly PendingWrite[];
 
 export class WriteRouting {
   readonly #parts: RoutingParts;
-  readonly #desk: LeaderDesk;
+  readonly #forwardHandler: ForwardHandler;
   readonly #ids: CallIds;
   readonly #pipeline: Pipeline;
   readonly #writes = new PendingWrites((ids) => this.#ids.finished(ids));
@@ -73,9 +73,9 @@ export class WriteRouting {
   #isStopped = false;
   #timer: Timer | null = null;
 
-  constructor(parts: RoutingParts, desk: LeaderDesk) {
+  constructor(parts: RoutingParts, forwardHandler: ForwardHandler) {
     this.#parts = parts;
-    this.#desk = desk;
+    this.#forwardHandler = forwardHandler;
     this.#ids = new CallIds(parts.routerId);
     this.#pipeline = new Pipeline(parts.clock, () => parts.node.wake(), 2, MAX_BATCH_BYTES);
     parts.node.observe({
@@ -135,12 +135,12 @@ export class WriteRouting {
       if (batch.length === 0) continue;
       this.#inFlight.push(batch);
       if (leaderId === id)
-        this.#desk.propose(batch, node.appliedIndex, (reply) => this.#replied(batch, reply));
+        this.#forwardHandler.propose(batch, node.appliedIndex, (reply) => this.#replied(batch, reply));
       else this.#forward(id, leaderId, batch);
     }
   }
 
-  #forward(from: ServerId, leaderId: ServerId, batch: Batch): void {
+  #forward(from: MemberId, leaderId: MemberId, batch: Batch): void {
     const { node, link } = this.#parts;
     const commands = batch.map(({ bytes }) => bytes);
     const ended = this.#pipeline.sent(commands.reduce((sum, { length }) => sum + length, 0));

@@ -9,7 +9,7 @@ import type { Node } from "../engine/node/node.ts";
 import { MAX_CHECKPOINT_CHUNK_BYTES, MAX_CHUNK_BYTES } from "../engine/node/peer-message.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
-import type { ServerId } from "../engine/raft/entry.ts";
+import type { MemberId } from "../engine/raft/entry.ts";
 import type { RaftOptions } from "../engine/raft/options.ts";
 import { PeerTransport, type LinkObserver } from "../net/peer-transport.ts";
 import type { Addresses } from "../client/addresses.ts";
@@ -30,7 +30,7 @@ const MAX_PENDING_RPCS = 1024;
 const MAX_PENDING_READS = 8192;
 
 export function engineParts(
-  { options: { config, id }, log, metrics, addresses, trust, system }: ServerProcess,
+  { options: { config, id }, log, metrics, addresses, authenticator, system }: ServerProcess,
   { storage, recovered, diskSpace, reserve, identity }: MemberFiles,
   onFailure: (error: unknown) => void,
 ): EngineParts {
@@ -56,7 +56,7 @@ export function engineParts(
         identity.clusterId,
         (member) => addresses.reached(member),
         config.raft.electionTimeoutMaxMs,
-        trust.asServer,
+        authenticator.asServer,
         links,
       ),
     ),
@@ -67,10 +67,10 @@ export function engineParts(
     machine: new KvStateMachine(undefined, { ...DEFAULT_TUNING, nowMs: () => clock.nowMs() }),
     meter: metrics.work,
     linkOf: (node) =>
-      new GrpcLink(identity.clusterId, memberAddresses(node, addresses), trust.asServer, links),
+      new GrpcLink(identity.clusterId, memberAddresses(node, addresses), authenticator.asServer, links),
     routerId: system.newRouterId(),
     routingOf: (parts) =>
-      routingWithOldLeaders(parts, oldLeaders(trust, memberAddresses(parts.node, addresses))),
+      routingWithOldLeaders(parts, oldLeaders(authenticator, memberAddresses(parts.node, addresses))),
     onEvent: (event) => {
       metrics.happened(event);
       logEvent(log, event);
@@ -80,7 +80,7 @@ export function engineParts(
 }
 
 /** Returns a function that gives the "host:port" at which this server reaches another one; null if that is no member. */
-function memberAddresses(node: Node, addresses: Addresses): (id: ServerId) => string | null {
+function memberAddresses(node: Node, addresses: Addresses): (id: MemberId) => string | null {
   return (id) => {
     const member = memberOf(node.status().configuration, id);
     return member === null ? null : addresses.reached(member);
@@ -93,8 +93,8 @@ function slowLinkLog(
   log: Logger,
   effect: string,
   field: string,
-): (to: ServerId, value: number) => void {
-  const againAtMs = new Map<ServerId, number>();
+): (to: MemberId, value: number) => void {
+  const againAtMs = new Map<MemberId, number>();
   return (to, value) => {
     if (clock.nowMs() < (againAtMs.get(to) ?? -Infinity)) return;
     againAtMs.set(to, clock.nowMs() + 600_000);
@@ -102,7 +102,7 @@ function slowLinkLog(
   };
 }
 
-function raftOptions({ randomInt }: System, config: Config, id: ServerId): RaftOptions {
+function raftOptions({ randomInt }: System, config: Config, id: MemberId): RaftOptions {
   const { tickMs, heartbeatMs, electionTimeoutMinMs, electionTimeoutMaxMs } = config.raft;
   return {
     id,

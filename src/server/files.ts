@@ -4,7 +4,7 @@ import type { NodeParts } from "../engine/node/node-parts.ts";
 import { logFileBytes } from "../engine/node/upkeep/disk-policy.ts";
 import { DiskSpace } from "../engine/node/upkeep/disk-space.ts";
 import type { Logger } from "../base/observability/logger.ts";
-import { planStandIn } from "../etcd-files/member-directory.ts";
+import { planPlaceholderDb } from "../etcd-files/member-directory.ts";
 import { Reserve } from "../engine/storage/fs/reserve.ts";
 import { serverFiles, CLAIMED_MARK, END_MARK } from "../engine/storage/server-files.ts";
 import { openServerStorage } from "../engine/storage/server-storage.ts";
@@ -83,7 +83,7 @@ async function createAndOpen(
   const newServer = { ...server, ...listening, fs: reserve.backing(fs), stateDirectory, id };
   if (options.forced !== null) await createOrForce(newServer, creation, options.forced, options.stop);
   else if (creation !== null) await createServer(newServer, creation, options.stop);
-  if (options.hasStandIn && creation !== null) await planStandIn(fs, stateDirectory);
+  if (options.hasPlaceholderDb && creation !== null) await planPlaceholderDb(fs, stateDirectory);
   const diskSpace = new DiskSpace(system.clock);
   const { storage, recovered } = await openServerStorage(fs, stateDirectory, id, {
     whenFull: (error) => diskSpace.whenFull(error),

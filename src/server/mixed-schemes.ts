@@ -4,9 +4,9 @@
  * A member without certificates cannot connect to one that demands them. In etcd it suffices that one of two members can connect
  * to the other. So here a member with https offers connections to the members with http, which make their calls on these.
  */
-import type { Trust } from "../auth/identity.ts";
+import type { Authenticator } from "../auth/identity.ts";
 import type { Members } from "../api/members.ts";
-import type { ServerId } from "../engine/raft/entry.ts";
+import type { MemberId } from "../engine/raft/entry.ts";
 import { offerConnection, takeOffers } from "../net/grpc/server/offered-connection.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import { MAX_OFFERS, type PeerUrls } from "../net/peer-urls.ts";
@@ -19,13 +19,13 @@ const OFFER_LIFETIME_MS = 3000;
 
 interface Member {
   readonly clock: Clock;
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly clusterId: string;
   readonly members: Members;
   /** The port for the other members. */
   readonly port: number;
   readonly isTls: boolean;
-  readonly trust: Trust;
+  readonly authenticator: Authenticator;
   readonly serve: (connection: ByteStream) => void;
   /** Returns whether the other members have to prove the secret of the cluster. */
   readonly needsProof: () => boolean;
@@ -33,10 +33,10 @@ interface Member {
 
 /** Calls the other members by their URLs, and offers or takes connections until `stop` is aborted. Only with etcd's flags. */
 export function followPeerUrls(member: Member, stop: AbortSignal): void {
-  const { urls } = member.trust.dialer;
+  const { urls } = member.authenticator.dialer;
   if (urls === null) return;
   urls.members = () => member.members.withUrls();
-  void reportMove(member.clock, member.trust, urls, member.id, member.clusterId, stop);
+  void reportMove(member.clock, member.authenticator, urls, member.id, member.clusterId, stop);
   if (!member.isTls) takeOffers(member.port, (offer, text) => take(urls, member, offer, text));
   else keepOffering(urls, member, stop);
 }
@@ -44,7 +44,8 @@ export function followPeerUrls(member: Member, stop: AbortSignal): void {
 function take(urls: PeerUrls, member: Member, offer: ByteStream, text: string): void {
   const [clusterId, id, proof = ""] = text.split(" ");
   const isAllowed =
-    !member.needsProof() || member.trust.secret.isProven(proof, offer.localAddress ?? "", member.port);
+    !member.needsProof() ||
+    member.authenticator.secret.isProven(proof, offer.localAddress ?? "", member.port);
   if (isAllowed && clusterId === member.clusterId) urls.offered(Number(id), offer);
   else offer.destroy();
 }
@@ -57,7 +58,7 @@ function keepOffering(urls: PeerUrls, member: Member, stop: AbortSignal): void {
   const offer = (address: string): void => {
     const connection = offerConnection(
       address,
-      `${member.clusterId} ${member.id} ${member.trust.secret.proofFor(address) ?? ""}`,
+      `${member.clusterId} ${member.id} ${member.authenticator.secret.proofFor(address) ?? ""}`,
     );
     const withdraw = (): void => {
       expiry.cancel();
@@ -73,7 +74,7 @@ function keepOffering(urls: PeerUrls, member: Member, stop: AbortSignal): void {
     connection.once("data", (bytes: Buffer) => {
       open.delete(connection);
       // The URL is all that vouches for a member with http.
-      member.trust.takeForServer(connection);
+      member.authenticator.takeForServer(connection);
       member.serve(connection);
       connection.emit("data", bytes);
     });

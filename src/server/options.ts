@@ -6,12 +6,12 @@ import type { ServerMetrics } from "../api/metrics/server-metrics.ts";
 import type { SyncWatch } from "../api/metrics/sync-watch.ts";
 import type { CertificateWatch } from "../net/certificate-watch.ts";
 import type { X509Certificate } from "node:crypto";
-import type { Trust } from "../auth/identity.ts";
+import type { Authenticator } from "../auth/identity.ts";
 import type { Config } from "../base/config/config.ts";
 import type { PeerAddress } from "../base/config/peers.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import type { Addresses } from "../client/addresses.ts";
-import type { ServerId } from "../engine/raft/entry.ts";
+import type { MemberId } from "../engine/raft/entry.ts";
 import type { Dialer } from "../net/dialer.ts";
 import type { ServerTls } from "../net/grpc/tls/tls-port.ts";
 import type { Pages } from "../api/http/http-service.ts";
@@ -74,7 +74,7 @@ export type Creation =
 interface RequiredOptions {
   /** Times, limits and sizes. */
   readonly config: Config;
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly stateDirectory: string;
   /** Creates the server's files first, if necessary; null: they must exist. */
   readonly creation: Creation | null;
@@ -107,12 +107,12 @@ interface FurtherOptions extends PortPolicy {
   readonly via: readonly PeerAddress[];
   /** The file with the secret that all servers of the cluster share. null: a copy in the state directory (shared-secret.ts). */
   readonly secretPath: string | null;
-  /** See TrustOptions. */
+  /** See AuthenticatorOptions. */
   readonly ownCertificate: X509Certificate | null;
   /** Whether the server ends by itself when it has been removed from its cluster. */
   readonly stopsWhenRemoved: boolean;
-  /** Whether the state directory gets etcd's "member", which stands for the server's files (stand-in.ts). */
-  readonly hasStandIn: boolean;
+  /** Whether the state directory gets etcd's "member", which stands for the server's files (placeholder-db.ts). */
+  readonly hasPlaceholderDb: boolean;
   readonly requestLimits: RequestLimits;
   /** How many learners clients of etcd may add while this server leads. */
   readonly maxLearners: number;
@@ -141,7 +141,7 @@ export interface ServerProcess {
   readonly syncs: SyncWatch;
   readonly certificates: CertificateWatch;
   readonly addresses: Addresses;
-  readonly trust: Trust;
+  readonly authenticator: Authenticator;
   /** Absolute. */
   readonly secretPath: string;
 }
@@ -160,7 +160,7 @@ export const DEFAULT_OPTIONS: FurtherOptions = {
   isOpen: false,
   trustsClients: false,
   stopsWhenRemoved: false,
-  hasStandIn: false,
+  hasPlaceholderDb: false,
   requestLimits: DEFAULT_REQUEST_LIMITS,
   maxLearners: Infinity,
   tokens: {},

@@ -4,7 +4,7 @@ import { pause, type Clock } from "../engine/node/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
-import type { Trust } from "../auth/identity.ts";
+import type { Authenticator } from "../auth/identity.ts";
 import { callOnce, probeAll } from "../net/probe.ts";
 import type { Members } from "../api/members.ts";
 import type { Addresses } from "../client/addresses.ts";
@@ -18,7 +18,7 @@ interface Membership {
   readonly node: Node;
   readonly members: Members;
   readonly addresses: Addresses;
-  readonly trust: Trust;
+  readonly authenticator: Authenticator;
   readonly log: Logger;
   readonly clusterId: string;
 }
@@ -36,7 +36,13 @@ export async function caughtUp({ node, clock }: Membership, stop: AbortSignal): 
 }
 
 /** Resolves to true if nothing was left to do. */
-async function publishOnce({ node, members, addresses, clusterId, trust }: Membership): Promise<boolean> {
+async function publishOnce({
+  node,
+  members,
+  addresses,
+  clusterId,
+  authenticator,
+}: Membership): Promise<boolean> {
   if (node.status().leaderId === null || (await node.read()).kind !== "ready") return false;
   const { id, leaderId, configuration } = node.status();
   const self = memberOf(configuration, id);
@@ -50,7 +56,7 @@ async function publishOnce({ node, members, addresses, clusterId, trust }: Membe
     return false;
   }
   const request = { clusterId, id, ...description };
-  await callOnce(trust.asServer, addresses.reached(leader), "Publish", request, TIMEOUT_MS).catch(
+  await callOnce(authenticator.asServer, addresses.reached(leader), "Publish", request, TIMEOUT_MS).catch(
     nullIfExpected,
   );
   return false;
@@ -60,17 +66,17 @@ async function publishOnce({ node, members, addresses, clusterId, trust }: Membe
 export async function removal(membership: Membership, stop: AbortSignal): Promise<void> {
   while (!stop.aborted && !(await isRemoved(membership))) await pause(membership.clock, REMOVAL_POLL_MS);
   if (stop.aborted) return;
-  // A directory of release 0.1 has no "member" whose deletion would do (stand-in.ts).
+  // A directory of release 0.1 has no "member" whose deletion would do (placeholder-db.ts).
   membership.log.warn(
     "this member has been removed from the cluster. To add it again, empty its whole data directory",
   );
 }
 
 /** A leader sends a removed server nothing, not even the entry that removes it. So a server without a leader asks the others. */
-async function isRemoved({ node, addresses, clusterId, trust }: Membership): Promise<boolean> {
+async function isRemoved({ node, addresses, clusterId, authenticator }: Membership): Promise<boolean> {
   const { id, leaderId, configuration } = node.status();
   if (leaderId !== null) return false;
-  const statuses = await probeAll({ trust, addresses }, configuration, clusterId, TIMEOUT_MS);
+  const statuses = await probeAll({ authenticator, addresses }, configuration, clusterId, TIMEOUT_MS);
   return statuses.some((status) => {
     if (status === null) return false;
     const { role, term, members, configurationIndex, commitIndex } = status;

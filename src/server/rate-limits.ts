@@ -16,7 +16,7 @@ export interface RateLimits {
 }
 
 export function rateLimits(
-  { options: { id, requestLimits }, addresses, trust, system }: ServerProcess,
+  { options: { id, requestLimits }, addresses, authenticator, system }: ServerProcess,
   { node, machine, onApplied }: Engine,
   clusterId: string,
   rights: Rights,
@@ -24,7 +24,7 @@ export function rateLimits(
 ): RateLimits {
   const others = (): readonly string[] =>
     node.status().configuration.flatMap((member) => (member.id === id ? [] : [addresses.reached(member)]));
-  const reports = new RateReports({ clusterId, id, dialer: trust.asServer, others });
+  const reports = new RateReports({ clusterId, id, dialer: authenticator.asServer, others });
   const rates = new Rates({ id, clock: system.clock, tally, tell: (uses) => reports.tell(uses) });
   const gate = new RateGate({ rates, machine, requestLimits, rights, clock: system.clock });
   const follow = (): void => rates.follow(machine.clusterInfo.limits);

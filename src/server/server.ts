@@ -8,7 +8,7 @@
  */
 import { resolve } from "node:path";
 import { clusterSecretPath } from "../auth/cluster-secret.ts";
-import { Trust } from "../auth/identity.ts";
+import { Authenticator } from "../auth/identity.ts";
 import { serverAddress } from "../base/config/config.ts";
 import { Repairs } from "../engine/node/repair/repairs.ts";
 import { isDamage, isDiskFull } from "../base/errors.ts";
@@ -38,11 +38,11 @@ import { type MemberFiles, openFiles } from "./files.ts";
 import { Ports } from "./ports.ts";
 import { buildServices } from "./services.ts";
 import { followPeerUrls } from "./mixed-schemes.ts";
-import { untilLeftBehind } from "./start/forcing.ts";
+import { untilClusterReplaced } from "./start/forcing.ts";
 import { startOverIfOutgrown } from "./start/starting-over.ts";
 import type { ServerOptions, ServerProcess } from "./options.ts";
 import { caughtUp, publish, removal } from "./publishing.ts";
-import { StandIn } from "./stand-in.ts";
+import { PlaceholderDb } from "./placeholder-db.ts";
 import { SetAsideKeeper } from "./set-aside-keeper.ts";
 import { watchOwnAddress } from "./start/own-address.ts";
 import { faultOf } from "../engine/storage/read-outcome.ts";
@@ -73,7 +73,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const { clock } = system;
   const ended = Promise.withResolvers<void>();
   const server = newProcess(options, ended.reject);
-  const { log, trust } = server;
+  const { log, authenticator } = server;
   // Before the files: with an expired certificate, a start may wait for other members without end.
   const unwatchCertificates = server.certificates.start();
   let isStartingOver = false;
@@ -88,12 +88,14 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   const ports: Ports = new Ports(server, files, engine, services);
 
   const { node, machine, capacity } = engine;
-  const standIn = options.hasStandIn ? new StandIn(files.fs, stateDirectory, machine, log) : null;
-  if (standIn !== null) engine.onApplied(() => void standIn.update());
+  const placeholderDb = options.hasPlaceholderDb
+    ? new PlaceholderDb(files.fs, stateDirectory, machine, log)
+    : null;
+  if (placeholderDb !== null) engine.onApplied(() => void placeholderDb.update());
   checkAddress(server, node);
   try {
     await Promise.race([ended.promise, node.replay()]);
-    await standIn?.update();
+    await placeholderDb?.update();
     await ports.open();
   } catch (error) {
     await node.stop();
@@ -110,7 +112,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       id,
       clusterId,
       members,
-      trust,
+      authenticator,
       isTls: listening.tls !== null,
       port: listening.port,
       serve: (connection) => ports.main.serve(connection),
@@ -125,10 +127,10 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     capacity.measured({ memoryBytes: system.memoryLimitBytes(), freeDiskBytes });
   files.diskSpace.onMeasured(null);
   log.info("serving", { hosts: listening.hosts, port: listening.port, pid: process.pid, version });
-  const membership = { clock, node, members, addresses: server.addresses, trust, log, clusterId };
+  const membership = { clock, node, members, addresses: server.addresses, authenticator, log, clusterId };
   // A server that joined may have been added by a client of etcd. One that had other options before has published those.
   const mayDiffer = files.identity.members.length === 0 || machine.clusterInfo.members.has(id);
-  untilLeftBehind(membership, stopping.signal).catch(ended.reject);
+  untilClusterReplaced(membership, stopping.signal).catch(ended.reject);
   watchOwnAddress({ ...membership, processId: server.processId }, stopping.signal).catch(ended.reject);
   watchDirectory(files, clock, stopping.signal).catch(ended.reject);
   keepPeerHint(server, files, node, stopping.signal).catch(ended.reject);
@@ -147,7 +149,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     stopped: ended.promise,
     async untilReady() {
       await (published ?? caughtUp(membership, stopping.signal));
-      await standIn?.update();
+      await placeholderDb?.update();
     },
     isJoining: () => node.status().configuration.length === 0,
     async stop() {
@@ -160,7 +162,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
         if (transfer.kind === "done") await Promise.race([node.read(), pause(clock, NEW_LEADER_MS)]);
         await ports.drain();
       });
-      await standIn?.update();
+      await placeholderDb?.update();
       services.stop();
       await ports.close();
       ended.resolve();
@@ -173,12 +175,12 @@ export function newProcess(options: ServerOptions, end: ServerProcess["end"]): S
   const { clock } = system;
   const log = system.createLogger("server", String(id));
   const secretPath = resolve(options.secretPath ?? clusterSecretPath(stateDirectory));
-  const trust = new Trust({ ...options, secretPath }, system.secretFile.open(secretPath));
+  const authenticator = new Authenticator({ ...options, secretPath }, system.secretFile.open(secretPath));
   return {
     processId: system.randomId(),
     end,
     system,
-    trust,
+    authenticator,
     secretPath,
     options,
     log,

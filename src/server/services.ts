@@ -57,13 +57,13 @@ interface Access extends Pick<Services, "guard" | "users" | "needsSecret"> {
 }
 
 export function buildServices(server: ServerProcess, files: MemberFiles, engine: Engine): Services {
-  const { options, log, addresses, trust, system } = server;
+  const { options, log, addresses, authenticator, system } = server;
   const { clock, timeOfDay, randomInt, newSecret } = system;
   const { node, machine } = engine;
   const access = buildAccess(server, files, engine);
   const { guard, users, rights, tokens, needsSecret } = access;
   const members = new Members(node, machine, addresses, options.description, files.identity, {
-    urls: trust.dialer.urls,
+    urls: authenticator.dialer.urls,
     isTls: options.listening.tls !== null,
   });
   const queue = system.newTurnQueue();
@@ -87,7 +87,7 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
     // Only a leader knows the present clocks of the other members.
     timeOfDay: () => (node.status().role === "leader" ? node.time.now() : null) ?? timeOfDay(),
     queue,
-    trust,
+    authenticator,
     rights,
     tokens,
     passwords: new Passwords(clock, newSecret(), options.bcryptCost),
@@ -97,7 +97,7 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
       const { configuration } = node.status();
       // This server calls itself, too: the others cannot prove the secret to an address that is not localhost.
       if (configuration.length > 1 && !acceptsOnlyCertificates(options.listening))
-        await checkPeers(trust, configuration, addresses, needsSecret && options.secretPath === null);
+        await checkPeers(authenticator, configuration, addresses, needsSecret && options.secretPath === null);
     },
   });
 
@@ -126,7 +126,7 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
 }
 
 function buildAccess(
-  { options, log, trust, system }: ServerProcess,
+  { options, log, authenticator, system }: ServerProcess,
   { fs, identity, savedUsers, storage }: MemberFiles,
   { node, machine, onApplied }: Engine,
 ): Access {
@@ -151,7 +151,7 @@ function buildAccess(
   const rules = guardRules(options.listening, options);
   const guard = new Guard({
     ...rules,
-    trust,
+    authenticator,
     authority: () => authority,
     checkedLater: pathsWhere(({ check }) => check !== "atStart"),
     onRefused: connectionLog(log, "call refused"),
@@ -170,7 +170,7 @@ function nativeContext(
   members: Members,
   etcd: EtcdServices,
 ): ServiceContext {
-  const { options, log, addresses, trust, secretPath, metrics, system } = server;
+  const { options, log, addresses, authenticator, secretPath, metrics, system } = server;
   const { clock } = system;
   const { config, id, stateDirectory, version } = options;
   const onServerRefused = connectionLog(log, "server refused");
@@ -178,13 +178,13 @@ function nativeContext(
     node,
     access: etcd.access,
     requestTimeoutMs: config.frontEnd.requestTimeoutMs,
-    desk: routing.desk,
+    forwardHandler: routing.forwardHandler,
     members,
     rights,
     snapshots: new OpenSnapshots(clock),
     identity,
     addresses,
-    trust,
+    authenticator,
     isEncrypted: acceptsOnlyTls(options.listening),
     limits: config.limits,
     clock,
@@ -204,12 +204,12 @@ function nativeContext(
     vitals: () => vitalsOf(server, { machine, capacity }, etcd.limitTally),
     valueLength: (key) => machine.store.get(key)?.valueLength ?? 0,
     rightsOf: (call) => callerRights(call, guard, users.auth),
-    onTooOld: (call, why) => onServerRefused(trust.clientAddressOf(call), why),
+    onTooOld: (call, why) => onServerRefused(authenticator.clientAddressOf(call), why),
     checkPeer: (call) => ({
       secretPath: acceptsOnlyCertificates(options.listening) ? "" : secretPath,
       // A proof of the secret is for one port, so it does not pass a tunnel.
-      refusesCaller: needsSecret && (options.via.length > 0 || !trust.isFromServer(call)),
-      users: trust.isFromServer(call) ? encodeUsers(users.auth) : "",
+      refusesCaller: needsSecret && (options.via.length > 0 || !authenticator.isFromServer(call)),
+      users: authenticator.isFromServer(call) ? encodeUsers(users.auth) : "",
       authEnabled: users.auth.isEnabled,
       formerClusters: identity.formerClusters ?? [],
     }),

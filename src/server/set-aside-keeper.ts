@@ -95,7 +95,7 @@ export class SetAsideKeeper {
 
 /** Resolves to whether the leader's checkpoint has every value, for a member that has no space to receive it first. Rejects with RaftKvError. */
 export async function isLeaderIntact(
-  { trust, addresses }: ServerProcess,
+  { authenticator, addresses }: ServerProcess,
   { identity }: MemberFiles,
   node: Engine["node"],
   proven: Set<string>,
@@ -103,6 +103,6 @@ export async function isLeaderIntact(
   const { leaderId, configuration } = node.status();
   const leader = leaderId === null ? null : memberOf(configuration, leaderId);
   if (leader === null) return false;
-  using remote = remoteSource(trust.asServer, addresses.reached(leader), identity.clusterId);
+  using remote = remoteSource(authenticator.asServer, addresses.reached(leader), identity.clusterId);
   return (await damagedValuesOf(remote.source, proven)).length === 0;
 }

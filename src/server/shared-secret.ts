@@ -15,12 +15,12 @@ let hasWarned = false;
 
 /** Copies the secret of the member at `address`, unless the new server has one. A failure is logged: it matters only with authentication. */
 export async function fetchSecret(
-  { fs, stateDirectory, id, secretPath, trust, system }: NewServer,
+  { fs, stateDirectory, id, secretPath, authenticator, system }: NewServer,
   address: string,
 ): Promise<void> {
   if (fs.exists(secretPath) || !isLocalAddress(address)) return;
   try {
-    const member = await checkPeer(trust, address);
+    const member = await checkPeer(authenticator, address);
     if (member.secretPath === "") return;
     await makeDirectoryDurably(fs, stateDirectory);
     system.secretFile.copy(member.secretPath, secretPath);

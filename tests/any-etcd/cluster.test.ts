@@ -1,6 +1,6 @@
 /** Members, leadership and hashes. With ETCD=host:port of a new etcd, the tests judge it instead of RaftKV. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
-import { NO_TRUST } from "../../src/auth/identity.ts";
+import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import type { PeerRequest } from "../../src/engine/node/peer-message.ts";
 import { PeerTransport } from "../../src/net/peer-transport.ts";
 import { waitFor } from "../cluster/harness/waiting.ts";
@@ -151,7 +151,7 @@ test.skipIf(IS_ETCD)("a server at the address of two members answers only for it
     "",
     () => `127.0.0.1:${cluster.deployment.basePort + 1}`,
     60_000,
-    NO_TRUST.asServer,
+    NO_AUTHENTICATOR.asServer,
   );
   transport.setPeers([0, 1].map((id) => ({ id, address: "", voter: true })));
   for (const request of requests) {

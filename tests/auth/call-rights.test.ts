@@ -16,7 +16,7 @@ import { TlsCredentials } from "../../src/net/grpc/tls/tls-credentials.ts";
 import { unary } from "../../src/net/grpc/server/unary-method.ts";
 import { createClusterSecret, listensOn } from "../../src/auth/cluster-secret.ts";
 import { Guard, NO_USERS, type Authority, type GuardOptions } from "../../src/auth/guard.ts";
-import { identityOf, type Identity, Trust } from "../../src/auth/identity.ts";
+import { identityOf, type Identity, Authenticator } from "../../src/auth/identity.ts";
 import { CALLS, KINDS, type Caller } from "../../src/auth/call-rights.ts";
 import { freePorts } from "../cluster/harness/free-ports.ts";
 import { call, closeAll, newClient, onCleanUp, serverOptions } from "../net/grpc/serving.ts";
@@ -38,8 +38,8 @@ const USERS: Authority = {
 };
 
 const directory = mkdtempSync(join(tmpdir(), "raftkv-rights-"));
-const trust = new Trust({ dialer: PLAIN_DIALER, secretPath: at("secret") });
-const serverCredentials = trust.asServer.credentials;
+const authenticator = new Authenticator({ dialer: PLAIN_DIALER, secretPath: at("secret") });
+const serverCredentials = authenticator.asServer.credentials;
 const credentials = new Map<string, TlsCredentials>();
 
 function at(name: string): string {
@@ -80,7 +80,7 @@ async function serve(
     isEncrypted: true,
     arePeersProven: true,
     authority: () => NO_USERS,
-    trust,
+    authenticator,
     ...options,
   });
   const method = unary((request, served) => {
@@ -204,7 +204,7 @@ test("a call that is passed on has the rights of its client, and no others", asy
   const toLast = clientOf(last, "server");
   const relayed: Promise<unknown>[] = [];
   const pass = (served: ServerCall): void => {
-    const metadata = trust.credentialsOf(served)(`127.0.0.1:${last}`);
+    const metadata = authenticator.credentialsOf(served)(`127.0.0.1:${last}`);
     relayed.push(call(toLast, KEYS, "", { metadata }));
   };
   const first = await serve({ checkedLater: new Set([KEYS]) }, pass);

@@ -8,14 +8,14 @@ import { Guard } from "../../src/auth/guard.ts";
 import { ResponseHeaders } from "../../src/api/etcd/header.ts";
 import type { Routing } from "../../src/routing/routing.ts";
 import type { Writer } from "../../src/routing/pending-writes.ts";
-import { NO_TRUST } from "../../src/auth/identity.ts";
+import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { StoreAccess, type Caller } from "../../src/api/etcd/store-access.ts";
 import { authorityOf, reading, Rights } from "../../src/auth/rights.ts";
 import { authCommand } from "../engine/kv/auth/auth-arbitrary.ts";
 import { applyAll, machineAfter } from "../engine/kv/machines.ts";
 import { VirtualClock } from "../engine/node/virtual-clock.ts";
 import { CallRecord } from "../../src/net/grpc/server/call-record.ts";
-import { needsOfOperation } from "../../src/engine/kv/auth/needs.ts";
+import { permissionsOfOperation } from "../../src/engine/kv/auth/needs.ts";
 
 const RANGE = singleKey("k");
 const WRITER: readonly AuthChange[] = [
@@ -35,7 +35,7 @@ const ANN = {
   record: new CallRecord(),
   remainingMs: null,
 } as unknown as Caller;
-NO_TRUST.identify(ANN as never, () => "ann");
+NO_AUTHENTICATOR.identify(ANN as never, () => "ann");
 
 /**
  * Returns a server that has applied these changes after `WRITER`. `missing` was acknowledged by others, and it applies that when it
@@ -68,7 +68,7 @@ function serverAfter(
   };
   const refusals: string[] = [];
   const guard = {
-    trust: NO_TRUST,
+    authenticator: NO_AUTHENTICATOR,
     // A token counts once this server knows that authentication is enabled.
     identityOf: () => (machine.auth.isEnabled ? { kind: "user", name: "ann" } : { kind: "anonymous" }),
     allows: () => true,
@@ -158,14 +158,14 @@ test("I4: the keys of a lease are checked once, however many puts of a transacti
   leases.move("leased", 0n, 1n);
   const put = { kind: "put", key: "k", value: "", lease: 1n, wantsFormer: false } as const;
   const inner = { kind: "transaction", compare: [], success: [put], failure: [put] } as const;
-  const needs = [...needsOfOperation({ ...inner, success: [inner] }, { leases })];
+  const needs = [...permissionsOfOperation({ ...inner, success: [inner] }, { leases })];
   expect(needs.filter((need) => need !== "root" && need.range.start === "leased")).toHaveLength(1);
 });
 
 test("a stream from before authentication was enabled goes on if its certificate has the rights", () => {
   const machine = machineAfter(WRITER.slice(0, -1).map(authCommand));
   const authority = authorityOf(machine, () => "");
-  const guard = new Guard({ isEncrypted: true, trust: NO_TRUST, authority: () => authority });
+  const guard = new Guard({ isEncrypted: true, authenticator: NO_AUTHENTICATOR, authority: () => authority });
   const rights = new Rights(guard, { status: () => ({}) } as Node, machine, machine);
   const holders = ["ann", "bob", undefined].map((CN) => {
     const certificate = { toLegacyObject: () => ({ subject: { CN } }) };

@@ -5,7 +5,7 @@
 import { heapStats } from "bun:jsc";
 import { Accounting } from "../../src/api/load/accounting.ts";
 import { FinishedCalls, type Client } from "../../src/api/load/finished-calls.ts";
-import type { Trust } from "../../src/auth/identity.ts";
+import type { Authenticator } from "../../src/auth/identity.ts";
 import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
 import { STATUS } from "../../src/net/grpc/status.ts";
 import { MAX_SECONDS } from "../../src/net/wire/arguments.ts";
@@ -52,7 +52,7 @@ function heapMb(): number {
   return heapStats().heapSize / 1e6;
 }
 
-const calls = new ManyClients({ trust: null as unknown as Trust });
+const calls = new ManyClients({ authenticator: null as unknown as Authenticator });
 const timers: (() => void)[] = [];
 let nowMs = 0;
 const beforeMb = heapMb();

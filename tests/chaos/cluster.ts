@@ -10,7 +10,7 @@ import { connect } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { formatPeers } from "../../src/base/config/peers.ts";
-import type { ServerId } from "../../src/engine/raft/entry.ts";
+import type { MemberId } from "../../src/engine/raft/entry.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import type { ServerStatus, WireMember } from "../../src/net/wire/wire.ts";
 import { serverFiles } from "../../src/engine/storage/server-files.ts";
@@ -22,22 +22,22 @@ import { ChaosNetwork } from "./network.ts";
 
 const STATUS_TIMEOUT_MS = 400;
 
-type ProcessName = ServerId | "frontend";
+type ProcessName = MemberId | "frontend";
 
 export class ChaosCluster {
   readonly directory: string;
   readonly network: ChaosNetwork;
   /** All servers that may run, members or not. */
-  readonly ids: readonly ServerId[];
+  readonly ids: readonly MemberId[];
   /** Processes that ended without being stopped, one line each. */
   readonly crashes: string[] = [];
-  readonly #firstMembers: readonly ServerId[];
+  readonly #firstMembers: readonly MemberId[];
   readonly #frontendPort: number;
   readonly #processes = new Map<ProcessName, LoggedProcess>();
-  readonly #paused = new Set<ServerId>();
+  readonly #paused = new Set<MemberId>();
   /** Since when each server responds, without having been ended or paused. */
   readonly #upSince = new Map<ProcessName, number>();
-  readonly #clients = new Map<ServerId, RpcClient<"KeyValueStore">>();
+  readonly #clients = new Map<MemberId, RpcClient<"KeyValueStore">>();
   #members: readonly WireMember[];
   #isBootstrapped = false;
 
@@ -71,7 +71,7 @@ export class ChaosCluster {
     return `127.0.0.1:${this.#frontendPort}`;
   }
 
-  address(id: ServerId): string {
+  address(id: MemberId): string {
     return `127.0.0.1:${this.#frontendPort + 1 + id}`;
   }
 
@@ -80,12 +80,12 @@ export class ChaosCluster {
     return this.#members;
   }
 
-  hasProcess(id: ServerId): boolean {
+  hasProcess(id: MemberId): boolean {
     return this.#processes.has(id);
   }
 
   /** Returns a function that tells whether the server is a member, and has been neither ended nor paused since now. */
-  survival(id: ServerId): () => boolean {
+  survival(id: MemberId): () => boolean {
     const since = this.#upSince.get(id);
     return () =>
       since !== undefined &&
@@ -94,7 +94,7 @@ export class ChaosCluster {
   }
 
   /** Returns a client that calls server `id` directly. */
-  client(id: ServerId): RpcClient<"KeyValueStore"> {
+  client(id: MemberId): RpcClient<"KeyValueStore"> {
     const known = this.#clients.get(id) ?? new RpcClient("KeyValueStore", this.address(id));
     this.#clients.set(id, known);
     return known;
@@ -118,7 +118,7 @@ export class ChaosCluster {
   }
 
   /** Starts a server and waits until it responds. A new one gets files first; false if that was not possible. */
-  async startServer(id: ServerId): Promise<boolean> {
+  async startServer(id: MemberId): Promise<boolean> {
     if (this.#processes.has(id)) return true;
     const isNew = !this.#hasFiles(id);
     const flags = isNew ? this.#newServerFlags(id) : [];
@@ -156,19 +156,19 @@ export class ChaosCluster {
     await waitFor(`${String(name)} ends after ${signal}`, () => ended);
   }
 
-  pause(id: ServerId): void {
+  pause(id: MemberId): void {
     this.#processes.get(id)?.signal("SIGSTOP");
     this.#paused.add(id);
     this.#upSince.delete(id);
   }
 
-  resume(id: ServerId): void {
+  resume(id: MemberId): void {
     this.#processes.get(id)?.signal("SIGCONT");
     if (this.#paused.delete(id)) this.#upSince.set(id, performance.now());
   }
 
   /** Deletes the files of a server that does not run and is not a member. */
-  async erase(id: ServerId): Promise<void> {
+  async erase(id: MemberId): Promise<void> {
     const { stateFile, directory } = serverFiles(this.#stateDirectory, id);
     await rm(stateFile, { force: true });
     await rm(directory, { recursive: true, force: true });
@@ -228,7 +228,7 @@ export class ChaosCluster {
     return this.#processes.get(name) === process;
   }
 
-  #newServerFlags(id: ServerId): readonly string[] {
+  #newServerFlags(id: MemberId): readonly string[] {
     if (!this.#isBootstrapped) {
       return ["--bootstrap", "--peers", this.#peers(this.#firstMembers)];
     }
@@ -240,11 +240,11 @@ export class ChaosCluster {
     return join(this.directory, "raft_state");
   }
 
-  #hasFiles(id: ServerId): boolean {
+  #hasFiles(id: MemberId): boolean {
     return existsSync(serverFiles(this.#stateDirectory, id).stateFile);
   }
 
-  #peers(ids: readonly ServerId[]): string {
+  #peers(ids: readonly MemberId[]): string {
     return formatPeers(ids.map((id) => ({ id, address: this.address(id) })));
   }
 }

@@ -1,6 +1,6 @@
 /** What clients of etcd's API did and saw, in the form that judge/ reads. */
 import { join } from "node:path";
-import type { ServerId } from "../../src/engine/raft/entry.ts";
+import type { MemberId } from "../../src/engine/raft/entry.ts";
 import { prepare, TOOLS } from "../conformance/cases.ts";
 
 /** The event of a deletion has only `key` and `mod`; its other fields are empty or 0. */
@@ -46,7 +46,7 @@ export interface Reply {
 /** A call without a reply has an unknown outcome, unless it was refused. */
 export interface Call extends Request {
   readonly client: number;
-  readonly server: ServerId;
+  readonly server: MemberId;
   /** In microseconds of this process's monotonic clock. */
   readonly began: number;
   readonly ended: number;

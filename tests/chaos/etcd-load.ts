@@ -1,6 +1,6 @@
 import { memberIdOf, type ClusterIds } from "../../src/engine/storage/member-ids.ts";
 import type { Random } from "../../src/base/random.ts";
-import type { ServerId } from "../../src/engine/raft/entry.ts";
+import type { MemberId } from "../../src/engine/raft/entry.ts";
 import { EtcdApi } from "../any-etcd/etcd-api.ts";
 import { waitFor } from "../cluster/harness/waiting.ts";
 import type { ChaosCluster } from "./cluster.ts";
@@ -22,7 +22,7 @@ export interface EtcdCounts {
 
 interface Client {
   readonly id: number;
-  readonly server: ServerId;
+  readonly server: MemberId;
   api: EtcdApi | null;
 }
 
@@ -51,7 +51,7 @@ export class EtcdLoad {
     this.#ids = ids;
     this.#log = log;
     this.#watchers = cluster.ids.map((id) => new EtcdWatcher(id, memberIdOf(ids, id), cluster.address(id)));
-    const servers = cluster.ids.flatMap((id) => Array<ServerId>(CLIENTS_PER_SERVER).fill(id));
+    const servers = cluster.ids.flatMap((id) => Array<MemberId>(CLIENTS_PER_SERVER).fill(id));
     this.#clients = servers.map((server, id) => ({ id, server, api: null }));
     this.#running = Promise.all(this.#clients.map((client) => this.#run(client, randomOf(client.id))));
   }
@@ -135,7 +135,7 @@ export class EtcdLoad {
     return null;
   }
 
-  #countAtSurvivor(server: ServerId, error: string, tookMs: number): void {
+  #countAtSurvivor(server: MemberId, error: string, tookMs: number): void {
     const { failedAtSurvivors } = this.counts;
     const kind = error.replace(/^(4 Deadline exceeded|14 No connection established).*/s, "$1");
     failedAtSurvivors.set(kind, (failedAtSurvivors.get(kind) ?? 0) + 1);

@@ -1,4 +1,4 @@
-import type { ServerId } from "../../src/engine/raft/entry.ts";
+import type { MemberId } from "../../src/engine/raft/entry.ts";
 import { bytes, EtcdApi, type WatchResponse, type WatchStream } from "../any-etcd/etcd-api.ts";
 import { keyValueOf } from "./etcd-calls.ts";
 import type { KeyValue } from "./etcd-history.ts";
@@ -7,14 +7,14 @@ const RETRY_MS = 200;
 
 /** Watches all keys at one server. When the watch is lost, it continues there after the last revision that it has seen. */
 export class EtcdWatcher {
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly events: KeyValue[] = [];
   readonly errors = new Set<string>();
   #watch: WatchStream | null = null;
   readonly #memberId: bigint;
   #isStopped = false;
 
-  constructor(id: ServerId, memberId: bigint, address: string) {
+  constructor(id: MemberId, memberId: bigint, address: string) {
     this.id = id;
     this.#memberId = memberId;
     void this.#run(address);

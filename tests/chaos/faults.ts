@@ -1,6 +1,6 @@
 import { defined } from "../../src/base/assert.ts";
 import type { Random } from "../../src/base/random.ts";
-import type { ServerId } from "../../src/engine/raft/entry.ts";
+import type { MemberId } from "../../src/engine/raft/entry.ts";
 import type { ChaosCluster } from "./cluster.ts";
 import { PASS, type Treatment } from "./link-proxy.ts";
 import { ChaosMembership } from "./membership.ts";
@@ -16,7 +16,7 @@ export class ChaosFaults {
   readonly #membership: ChaosMembership;
   readonly #packets: PacketFaults | undefined;
   /** Processes that a fault is using. */
-  readonly #inUse = new Set<ServerId | "frontend">();
+  readonly #inUse = new Set<MemberId | "frontend">();
   /** How many faults have begun. */
   count = 0;
 
@@ -72,11 +72,11 @@ export class ChaosFaults {
     this.#log(`${describeFault(fault)}: ${where}`);
   }
 
-  #freeMembers(): readonly ServerId[] {
+  #freeMembers(): readonly MemberId[] {
     return this.#cluster.members.map(({ id }) => id).filter((id) => !this.#inUse.has(id));
   }
 
-  async #victim(victim: Victim): Promise<ServerId | null> {
+  async #victim(victim: Victim): Promise<MemberId | null> {
     const leader = (await this.#cluster.findLeader())?.id ?? null;
     const ids = this.#cluster.members.map(({ id }) => id);
     if (victim === "leader" && leader !== null) return leader;
@@ -85,15 +85,15 @@ export class ChaosFaults {
   }
 
   /** Returns the victim, or another member if a fault is using the victim, or nothing if all are in use. */
-  async #freeVictim(victim: Victim): Promise<readonly ServerId[]> {
+  async #freeVictim(victim: Victim): Promise<readonly MemberId[]> {
     const id = await this.#victim(victim);
     return id === null || this.#inUse.has(id) ? this.#freeMembers().slice(0, 1) : [id];
   }
 
   async #withServers(
     fault: Fault,
-    ids: readonly ServerId[],
-    run: (ids: readonly ServerId[]) => Promise<void>,
+    ids: readonly MemberId[],
+    run: (ids: readonly MemberId[]) => Promise<void>,
   ): Promise<void> {
     if (ids.length === 0) return;
     for (const id of ids) this.#inUse.add(id);
@@ -105,19 +105,19 @@ export class ChaosFaults {
     }
   }
 
-  async #kill(ids: readonly ServerId[], forMs: number): Promise<void> {
+  async #kill(ids: readonly MemberId[], forMs: number): Promise<void> {
     await Promise.all(ids.map((id) => this.#cluster.end(id, "SIGKILL")));
     await Bun.sleep(forMs);
     await Promise.all(ids.map((id) => this.#cluster.startServer(id)));
   }
 
-  async #pause(ids: readonly ServerId[], forMs: number): Promise<void> {
+  async #pause(ids: readonly MemberId[], forMs: number): Promise<void> {
     for (const id of ids) this.#cluster.pause(id);
     await Bun.sleep(forMs);
     for (const id of ids) this.#cluster.resume(id);
   }
 
-  async #rollingRestart(ids: readonly ServerId[], forMs: number): Promise<void> {
+  async #rollingRestart(ids: readonly MemberId[], forMs: number): Promise<void> {
     for (const id of ids) {
       await this.#cluster.end(id, "SIGTERM");
       await this.#cluster.startServer(id);
@@ -130,7 +130,7 @@ export class ChaosFaults {
     if (id === null) return;
     const members = this.#random.shuffle(this.#cluster.members.map((member) => member.id));
     const others = members.filter((other) => other !== id).slice(0, fault.links === "one" ? 1 : Infinity);
-    const links = others.flatMap((other): (readonly [ServerId, ServerId])[] => [
+    const links = others.flatMap((other): (readonly [MemberId, MemberId])[] => [
       ...(fault.direction === "in" ? [] : [[id, other] as const]),
       ...(fault.direction === "out" ? [] : [[other, id] as const]),
     ]);
@@ -186,11 +186,11 @@ export class ChaosFaults {
   /** `change` returns its result for the log. It calls `claim` before it uses a process, which can be refused. */
   async #changeMembership(
     fault: Fault,
-    change: (claim: (id: ServerId) => boolean) => Promise<string>,
+    change: (claim: (id: MemberId) => boolean) => Promise<string>,
   ): Promise<void> {
     this.#begin(fault, "begins");
-    const claimed: ServerId[] = [];
-    const claim = (id: ServerId): boolean => {
+    const claimed: MemberId[] = [];
+    const claim = (id: MemberId): boolean => {
       if (this.#inUse.has(id)) return false;
       this.#inUse.add(id);
       claimed.push(id);
@@ -220,9 +220,9 @@ export class ChaosFaults {
 /** Returns two groups of servers that cannot reach each other. A server in neither group reaches both. */
 function sides(
   shape: Shape,
-  leader: ServerId,
-  followers: readonly ServerId[],
-): readonly [readonly ServerId[], readonly ServerId[]] {
+  leader: MemberId,
+  followers: readonly MemberId[],
+): readonly [readonly MemberId[], readonly MemberId[]] {
   const minority = Math.floor(followers.length / 2);
   switch (shape) {
     case "leaderAlone":

@@ -1,6 +1,6 @@
 import { RaftKvError } from "../../src/base/errors.ts";
 import type { Random } from "../../src/base/random.ts";
-import type { ServerId } from "../../src/engine/raft/entry.ts";
+import type { MemberId } from "../../src/engine/raft/entry.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import type { AddMemberArgs, TransferArgs, WireCode } from "../../src/net/wire/wire.ts";
 import type { ChaosCluster } from "./cluster.ts";
@@ -10,7 +10,7 @@ const MIN_MEMBERS = 3;
 
 type MembershipCall =
   | { readonly method: "AddMember"; readonly args: AddMemberArgs }
-  | { readonly method: "PromoteMember" | "RemoveMember"; readonly args: { readonly arg: ServerId } }
+  | { readonly method: "PromoteMember" | "RemoveMember"; readonly args: { readonly arg: MemberId } }
   | { readonly method: "TransferLeadership"; readonly args: TransferArgs };
 
 interface CallResult {
@@ -27,7 +27,7 @@ export class ChaosMembership {
   readonly #cluster: ChaosCluster;
   readonly #random: Random;
   /** Servers whose removal is committed. Only their files may be deleted. */
-  readonly #removed = new Set<ServerId>();
+  readonly #removed = new Set<MemberId>();
 
   constructor(cluster: ChaosCluster, random: Random) {
     this.#cluster = cluster;
@@ -35,7 +35,7 @@ export class ChaosMembership {
   }
 
   /** Adds the server that is not a member. If an earlier call left a non-voter, promotes it instead. */
-  async add(claim: (id: ServerId) => boolean): Promise<string> {
+  async add(claim: (id: MemberId) => boolean): Promise<string> {
     const nonVoter = this.#cluster.members.find(({ voter }) => !voter);
     if (nonVoter !== undefined) {
       const { text } = await this.#call({ method: "PromoteMember", args: { arg: nonVoter.id } });
@@ -56,7 +56,7 @@ export class ChaosMembership {
     return `server ${id} added${isErased ? " with new files" : ""}: ${text}`;
   }
 
-  async remove(id: ServerId | null): Promise<string> {
+  async remove(id: MemberId | null): Promise<string> {
     if (id === null || this.#cluster.members.length <= MIN_MEMBERS) return "the cluster is too small";
     const { isDone, text } = await this.#call({ method: "RemoveMember", args: { arg: id } });
     if (isDone) this.#removed.add(id);
@@ -64,7 +64,7 @@ export class ChaosMembership {
   }
 
   async transfer(): Promise<string> {
-    const to = this.#random.pick<ServerId | null>([null, ...this.#cluster.ids]);
+    const to = this.#random.pick<MemberId | null>([null, ...this.#cluster.ids]);
     const { text } = await this.#call({ method: "TransferLeadership", args: to === null ? {} : { to } });
     return `leadership transferred to server ${to ?? "any"}: ${text}`;
   }

@@ -1,31 +1,31 @@
 import { formatPeers } from "../../src/base/config/peers.ts";
-import type { ServerId } from "../../src/engine/raft/entry.ts";
+import type { MemberId } from "../../src/engine/raft/entry.ts";
 import { LinkProxy, PASS, type Treatment } from "./link-proxy.ts";
 import type { Packets } from "./packet-faults.ts";
 
-export type Link = readonly [from: ServerId, to: ServerId];
+export type Link = readonly [from: MemberId, to: MemberId];
 
 /**
  * The network between the servers: each server reaches every other one through a proxy. `treat` affects all bytes from
  * one server to another, in connections of either of them.
  */
 export class ChaosNetwork {
-  readonly #ids: readonly ServerId[];
+  readonly #ids: readonly MemberId[];
   /** By the server that connects, then by the server it connects to. */
-  readonly #proxies: ReadonlyMap<ServerId, ReadonlyMap<ServerId, LinkProxy>>;
+  readonly #proxies: ReadonlyMap<MemberId, ReadonlyMap<MemberId, LinkProxy>>;
 
   private constructor(
-    ids: readonly ServerId[],
-    proxies: ReadonlyMap<ServerId, ReadonlyMap<ServerId, LinkProxy>>,
+    ids: readonly MemberId[],
+    proxies: ReadonlyMap<MemberId, ReadonlyMap<MemberId, LinkProxy>>,
   ) {
     this.#ids = ids;
     this.#proxies = proxies;
   }
 
-  static async create(ids: readonly ServerId[], portOf: (id: ServerId) => number): Promise<ChaosNetwork> {
-    const proxies = new Map<ServerId, Map<ServerId, LinkProxy>>();
+  static async create(ids: readonly MemberId[], portOf: (id: MemberId) => number): Promise<ChaosNetwork> {
+    const proxies = new Map<MemberId, Map<MemberId, LinkProxy>>();
     for (const from of ids) {
-      const links = new Map<ServerId, LinkProxy>();
+      const links = new Map<MemberId, LinkProxy>();
       for (const to of ids) if (to !== from) links.set(to, await LinkProxy.to(portOf(to)));
       proxies.set(from, links);
     }
@@ -33,12 +33,12 @@ export class ChaosNetwork {
   }
 
   /** Returns the value of --via for a server: where it reaches each of the others. */
-  via(from: ServerId): string {
+  via(from: MemberId): string {
     const links = [...(this.#proxies.get(from) ?? [])];
     return formatPeers(links.map(([id, { port }]) => ({ id, address: `127.0.0.1:${port}` })));
   }
 
-  treat(from: ServerId, to: ServerId, treatment: Treatment): void {
+  treat(from: MemberId, to: MemberId, treatment: Treatment): void {
     this.#link(from, to).treat("forward", treatment);
     this.#link(to, from).treat("backward", treatment);
   }
@@ -52,7 +52,7 @@ export class ChaosNetwork {
   }
 
   /** Resets every connection between the two servers. */
-  reset(one: ServerId, other: ServerId): void {
+  reset(one: MemberId, other: MemberId): void {
     this.#link(one, other).reset();
     this.#link(other, one).reset();
   }
@@ -69,7 +69,7 @@ export class ChaosNetwork {
     }
   }
 
-  #link(from: ServerId, to: ServerId): LinkProxy {
+  #link(from: MemberId, to: MemberId): LinkProxy {
     const proxy = this.#proxies.get(from)?.get(to);
     if (proxy === undefined) throw new RangeError(`there is no link from server ${from} to server ${to}`);
     return proxy;

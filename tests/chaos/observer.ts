@@ -1,4 +1,4 @@
-import type { ServerId } from "../../src/engine/raft/entry.ts";
+import type { MemberId } from "../../src/engine/raft/entry.ts";
 import { decodeText, encodeText } from "../../src/base/text.ts";
 import type { Value } from "../../src/sim/linearizability/history.ts";
 import { readEnd, type GetEnd } from "../cluster/harness/kv-client.ts";
@@ -55,17 +55,17 @@ export class ChaosObserver {
     });
   }
 
-  #members(): readonly ServerId[] {
+  #members(): readonly MemberId[] {
     return this.#cluster.members.map(({ id }) => id);
   }
 
-  #applied(ids: readonly ServerId[]): Promise<readonly number[]> {
+  #applied(ids: readonly MemberId[]): Promise<readonly number[]> {
     return Promise.all(
       ids.map(async (id) => (await this.#cluster.client(id).call("Status", {}, ATTEMPT_MS)).lastApplied),
     );
   }
 
-  async #localValues(id: ServerId, keys: readonly string[]): Promise<ReadonlyMap<string, Value>> {
+  async #localValues(id: MemberId, keys: readonly string[]): Promise<ReadonlyMap<string, Value>> {
     const values = new Map<string, Value>();
     await forEach(keys, async (key) => {
       const request = { arg: encodeText(key), consistency: "LOCAL" } as const;
@@ -85,7 +85,7 @@ export class ChaosObserver {
       clientId: CLIENT_ID,
       requestId: this.#writes,
     };
-    const attempt = async (id: ServerId): Promise<boolean> => {
+    const attempt = async (id: MemberId): Promise<boolean> => {
       const reply = await this.#cluster.client(id).call("Put", request, ATTEMPT_MS);
       if (!reply.success) throw new Error(reply.error);
       return true;
@@ -103,7 +103,7 @@ export class ChaosObserver {
     }
   }
 
-  async #readOn(id: ServerId, key: string): Promise<Value> {
+  async #readOn(id: MemberId, key: string): Promise<Value> {
     const request = { arg: encodeText(key), consistency: "LINEARIZABLE" } as const;
     const send = async (): Promise<GetEnd> => {
       const reply = await this.#cluster

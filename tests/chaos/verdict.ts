@@ -1,10 +1,10 @@
-import type { ServerId } from "../../src/engine/raft/entry.ts";
+import type { MemberId } from "../../src/engine/raft/entry.ts";
 import { describeValue, type Operation, type Value } from "../../src/sim/linearizability/history.ts";
 import { checkLinearizability } from "../../src/sim/linearizability/linearizability.ts";
 
 /** The data of one server after the run. */
 export interface FinalState {
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly values: ReadonlyMap<string, Value>;
 }
 

@@ -2,10 +2,14 @@ import { expect, test } from "bun:test";
 import { createLogger } from "../../src/base/observability/logger.ts";
 import { KvStateMachine } from "../../src/engine/kv/state-machine.ts";
 import { needsConversion } from "../../src/etcd-files/conversion-files.ts";
-import { followStandIn, planStandIn, writeStandIn } from "../../src/etcd-files/member-directory.ts";
+import {
+  followPlaceholderDb,
+  planPlaceholderDb,
+  writePlaceholderDb,
+} from "../../src/etcd-files/member-directory.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
 import { createServerStorage, openServerStorage } from "../../src/engine/storage/server-storage.ts";
-import { StandIn } from "../../src/server/stand-in.ts";
+import { PlaceholderDb } from "../../src/server/placeholder-db.ts";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
 import { etcdDisk } from "./recorded.ts";
 
@@ -15,10 +19,10 @@ function create(fs: FileSystem, clusterId: string): Promise<void> {
   return createServerStorage(fs, "/d", { clusterId, serverId: 0, members: [] });
 }
 
-async function createWithStandIn(fs: FileSystem, id: string): Promise<FileSystem> {
+async function createWithPlaceholderDb(fs: FileSystem, id: string): Promise<FileSystem> {
   await create(fs, id);
-  await planStandIn(fs, "/d");
-  await writeStandIn(fs, "/d", id);
+  await planPlaceholderDb(fs, "/d");
+  await writePlaceholderDb(fs, "/d", id);
   return fs;
 }
 
@@ -31,75 +35,81 @@ async function clusterIn(fs: FileSystem, directory: string): Promise<string> {
 test("files at cluster version 1 get no member/, which 08cada9 refuses, and are not set aside for that", async () => {
   const fs = new MemoryDisk().mount();
   await create(fs, "a");
-  await planStandIn(fs, "/d");
-  await new StandIn(fs, "/d", new KvStateMachine(), createLogger("server")).update();
-  expect(await followStandIn(fs, "/d", "x")).toEqual(NO_MOVES);
+  await planPlaceholderDb(fs, "/d");
+  await new PlaceholderDb(fs, "/d", new KvStateMachine(), createLogger("server")).update();
+  expect(await followPlaceholderDb(fs, "/d", "x")).toEqual(NO_MOVES);
   expect(await fs.listDirectory("/d")).toEqual(["raftkv-id", "server_0", "server_0.json"]);
 });
 
 test("files of 08cada9 get a stand-in only in a member/ that the operator has made", async () => {
   const fs = new MemoryDisk().mount();
   await create(fs, "a");
-  await writeStandIn(fs, "/d", "a");
-  expect(await followStandIn(fs, "/d", "x")).toEqual(NO_MOVES);
+  await writePlaceholderDb(fs, "/d", "a");
+  expect(await followPlaceholderDb(fs, "/d", "x")).toEqual(NO_MOVES);
   expect(await fs.listDirectory("/d")).toEqual(["server_0", "server_0.json"]);
   await fs.makeDirectory("/d/member");
   expect(await needsConversion(fs, "/d")).toBe(false);
-  await writeStandIn(fs, "/d", "a");
+  await writePlaceholderDb(fs, "/d", "a");
   expect(fs.exists("/d/member/snap/db")).toBe(true);
 });
 
 test("the files stay while member/ does, and are set aside when it is emptied", async () => {
-  const fs = await createWithStandIn(new MemoryDisk().mount(), "a");
-  expect([await followStandIn(fs, "/d", "x"), await needsConversion(fs, "/d")]).toEqual([NO_MOVES, false]);
+  const fs = await createWithPlaceholderDb(new MemoryDisk().mount(), "a");
+  expect([await followPlaceholderDb(fs, "/d", "x"), await needsConversion(fs, "/d")]).toEqual([
+    NO_MOVES,
+    false,
+  ]);
   await fs.removeFile("/d/member/snap/db");
   const { storage } = await openServerStorage(fs, "/d", 0);
-  await expect(followStandIn(fs, "/d", "x")).rejects.toThrow("another process has locked it");
+  await expect(followPlaceholderDb(fs, "/d", "x")).rejects.toThrow("another process has locked it");
   await storage.close();
-  await followStandIn(fs, "/d", "x");
+  await followPlaceholderDb(fs, "/d", "x");
   expect(await fs.listDirectory("/d")).toEqual(["member", "raftkv-set-aside-a"]);
   expect(await needsConversion(fs, "/d")).toBe(false);
   expect(await clusterIn(fs, "/d/raftkv-set-aside-a")).toBe("a");
 });
 
 test("files of etcd in the place of member/ are converted", async () => {
-  const fs = await createWithStandIn((await etcdDisk("3.7.4", "/restored")).mount(), "a");
+  const fs = await createWithPlaceholderDb((await etcdDisk("3.7.4", "/restored")).mount(), "a");
   await fs.rename("/d/member", "/old");
   await fs.rename("/restored/member", "/d/member");
-  expect(await followStandIn(fs, "/d", "x")).toMatchObject({ setAside: "/d/raftkv-set-aside-a" });
+  expect(await followPlaceholderDb(fs, "/d", "x")).toMatchObject({ setAside: "/d/raftkv-set-aside-a" });
   expect(await needsConversion(fs, "/d")).toBe(true);
 });
 
 test("a member that has rejoined does not get its older files back", async () => {
-  const fs = await createWithStandIn(new MemoryDisk().mount(), "a");
+  const fs = await createWithPlaceholderDb(new MemoryDisk().mount(), "a");
   await fs.rename("/d/member", "/old");
-  await followStandIn(fs, "/d", "x");
+  await followPlaceholderDb(fs, "/d", "x");
   await create(fs, "a");
-  await planStandIn(fs, "/d");
-  await writeStandIn(fs, "/d", "b");
+  await planPlaceholderDb(fs, "/d");
+  await writePlaceholderDb(fs, "/d", "b");
   await fs.rename("/d/member", "/new");
   await fs.rename("/old", "/d/member");
-  await expect(followStandIn(fs, "/d", "x")).rejects.toThrow("writes could be lost");
+  await expect(followPlaceholderDb(fs, "/d", "x")).rejects.toThrow("writes could be lost");
   expect([await clusterIn(fs, "/d"), await clusterIn(fs, "/d/raftkv-set-aside-a")]).toEqual(["a", "a"]);
 });
 
 test("a start that needs the data does not set it aside", async () => {
-  const fs = await createWithStandIn(new MemoryDisk().mount(), "a");
+  const fs = await createWithPlaceholderDb(new MemoryDisk().mount(), "a");
   await fs.rename("/d/member", "/old");
-  await expect(followStandIn(fs, "/d", "x", true)).rejects.toThrow('delete "member" and "raftkv-id"');
+  await expect(followPlaceholderDb(fs, "/d", "x", true)).rejects.toThrow('delete "member" and "raftkv-id"');
   await fs.removeFile("/d/raftkv-id");
-  expect([await followStandIn(fs, "/d", "x", true), await clusterIn(fs, "/d")]).toEqual([NO_MOVES, "a"]);
+  expect([await followPlaceholderDb(fs, "/d", "x", true), await clusterIn(fs, "/d")]).toEqual([
+    NO_MOVES,
+    "a",
+  ]);
 });
 
 test("a copy of member/ alone is refused, and so is a damaged one", async () => {
-  const fs = await createWithStandIn(new MemoryDisk().mount(), "a");
+  const fs = await createWithPlaceholderDb(new MemoryDisk().mount(), "a");
   await fs.makeDirectory("/e");
   await fs.rename("/d/member", "/e/member");
-  await expect(followStandIn(fs, "/e", "x")).rejects.toThrow("has no data itself");
+  await expect(followPlaceholderDb(fs, "/e", "x")).rejects.toThrow("has no data itself");
   await fs.rename("/e/member", "/d/member");
   for (const size of [0, 1024]) {
     await fs.writeFile("/d/member/snap/db", new Uint8Array(size));
-    await expect(followStandIn(fs, "/d", "x")).rejects.toThrow("is damaged");
+    await expect(followPlaceholderDb(fs, "/d", "x")).rejects.toThrow("is damaged");
   }
   expect(await clusterIn(fs, "/d")).toBe("a");
 });
@@ -110,19 +120,19 @@ test.each([
 ])("O3 an old member/ brings its files back, whenever %s", async (_, keepsUnsynced) => {
   for (let step = 0, isDone = false; !isDone; step++) {
     const disk = new MemoryDisk();
-    const first = await createWithStandIn(disk.mount(), "a");
+    const first = await createWithPlaceholderDb(disk.mount(), "a");
     await first.rename("/d/member", "/old");
-    await followStandIn(first, "/d", "x");
-    await createWithStandIn(first, "b");
+    await followPlaceholderDb(first, "/d", "x");
+    await createWithPlaceholderDb(first, "b");
     await first.rename("/d/member", "/new");
     await first.rename("/old", "/d/member");
     disk.crash(() => true);
     const dying = disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null));
-    isDone = (await followStandIn(dying, "/d", "x").catch(() => null)) !== null;
+    isDone = (await followPlaceholderDb(dying, "/d", "x").catch(() => null)) !== null;
     disk.crash(() => keepsUnsynced);
     const fs = disk.mount();
-    await followStandIn(fs, "/d", "y");
-    expect(await followStandIn(fs, "/d", "z")).toEqual(NO_MOVES);
+    await followPlaceholderDb(fs, "/d", "y");
+    expect(await followPlaceholderDb(fs, "/d", "z")).toEqual(NO_MOVES);
     expect([await clusterIn(fs, "/d"), await clusterIn(fs, "/d/raftkv-set-aside-b")]).toEqual(["a", "b"]);
   }
 });

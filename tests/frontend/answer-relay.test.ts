@@ -1,6 +1,6 @@
 /** A frontend takes large answers from its servers only when their clients have room. */
 import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
-import { NO_TRUST } from "../../src/auth/identity.ts";
+import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { integerTag, MessageCursor } from "../../src/base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import { CurrentCluster } from "../../src/client/current-cluster.ts";
@@ -43,7 +43,7 @@ let madeBytes: number;
 beforeEach(async () => {
   fakes = await FakeCluster.start(2);
   fakes.store(0).lead(1);
-  current = new CurrentCluster(NO_TRUST);
+  current = new CurrentCluster(NO_AUTHENTICATOR);
   current.set(fakes.cluster);
   const limits = { maxKeyBytes: 64, maxValueBytes: 1024, maxPendingBytes: MIB };
   frontend = new RpcServer();

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { NO_TRUST } from "../../src/auth/identity.ts";
+import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { RaftKvError, type ErrorCode } from "../../src/base/errors.ts";
 import { CurrentCluster } from "../../src/client/current-cluster.ts";
 import { frontEndService, noServerManager } from "../../src/api/native/frontend-service.ts";
@@ -17,7 +17,7 @@ test.each(["unavailable", "io"] satisfies ErrorCode[])(
     await using fakes = await FakeCluster.start(2);
     fakes.store(0).lead(1);
     fakes.store(0).onRemove = async () => ({ success: true });
-    const current = new CurrentCluster(NO_TRUST);
+    const current = new CurrentCluster(NO_AUTHENTICATOR);
     current.set(fakes.cluster);
     const service = frontEndService({
       compare: async () => ({}),

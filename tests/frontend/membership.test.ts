@@ -1,5 +1,5 @@
 import { describe, expect, setDefaultTimeout, test } from "bun:test";
-import { NO_TRUST } from "../../src/auth/identity.ts";
+import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import type { Cluster } from "../../src/client/cluster.ts";
 import { deadlineIn } from "../../src/base/deadline.ts";
 import { CurrentCluster } from "../../src/client/current-cluster.ts";
@@ -27,7 +27,9 @@ class Scene implements AsyncDisposable {
   readonly membership: Membership;
   /** What onMembers was called with. */
   readonly reported: Cluster[] = [];
-  readonly current = new CurrentCluster(NO_TRUST, { onMembers: (cluster) => this.reported.push(cluster) });
+  readonly current = new CurrentCluster(NO_AUTHENTICATOR, {
+    onMembers: (cluster) => this.reported.push(cluster),
+  });
 
   private constructor(fakes: FakeCluster) {
     this.fakes = fakes;
@@ -134,7 +136,7 @@ describe("a membership change", () => {
   });
 
   test("without a cluster is answered at once", async () => {
-    const current = new CurrentCluster(NO_TRUST);
+    const current = new CurrentCluster(NO_AUTHENTICATOR);
     current.set(null);
     expect(codeOf(await new Membership(current).add(ADD, null))).toEqual([true, "NO_CLUSTER"]);
   });

@@ -1,6 +1,6 @@
 /** A frontend that only routes (raftkv --servers). */
 import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
-import { NO_TRUST } from "../../src/auth/identity.ts";
+import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import type { RaftKvError } from "../../src/base/errors.ts";
 import { parseConfig, type Config } from "../../src/base/config/config.ts";
 import { startPointedFrontend, type Frontend } from "../../src/frontend/frontend.ts";
@@ -50,7 +50,13 @@ afterEach(async () => {
 });
 
 async function point(...seeds: readonly Seed[]): Promise<void> {
-  frontend = await startPointedFrontend({ config, tls: null, trust: NO_TRUST, seeds, version: "test" });
+  frontend = await startPointedFrontend({
+    config,
+    tls: null,
+    authenticator: NO_AUTHENTICATOR,
+    seeds,
+    version: "test",
+  });
 }
 
 test("the address of one server is enough to find the others and the leader", async () => {

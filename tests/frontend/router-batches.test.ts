@@ -1,6 +1,6 @@
 /** PutMany is routed, retried and limited like Put. Its writes are not decoded. */
 import { expect, setDefaultTimeout, test } from "bun:test";
-import { NO_TRUST } from "../../src/auth/identity.ts";
+import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { CurrentCluster } from "../../src/client/current-cluster.ts";
 import { Router } from "../../src/frontend/router.ts";
 import { MAX_MESSAGE_BYTES } from "../../src/net/wire/definition.ts";
@@ -21,7 +21,7 @@ function routerTo(current: CurrentCluster): Router {
 }
 
 function routerToFakes(fakes: FakeCluster): Router {
-  const current = new CurrentCluster(NO_TRUST);
+  const current = new CurrentCluster(NO_AUTHENTICATOR);
   current.set(fakes.cluster);
   return routerTo(current);
 }
@@ -135,7 +135,7 @@ test("I3: a batch that exceeds the frontend's memory limit is answered with OVER
 });
 
 test("a PutMany is answered at once while there is no cluster", async () => {
-  const current = new CurrentCluster(NO_TRUST);
+  const current = new CurrentCluster(NO_AUTHENTICATOR);
   current.set(null);
   const reply = await routerTo(current).putMany(batchOf(), PATIENT_MS);
   expect(reply).toMatchObject({ wrongLeader: true, code: "NO_CLUSTER" });

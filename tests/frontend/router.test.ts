@@ -1,5 +1,5 @@
 import { describe, expect, setDefaultTimeout, test } from "bun:test";
-import { NO_TRUST } from "../../src/auth/identity.ts";
+import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { budgetMs } from "../../src/base/deadline.ts";
 import type { Cluster } from "../../src/client/cluster.ts";
 import { CurrentCluster } from "../../src/client/current-cluster.ts";
@@ -20,7 +20,7 @@ const limits = { maxKeyBytes: 64, maxValueBytes: 1024, maxPendingBytes: 1 << 20 
 
 /** A router with its current cluster. */
 class Routing {
-  readonly current = new CurrentCluster(NO_TRUST);
+  readonly current = new CurrentCluster(NO_AUTHENTICATOR);
   readonly #router = new Router({ current: this.current, limits, requestTimeoutMs: PATIENT_MS });
 
   routeTo(cluster: Cluster | "changing" | null): void {
@@ -242,7 +242,7 @@ describe("when the cluster's members change", () => {
     const before = members.map((member) => (member.id === 2 ? { ...member, address: nowhere } : member));
     const router = new Routing();
     router.routeTo({ clusterId, members: before });
-    const idle = new CurrentCluster(NO_TRUST);
+    const idle = new CurrentCluster(NO_AUTHENTICATOR);
     idle.set({ clusterId, members: before });
     expect(meaning(await router.put(putOf(), PATIENT_MS))).toEqual(SERVED);
     expect(fakes.store(2).puts).toHaveLength(1);
@@ -352,7 +352,7 @@ describe("outcomes", () => {
       },
     };
     const router = new Router({
-      current: new CurrentCluster(NO_TRUST),
+      current: new CurrentCluster(NO_AUTHENTICATOR),
       limits: broken,
       requestTimeoutMs: PATIENT_MS,
     });

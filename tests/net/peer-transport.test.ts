@@ -1,5 +1,5 @@
 import { afterEach, beforeEach, expect, spyOn, test } from "bun:test";
-import { NO_TRUST } from "../../src/auth/identity.ts";
+import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
 import type { PeerReply } from "../../src/engine/node/peer-message.ts";
 import type { Configuration } from "../../src/engine/raft/configuration.ts";
@@ -36,7 +36,7 @@ function transportFor(electionTimeoutMs: number): PeerTransport {
     "c",
     ({ address }) => (address === "" ? `127.0.0.1:${port}` : address),
     electionTimeoutMs,
-    NO_TRUST.asServer,
+    NO_AUTHENTICATOR.asServer,
   );
 }
 

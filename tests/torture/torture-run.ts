@@ -1,5 +1,5 @@
 import type { Random } from "../../src/base/random.ts";
-import type { ServerId } from "../../src/engine/raft/entry.ts";
+import type { MemberId } from "../../src/engine/raft/entry.ts";
 import type { Deployment } from "../cluster/harness/deployment.ts";
 import { frontendClient, serversClient } from "../cluster/harness/kv-client.ts";
 import { Auditor } from "./auditor.ts";
@@ -31,11 +31,11 @@ export class TortureRun {
   readonly deployment: Deployment;
   readonly ledger = new Ledger();
   readonly auditor: Auditor;
-  readonly #ids: readonly ServerId[];
+  readonly #ids: readonly MemberId[];
   readonly #random: Random;
   #writers: Writers | null = null;
 
-  constructor(deployment: Deployment, ids: readonly ServerId[], random: Random) {
+  constructor(deployment: Deployment, ids: readonly MemberId[], random: Random) {
     this.deployment = deployment;
     this.#ids = ids;
     this.#random = random;

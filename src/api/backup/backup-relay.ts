@@ -2,7 +2,7 @@
 import { deadlineIn } from "../../base/deadline.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { CurrentCluster } from "../../client/current-cluster.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import type { ServiceRpcs, BackupTarget, ReportArchivedArgs } from "../../net/wire/wire.ts";
 import { passOn } from "../pass-on.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
@@ -39,7 +39,7 @@ export function tellMembers(
   current: CurrentCluster,
   report: ReportArchivedArgs,
   call: CallContext,
-  except: ServerId | null,
+  except: MemberId | null,
 ): Promise<readonly PromiseSettledResult<object>[]> {
   const members = current.connection?.cluster.members.filter(({ id }) => id !== except) ?? [];
   return Promise.allSettled(
@@ -49,7 +49,7 @@ export function tellMembers(
 
 /** Rejects with the member's GrpcError, or with RaftKvError if there is no such member. */
 async function relay(
-  { connection, trust, absence }: CurrentCluster,
+  { connection, authenticator, absence }: CurrentCluster,
   method: keyof ServiceRpcs["Backup"],
   args: BackupTarget,
   call: CallContext,
@@ -60,5 +60,5 @@ async function relay(
   if (to === undefined) throw new RaftKvError("unavailable", "the cluster has no leader");
   const client = connection.client(to);
   if (client === null) throw new RaftKvError("unavailable", `server ${to} is no member`);
-  return passOn({ trust, call, timeoutMs }, client, ["Backup", method], args);
+  return passOn({ authenticator, call, timeoutMs }, client, ["Backup", method], args);
 }

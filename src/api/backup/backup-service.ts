@@ -1,5 +1,5 @@
 /** The service Backup at a member: what the agent of a continuous backup reads, and what it reports. */
-import { NO_NEEDS, type Rights } from "../../auth/rights.ts";
+import { NO_PERMISSIONS, type Rights } from "../../auth/rights.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { counter, invalid } from "../../base/received.ts";
 import type { Clock } from "../../engine/node/clock.ts";
@@ -54,14 +54,14 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
     ReadLog: async (args, call) => {
       const reply = await readLog(context, args);
       // The caller may have lost its rights with these very entries.
-      rights.check(call, NO_NEEDS);
+      rights.check(call, NO_PERMISSIONS);
       return reply;
     },
 
     TakeBase: async (args, call) => {
       checkTarget(args);
       const reply = await takeBase(context);
-      rights.check(call, NO_NEEDS);
+      rights.check(call, NO_PERMISSIONS);
       return reply;
     },
 

@@ -3,7 +3,7 @@ import { bytesTag, integerTag, MessageCursor } from "../../base/protobuf/message
 import { encodeMessage, MessageWriter } from "../../base/protobuf/message-writer.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { HEADER, RESPONSE_HEADER } from "../../engine/kv/txn/etcd-fields.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import { etcdClusterIdOf, memberIdOf, type LongIds } from "../../engine/storage/member-ids.ts";
 import { encodeFields, type Fields, type Etcd } from "../../net/wire/etcd-codec.ts";
 
@@ -26,7 +26,7 @@ export class ResponseHeaders {
   readonly #identity: Buffer;
   readonly #term: () => number;
 
-  constructor(clusterId: string, id: ServerId, term: () => number, longIds?: LongIds) {
+  constructor(clusterId: string, id: MemberId, term: () => number, longIds?: LongIds) {
     this.#identity = encodeMessage([
       [RESPONSE_HEADER.cluster_id, etcdClusterIdOf({ clusterId, longIds })],
       [RESPONSE_HEADER.member_id, memberIdOf({ clusterId, longIds }, id)],

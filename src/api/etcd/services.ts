@@ -1,5 +1,5 @@
 /** Everything that a server serves to etcd's clients. Every server answers every call. */
-import type { Trust } from "../../auth/identity.ts";
+import type { Authenticator } from "../../auth/identity.ts";
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
@@ -61,7 +61,7 @@ export interface EtcdServicesOptions {
   readonly finished?: StreamSteps;
   readonly requestLimits: RequestLimits;
   readonly maxLearners: number;
-  readonly trust: Trust;
+  readonly authenticator: Authenticator;
   readonly rights: Rights;
   readonly tokens: Tokens;
   readonly passwords: Passwords;
@@ -91,7 +91,7 @@ export class EtcdServices {
     const access = new StoreAccess(node, routing, headers, clock, rights, capacity);
     const quotaUsage = new QuotaUsage(machine);
     node.observe({ afterTurn: () => quotaUsage.step() && node.wake(), halted: () => quotaUsage.stop() });
-    routing.desk.gate = new QuotaGate({ node, machine, usage: quotaUsage, tally: this.limitTally });
+    routing.forwardHandler.gate = new QuotaGate({ node, machine, usage: quotaUsage, tally: this.limitTally });
     const hasLeader = (): boolean => node.status().leaderId !== null;
     const context = { ...options, hasLeader, access, headers, hub, leaseClock, clusterId };
     options.onApplied(() => {

@@ -4,7 +4,7 @@
  */
 import { unreachable } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import type { Caller as Origin, Needs, Rights } from "../../auth/rights.ts";
+import type { Caller as Origin, RequiredPermissions, Rights } from "../../auth/rights.ts";
 import { ViewedPut } from "../../engine/kv/commands/command-codec.ts";
 import type { Command, CommandContent, RoutedCall } from "../../engine/kv/commands/command.ts";
 import type { CommandResult } from "../../engine/kv/state-machine.ts";
@@ -23,9 +23,9 @@ import {
   REFUSALS,
 } from "../../net/wire/etcd-errors.ts";
 import { parseCallIds, ROUTED_CALL } from "../../routing/call-ids.ts";
-import type { Answerer, Urgency } from "../../routing/leader-desk.ts";
+import type { Answerer, Urgency } from "../../routing/forward-handler.ts";
 import type { WriteOutcome, Writer } from "../../routing/pending-writes.ts";
-import type { Asker } from "../../routing/question-routing.ts";
+import type { Asker } from "../../routing/leader-request-routing.ts";
 import type { Routing } from "../../routing/routing.ts";
 import { RETRY_MS } from "../../routing/write-routing.ts";
 import type { ResponseHeaders } from "./header.ts";
@@ -73,7 +73,7 @@ export class StoreAccess {
    * Resolves when this server has applied everything that was acknowledged before. Rejects with GrpcError, also if the caller lacks a
    * right.
    */
-  ready(call: Caller, needs: Needs): Promise<void> {
+  ready(call: Caller, needs: RequiredPermissions): Promise<void> {
     return this.whenReady(call, needs, () => {});
   }
 
@@ -85,7 +85,7 @@ export class StoreAccess {
   /** As `ready`, and then resolves to what `read` returns. It takes one promise, and `await` would take several. */
   whenReady<R>(
     call: Caller,
-    needs: Needs,
+    needs: RequiredPermissions,
     read: () => R | Promise<R>,
     deadlineMs = this.#deadlineOf(call),
     attempt: Promise<Readiness> = this.#node.read(),
@@ -107,7 +107,7 @@ export class StoreAccess {
   }
 
   /** Resolves when the applied state may be read, however old it is. Rejects if the caller lacks a right. */
-  async local(call: Caller, needs: Needs): Promise<void> {
+  async local(call: Caller, needs: RequiredPermissions): Promise<void> {
     if (this.#rights.isCatchingUp) return this.ready(call, needs);
     if (!this.#node.hasResumed) await this.resumed(call);
     call.record.waitEndedMs = this.#clock.nowMs();
@@ -131,8 +131,8 @@ export class StoreAccess {
       isChange = false,
       urgency = null,
     }: { readonly isChange?: boolean; readonly urgency?: Urgency | null } = {},
-  ): (call: Caller, request: Buffer, needs: Needs) => Promise<Buffer> {
-    this.#routing.desk.serve(path, answerer, urgency);
+  ): (call: Caller, request: Buffer, needs: RequiredPermissions) => Promise<Buffer> {
+    this.#routing.forwardHandler.serve(path, answerer, urgency);
     return async (call, request, needs) => {
       const asker: Asker = {
         deadlineMs: this.#deadlineOf(call),
@@ -143,7 +143,7 @@ export class StoreAccess {
       // What the caller needs may depend on the keys of a lease. An urgent question goes by those that this member knows.
       for (let mustCatchUp = this.#rights.isEnabled && urgency === null; ; mustCatchUp = true) {
         if (mustCatchUp) await this.ready(call, needs);
-        const outcome = await this.#routing.questions.ask(path, request, asker);
+        const outcome = await this.#routing.leaderRequests.ask(path, request, asker);
         if (outcome === "denied") continue;
         if (outcome === "timedOut") throw etcdError("request timed out");
         if (outcome instanceof GrpcError) throw outcome;
@@ -249,7 +249,7 @@ type UseOutcome<R> = (outcome: RoutedOutcome) => R | Promise<R>;
 interface ClientWrite<R> {
   readonly call: Caller;
   readonly command: Command;
-  readonly needs: Needs;
+  readonly needs: RequiredPermissions;
   readonly needsLeadership: boolean;
   readonly use: UseOutcome<R>;
 }

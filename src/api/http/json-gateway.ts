@@ -11,7 +11,7 @@ import type protobuf from "protobufjs";
 import { defined } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { HttpHandler, HttpRequest } from "../../net/grpc/http1/http1.ts";
-import { Room, Share, type Claim } from "../../net/grpc/http2/room.ts";
+import { MemorySemaphore, Share, type Claim } from "../../net/grpc/http2/memory-semaphore.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
@@ -58,7 +58,7 @@ const queue = new TurnQueue();
 
 /** The beginning of an answer waits here for its turn. So only 64 of those that may be large are begun at a time. */
 const EXPECTED_BYTES = 1024 * 1024;
-const answers = new Room({
+const answers = new MemorySemaphore({
   totalBytes: 64 * EXPECTED_BYTES,
   shareBytes: 32 * EXPECTED_BYTES,
   patienceMs: 1000,

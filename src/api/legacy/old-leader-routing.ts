@@ -8,15 +8,15 @@ import type { Caller } from "../../auth/rights.ts";
 import { FIRST_VERSION } from "../../engine/kv/cluster-version.ts";
 import { decodeCommand, encodeCommand } from "../../engine/kv/commands/command-codec.ts";
 import type { Command, RoutedCall } from "../../engine/kv/commands/command.ts";
-import type { ServerId, Term } from "../../engine/raft/entry.ts";
+import type { MemberId, Term } from "../../engine/raft/entry.ts";
 import { GrpcError } from "../../net/grpc/status.ts";
 import { CallIds, formatCallIds } from "../../routing/call-ids.ts";
 import type {
   Forward,
   ForwardReply,
   LeaderLink,
-  Question,
-  QuestionReply,
+  LeaderRequest,
+  LeaderReply,
   Silence,
 } from "../../routing/leader-link.ts";
 import type { WriteOutcome, Writer } from "../../routing/pending-writes.ts";
@@ -27,7 +27,7 @@ import type { OldLeader, OldReply } from "./old-leader.ts";
 type OldCalls = Pick<OldLeader, "write" | "call" | "close">;
 
 /** Returns null for a server that is no member. */
-type Connect = (id: ServerId) => OldCalls | null;
+type Connect = (id: MemberId) => OldCalls | null;
 
 interface NotedWrite {
   readonly command: Command;
@@ -42,21 +42,21 @@ const NO_REFUSAL = { refusal: null, rightsIndex: 0, committed: null } as const;
 /** As `createRouting`. A write that an old leader refuses rejects with that GrpcError. */
 export function routingWithOldLeaders(parts: RoutingParts, connect: Connect): Routing {
   const link = new OldLeaderLink(parts, connect);
-  const { writes, questions, desk } = createRouting({ ...parts, link });
+  const { writes, leaderRequests, forwardHandler } = createRouting({ ...parts, link });
   const { node } = parts;
   return {
-    desk,
+    forwardHandler,
     writes: {
       write: (command, writer) =>
         node.clusterVersion > FIRST_VERSION
           ? writes.write(command, writer)
           : link.write(writes, command, writer),
     },
-    questions: {
+    leaderRequests: {
       ask(topic, body, asker) {
         if (node.clusterVersion === FIRST_VERSION && asker.caller !== undefined)
           link.askers.set(body, asker.caller);
-        return questions.ask(topic, body, asker);
+        return leaderRequests.ask(topic, body, asker);
       },
     },
   };
@@ -96,19 +96,19 @@ class OldLeaderLink implements LeaderLink {
     return outcome;
   }
 
-  forward(to: ServerId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void {
+  forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void {
     const old = this.#oldLeader;
     if (old === null) this.#parts.link.forward(to, request, this.#noticing(to, settle));
     else void this.#pass(old, request.commands).then(settle);
   }
 
-  ask(to: ServerId, question: Question, settle: (reply: QuestionReply | Silence) => void): void {
+  ask(to: MemberId, leaderRequest: LeaderRequest, settle: (reply: LeaderReply | Silence) => void): void {
     const old = this.#oldLeader;
-    const caller = old === null ? undefined : this.askers.get(question.body);
+    const caller = old === null ? undefined : this.askers.get(leaderRequest.body);
     if (old === null || caller === undefined)
-      return this.#parts.link.ask(to, question, this.#noticing(to, settle));
+      return this.#parts.link.ask(to, leaderRequest, this.#noticing(to, settle));
     void old
-      .call(caller, [question.topic, question.body], question.timeoutMs)
+      .call(caller, [leaderRequest.topic, leaderRequest.body], leaderRequest.timeoutMs)
       .then((answer) => settle(typeof answer === "string" ? answer : { ...NO_REFUSAL, answer }));
   }
 
@@ -119,7 +119,7 @@ class OldLeaderLink implements LeaderLink {
   }
 
   /** Notes a leader that does not know the message. Routing sends the message again after a pause. */
-  #noticing<R>(to: ServerId, settle: (reply: R | Silence) => void): (reply: R | Silence) => void {
+  #noticing<R>(to: MemberId, settle: (reply: R | Silence) => void): (reply: R | Silence) => void {
     const { node } = this.#parts;
     if (node.clusterVersion > FIRST_VERSION) return settle;
     return (reply) => {

@@ -1,12 +1,12 @@
 /** Calls a leader of release 0.1 as a client would, with the credentials of that client. */
 import type { RaftKvError } from "../../base/errors.ts";
 import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
-import type { Trust } from "../../auth/identity.ts";
+import type { Authenticator } from "../../auth/identity.ts";
 import type { Caller } from "../../auth/rights.ts";
 import { putOutcome } from "../../client/attempt-outcome.ts";
 import type { Command, RoutedCall } from "../../engine/kv/commands/command.ts";
 import { encodeWrite } from "../../engine/kv/commands/write-codec.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import { HEADER } from "../../engine/kv/txn/etcd-fields.ts";
 import type { GrpcClient } from "../../net/grpc/client/client.ts";
 import { frameMessage } from "../../net/grpc/message.ts";
@@ -38,26 +38,26 @@ const DOUBTFUL: ReadonlySet<number> = new Set([
 
 /** Returns a function that connects to a member. Both functions return null for a server that is no member. */
 export function oldLeaders(
-  trust: Trust,
-  addressOf: (id: ServerId) => string | null,
-): (id: ServerId) => OldLeader | null {
+  authenticator: Authenticator,
+  addressOf: (id: MemberId) => string | null,
+): (id: MemberId) => OldLeader | null {
   return (id) => {
     const address = addressOf(id);
-    return address === null ? null : new OldLeader(trust, address);
+    return address === null ? null : new OldLeader(authenticator, address);
   };
 }
 
 export class OldLeader {
-  readonly #trust: Trust;
+  readonly #authenticator: Authenticator;
   readonly #address: string;
   readonly #etcd: GrpcClient;
   readonly #native: RpcClient<"KeyValueStore">;
 
-  constructor(trust: Trust, address: string) {
-    this.#trust = trust;
+  constructor(authenticator: Authenticator, address: string) {
+    this.#authenticator = authenticator;
     this.#address = address;
-    this.#etcd = trust.dialer.newClient(address, { maxMessageBytes: Infinity });
-    this.#native = new RpcClient("KeyValueStore", address, trust.dialer);
+    this.#etcd = authenticator.dialer.newClient(address, { maxMessageBytes: Infinity });
+    this.#native = new RpcClient("KeyValueStore", address, authenticator.dialer);
   }
 
   /** Sends a write in the API that its client has used, because the APIs have different limits. */
@@ -82,9 +82,9 @@ export class OldLeader {
         path,
         frameMessage(request),
         { timeoutMs, metadata },
-        (answer, { error, isUnseen }) => {
+        (answer, { error, isUnprocessed }) => {
           if (answer !== null) resolve(withoutHeader(answer));
-          else if (isUnseen || error?.message === NOT_LEADER.message) resolve("unseen");
+          else if (isUnprocessed || error?.message === NOT_LEADER.message) resolve("unseen");
           else resolve(error === null || DOUBTFUL.has(error.status) ? "lost" : error);
         },
       );
@@ -119,8 +119,10 @@ export class OldLeader {
 
   #credentialsOf(caller: Caller): Metadata {
     const { connection } = caller;
-    if (connection === null) return this.#trust.asServer.credentials(this.#address);
-    return this.#trust.credentialsOf({ connection, header: (name) => caller.header(name) })(this.#address);
+    if (connection === null) return this.#authenticator.asServer.credentials(this.#address);
+    return this.#authenticator.credentialsOf({ connection, header: (name) => caller.header(name) })(
+      this.#address,
+    );
   }
 }
 

@@ -1,6 +1,6 @@
 /** The service Limits of raft.proto. Like etcd's services, it fails with gRPC statuses. */
-import type { Trust } from "../../auth/identity.ts";
-import type { Needs } from "../../auth/rights.ts";
+import type { Authenticator } from "../../auth/identity.ts";
+import type { RequiredPermissions } from "../../auth/rights.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { LIMITS_VERSION } from "../../engine/kv/cluster-version.ts";
 import {
@@ -33,12 +33,12 @@ import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
 /** A member that takes longer is reported as silent. */
 const MEMBER_TIMEOUT_MS = 1000;
 
-const ROOT: Needs = () => ["root"];
+const ROOT: RequiredPermissions = () => ["root"];
 
 export interface LimitContext extends EtcdContext {
   readonly node: Pick<Node, "status">;
   readonly members: Pick<Members, "list" | "reachedAddressOf">;
-  readonly trust: Trust;
+  readonly authenticator: Authenticator;
   readonly limitTally: LimitTally;
   readonly quotaUsage: QuotaUsage;
 }
@@ -102,11 +102,11 @@ function ownStatuses({ machine, limitTally, quotaUsage }: LimitContext): readonl
 }
 
 async function listOfCluster(context: LimitContext): Promise<LimitList> {
-  const { machine, members, node, trust } = context;
+  const { machine, members, node, authenticator } = context;
   const others =
     machine.clusterInfo.limits.length === 0 ? [] : members.list().filter(({ id }) => id !== node.status().id);
   const answers = await Promise.all(
-    others.map((member) => statusesAt(trust, members.reachedAddressOf(member))),
+    others.map((member) => statusesAt(authenticator, members.reachedAddressOf(member))),
   );
   const theirs = answers.flatMap((statuses) => statuses ?? []);
   const limits = ownStatuses(context).map(({ limit, uses }) => {
@@ -132,8 +132,11 @@ function sumOfUses(sum: MeasureUse, { measure, used, reached }: MeasureUse): Mea
 }
 
 /** Resolves to null if the member does not answer. */
-async function statusesAt(trust: Trust, address: string): Promise<readonly LimitStatus[] | null> {
-  const client = new RpcClient("KeyValueStore", address, trust.asServer);
+async function statusesAt(
+  authenticator: Authenticator,
+  address: string,
+): Promise<readonly LimitStatus[] | null> {
+  const client = new RpcClient("KeyValueStore", address, authenticator.asServer);
   const request = frameMessage(LIST_LIMITS.encodeRequest({ local: true }));
   const answer = await new Promise<Buffer | null>((resolve) => {
     callUnary(client.grpc, RPC.Limits.ListLimits.path, request, { timeoutMs: MEMBER_TIMEOUT_MS }, resolve);

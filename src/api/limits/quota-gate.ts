@@ -12,7 +12,7 @@ import { isInRange, onlyKeyOf, singleKey, type KeyRange } from "../../engine/kv/
 import { QUOTAS, type Limit, type Quota } from "../../engine/kv/limits.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Node } from "../../engine/node/node.ts";
-import type { ProposalGate, Ticket } from "../../routing/leader-desk.ts";
+import type { ProposalGate, Ticket } from "../../routing/forward-handler.ts";
 import { LATER } from "../../routing/leader-link.ts";
 import { subjectText, type LimitTally } from "./limit-tally.ts";
 import type { QuotaUsage } from "./quota-usage.ts";

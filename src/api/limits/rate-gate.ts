@@ -12,7 +12,7 @@ import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import { errorWith, etcdError } from "../../net/wire/etcd-errors.ts";
 import { announceDelay, CROWDED } from "./delay-notice.ts";
 import { subjectText } from "./limit-tally.ts";
-import type { Passage } from "./passage.ts";
+import type { RateReservation } from "./rate-reservation.ts";
 import type { RateQueue } from "./rate-queue.ts";
 import type { Rates } from "./rates.ts";
 import type { Declaration } from "../../net/declaration.ts";
@@ -21,7 +21,7 @@ import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { METHODS } from "../../net/methods.ts";
 import type { RequestLimits } from "../../net/requests/request-limits.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
-import { demandOf } from "./call-demand.ts";
+import { requestCostOf } from "./request-cost.ts";
 import { failsInReply } from "../calls/pipeline.ts";
 import { CALL_BYTES } from "../../net/grpc/server/call-memory.ts";
 
@@ -86,7 +86,7 @@ class GatedCall implements CallHandler {
 
   #hasPassed = false;
   #hasEnded = false;
-  #passage: Passage | null = null;
+  #reservation: RateReservation | null = null;
   #deadline: Timer | null = null;
 
   constructor(route: Route, call: ServerCall, handler: CallHandler) {
@@ -119,7 +119,7 @@ class GatedCall implements CallHandler {
 
   cancelled(): void {
     if (!this.#hasPassed) {
-      this.#passage?.leave();
+      this.#reservation?.leave();
       this.#takeRequest();
     }
     this.#handler.cancelled();
@@ -133,8 +133,8 @@ class GatedCall implements CallHandler {
   run(): void {
     const request = this.#request;
     if (request === null || this.#call.isOver) return this.cancelled();
-    this.#passage = this.#passageOf(request);
-    if (this.#passage?.enter(() => this.#pass()) === false) this.#wait(request, this.#passage);
+    this.#reservation = this.#reservationOf(request);
+    if (this.#reservation?.enter(() => this.#pass()) === false) this.#wait(request, this.#reservation);
     else this.#pass();
   }
 
@@ -155,17 +155,17 @@ class GatedCall implements CallHandler {
   }
 
   /** A call that its handler will refuse takes nothing from the rates, and is not delayed. */
-  #passageOf(request: Buffer): Passage | null {
+  #reservationOf(request: Buffer): RateReservation | null {
     const [{ gate, rpc, decode }, call] = [this.#route, this.#call];
     const { rates, rights, machine } = gate.parts;
     const keys = keysOfRequest(rpc, decode, call, request);
     if (keys === null) return null;
-    const passageWithin = (visible: readonly KeyRange[] | null): Passage | null =>
-      rates.passageOf(demandOf(keys, machine.store, visible), () => rights.userOf(call));
+    const passageWithin = (visible: readonly KeyRange[] | null): RateReservation | null =>
+      rates.reservationOf(requestCostOf(keys, machine.store, visible), () => rights.userOf(call));
     try {
-      const passage = passageWithin(null);
-      if (passage === null || !rights.mayTouch(call, keys)) return null;
-      if (!keys.isFiltered || keys.operation?.kind !== "range") return passage;
+      const reservation = passageWithin(null);
+      if (reservation === null || !rights.mayTouch(call, keys)) return null;
+      if (!keys.isFiltered || keys.operation?.kind !== "range") return reservation;
       return passageWithin(rights.sightOf(call, keys.operation.range).ranges);
     } catch (error) {
       if (error instanceof GrpcError) return null;
@@ -173,12 +173,12 @@ class GatedCall implements CallHandler {
     }
   }
 
-  #wait(request: Buffer, passage: Passage): void {
+  #wait(request: Buffer, reservation: RateReservation): void {
     const call = this.#call;
     const { gate } = this.#route;
     const bytes = gate.asideBytes + CALL_BYTES + request.length;
     const isCrowded = bytes > MAX_ASIDE_BYTES || call.header(CROWDED) !== null;
-    const hasUsedReserve = (passage.crowd - 1) * (CALL_BYTES + request.length) > RESERVED_BYTES;
+    const hasUsedReserve = (reservation.crowd - 1) * (CALL_BYTES + request.length) > RESERVED_BYTES;
     if (isCrowded && (hasUsedReserve || bytes > 2 * MAX_ASIDE_BYTES))
       return this.#refuseBecause("has too many waiting calls");
     gate.waiting.add(this);
@@ -201,22 +201,22 @@ class GatedCall implements CallHandler {
   }
 
   #refuseBecause(why: string): void {
-    const queue = this.#passage?.queue ?? null;
+    const queue = this.#reservation?.queue ?? null;
     if (queue !== null) this.refuse(refusalBy(queue, why));
   }
 
   #pass(): void {
     const call = this.#call;
-    const passage = this.#passage;
+    const reservation = this.#reservation;
     const request = this.#takeRequest();
     if (request === null || call.isOver) return this.cancelled();
     this.#hasPassed = true;
-    if (passage !== null) {
+    if (reservation !== null) {
       if (call.record.delay !== null) call.record.delay.endedMs = this.#route.gate.parts.clock.nowMs();
       const { onEnded } = call;
-      call.record.onAnswer = (bytes) => passage.answered(bytes);
+      call.record.onAnswer = (bytes) => reservation.answered(bytes);
       call.onEnded = (status) => {
-        passage.finish();
+        reservation.finish();
         onEnded?.(status);
       };
     }

@@ -2,9 +2,9 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import { keysWithPrefix, type KeyRange } from "../../engine/kv/key-range.ts";
 import { RATES, subjectId, type Limit, type Rate } from "../../engine/kv/limits.ts";
-import { amountOf, type Demand, isOfWrites } from "./call-demand.ts";
+import { amountOf, type RequestCost, isOfWrites } from "./request-cost.ts";
 import type { LimitTally } from "./limit-tally.ts";
-import { Passage, type Charge } from "./passage.ts";
+import { RateReservation, type Charge } from "./rate-reservation.ts";
 import { RateQueue, type QueueMember, type RateUse } from "./rate-queue.ts";
 
 /** The least time between two reports. A member whose rates have no calls sends none. */
@@ -65,19 +65,19 @@ export class Rates {
   }
 
   /** Returns the way of a call through its rates; null if it has none. `userOf` is called only if a user has a rate. */
-  passageOf(demand: Demand, userOf: () => ByteString): Passage | null {
+  reservationOf(requestCost: RequestCost, userOf: () => ByteString): RateReservation | null {
     const charges: Charge[] = [];
     let user: ByteString | undefined;
     for (const { queue, range } of this.#byName.values()) {
       if (range === null && queue.limit.name !== (user ??= userOf())) continue;
-      const amount = amountOf(demand, queue.rate, range);
+      const amount = amountOf(requestCost, queue.rate, range);
       if (amount !== 0)
-        charges.push({ queue, amount, priority: isOfWrites(queue.rate) ? demand.priority : 0 });
+        charges.push({ queue, amount, priority: isOfWrites(queue.rate) ? requestCost.priority : 0 });
     }
     if (charges.length === 0) return null;
     // The tightest comes first, so that a flood which waits for it takes nothing from those who share the others.
     charges.sort((a, b) => b.queue.durationOf(b.amount) - a.queue.durationOf(a.amount));
-    return new Passage(charges, this.#parts);
+    return new RateReservation(charges, this.#parts);
   }
 
   /** Returns what the callers of this member use per second; null for an unknown rate. */

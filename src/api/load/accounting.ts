@@ -1,7 +1,7 @@
 /** Counts what the clients of this member have caused, in one set of tables for each of the last seconds. Nothing of it is replicated. */
 import type { Clock, Timer } from "../../engine/node/clock.ts";
 import { COST, figuresOf, prefixOf, shares } from "./call-cost.ts";
-import { Figures } from "./figures.ts";
+import { LoadCounters } from "./load-counters.ts";
 import type { FinishedCall, FinishedCalls } from "./finished-calls.ts";
 import { LoadTables } from "./load-tables.ts";
 import { MAX_SECONDS } from "../../net/wire/arguments.ts";
@@ -132,11 +132,11 @@ export class Accounting {
     const count = calls.watchStreams.values().reduce((sum, { watches }) => sum + watches.size, 0);
     const stride = Math.ceil(count / EXACT_WATCHES);
     const [inStep, lagging] = [0, 1].map((laggingWatches) =>
-      Object.assign(new Figures(), { watches: 1, laggingWatches, cost: (COST.watch * windowMs) / 1000 }),
-    ) as [Figures, Figures];
+      Object.assign(new LoadCounters(), { watches: 1, laggingWatches, cost: (COST.watch * windowMs) / 1000 }),
+    ) as [LoadCounters, LoadCounters];
     let seen = 0;
     for (const { call, watches } of calls.watchStreams) {
-      const load = new Figures();
+      const load = new LoadCounters();
       let key = "";
       for (const { range, isLagging } of watches.values()) {
         const one = isLagging ? lagging : inStep;

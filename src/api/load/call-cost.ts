@@ -5,7 +5,7 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import { STATUS } from "../../net/grpc/status.ts";
 import { METHODS } from "../../net/methods.ts";
-import { Figures } from "./figures.ts";
+import { LoadCounters } from "./load-counters.ts";
 import type { FinishedCall } from "./finished-calls.ts";
 import { commonLength } from "./prefix-table.ts";
 import { MAX_USES, type KeyUse } from "./key-uses.ts";
@@ -24,10 +24,10 @@ export const COST = {
   watch: 1,
 } as const;
 
-export function figuresOf(finished: FinishedCall, uses: readonly KeyUse[]): Figures {
+export function figuresOf(finished: FinishedCall, uses: readonly KeyUse[]): LoadCounters {
   const { kind, call, status, hasFailed } = finished;
   const row = METHODS.get(finished.path);
-  const load = new Figures();
+  const load = new LoadCounters();
   // The steps of such a stream have counted its bytes.
   if (kind !== "call" || row?.stream !== "bidi") {
     load.bytesIn = finished.bytesIn;
@@ -53,7 +53,10 @@ export function figuresOf(finished: FinishedCall, uses: readonly KeyUse[]): Figu
 }
 
 /** Divides the figures of a call among its operations. A transaction counts as one call in each directory that it uses. */
-export function shares(load: Figures, uses: readonly KeyUse[]): readonly (readonly [ByteString, Figures])[] {
+export function shares(
+  load: LoadCounters,
+  uses: readonly KeyUse[],
+): readonly (readonly [ByteString, LoadCounters])[] {
   const operations = uses.some(isOperation) ? uses.filter(isOperation) : uses;
   if (operations.length <= 1) return operations.map((use) => [prefixOf(use), load]);
   const inDirectory = Map.groupBy(operations, directoryOf);
@@ -65,7 +68,7 @@ export function shares(load: Figures, uses: readonly KeyUse[]): readonly (readon
     const part = 1 / (inDirectory.get(directoryOf(use))?.length ?? 1);
     const isWrite = use.kind === "write";
     const ofAnswer = reads === 0 ? 1 / writes : Number(!isWrite) / reads;
-    const share = new Figures();
+    const share = new LoadCounters();
     share.calls = part;
     share.timeUs = part * load.timeUs;
     share.errors = part * load.errors;

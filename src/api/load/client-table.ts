@@ -1,7 +1,7 @@
 /** Load by client, in bounded memory. When the table is full, the light clients are dropped, so figures can only be too low. */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { LoadFigures } from "../../net/wire/wire.ts";
-import { Figures, heaviest } from "./figures.ts";
+import { LoadCounters, heaviest } from "./load-counters.ts";
 import type { Client } from "./finished-calls.ts";
 import { detached } from "./prefix-table.ts";
 
@@ -15,7 +15,7 @@ export interface Example {
 }
 
 export interface ClientRow extends Client {
-  readonly load: Figures;
+  readonly load: LoadCounters;
   method: string;
   key: ByteString;
   /** The method that has caused most of the cost keeps a lead here (the majority vote of Boyer and Moore). */
@@ -33,7 +33,7 @@ export class ClientTable {
     if (row === undefined) {
       if (this.#rows.size >= MAX_ROWS) this.shrink(MAX_ROWS / 2);
       const { address, port } = client;
-      row = { address, port, user: cut(client.user), load: new Figures(), method: "", key: "", lead: 0 };
+      row = { address, port, user: cut(client.user), load: new LoadCounters(), method: "", key: "", lead: 0 };
       this.#rows.set(nameOf(row), row);
     }
     row.load.add(load, times);

@@ -58,11 +58,11 @@ const NO_USES: readonly KeyUse[] = [];
 export class FinishedCalls {
   /** The streams that are open. */
   readonly watchStreams = new Set<OpenWatches>();
-  readonly #guard: Pick<Guard, "trust">;
+  readonly #guard: Pick<Guard, "authenticator">;
   readonly #listeners: CallListener[] = [];
   #finished: Description | null = null;
 
-  constructor(guard: Pick<Guard, "trust">) {
+  constructor(guard: Pick<Guard, "authenticator">) {
     this.#guard = guard;
   }
 
@@ -94,12 +94,12 @@ export class FinishedCalls {
   }
 
   clientOf(call: CallOrigin): Client {
-    const { trust } = this.#guard;
+    const { authenticator } = this.#guard;
     const checked = identityOf(call);
-    const identity = checked.kind === "anonymous" ? trust.provenIdentityOf(call) : checked;
+    const identity = checked.kind === "anonymous" ? authenticator.provenIdentityOf(call) : checked;
     return {
-      address: trust.clientAddressOf(call),
-      port: trust.clientPortOf(call),
+      address: authenticator.clientAddressOf(call),
+      port: authenticator.clientPortOf(call),
       user: identity.kind === "user" ? identity.name : "",
     };
   }

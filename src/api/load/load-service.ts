@@ -1,7 +1,7 @@
 /** The service Load of raft.proto. A member or a frontend asks all members for their tables, in the caller's name, and adds them up. */
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { CurrentCluster } from "../../client/current-cluster.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { MemberLoad, TopArgs, TopReply } from "../../net/wire/wire.ts";
 import { MAX_ROWS, MAX_SECONDS } from "../../net/wire/arguments.ts";
@@ -23,7 +23,7 @@ export interface OwnLoad {
   /** null: it is turned off. */
   readonly accounting: Pick<Accounting, "read"> | null;
   /** Of all members. */
-  readonly names: () => readonly { readonly id: ServerId; readonly name: string }[];
+  readonly names: () => readonly { readonly id: MemberId; readonly name: string }[];
 }
 
 /** `own` is null at a frontend. */
@@ -62,7 +62,7 @@ export function loadService(current: CurrentCluster, own: OwnLoad | null): Handl
 }
 
 interface Answer {
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly reply?: TopReply;
   readonly error?: Error;
 }
@@ -96,12 +96,16 @@ function ownTables({ identity, accounting, names }: OwnLoad, { seconds, clusterI
 }
 
 /** Rejects with GrpcError or RaftKvError. */
-function ask({ connection, trust }: CurrentCluster, args: TopArgs, call: CallContext): Promise<TopReply> {
+function ask(
+  { connection, authenticator }: CurrentCluster,
+  args: TopArgs,
+  call: CallContext,
+): Promise<TopReply> {
   const client = connection?.client(args.to ?? -1) ?? null;
   if (client === null)
     return Promise.reject(new RaftKvError("invalidArgument", `there is no member ${args.to}`));
   const timeoutMs = Math.max(1, Math.min(MEMBER_TIMEOUT_MS, 0.8 * (call.remainingMs ?? Infinity)));
-  return passOn({ trust, call, timeoutMs }, client, ["Load", "Top"], args) as Promise<TopReply>;
+  return passOn({ authenticator, call, timeoutMs }, client, ["Load", "Top"], args) as Promise<TopReply>;
 }
 
 function isRefusal(error: Error | undefined): boolean {

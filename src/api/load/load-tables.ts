@@ -2,7 +2,7 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import type { ClientLoad, PrefixLoad, TopReply } from "../../net/wire/wire.ts";
 import { ClientTable, type Example } from "./client-table.ts";
-import { Figures, heaviest, rounded } from "./figures.ts";
+import { LoadCounters, heaviest, rounded } from "./load-counters.ts";
 import type { Client } from "./finished-calls.ts";
 import { PrefixTable } from "./prefix-table.ts";
 import { usefulPrefixes } from "./useful-prefixes.ts";
@@ -14,12 +14,12 @@ const SENT_ROWS = 400;
 
 export class LoadTables {
   /** If this is an estimate, so is every row: a sample may have missed any call. */
-  readonly total = new Figures();
+  readonly total = new LoadCounters();
   readonly clients = new ClientTable();
   readonly hosts = new ClientTable();
   readonly prefixes = new PrefixTable();
 
-  addClient(client: Client, example: Example, load: Figures, times: number): void {
+  addClient(client: Client, example: Example, load: LoadCounters, times: number): void {
     this.total.add(load, times);
     this.clients.add(client, example, load, times);
     this.hosts.add({ address: client.address, port: 0, user: client.user }, example, load, times);

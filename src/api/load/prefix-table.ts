@@ -1,7 +1,7 @@
 /** Load by key, in bounded memory. When the table is full, light keys are folded into the prefix that they share, so no load is lost. */
 import type { ByteString } from "../../base/byte-string.ts";
 import type { LoadFigures } from "../../net/wire/wire.ts";
-import { Figures, sumOf } from "./figures.ts";
+import { LoadCounters, sumOf } from "./load-counters.ts";
 
 const MAX_ROWS = 1024;
 const ROWS_AFTER_FOLDING = 256;
@@ -9,7 +9,7 @@ const MAX_PREFIX_BYTES = 128;
 
 export interface PrefixRow {
   readonly prefix: ByteString;
-  readonly load: Figures;
+  readonly load: LoadCounters;
 }
 
 export class PrefixTable {
@@ -22,7 +22,7 @@ export class PrefixTable {
     let row = this.#rows.get(cut);
     if (row === undefined) {
       if (this.#rows.size >= MAX_ROWS) this.shrink(ROWS_AFTER_FOLDING);
-      row = this.#rows.get(cut) ?? { prefix: detached(cut), load: new Figures() };
+      row = this.#rows.get(cut) ?? { prefix: detached(cut), load: new LoadCounters() };
       this.#rows.set(row.prefix, row);
     }
     row.load.add(load, times);
@@ -49,7 +49,7 @@ export class PrefixTable {
       let row = rows[start] ?? null;
       if (row !== null && end - start > 1) {
         const length = commonLength(row.prefix, rows[end - 1]?.prefix ?? "");
-        const rest = { prefix: row.prefix.slice(0, length), load: new Figures() };
+        const rest = { prefix: row.prefix.slice(0, length), load: new LoadCounters() };
         for (let from = start, to = start + 1; from < end; from = to++) {
           const byte = rows[from]?.prefix.charCodeAt(length);
           while (to < end && rows[to]?.prefix.charCodeAt(length) === byte) to++;

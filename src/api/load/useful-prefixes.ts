@@ -3,7 +3,7 @@
  * are words, not ids. Further down, only a part that has much of the load gets a row, beside the one that includes it.
  */
 import type { ByteString } from "../../base/byte-string.ts";
-import { sumOf } from "./figures.ts";
+import { sumOf } from "./load-counters.ts";
 import { commonLength, type PrefixRow } from "./prefix-table.ts";
 
 export interface UsefulPrefix extends PrefixRow {

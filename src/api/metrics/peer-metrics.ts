@@ -11,7 +11,7 @@ import {
 import type { NodeEvent } from "../../engine/node/node-event.ts";
 import type { PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Transport } from "../../engine/node/transport.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import type { RaftStatus } from "../../engine/raft/raft.ts";
 import type { Traffic } from "../../net/grpc/http2/stream.ts";
 import { hexIdOf, type ClusterIds } from "../../engine/storage/member-ids.ts";
@@ -65,14 +65,14 @@ class Peer {
 
 export class PeerMetrics {
   /** Called for each heartbeat while the round trips to a member stay slow. */
-  onSlow: ((to: ServerId, roundTripMs: number) => void) | null = null;
-  readonly #peers = new Map<ServerId, Peer>();
+  onSlow: ((to: MemberId, roundTripMs: number) => void) | null = null;
+  readonly #peers = new Map<MemberId, Peer>();
   /** Of calls whose sender is not known. etcd gives that the id 0. */
   readonly #unnamedTraffic: Traffic = { sentBytes: 0, receivedBytes: 0 };
   #leaderTraffic = this.#unnamedTraffic;
 
   /** Returns where the calls to a server count. */
-  readonly trafficOf = (id: ServerId): Traffic => this.#peerOf(id).traffic;
+  readonly trafficOf = (id: MemberId): Traffic => this.#peerOf(id).traffic;
 
   /** Returns where a call from another server counts. It is counted before its message is read. */
   readonly incomingTrafficOf = (method: string): Traffic =>
@@ -127,14 +127,14 @@ export class PeerMetrics {
     };
   }
 
-  #timed(to: ServerId, peer: Peer, roundTripMs: number): void {
+  #timed(to: MemberId, peer: Peer, roundTripMs: number): void {
     peer.roundTrips.observe(roundTripMs);
     peer.slowRoundTrips = roundTripMs > SLOW_ROUND_TRIP_MS ? peer.slowRoundTrips + 1 : 0;
     if (peer.slowRoundTrips >= SLOW_ROUND_TRIPS) this.onSlow?.(to, Math.round(roundTripMs));
   }
 
   read({ id, leaderId, configuration }: RaftStatus, cluster: ClusterIds): readonly Metric[] {
-    const pair = (other: ServerId) => ({ Local: hexIdOf(cluster, id), Remote: hexIdOf(cluster, other) });
+    const pair = (other: MemberId) => ({ Local: hexIdOf(cluster, id), Remote: hexIdOf(cluster, other) });
     const members = configuration.map((member) => member.id);
     const others = members.filter((other) => other !== id);
     const by = <Value>(label: string, valueOf: (peer: Peer) => Value) =>
@@ -197,7 +197,7 @@ export class PeerMetrics {
     ];
   }
 
-  #peerOf(id: ServerId): Peer {
+  #peerOf(id: MemberId): Peer {
     return this.#peers.getOrInsertComputed(id, newPeer);
   }
 }

@@ -1,7 +1,7 @@
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import { budgetFromNow, type Deadline } from "../../base/deadline.ts";
 import { memberOf } from "../../engine/raft/configuration.ts";
-import type { Member, ServerId } from "../../engine/raft/entry.ts";
+import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { encodeText } from "../../base/text.ts";
 import type { CallerRights, ClusterStatus, MemberStatus, WireReply } from "../../net/wire/wire.ts";
@@ -21,14 +21,14 @@ export interface ServerManager {
   /** Resolves to the directory that the files of the previous cluster were moved to; null if there were none. */
   newCluster(servers: number): Promise<string | null>;
   /** Resolves to whether a process was started; false if the server was running. */
-  startServer(id: ServerId, deadline: Deadline): Promise<boolean>;
-  stopServer(id: ServerId, kill: boolean): Promise<void>;
+  startServer(id: MemberId, deadline: Deadline): Promise<boolean>;
+  stopServer(id: MemberId, kill: boolean): Promise<void>;
   /** Returns whether the member can be started and stopped here. */
   supervises(member: Member): boolean;
   /** Resolves to the directory that the old files were moved to; null if there were none. */
-  replaceServer(id: ServerId, deadline: Deadline): Promise<string | null>;
+  replaceServer(id: MemberId, deadline: Deadline): Promise<string | null>;
   /** Stops a server that was removed from the cluster, if it runs here. */
-  retire(id: ServerId): Promise<void>;
+  retire(id: MemberId): Promise<void>;
 }
 
 /** Returns a manager that refuses to start or stop any server, for a member or a frontend that only routes. */
@@ -92,12 +92,12 @@ export function frontEndService(options: FrontEndServiceOptions): Handlers<"Fron
     CompareMembers: options.compare,
     WhoAmI: (_, call) => whoAmI(options, call),
     AddMember: (args, call) =>
-      membership.add(args, call.remainingMs, options.current.trust.credentialsOf(call)),
+      membership.add(args, call.remainingMs, options.current.authenticator.credentialsOf(call)),
     PromoteMember: ({ arg }, call) =>
-      membership.promote(arg, call.remainingMs, options.current.trust.credentialsOf(call)),
+      membership.promote(arg, call.remainingMs, options.current.authenticator.credentialsOf(call)),
     RemoveMember: ({ arg }, call) => removeMember(options, arg, call),
     TransferLeadership: ({ to }, call) =>
-      membership.transfer(to ?? null, call.remainingMs, options.current.trust.credentialsOf(call)),
+      membership.transfer(to ?? null, call.remainingMs, options.current.authenticator.credentialsOf(call)),
   };
 }
 
@@ -113,7 +113,7 @@ async function replyTo(run: () => Promise<Partial<WireReply> | void>): Promise<F
 /** Starts the server, and makes it a voter if it is not one already. */
 async function startServer(
   { current, membership, servers }: FrontEndServiceOptions,
-  id: ServerId,
+  id: MemberId,
   callerMs: number | null,
 ): Promise<void> {
   const { deadline } = budgetFromNow(callerMs, START_TIMEOUT_MS);
@@ -133,10 +133,10 @@ async function startServer(
 /** Removes the server from the cluster, and stops it if it runs here. */
 async function removeMember(
   { current, membership, servers }: FrontEndServiceOptions,
-  id: ServerId,
+  id: MemberId,
   call: CallContext,
 ): Promise<FrontendReply> {
-  const reply = await membership.remove(id, call.remainingMs, current.trust.credentialsOf(call));
+  const reply = await membership.remove(id, call.remainingMs, current.authenticator.credentialsOf(call));
   if (reply.code !== "OK") return reply;
   return replyTo(async () => {
     await servers.retire(id).catch((error: unknown) => {
@@ -177,7 +177,13 @@ function whoAmI(
     return new Promise<CallerRights>((resolve, reject) => {
       const done = (answer: CallerRights | RaftKvError): void =>
         answer instanceof RaftKvError ? reject(answer) : resolve(answer);
-      client.send("WhoAmI", {}, RIGHTS_TIMEOUT_MS, done, current.trust.credentialsOf(call)(client.address));
+      client.send(
+        "WhoAmI",
+        {},
+        RIGHTS_TIMEOUT_MS,
+        done,
+        current.authenticator.credentialsOf(call)(client.address),
+      );
     });
   });
   return Promise.any(answers).catch(() => savedRightsOf(call));

@@ -74,7 +74,7 @@ export function keyValueService(context: ServiceContext): Handlers<"KeyValueStor
 
     WhoAmI: async (_, call) => context.rightsOf(call),
 
-    ...membershipHandlers({ ...context, probe: (...args) => probe(context.trust.dialer, ...args) }),
+    ...membershipHandlers({ ...context, probe: (...args) => probe(context.authenticator.dialer, ...args) }),
 
     ...snapshotHandlers(node, context.snapshots, rights),
 

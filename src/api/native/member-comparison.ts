@@ -39,7 +39,9 @@ export function comparisonHandler(
     const members = await reachedMembers(current);
     const asked = node === null ? members.find(canCompare) : undefined;
     const answer = asked && (await askMember(current, asked));
-    return answer ?? { verdicts: await throttled(() => compareAt(members, current.trust.asServer, clock)) };
+    return (
+      answer ?? { verdicts: await throttled(() => compareAt(members, current.authenticator.asServer, clock)) }
+    );
   };
   let running: Promise<Partial<Comparison>> | null = null;
   return () => (running ??= compare().finally(() => (running = null)));
@@ -53,8 +55,11 @@ async function reachedMembers({ connection }: CurrentCluster): Promise<readonly 
   }));
 }
 
-function askMember({ trust }: CurrentCluster, { address }: ComparedMember): Promise<Comparison | null> {
-  const client = new RpcClient("FrontEnd", address, trust.dialer);
+function askMember(
+  { authenticator }: CurrentCluster,
+  { address }: ComparedMember,
+): Promise<Comparison | null> {
+  const client = new RpcClient("FrontEnd", address, authenticator.dialer);
   return client
     .call("CompareMembers", {}, COMPARISON_MS)
     .catch(nullIfExpected)

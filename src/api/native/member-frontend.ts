@@ -31,7 +31,7 @@ export class MemberFrontEnd {
   #isClosed = false;
 
   constructor(context: MemberContext) {
-    const current = new CurrentCluster(context.trust, {
+    const current = new CurrentCluster(context.authenticator, {
       addresses: new Map(context.via.map(({ id, address }) => [id, address])),
     });
     const service = frontEndService({

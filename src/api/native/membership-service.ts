@@ -19,7 +19,7 @@ import {
   type ConfigurationChange,
   incarnationField,
 } from "../../engine/raft/configuration.ts";
-import type { Member, ServerId } from "../../engine/raft/entry.ts";
+import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import { invalid } from "../../base/received.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import type { AddMemberArgs, GenericResponse, TransferArgs } from "../../net/wire/wire.ts";
@@ -37,7 +37,7 @@ export interface MembershipContext {
   readonly identity: Identity;
   readonly addresses: Addresses;
   readonly clock: Clock;
-  readonly probe: (address: string, id: ServerId, clusterId: string, timeoutMs: number) => Promise<Probe>;
+  readonly probe: (address: string, id: MemberId, clusterId: string, timeoutMs: number) => Promise<Probe>;
 }
 
 type Answer = Promise<Partial<GenericResponse>>;
@@ -151,7 +151,7 @@ async function checkServer(
   return { error, code: "FAILED_PRECONDITION" };
 }
 
-async function promoteWhenCaughtUp(context: MembershipContext, id: ServerId, deadlineMs: number): Answer {
+async function promoteWhenCaughtUp(context: MembershipContext, id: MemberId, deadlineMs: number): Answer {
   const { clock } = context;
   for (;;) {
     const outcome = await commitChange(context, { kind: "promote", id }, deadlineMs);
@@ -177,7 +177,7 @@ function deadlineOf({ clock }: MembershipContext, { remainingMs }: CallContext):
   return clock.nowMs() + totalMs - Math.min(ANSWER_MARGIN_MS, totalMs / 10);
 }
 
-function checkId(id: ServerId): void {
+function checkId(id: MemberId): void {
   if (Number.isSafeInteger(id) && id >= 0 && id <= MAX_SERVER_ID) return;
   throw invalid(`the server's id is ${id}; it must be from 0 to ${MAX_SERVER_ID}`);
 }

@@ -6,7 +6,7 @@ import type { Node } from "../../engine/node/node.ts";
 import type { Readiness } from "../../engine/node/linearizable-reads.ts";
 import type { ChangeOutcome, CommandOutcome } from "../../engine/node/pending-proposals.ts";
 import { MAX_MEMBERS, type ChangeRefusal } from "../../engine/raft/configuration.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import type { TransferRefusal } from "../../engine/raft/transfer.ts";
 import type { WireCode } from "../../net/wire/wire.ts";
 
@@ -19,13 +19,13 @@ export interface Refusal {
 const STOPPING: Refusal = { error: "the server is stopping", code: "UNAVAILABLE" };
 
 /** `leaderId` null: unknown. */
-export function notLeader(leaderId: ServerId | null): Refusal {
+export function notLeader(leaderId: MemberId | null): Refusal {
   if (leaderId === null) return { error: "not the leader; no leader is known", code: "NOT_LEADER" };
   return { error: `not the leader; server ${leaderId} leads`, code: "NOT_LEADER", leaderId };
 }
 
 /** Returns the leader that a server knows; null if that is the server itself, which could not confirm that it leads. */
-export function otherLeader(node: Pick<Node, "status">): ServerId | null {
+export function otherLeader(node: Pick<Node, "status">): MemberId | null {
   const { id, leaderId } = node.status();
   return leaderId === id ? null : leaderId;
 }
@@ -97,7 +97,7 @@ function alarmRefusal(result: Exclude<CommandResult, { kind: "expired" }>): Refu
 }
 
 /** Returns null if the membership change to server `id` is done. */
-export function changeRefusal(id: ServerId, outcome: ChangeOutcome): Refusal | null {
+export function changeRefusal(id: MemberId, outcome: ChangeOutcome): Refusal | null {
   switch (outcome.kind) {
     case "done":
       return null;
@@ -119,12 +119,12 @@ export function changeRefusal(id: ServerId, outcome: ChangeOutcome): Refusal | n
   }
 }
 
-export function refusedChange(id: ServerId, why: ChangeRefusal): Refusal {
+export function refusedChange(id: MemberId, why: ChangeRefusal): Refusal {
   const code = why === "notReady" || why === "transferring" ? "UNAVAILABLE" : "FAILED_PRECONDITION";
   return { error: changeRefusalText(id, why), code };
 }
 
-function changeRefusalText(id: ServerId, why: ChangeRefusal): string {
+function changeRefusalText(id: MemberId, why: ChangeRefusal): string {
   switch (why) {
     case "notReady":
       return "the leader has just been elected; retry";
@@ -154,7 +154,7 @@ function changeRefusalText(id: ServerId, why: ChangeRefusal): string {
 }
 
 /** Returns null if leadership was transferred. `to` null: to any voter. */
-export function transferRefusal(to: ServerId | null, outcome: TransferOutcome): Refusal | null {
+export function transferRefusal(to: MemberId | null, outcome: TransferOutcome): Refusal | null {
   switch (outcome.kind) {
     case "done":
       return null;
@@ -172,7 +172,7 @@ export function transferRefusal(to: ServerId | null, outcome: TransferOutcome): 
   }
 }
 
-function transferRefusalText(to: ServerId | null, why: TransferRefusal): string {
+function transferRefusalText(to: MemberId | null, why: TransferRefusal): string {
   switch (why) {
     case "unknownMember":
       return `server ${to} is not a member`;

@@ -6,7 +6,7 @@ import { counter, invalid } from "../../base/received.ts";
 import type { Handlers } from "../rpc-server.ts";
 import { snapshotInfoFromWire, snapshotInfoToWire } from "../../net/wire/snapshot-codec.ts";
 import type { SnapshotReply } from "../../net/wire/wire.ts";
-import { NO_NEEDS, type Rights } from "../../auth/rights.ts";
+import { NO_PERMISSIONS, type Rights } from "../../auth/rights.ts";
 import type { OpenSnapshots } from "./open-snapshots.ts";
 import { notLeader, otherLeader, readRefusal } from "./refusal.ts";
 
@@ -19,7 +19,7 @@ export function snapshotHandlers(
     TakeSnapshot: async ({ anyServer = false, withoutLeader = false }, call) => {
       const reply = await takeSnapshot(node, snapshots, anyServer, withoutLeader);
       // The caller was checked before this server knew the latest rights.
-      rights.check(call, NO_NEEDS);
+      rights.check(call, NO_PERMISSIONS);
       return reply;
     },
 

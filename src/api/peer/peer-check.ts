@@ -2,7 +2,7 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
-import type { Trust } from "../../auth/identity.ts";
+import type { Authenticator } from "../../auth/identity.ts";
 import type { PeerCheck } from "../../net/wire/wire.ts";
 import type { Addresses } from "../../client/addresses.ts";
 import { callOnce } from "../../net/probe.ts";
@@ -18,7 +18,7 @@ export const HOW_TO_SHARE =
  * secret.
  */
 export async function checkPeers(
-  trust: Trust,
+  authenticator: Authenticator,
   members: Configuration,
   addresses: Addresses,
   mustRespond: boolean,
@@ -30,7 +30,7 @@ export async function checkPeers(
         const message = `authentication could split the cluster: the server at ${address} ${why}`;
         return new GrpcError(STATUS.failedPrecondition, message);
       };
-      const check = await checkPeer(trust, address).catch((error: unknown) => {
+      const check = await checkPeer(authenticator, address).catch((error: unknown) => {
         if (!(error instanceof RaftKvError)) throw error;
         if (mustRespond && member.voter) throw refusal("does not respond: start or remove it");
         return null;
@@ -42,7 +42,7 @@ export async function checkPeers(
 
 /** Tells the process at a member's address that the cluster lists it (server/start/claims.ts). Resolves to whether one has responded. */
 export async function sendClaim(
-  { trust, addresses }: { readonly trust: Trust; readonly addresses: Addresses },
+  { authenticator, addresses }: { readonly authenticator: Authenticator; readonly addresses: Addresses },
   clusterId: string,
   configuration: Configuration,
   member: Member,
@@ -50,7 +50,7 @@ export async function sendClaim(
   const members = Array.from(configuration, (each) => ({ ...each, address: addresses.advertised(each) }));
   try {
     await callOnce(
-      trust.asServer,
+      authenticator.asServer,
       addresses.reached(member),
       "Claim",
       { clusterId, id: member.id, members },
@@ -64,6 +64,6 @@ export async function sendClaim(
 }
 
 /** Rejects with RaftKvError if the server does not respond. */
-export async function checkPeer(trust: Trust, address: string): Promise<PeerCheck> {
-  return callOnce(trust.asServer, address, "CheckPeer", {}, ANSWER_TIMEOUT_MS);
+export async function checkPeer(authenticator: Authenticator, address: string): Promise<PeerCheck> {
+  return callOnce(authenticator.asServer, address, "CheckPeer", {}, ANSWER_TIMEOUT_MS);
 }

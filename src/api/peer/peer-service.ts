@@ -1,5 +1,5 @@
 /** The calls of the service KeyValueStore that only members make. */
-import type { Trust } from "../../auth/identity.ts";
+import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { invalid } from "../../base/received.ts";
 import { parseUrl } from "../../base/config/peers.ts";
@@ -14,23 +14,23 @@ import {
 } from "../../net/wire/codec.ts";
 import { chunkFromWire } from "../../net/wire/snapshot-codec.ts";
 import type { PeerCheck, Recipient, ClaimArgs } from "../../net/wire/wire.ts";
-import { leaderReplyToWire, questionFromWire } from "../../routing/grpc-link.ts";
-import type { LeaderDesk } from "../../routing/leader-desk.ts";
+import { leaderReplyToWire, leaderRequestFromWire } from "../../routing/grpc-link.ts";
+import type { ForwardHandler } from "../../routing/forward-handler.ts";
 import { isDescription, type Members } from "../members.ts";
 import { notLeader, otherLeader, changeRefusal } from "../native/refusal.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { sendClaim } from "./peer-check.ts";
 import type { Addresses } from "../../client/addresses.ts";
 import { memberOf } from "../../engine/raft/configuration.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Identity } from "../../engine/storage/identity.ts";
 
 export interface PeerContext {
   readonly node: Node;
-  readonly desk: LeaderDesk;
+  readonly forwardHandler: ForwardHandler;
   readonly members: Members;
   readonly identity: Identity;
-  readonly trust: Trust;
+  readonly authenticator: Authenticator;
   readonly addresses: Addresses;
   readonly onTooOld: (call: CallContext, why: string) => void;
   readonly onClaim: (claim: ClaimArgs, sender: string) => Promise<void>;
@@ -113,12 +113,12 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
 
     Forward: async (args) => {
       checkRecipient(identity, args);
-      return leaderReplyToWire(await new Promise((reply) => context.desk.forwarded(args, reply)));
+      return leaderReplyToWire(await new Promise((reply) => context.forwardHandler.forwarded(args, reply)));
     },
 
     AskLeader: async (args) => {
       checkRecipient(identity, args);
-      return leaderReplyToWire(await context.desk.answer(questionFromWire(args)));
+      return leaderReplyToWire(await context.forwardHandler.answer(leaderRequestFromWire(args)));
     },
 
     Bootstrap: async () => {
@@ -146,7 +146,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
 
     Claim: async (claim, call) => {
       if (claim.clusterId === "") throw invalid("the request names no cluster");
-      await context.onClaim(claim, context.trust.clientAddressOf(call));
+      await context.onClaim(claim, context.authenticator.clientAddressOf(call));
       return {};
     },
 
@@ -154,7 +154,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       checkRecipient(identity, { clusterId });
       const url = parseUrl(peerUrl);
       if (url !== null) {
-        context.trust.dialer.urls?.reported(id, url);
+        context.authenticator.dialer.urls?.reported(id, url);
         return {};
       }
       if (!isDescription({ name, clientUrls })) throw invalid("the name or a client URL is not valid");
@@ -177,7 +177,7 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
 /** Keeps a process that this server could not send the log to, such as a copy, from retiring the files of the member (P19). */
 async function requireAtListedAddress(
   { node, identity, ...caller }: PeerContext,
-  id: ServerId,
+  id: MemberId,
 ): Promise<void> {
   const { configuration } = node.status();
   const member = memberOf(configuration, id);

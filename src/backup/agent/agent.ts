@@ -2,7 +2,7 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { ClusterBackup } from "./cluster-backup.ts";
 import { FailureLog } from "./failure-log.ts";
-import { Waits } from "./waits.ts";
+import { Condition } from "./condition.ts";
 import type { AgentParts } from "./agent-parts.ts";
 
 const REFRESH_EVERY_MS = 5000;
@@ -15,7 +15,7 @@ const FLUSH_MS = 10_000;
 
 export class Agent {
   readonly #parts: AgentParts;
-  readonly #waits: Waits;
+  readonly #condition: Condition;
   /** The last one is that of the present cluster. The others still upload what they have read. */
   readonly #backups = new Set<ClusterBackup>();
   readonly #refuted = new Set<string>();
@@ -23,7 +23,7 @@ export class Agent {
 
   constructor(parts: AgentParts) {
     this.#parts = parts;
-    this.#waits = new Waits(parts.clock);
+    this.#condition = new Condition(parts.clock);
   }
 
   /** Resolves after `stop` or `end`. Rejects with RaftKvError if all members refuse the agent at first, or it cannot go on. */
@@ -38,7 +38,7 @@ export class Agent {
 
   /** Resolves when the agent has found its cluster, or has not done so soon. */
   async untilFound(): Promise<void> {
-    await this.#waits.until(() => this.#backups.size > 0, SEARCH_TIMEOUT_MS);
+    await this.#condition.until(() => this.#backups.size > 0, SEARCH_TIMEOUT_MS);
   }
 
   /** Archives the writes that were acknowledged before the call, and ends. Rejects with RaftKvError unless the archive has them for certain. */
@@ -60,26 +60,26 @@ export class Agent {
 
   /** Gives up at once. */
   end(): void {
-    this.#waits.end();
+    this.#condition.end();
     for (const backup of this.#backups) backup.end();
   }
 
   async #follow(): Promise<void> {
     const { log, store } = this.#parts;
     let clusterId = await this.#findCluster();
-    while (clusterId !== null && !this.#waits.hasEnded()) {
+    while (clusterId !== null && !this.#condition.hasEnded()) {
       log.info("archiving", { cluster: clusterId, archive: store.location });
       const parts = { ...this.#parts, store: store.newHandle?.() ?? store };
       const backup = new ClusterBackup(parts, clusterId, this.#refuted);
       this.#backups.add(backup);
-      this.#waits.changed();
+      this.#condition.changed();
       const successor = await backup.run();
       const retired = successor === null ? null : this.#retire(backup, clusterId, successor);
       // The next listing must show where this history ends.
       if (successor === clusterId) await Promise.race([retired, backup.untilParked()]);
       clusterId = successor;
     }
-    await this.#waits.until(() => false);
+    await this.#condition.until(() => false);
   }
 
   async #retire(backup: ClusterBackup, cluster: string, successor: string): Promise<void> {
@@ -101,8 +101,8 @@ export class Agent {
     const { sources, clock, log } = this.#parts;
     const failures = new FailureLog(clock, log, "find the cluster");
     const quietUntilMs = clock.nowMs() + QUIET_SEARCH_MS;
-    while (!this.#waits.hasEnded()) {
-      await Promise.race([sources.refresh(), this.#waits.pause(SEARCH_PAUSE_MS)]);
+    while (!this.#condition.hasEnded()) {
+      await Promise.race([sources.refresh(), this.#condition.pause(SEARCH_PAUSE_MS)]);
       const answers = sources.all
         .filter(({ isGiven }) => isGiven)
         .map(async (source) => {
@@ -116,16 +116,16 @@ export class Agent {
         const { errors } = error as AggregateError;
         if (errors.every(isRefusal)) throw errors[0];
         if (clock.nowMs() > quietUntilMs) failures.failed(errors[0]);
-        await this.#waits.pause(SEARCH_PAUSE_MS);
+        await this.#condition.pause(SEARCH_PAUSE_MS);
       }
     }
     return null;
   }
 
   async #keepRefreshing(): Promise<void> {
-    while (!this.#waits.hasEnded()) {
-      await this.#waits.pause(REFRESH_EVERY_MS);
-      if (!this.#waits.hasEnded()) await this.#parts.sources.refresh();
+    while (!this.#condition.hasEnded()) {
+      await this.#condition.pause(REFRESH_EVERY_MS);
+      if (!this.#condition.hasEnded()) await this.#parts.sources.refresh();
     }
   }
 }

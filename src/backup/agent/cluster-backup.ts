@@ -18,7 +18,7 @@ import type { LogIndex } from "../../engine/raft/entry.ts";
 import { checksumText } from "../../engine/storage/text-record.ts";
 import { sharedIndex, hasForeignPart } from "../archive/ancestry.ts";
 import { readCatalogue, writeBase, writeHash, writeNote } from "../archive/archive-objects.ts";
-import { sizesSinceBase, type ClusterCatalogue } from "../archive/catalogue.ts";
+import { sizesSinceBase, type HistoryCatalogue } from "../archive/catalogue.ts";
 import { timeSinceBase } from "../archive/times.ts";
 import { formatObjectName, historyFolder, traced, type HistoryName } from "../archive/layout.ts";
 import { MissingKey } from "../objects/encryption.ts";
@@ -31,7 +31,7 @@ import { Prover } from "./prover.ts";
 import type { Source } from "./sources.ts";
 import { keepTidying } from "./tidying.ts";
 import { FailureLog } from "./failure-log.ts";
-import { Waits } from "./waits.ts";
+import { Condition } from "./condition.ts";
 import type { AgentParts } from "./agent-parts.ts";
 import { drainQueue } from "./draining.ts";
 
@@ -56,7 +56,7 @@ const RIVAL = "gets objects that the key of one of its agents does not open: giv
 export class ClusterBackup {
   readonly #parts: AgentParts;
   readonly #refuted: Set<string>;
-  readonly #waits: Waits;
+  readonly #condition: Condition;
   readonly #queue: LogQueue;
   readonly #reader: LogReader;
   readonly #prover: Prover;
@@ -90,14 +90,14 @@ export class ClusterBackup {
     this.#history = { clusterId };
     this.#refuted = refuted;
     this.#startMs = parts.clock.nowMs();
-    this.#waits = new Waits(parts.clock);
-    this.#queue = new LogQueue(this.#waits, parts.intervalMs);
-    this.#prover = new Prover(parts, this.#waits);
+    this.#condition = new Condition(parts.clock);
+    this.#queue = new LogQueue(this.#condition, parts.intervalMs);
+    this.#prover = new Prover(parts, this.#condition);
     this.#watch = new FolderWatch(parts.store);
     this.#listing = this.#failureLog("list the archive");
     this.#tending = this.#failureLog("bring the archive up to date");
     this.#reader = new LogReader(
-      this.#waits,
+      this.#condition,
       parts.sources,
       this.#queue,
       clusterId,
@@ -137,7 +137,7 @@ export class ClusterBackup {
   async run(): Promise<string | null> {
     const reader = this.#reader;
     const tasks = Promise.all([reader.run(), this.#keepListing(), this.#keepReporting(), this.#write()]);
-    await Promise.race([tasks, this.#waits.until(() => reader.successor !== null)]);
+    await Promise.race([tasks, this.#condition.until(() => reader.successor !== null)]);
     if (reader.isRefuted) this.#refuted.add(historyFolder(this.#history));
     if (reader.successor === this.#history.clusterId) await this.#report().catch(nullIfExpected);
     return reader.successor;
@@ -149,7 +149,7 @@ export class ClusterBackup {
     const [reader, queue] = [this.#reader, this.#queue];
     const [startMs, timeMs] = [clock.nowMs(), Math.floor(wallMs())];
     const until = (holds: () => boolean): Promise<boolean> =>
-      this.#waits.until(holds, startMs + timeoutMs - clock.nowMs());
+      this.#condition.until(holds, startMs + timeoutMs - clock.nowMs());
     const isReplaced = (): boolean => reader.successor !== null;
     const isSilent = (): boolean =>
       isReplaced() || clock.nowMs() > Math.max(startMs, reader.servedMs) + SILENCE_MS;
@@ -159,7 +159,7 @@ export class ClusterBackup {
     await until(() => queue.writtenIndex >= lastIndex);
     // Objects may have been lost since the last listing.
     this.#listFromMs = clock.nowMs();
-    this.#waits.changed();
+    this.#condition.changed();
     const isArchived = (): boolean =>
       this.#listedMs >= this.#listFromMs &&
       this.#base !== null &&
@@ -178,7 +178,7 @@ export class ClusterBackup {
   /** Uploads the entries that were read, however long that takes, and ends. */
   async drain(): Promise<void> {
     const [reader, base] = [this.#reader, this.#base];
-    await drainQueue(this.#queue, this.#waits, {
+    await drainQueue(this.#queue, this.#condition, {
       log: this.#parts.log,
       everyMs: this.#parts.listEveryMs,
       hasBase: async () => {
@@ -193,50 +193,50 @@ export class ClusterBackup {
 
   /** Resolves when the queue waits for its volume, or the backup has ended. */
   async untilParked(): Promise<void> {
-    await this.#waits.until(() => this.#queue.awaitsVolume && !this.#queue.isUploading);
+    await this.#condition.until(() => this.#queue.awaitsVolume && !this.#queue.isUploading);
   }
 
   /** Gives up at once. Uploads that have begun may still arrive. */
   end(): void {
-    this.#waits.end();
+    this.#condition.end();
   }
 
   #isOver(): boolean {
-    return this.#waits.hasEnded() || this.#reader.successor !== null;
+    return this.#condition.hasEnded() || this.#reader.successor !== null;
   }
 
   async #sayGoodbye(timeMs: number): Promise<void> {
     const index = this.#queue.nextIndex - 1;
     this.#queue.flushThrough(index);
     const noteQuiet = async (): Promise<void> => {
-      if (await this.#waits.until(() => this.#queue.neededIndex > index))
+      if (await this.#condition.until(() => this.#queue.neededIndex > index))
         await writeNote(this.#parts.store, { ...this.#history, kind: "quiet", index, timeMs });
     };
     const steps = [this.#report(), noteQuiet()];
     if (this.#owesHash || this.#queue.uploadedBytes > this.#hashedBytes) steps.push(this.#storeHash());
     await Promise.race([
       Promise.all(steps.map((step) => step.catch(nullIfExpected))),
-      this.#waits.pause(LAST_HASH_MS),
+      this.#condition.pause(LAST_HASH_MS),
     ]);
   }
 
   async #write(): Promise<void> {
-    await this.#waits.until(() => this.#history.branch !== undefined);
+    await this.#condition.until(() => this.#history.branch !== undefined);
     const subject = { prepare: () => this.#prepareProof(), replaceBase: () => void (this.#isBaseDue = true) };
     const progress = { queue: this.#queue, reader: this.#reader };
     await Promise.all([
       this.#queue.upload(this.#parts.store, this.#history, this.#failureLog("write to the archive")),
       this.#tend(),
       this.#prover.run(subject),
-      keepTidying(this.#parts, this.#history, this.#waits, progress, () => this.#prover.suspect()),
+      keepTidying(this.#parts, this.#history, this.#condition, progress, () => this.#prover.suspect()),
       this.#watchForGaps(),
     ]);
   }
 
   async #prepareProof(): Promise<string | null> {
     this.#owesHash ||= this.#queue.uploadedBytes > this.#hashedBytes;
-    this.#waits.changed();
-    await this.#waits.until(() => this.#base !== null && !this.#owesHash);
+    this.#condition.changed();
+    await this.#condition.until(() => this.#base !== null && !this.#owesHash);
     return this.#isOver() ? null : this.#base;
   }
 
@@ -249,14 +249,14 @@ export class ClusterBackup {
         await this.#list();
         this.#listedMs = startMs;
         this.#listing.succeeded();
-        this.#waits.changed();
-        await this.#waits.until(
+        this.#condition.changed();
+        await this.#condition.until(
           () => this.#queue.uploadedBytes >= this.#listAtBytes || startMs < this.#listFromMs,
           Math.min(listEveryMs, keepMs / 4),
         );
       } catch (error) {
         if (error instanceof MissingKey) throw error;
-        if (!this.#isOver()) await this.#waits.pause(this.#listing.failed(error));
+        if (!this.#isOver()) await this.#condition.pause(this.#listing.failed(error));
       }
     }
   }
@@ -317,13 +317,13 @@ export class ClusterBackup {
     }
     if (await this.#watch.findsHarm(folder.objects)) this.#prover.suspect();
     this.#planBase(folder, base, neededIndex, uploadedBytes);
-    this.#waits.changed();
+    this.#condition.changed();
     await noteSurvival(this.#parts, folder, () => reader.isInCluster());
   }
 
   /** Finds whether objects are lost, or a base is due. The other arguments are from before the listing. */
   #planBase(
-    { clusterId, spans }: ClusterCatalogue,
+    { clusterId, spans }: HistoryCatalogue,
     base: string | null,
     neededIndex: LogIndex,
     uploadedBytes: number,
@@ -349,24 +349,24 @@ export class ClusterBackup {
   }
 
   async #tend(): Promise<void> {
-    const [waits, queue] = [this.#waits, this.#queue];
+    const [condition, queue] = [this.#condition, this.#queue];
     const needsBase = (): boolean => this.#base === null || this.#isBaseDue;
     let seenBytes = 0;
     while (!this.#isOver()) {
       try {
         const isHashDue =
-          this.#owesHash || (queue.uploadedBytes > seenBytes && waits.clock.nowMs() >= this.#nextHashMs);
+          this.#owesHash || (queue.uploadedBytes > seenBytes && condition.clock.nowMs() >= this.#nextHashMs);
         seenBytes = queue.uploadedBytes;
         const isReplacing = this.#isBaseDue && this.#prover.damage !== null;
         if (this.#base !== null && isHashDue && !isReplacing) await this.#storeHash();
         if (needsBase()) await this.#storeBase();
         this.#tending.succeeded();
-        waits.changed();
-        await waits.until(() => needsBase() || this.#owesHash || queue.uploadedBytes > seenBytes);
+        condition.changed();
+        await condition.until(() => needsBase() || this.#owesHash || queue.uploadedBytes > seenBytes);
       } catch (error) {
         // Log objects that no base leads to would take the space that the base needs.
         if (this.#base === null && (queue.isHeld ||= isDiskFull(error))) this.#reader.continueAt(0, 0);
-        if (!this.#isOver()) await waits.pause(this.#tending.failed(error));
+        if (!this.#isOver()) await condition.pause(this.#tending.failed(error));
       }
     }
   }
@@ -382,7 +382,7 @@ export class ClusterBackup {
     if (queue.nextIndex === 0 && index >= this.#runStart) this.#beginRun(index, runningChecksum);
     // A base that the log has not reached would hide the entries in between from an agent that restarts.
     queue.flushThrough(index);
-    await this.#waits.until(() => queue.neededIndex > index || !isWanted());
+    await this.#condition.until(() => queue.neededIndex > index || !isWanted());
     if (!isWanted())
       throw new RaftKvError("unavailable", "the member's snapshot is older than the log that is read");
     // The same snapshot may be there already, damaged or for another key, and no object is replaced.
@@ -418,22 +418,22 @@ export class ClusterBackup {
     const tookMs = clock.nowMs() - startMs;
     this.#reader.follow({ appliedIndex: index, waypoints });
     this.#queue.flushThrough(index);
-    await this.#waits.until(() => this.#queue.neededIndex > index || this.#base === null);
+    await this.#condition.until(() => this.#queue.neededIndex > index || this.#base === null);
     if (this.#isOver() || this.#base === null) return;
     this.#hashedBytes = this.#queue.uploadedBytes;
     await writeHash(store, clusterId, index, hash, branch);
     this.#owesHash = false;
     this.#nextHashMs = clock.nowMs() + Math.max(HASH_EVERY_MS, 10 * intervalMs, tookMs / HASH_SHARE);
-    this.#waits.changed();
+    this.#condition.changed();
   }
 
   async #watchForGaps(): Promise<void> {
-    const [waits, queue, reader] = [this.#waits, this.#queue, this.#reader];
-    while ((await waits.until(() => reader.hasLostTrack)) && !this.#isOver()) {
+    const [condition, queue, reader] = [this.#condition, this.#queue, this.#reader];
+    while ((await condition.until(() => reader.hasLostTrack)) && !this.#isOver()) {
       const lostIndex = queue.nextIndex;
       queue.flushThrough(lostIndex - 1);
-      await waits.until(() => queue.neededIndex >= lostIndex || queue.nextIndex === 0);
-      if (waits.hasEnded() || !reader.hasLostTrack || queue.nextIndex !== lostIndex) continue;
+      await condition.until(() => queue.neededIndex >= lostIndex || queue.nextIndex === 0);
+      if (condition.hasEnded() || !reader.hasLostTrack || queue.nextIndex !== lostIndex) continue;
       this.#parts.log.error(
         "the archive has a gap, because no member has the next entry any more; storing a new base",
         {
@@ -445,7 +445,7 @@ export class ClusterBackup {
       this.#base = null;
       this.#runStart = lostIndex;
       reader.continueAt(0, 0);
-      waits.changed();
+      condition.changed();
     }
   }
 
@@ -461,7 +461,7 @@ export class ClusterBackup {
       await this.#report().catch((error: unknown) =>
         error instanceof RaftKvError && error.code !== "invalidArgument" ? null : failures.failed(error),
       );
-      await this.#waits.pause(REPORT_EVERY_MS);
+      await this.#condition.pause(REPORT_EVERY_MS);
     }
   }
 
@@ -483,8 +483,8 @@ export class ClusterBackup {
   }
 
   async #source(): Promise<Source> {
-    await this.#waits.until(() => this.#reader.source !== null);
-    await this.#waits.until(
+    await this.#condition.until(() => this.#reader.source !== null);
+    await this.#condition.until(
       () => !this.#reader.isAtLeader || this.#parts.sources.all.length === 1,
       FOLLOWER_MS,
     );

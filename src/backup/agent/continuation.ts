@@ -5,7 +5,7 @@ import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
 import type { LogReply } from "../../net/wire/wire.ts";
 import { entriesFromWire } from "../../net/wire/codec.ts";
 import { kinshipOf, sharedIndex, hasForeignPart } from "../archive/ancestry.ts";
-import { clusterCatalogueOf, type ClusterCatalogue } from "../archive/catalogue.ts";
+import { historyCatalogueOf, type HistoryCatalogue } from "../archive/catalogue.ts";
 import { lastKnownIndex, originOf } from "../archive/choice.ts";
 import { historyFolder, type Mark, type OriginName } from "../archive/layout.ts";
 import type { Source, Sources } from "./sources.ts";
@@ -18,7 +18,7 @@ const MAX_UNTIMED_ENTRIES = 32;
 
 export interface Continuation {
   /** It has no objects if it is new. */
-  readonly history: ClusterCatalogue;
+  readonly history: HistoryCatalogue;
   /** To be stored before anything else. */
   readonly origins: readonly Omit<OriginName, "timeMs">[];
 }
@@ -32,7 +32,7 @@ export async function currentState(source: Source, clusterId: string): Promise<L
 
 /** `member` is from after the listing. The folders in `refuted` have the cluster's waypoints, but other entries. Rejects with RaftKvError. */
 export async function findContinuation(
-  histories: readonly ClusterCatalogue[],
+  histories: readonly HistoryCatalogue[],
   member: LogReply,
   sources: Sources,
   refuted: ReadonlySet<string>,
@@ -53,13 +53,13 @@ export async function findContinuation(
       : shared;
     return { kind: "origin", clusterId, branch, index, parent, parentIndex: lastKnownIndex(other) };
   });
-  return { history: clusterCatalogueOf(clusterId, [], { branch, notes: [] }), origins };
+  return { history: historyCatalogueOf(clusterId, [], { branch, notes: [] }), origins };
 }
 
 /** Notes that a cluster still runs beside each later history, such as that of a drill. Rejects as the store. */
 export async function noteSurvival(
   { store, wallMs }: { readonly store: ObjectStore; readonly wallMs: () => number },
-  own: ClusterCatalogue,
+  own: HistoryCatalogue,
   isRunning: () => Promise<boolean>,
 ): Promise<void> {
   const later = (await readCatalogue(store)).filter((each) => (originOf(each, own)?.parentIndex ?? 0) > 0);
@@ -77,7 +77,7 @@ export async function noteSurvival(
       });
 }
 
-async function isContinued(history: ClusterCatalogue, member: LogReply, sources: Sources): Promise<boolean> {
+async function isContinued(history: HistoryCatalogue, member: LogReply, sources: Sources): Promise<boolean> {
   const last = history.objects.findLast((each) => each.kind !== "hash");
   if (last === undefined || hasForeignPart(history, member)) return false;
   if (last.trace !== undefined) return kinshipOf(last, member) === "own";

@@ -1,9 +1,9 @@
 /** Finds in the listings of a history's folder the signs that its last proof no longer holds (K6). */
 import { RaftKvError } from "../../base/errors.ts";
-import type { ArchiveObject, ClusterCatalogue } from "../archive/catalogue.ts";
+import type { ArchiveObject, HistoryCatalogue } from "../archive/catalogue.ts";
 import { MissingKey } from "../objects/encryption.ts";
 import { type ObjectStore, ReplacedArchive } from "../objects/object-store.ts";
-import { readCatalogue, readClusterCatalogue } from "../archive/archive-objects.ts";
+import { readCatalogue, readHistoryCatalogue } from "../archive/archive-objects.ts";
 import type { HistoryName } from "../archive/layout.ts";
 import { hasForeignPart, type AppliedLineage } from "../archive/ancestry.ts";
 
@@ -33,9 +33,9 @@ export class FolderWatch {
     { clusterId, branch }: HistoryName,
     base: string | null,
     lineage: AppliedLineage,
-  ): Promise<ClusterCatalogue | null> {
+  ): Promise<HistoryCatalogue | null> {
     try {
-      return await readClusterCatalogue(this.#store, clusterId, branch);
+      return await readHistoryCatalogue(this.#store, clusterId, branch);
     } catch (error) {
       if (!(error instanceof ReplacedArchive)) throw error;
     }

@@ -5,7 +5,7 @@ import { LOG_OBJECT_BYTES, writeLog } from "../archive/archive-objects.ts";
 import { namedTimes, timeOfEntry } from "../archive/times.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import type { FailureLog } from "./failure-log.ts";
-import type { Waits } from "./waits.ts";
+import type { Condition } from "./condition.ts";
 import type { HistoryName, Trace } from "../archive/layout.ts";
 import { isUserWrite } from "../../engine/kv/commands/declarations.ts";
 
@@ -40,15 +40,15 @@ export class LogQueue {
   /** Whether uploads wait until the volume with their base is mounted again. */
   awaitsVolume = false;
   isUploading = false;
-  readonly #waits: Waits;
+  readonly #condition: Condition;
   readonly #intervalMs: number;
   #batches: Batch[] = [];
   #bytes = 0;
   #flushIndex: LogIndex = 0;
 
-  constructor(waits: Waits, intervalMs: number) {
+  constructor(condition: Condition, intervalMs: number) {
     this.#intervalMs = intervalMs;
-    this.#waits = waits;
+    this.#condition = condition;
   }
 
   get hasRoom(): boolean {
@@ -75,7 +75,7 @@ export class LogQueue {
     this.#batches.push({ ...read, firstIndex: this.nextIndex, bytes, hasWrite });
     this.#bytes += bytes;
     this.nextIndex += entries.length;
-    this.#waits.changed();
+    this.#condition.changed();
   }
 
   /** Drops the entries that are not uploaded. */
@@ -86,27 +86,30 @@ export class LogQueue {
   /** Has the entries up to `index` uploaded without a pause, also those that are no writes. */
   flushThrough(index: LogIndex): void {
     this.#flushIndex = Math.max(this.#flushIndex, index);
-    this.#waits.changed();
+    this.#condition.changed();
   }
 
   /** Uploads until the waits end. */
   async upload(store: ObjectStore, history: HistoryName, failures: FailureLog): Promise<void> {
-    const waits = this.#waits;
+    const condition = this.#condition;
     const isUrgent = (): boolean =>
       this.#bytes >= OBJECT_BYTES || (this.#bytes > 0 && this.neededIndex <= this.#flushIndex);
     const isDue = (): boolean =>
       isUrgent() || this.#bytes >= MAX_IDLE_BYTES || this.writtenIndex < this.nextIndex - 1;
-    while ((await waits.until(() => !this.isHeld && !this.awaitsVolume && isDue())) && !waits.hasEnded()) {
+    while (
+      (await condition.until(() => !this.isHeld && !this.awaitsVolume && isDue())) &&
+      !condition.hasEnded()
+    ) {
       if (this.#batches.length === 0) continue;
-      const startMs = waits.clock.nowMs();
+      const startMs = condition.clock.nowMs();
       try {
         this.isUploading = true;
         await this.#uploadOne(store, history).finally(() => (this.isUploading = false));
-        waits.changed();
+        condition.changed();
         failures.succeeded();
-        await waits.until(isUrgent, startMs + this.#intervalMs - waits.clock.nowMs());
+        await condition.until(isUrgent, startMs + this.#intervalMs - condition.clock.nowMs());
       } catch (error) {
-        await waits.pause(failures.failed(error));
+        await condition.pause(failures.failed(error));
       }
     }
   }

@@ -10,7 +10,7 @@ import { entriesFromWire } from "../../net/wire/codec.ts";
 import type { LogQueue } from "./log-queue.ts";
 import type { Source, Sources } from "./sources.ts";
 import type { FailureLog } from "./failure-log.ts";
-import type { Waits } from "./waits.ts";
+import type { Condition } from "./condition.ts";
 import { checksumAfter, waypointAt } from "../../engine/kv/state/lineage.ts";
 import type { AppliedLineage } from "../archive/ancestry.ts";
 import { traced } from "../archive/layout.ts";
@@ -45,7 +45,7 @@ export class LogReader {
   lineage: AppliedLineage = { appliedIndex: 0, waypoints: [] };
   /** The running checksum before the queue's next entry. 0: unknown. */
   #checksum = 0;
-  readonly #waits: Waits;
+  readonly #condition: Condition;
   readonly #sources: Sources;
   readonly #queue: LogQueue;
   readonly #clusterId: string;
@@ -56,19 +56,25 @@ export class LogReader {
   readonly #lacking = new Set<Source>();
   #lastError: unknown = null;
 
-  constructor(waits: Waits, sources: Sources, queue: LogQueue, clusterId: string, failures: FailureLog) {
-    this.#waits = waits;
+  constructor(
+    condition: Condition,
+    sources: Sources,
+    queue: LogQueue,
+    clusterId: string,
+    failures: FailureLog,
+  ) {
+    this.#condition = condition;
     this.#sources = sources;
     this.#queue = queue;
     this.#clusterId = clusterId;
     this.#failures = failures;
-    this.servedMs = waits.clock.nowMs();
+    this.servedMs = condition.clock.nowMs();
   }
 
   /** Whether no member has the next entry any more. */
   get hasLostTrack(): boolean {
     if (this.#lacking.size === 0) return false;
-    const isLate = this.#waits.clock.nowMs() > this.servedMs + PATIENCE_MS;
+    const isLate = this.#condition.clock.nowMs() > this.servedMs + PATIENCE_MS;
     return isLate || this.#sources.all.every((source) => this.#lacking.has(source));
   }
 
@@ -101,7 +107,7 @@ export class LogReader {
   /** Ends the reading, because the cluster has another history. */
   part(): void {
     this.successor ??= this.#clusterId;
-    this.#waits.changed();
+    this.#condition.changed();
   }
 
   #agreesWith({ appliedIndex, waypoints }: AppliedLineage): boolean {
@@ -111,11 +117,11 @@ export class LogReader {
 
   /** Reads until the waits end. */
   async run(): Promise<void> {
-    const waits = this.#waits;
+    const condition = this.#condition;
     let source = this.#after(null);
-    while (!waits.hasEnded() && this.successor === null) {
+    while (!condition.hasEnded() && this.successor === null) {
       const { reply } = await this.#overtakable(source);
-      const nowMs = waits.clock.nowMs();
+      const nowMs = condition.clock.nowMs();
       const hasMore =
         reply !== null && reply.entries.length > 0 && reply.appliedIndex >= this.#queue.nextIndex;
       const isGood = reply !== null && (reply.isCurrent || hasMore);
@@ -125,8 +131,8 @@ export class LogReader {
       if (!isGood || reply.isLeader) this.#avoidedMs.set(source, nowMs);
       if (!isGood) source = this.#after(source);
       else if (reply.isLeader || !this.#sources.all.includes(source)) source = this.#betterThan(source);
-      waits.changed();
-      if (!hasMore) await waits.pause(isGood && this.#queue.nextIndex === 0 ? WAIT_MS : POLL_MS);
+      condition.changed();
+      if (!hasMore) await condition.pause(isGood && this.#queue.nextIndex === 0 ? WAIT_MS : POLL_MS);
     }
   }
 
@@ -138,10 +144,10 @@ export class LogReader {
     void this.#read(source).then((reply) => {
       outcome.reply = reply;
       this.#inFlight.delete(source);
-      this.#waits.changed();
+      this.#condition.changed();
       return reply;
     });
-    await this.#waits.until(() => !this.#inFlight.has(source), OVERTAKE_MS);
+    await this.#condition.until(() => !this.#inFlight.has(source), OVERTAKE_MS);
     return outcome;
   }
 
@@ -150,7 +156,7 @@ export class LogReader {
     const queue = this.#queue;
     const from = queue.hasRoom ? queue.nextIndex : 0;
     const knownIndex = this.lineage.appliedIndex;
-    const askedMs = this.#waits.clock.nowMs();
+    const askedMs = this.#condition.clock.nowMs();
     const request = { clusterId: this.#clusterId, from, waitMs: WAIT_MS };
     try {
       const reply = await source.call("ReadLog", request, CALL_TIMEOUT_MS);
@@ -190,7 +196,7 @@ export class LogReader {
       throw new RaftKvError("unavailable", "the cluster has no leader");
     this.source = source;
     this.isAtLeader = reply.isLeader;
-    this.servedMs = this.#waits.clock.nowMs();
+    this.servedMs = this.#condition.clock.nowMs();
     if (from === 0 || from !== queue.nextIndex || this.successor !== null) return;
     const { revision, timeMs, keys, runningChecksum, waypoints } = reply;
     const checksum = this.#checksum === 0 ? runningChecksum : entries.reduce(checksumAfter, this.#checksum);
@@ -217,7 +223,7 @@ export class LogReader {
 
   #betterThan(source: Source): Source {
     const { all } = this.#sources;
-    const sinceMs = this.#waits.clock.nowMs() - AVOID_MS;
+    const sinceMs = this.#condition.clock.nowMs() - AVOID_MS;
     const better = all.find((other) => (this.#avoidedMs.get(other) ?? -Infinity) < sinceMs);
     return better ?? (all.includes(source) ? source : this.#after(null));
   }

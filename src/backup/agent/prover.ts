@@ -1,7 +1,7 @@
 /** Decides when an agent proves its archive (archive/proof.ts), and keeps the verdict. */
 import { RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
-import type { Waits } from "./waits.ts";
+import type { Condition } from "./condition.ts";
 
 /** A proof of an intact archive is followed by a pause of so many times its duration, however often bases are stored. */
 const REST_FACTOR = 10;
@@ -30,7 +30,7 @@ export class Prover {
   /** When the last proof began that has succeeded. */
   provenMs: number | null = null;
   readonly #parts: ProofParts;
-  readonly #waits: Waits;
+  readonly #condition: Condition;
   /** Why the last proof could not be made. */
   #obstacle: string | null = null;
   #isDue = false;
@@ -39,9 +39,9 @@ export class Prover {
   #failures = 0;
   #restMs = 0;
 
-  constructor(parts: ProofParts, waits: Waits) {
+  constructor(parts: ProofParts, condition: Condition) {
     this.#parts = parts;
-    this.#waits = waits;
+    this.#condition = condition;
   }
 
   get hasVerdict(): boolean {
@@ -55,7 +55,8 @@ export class Prover {
     if (this.isSuspect)
       return "has objects that were lost or altered, or do not open, and is not proven again yet";
     if (this.provenMs === null) return "is not proven yet";
-    return this.#waits.clock.nowMs() > this.provenMs + this.#parts.proveEveryMs + this.#restMs + OVERDUE_MS
+    return this.#condition.clock.nowMs() >
+      this.provenMs + this.#parts.proveEveryMs + this.#restMs + OVERDUE_MS
       ? "is overdue for a proof"
       : null;
   }
@@ -66,32 +67,32 @@ export class Prover {
 
   /** Voids the last proof, and has the next one made at once. */
   suspect(): void {
-    this.#suspectedMs = this.#waits.clock.nowMs();
+    this.#suspectedMs = this.#condition.clock.nowMs();
     this.request();
   }
 
   request(): void {
     this.#isDue = true;
-    this.#waits.changed();
+    this.#condition.changed();
   }
 
   /** Proves until the waits end. */
   async run(subject: Subject): Promise<void> {
-    const waits = this.#waits;
+    const condition = this.#condition;
     for (let base = await subject.prepare(); base !== null; base = await subject.prepare()) {
       this.#isDue = false;
-      const startMs = waits.clock.nowMs();
+      const startMs = condition.clock.nowMs();
       await this.#prove(base, startMs);
       this.#failures = this.provenMs === startMs ? 0 : this.#failures + 1;
       // If new bases do not help, as without the right to read, they become ever rarer.
       if (this.damage !== null && Number.isInteger(Math.log2(this.#failures))) subject.replaceBase();
-      waits.changed();
+      condition.changed();
       const { proveEveryMs } = this.#parts;
-      this.#restMs = REST_FACTOR * (waits.clock.nowMs() - startMs);
+      this.#restMs = REST_FACTOR * (condition.clock.nowMs() - startMs);
       const restMs = Math.min(proveEveryMs, this.#restMs);
-      if (this.#failures === 0) await waits.until(() => this.isSuspect, restMs);
+      if (this.#failures === 0) await condition.until(() => this.isSuspect, restMs);
       const retryMs = Math.max(restMs, Math.min(LAST_RETRY_MS, FIRST_RETRY_MS * this.#failures));
-      await waits.until(() => this.#isDue, this.#failures === 0 ? proveEveryMs - restMs : retryMs);
+      await condition.until(() => this.#isDue, this.#failures === 0 ? proveEveryMs - restMs : retryMs);
     }
   }
 
@@ -107,7 +108,7 @@ export class Prover {
       if (!(error instanceof RaftKvError)) throw error;
       this.#obstacle = error.message;
     }
-    if (this.#waits.hasEnded()) return;
+    if (this.#condition.hasEnded()) return;
     if (this.fault === null) log.info("the archive is proven", { base });
     else if (this.fault !== before) log.error("the proof has failed", { why: `the archive ${this.fault}` });
   }

@@ -2,7 +2,7 @@
 import { askAll } from "../../base/ask-all.ts";
 import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import { reportedVersion, STAMPS_VERSION } from "../../engine/kv/cluster-version.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RpcClient, type RequestOf, type ResponseOf } from "../../net/rpc-client.ts";
@@ -39,7 +39,7 @@ export interface Sources {
 /** What a given address has last said of itself. */
 interface Found {
   /** Behind a frontend. Empty: it is taken for a member. */
-  readonly memberIds: readonly ServerId[];
+  readonly memberIds: readonly MemberId[];
   /** Of a member. */
   readonly clusterId: string | null;
 }
@@ -136,7 +136,7 @@ export class RemoteSources implements Sources {
 
   #list(): void {
     const sources = new Map<string, Source>();
-    const add = (address: string, to: ServerId | null): void => {
+    const add = (address: string, to: MemberId | null): void => {
       const name = `${address} ${to}`;
       const source: Source = this.#sources.get(name) ?? {
         isGiven: this.#found.has(address),

@@ -5,7 +5,7 @@ import type { ObjectStore } from "../objects/object-store.ts";
 import { ArchiveUpkeep } from "../upkeep/archive-upkeep.ts";
 import type { LogQueue } from "./log-queue.ts";
 import { FailureLog } from "./failure-log.ts";
-import type { Waits } from "./waits.ts";
+import type { Condition } from "./condition.ts";
 import { kinshipOf } from "../archive/ancestry.ts";
 import type { LogReader } from "./log-reader.ts";
 
@@ -24,7 +24,7 @@ export interface TidyParts {
 export async function keepTidying(
   { store, keepMs, log, wallMs }: TidyParts,
   { clusterId, branch }: HistoryName,
-  waits: Waits,
+  condition: Condition,
   { queue, reader }: { readonly queue: LogQueue; readonly reader: Pick<LogReader, "lineage"> },
   onFault: () => void,
 ): Promise<void> {
@@ -33,16 +33,16 @@ export async function keepTidying(
     keepMs,
     log,
     isForeign: (object) => kinshipOf(object, reader.lineage) === "foreign",
-    clock: { wallMs, steadyMs: () => waits.clock.nowMs() },
+    clock: { wallMs, steadyMs: () => condition.clock.nowMs() },
   });
-  const failures = new FailureLog(waits.clock, log, "remove or merge old objects");
+  const failures = new FailureLog(condition.clock, log, "remove or merge old objects");
   const pauseMs = Math.min(PAUSE_MS, keepMs / 4);
   for (;;) {
-    await waits.pause(pauseMs);
+    await condition.pause(pauseMs);
     const { uploadedBytes } = queue;
     // A merge uploads, so it waits for a write.
-    const merges = await waits.until(() => queue.uploadedBytes > uploadedBytes, pauseMs);
-    if (waits.hasEnded()) return;
+    const merges = await condition.until(() => queue.uploadedBytes > uploadedBytes, pauseMs);
+    if (condition.hasEnded()) return;
     const { faults } = upkeep;
     await upkeep.run(clusterId, merges, branch).then(
       () => failures.succeeded(),

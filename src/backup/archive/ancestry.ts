@@ -1,7 +1,7 @@
 /** Compares the histories of an archive with the lineage of a running cluster (K5). */
 import { waypointAt, type Waypoint } from "../../engine/kv/state/lineage.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { type ArchiveObject, type ClusterCatalogue, quietIndex } from "./catalogue.ts";
+import { type ArchiveObject, type HistoryCatalogue, quietIndex } from "./catalogue.ts";
 
 /** What a member has applied. */
 export interface AppliedLineage {
@@ -21,7 +21,7 @@ export function kinshipOf(
 }
 
 /** Returns whether a folder has anything that is not in the past of a member that was up to date after the listing. */
-export function hasForeignPart({ objects, notes }: ClusterCatalogue, member: AppliedLineage): boolean {
+export function hasForeignPart({ objects, notes }: HistoryCatalogue, member: AppliedLineage): boolean {
   return (
     quietIndex(notes) > member.appliedIndex || objects.some((each) => kinshipOf(each, member) === "foreign")
   );
@@ -29,7 +29,7 @@ export function hasForeignPart({ objects, notes }: ClusterCatalogue, member: App
 
 /** Returns the last entry that the names of a history show to be in the member's past, too; 0 if there is none. */
 export function sharedIndex(
-  { objects }: ClusterCatalogue,
+  { objects }: HistoryCatalogue,
   { appliedIndex, waypoints }: AppliedLineage,
 ): LogIndex {
   const ends = new Map(

@@ -15,8 +15,8 @@ import type { Entry, LogIndex } from "../../engine/raft/entry.ts";
 import { objectBytes, type ObjectStore } from "../objects/object-store.ts";
 import {
   catalogueOf,
-  clusterCatalogueOf,
-  type ClusterCatalogue,
+  historyCatalogueOf,
+  type HistoryCatalogue,
   type HashObject,
   type LogObject,
 } from "./catalogue.ts";
@@ -49,18 +49,18 @@ export interface LogBatch extends HistoryName {
 }
 
 /** Resolves to all clusters of an archive. Rejects as the store, and with NewerFormatError. */
-export async function readCatalogue(store: ReadableStore): Promise<readonly ClusterCatalogue[]> {
+export async function readCatalogue(store: ReadableStore): Promise<readonly HistoryCatalogue[]> {
   return catalogueOf(await store.list(""));
 }
 
 /** As readCatalogue, for one cluster. It has no span if the archive has no base of it. */
-export async function readClusterCatalogue(
+export async function readHistoryCatalogue(
   store: ReadableStore,
   clusterId: string,
   branch: number = 1,
-): Promise<ClusterCatalogue> {
+): Promise<HistoryCatalogue> {
   const [found] = catalogueOf(await store.list(`${historyFolder({ clusterId, branch })}/`));
-  return found ?? clusterCatalogueOf(clusterId, [], { branch, notes: [] });
+  return found ?? historyCatalogueOf(clusterId, [], { branch, notes: [] });
 }
 
 export function writeNote(store: ObjectStore, note: NoteName): Promise<void> {

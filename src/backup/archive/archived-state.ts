@@ -2,9 +2,9 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { orClose } from "../../engine/storage/fs/file-system.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { ambiguousTime } from "../undo/past.ts";
-import { readCatalogue, readClusterCatalogue } from "./archive-objects.ts";
-import { clusterCatalogueOf, type ClusterCatalogue, type Span } from "./catalogue.ts";
+import { ambiguousTime } from "../undo/history-source.ts";
+import { readCatalogue, readHistoryCatalogue } from "./archive-objects.ts";
+import { historyCatalogueOf, type HistoryCatalogue, type Span } from "./catalogue.ts";
 import {
   baseFor,
   chooseCluster,
@@ -74,7 +74,7 @@ type TimeAcrossJumps =
 /** Resolves to what a time means in a history whose clocks have jumped (H7); null if they have not. Rejects as `replayTo`. */
 export async function timeAcrossJumps(
   reading: ArchiveReading,
-  history: ClusterCatalogue,
+  history: HistoryCatalogue,
   timeMs: number,
   damaged: DamagedObjects,
 ): Promise<TimeAcrossJumps | null> {
@@ -97,7 +97,7 @@ export async function timeAcrossJumps(
 /** Returns whether the point is a time after the last entry, and no agent has seen the cluster quiet until then. */
 export function endsBeforeTime(
   { wallMs = Date.now }: ArchiveReading,
-  history: ClusterCatalogue,
+  history: HistoryCatalogue,
   point: ArchivePoint,
   { mark }: Replay,
   endMs: number = mark.timeMs,
@@ -115,10 +115,10 @@ export function endsBeforeTime(
 
 /** Returns what can be restored without the damaged objects. */
 export function intactPart(
-  { clusterId, objects, ...rest }: ClusterCatalogue,
+  { clusterId, objects, ...rest }: HistoryCatalogue,
   damaged: DamagedObjects,
-): ClusterCatalogue {
-  return clusterCatalogueOf(
+): HistoryCatalogue {
+  return historyCatalogueOf(
     clusterId,
     objects.filter(({ name }) => !damaged.has(name)),
     rest,
@@ -128,7 +128,7 @@ export function intactPart(
 /** As openArchivedState, in a history that is chosen. An object that cannot be read is avoided like a damaged one. */
 export async function replayTo(
   reading: ArchiveReading,
-  cluster: ClusterCatalogue,
+  cluster: HistoryCatalogue,
   asked: ArchivePoint | null,
   damaged: DamagedObjects,
 ): Promise<Replay> {
@@ -156,7 +156,7 @@ export async function replayTo(
 
 async function replayAround(
   reading: ArchiveReading,
-  cluster: ClusterCatalogue,
+  cluster: HistoryCatalogue,
   asked: ArchivePoint | null,
   damaged: DamagedObjects,
 ): Promise<Replay> {
@@ -194,19 +194,19 @@ async function replayAround(
 /** An agent may have merged or removed objects since the listing. One that is gone is no damage if others have its entries. */
 async function listedAgain(
   { store }: ArchiveReading,
-  before: ClusterCatalogue,
+  before: HistoryCatalogue,
   damaged: DamagedObjects,
-): Promise<ClusterCatalogue> {
-  const { objects } = await readClusterCatalogue(store, before.clusterId, before.branch);
+): Promise<HistoryCatalogue> {
+  const { objects } = await readHistoryCatalogue(store, before.clusterId, before.branch);
   const names = new Set(objects.map(({ name }) => name));
   const gone = before.objects.filter(({ name }) => damaged.has(name) && !names.has(name));
-  return clusterCatalogueOf(before.clusterId, [...objects, ...gone], before);
+  return historyCatalogueOf(before.clusterId, [...objects, ...gone], before);
 }
 
 /** `span` is the last intact one before the point. */
 function refusalOf(
   location: string,
-  all: ClusterCatalogue,
+  all: HistoryCatalogue,
   damaged: DamagedObjects,
   point: ArchivePoint | null,
   span: Span | null,

@@ -47,7 +47,7 @@ export interface Gap {
 }
 
 /** One history of a cluster. */
-export interface ClusterCatalogue {
+export interface HistoryCatalogue {
   readonly clusterId: string;
   readonly branch: number;
   readonly notes: readonly (NoteName & Listed)[];
@@ -60,29 +60,29 @@ export interface ClusterCatalogue {
 }
 
 /** Returns the histories of a listing, the one that has ended first at the beginning. Throws NewerFormatError. */
-export function catalogueOf(listing: readonly Listed[]): readonly ClusterCatalogue[] {
+export function catalogueOf(listing: readonly Listed[]): readonly HistoryCatalogue[] {
   const named = listing.flatMap((listed): (ObjectName & Listed)[] => {
     const parsed = parseObjectName(listed.name);
     return parsed === null ? [] : [{ ...parsed, ...listed }];
   });
-  const endOf = ({ spans }: ClusterCatalogue): number => spans.at(-1)?.last.timeMs ?? 0;
+  const endOf = ({ spans }: HistoryCatalogue): number => spans.at(-1)?.last.timeMs ?? 0;
   const histories = Map.groupBy(named, historyFolder)
     .values()
     .flatMap((own) => {
       const notes = own.filter((each) => each.kind === "origin" || each.kind === "quiet");
       const objects = own.filter((each) => each.kind !== "origin" && each.kind !== "quiet");
       const { clusterId = "", branch = 1 } = own[0] ?? {};
-      return [clusterCatalogueOf(clusterId, objects, { branch, notes })];
+      return [historyCatalogueOf(clusterId, objects, { branch, notes })];
     });
   return [...histories].toSorted((a, b) => endOf(a) - endOf(b));
 }
 
 /** Returns what these objects of one cluster can restore. */
-export function clusterCatalogueOf(
+export function historyCatalogueOf(
   clusterId: string,
   unsorted: readonly ArchiveObject[],
-  { branch, notes }: Pick<ClusterCatalogue, "branch" | "notes"> = { branch: 1, notes: [] },
-): ClusterCatalogue {
+  { branch, notes }: Pick<HistoryCatalogue, "branch" | "notes"> = { branch: 1, notes: [] },
+): HistoryCatalogue {
   const objects = unsorted.toSorted(
     (a, b) => a.index - b.index || (a.modifiedMs ?? 0) - (b.modifiedMs ?? 0) || (a.name < b.name ? -1 : 1),
   );
@@ -105,7 +105,7 @@ export function clusterCatalogueOf(
 }
 
 /** Returns the last entry that a stopping agent has seen in the archive. */
-export function quietIndex(notes: ClusterCatalogue["notes"]): LogIndex {
+export function quietIndex(notes: HistoryCatalogue["notes"]): LogIndex {
   return notes.reduce((most, { kind, index }) => (kind === "quiet" ? Math.max(most, index) : most), 0);
 }
 

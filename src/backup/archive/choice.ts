@@ -2,7 +2,7 @@
 import { RaftKvError } from "../../base/errors.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { type BaseObject, type ClusterCatalogue, type Span, quietIndex, type Listed } from "./catalogue.ts";
+import { type BaseObject, type HistoryCatalogue, type Span, quietIndex, type Listed } from "./catalogue.ts";
 import { coverageText, timeText, keysOf } from "./coverage-text.ts";
 import { historyFolder, type OriginName } from "./layout.ts";
 import { hasJumps, mayInclude, timesOf } from "./times.ts";
@@ -21,7 +21,7 @@ export function pointText(point: ArchivePoint): string {
 }
 
 /** Returns the last entry of which any object shows that it was committed. */
-export function lastKnownIndex({ objects, notes }: ClusterCatalogue): LogIndex {
+export function lastKnownIndex({ objects, notes }: HistoryCatalogue): LogIndex {
   return Math.max(objects.at(-1)?.index ?? 0, quietIndex(notes));
 }
 
@@ -31,12 +31,12 @@ export function lastKnownIndex({ objects, notes }: ClusterCatalogue): LogIndex {
  */
 export function chooseCluster(
   location: string,
-  clusters: readonly ClusterCatalogue[],
+  clusters: readonly HistoryCatalogue[],
   clusterId: string | null,
   point: ArchivePoint | null,
   nowMs: number = Date.now(),
-  known: readonly ClusterCatalogue[] = clusters,
-): ClusterCatalogue {
+  known: readonly HistoryCatalogue[] = clusters,
+): HistoryCatalogue {
   if (clusters.length === 0) {
     const above = /^(.+)\/[\da-f]{8}-[\da-f-]{27}\/?$/.exec(location)?.[1];
     const advice = above === undefined ? "" : `. If it is the folder of one cluster, give ${above}`;
@@ -59,7 +59,7 @@ export function chooseCluster(
       : named.length > 0
         ? `does not cover ${what}`
         : `has no cluster ${clusterId}`;
-  const hasBranches = (one: ClusterCatalogue): boolean =>
+  const hasBranches = (one: HistoryCatalogue): boolean =>
     one.branch === 1 && namedHistories(clusters, one.clusterId).length > 1;
   const list = (found.length > 0 ? found : clusters)
     .map((each) => coverageText(hasBranches(each) ? { ...each, clusterId: `${each.clusterId}.1` } : each))
@@ -69,9 +69,9 @@ export function chooseCluster(
 
 /** Returns the histories that an id means: all of a cluster, or one with its number, as in "ID.1". null means all. */
 export function namedHistories(
-  all: readonly ClusterCatalogue[],
+  all: readonly HistoryCatalogue[],
   id: string | null,
-): readonly ClusterCatalogue[] {
+): readonly HistoryCatalogue[] {
   return all.filter(
     ({ clusterId, branch }) => id === null || id === clusterId || id === `${clusterId}.${branch}`,
   );
@@ -79,8 +79,8 @@ export function namedHistories(
 
 /** Returns where `child` has parted from `parent`. Of several records, the most cautious one counts. */
 export function originOf(
-  child: ClusterCatalogue,
-  parent: ClusterCatalogue,
+  child: HistoryCatalogue,
+  parent: HistoryCatalogue,
 ): (OriginName & Listed) | undefined {
   const origins = child.notes
     .filter((each) => each.kind === "origin")
@@ -93,9 +93,9 @@ export function originOf(
  * that never had a key, unless they have gone on.
  */
 function replaces(
-  child: ClusterCatalogue,
-  other: ClusterCatalogue,
-  all: readonly ClusterCatalogue[],
+  child: HistoryCatalogue,
+  other: HistoryCatalogue,
+  all: readonly HistoryCatalogue[],
 ): boolean {
   const origin = originOf(child, other);
   if (origin === undefined || originOf(other, child)?.parentIndex === 0) return false;
@@ -108,19 +108,19 @@ function replaces(
 }
 
 /** Returns whether a history is known to have run after a later one had begun. */
-function hasRunBeside(history: ClusterCatalogue, later: ClusterCatalogue): boolean {
+function hasRunBeside(history: HistoryCatalogue, later: HistoryCatalogue): boolean {
   const endIndex = originOf(later, history)?.parentIndex || Infinity;
   return originOf(history, later)?.parentIndex === 0 || lastKnownIndex(history) > endIndex;
 }
 
 /** Returns whether `child` can have made a revision after it has parted. An entry makes at most one, so a bump skips it. */
-function mayHaveMade(child: ClusterCatalogue, parent: ClusterCatalogue, revision: Revision): boolean {
+function mayHaveMade(child: HistoryCatalogue, parent: HistoryCatalogue, revision: Revision): boolean {
   const [shared, first] = [originOf(child, parent)?.index ?? 0, child.spans[0]?.first];
   return first === undefined || first.revision - (first.index - shared) < revision;
 }
 
 /** Returns whether the names show that a history has reached the point by this entry. */
-export function isBeforeEntry({ objects }: ClusterCatalogue, point: ArchivePoint, index: LogIndex): boolean {
+export function isBeforeEntry({ objects }: HistoryCatalogue, point: ArchivePoint, index: LogIndex): boolean {
   if (point.kind === "entry") return point.index <= index;
   if (point.kind === "time" && hasJumps({ objects }, Infinity)) return false;
   const last = objects.filter((each) => each.kind !== "hash").findLast((each) => each.index <= index);
@@ -132,10 +132,10 @@ export function isBeforeEntry({ objects }: ClusterCatalogue, point: ArchivePoint
 
 /** Returns the histories that a point can mean. */
 export function candidatesOf(
-  clusters: readonly ClusterCatalogue[],
+  clusters: readonly HistoryCatalogue[],
   point: ArchivePoint | null,
   nowMs: number,
-): readonly ClusterCatalogue[] {
+): readonly HistoryCatalogue[] {
   if (clusters.length === 1 || point?.kind === "entry") return clusters;
   if (point === null) {
     const latest = clusters.filter((parent) => !clusters.some((child) => replaces(child, parent, clusters)));
@@ -158,7 +158,7 @@ export function candidatesOf(
   }
   const writing = writingAt(clusters, point.timeMs, nowMs);
   // One that has run beside those may have been quiet at that time, or its objects may have expired.
-  const isBeside = (each: ClusterCatalogue, other: ClusterCatalogue): boolean =>
+  const isBeside = (each: HistoryCatalogue, other: HistoryCatalogue): boolean =>
     hasRunBeside(each, other) ||
     (hasRunBeside(other, each) && !isBeforeEntry(other, point, originOf(each, other)?.index ?? 0));
   return clusters.filter((each) => writing.some((other) => each === other || isBeside(each, other)));
@@ -166,14 +166,14 @@ export function candidatesOf(
 
 /** Throws RaftKvError "failedPrecondition" for a time at which another history may have run, or this one had not begun. */
 function checkOwnTime(
-  history: ClusterCatalogue,
-  all: readonly ClusterCatalogue[],
+  history: HistoryCatalogue,
+  all: readonly HistoryCatalogue[],
   point: ArchivePoint | null,
   nowMs: number,
 ): void {
   if (point?.kind !== "time") return;
   const { timeMs } = point;
-  const isShared = (other: ClusterCatalogue): boolean =>
+  const isShared = (other: HistoryCatalogue): boolean =>
     isBeforeEntry(other, point, originOf(history, other)?.index ?? 0);
   const running = candidatesOf(all, point, nowMs).filter((each) => each !== history && !isShared(each));
   const earlier = (lifeAt(history, timeMs).hasWritten || all.some(isShared) ? [] : history.notes)
@@ -201,10 +201,10 @@ function beganMs({ timeMs, modifiedMs }: OriginName & Listed): number {
 }
 
 function writingAt(
-  clusters: readonly ClusterCatalogue[],
+  clusters: readonly HistoryCatalogue[],
   timeMs: number,
   nowMs: number,
-): readonly ClusterCatalogue[] {
+): readonly HistoryCatalogue[] {
   if (clusters.some((each) => hasJumps(each, nowMs))) {
     const including = clusters.filter((each) => mayInclude(each, timeMs, nowMs));
     return including.length > 0 ? including : clusters;
@@ -222,7 +222,7 @@ function writingAt(
 
 /** What the names show of a history at a time. */
 interface Life {
-  readonly history: ClusterCatalogue;
+  readonly history: HistoryCatalogue;
   /** Its last time until then; 0: it has none. */
   readonly seenMs: number;
   /** Whether its log has such a time. That of a base may be from the history that it was restored from. */
@@ -230,7 +230,7 @@ interface Life {
   readonly goesOn: boolean;
 }
 
-function lifeAt(history: ClusterCatalogue, timeMs: number): Life {
+function lifeAt(history: HistoryCatalogue, timeMs: number): Life {
   const { objects, notes } = history;
   const times = [...timesOf(objects), ...notes.flatMap((each) => (each.kind === "quiet" ? each.timeMs : []))];
   return {
@@ -251,7 +251,7 @@ export function startTimeMs({ first, bases, logs }: Span): number {
 }
 
 /** Returns the last span that begins at or before the point; null if there is none. */
-export function spanBefore({ spans }: ClusterCatalogue, point: ArchivePoint): Span | null {
+export function spanBefore({ spans }: HistoryCatalogue, point: ArchivePoint): Span | null {
   const found = spans.findLast((span) => {
     if (point.kind === "time") return startTimeMs(span) <= point.timeMs;
     return point.kind === "entry" ? span.first.index <= point.index : span.first.revision <= point.revision;
@@ -260,7 +260,7 @@ export function spanBefore({ spans }: ClusterCatalogue, point: ArchivePoint): Sp
 }
 
 /** Returns whether a span that begins before the point reaches it. `all` has the damaged objects, too. */
-export function reaches({ last, logs }: Span, point: ArchivePoint, all: ClusterCatalogue): boolean {
+export function reaches({ last, logs }: Span, point: ArchivePoint, all: HistoryCatalogue): boolean {
   if (point.kind === "entry") return point.index <= last.index;
   if (point.kind === "revision")
     return (
@@ -284,6 +284,6 @@ export function baseFor({ bases }: Span, point: ArchivePoint): BaseObject {
   return (bases.findLast(isBefore) ?? bases[0]) as BaseObject;
 }
 
-function hasRevision({ objects }: ClusterCatalogue, test: (revision: Revision) => boolean): boolean {
+function hasRevision({ objects }: HistoryCatalogue, test: (revision: Revision) => boolean): boolean {
   return objects.some((each) => each.kind !== "hash" && each.revision > 0 && test(each.revision));
 }

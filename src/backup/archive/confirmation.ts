@@ -1,7 +1,7 @@
 /** Compares a replay with the hashes that came from the cluster (K6). Hashing visits every key, and a difference stays, so one hash is enough. */
 import { isDamage, RaftKvError } from "../../base/errors.ts";
 import { readHash } from "./archive-objects.ts";
-import type { ClusterCatalogue, HashObject, Span } from "./catalogue.ts";
+import type { HistoryCatalogue, HashObject, Span } from "./catalogue.ts";
 import type { ArchivePoint } from "./choice.ts";
 import { markText } from "./coverage-text.ts";
 import type { DamagedObjects } from "./log-reading.ts";
@@ -11,7 +11,7 @@ import { twoHistories } from "./forks.ts";
 
 export interface Confirming {
   readonly reading: ArchiveReading;
-  readonly history: ClusterCatalogue;
+  readonly history: HistoryCatalogue;
   readonly span: Span;
   readonly damaged: DamagedObjects;
 }

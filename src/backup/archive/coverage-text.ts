@@ -1,5 +1,5 @@
 /** How messages describe what an archive covers. Times are in UTC, in a form that --at accepts. */
-import type { ClusterCatalogue, Gap, Span } from "./catalogue.ts";
+import type { HistoryCatalogue, Gap, Span } from "./catalogue.ts";
 import { paddedIndex, type Mark, historyFolder, type HistoryName } from "./layout.ts";
 
 export function timeText(timeMs: number): string {
@@ -22,14 +22,14 @@ export function historyId({ clusterId, branch = 1 }: HistoryName): string {
 }
 
 /** Returns the number of keys in the last state that tells it; null in an archive of release 0.3. */
-export function keysOf({ objects }: ClusterCatalogue): number | null {
+export function keysOf({ objects }: HistoryCatalogue): number | null {
   return (
     objects.filter((each) => each.kind !== "hash").findLast(({ revision }) => revision > 0)?.trace?.keys ??
     null
   );
 }
 
-export function coverageText(history: ClusterCatalogue): string {
+export function coverageText(history: HistoryCatalogue): string {
   const end = history.spans.at(-1)?.last.index ?? Infinity;
   const keys = keysOf({ ...history, objects: history.objects.filter(({ index }) => index <= end) });
   const rest = history.gaps.at(-1)?.before === null ? ", and a gap after that" : "";

@@ -1,7 +1,7 @@
 /** Finds a folder that has the objects of two histories, as after an archive was copied over another one (K5). */
 import { nullIfExpected } from "../../base/errors.ts";
 import { readLog, type ReadableStore } from "./archive-objects.ts";
-import type { ClusterCatalogue, Listed } from "./catalogue.ts";
+import type { HistoryCatalogue, Listed } from "./catalogue.ts";
 import { continues, type DamagedObjects } from "./log-reading.ts";
 
 export function twoHistories(one: Listed, other: Listed): string {
@@ -14,7 +14,7 @@ export function twoHistories(one: Listed, other: Listed): string {
  */
 export async function noteForks(
   store: ReadableStore,
-  { objects }: ClusterCatalogue,
+  { objects }: HistoryCatalogue,
   damaged: DamagedObjects,
 ): Promise<void> {
   const traced = objects.filter((each) => each.kind !== "hash").filter(({ trace }) => trace !== undefined);

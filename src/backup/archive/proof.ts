@@ -1,6 +1,6 @@
 /** The proof that an agent makes: it restores one base and the log after it, and compares the state with a member's hash (K6). */
 import { RaftKvError } from "../../base/errors.ts";
-import { readClusterCatalogue, type ReadableStore } from "./archive-objects.ts";
+import { readHistoryCatalogue, type ReadableStore } from "./archive-objects.ts";
 import { replayTo } from "./archived-state.ts";
 import { parseObjectName } from "./layout.ts";
 import type { DamagedObjects } from "./log-reading.ts";
@@ -17,7 +17,7 @@ export async function proveArchive(reading: ArchiveReading, baseName: string): P
     list: async (prefix) =>
       (await reading.store.list(prefix)).filter(({ name }) => name === baseName || !name.includes("/base/")),
   };
-  const history = await readClusterCatalogue(store, base.clusterId, base.branch);
+  const history = await readHistoryCatalogue(store, base.clusterId, base.branch);
   const index = history.spans[0]?.last.index;
   if (index === undefined) return `${baseName} is missing`;
   const damaged: DamagedObjects = new Map();

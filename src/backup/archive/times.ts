@@ -7,7 +7,7 @@ import { timeOfCommand } from "../../engine/kv/commands/command-codec.ts";
 import { isImpossible, timeAfter, TimeSearch, type Candidates } from "../../engine/kv/history/time-search.ts";
 import type { Entry } from "../../engine/raft/entry.ts";
 import type { ReadableStore } from "./archive-objects.ts";
-import { quietIndex, type ArchiveObject, type ClusterCatalogue, type Span } from "./catalogue.ts";
+import { quietIndex, type ArchiveObject, type HistoryCatalogue, type Span } from "./catalogue.ts";
 import { entriesAfter, type DamagedObjects } from "./log-reading.ts";
 
 /** The first time in the name of a log object within which the clocks were set back. */
@@ -45,7 +45,7 @@ function stepsBack(times: readonly number[]): boolean {
 }
 
 /** Returns whether the names of a cluster's objects show a wrong clock. */
-export function hasJumps({ objects }: Pick<ClusterCatalogue, "objects">, nowMs: number): boolean {
+export function hasJumps({ objects }: Pick<HistoryCatalogue, "objects">, nowMs: number): boolean {
   const times = timesOf(objects);
   return stepsBack(times) || times.some((each) => each === STEPS_BACK || isImpossible(each, nowMs));
 }
@@ -61,7 +61,7 @@ export function timeSinceBase({ bases, logs }: Span): number {
 }
 
 /** Returns false if the names show that a history has begun after a time, or has ended before it. */
-export function mayInclude({ objects }: ClusterCatalogue, timeMs: number, nowMs: number): boolean {
+export function mayInclude({ objects }: HistoryCatalogue, timeMs: number, nowMs: number): boolean {
   const [search, times] = [new TimeSearch(timeMs), timesOf(objects)];
   for (const [at, each] of times.entries()) search.add(at + 1, each);
   const { first, isCertain } = search.result(nowMs);
@@ -74,7 +74,7 @@ export function mayInclude({ objects }: ClusterCatalogue, timeMs: number, nowMs:
  */
 export async function entriesAt(
   store: ReadableStore,
-  cluster: ClusterCatalogue,
+  cluster: HistoryCatalogue,
   timeMs: number,
   nowMs: number,
   damaged: DamagedObjects,
@@ -115,7 +115,7 @@ export async function entriesAt(
 /** The names of release 0.3 do not show a step back within an object, so the object in which a replay would end is read. */
 async function hidesJump(
   store: ReadableStore,
-  { spans }: ClusterCatalogue,
+  { spans }: HistoryCatalogue,
   timeMs: number,
 ): Promise<boolean> {
   const log = spans

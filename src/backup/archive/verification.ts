@@ -4,9 +4,9 @@
  */
 import { isDamage } from "../../base/errors.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { readClusterCatalogue, readHash, readLog } from "./archive-objects.ts";
+import { readHistoryCatalogue, readHash, readLog } from "./archive-objects.ts";
 import { intactPart } from "./archived-state.ts";
-import type { ClusterCatalogue, HashObject, LogObject } from "./catalogue.ts";
+import type { HistoryCatalogue, HashObject, LogObject } from "./catalogue.ts";
 import { markText } from "./coverage-text.ts";
 import type { Mark } from "./layout.ts";
 import type { DamagedObjects } from "./log-reading.ts";
@@ -15,7 +15,7 @@ import { noteForks } from "./forks.ts";
 
 export interface Verification {
   /** What can be restored, without the damaged objects. */
-  readonly intact: ClusterCatalogue;
+  readonly intact: HistoryCatalogue;
   /** One line for each object that is damaged, and for each state that differs from the cluster's. */
   readonly problems: readonly string[];
   /** How many restored states have the hash that came from the cluster, and the last of them. */
@@ -28,14 +28,14 @@ export interface Verification {
 /** Rejects as the store and as ScratchFile, but not for damage. Holds one state at a time. */
 export async function verifyCluster(
   reading: ArchiveReading,
-  listed: ClusterCatalogue,
+  listed: HistoryCatalogue,
 ): Promise<Verification> {
   // An agent may merge or remove objects meanwhile. That is no damage, but what has replaced them must be read.
   for (let cluster = listed, attempt = 1; ; attempt++) {
     const verifier = new Verifier(reading, cluster);
     const verification = await verifier.run();
     if (verifier.damaged.size === 0 || attempt === MAX_ATTEMPTS) return verification;
-    cluster = await readClusterCatalogue(reading.store, cluster.clusterId, cluster.branch);
+    cluster = await readHistoryCatalogue(reading.store, cluster.clusterId, cluster.branch);
     const names = new Set(cluster.objects.map(({ name }) => name));
     if (verifier.damaged.keys().every((name) => names.has(name))) return verification;
   }
@@ -46,7 +46,7 @@ const MAX_ATTEMPTS = 3;
 class Verifier {
   readonly damaged: DamagedObjects = new Map();
   readonly #reading: ArchiveReading;
-  readonly #cluster: ClusterCatalogue;
+  readonly #cluster: HistoryCatalogue;
   readonly #logs: readonly LogObject[];
   /** The objects that were read to their end. */
   readonly #checked = new Set<string>();
@@ -54,7 +54,7 @@ class Verifier {
   readonly #matches: Mark[] = [];
   #last: Verification["last"] = null;
 
-  constructor(reading: ArchiveReading, cluster: ClusterCatalogue) {
+  constructor(reading: ArchiveReading, cluster: HistoryCatalogue) {
     const { store } = reading;
     const checked = this.#checked;
     async function* get(name: string): AsyncGenerator<Uint8Array> {

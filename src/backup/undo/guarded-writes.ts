@@ -2,8 +2,8 @@
 import type { EtcdClient } from "../../client/etcd-client.ts";
 import { MAX_OPERATIONS } from "../../engine/kv/commands/admission.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { keyBytes, mayBeTooLarge, storedKeyOf } from "./cluster-past.ts";
-import type { StoredKey } from "./past.ts";
+import { keyBytes, mayBeTooLarge, storedKeyOf } from "./cluster-history-source.ts";
+import type { StoredKey } from "./history-source.ts";
 import type { UndoStep } from "./undo-step.ts";
 
 /** Below the default limit of a request. A step with a larger value is a transaction by itself. */

@@ -2,8 +2,8 @@ import type { ByteString } from "../../base/byte-string.ts";
 import { isUnknownCall } from "../../client/frontend-connection.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { isCompacted } from "./cluster-past.ts";
-import { newestRevision, type Past } from "./past.ts";
+import { isCompacted } from "./cluster-history-source.ts";
+import { newestRevision, type HistorySource } from "./history-source.ts";
 import type { UndoStep } from "./undo-step.ts";
 
 /**
@@ -36,7 +36,7 @@ export class LaterDeletions {
   }
 
   /** Reads the deletions up to the newest revision of `past`. Those that it has compacted are passed over. */
-  async catchUp(past: Past): Promise<void> {
+  async catchUp(past: HistorySource): Promise<void> {
     if (this.#range === null) return;
     const range = this.#range;
     const lastRevision = await newestRevision(past);

@@ -3,7 +3,7 @@ import type { ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../../engine/kv/key-version.ts";
-import { USE_ARCHIVE, type Past, type StoredKey } from "./past.ts";
+import { USE_ARCHIVE, type HistorySource, type StoredKey } from "./history-source.ts";
 
 export interface UndoStep {
   readonly key: ByteString;
@@ -24,7 +24,7 @@ export function isDone({ value, lease }: UndoStep, present: StoredKey | null): b
 
 /** Yields the steps that take back a revision. `onPartial` is called if the user may not read all of the range. */
 export async function* stepsAgainst(
-  past: Past,
+  past: HistorySource,
   range: KeyRange,
   revision: Revision,
   onPartial: () => void,

@@ -11,10 +11,10 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { EtcdClient } from "../../client/etcd-client.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../../engine/kv/key-version.ts";
-import { mayBeTooLarge } from "./cluster-past.ts";
+import { mayBeTooLarge } from "./cluster-history-source.ts";
 import { halvesOf, judgePresent, transactionsOf, writeGuarded } from "./guarded-writes.ts";
 import { LaterDeletions } from "./later-deletions.ts";
-import { newestRevision, type Past, type StoredKey } from "./past.ts";
+import { newestRevision, type HistorySource, type StoredKey } from "./history-source.ts";
 import type { PlanFile } from "./plan-file.ts";
 import { isDone, stepsAgainst, stepsBetween, type UndoStep } from "./undo-step.ts";
 import { UndoTally, type KeyFate } from "./undo-tally.ts";
@@ -28,9 +28,9 @@ export interface UndoGoal {
 
 export interface UndoContext {
   readonly etcd: Pick<EtcdClient, "call">;
-  readonly cluster: Past;
+  readonly cluster: HistorySource;
   /** Has the old values: the cluster, or its archive. */
-  readonly source: Past;
+  readonly source: HistorySource;
   readonly file: PlanFile;
   readonly signal: AbortSignal;
   /** Resolves to whether a call that has failed `failures` times in a row is sent again, after a pause. */

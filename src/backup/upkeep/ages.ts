@@ -3,7 +3,7 @@
  * On a single machine those are the same clock, so a jump of all three does not count as time that has passed either.
  */
 import { CLOCK_TOLERANCE_MS } from "../../engine/kv/history/time-search.ts";
-import type { ArchiveObject, ClusterCatalogue } from "../archive/catalogue.ts";
+import type { ArchiveObject, HistoryCatalogue } from "../archive/catalogue.ts";
 
 /** So many steps of more than the period are the pauses of a cluster that seldom writes, and not jumps. */
 const LONG_STEPS = 4;
@@ -36,7 +36,7 @@ export class Ages {
   }
 
   /** Begins a round. */
-  judge(own: ClusterCatalogue, clusters: readonly ClusterCatalogue[], writtenMs: TimeOf): AgeVerdicts {
+  judge(own: HistoryCatalogue, clusters: readonly HistoryCatalogue[], writtenMs: TimeOf): AgeVerdicts {
     const [keepMs, steadyMs, earlier] = [this.#keepMs, this.#clocks.steadyMs(), this.#since];
     this.#since = new Map();
     const heldMs = (fact: string): number => {

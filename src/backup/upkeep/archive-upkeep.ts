@@ -4,7 +4,7 @@
  */
 import type { Logger } from "../../base/observability/logger.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { catalogueOf, type ArchiveObject, type Listed, clusterCatalogueOf } from "../archive/catalogue.ts";
+import { catalogueOf, type ArchiveObject, type Listed, historyCatalogueOf } from "../archive/catalogue.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import { Ages, type AgentClocks } from "./ages.ts";
 import { expiredObjects } from "./expiry.ts";
@@ -63,7 +63,7 @@ export class ArchiveUpkeep {
     const clusters = catalogueOf(listing);
     const folder = clusters.find((each) => each.clusterId === clusterId && each.branch === branch);
     const objects = folder?.objects.filter((each) => !this.#options.isForeign(each)) ?? [];
-    const own = clusterCatalogueOf(clusterId, objects, folder);
+    const own = historyCatalogueOf(clusterId, objects, folder);
     const others = clusters.filter((each) => each !== folder);
 
     const written = new Map(listing.map(({ name, modifiedMs }) => [name, modifiedMs]));

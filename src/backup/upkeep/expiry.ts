@@ -2,7 +2,7 @@
  * Decides which objects are older than the period that is kept. Every state of the period needs only the newest base from before the
  * period, the anchor, and what follows it. Nothing expires without an intact anchor, so the last state of a quiet cluster stays.
  */
-import type { ArchiveObject, BaseObject, ClusterCatalogue } from "../archive/catalogue.ts";
+import type { ArchiveObject, BaseObject, HistoryCatalogue } from "../archive/catalogue.ts";
 import type { ObjectChecks } from "./object-checks.ts";
 
 /** Returns whether every clock says that the object is from before the period. */
@@ -13,8 +13,8 @@ type IsOld = (object: ArchiveObject) => boolean;
  * has written nothing for long may be quiet, and not gone.
  */
 export async function expiredObjects(
-  own: ClusterCatalogue,
-  others: readonly ClusterCatalogue[],
+  own: HistoryCatalogue,
+  others: readonly HistoryCatalogue[],
   isOld: IsOld,
   checks: ObjectChecks,
 ): Promise<readonly ArchiveObject[]> {
@@ -26,7 +26,7 @@ export async function expiredObjects(
 }
 
 async function expiredOf(
-  cluster: ClusterCatalogue,
+  cluster: HistoryCatalogue,
   isOld: IsOld,
   checks: ObjectChecks,
 ): Promise<readonly ArchiveObject[]> {
@@ -39,6 +39,6 @@ async function expiredOf(
 }
 
 /** Another base of the same entry stays: two agents could each choose a different one. */
-function objectsBefore(anchor: BaseObject, { objects }: ClusterCatalogue): readonly ArchiveObject[] {
+function objectsBefore(anchor: BaseObject, { objects }: HistoryCatalogue): readonly ArchiveObject[] {
   return objects.filter(({ kind, index }) => (kind === "log" ? index <= anchor.index : index < anchor.index));
 }

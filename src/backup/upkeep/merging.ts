@@ -7,7 +7,7 @@ import { defined } from "../../base/assert.ts";
 import { firstWhere } from "../../base/bisect.ts";
 import { entryByteLength, type Entry } from "../../engine/raft/entry.ts";
 import { LOG_OBJECT_BYTES, writeLog } from "../archive/archive-objects.ts";
-import type { ClusterCatalogue, LogObject } from "../archive/catalogue.ts";
+import type { HistoryCatalogue, LogObject } from "../archive/catalogue.ts";
 import { formatObjectName } from "../archive/layout.ts";
 import { namedTimes, timesOf } from "../archive/times.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
@@ -29,7 +29,7 @@ export interface Merging {
 }
 
 /** Writes the merged objects that are due. Rejects as the store. */
-export async function mergeLogs(merging: Merging, cluster: ClusterCatalogue): Promise<void> {
+export async function mergeLogs(merging: Merging, cluster: HistoryCatalogue): Promise<void> {
   for (const run of dueRuns(merging, cluster)) {
     let merged = new MergedLog();
     for (let at = 0; at < run.length; at += READS_AT_ONCE) {
@@ -93,7 +93,7 @@ class MergedLog {
 }
 
 /** Returns sequences of small objects without a gap. A sequence ends at a base, so that the log before that base can expire. */
-function dueRuns({ checks, full }: Merging, cluster: ClusterCatalogue): readonly (readonly LogObject[])[] {
+function dueRuns({ checks, full }: Merging, cluster: HistoryCatalogue): readonly (readonly LogObject[])[] {
   const bases = cluster.objects.filter(({ kind }) => kind === "base");
   const runs: LogObject[][] = [];
   let open: LogObject[] = [];
@@ -120,7 +120,7 @@ function withoutLargeHead(run: readonly LogObject[]): readonly LogObject[] {
 /** Yields groups of objects that can be deleted at once. Their entries are in intact objects for which `isSettled` holds. */
 export async function* coveredLogs(
   checks: ObjectChecks,
-  cluster: ClusterCatalogue,
+  cluster: HistoryCatalogue,
   isSettled: (log: LogObject) => boolean,
 ): AsyncGenerator<readonly LogObject[]> {
   const logs = logsOf(cluster);
@@ -178,7 +178,7 @@ function outranks(a: LogObject, b: LogObject): boolean {
 }
 
 /** Returns the log objects by their first entry, and the higher rank first. */
-function logsOf({ objects }: ClusterCatalogue): readonly LogObject[] {
+function logsOf({ objects }: HistoryCatalogue): readonly LogObject[] {
   const logs = objects.filter((each) => each.kind === "log");
   return logs.toSorted((a, b) => a.firstIndex - b.firstIndex || (outranks(a, b) ? -1 : 1));
 }

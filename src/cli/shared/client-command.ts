@@ -7,7 +7,7 @@ import { FrontendClient } from "../../client/frontend-client.ts";
 import { SETTINGS } from "../../base/config/settings.ts";
 import { clientFilesIn } from "../../base/config/tls.ts";
 import { clusterSecretPath } from "../../auth/cluster-secret.ts";
-import { isForServers, Trust } from "../../auth/identity.ts";
+import { isForServers, Authenticator } from "../../auth/identity.ts";
 import { Dialer } from "../../net/dialer.ts";
 import { clientTls } from "../../net/tls.ts";
 import { chooseAddress } from "./chosen-address.ts";
@@ -140,12 +140,12 @@ export function dialerOf({
     files && clientTls({ files, allowsPlain: false, allowsWeak, onProblem: () => {} }),
   );
   const cert = files?.cert ?? null;
-  const trust = new Trust({ dialer, secretPath: secret });
-  if (cert !== null && isForServers(new X509Certificate(readFileSync(cert)))) return trust.asServer;
+  const authenticator = new Authenticator({ dialer, secretPath: secret });
+  if (cert !== null && isForServers(new X509Certificate(readFileSync(cert)))) return authenticator.asServer;
   // With a client certificate, the command acts as that user, unless --secret is given.
   if (cert !== null && secret === SECRET_PATH) return dialer;
   return dialer.with((address) =>
-    trust.secret.proofFor(address) === null ? [] : trust.asServer.credentials(address),
+    authenticator.secret.proofFor(address) === null ? [] : authenticator.asServer.credentials(address),
   );
 }
 

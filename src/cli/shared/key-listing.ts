@@ -1,5 +1,5 @@
-import { keyBytes } from "../../backup/undo/cluster-past.ts";
-import type { KeysQuery, Past, StoredKey } from "../../backup/undo/past.ts";
+import { keyBytes } from "../../backup/undo/cluster-history-source.ts";
+import type { KeysQuery, HistorySource, StoredKey } from "../../backup/undo/history-source.ts";
 import { bytesToJson } from "../../base/json-bytes.ts";
 import { keyToText, valueToText } from "./keys.ts";
 import { done, type CommandResult } from "./result.ts";
@@ -11,7 +11,7 @@ import { printText } from "./terminal.ts";
  * JSON.
  */
 export async function printKeys(
-  past: Past,
+  past: HistorySource,
   query: KeysQuery,
   json: boolean,
   fields: object,

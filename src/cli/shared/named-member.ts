@@ -1,13 +1,13 @@
 /** How commands name a member. A number is always a server id, as in earlier releases, also where etcdctl has that id for another member. */
 import { serverId, type ValueReader } from "../../base/config/value-reader.ts";
 import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
 import { keyToText } from "./keys.ts";
 import type { FrontendClient } from "../../client/frontend-client.ts";
 
 /** A server id, a name, or the hexadecimal id of etcd's API. */
-export type GivenMember = ServerId | string;
+export type GivenMember = MemberId | string;
 
 export const givenMember: ValueReader<GivenMember> = {
   expected: `${serverId.expected}, a name, or an id of etcdctl`,
@@ -16,7 +16,7 @@ export const givenMember: ValueReader<GivenMember> = {
 };
 
 /** Rejects with RaftKvError "invalidArgument" unless a name or id of etcd's API is that of exactly one member. */
-export async function serverOf(frontend: FrontendClient, given: GivenMember): Promise<ServerId> {
+export async function serverOf(frontend: FrontendClient, given: GivenMember): Promise<MemberId> {
   if (typeof given === "number") return given;
   const { members } = await frontend.call("Status", {});
   const found = members.filter(({ name, etcdId }) => name === given || etcdId === given.toLowerCase());
@@ -35,7 +35,7 @@ export interface MemberDetails {
 }
 
 /** Never fails with RaftKvError: a change must not depend on its description. */
-export async function detailsOf(frontend: FrontendClient, id: ServerId | null): Promise<MemberDetails> {
+export async function detailsOf(frontend: FrontendClient, id: MemberId | null): Promise<MemberDetails> {
   const status = await frontend.call("Status", {}).catch(nullIfExpected);
   const member = status?.members.find((each) => each.id === id);
   if (member === undefined) return { text: "", json: {} };

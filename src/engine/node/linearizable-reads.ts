@@ -16,7 +16,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { remove } from "../../base/remove.ts";
 import { SequenceMap } from "../../base/sequence-map.ts";
 import type { ReadId, ReadOutcome } from "../raft/batch.ts";
-import type { LogIndex, ServerId, Term } from "../raft/entry.ts";
+import type { LogIndex, MemberId, Term } from "../raft/entry.ts";
 import type { Raft, RaftStatus } from "../raft/raft.ts";
 import type { Asker } from "../raft/reads.ts";
 import type { Clock } from "./clock.ts";
@@ -30,7 +30,7 @@ export type Readiness =
   /** It contains everything that was acknowledged before the call. It must be read at once. */
   | { readonly kind: "ready" }
   /** This server knows no leader, or has just lost its leadership. */
-  | { readonly kind: "notLeader"; readonly leaderId: ServerId | null }
+  | { readonly kind: "notLeader"; readonly leaderId: MemberId | null }
   | { readonly kind: "overloaded" }
   | { readonly kind: "stopping" }
   /**
@@ -78,7 +78,7 @@ interface Group {
 
 /** A group after step 1. */
 interface AskedGroup extends Group {
-  readonly leaderId: ServerId;
+  readonly leaderId: MemberId;
   /** The term in which that server leads. */
   readonly term: Term;
   readonly askedMs: number;
@@ -220,7 +220,7 @@ export class LinearizableReads {
     return group;
   }
 
-  #askLeader(id: ServerId, leaderId: ServerId, term: Term): void {
+  #askLeader(id: MemberId, leaderId: MemberId, term: Term): void {
     const { transport, wake, clock } = this.#parts;
     const group = { ...this.#takeNext(), leaderId, term, askedMs: clock.nowMs() };
     this.#inFlight.push(group);

@@ -1,7 +1,7 @@
 /** Carries the core's requests and replies to the other servers, and theirs to the core. */
 import type { Batch } from "../raft/batch.ts";
 import { type Configuration, memberOf } from "../raft/configuration.ts";
-import { entryByteLength, type ServerId } from "../raft/entry.ts";
+import { entryByteLength, type MemberId } from "../raft/entry.ts";
 import type { Reply, Request, InstallSnapshot } from "../raft/message.ts";
 import type { Raft, RaftStatus } from "../raft/raft.ts";
 import type { LeaderFitness } from "./checks/leader-fitness.ts";
@@ -28,7 +28,7 @@ export class Messenger {
   readonly #rpcs: PendingRpcs;
   readonly #snapshotSender: SnapshotSender;
   /** Of the AppendEntries to each peer. */
-  #pipelines = new Map<ServerId, Pipeline>();
+  #pipelines = new Map<MemberId, Pipeline>();
   /** The configuration that the transport uses. */
   #configuration: Configuration | null = null;
 
@@ -88,7 +88,7 @@ export class Messenger {
     return error;
   }
 
-  #addressed(to: ServerId, request: Exclude<Request, InstallSnapshot>): PeerRequest {
+  #addressed(to: MemberId, request: Exclude<Request, InstallSnapshot>): PeerRequest {
     const toIncarnation = memberOf(this.#configuration ?? [], to)?.incarnation;
     return toIncarnation === undefined || request.kind === "timeoutNow"
       ? request
@@ -97,8 +97,8 @@ export class Messenger {
 
   /** Returns the core's next batch, which depends on how the links to the followers are. */
   takeBatch(): Batch {
-    const due: ServerId[] = [];
-    const wide: ServerId[] = [];
+    const due: MemberId[] = [];
+    const wide: MemberId[] = [];
     for (const [id, pipeline] of this.#pipelines) {
       if (pipeline.isDue()) due.push(id);
       if (pipeline.isWide) wide.push(id);
@@ -106,7 +106,7 @@ export class Messenger {
     return this.#node.raft.takeBatch({ due, wide, rests: this.#rests });
   }
 
-  readonly #rests = (follower: ServerId): boolean => this.#pipelines.get(follower)?.isResting() === true;
+  readonly #rests = (follower: MemberId): boolean => this.#pipelines.get(follower)?.isResting() === true;
 
   send({ requests, replies, persist }: Batch): void {
     for (const { to, request } of requests) {
@@ -136,12 +136,12 @@ export class Messenger {
 
   #withNeeds(reply: Reply): Reply {
     if (reply.kind !== "appendEntriesReply") return reply;
-    const { isTight, roomBytes } = this.#node.diskSpace;
-    const withRoom = isTight ? { ...reply, roomBytes } : reply;
+    const { isTight, availableBytes } = this.#node.diskSpace;
+    const withRoom = isTight ? { ...reply, roomBytes: availableBytes } : reply;
     return this.isWatched() ? { ...withRoom, isWatched: true } : withRoom;
   }
 
-  #settled(to: ServerId, request: Request, reply: PeerReply | Reply | null): void {
+  #settled(to: MemberId, request: Request, reply: PeerReply | Reply | null): void {
     if (reply?.kind === "appendEntriesReply") this.#admission.reported(to, reply.roomBytes ?? Infinity);
     if (reply?.kind === "appendEntriesReply" || reply?.kind === "requestVoteReply")
       this.#time.reported(to, reply.timeOfDayMs);

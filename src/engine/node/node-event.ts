@@ -1,4 +1,4 @@
-import type { LogIndex, ServerId, Term } from "../raft/entry.ts";
+import type { LogIndex, MemberId, Term } from "../raft/entry.ts";
 import type { RaftEvent } from "../raft/event.ts";
 import type { Repair } from "./repair/repairs.ts";
 
@@ -12,14 +12,14 @@ export type NodeEvent =
   /** A snapshot of this server's own state was given up. It is tried again later. */
   | { readonly kind: "snapshotFailed"; readonly why: string }
   /** A transfer to a follower begins or resumes. */
-  | { readonly kind: "snapshotSending"; readonly to: ServerId; readonly index: LogIndex }
-  | { readonly kind: "snapshotSent"; readonly to: ServerId; readonly index: LogIndex }
+  | { readonly kind: "snapshotSending"; readonly to: MemberId; readonly index: LogIndex }
+  | { readonly kind: "snapshotSent"; readonly to: MemberId; readonly index: LogIndex }
   /** The snapshot that a follower needs could not be read. */
-  | { readonly kind: "snapshotUnreadable"; readonly to: ServerId; readonly why: string }
+  | { readonly kind: "snapshotUnreadable"; readonly to: MemberId; readonly why: string }
   /** The first chunk of a leader's snapshot has arrived. */
-  | { readonly kind: "snapshotReceiving"; readonly from: ServerId; readonly index: LogIndex }
+  | { readonly kind: "snapshotReceiving"; readonly from: MemberId; readonly index: LogIndex }
   /** A received snapshot was dropped: it is damaged, or the disk is full. */
-  | { readonly kind: "snapshotRefused"; readonly from: ServerId; readonly why: string }
+  | { readonly kind: "snapshotRefused"; readonly from: MemberId; readonly why: string }
   | { readonly kind: "clusterVersionRaised"; readonly version: number }
   /** So many watches, ranges and backups have lost the compacted revisions that they had pinned. */
   | { readonly kind: "slowClientsDropped"; readonly readers: number; readonly compactedRevision: number }
@@ -33,7 +33,7 @@ export type NodeEvent =
   /** This leader's time of day is far from that of the other voters, so revisions get theirs. */
   | { readonly kind: "clockDiffers"; readonly aheadMs: number }
   /** A member with this commit index contradicts the history of this one. */
-  | { readonly kind: "otherHistory"; readonly memberId: ServerId; readonly commitIndex: LogIndex }
+  | { readonly kind: "otherHistory"; readonly memberId: MemberId; readonly commitIndex: LogIndex }
   /** A write hangs until `diskResponds`. */
   | { readonly kind: "diskStalled" }
   | { readonly kind: "diskResponds" }

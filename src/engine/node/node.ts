@@ -14,7 +14,7 @@
 import { RaftKvError } from "../../base/errors.ts";
 import type { Command } from "../kv/commands/command.ts";
 import type { ConfigurationChange } from "../raft/configuration.ts";
-import type { Entry, LogIndex, ServerId, Term } from "../raft/entry.ts";
+import type { Entry, LogIndex, MemberId, Term } from "../raft/entry.ts";
 import type { ProposeResult, Raft, RaftStatus } from "../raft/raft.ts";
 import type { Asker } from "../raft/reads.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
@@ -33,7 +33,7 @@ import type { ChangeOutcome, ProposalRefusal, CommandOutcome, AcceptedOutcome } 
 import { PendingTransfers, type TransferOutcome } from "./pending-transfers.ts";
 import { Persister } from "./persister.ts";
 import { Proposer } from "./proposer.ts";
-import { recoveredRaft, Resumption } from "./resumption.ts";
+import { recoveredRaft, StartupReadBarrier } from "./startup-read-barrier.ts";
 import { StateHasher } from "./checks/state-hasher.ts";
 import { Ticker } from "./ticker.ts";
 import { TimeOfDay } from "./checks/time-of-day.ts";
@@ -64,7 +64,7 @@ export class Node {
   readonly time: TimeOfDay;
   readonly #proposer: Proposer;
   readonly #reads: LinearizableReads;
-  readonly #resumption: Resumption;
+  readonly #readBarrier: StartupReadBarrier;
   readonly #transfers: PendingTransfers;
   readonly #messenger: Messenger;
   readonly #applier: Applier;
@@ -98,7 +98,7 @@ export class Node {
       appliedIndex: () => (machine.isApplying ? 0 : machine.appliedIndex),
       maxPending: limits.maxPendingReads,
     });
-    this.#resumption = new Resumption(this.#context, this.#reads, recovered);
+    this.#readBarrier = new StartupReadBarrier(this.#context, this.#reads, recovered);
     this.#transfers = new PendingTransfers(this.#raft, clock);
     const fitness = new LeaderFitness(this.#context);
     this.#messenger = new Messenger(this.#context, fitness, admission, time, (feed) => this.#input(feed));
@@ -139,12 +139,12 @@ export class Node {
   /** Resolves when this server has applied what its files show to be committed. Needs no `start`, and no other server. */
   replay(): Promise<void> {
     this.wake();
-    return this.#resumption.replayed;
+    return this.#readBarrier.replayed;
   }
 
   /** Whether the applied state is at least as new as any that this server has served before its start (P12). */
   get hasResumed(): boolean {
-    return this.#resumption.hasResumed;
+    return this.#readBarrier.hasResumed;
   }
 
   start(): void {
@@ -238,7 +238,7 @@ export class Node {
     this.#input((raft) => raft.learnCommitted(position));
   }
 
-  awaitedBy(follower: ServerId, index: LogIndex): void {
+  awaitedBy(follower: MemberId, index: LogIndex): void {
     if (this.#raft.awaitedBy(follower, index)) this.wake();
   }
 
@@ -254,7 +254,7 @@ export class Node {
   }
 
   /** Transfers leadership to `to`; null: to the follower with the longest log. Resolves when the new leader is known. */
-  transferLeadership(to: ServerId | null): Promise<TransferOutcome> {
+  transferLeadership(to: MemberId | null): Promise<TransferOutcome> {
     if (this.#state !== "running") return Promise.resolve({ kind: "notLeader", leaderId: null });
     const { tickMs, raftOptions } = this.#context;
     const electionTimeoutMs = raftOptions.electionTimeoutMaxTicks * tickMs;
@@ -316,7 +316,7 @@ export class Node {
     for (const event of batch.events) this.#context.onEvent(event);
     if (this.#proposer.mustGiveUp) this.#proposer.giveUp("leadership was lost before it was committed");
     this.#reads.settle(batch.reads, status);
-    this.#resumption.update(status);
+    this.#readBarrier.update(status);
     this.#transfers.update(status);
     this.maintenance.afterTurn(status);
     this.#versionCheck.update(status);
@@ -394,7 +394,7 @@ export class Node {
     this.#proposer.giveUp(why);
     this.#reads.stop();
     this.#transfers.cancel();
-    this.#resumption.halt();
+    this.#readBarrier.halt();
     for (const observer of this.#observers) observer.halted?.();
   }
 
@@ -407,7 +407,7 @@ export class Node {
     // The disk may have failed in the meantime.
     if (this.#state === "running") this.#halt("stopping", "the server is stopping");
     await Promise.all([this.#persister.idle(), this.maintenance.stop(), this.#messenger.stop()]);
-    if (this.#state === "stopping") await this.#resumption.saveStop().catch(this.#context.fail);
+    if (this.#state === "stopping") await this.#readBarrier.saveStop().catch(this.#context.fail);
     await this.#context.storage.close(keepsValues);
   }
 }

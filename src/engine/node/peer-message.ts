@@ -5,7 +5,7 @@
 import { assert } from "../../base/assert.ts";
 import type { Revision } from "../kv/key-version.ts";
 import type { ValueName } from "../kv/damaged-values.ts";
-import type { LogIndex, ServerId, Term } from "../raft/entry.ts";
+import type { LogIndex, MemberId, Term } from "../raft/entry.ts";
 import type {
   AppendEntries,
   AppendEntriesReply,
@@ -28,7 +28,7 @@ export interface SnapshotChunk {
   readonly kind: "snapshotChunk";
   /** The leader's term. */
   readonly term: Term;
-  readonly leaderId: ServerId;
+  readonly leaderId: MemberId;
   /** The snapshot that the chunk belongs to. */
   readonly info: SnapshotInfo;
   /** The position of `data` in the snapshot file, in bytes. */

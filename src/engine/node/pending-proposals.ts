@@ -1,7 +1,7 @@
 import { assert } from "../../base/assert.ts";
 import type { CommandResult } from "../kv/state-machine.ts";
 import type { ChangeRefusal } from "../raft/configuration.ts";
-import type { LogIndex, ServerId, Term } from "../raft/entry.ts";
+import type { LogIndex, MemberId, Term } from "../raft/entry.ts";
 import type { ProposeResult } from "../raft/raft.ts";
 import type { Unsupported } from "../kv/commands/proposal.ts";
 
@@ -22,7 +22,7 @@ export type ChangeOutcome =
   /** Committed. */
   | { readonly kind: "done" }
   | { readonly kind: "refused"; readonly why: ChangeRefusal }
-  | { readonly kind: "notLeader"; readonly leaderId: ServerId | null }
+  | { readonly kind: "notLeader"; readonly leaderId: MemberId | null }
   | { readonly kind: "diskFull" }
   | { readonly kind: "stopping" }
   | Unknown;

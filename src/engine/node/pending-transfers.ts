@@ -1,4 +1,4 @@
-import type { ServerId, Term } from "../raft/entry.ts";
+import type { MemberId, Term } from "../raft/entry.ts";
 import type { Raft, RaftStatus } from "../raft/raft.ts";
 import type { TransferRefusal } from "../raft/transfer.ts";
 import type { Clock, Timer } from "./clock.ts";
@@ -6,8 +6,8 @@ import type { Clock, Timer } from "./clock.ts";
 /** The outcome of a leadership transfer (dissertation §3.10). */
 export type TransferOutcome =
   /** `leaderId` leads in a later term. It is the chosen server, unless another one won the election. */
-  | { readonly kind: "done"; readonly leaderId: ServerId }
-  | { readonly kind: "notLeader"; readonly leaderId: ServerId | null }
+  | { readonly kind: "done"; readonly leaderId: MemberId }
+  | { readonly kind: "notLeader"; readonly leaderId: MemberId | null }
   | { readonly kind: "refused"; readonly why: TransferRefusal }
   /** This server is still the leader, or no new leader was known before the deadline. */
   | { readonly kind: "failed" };
@@ -31,7 +31,7 @@ export class PendingTransfers {
   }
 
   /** Begins a transfer as Raft.transferLeadership does. Resolves when a new leader is known, or after `deadlineMs`. */
-  begin(to: ServerId | null, deadlineMs: number): Promise<TransferOutcome> {
+  begin(to: MemberId | null, deadlineMs: number): Promise<TransferOutcome> {
     const begun = this.#raft.transferLeadership(to);
     if (begun.kind !== "accepted") return Promise.resolve(begun);
     const { currentTerm: term } = this.#raft.status();

@@ -1,5 +1,5 @@
 import type { Configuration } from "../raft/configuration.ts";
-import type { ServerId } from "../raft/entry.ts";
+import type { MemberId } from "../raft/entry.ts";
 import type { PeerReply, PeerRequest } from "./peer-message.ts";
 
 /**
@@ -11,7 +11,7 @@ export type ConnectionEnd = "closed" | "refused" | "failed";
 /** Sends requests to the other servers. Requests may be lost or reordered. */
 export interface Transport {
   /** Calls `settle` once, later: with the reply, or with null if there will be none. */
-  send(to: ServerId, request: PeerRequest, settle: (reply: PeerReply | null) => void): void;
+  send(to: MemberId, request: PeerRequest, settle: (reply: PeerReply | null) => void): void;
   /** Lets the requests leave now, and not when the turn ends. */
   flush?(): void;
   /**
@@ -23,8 +23,8 @@ export interface Transport {
    * Opens a connection that carries no requests, and calls `onEnd` once, later, when it ends. Returns a function that closes
    * it without that call.
    */
-  hold(to: ServerId, onEnd: (end: ConnectionEnd) => void): () => void;
+  hold(to: MemberId, onEnd: (end: ConnectionEnd) => void): () => void;
   /** Returns how long ago `to` last read a part of a large request; null if it never has. */
-  sinceProgressMs?(to: ServerId): number | null;
+  sinceProgressMs?(to: MemberId): number | null;
   close(): void;
 }

@@ -8,7 +8,7 @@
  *   3. Replace the state with `install`, if set, then apply `committed`. These entries are durable on a majority of the
  *      servers, but perhaps not yet on this one.
  */
-import type { Entry, LogIndex, ServerId } from "./entry.ts";
+import type { Entry, LogIndex, MemberId } from "./entry.ts";
 import type { RaftEvent } from "./event.ts";
 import type { HardState } from "./hard-state.ts";
 import type { Reply, Request } from "./message.ts";
@@ -41,7 +41,7 @@ export interface Persist {
 export type RpcId = number;
 
 export interface OutgoingRequest {
-  readonly to: ServerId;
+  readonly to: MemberId;
   readonly request: Request;
 }
 

@@ -1,13 +1,13 @@
 import { assert, defined } from "../../base/assert.ts";
 import { type Configuration, votersOf } from "./configuration.ts";
-import type { Entry, LogIndex, ServerId } from "./entry.ts";
+import type { Entry, LogIndex, MemberId } from "./entry.ts";
 import type { PersistentState } from "./persistent-state.ts";
 
 /** A configuration and the entry from which on it is in effect. */
 interface Version {
   readonly index: LogIndex;
   readonly configuration: Configuration;
-  readonly voters: readonly ServerId[];
+  readonly voters: readonly MemberId[];
 }
 
 /**
@@ -52,7 +52,7 @@ export class ConfigurationHistory {
   }
 
   /** The voters of the latest configuration, ascending. */
-  get voters(): readonly ServerId[] {
+  get voters(): readonly MemberId[] {
     return this.#latest.voters;
   }
 

@@ -3,7 +3,7 @@
  * latest one in its log, committed or not. A change adds, promotes, moves or removes a single server, so any majority
  * of the voters before it overlaps with any majority after it.
  */
-import type { Member, ServerId } from "./entry.ts";
+import type { Member, MemberId } from "./entry.ts";
 
 /** Ascending by id. Empty: the server waits to be added to a cluster. */
 export type Configuration = readonly Member[];
@@ -11,14 +11,14 @@ export type Configuration = readonly Member[];
 /** A change by one server. */
 export type ConfigurationChange =
   /** Adds a non-voter, which then catches up. */
-  | { readonly kind: "add"; readonly id: ServerId; readonly address: string; readonly incarnation?: number }
+  | { readonly kind: "add"; readonly id: MemberId; readonly address: string; readonly incarnation?: number }
   /** Retires the files of a member. Its next incarnation is the index of this entry. The voters stay the same. */
-  | { readonly kind: "reincarnate"; readonly id: ServerId }
+  | { readonly kind: "reincarnate"; readonly id: MemberId }
   /** Makes a voter of a non-voter that has caught up. */
-  | { readonly kind: "promote"; readonly id: ServerId }
+  | { readonly kind: "promote"; readonly id: MemberId }
   /** Gives a member another address. The voters stay the same. */
-  | { readonly kind: "move"; readonly id: ServerId; readonly address: string }
-  | { readonly kind: "remove"; readonly id: ServerId };
+  | { readonly kind: "move"; readonly id: MemberId; readonly address: string }
+  | { readonly kind: "remove"; readonly id: MemberId };
 
 /** Why a change was refused. Nothing was changed. */
 export type ChangeRefusal =
@@ -48,12 +48,12 @@ export type ChangeRefusal =
 /** More servers make a cluster slower, not safer. The limit also keeps a typing error from starting a thousand. */
 export const MAX_MEMBERS = 15;
 
-export function votersOf(configuration: Configuration): readonly ServerId[] {
+export function votersOf(configuration: Configuration): readonly MemberId[] {
   return configuration.filter(({ voter }) => voter).map(({ id }) => id);
 }
 
 /** Returns the member `id`, or null. */
-export function memberOf(configuration: Configuration, id: ServerId): Member | null {
+export function memberOf(configuration: Configuration, id: MemberId): Member | null {
   return configuration.find((member) => member.id === id) ?? null;
 }
 
@@ -64,8 +64,8 @@ export function incarnationField(incarnation: number = 0): Pick<Member, "incarna
 
 /** Returns the configuration of a new cluster, in which every server votes. By default the addresses are "". */
 export function initialConfiguration(
-  servers: readonly ServerId[],
-  addressOf: (id: ServerId) => string = () => "",
+  servers: readonly MemberId[],
+  addressOf: (id: MemberId) => string = () => "",
 ): Configuration {
   return servers.toSorted((a, b) => a - b).map((id) => ({ id, address: addressOf(id), voter: true }));
 }

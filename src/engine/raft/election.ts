@@ -10,7 +10,7 @@
 import type { RpcId } from "./batch.ts";
 import { memberOf } from "./configuration.ts";
 import { awaitRival, awaitVotes, beginEarlyElection, precedes, suspectSplitVote } from "./early-election.ts";
-import type { ServerId, Term } from "./entry.ts";
+import type { MemberId, Term } from "./entry.ts";
 import { becomeLeader } from "./leader.ts";
 import type { RequestVote, RequestVoteReply, TimeoutNow } from "./message.ts";
 import { hasMajority } from "./quorum.ts";
@@ -29,7 +29,7 @@ export function tickElection(state: RaftState): boolean {
 }
 
 /** Starts an election at once if server `id`, which is evidently gone, is this server's leader (early-election.ts). */
-export function handleLeaderGone(state: RaftState, id: ServerId, term: Term): void {
+export function handleLeaderGone(state: RaftState, id: MemberId, term: Term): void {
   if (state.role.kind !== "follower" || state.leaderId !== id || state.currentTerm !== term) return;
   state.events.push({ kind: "leaderGone", term, leaderId: id });
   beginEarlyElection(state);
@@ -177,7 +177,7 @@ function hasLiveLeader(state: RaftState): boolean {
 
 export function handleRequestVoteReply(
   state: RaftState,
-  from: ServerId,
+  from: MemberId,
   request: RequestVote,
   reply: RequestVoteReply,
 ): void {

@@ -1,7 +1,7 @@
 import { unreachable } from "../../base/assert.ts";
 
 /** Identifies a server of the cluster: 0, 1, 2, … "No server" is null, never a number. */
-export type ServerId = number;
+export type MemberId = number;
 /** Raft's logical clock (§5.1): 0 before the first election; it only grows. */
 export type Term = number;
 /** The place of an entry in the log. The first entry has index 1; 0 means "before the first entry". */
@@ -9,7 +9,7 @@ export type LogIndex = number;
 
 /** A member of the cluster, as a configuration entry describes it (configuration.ts). */
 export interface Member {
-  readonly id: ServerId;
+  readonly id: MemberId;
   /**
    * The "host:port" where the others reach it, or "" for the address in the configuration file. The core never uses it.
    */

@@ -1,4 +1,4 @@
-import type { LogIndex, ServerId, Term } from "./entry.ts";
+import type { LogIndex, MemberId, Term } from "./entry.ts";
 import { type SnapshotPosition, endsBefore } from "./snapshot-position.ts";
 
 /**
@@ -8,7 +8,7 @@ export interface HardState {
   /** The latest term that this server has seen. It only grows. */
   readonly currentTerm: Term;
   /** The server that got this server's vote in `currentTerm`, or null. It never changes within a term. */
-  readonly votedFor: ServerId | null;
+  readonly votedFor: MemberId | null;
   /**
    * Set for a server that starts with an empty disk under an id that was in use before. The earlier server may have
    * helped to commit entries that this one lacks, so this one neither votes nor stands for election until the end of
@@ -29,7 +29,7 @@ export const INITIAL_HARD_STATE: HardState = { currentTerm: 0, votedFor: null, a
  * Returns the state of a new server `id` that waits to be added to a cluster. The leader of `term` had committed its
  * log up to `index`.
  */
-export function hardStateOfJoiner(term: Term, id: ServerId, index: LogIndex): HardState {
+export function hardStateOfJoiner(term: Term, id: MemberId, index: LogIndex): HardState {
   return { currentTerm: term, votedFor: id, abstainsUntil: { index, term: 1 } };
 }
 
@@ -38,7 +38,7 @@ export function hardStateOfJoiner(term: Term, id: ServerId, index: LogIndex): Ha
  * an entry of a later term comes from a leader that was elected without this server's vote, and so has everything that
  * was committed. While all are in term 0, nothing is committed yet, and the server need not abstain.
  */
-export function hardStateAfterLoss(highestTerm: Term, id: ServerId): HardState {
+export function hardStateAfterLoss(highestTerm: Term, id: MemberId): HardState {
   const currentTerm = highestTerm + 1;
   return {
     currentTerm,
@@ -48,7 +48,7 @@ export function hardStateAfterLoss(highestTerm: Term, id: ServerId): HardState {
 }
 
 /** Returns the state of server `id` in a new incarnation, which the leader of `entry.term` has committed with that entry. */
-export function hardStateOfIncarnation(entry: SnapshotPosition, id: ServerId): HardState {
+export function hardStateOfIncarnation(entry: SnapshotPosition, id: MemberId): HardState {
   return { currentTerm: entry.term, votedFor: id, abstainsUntil: entry };
 }
 

@@ -3,7 +3,7 @@
  * sends heartbeats, and steps down when it cannot reach a majority.
  */
 import { assert, defined } from "../../base/assert.ts";
-import type { LogIndex, ServerId } from "./entry.ts";
+import type { LogIndex, MemberId } from "./entry.ts";
 import type { Links } from "./links.ts";
 import type { AppendEntries, AppendEntriesReply } from "./message.ts";
 import { WIDE_FACTOR } from "./options.ts";
@@ -104,7 +104,7 @@ function appendEntries(
 
 function sendAppendEntries(
   state: RaftState,
-  peer: ServerId,
+  peer: MemberId,
   progress: Progress,
   request: AppendEntries,
 ): void {
@@ -126,7 +126,7 @@ function lastIndexOf(request: AppendEntries): LogIndex {
 export function replicate(state: RaftState, leader: Leader, { due, wide, rests }: Links): void {
   const { maxBatchEntries, maxBatchBytes, maxInflight, pipelinesOnlyFullBatches = false } = state.options;
   const { voters } = state.configurations;
-  const resting: ServerId[] = [];
+  const resting: MemberId[] = [];
   for (const [peer, progress] of leader.progress) {
     const lastIndex = voters.includes(peer) ? state.log.lastIndex : state.commitIndex;
     let isDue = pipelinesOnlyFullBatches && due.includes(peer);
@@ -170,7 +170,7 @@ export function replicate(state: RaftState, leader: Leader, { due, wide, rests }
  * Returns whether nobody waits for a follower to get the new entries: neither its clients, nor a majority. Other voters count for
  * that only while they have all committed entries. So one that is slower than a resting one loses its place with the next commit.
  */
-function isSpare(state: RaftState, leader: Leader, peer: ServerId, resting: readonly ServerId[]): boolean {
+function isSpare(state: RaftState, leader: Leader, peer: MemberId, resting: readonly MemberId[]): boolean {
   const own = defined(leader.progress.get(peer), "a follower has a progress");
   if (own.state !== "replicate" || own.isWatched || own.awaitedIndex >= own.nextIndex) return false;
   const { voters } = state.configurations;
@@ -200,7 +200,7 @@ export function mayDelayWrite(state: RaftState, leader: Leader): boolean {
 
 export function handleAppendEntriesReply(
   state: RaftState,
-  from: ServerId,
+  from: MemberId,
   request: AppendEntries,
   reply: AppendEntriesReply,
 ): void {
@@ -231,7 +231,7 @@ export function handleAppendEntriesReply(
 }
 
 /** The follower was not reached, or did not reply in time. */
-export function handleAppendEntriesLost(state: RaftState, to: ServerId, request: AppendEntries): void {
+export function handleAppendEntriesLost(state: RaftState, to: MemberId, request: AppendEntries): void {
   const progress = state.progressOf(to, request.term);
   if (progress === null) return;
   const finished = progress.finish(request);

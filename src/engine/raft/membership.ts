@@ -19,7 +19,7 @@ import {
   votersOf,
   incarnationField,
 } from "./configuration.ts";
-import type { LogIndex, ServerId, Term } from "./entry.ts";
+import type { LogIndex, MemberId, Term } from "./entry.ts";
 import { Progress } from "./progress.ts";
 import { hasMajority } from "./quorum.ts";
 import { isHeldByMajority, isReachable, reachesMajority } from "./reachability.ts";
@@ -29,7 +29,7 @@ import type { RaftState } from "./state.ts";
 /** "accepted" means in effect. The change is final when its entry comes back in `committed`. */
 export type ChangeResult =
   | { readonly kind: "accepted"; readonly index: LogIndex; readonly term: Term }
-  | { readonly kind: "notLeader"; readonly leaderId: ServerId | null }
+  | { readonly kind: "notLeader"; readonly leaderId: MemberId | null }
   | { readonly kind: "diskFull" }
   | { readonly kind: "refused"; readonly why: ChangeRefusal };
 
@@ -56,7 +56,7 @@ export function changeConfiguration(state: RaftState, change: ConfigurationChang
  * Returns whether the leader reaches a majority without calling server `id`. A new address is used at once. If it were wrong, and
  * the majority depended on it, no change could correct it.
  */
-function commitsWithout(state: RaftState, { progress }: Leader, id: ServerId): boolean {
+function commitsWithout(state: RaftState, { progress }: Leader, id: MemberId): boolean {
   const others = [...progress].filter(([peer, each]) => peer !== id && isReachable(state, each));
   return hasMajority(state.configurations.voters, new Set([state.id, ...others.map(([peer]) => peer)]));
 }

@@ -4,7 +4,7 @@
  */
 import type { Configuration } from "./configuration.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
-import type { Entry, LogIndex, ServerId, Term } from "./entry.ts";
+import type { Entry, LogIndex, MemberId, Term } from "./entry.ts";
 
 /** The entries of one term in a log. */
 export interface TermRun {
@@ -34,7 +34,7 @@ interface Addressed {
 export interface RequestVote extends Addressed {
   readonly kind: "requestVote";
   readonly term: Term;
-  readonly candidateId: ServerId;
+  readonly candidateId: MemberId;
   readonly lastLogIndex: LogIndex;
   readonly lastLogTerm: Term;
   /** Asks whether the receiver would vote in `term`. It changes nothing at the receiver (dissertation §9.6). */
@@ -52,7 +52,7 @@ export interface RequestVoteReply {
 export interface AppendEntries extends Addressed {
   readonly kind: "appendEntries";
   readonly term: Term;
-  readonly leaderId: ServerId;
+  readonly leaderId: MemberId;
   readonly prevLogIndex: LogIndex;
   readonly prevLogTerm: Term;
   /** Contiguous from prevLogIndex + 1; empty in a heartbeat. */
@@ -102,7 +102,7 @@ export interface Conflict {
 export interface InstallSnapshot {
   readonly kind: "installSnapshot";
   readonly term: Term;
-  readonly leaderId: ServerId;
+  readonly leaderId: MemberId;
   readonly snapshot: SnapshotPosition;
   /** The configuration at that position. It is transmitted within the snapshot. */
   readonly configuration: Configuration;
@@ -119,7 +119,7 @@ export interface InstallSnapshotReply {
 export interface TimeoutNow {
   readonly kind: "timeoutNow";
   readonly term: Term;
-  readonly leaderId: ServerId;
+  readonly leaderId: MemberId;
 }
 
 export interface TimeoutNowReply {

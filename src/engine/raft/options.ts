@@ -1,9 +1,9 @@
 import { assert } from "../../base/assert.ts";
-import type { ServerId } from "./entry.ts";
+import type { MemberId } from "./entry.ts";
 
 /** Settings of one server's core. Times are in ticks; the driver decides how long a tick lasts. */
 export interface RaftOptions {
-  readonly id: ServerId;
+  readonly id: MemberId;
   /** Election timeouts are drawn at random from min to max, both included (Raft §5.2, §9.3). */
   readonly electionTimeoutMinTicks: number;
   readonly electionTimeoutMaxTicks: number;

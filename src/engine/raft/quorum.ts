@@ -1,5 +1,5 @@
 import { assert, defined } from "../../base/assert.ts";
-import type { ServerId } from "./entry.ts";
+import type { MemberId } from "./entry.ts";
 
 /** Returns how many of `voterCount` servers are a majority. */
 export function majority(voterCount: number): number {
@@ -8,12 +8,12 @@ export function majority(voterCount: number): number {
 }
 
 /** Returns whether `servers` include a majority of `voters`. Servers that are no voters do not count. */
-export function hasMajority(voters: readonly ServerId[], servers: ReadonlySet<ServerId>): boolean {
+export function hasMajority(voters: readonly MemberId[], servers: ReadonlySet<MemberId>): boolean {
   return voters.filter((voter) => servers.has(voter)).length >= majority(voters.length);
 }
 
 /** Returns the largest value that a majority of `voters` has reached. */
-export function reachedByMajority(voters: readonly ServerId[], valueOf: (voter: ServerId) => number): number {
+export function reachedByMajority(voters: readonly MemberId[], valueOf: (voter: MemberId) => number): number {
   const descending = voters.map(valueOf).toSorted((a, b) => b - a);
   return defined(descending[majority(voters.length) - 1], "a majority within the voters");
 }

@@ -33,7 +33,7 @@ import {
   handleTimeoutNow,
   tickElection,
 } from "./election.ts";
-import type { Entry, LogIndex, Payload, ServerId, Term } from "./entry.ts";
+import type { Entry, LogIndex, Payload, MemberId, Term } from "./entry.ts";
 import { handleAppendEntries } from "./follower.ts";
 import {
   advanceCommitIndex,
@@ -71,21 +71,21 @@ import {
 /** "accepted" means appended to the leader's log. The proposal is committed when it comes back in `committed`. */
 export type ProposeResult =
   | { readonly kind: "accepted"; readonly index: LogIndex; readonly term: Term }
-  | { readonly kind: "notLeader"; readonly leaderId: ServerId | null }
+  | { readonly kind: "notLeader"; readonly leaderId: MemberId | null }
   /** This server leads, but has no free disk space. */
   | { readonly kind: "diskFull" }
   /** This server leads, but its disk hangs. */
   | { readonly kind: "diskStalled" }
   /** This server is transferring leadership to `to`. Nothing was appended. */
-  | { readonly kind: "transferring"; readonly to: ServerId };
+  | { readonly kind: "transferring"; readonly to: MemberId };
 
 /** A server's state at one moment. */
 export interface RaftStatus {
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly role: Role["kind"];
   readonly currentTerm: Term;
-  readonly votedFor: ServerId | null;
-  readonly leaderId: ServerId | null;
+  readonly votedFor: MemberId | null;
+  readonly leaderId: MemberId | null;
   readonly commitIndex: LogIndex;
   /** The first entry that the log still holds. Earlier ones were discarded, because the snapshot replaces them. */
   readonly firstLogIndex: LogIndex;
@@ -109,7 +109,7 @@ export interface RaftStatus {
   /** The index of that configuration's entry; 0 if the server was created with it. */
   readonly configurationIndex: LogIndex;
   /** The server to which this leader is transferring leadership, or null. */
-  readonly transferTo: ServerId | null;
+  readonly transferTo: MemberId | null;
 }
 
 export class Raft {
@@ -148,7 +148,7 @@ export class Raft {
   }
 
   /** Reports evidence that the process which led `term` as server `id` has ended. False evidence is harmless (E12). */
-  leaderGone(id: ServerId, term: Term): void {
+  leaderGone(id: MemberId, term: Term): void {
     handleLeaderGone(this.#state, id, term);
   }
 
@@ -174,7 +174,7 @@ export class Raft {
   }
 
   /** Handles the reply of `from` to `request`, which must be the same object that a batch contained. */
-  handleReply(from: ServerId, request: Request, reply: Reply): void {
+  handleReply(from: MemberId, request: Request, reply: Reply): void {
     if (request.kind === "requestVote" && reply.kind === "requestVoteReply") {
       handleRequestVoteReply(this.#state, from, request, reply);
     } else if (request.kind === "appendEntries" && reply.kind === "appendEntriesReply") {
@@ -189,7 +189,7 @@ export class Raft {
   }
 
   /** Reports that `request` will get no reply. For every request the driver calls either this or handleReply. */
-  handleLost(to: ServerId, request: Request): void {
+  handleLost(to: MemberId, request: Request): void {
     if (request.kind === "appendEntries") handleAppendEntriesLost(this.#state, to, request);
     else if (request.kind === "installSnapshot") handleInstallSnapshotLost(this.#state, to, request);
   }
@@ -224,7 +224,7 @@ export class Raft {
   }
 
   /** Transfers leadership to `to`, or, if that is null, to the follower with the longest log (transfer.ts). */
-  transferLeadership(to: ServerId | null): TransferResult {
+  transferLeadership(to: MemberId | null): TransferResult {
     return transferLeadership(this.#state, to);
   }
 
@@ -234,7 +234,7 @@ export class Raft {
   }
 
   /** On a leader, the reachable voters that have free disk space and are not being sent a snapshot. */
-  get successors(): readonly { readonly id: ServerId; readonly matchIndex: LogIndex }[] {
+  get successors(): readonly { readonly id: MemberId; readonly matchIndex: LogIndex }[] {
     const { role } = this.#state;
     if (role.kind !== "leader") return [];
     return successors(this.#state, role)
@@ -254,7 +254,7 @@ export class Raft {
    * Reports to a leader that clients of a follower wait for an entry, and that a reply to the follower will say when it is committed.
    * Returns whether the entry is not sent yet.
    */
-  awaitedBy(follower: ServerId, index: LogIndex): boolean {
+  awaitedBy(follower: MemberId, index: LogIndex): boolean {
     const progress = this.#state.progressOf(follower, this.#state.currentTerm);
     if (progress === null) return false;
     progress.awaitedIndex = Math.max(progress.awaitedIndex, index);

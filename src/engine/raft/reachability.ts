@@ -1,11 +1,11 @@
 /** What a leader concludes from its followers' latest replies. */
-import type { LogIndex, ServerId } from "./entry.ts";
+import type { LogIndex, MemberId } from "./entry.ts";
 import type { Progress } from "./progress.ts";
 import { hasMajority, majority } from "./quorum.ts";
 import type { Leader } from "./role.ts";
 import type { RaftState } from "./state.ts";
 
-type ReachableFollower = readonly [id: ServerId, progress: Progress];
+type ReachableFollower = readonly [id: MemberId, progress: Progress];
 
 /** Returns whether the follower has replied within an election timeout. */
 export function isReachable(state: RaftState, progress: Progress): boolean {
@@ -20,7 +20,7 @@ function reachableFollowers(state: RaftState, leader: Leader): readonly Reachabl
 export function reachesMajority(
   state: RaftState,
   leader: Leader,
-  voters: readonly ServerId[] = state.configurations.voters,
+  voters: readonly MemberId[] = state.configurations.voters,
 ): boolean {
   const reachable = voters.filter((id) => {
     const progress = leader.progress.get(id);
@@ -56,7 +56,7 @@ export function firstLackedIndex(state: RaftState, leader: Leader): LogIndex {
  * server that lacks them may abstain from elections (HardState). If the cluster came to depend on it, and the leader
  * crashed, no leader could be elected any more.
  */
-export function isHeldByMajority(state: RaftState, leader: Leader, voters: readonly ServerId[]): boolean {
+export function isHeldByMajority(state: RaftState, leader: Leader, voters: readonly MemberId[]): boolean {
   const index = Math.max(leader.noopIndex, state.configurations.latestIndex);
   const holders = reachableFollowers(state, leader).filter(([, { matchIndex }]) => matchIndex >= index);
   return hasMajority(voters, new Set([state.id, ...holders.map(([id]) => id)]));

@@ -16,14 +16,14 @@
  * before it asked. So with up to three voters, its reads need no round (L6).
  */
 import type { ReadId } from "./batch.ts";
-import type { LogIndex, ServerId, Term } from "./entry.ts";
+import type { LogIndex, MemberId, Term } from "./entry.ts";
 import { readRoundVoters, sendReadRound } from "./leader.ts";
 import { hasMajority, reachedByMajority } from "./quorum.ts";
 import type { Leader } from "./role.ts";
 import type { RaftState } from "./state.ts";
 
 export type ReadResult =
-  { readonly kind: "accepted" } | { readonly kind: "notLeader"; readonly leaderId: ServerId | null };
+  { readonly kind: "accepted" } | { readonly kind: "notLeader"; readonly leaderId: MemberId | null };
 
 export function read(state: RaftState, id: ReadId): ReadResult {
   const { role } = state;
@@ -34,7 +34,7 @@ export function read(state: RaftState, id: ReadId): ReadResult {
 
 /** A server that asks for a read index, and its term at that moment. */
 export interface Asker {
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly term: Term;
 }
 
@@ -51,7 +51,7 @@ function readIndexOf(state: RaftState, leader: Leader): LogIndex {
 }
 
 /** Releases the confirmed reads, then begins a round if others wait. Called once per turn. */
-export function serveReads(state: RaftState, leader: Leader, due: readonly ServerId[]): void {
+export function serveReads(state: RaftState, leader: Leader, due: readonly MemberId[]): void {
   confirmReads(state, leader);
   if (!leader.reads.needNewRound) return;
   const isDue = due.length > 0 && readRoundVoters(state, leader).some(([voter]) => due.includes(voter));

@@ -1,4 +1,4 @@
-import type { LogIndex, ServerId } from "./entry.ts";
+import type { LogIndex, MemberId } from "./entry.ts";
 import type { TimeoutNow } from "./message.ts";
 import type { Progress } from "./progress.ts";
 import type { ReadRounds } from "./read-rounds.ts";
@@ -6,13 +6,13 @@ import type { ReadRounds } from "./read-rounds.ts";
 export interface Follower {
   readonly kind: "follower";
   /** The leader of currentTerm, known from its requests; null before the first one. */
-  readonly leaderId: ServerId | null;
+  readonly leaderId: MemberId | null;
 }
 
 /** Asks whether it could win an election, before it raises its term (dissertation §9.6). */
 export interface PreCandidate {
   readonly kind: "preCandidate";
-  readonly granted: Set<ServerId>;
+  readonly granted: Set<MemberId>;
 }
 
 /** Stands for election in currentTerm. */
@@ -20,7 +20,7 @@ export interface Candidate {
   readonly kind: "candidate";
   /** Whether it has asked for votes. It does so once its term and its own vote are durable. */
   announced: boolean;
-  readonly granted: Set<ServerId>;
+  readonly granted: Set<MemberId>;
 }
 
 export interface Leader {
@@ -30,7 +30,7 @@ export interface Leader {
    */
   readonly noopIndex: LogIndex;
   /** One for every other member, voter or not. */
-  readonly progress: Map<ServerId, Progress>;
+  readonly progress: Map<MemberId, Progress>;
   heartbeatElapsedTicks: number;
   readonly reads: ReadRounds;
   /** The leadership transfer in progress, or null. */
@@ -39,7 +39,7 @@ export interface Leader {
 
 /** A leadership transfer (transfer.ts). */
 export interface Transfer {
-  readonly to: ServerId;
+  readonly to: MemberId;
   readonly startTick: number;
   /** The last TimeoutNow that `to` was sent; null before the first one. */
   request: TimeoutNow | null;

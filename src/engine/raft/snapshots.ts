@@ -12,7 +12,7 @@
  */
 import { assert } from "../../base/assert.ts";
 import type { RpcId } from "./batch.ts";
-import type { LogIndex, ServerId } from "./entry.ts";
+import type { LogIndex, MemberId } from "./entry.ts";
 import { acceptLeader } from "./follower.ts";
 import type { InstallSnapshot, InstallSnapshotReply } from "./message.ts";
 import type { Progress } from "./progress.ts";
@@ -41,7 +41,7 @@ export function needsSnapshot(state: RaftState, { nextIndex }: Progress): boolea
   return nextIndex <= state.log.base.index;
 }
 
-export function sendSnapshot(state: RaftState, to: ServerId, progress: Progress): void {
+export function sendSnapshot(state: RaftState, to: MemberId, progress: Progress): void {
   const { currentTerm: term, id: leaderId, snapshot } = state;
   const configuration = state.configurations.at(snapshot.index);
   const request: InstallSnapshot = { kind: "installSnapshot", term, leaderId, snapshot, configuration };
@@ -66,7 +66,7 @@ export function handleInstallSnapshot(state: RaftState, rpc: RpcId, request: Ins
 
 export function handleInstallSnapshotReply(
   state: RaftState,
-  from: ServerId,
+  from: MemberId,
   request: InstallSnapshot,
   reply: InstallSnapshotReply,
 ): void {
@@ -86,7 +86,7 @@ export function recordMatch(state: RaftState, progress: Progress, index: LogInde
 }
 
 /** The follower was not reached, or did not reply in time. */
-export function handleInstallSnapshotLost(state: RaftState, to: ServerId, request: InstallSnapshot): void {
+export function handleInstallSnapshotLost(state: RaftState, to: MemberId, request: InstallSnapshot): void {
   const progress = state.progressOf(to, request.term);
   if (progress?.finishSnapshot(request) === true) progress.paused = true;
 }

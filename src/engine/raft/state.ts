@@ -3,7 +3,7 @@ import type { OutgoingReply, OutgoingRequest, ReadOutcome, RpcId } from "./batch
 import type { Configuration } from "./configuration.ts";
 import { ConfigurationHistory } from "./configuration-history.ts";
 import { Durability } from "./durability.ts";
-import type { Entry, LogIndex, Payload, ServerId, Term } from "./entry.ts";
+import type { Entry, LogIndex, Payload, MemberId, Term } from "./entry.ts";
 import type { RaftEvent, StepDownReason } from "./event.ts";
 import { Log } from "./log.ts";
 import type { Reply, Request } from "./message.ts";
@@ -44,7 +44,7 @@ export class RaftState {
   readonly configurations: ConfigurationHistory;
 
   #currentTerm: Term;
-  #votedFor: ServerId | null;
+  #votedFor: MemberId | null;
   #abstention: Pick<HardState, "abstainsUntil" | "hasLostEnd">;
   #snapshot: SnapshotPosition;
   #commitIndex: LogIndex;
@@ -94,11 +94,11 @@ export class RaftState {
       this.electionElapsedTicks = this.#electionTimeoutTicks;
   }
 
-  get id(): ServerId {
+  get id(): MemberId {
     return this.options.id;
   }
   /** All other members of the latest configuration. */
-  get peers(): readonly ServerId[] {
+  get peers(): readonly MemberId[] {
     return this.configurations.latest.map(({ id }) => id).filter((id) => id !== this.id);
   }
   /** Whether this server is a voter of the latest configuration. */
@@ -108,7 +108,7 @@ export class RaftState {
   get currentTerm(): Term {
     return this.#currentTerm;
   }
-  get votedFor(): ServerId | null {
+  get votedFor(): MemberId | null {
     return this.#votedFor;
   }
   get commitIndex(): LogIndex {
@@ -125,7 +125,7 @@ export class RaftState {
   get isGivingWay(): boolean {
     return this.nowTick < this.standsFromTick;
   }
-  get leaderId(): ServerId | null {
+  get leaderId(): MemberId | null {
     if (this.role.kind === "leader") return this.id;
     return this.role.kind === "follower" ? this.role.leaderId : null;
   }
@@ -134,7 +134,7 @@ export class RaftState {
   }
 
   /** Returns the progress of `peer` if this server still leads `term` and `peer` is a member, or null. */
-  progressOf(peer: ServerId, term: Term): Progress | null {
+  progressOf(peer: MemberId, term: Term): Progress | null {
     if (this.role.kind !== "leader" || term !== this.#currentTerm) return null;
     return this.role.progress.get(peer) ?? null;
   }
@@ -143,7 +143,7 @@ export class RaftState {
    * Handles the term of a reply to a request that this server sent as leader of `term`. Returns the progress of `peer`,
    * or null if the reply no longer matters or its higher term made this server step down.
    */
-  progressAfter(peer: ServerId, term: Term, replyTerm: Term): Progress | null {
+  progressAfter(peer: MemberId, term: Term, replyTerm: Term): Progress | null {
     if (replyTerm <= this.#currentTerm) return this.progressOf(peer, term);
     this.stepDown(replyTerm, "higherTerm");
     return null;
@@ -164,7 +164,7 @@ export class RaftState {
     this.#saveHardState();
   }
 
-  vote(candidate: ServerId): void {
+  vote(candidate: MemberId): void {
     assert(this.#votedFor === null || this.#votedFor === candidate, "a second vote in one term");
     if (this.#votedFor === candidate) return;
     this.#votedFor = candidate;
@@ -277,7 +277,7 @@ export class RaftState {
     if (configuration !== before) this.events.push({ kind: "configurationChanged", index, configuration });
   }
 
-  send(to: ServerId, request: Request): void {
+  send(to: MemberId, request: Request): void {
     this.requests.push({ to, request });
   }
 

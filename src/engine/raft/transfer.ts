@@ -11,7 +11,7 @@
  * the leader has no free disk space while the others have (P6), it was removed from the cluster (M4), or it gives way (E13).
  */
 import { memberOf } from "./configuration.ts";
-import type { ServerId } from "./entry.ts";
+import type { MemberId } from "./entry.ts";
 import type { TimeoutNow, TimeoutNowReply } from "./message.ts";
 import { isReachable, othersHaveDiskSpace, successors } from "./reachability.ts";
 import type { Leader, Transfer } from "./role.ts";
@@ -32,12 +32,12 @@ export type TransferRefusal =
 
 /** "accepted" means begun: either `to` becomes leader soon, or the event transferFailed follows. */
 export type TransferResult =
-  | { readonly kind: "accepted"; readonly to: ServerId }
-  | { readonly kind: "notLeader"; readonly leaderId: ServerId | null }
+  | { readonly kind: "accepted"; readonly to: MemberId }
+  | { readonly kind: "notLeader"; readonly leaderId: MemberId | null }
   | { readonly kind: "refused"; readonly why: TransferRefusal };
 
 /** Implements Raft.transferLeadership. */
-export function transferLeadership(state: RaftState, to: ServerId | null): TransferResult {
+export function transferLeadership(state: RaftState, to: MemberId | null): TransferResult {
   const { role: leader } = state;
   if (leader.kind !== "leader") return { kind: "notLeader", leaderId: state.leaderId };
   const successor = to ?? leader.transfer?.to ?? successors(state, leader)[0]?.[0] ?? null;
@@ -59,7 +59,7 @@ export function giveWay(state: RaftState, how: "transfer" | "stepDown"): void {
   if (!isTransferring) state.stepDown(state.currentTerm, "gaveWay");
 }
 
-function refusal(state: RaftState, leader: Leader, to: ServerId): TransferRefusal | null {
+function refusal(state: RaftState, leader: Leader, to: MemberId): TransferRefusal | null {
   if (to === state.id) return "self";
   const member = memberOf(state.configurations.latest, to);
   if (member === null) return "unknownMember";
@@ -111,7 +111,7 @@ export function tickTransfer(state: RaftState, leader: Leader): void {
 
 export function handleTimeoutNowReply(
   state: RaftState,
-  from: ServerId,
+  from: MemberId,
   request: TimeoutNow,
   reply: TimeoutNowReply,
 ): void {

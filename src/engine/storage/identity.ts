@@ -1,13 +1,13 @@
 /** Which member of which cluster a data directory belongs to. */
 import type { Configuration } from "../raft/configuration.ts";
-import type { LogIndex, ServerId } from "../raft/entry.ts";
+import type { LogIndex, MemberId } from "../raft/entry.ts";
 import type { LongIds } from "./member-ids.ts";
 
 /** What a server's files belong to. Written when the server is created. Only --force-new-cluster changes it. */
 export interface Identity {
   /** Random; every StartRaft draws another one. */
   readonly clusterId: string;
-  readonly serverId: ServerId;
+  readonly serverId: MemberId;
   /** See Member.incarnation. Absent: 0. */
   readonly incarnation?: number;
   /** The members when the server was created. Empty if it is to be added to a cluster, whose log names them. */

@@ -9,13 +9,13 @@
  * Requests may name a member by its small id in every cluster.
  */
 import { createHash } from "node:crypto";
-import type { ServerId } from "../raft/entry.ts";
+import type { MemberId } from "../raft/entry.ts";
 
 /** The same at all members. The ids in it are hexadecimal, as etcdctl prints them. */
 export interface LongIds {
   /** "": it follows from the cluster id. */
   readonly keptCluster: string;
-  readonly keptMembers: readonly { readonly id: ServerId; readonly etcdId: string }[];
+  readonly keptMembers: readonly { readonly id: MemberId; readonly etcdId: string }[];
 }
 
 export interface ClusterIds {
@@ -29,27 +29,27 @@ export const NEW_LONG_IDS: LongIds = { keptCluster: "", keptMembers: [] };
 /** With this bit, an id has 16 hexadecimal digits: it is no small id, and no part of another id. */
 const LONG = 1n << 60n;
 
-export function smallIdOf(id: ServerId): bigint {
+export function smallIdOf(id: MemberId): bigint {
   return BigInt(id + 1);
 }
 
-export function memberIdOf({ clusterId, longIds }: ClusterIds, id: ServerId): bigint {
+export function memberIdOf({ clusterId, longIds }: ClusterIds, id: MemberId): bigint {
   if (!longIds) return smallIdOf(id);
   const kept = longIds.keptMembers.find((member) => member.id === id);
   return kept === undefined ? hashOf(`${clusterId} member ${id}`) | LONG : BigInt(`0x${kept.etcdId}`);
 }
 
 /** Returns a member's id as etcdctl and etcd's metrics print it. */
-export function hexIdOf(cluster: ClusterIds, id: ServerId): string {
+export function hexIdOf(cluster: ClusterIds, id: MemberId): string {
   return memberIdOf(cluster, id).toString(16);
 }
 
 /** Returns the one of `servers` that has this id or small id; null if there is none. */
 export function serverIdOf(
   cluster: ClusterIds,
-  servers: readonly ServerId[],
+  servers: readonly MemberId[],
   memberId: bigint,
-): ServerId | null {
+): MemberId | null {
   return (
     servers.find((id) => memberIdOf(cluster, id) === memberId) ??
     servers.find((id) => smallIdOf(id) === memberId) ??
@@ -68,7 +68,7 @@ export function longIdsField({ longIds }: Pick<ClusterIds, "longIds">): { readon
 }
 
 /** Returns the ids of the cluster that `survivor` forces. It keeps its own id, as at etcd. Later members get new ones. */
-export function forcedIds(former: ClusterIds, survivor: ServerId): { readonly longIds?: LongIds } {
+export function forcedIds(former: ClusterIds, survivor: MemberId): { readonly longIds?: LongIds } {
   const keptMembers = [{ id: survivor, etcdId: hexIdOf(former, survivor) }];
   return former.longIds ? { longIds: { keptCluster: "", keptMembers } } : {};
 }

@@ -52,8 +52,8 @@ interface Finished extends Snapshot {
 
 export interface StorageParts {
   readonly fs: FileSystem;
-  /** The same files, for writes that wait while the disk is full (patient-file-system.ts). */
-  readonly patientFs: FileSystem;
+  /** The same files, for writes that wait while the disk is full (retrying-file-system.ts). */
+  readonly retryingFs: FileSystem;
   /** The same files, for writes that must not use the reserve. */
   readonly plainFs: FileSystem;
   readonly directory: string;
@@ -310,7 +310,7 @@ export class RunningStorage implements Storage {
     position: SnapshotPosition,
     save: (named: Pick<ServerState, "snapshot" | "segments">) => Promise<void>,
   ): Promise<void> {
-    const { patientFs, directory, valueFiles } = this.#parts;
+    const { retryingFs, directory, valueFiles } = this.#parts;
     const { path, release, ...snapshot } = defined(finished, "a snapshot is finished before it is used");
     const { info, segments, numbers } = snapshot;
     assert(
@@ -323,14 +323,14 @@ export class RunningStorage implements Storage {
       "a snapshot is not older than the one before it",
     );
     const name = snapshotName(position.index, previous?.name);
-    await renameOver(patientFs, path, `${directory}/${name}`, "neverUsed");
-    await patientFs.syncDirectory(directory);
+    await renameOver(retryingFs, path, `${directory}/${name}`, "neverUsed");
+    await retryingFs.syncDirectory(directory);
     await save({ snapshot: name, segments: segments === null ? undefined : numbers });
     this.#snapshot = { ...snapshot, name };
     valueFiles.named(numbers);
     // Deleting many segments takes long, and the log must not wait for that. A file that stays is deleted with the next ones.
     void release().catch(() => {});
-    if (previous !== null) await removeFile(patientFs, `${directory}/${previous.name}`, "covered");
+    if (previous !== null) await removeFile(retryingFs, `${directory}/${previous.name}`, "covered");
   }
 
   /**

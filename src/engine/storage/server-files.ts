@@ -1,5 +1,5 @@
 /** The names of a server's files. server-storage.ts describes their content. */
-import type { LogIndex, ServerId } from "../raft/entry.ts";
+import type { LogIndex, MemberId } from "../raft/entry.ts";
 import { temporaryPath } from "./fs/durable-files.ts";
 import { isFormat1Data } from "./legacy/format1-names.ts";
 import type { SegmentPart } from "../kv/store/value-segment.ts";
@@ -13,7 +13,7 @@ export type CopySeries = "damaged" | "damaged-running";
 
 export interface ServerFiles {
   readonly stateDir: string;
-  readonly serverId: ServerId;
+  readonly serverId: MemberId;
   /** A server exists if this file does. */
   readonly stateFile: string;
   readonly stateFileTemporary: string;
@@ -22,7 +22,7 @@ export interface ServerFiles {
   readonly lock: string;
 }
 
-export function serverFiles(stateDir: string, serverId: ServerId): ServerFiles {
+export function serverFiles(stateDir: string, serverId: MemberId): ServerFiles {
   const directory = `${stateDir}/server_${serverId}`;
   const stateFile = `${directory}.json`;
   return {
@@ -36,7 +36,7 @@ export function serverFiles(stateDir: string, serverId: ServerId): ServerFiles {
 }
 
 /** Returns the server whose state file has this name; null if it is not the name of a state file. */
-export function stateFileServer(name: string): ServerId | null {
+export function stateFileServer(name: string): MemberId | null {
   const digits = STATE_FILE_NAME.exec(name)?.[1];
   return digits === undefined ? null : Number(digits);
 }
@@ -150,8 +150,8 @@ const VALUE_FILE_NAME = /^segment-[0-9]{8,}\.(?:keys|values)$/;
 const SERVER_DIRECTORY = /^server_(0|[1-9][0-9]{0,8})$/;
 
 /** Returns the ids of the servers that have a state file or a directory in `stateDir`, ascending. */
-export async function listServers(fs: FileSystem, stateDir: string): Promise<readonly ServerId[]> {
-  const ids = new Set<ServerId>();
+export async function listServers(fs: FileSystem, stateDir: string): Promise<readonly MemberId[]> {
+  const ids = new Set<MemberId>();
   for (const name of (await fs.listDirectory(stateDir)) ?? []) {
     const id = stateFileServer(name) ?? SERVER_DIRECTORY.exec(name)?.[1];
     if (id !== undefined) ids.add(Number(id));

@@ -55,7 +55,7 @@ import { assert } from "../../base/assert.ts";
 import { FIRST_VERSION } from "../kv/cluster-version.ts";
 import { freezeState, type KvState } from "../kv/state/kv-state.ts";
 import type { Configuration } from "../raft/configuration.ts";
-import type { ServerId } from "../raft/entry.ts";
+import type { MemberId } from "../raft/entry.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../raft/hard-state.ts";
 import type { SnapshotPosition } from "../raft/snapshot-position.ts";
 import { COMMIT_HINT, CommitFiles } from "./log/commit-files.ts";
@@ -63,7 +63,7 @@ import { makeDirectoryDurably, replaceFile } from "./fs/durable-files.ts";
 import { type FileSystem, type Lock, orClose } from "./fs/file-system.ts";
 import { migrateFormat1 } from "./legacy/format1-migration.ts";
 import { FORMAT_1_RESERVE } from "./legacy/format1-names.ts";
-import { patientFileSystem, type WhenFull } from "./fs/patient-file-system.ts";
+import { retryingFileSystem, type WhenFull } from "./fs/retrying-file-system.ts";
 import type { Reserve } from "./fs/reserve.ts";
 import { unusable } from "./refusal.ts";
 import { RunningStorage } from "./running-storage.ts";
@@ -164,7 +164,7 @@ export async function createServerStorage(
 export async function openServerStorage(
   plainFs: FileSystem,
   stateDir: string,
-  serverId: ServerId,
+  serverId: MemberId,
   options: OpenOptions = {},
 ): Promise<{ readonly storage: Storage; readonly recovered: Recovered }> {
   const files = serverFiles(stateDir, serverId);
@@ -194,28 +194,28 @@ export async function openServerStorage(
       if (!isOpen || whenFull === undefined) throw error;
       await whenFull(error);
     };
-    const patientFs = patientFileSystem(plainFs, drawOrWait, releases);
+    const retryingFs = retryingFileSystem(plainFs, drawOrWait, releases);
     const { directory } = files;
     await clearLeftOvers(fs, files, leftOvers);
     await cutSegments(fs, valueFiles, segments);
     const commitFiles = new CommitFiles(fs, directory, identity.clusterId);
     const known = await commitFiles.take(found);
     const copyState = (next: ServerState): Promise<void> => writeStateCopy(plainFs, directory, next);
-    const stateFile = new StateFile(patientFs, files.stateFile, state, copyState);
+    const stateFile = new StateFile(retryingFs, files.stateFile, state, copyState);
     const saveNames = (log: readonly string[]): Promise<void> => stateFile.save({ log });
     const log = await DiskLog.open(
-      { fs: patientFs, readingFs: fs, directory, owner: identity, saveNames },
+      { fs: retryingFs, readingFs: fs, directory, owner: identity, saveNames },
       found,
       options,
     );
     const endMark = await orClose(log, () =>
-      EndMark.open(patientFs, directory, identity.clusterId, found.last),
+      EndMark.open(retryingFs, directory, identity.clusterId, found.last),
     );
     await copyState(state);
     // Always: the previous process may have been killed right after it deleted the stop mark.
     await orClose(log, () => orClose(endMark, () => fs.syncDirectory(directory)));
     isOpen = true;
-    const parts = { fs, patientFs, plainFs, directory, stateFile, log, snapshot, valueFiles, lock };
+    const parts = { fs, retryingFs, plainFs, directory, stateFile, log, snapshot, valueFiles, lock };
     const { base, entries } = found;
     return {
       storage: new RunningStorage({
@@ -262,7 +262,7 @@ async function cutSegments(
  * Deletes the files of a server. Files that no server has created stay, and so does a directory that contains any.
  * Rejects with RaftKvError "failedPrecondition" while the server is running.
  */
-export async function eraseServer(fs: FileSystem, stateDir: string, serverId: ServerId): Promise<void> {
+export async function eraseServer(fs: FileSystem, stateDir: string, serverId: MemberId): Promise<void> {
   const files = serverFiles(stateDir, serverId);
   const names = await fs.listDirectory(files.directory);
   if (names === null) return removeState(fs, files);
@@ -312,7 +312,7 @@ async function writeFirstSnapshot(
 }
 
 /** Rejects with RaftKvError "failedPrecondition" while another process has the lock. */
-export async function takeLock(fs: FileSystem, files: ServerFiles, serverId: ServerId): Promise<Lock> {
+export async function takeLock(fs: FileSystem, files: ServerFiles, serverId: MemberId): Promise<Lock> {
   const lock = await fs.lock(files.lock);
   if (lock !== null) return lock;
   throw unusable(files.directory, `another process has locked it; stop server ${serverId} first`);

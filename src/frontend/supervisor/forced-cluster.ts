@@ -12,7 +12,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { withAddresses } from "../../client/cluster.ts";
 import { Addresses } from "../../client/addresses.ts";
 import type { Config } from "../../base/config/config.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
 import { decodeStateFile } from "../../engine/storage/state-file.ts";
 import { findSurvivor, serversIn } from "../../engine/storage/recovery/stopped-server.ts";
@@ -59,7 +59,7 @@ async function forceSurvivor(
   const { id, unreadable } = await findSurvivor(fs, stateDirectory);
   for (const reason of unreadable) logger.warn("the files of a server are not used", { reason });
   await forceNewCluster(
-    { fs, stateDirectory, id, addresses: new Addresses(config, []), trust: local.trust },
+    { fs, stateDirectory, id, addresses: new Addresses(config, []), authenticator: local.authenticator },
     bump,
     logger,
   );
@@ -76,7 +76,7 @@ async function recordSurvivor(local: LocalServers, graceMs: number): Promise<voi
     .toSorted((a, b) => (b.formerClusters?.length ?? 0) - (a.formerClusters?.length ?? 0));
   if (survivor === undefined || record?.state === "starting") return;
   const { clusterId } = survivor;
-  const isMember = (id: ServerId): boolean =>
+  const isMember = (id: MemberId): boolean =>
     identities.some((identity) => identity.serverId === id && identity.clusterId === clusterId);
   const running = await local.processes.find();
   for (const server of running) if (!isMember(server.id)) await local.processes.end(server, graceMs);

@@ -118,7 +118,7 @@ async function createCluster(
 ): Promise<void> {
   const { clusterId } = cluster;
   const members = withoutAddresses(cluster.members, local.addressOf);
-  const clients = new ServerClients(cluster, local.trust.dialer);
+  const clients = new ServerClients(cluster, local.authenticator.dialer);
   const launched: LaunchedServer[] = [];
   try {
     await eraseServers(local.fs, local.stateDirectory);

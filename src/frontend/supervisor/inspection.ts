@@ -1,5 +1,5 @@
 import { describeError, RaftKvError } from "../../base/errors.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { Fault, faultOf, inspectServer, isSound, type ServerInspection } from "../../backup/inspection.ts";
 import { listServers } from "../../engine/storage/server-files.ts";
@@ -24,7 +24,7 @@ export interface DirectoryInspection {
 export async function inspectStateDirectory(
   fs: FileSystem,
   stateDir: string,
-  running: ReadonlySet<ServerId>,
+  running: ReadonlySet<MemberId>,
 ): Promise<DirectoryInspection> {
   const record = await readClusterRecord(fs, stateDir).catch(faultOf);
   const cluster = record instanceof Fault ? null : record;
@@ -48,7 +48,7 @@ export async function inspectStateDirectory(
 }
 
 /** Returns the servers that must have files here. One with an address of its own may be on another machine. */
-function localServers(cluster: ClusterRecord | null): readonly ServerId[] {
+function localServers(cluster: ClusterRecord | null): readonly MemberId[] {
   if (cluster?.state !== "started") return [];
   return cluster.members.filter(({ address }) => address === "").map(({ id }) => id);
 }

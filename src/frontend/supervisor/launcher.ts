@@ -3,7 +3,7 @@ import { closeSync, fstatSync, openSync } from "node:fs";
 import { cgroupCores } from "../../base/cgroup.ts";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import { processName } from "./process-table.ts";
 
 export interface LauncherOptions {
@@ -76,13 +76,13 @@ const MAX_QUOTE_CHARACTERS = 500;
 
 /** A server process that this process has started. */
 export class LaunchedServer {
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly #child: Bun.Subprocess;
   readonly #logPath: string;
   /** The size of the log before the start. */
   readonly #logStartBytes: number;
 
-  constructor(id: ServerId, child: Bun.Subprocess, logPath: string, logStartBytes: number) {
+  constructor(id: MemberId, child: Bun.Subprocess, logPath: string, logStartBytes: number) {
     this.id = id;
     this.#child = child;
     this.#logPath = logPath;
@@ -119,7 +119,7 @@ export class LaunchedServer {
   }
 }
 
-export function serverLogPath(stateDirectory: string, id: ServerId): string {
+export function serverLogPath(stateDirectory: string, id: MemberId): string {
   return `${stateDirectory}/server_${id}.log`;
 }
 
@@ -130,7 +130,7 @@ export function serverLogPath(stateDirectory: string, id: ServerId): string {
  */
 export function launchServer(
   { command, stateDirectory, logger }: LauncherOptions,
-  id: ServerId,
+  id: MemberId,
   creation: readonly string[],
 ): LaunchedServer {
   const name = processName(id);
@@ -162,7 +162,7 @@ export function launchServer(
   }
 }
 
-async function logEnd(child: Bun.Subprocess, id: ServerId, logger: Logger): Promise<void> {
+async function logEnd(child: Bun.Subprocess, id: MemberId, logger: Logger): Promise<void> {
   await child.exited;
   const { pid, exitCode, signalCode: signal } = child;
   logger.info("server ended", { id, pid, exitCode, signal });

@@ -1,12 +1,12 @@
 import { resolve } from "node:path";
-import type { Trust } from "../../auth/identity.ts";
+import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { withoutAddresses, type Cluster } from "../../client/cluster.ts";
 import { deadlineIn, waitUntil } from "../../base/deadline.ts";
 import { serverAddress, serverPort, type Config } from "../../base/config/config.ts";
 import { listenHosts } from "../../base/config/peers.ts";
 import type { Logger } from "../../base/observability/logger.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { prepareClusterRecord, type ClusterRecord } from "./cluster-record.ts";
 import { launchServer, type LaunchedServer } from "./launcher.ts";
@@ -18,7 +18,7 @@ const LISTED_MS = 1000;
 
 export interface LocalServersOptions {
   readonly config: Config;
-  readonly trust: Trust;
+  readonly authenticator: Authenticator;
   readonly fs: FileSystem;
   /** Runs this program: see selfCommand. */
   readonly command: readonly string[];
@@ -31,7 +31,7 @@ export interface LocalServersOptions {
 export class LocalServers {
   readonly fs: FileSystem;
   readonly logger: Logger;
-  readonly trust: Trust;
+  readonly authenticator: Authenticator;
   /** Absolute. */
   readonly stateDirectory: string;
   readonly processes: ProcessTable;
@@ -39,7 +39,7 @@ export class LocalServers {
 
   constructor(options: LocalServersOptions) {
     this.fs = options.fs;
-    this.trust = options.trust;
+    this.authenticator = options.authenticator;
     this.logger = options.logger;
     this.stateDirectory = resolve(options.config.stateDirectory);
     this.processes = new ProcessTable(this.stateDirectory);
@@ -47,10 +47,10 @@ export class LocalServers {
   }
 
   /** Returns where server `id` listens if it runs on this machine. */
-  readonly addressOf = (id: ServerId): string => serverAddress(this.#options.config, id);
+  readonly addressOf = (id: MemberId): string => serverAddress(this.#options.config, id);
 
   /** Throws RaftKvError "invalidArgument" if server `id` cannot have a port. */
-  checkPort(id: ServerId): void {
+  checkPort(id: MemberId): void {
     const { config } = this.#options;
     const port = serverPort(config, id);
     if (port <= 65_535 && port !== config.frontEnd.port) return;
@@ -59,7 +59,7 @@ export class LocalServers {
   }
 
   /** Waits until the port is free. Rejects with RaftKvError "failedPrecondition" if another process keeps it. */
-  async waitForPort(id: ServerId): Promise<void> {
+  async waitForPort(id: MemberId): Promise<void> {
     const { config, portMs } = this.#options;
     const port = serverPort(config, id);
     const hosts = listenHosts(config.baseAddress);
@@ -69,7 +69,7 @@ export class LocalServers {
   }
 
   /** Starts a server as launchServer does, and waits until the process table shows it. */
-  async launch(id: ServerId, ...creation: readonly string[]): Promise<LaunchedServer> {
+  async launch(id: MemberId, ...creation: readonly string[]): Promise<LaunchedServer> {
     const { command } = this.#options;
     const { logger, stateDirectory, processes } = this;
     const server = launchServer({ command, logger, stateDirectory }, id, creation);

@@ -3,7 +3,7 @@ import type { Cluster } from "../../client/cluster.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { askSeeds, type Seed } from "../seed-search.ts";
 import type { Logger } from "../../base/observability/logger.ts";
-import type { Member, ServerId } from "../../engine/raft/entry.ts";
+import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
 
@@ -38,7 +38,7 @@ async function findByStateFiles(fs: FileSystem, stateDirectory: string): Promise
     const advice = "restore cluster.json, or move the files of the other clusters away";
     throw new RaftKvError("failedPrecondition", `${what}: ${advice}`);
   }
-  const members = new Map<ServerId, Member>();
+  const members = new Map<MemberId, Member>();
   for (const { serverId: id } of identities) members.set(id, { id, address: "", voter: true });
   for (const member of identities.flatMap((identity) => identity.members)) members.set(member.id, member);
   return { clusterId, members: [...members.values()].toSorted((a, b) => a.id - b.id) };

@@ -8,7 +8,7 @@
  */
 import { readdir, readFile, stat } from "node:fs/promises";
 import { describeError, RaftKvError } from "../../base/errors.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import { deadlineIn, waitUntil } from "../../base/deadline.ts";
 
 /** How long a process may take to end after SIGKILL. */
@@ -22,7 +22,7 @@ const SEPARATOR = isLinux ? "\0" : " ";
 /** A server process at the time when the table was read. */
 export interface ServerProcess {
   readonly pid: number;
-  readonly id: ServerId;
+  readonly id: MemberId;
 }
 
 interface CommandLine {
@@ -118,7 +118,7 @@ export class ProcessTable {
 }
 
 /** Returns the name under which `ps` shows a server. */
-export function processName(id: ServerId): string {
+export function processName(id: MemberId): string {
   return `raftserver${id + 1}`;
 }
 

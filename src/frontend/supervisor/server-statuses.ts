@@ -3,7 +3,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { Cluster } from "../../client/cluster.ts";
 import type { StatusAnswer } from "../../client/server-clients.ts";
 import { votersOf } from "../../engine/raft/configuration.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 
 /** With fewer voters, a majority may consist of servers that have lost their disks. */
 const MIN_VOTERS = 3;
@@ -30,7 +30,7 @@ export function describeRoles(answers: readonly StatusAnswer[]): string {
  * Throws RaftKvError "failedPrecondition" unless the other voters can stand in for what server `id` has lost. The server
  * checks the same when it starts with --rejoin; this check comes before its old files are set aside.
  */
-export function checkWitnesses({ members }: Cluster, id: ServerId, answers: readonly StatusAnswer[]): void {
+export function checkWitnesses({ members }: Cluster, id: MemberId, answers: readonly StatusAnswer[]): void {
   const refuse = (why: string): never => {
     throw new RaftKvError("failedPrecondition", `server ${id} cannot be replaced: ${why}`);
   };

@@ -1,6 +1,6 @@
 /** What the frontend does with servers' files while no server uses them. */
 import { RaftKvError } from "../../base/errors.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { serverFiles, stateFileServer } from "../../engine/storage/server-files.ts";
 import { eraseServer } from "../../engine/storage/server-storage.ts";
@@ -11,7 +11,7 @@ import { removeFile, moveFile } from "../../engine/storage/fs/removal.ts";
 const SERVER_FILE = /^server_(0|[1-9][0-9]{0,8})(?:\.json|\.json\.tmp|\.log)?$/;
 
 /** Returns the servers of which the state directory has any file, if only a log. */
-export async function serversWithFiles(fs: FileSystem, stateDirectory: string): Promise<readonly ServerId[]> {
+export async function serversWithFiles(fs: FileSystem, stateDirectory: string): Promise<readonly MemberId[]> {
   const names = (await fs.listDirectory(stateDirectory)) ?? [];
   return [...new Set(names.flatMap((name) => SERVER_FILE.exec(name)?.[1] ?? []).map(Number))];
 }
@@ -26,7 +26,7 @@ export async function eraseServers(fs: FileSystem, stateDirectory: string): Prom
 }
 
 /** Returns whether there is a state file, without which a server does not start. */
-export async function hasStateFile(fs: FileSystem, stateDirectory: string, id: ServerId): Promise<boolean> {
+export async function hasStateFile(fs: FileSystem, stateDirectory: string, id: MemberId): Promise<boolean> {
   return ((await fs.listDirectory(stateDirectory)) ?? []).some((name) => stateFileServer(name) === id);
 }
 
@@ -44,7 +44,7 @@ export async function hasStateFile(fs: FileSystem, stateDirectory: string, id: S
 export async function setServerAside(
   fs: FileSystem,
   stateDirectory: string,
-  id: ServerId,
+  id: MemberId,
   now: Date,
 ): Promise<string | null> {
   const aside = replacedPath(serverFiles(stateDirectory, id).directory, now);
@@ -60,7 +60,7 @@ export function replacedPath(path: string, now: Date): string {
 export async function moveServer(
   fs: FileSystem,
   stateDirectory: string,
-  id: ServerId,
+  id: MemberId,
   aside: string,
 ): Promise<boolean> {
   const { directory, stateFile, stateFileTemporary, lock: lockPath } = serverFiles(stateDirectory, id);

@@ -11,7 +11,7 @@ import { deadlineIn, remainingMs, waitUntil, type Deadline } from "../../base/de
 import { ServerClients } from "../../client/server-clients.ts";
 import { formatPeers } from "../../base/config/peers.ts";
 import { MAX_MEMBERS, memberOf } from "../../engine/raft/configuration.ts";
-import type { Member, ServerId } from "../../engine/raft/entry.ts";
+import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import { readClusterRecord } from "./cluster-record.ts";
 import type { ForcedStart } from "../../client/forcing.ts";
 import { settleForcing } from "./forced-cluster.ts";
@@ -91,7 +91,8 @@ export class Supervisor {
       }
       const seeds = config.active.map((id) => ({ id, address: addressOf(id) }));
       const found =
-        record ?? (await findUnrecordedCluster(this.#local.trust.dialer, fs, stateDirectory, seeds, logger));
+        record ??
+        (await findUnrecordedCluster(this.#local.authenticator.dialer, fs, stateDirectory, seeds, logger));
       if (found === null) return null;
       const cluster = { clusterId: found.clusterId, members: withAddresses(found.members, addressOf) };
       if (record === null) await this.#local.record(cluster);
@@ -143,12 +144,12 @@ export class Supervisor {
    * in the cluster is started with --join, and has to be added then. Resolves to whether a process was started. Rejects
    * with RaftKvError; a server that does not serve before the deadline keeps running.
    */
-  startServer(id: ServerId, deadline: Deadline): Promise<boolean> {
+  startServer(id: MemberId, deadline: Deadline): Promise<boolean> {
     return this.#waitUntilServing(id, null, deadline);
   }
 
   /** Stops server `id` if it runs. `kill`: at once, with SIGKILL. Rejects with RaftKvError. */
-  stopServer(id: ServerId, kill: boolean): Promise<void> {
+  stopServer(id: MemberId, kill: boolean): Promise<void> {
     return this.#inTurn(async () => {
       const cluster = this.#clusterFor(id);
       await this.#lock.take();
@@ -158,7 +159,7 @@ export class Supervisor {
         await this.#local.processes.end(server, kill ? 0 : this.#timings.graceMs);
         return;
       }
-      const clients = new ServerClients(cluster, this.#local.trust.dialer);
+      const clients = new ServerClients(cluster, this.#local.authenticator.dialer);
       if ((await clients.status(id, STATUS_TIMEOUT_MS).finally(() => clients.close())) === null) return;
       throw new RaftKvError(
         "failedPrecondition",
@@ -189,7 +190,7 @@ export class Supervisor {
    * caught up (src/server/start/rejoin.ts). Rejects with RaftKvError, "failedPrecondition" if the server runs or another one
    * does not.
    */
-  async replaceServer(id: ServerId, deadline: Deadline): Promise<string | null> {
+  async replaceServer(id: MemberId, deadline: Deadline): Promise<string | null> {
     const { fs, stateDirectory } = this.#local;
     let aside: string | null = null;
     try {
@@ -210,7 +211,7 @@ export class Supervisor {
   }
 
   /** Stops a server that was removed from the cluster, if it runs here. Its files stay. */
-  retire(id: ServerId): Promise<void> {
+  retire(id: MemberId): Promise<void> {
     return this.#inTurn(async () => {
       const server = this.#lock.isHeld ? await this.#find(id) : undefined;
       if (server !== undefined) await this.#local.processes.end(server, this.#timings.graceMs);
@@ -261,7 +262,7 @@ export class Supervisor {
     this.#options.onCluster(cluster);
   }
 
-  async #find(id: ServerId): Promise<ServerProcess | undefined> {
+  async #find(id: MemberId): Promise<ServerProcess | undefined> {
     return (await this.#local.processes.find()).find((server) => server.id === id);
   }
 
@@ -270,7 +271,7 @@ export class Supervisor {
    * A paused server counts as running.
    */
   async #waitUntilServing(
-    id: ServerId,
+    id: MemberId,
     launched: LaunchedServer | null,
     deadline: Deadline,
   ): Promise<boolean> {
@@ -278,7 +279,7 @@ export class Supervisor {
     const address = this.#local.addressOf(id);
     const clients = new ServerClients(
       { clusterId, members: [{ id, address, voter: false }] },
-      this.#local.trust.dialer,
+      this.#local.authenticator.dialer,
     );
     let server = launched;
     try {
@@ -300,7 +301,7 @@ export class Supervisor {
     }
   }
 
-  async #findOrLaunch(id: ServerId, clusterId: string): Promise<ServerProcess | LaunchedServer> {
+  async #findOrLaunch(id: MemberId, clusterId: string): Promise<ServerProcess | LaunchedServer> {
     const { fs, stateDirectory } = this.#local;
     const cluster = this.#clusterFor(id);
     if (cluster.clusterId !== clusterId) {
@@ -323,7 +324,7 @@ export class Supervisor {
   }
 
   /** Returns the cluster if server `id`, a member or not, can run on this machine. Throws RaftKvError otherwise. */
-  #clusterFor(id: ServerId): Cluster {
+  #clusterFor(id: MemberId): Cluster {
     if (!Number.isSafeInteger(id) || id < 0) {
       throw new RaftKvError("invalidArgument", `a server's id is 0 or more, not ${id}`);
     }
@@ -337,14 +338,14 @@ export class Supervisor {
   }
 
   /** Returns the cluster if server `id` can be replaced now. Throws RaftKvError otherwise. */
-  async #checkReplaceable(id: ServerId): Promise<Cluster> {
+  async #checkReplaceable(id: MemberId): Promise<Cluster> {
     const cluster = this.#clusterFor(id);
     if (memberOf(cluster.members, id) === null) {
       const what = `server ${id} is not in the cluster (${describeMembers(cluster)})`;
       throw new RaftKvError("failedPrecondition", `${what}: start it (raftkv start-server ${id}) to add it`);
     }
     await this.#lock.take();
-    const clients = new ServerClients(cluster, this.#local.trust.dialer);
+    const clients = new ServerClients(cluster, this.#local.authenticator.dialer);
     const statuses = await clients.statuses(WITNESS_TIMEOUT_MS).finally(() => clients.close());
     const isAnswering = statuses.some((answer) => answer.id === id && answer.status !== null);
     const hasEnded = async (): Promise<boolean> => (await this.#find(id)) === undefined;

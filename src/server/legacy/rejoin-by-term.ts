@@ -9,13 +9,13 @@
  * the old files from voting if they come back.
  */
 import { isSameConfiguration } from "../../engine/raft/configuration.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import { hardStateAfterLoss, type HardState } from "../../engine/raft/hard-state.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 
 /** `statuses` are those of all other voters. Returns why the member cannot rejoin now, if it cannot. */
 export function rejoinByTerm(
-  id: ServerId,
+  id: MemberId,
   statuses: readonly ServerStatus[],
 ): { readonly hardState: HardState; readonly membersFrom: number } | string {
   // A majority could otherwise consist of servers that have forgotten entries.

@@ -7,7 +7,7 @@
  */
 import { RaftKvError } from "../../base/errors.ts";
 import { pause } from "../../engine/node/clock.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { statusesAt } from "../../net/probe.ts";
 import { MIN_VOTERS } from "./rejoin.ts";
@@ -21,7 +21,7 @@ const RETRY_MS = 2000;
 
 /** A member that a running cluster has. */
 export interface KnownMember {
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly creation: Creation;
 }
 

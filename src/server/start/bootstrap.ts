@@ -26,7 +26,7 @@ import { formatPeers } from "../../base/config/peers.ts";
 import { pause } from "../../engine/node/clock.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
-import type { Member, ServerId } from "../../engine/raft/entry.ts";
+import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { Handlers } from "../../api/rpc-server.ts";
 import type { BootstrapArgs, ServerStatus } from "../../net/wire/wire.ts";
@@ -99,7 +99,7 @@ async function createOrLeaveNothing(
 export async function absentMembers(
   server: NewServer,
   members: Configuration,
-): Promise<readonly { readonly id: ServerId; readonly why: string }[]> {
+): Promise<readonly { readonly id: MemberId; readonly why: string }[]> {
   const others = members.filter(({ id }) => id !== server.id);
   return (await askStatuses(server, others)).flatMap(({ member, answer }) => {
     const { id } = member;
@@ -111,11 +111,11 @@ export async function absentMembers(
 }
 
 function askStatuses(
-  { addresses, trust }: NewServer,
+  { addresses, authenticator }: NewServer,
   members: Configuration,
 ): Promise<readonly Outcome<Member, ServerStatus>[]> {
   return askAll(members, (member) =>
-    callOnce(trust.dialer, addresses.reached(member), "Status", {}, STATUS_TIMEOUT_MS),
+    callOnce(authenticator.dialer, addresses.reached(member), "Status", {}, STATUS_TIMEOUT_MS),
   );
 }
 
@@ -238,8 +238,8 @@ class WaitingServer {
    * have lost its disk in between.
    */
   async #sendClusterId(member: Member, drawn: DrawnIds): Promise<void> {
-    const { addresses, trust, system } = this.#server;
-    const client = new RpcClient("KeyValueStore", addresses.reached(member), trust.asServer);
+    const { addresses, authenticator, system } = this.#server;
+    const client = new RpcClient("KeyValueStore", addresses.reached(member), authenticator.asServer);
     const deadlineMs = system.clock.nowMs() + CREATE_TIMEOUT_MS;
     try {
       for (;;) {

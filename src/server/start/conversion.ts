@@ -18,7 +18,7 @@ import { readFile, stat } from "node:fs/promises";
 import { checkPeer, HOW_TO_SHARE } from "../../api/peer/peer-check.ts";
 import type { Handlers } from "../../api/rpc-server.ts";
 import { createClusterSecret } from "../../auth/cluster-secret.ts";
-import type { Trust } from "../../auth/identity.ts";
+import type { Authenticator } from "../../auth/identity.ts";
 import { defined } from "../../base/assert.ts";
 import { isLocalAddress } from "../../base/config/peers.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -130,7 +130,8 @@ class ConvertingServer {
         if (member !== this.#firstVoter()) return true;
         const address = this.#server.addresses.reached(member);
         await fetchSecret(this.#server, address);
-        if (hasPasswords) auth = status.clusterId === "" ? await usersAt(this.#server.trust, address) : null;
+        if (hasPasswords)
+          auth = status.clusterId === "" ? await usersAt(this.#server.authenticator, address) : null;
         return true;
       },
     ).finally(() => pause(systemClock, members.length > 1 ? LINGER_MS : 0));
@@ -157,7 +158,7 @@ class ConvertingServer {
     const missing = new Set(this.#voters.filter((voter) => voter.id !== id));
     const ask = async (member: Member): Promise<void> => {
       const address = addresses.reached(member);
-      const status = await askStatus(this.#server.trust.dialer, address, STATUS_TIMEOUT_MS);
+      const status = await askStatus(this.#server.authenticator.dialer, address, STATUS_TIMEOUT_MS);
       if (status instanceof RaftKvError) return;
       const difference = differenceOf(status, member, defined(this.#cluster, "the files were read"));
       if (difference !== null) throw notConverted(stateDirectory, `the member at ${address} ${difference}`);
@@ -196,7 +197,8 @@ class ConvertingServer {
         const { auth } = read().state;
         // Without authentication and certificates, this port will serve a whole snapshot to anybody.
         const mayKnow =
-          this.#server.trust.isFromServer(call) || !(auth.isEnabled || acceptsOnlyCertificates(this.#server));
+          this.#server.authenticator.isFromServer(call) ||
+          !(auth.isEnabled || acceptsOnlyCertificates(this.#server));
         return { secretPath, users: mayKnow ? JSON.stringify(authItems(auth)) : "" };
       },
     };
@@ -216,8 +218,8 @@ class ConvertingServer {
   }
 }
 
-async function usersAt(trust: Trust, address: string): Promise<AuthState> {
-  const { users } = await checkPeer(trust, address);
+async function usersAt(authenticator: Authenticator, address: string): Promise<AuthState> {
+  const { users } = await checkPeer(authenticator, address);
   if (users !== "") return decodeUsers(users, address);
   throw new RaftKvError("failedPrecondition", `${address} does not recognise this server: ${HOW_TO_SHARE}`);
 }

@@ -29,11 +29,11 @@ export function decodeUsers(text: string, address: string): AuthState {
  * or if the file cannot be written.
  */
 export async function fetchUsers(
-  { fs, stateDirectory, id, trust }: NewServer,
+  { fs, stateDirectory, id, authenticator }: NewServer,
   clusterId: string,
   address: string,
 ): Promise<void> {
-  const member = await checkPeer(trust, address).catch((error: unknown) => {
+  const member = await checkPeer(authenticator, address).catch((error: unknown) => {
     // Earlier versions do not have the call.
     if (error instanceof RaftKvError && error.code === "failedPrecondition") return null;
     throw error;

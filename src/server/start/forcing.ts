@@ -1,5 +1,5 @@
 /** What --force-new-cluster (client/forcing.ts) means for the start of the survivor, and for members that it has left behind. */
-import type { Trust } from "../../auth/identity.ts";
+import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError, nullIfExpected } from "../../base/errors.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
@@ -48,7 +48,7 @@ interface OldMember {
   readonly clock: Clock;
   readonly node: Pick<Node, "status">;
   readonly addresses: Addresses;
-  readonly trust: Trust;
+  readonly authenticator: Authenticator;
   readonly clusterId: string;
 }
 
@@ -57,7 +57,7 @@ interface OldMember {
  * Members that return together would otherwise elect a leader, and serve old data to clients that still list them. A follower leaves
  * the question to its leader.
  */
-export async function untilLeftBehind(server: OldMember, stop: AbortSignal): Promise<void> {
+export async function untilClusterReplaced(server: OldMember, stop: AbortSignal): Promise<void> {
   for (let polls = 0; !stop.aborted; polls += 1) {
     const { id, leaderId, configuration } = server.node.status();
     if (leaderId === null || (leaderId === id && polls % LEADER_POLLS === 0)) {
@@ -70,14 +70,15 @@ export async function untilLeftBehind(server: OldMember, stop: AbortSignal): Pro
 
 /** Any other server at the address of the member gets a claim (claims.ts). */
 async function refuseSurvivor(
-  { node, addresses, trust, clusterId }: OldMember,
+  { node, addresses, authenticator, clusterId }: OldMember,
   member: Member,
 ): Promise<void> {
   const address = addresses.reached(member);
-  if ((await probe(trust.dialer, address, member.id, clusterId, STATUS_TIMEOUT_MS)).kind !== "other") return;
-  const answer = await checkPeer(trust, address).catch(nullIfExpected);
+  if ((await probe(authenticator.dialer, address, member.id, clusterId, STATUS_TIMEOUT_MS)).kind !== "other")
+    return;
+  const answer = await checkPeer(authenticator, address).catch(nullIfExpected);
   if (answer?.formerClusters?.includes(clusterId) !== true) {
-    await sendClaim({ trust, addresses }, clusterId, node.status().configuration, member);
+    await sendClaim({ authenticator, addresses }, clusterId, node.status().configuration, member);
     return;
   }
   throw new RaftKvError(

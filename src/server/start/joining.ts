@@ -20,9 +20,9 @@ import { RaftKvError } from "../../base/errors.ts";
 import { reportedVersion, SUPPORTED_VERSION, tooOld } from "../../engine/kv/cluster-version.ts";
 import { pause } from "../../engine/node/clock.ts";
 import { memberOf, incarnationField } from "../../engine/raft/configuration.ts";
-import type { LogIndex, ServerId } from "../../engine/raft/entry.ts";
+import type { LogIndex, MemberId } from "../../engine/raft/entry.ts";
 import { hardStateOfJoiner } from "../../engine/raft/hard-state.ts";
-import type { Trust } from "../../auth/identity.ts";
+import type { Authenticator } from "../../auth/identity.ts";
 import { sharedIdentity } from "../../engine/storage/storage.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { ServerStatus, WireMember } from "../../net/wire/wire.ts";
@@ -89,7 +89,7 @@ async function findLeader(
 /** Returns why there is no confirmed leader, if there is none. */
 async function askOnce(server: NewServer, contacts: readonly string[]): Promise<ConfirmedLeader | string> {
   const { id, addresses } = server;
-  const statuses = await statusesAt(server.trust.dialer, contacts, ANSWER_TIMEOUT_MS);
+  const statuses = await statusesAt(server.authenticator.dialer, contacts, ANSWER_TIMEOUT_MS);
   // A contact may be a removed server: it knows no leader, but possibly a later term than the cluster.
   const [latest, ...others] = statuses
     .filter(({ members }) => members.length > 0)
@@ -104,7 +104,7 @@ async function askOnce(server: NewServer, contacts: readonly string[]): Promise<
   const leader = leaderOf(latest);
   if (leader === null) return `cluster ${clusterId} has no leader: start a majority of its servers`;
   await fetchSecret(server, addresses.reached(leader));
-  return confirm(server.trust, clusterId, leader.id, addresses.reached(leader));
+  return confirm(server.authenticator, clusterId, leader.id, addresses.reached(leader));
 }
 
 function leaderOf({ members, leaderId }: ServerStatus): WireMember | null {
@@ -117,12 +117,12 @@ function leaderOf({ members, leaderId }: ServerStatus): WireMember | null {
  * in it could still be undone.
  */
 async function confirm(
-  trust: Trust,
+  authenticator: Authenticator,
   clusterId: string,
-  leaderId: ServerId,
+  leaderId: MemberId,
   address: string,
 ): Promise<ConfirmedLeader | string> {
-  const client = new RpcClient("KeyValueStore", address, trust.asServer);
+  const client = new RpcClient("KeyValueStore", address, authenticator.asServer);
   const leader = `the leader, server ${leaderId} at ${address},`;
   try {
     const { code, index: readIndex } = await client.call(
@@ -147,6 +147,6 @@ async function confirm(
   }
 }
 
-function refusal(id: ServerId, why: string): RaftKvError {
+function refusal(id: MemberId, why: string): RaftKvError {
   return new RaftKvError("failedPrecondition", `server ${id} cannot join: ${why}`);
 }

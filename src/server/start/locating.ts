@@ -1,6 +1,6 @@
 /** Finds the id of a member, of which etcd's flags give only the URLs: in its files, or at a running cluster. */
 import { RaftKvError } from "../../base/errors.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { statusesAt } from "../../net/probe.ts";
 import type { ServerStatus, WireMember } from "../../net/wire/wire.ts";
@@ -20,7 +20,7 @@ export const HOW_TO_REPLACE =
   'start it with --rejoin, or use "etcdctl member remove", "etcdctl member add" and --initial-cluster-state existing';
 
 export interface LocatedMember {
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly creation: Creation | null;
 }
 
@@ -53,7 +53,7 @@ async function find(
   { own, contacts, stop, dialer, clock }: Search,
   candidatesOf: (status: ServerStatus) => readonly WireMember[],
   whyMissing: string,
-): Promise<{ readonly id: ServerId; readonly status: ServerStatus }> {
+): Promise<{ readonly id: MemberId; readonly status: ServerStatus }> {
   const giveUpAtMs = clock.nowMs() + SEARCH_MS;
   for (;;) {
     const statuses = await statusesAt(dialer, contacts, ANSWER_TIMEOUT_MS);
@@ -69,7 +69,7 @@ async function find(
 }
 
 /** Returns the id of the server whose files are in the directory; null if there are none. */
-export async function serverIn(fs: FileSystem, directory: string): Promise<ServerId | null> {
+export async function serverIn(fs: FileSystem, directory: string): Promise<MemberId | null> {
   const [id, ...otherIds] = await listServers(fs, directory);
   if (id !== undefined && otherIds.length === 0 && (await hasDamagedState(fs, serverFiles(directory, id))))
     return id;

@@ -4,13 +4,13 @@
  * In etcd it suffices that this member can connect to the others. Here the leader connects, so the member reports where it is
  * until the cluster lists that URL. The others keep the report in memory, and use it when the listed URLs fail (net/peer-urls.ts).
  */
-import type { Trust } from "../../auth/identity.ts";
+import type { Authenticator } from "../../auth/identity.ts";
 import { askAll } from "../../base/ask-all.ts";
 import { formatAddress, formatUrl, type ServerUrl } from "../../base/config/peers.ts";
 import { isLoopback } from "../../base/loopback.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import type { PeerUrls } from "../../net/peer-urls.ts";
 import { probe, callOnce } from "../../net/probe.ts";
 
@@ -20,9 +20,9 @@ const TIMEOUT_MS = 1000;
 /** Resolves when `stop` is aborted. */
 export async function reportMove(
   clock: Clock,
-  trust: Trust,
+  authenticator: Authenticator,
   urls: PeerUrls,
-  id: ServerId,
+  id: MemberId,
   clusterId: string,
   stop: AbortSignal,
 ): Promise<void> {
@@ -35,7 +35,7 @@ export async function reportMove(
     if (self === undefined || members.length === 1 || self.address === answeredAt) continue;
     const url = unlistedUrl(urls.own, self.urls);
     if (url === null) continue;
-    if ((await probe(trust.dialer, self.address, id, clusterId, TIMEOUT_MS)).kind === "answered") {
+    if ((await probe(authenticator.dialer, self.address, id, clusterId, TIMEOUT_MS)).kind === "answered") {
       answeredAt = self.address;
       continue;
     }
@@ -49,7 +49,9 @@ export async function reportMove(
     const others = members.filter((member) => member !== self);
     // Earlier releases refuse this request, because it has no member name.
     const request = { clusterId, id, peerUrl };
-    await askAll(others, ({ address }) => callOnce(trust.asServer, address, "Publish", request, TIMEOUT_MS));
+    await askAll(others, ({ address }) =>
+      callOnce(authenticator.asServer, address, "Publish", request, TIMEOUT_MS),
+    );
   }
 }
 

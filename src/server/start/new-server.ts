@@ -1,7 +1,7 @@
-import type { Trust } from "../../auth/identity.ts";
+import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { connectionLog } from "../../base/observability/connection-log.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import { services, type ServiceName } from "../../net/wire/definition.ts";
 import { Guard, NO_USERS, type Authority } from "../../auth/guard.ts";
 import { RpcServer, type Handlers } from "../../api/rpc-server.ts";
@@ -30,9 +30,9 @@ export interface NewServer extends TlsPorts {
   readonly stateDirectory: string;
   /** Absolute. */
   readonly secretPath: string;
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly addresses: Addresses;
-  readonly trust: Trust;
+  readonly authenticator: Authenticator;
   /** Where it will listen. */
   readonly hosts: readonly string[];
   readonly port: number;
@@ -54,7 +54,7 @@ export async function holdingPort<T>(
   handlers: Partial<Handlers<"KeyValueStore">> = {},
   whyWaiting: () => string = () => "is being created: its log tells what it waits for",
 ): Promise<T> {
-  const { id, hosts, port, tls, trust, options, system } = newServer;
+  const { id, hosts, port, tls, authenticator, options, system } = newServer;
   const refuse = async (): Promise<never> => {
     throw new RaftKvError("unavailable", `server ${id} is being created`);
   };
@@ -65,7 +65,7 @@ export async function holdingPort<T>(
   const rpcServers: RpcServer[] = [];
   const guard = new Guard({
     ...guardRules(newServer, options ?? { isOpen: false, trustsClients: false }),
-    trust,
+    authenticator,
     authority: () => newServer.authority ?? NO_USERS,
     onRefused: connectionLog(log, "call refused"),
   });

@@ -1,12 +1,12 @@
 /** Checks that a member is the process which responds at its listed address. The listed address wins over any other (P19). */
-import type { Trust } from "../../auth/identity.ts";
+import type { Authenticator } from "../../auth/identity.ts";
 import { askAll, answersOf } from "../../base/ask-all.ts";
 import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import type { Addresses } from "../../client/addresses.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { memberOf } from "../../engine/raft/configuration.ts";
-import type { Member, ServerId } from "../../engine/raft/entry.ts";
+import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import { askStatus, callOnce } from "../../net/probe.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 
@@ -15,7 +15,7 @@ const TIMEOUT_MS = 1000;
 
 /** Ends a process whose member is running elsewhere. */
 export class DuplicateError extends RaftKvError {
-  constructor(id: ServerId, address: string) {
+  constructor(id: MemberId, address: string) {
     super(
       "failedPrecondition",
       `this process is a duplicate of server ${id}: it is already running at ${address}, its listed address`,
@@ -27,14 +27,14 @@ interface ListedMember {
   readonly clock: Clock;
   readonly node: Pick<Node, "status">;
   readonly addresses: Addresses;
-  readonly trust: Trust;
+  readonly authenticator: Authenticator;
   readonly clusterId: string;
   readonly processId: string;
 }
 
 /** Resolves when `stop` is aborted. Rejects with RaftKvError if this process is a duplicate, or runs at the address of another member. */
 export async function watchOwnAddress(member: ListedMember, stop: AbortSignal): Promise<void> {
-  const { clock, node, addresses, trust, clusterId, processId } = member;
+  const { clock, node, addresses, authenticator, clusterId, processId } = member;
   /** While this process listens there, no other one can. */
   let confirmed: string | null = null;
   for (; !stop.aborted; await pause(clock, confirmed === null ? POLL_MS : 10 * POLL_MS)) {
@@ -47,7 +47,9 @@ export async function watchOwnAddress(member: ListedMember, stop: AbortSignal): 
     confirmed = found?.processId === processId ? address : null;
     if (confirmed !== null || stop.aborted) continue;
     if (found?.id === id) {
-      await callOnce(trust.asServer, address, "Claim", { clusterId, id }, TIMEOUT_MS).catch(nullIfExpected);
+      await callOnce(authenticator.asServer, address, "Claim", { clusterId, id }, TIMEOUT_MS).catch(
+        nullIfExpected,
+      );
       throw new DuplicateError(id, address);
     }
     await refuseOtherAddress(
@@ -82,9 +84,9 @@ async function refuseOtherAddress(
 
 /** Resolves to null unless a member of the cluster responds. */
 async function statusAt(
-  { addresses, trust, clusterId }: ListedMember,
+  { addresses, authenticator, clusterId }: ListedMember,
   member: Member,
 ): Promise<ServerStatus | null> {
-  const status = await askStatus(trust.dialer, addresses.reached(member), TIMEOUT_MS);
+  const status = await askStatus(authenticator.dialer, addresses.reached(member), TIMEOUT_MS);
   return status instanceof RaftKvError || status.clusterId !== clusterId ? null : status;
 }

@@ -25,7 +25,10 @@ import {
 } from "../../engine/storage/rebuild/damage.ts";
 import { keepDamagedFile, readDamagedFile } from "../../engine/storage/rebuild/damaged-files.ts";
 import { emptyFiles, rebuildFiles } from "../../engine/storage/rebuild/rebuild.ts";
-import { readRemains, type Remains } from "../../engine/storage/rebuild/remains.ts";
+import {
+  readRecoverableState,
+  type RecoverableState,
+} from "../../engine/storage/rebuild/recoverable-state.ts";
 import { withoutAdvice } from "../../engine/storage/refusal.ts";
 import { listServers, type ServerFiles } from "../../engine/storage/server-files.ts";
 import { takeLock } from "../../engine/storage/server-storage.ts";
@@ -40,7 +43,7 @@ import { DuplicateError } from "./own-address.ts";
 import { mayNeedLogin } from "./saved-users.ts";
 import { PeerHint } from "../peer-hint.ts";
 import { removeFile } from "../../engine/storage/fs/removal.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 
 const STATUS_TIMEOUT_MS = 2000;
 /** The pause between two attempts doubles, because each may read the logs of all members. */
@@ -106,29 +109,29 @@ async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise
   const { fs, files, id, process } = server;
   const isRetired = damage.error instanceof RetiredFilesError;
   const fault = isRetired ? "retired" : "damaged";
-  let remains = await readRemains(fs, files, id);
-  if (!isRetired && (await rebuildFiles(fs, files, remains, []).catch(falseIfDiskFull))) return;
-  const { clusterId, configuration } = remains;
+  let recoverable = await readRecoverableState(fs, files, id);
+  if (!isRetired && (await rebuildFiles(fs, files, recoverable, []).catch(falseIfDiskFull))) return;
+  const { clusterId, configuration } = recoverable;
   const hinted = await new PeerHint(fs, files.directory, clusterId ?? "").read();
   const contacts = [...new Set([...(await contactsOf(server, configuration)), ...hinted])];
   if (clusterId === null || contacts.length === 0) throw damage.error;
   process.log.warn(`the files of this member are ${fault}: rebuilding them`, { why: causeOf(damage) });
-  const authority = { ...NO_USERS, isEnabled: await mayNeedLogin(server, remains, contacts) };
+  const authority = { ...NO_USERS, isEnabled: await mayNeedLogin(server, recoverable, contacts) };
   let reason = "";
   const keepTrying = async (): Promise<void> => {
     for (let attempts = 1; ; attempts++) {
-      const obstacle = await attempt(server, remains, clusterId, contacts, isRetired);
+      const obstacle = await attempt(server, recoverable, clusterId, contacts, isRetired);
       if (obstacle === null) return;
       if (obstacle !== reason) process.log.error(isRetired ? RETIRED : WAITING, { reason: obstacle });
       reason = obstacle;
       const pauseMs = backoffMs(BACKOFF, attempts);
       await Promise.race([pause(server.system.clock, pauseMs), once(process.options.stop, "abort")]);
       if (process.options.stop.aborted) throw damage.error;
-      authority.isEnabled ||= await mayNeedLogin(server, remains, contacts);
+      authority.isEnabled ||= await mayNeedLogin(server, recoverable, contacts);
       if (isRetired) continue;
       // An operator may have put a file back meanwhile.
       if ((await findDamage(fs, files, id)) === null) return;
-      remains = await readRemains(fs, files, id);
+      recoverable = await readRecoverableState(fs, files, id);
     }
   };
   await holdingPort(
@@ -145,24 +148,25 @@ async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise
 /** Resolves to null when the files are usable, or else to what the member waits for. */
 async function attempt(
   server: DamagedServer,
-  remains: Remains,
+  recoverable: RecoverableState,
   clusterId: string,
   contacts: readonly string[],
   isRetired: boolean,
 ): Promise<string | null> {
-  const { fs, files, id, trust, addresses } = server;
-  const running = (await statusesAt(trust.dialer, contacts, STATUS_TIMEOUT_MS))
+  const { fs, files, id, authenticator, addresses } = server;
+  const running = (await statusesAt(authenticator.dialer, contacts, STATUS_TIMEOUT_MS))
     .filter((status) => status.clusterId === clusterId)
     .toSorted((a, b) => b.lastApplied - a.lastApplied);
   const [latest] = running;
-  const members = latest?.members ?? remains.configuration;
+  const members = latest?.members ?? recoverable.configuration;
   const others = members.filter((member) => member.id !== id).map((member) => addresses.reached(member));
   using connections = new DisposableStack();
   const sources = (others.length > 0 ? others : contacts).map(
-    (at) => connections.use(remoteSource(trust.asServer, at, clusterId)).source,
+    (at) => connections.use(remoteSource(authenticator.asServer, at, clusterId)).source,
   );
   try {
-    if (!isRetired && (await rebuildFiles(fs, files, remains, sources).catch(falseIfDiskFull))) return null;
+    if (!isRetired && (await rebuildFiles(fs, files, recoverable, sources).catch(falseIfDiskFull)))
+      return null;
     if (latest === undefined) return "no other member is running with intact files";
     const voters = members.filter(({ voter }) => voter);
     if (voters.length === 1 && voters[0]?.id === id) return onlyVoterAdvice(latest);
@@ -179,7 +183,7 @@ async function attempt(
       { clusterId, members: voters },
       isRetired ? undefined : FIND_LEADER_MS,
     );
-    const { formerClusters } = remains.state?.identity ?? {};
+    const { formerClusters } = recoverable.state?.identity ?? {};
     await emptyFiles(fs, files, { ...identity, ...(formerClusters ? { formerClusters } : {}) }, hardState);
     return null;
   } catch (error) {
@@ -190,7 +194,7 @@ async function attempt(
 }
 
 /** Returns whether `other` has every committed entry, because no majority is without it. */
-function vouchesFor(id: ServerId, other: ServerStatus): boolean {
+function vouchesFor(id: MemberId, other: ServerStatus): boolean {
   const voters = other.members.filter((member) => member.voter && member.id !== id);
   return voters.length === 1 && voters[0]?.id === other.id && !other.abstains;
 }

@@ -21,7 +21,7 @@ import { answersOf, askAll } from "../../base/ask-all.ts";
 import { RaftKvError, nullIfExpected } from "../../base/errors.ts";
 import { reportedVersion, tooOld, INCARNATIONS_VERSION } from "../../engine/kv/cluster-version.ts";
 import { memberOf, type Configuration } from "../../engine/raft/configuration.ts";
-import type { Member, ServerId } from "../../engine/raft/entry.ts";
+import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import { hardStateOfIncarnation } from "../../engine/raft/hard-state.ts";
 import type { ServerState } from "../../engine/storage/state-file.ts";
 import { sharedIdentity } from "../../engine/storage/storage.ts";
@@ -111,12 +111,12 @@ export async function planRejoin(
 
 /** Resolves to the other voters that respond, and to what is wrong with each of the rest. */
 async function askVoters(
-  { id, addresses, trust }: NewServer,
+  { id, addresses, authenticator }: NewServer,
   { clusterId, members }: DamagedCluster,
 ): Promise<{ readonly voters: readonly Voter[]; readonly absent: readonly string[] }> {
   const ask = async (member: Member): Promise<Voter | string> => {
     const address = addresses.reached(member);
-    const found = await probe(trust.dialer, address, member.id, clusterId, ANSWER_TIMEOUT_MS);
+    const found = await probe(authenticator.dialer, address, member.id, clusterId, ANSWER_TIMEOUT_MS);
     if (found.kind === "answered") return { ...found.status, address };
     if (found.kind === "silent") return `server ${member.id} does not respond at ${address}`;
     return `${found.server} runs at ${address}, not server ${member.id} of cluster ${clusterId}`;
@@ -133,7 +133,7 @@ async function askVoters(
 
 /** Resolves to the reason if the leader refuses. */
 async function reincarnate(server: NewServer, leader: Voter): Promise<NewState | string> {
-  const { id, trust } = server;
+  const { id, authenticator } = server;
   const { clusterId, address } = leader;
   checkVoters(id, leader.members, leader.members);
   await checkDisk(server);
@@ -141,7 +141,7 @@ async function reincarnate(server: NewServer, leader: Voter): Promise<NewState |
   await fetchUsers(server, clusterId, address);
   try {
     const { index, term, members } = await callOnce(
-      trust.asServer,
+      authenticator.asServer,
       address,
       "Reincarnate",
       { clusterId, id },
@@ -168,7 +168,7 @@ async function planByTerm(
   { clusterId, members: named }: DamagedCluster,
   voters: readonly Voter[],
 ): Promise<NewState> {
-  const { id, addresses, trust } = server;
+  const { id, addresses, authenticator } = server;
   const plan = rejoinByTerm(id, voters);
   if (typeof plan === "string") throw refusal(id, plan);
   const latest = voters.reduce((a, b) => (b.lastApplied > a.lastApplied ? b : a));
@@ -182,7 +182,7 @@ async function planByTerm(
   );
   if (leader !== undefined && successor !== undefined)
     await callOnce(
-      trust.asServer,
+      authenticator.asServer,
       leader.address,
       "TransferLeadership",
       { to: successor.id },
@@ -194,7 +194,7 @@ async function planByTerm(
 }
 
 /** Checks that every voter was asked, and that the server is still a member. */
-function checkVoters(id: ServerId, configuration: Configuration, named: Configuration): void {
+function checkVoters(id: MemberId, configuration: Configuration, named: Configuration): void {
   const voters = configuration.filter(({ voter }) => voter);
   const missing = voters.find((voter) => memberOf(named, voter.id) === null);
   if (missing !== undefined) throw refusal(id, `server ${missing.id} is a voter, too: add it to --peers`);
@@ -204,11 +204,11 @@ function checkVoters(id: ServerId, configuration: Configuration, named: Configur
   checkVoterCount(id, voters.length);
 }
 
-function checkVoterCount(id: ServerId, voters: number): void {
+function checkVoterCount(id: MemberId, voters: number): void {
   if (voters >= MIN_VOTERS) return;
   throw refusal(id, `with ${voters} voters, the other servers may lack committed entries; three are needed`);
 }
 
-function refusal(id: ServerId, why: string): RaftKvError {
+function refusal(id: MemberId, why: string): RaftKvError {
   return new RaftKvError("failedPrecondition", `server ${id} cannot rejoin: ${why}`);
 }

@@ -14,7 +14,7 @@ import { decodeUsers } from "./first-users.ts";
 import { latestConfiguration } from "../../engine/storage/recovery/server-recovery.ts";
 import { decodeCommand } from "../../engine/kv/commands/command-codec.ts";
 import type { Entry } from "../../engine/raft/entry.ts";
-import type { Remains } from "../../engine/storage/rebuild/remains.ts";
+import type { RecoverableState } from "../../engine/storage/rebuild/recoverable-state.ts";
 import type { NewServer } from "./new-server.ts";
 
 /** Rejects with RaftKvError. */
@@ -43,11 +43,11 @@ export async function usersAtStart(
 
 /** Resolves to null if no member returns its users. */
 async function usersOfOthers(
-  { trust, addresses }: ServerProcess,
+  { authenticator, addresses }: ServerProcess,
   recovered: Recovered,
 ): Promise<AuthState | null> {
   const others = latestConfiguration(recovered).filter(({ id }) => id !== recovered.identity.serverId);
-  const checks = await askAll(others, (member) => checkPeer(trust, addresses.reached(member)));
+  const checks = await askAll(others, (member) => checkPeer(authenticator, addresses.reached(member)));
   const states = checks.flatMap(({ member, answer }) => {
     if (answer instanceof RaftKvError || (answer.authEnabled && answer.users === "")) return [];
     // Without authentication, the users can wait for the log.
@@ -67,8 +67,8 @@ function usersBeforeReplay({ hardState, snapshot, log, committed }: Recovered): 
 
 /** Resolves to whether a member with damaged files admits only members: authentication is enabled, or may be. */
 export async function mayNeedLogin(
-  { fs, stateDirectory, trust }: NewServer,
-  { clusterId, log, snapshotHasUsers }: Remains,
+  { fs, stateDirectory, authenticator }: NewServer,
+  { clusterId, log, snapshotHasUsers }: RecoverableState,
   contacts: readonly string[],
 ): Promise<boolean> {
   const saved = await latestUsers(fs, stateDirectory, clusterId).catch(nullIfExpected);
@@ -76,7 +76,7 @@ export async function mayNeedLogin(
   // The users file may be missing.
   if (saved.isInitial && (snapshotHasUsers || log.some(({ entries }) => entries.values().some(changesUsers))))
     return true;
-  const checks = await askAll(contacts, (address) => checkPeer(trust, address));
+  const checks = await askAll(contacts, (address) => checkPeer(authenticator, address));
   return answersOf(checks).some(({ authEnabled }) => authEnabled);
 }
 

@@ -6,7 +6,7 @@ import { NO_USERS } from "../../auth/guard.ts";
 import { describeError, RaftKvError, nullIfExpected } from "../../base/errors.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
-import { patientFileSystem } from "../../engine/storage/fs/patient-file-system.ts";
+import { retryingFileSystem } from "../../engine/storage/fs/retrying-file-system.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { emptyFiles } from "../../engine/storage/rebuild/rebuild.ts";
 import { isValueFile, serverFiles } from "../../engine/storage/server-files.ts";
@@ -71,7 +71,7 @@ async function giveUpFiles(
   const { id, stateDirectory, listening } = process.options;
   const files = serverFiles(stateDirectory, id);
   // Nothing is written before the other members have passed the checks. After a crash, a missing segment counts as damage.
-  const fs = patientFileSystem(plainFs, async (error) => {
+  const fs = retryingFileSystem(plainFs, async (error) => {
     const name = (await plainFs.listDirectory(files.directory))?.find(isValueFile);
     if (name === undefined) throw error;
     await removeFile(plainFs, `${files.directory}/${name}`, "verifiedCopy");

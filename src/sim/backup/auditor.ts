@@ -89,7 +89,7 @@ export class Auditor {
     const problems = clusterProblems(
       members,
       trueTimeMs(site.environment.timeline),
-      await compareAt(members, site.trust.asServer, site.clock),
+      await compareAt(members, site.authenticator.asServer, site.clock),
     );
     site.record(`check reports ${problems.map(({ kind }) => kind).join(", ") || "nothing"}`);
     if (problems.length > 0) return problems.map(({ text }) => text);
@@ -134,9 +134,9 @@ export class Auditor {
 
   /** `undo --from` relies on the entries that an archive shares with the running cluster. */
   async #checkLineage(reading: ArchiveReading): Promise<void> {
-    const { machines, trust, environment } = this.#site;
+    const { machines, authenticator, environment } = this.#site;
     const machine = environment.random.pick(machines);
-    const client = new RpcClient("Backup", machine.address, trust.asServer);
+    const client = new RpcClient("Backup", machine.address, authenticator.asServer);
     const running = await client.call("ReadLineage", {}, 2000).catch(nullIfExpected);
     const present = await this.#read(machine);
     if (running === null || present === null) return;

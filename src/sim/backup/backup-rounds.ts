@@ -191,7 +191,7 @@ export class BackupRounds {
     await archive.endAgents("SIGKILL");
     await site.sleep(1000);
     this.#archives.pop();
-    const client = new RpcClient("Backup", site.machines[0].address, site.trust.asServer);
+    const client = new RpcClient("Backup", site.machines[0].address, site.authenticator.asServer);
     const args = { clusterId: site.clusterId, archive: archive.name };
     await site.require("the archive is forgotten", () =>
       client.call("ForgetArchive", args, 2000).catch(nullIfExpected).then(Boolean),

@@ -1,5 +1,5 @@
 /** An archive in memory, and the processes of the real agents that write it. */
-import { Trust } from "../../auth/identity.ts";
+import { Authenticator } from "../../auth/identity.ts";
 import { Agent } from "../../backup/agent/agent.ts";
 import { RemoteSources } from "../../backup/agent/sources.ts";
 import { proveArchive } from "../../backup/archive/proof.ts";
@@ -58,7 +58,11 @@ export class SimArchive {
       store,
       clock,
       name: this.name,
-      sources: new RemoteSources(addresses, new Trust({ dialer, secretPath: null }, SECRET).asServer, null),
+      sources: new RemoteSources(
+        addresses,
+        new Authenticator({ dialer, secretPath: null }, SECRET).asServer,
+        null,
+      ),
       log: { debug: () => {}, info: log, warn: log, error: log },
       wallMs: this.#wallMs,
       agentId: String(random.int(0, 2 ** 30)),

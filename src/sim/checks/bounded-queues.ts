@@ -2,7 +2,7 @@
 import type { PeerRequest } from "../../engine/node/peer-message.ts";
 import { MAX_PIPELINED_MESSAGES } from "../../engine/node/pipeline.ts";
 import { memberOf, type Configuration } from "../../engine/raft/configuration.ts";
-import type { ServerId, Term } from "../../engine/raft/entry.ts";
+import type { MemberId, Term } from "../../engine/raft/entry.ts";
 import type { SimulationSettings } from "../settings.ts";
 import { pipelinesOnlyFullBatches } from "../world/node-options.ts";
 import { check } from "./violation.ts";
@@ -14,15 +14,15 @@ interface Window {
 
 /** Counts the messages of one server process. */
 export class BoundedQueues {
-  readonly #id: ServerId;
+  readonly #id: MemberId;
   readonly #settings: Pick<SimulationSettings, "maxBatchEntries" | "maxInflight" | "snapshot">;
   readonly #inFlight = new Map<string, number>();
   #peers: Configuration = [];
   /** How often each peer was removed. Messages from before do not count against a peer that was added again. */
-  readonly #removals = new Map<ServerId, number>();
+  readonly #removals = new Map<MemberId, number>();
 
   constructor(
-    id: ServerId,
+    id: MemberId,
     settings: Pick<SimulationSettings, "maxBatchEntries" | "maxInflight" | "snapshot">,
   ) {
     this.#id = id;
@@ -37,7 +37,7 @@ export class BoundedQueues {
   }
 
   /** The server sends a request. Returns the function to call when the request has an outcome. */
-  sending(to: ServerId, request: PeerRequest): () => void {
+  sending(to: MemberId, request: PeerRequest): () => void {
     this.#checkSize(request);
     const window = this.#windowOf(to, request);
     if (window === null) return () => {};
@@ -51,7 +51,7 @@ export class BoundedQueues {
   }
 
   /** How many messages with entries to a peer have no outcome yet. */
-  entriesInFlight(to: ServerId, term: Term): number {
+  entriesInFlight(to: MemberId, term: Term): number {
     return this.#inFlight.get(this.#entriesTo(to, term)) ?? 0;
   }
 
@@ -69,7 +69,7 @@ export class BoundedQueues {
   }
 
   /** Returns what the request counts against, or null. */
-  #windowOf(to: ServerId, request: PeerRequest): Window | null {
+  #windowOf(to: MemberId, request: PeerRequest): Window | null {
     if (request.kind === "snapshotChunk") return { name: `snapshot chunks to ${this.#peer(to)}`, limit: 1 };
     if (request.kind !== "appendEntries" || request.entries.length === 0) return null;
     const pipelined = pipelinesOnlyFullBatches(this.#settings) ? MAX_PIPELINED_MESSAGES : 0;
@@ -77,11 +77,11 @@ export class BoundedQueues {
     return { name: this.#entriesTo(to, request.term), limit: this.#settings.maxInflight + 1 + pipelined };
   }
 
-  #entriesTo(to: ServerId, term: Term): string {
+  #entriesTo(to: MemberId, term: Term): string {
     return `entries to ${this.#peer(to)} in term ${term}`;
   }
 
-  #peer(to: ServerId): string {
+  #peer(to: MemberId): string {
     return `${to}/${this.#removals.get(to) ?? 0}`;
   }
 }

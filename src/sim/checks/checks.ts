@@ -8,7 +8,7 @@ import type { CommandResult } from "../../engine/kv/state-machine.ts";
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Persist } from "../../engine/raft/batch.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
-import type { Entry, LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
+import type { Entry, LogIndex, MemberId, Term } from "../../engine/raft/entry.ts";
 import type { HardState } from "../../engine/raft/hard-state.ts";
 import type { RaftStatus } from "../../engine/raft/raft.ts";
 import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
@@ -52,9 +52,9 @@ export class Checks {
   readonly committed = new CommittedLog();
   /** By server id. */
   readonly #disks: ExpectedDisk[] = [];
-  readonly diskOf = (id: ServerId): ExpectedDisk => (this.#disks[id] ??= new ExpectedDisk());
+  readonly diskOf = (id: MemberId): ExpectedDisk => (this.#disks[id] ??= new ExpectedDisk());
   /** The last status of each running server. */
-  readonly #statuses = new Map<ServerId, RaftStatus>();
+  readonly #statuses = new Map<MemberId, RaftStatus>();
   readonly configurations: Configurations;
   readonly elections: ElectionSafety;
   readonly #leaderCompleteness = new LeaderCompleteness(this.committed);
@@ -83,7 +83,7 @@ export class Checks {
   }
 
   /** Server `id` starts with what it recovered. `damaged`: its files were damaged since it last ran. */
-  started(id: ServerId, recovered: Recovered, damaged: boolean): void {
+  started(id: MemberId, recovered: Recovered, damaged: boolean): void {
     this.#statuses.delete(id);
     this.elections.started(id);
     this.diskOf(id).recovered(recovered, damaged);
@@ -94,7 +94,7 @@ export class Checks {
   }
 
   /** Server `id` is about to start with the files that a rebuild or a rejoin has left. Returns which of the two it was. */
-  repaired(id: ServerId, { hardState, snapshot, log }: Recovered): "rebuilt" | "rejoined" {
+  repaired(id: MemberId, { hardState, snapshot, log }: Recovered): "rebuilt" | "rejoined" {
     const isEmpty = snapshot === null && log.entries.length === 0;
     // In a cluster without any election so far, a server that rejoins does not abstain.
     const isNew =
@@ -108,14 +108,14 @@ export class Checks {
   }
 
   /** Server `id` has lost its disk and gets new files under its old id. */
-  replaced(id: ServerId, hardState: HardState): void {
+  replaced(id: MemberId, hardState: HardState): void {
     this.configurations.forget(id);
     this.elections.replaced(id, hardState);
     this.diskOf(id).replaced(hardState);
   }
 
   /** Server `id`, which is no member, gets new files to join. Everything up to `committed` was committed before. */
-  joined(id: ServerId, hardState: HardState, committed: LogIndex): void {
+  joined(id: MemberId, hardState: HardState, committed: LogIndex): void {
     this.configurations.forget(id);
     this.elections.replaced(id, hardState);
     this.elections.joined(id, committed);
@@ -123,13 +123,13 @@ export class Checks {
   }
 
   /** Server `id` writes or installs a snapshot at this position, with these members. */
-  snapshotContains(id: ServerId, position: SnapshotPosition, members: Configuration): void {
+  snapshotContains(id: MemberId, position: SnapshotPosition, members: Configuration): void {
     this.stateMachine.checkPosition(id, position);
     this.#membership.checkSnapshot(id, position.index, members);
   }
 
   /** The store of server `id` begins to write. */
-  persisting(id: ServerId, persist: Persist, node: ObservedNode): void {
+  persisting(id: MemberId, persist: Persist, node: ObservedNode): void {
     this.elections.persisting(id, persist.hardState);
     this.diskOf(id).persisting(persist);
     for (const write of persist.writes) {
@@ -139,12 +139,12 @@ export class Checks {
   }
 
   /** Server `id` sends a request for votes only when its own vote is durable. */
-  sending(id: ServerId, request: PeerRequest): void {
+  sending(id: MemberId, request: PeerRequest): void {
     if (request.kind === "requestVote") this.elections.voting(id, request, id);
   }
 
   /** Server `id`, now in `currentTerm`, replies to a request. */
-  replying(id: ServerId, request: PeerRequest, reply: PeerReply, currentTerm: Term): void {
+  replying(id: MemberId, request: PeerRequest, reply: PeerReply, currentTerm: Term): void {
     if (request.kind === "requestVote" && reply.kind === "requestVoteReply") {
       if (reply.voteGranted) this.elections.voting(id, request, request.candidateId);
     } else if (request.kind === "appendEntries" && reply.kind === "appendEntriesReply") {
@@ -222,7 +222,7 @@ export class Checks {
   }
 
   /** Server `id` applied a command. */
-  applied(id: ServerId, index: LogIndex, command: Command, result: CommandResult): void {
+  applied(id: MemberId, index: LogIndex, command: Command, result: CommandResult): void {
     this.beginning(index, command);
     const isFirst = this.stateMachine.applied(id, index, command, result);
     if (isFirst) this.#appliedOnce.applied(index, command, result);
@@ -230,7 +230,7 @@ export class Checks {
 }
 
 /** A server that is in a later term accepts nothing from the leader of an earlier one (Raft figure 2). */
-function checkAccepted(id: ServerId, { kind, term }: { kind: string; term: Term }, currentTerm: Term): void {
+function checkAccepted(id: MemberId, { kind, term }: { kind: string; term: Term }, currentTerm: Term): void {
   check("Server invariants", term === currentTerm, () => {
     return `server ${id} in term ${currentTerm} accepts ${kind} from the leader of term ${term}`;
   });
@@ -252,6 +252,6 @@ function isUnchanged(before: RaftStatus, after: RaftStatus): boolean {
   );
 }
 
-function failOnFirst(property: Property, id: ServerId, [first]: readonly string[]): void {
+function failOnFirst(property: Property, id: MemberId, [first]: readonly string[]): void {
   if (first !== undefined) throw new Violation(property, `server ${id}: ${first}`);
 }

@@ -2,7 +2,7 @@
 import { writesOf, type Command } from "../../engine/kv/commands/command.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import type { CommandResult } from "../../engine/kv/state-machine.ts";
-import type { LogIndex, ServerId } from "../../engine/raft/entry.ts";
+import type { LogIndex, MemberId } from "../../engine/raft/entry.ts";
 import type { AppliedOnce } from "./applied-once.ts";
 import { check } from "./violation.ts";
 
@@ -21,7 +21,7 @@ export class ClientAnswers {
   }
 
   /** Server `id`, which has applied the log up to `appliedIndex`, tells a client that its write is done. */
-  acknowledging(id: ServerId, command: Command, { kind }: CommandResult, appliedIndex: LogIndex): void {
+  acknowledging(id: MemberId, command: Command, { kind }: CommandResult, appliedIndex: LogIndex): void {
     for (const { key, value } of writesOf(command)) {
       const index = this.#appliedOnce.writtenAt(value);
       // A call that arrives after its client gave up counts as repeated, even if it never took effect. The answer goes
@@ -53,7 +53,7 @@ export class ClientAnswers {
   }
 
   /** L1 to L4: server `id` answers a read. `acknowledgedBefore` is `acknowledgedIndex` when the read arrived. */
-  answeringRead(id: ServerId, acknowledgedBefore: LogIndex, appliedIndex: LogIndex): void {
+  answeringRead(id: MemberId, acknowledgedBefore: LogIndex, appliedIndex: LogIndex): void {
     check("Linearizable reads", appliedIndex >= acknowledgedBefore, () => {
       return `server ${id} answers a read with the state after entry ${appliedIndex}; entry ${acknowledgedBefore} was acknowledged before the read`;
     });

@@ -1,5 +1,5 @@
 /** What a server acknowledges is durable there (R9), and what a leader commits is durable on a majority. */
-import type { Entry, ServerId } from "../../engine/raft/entry.ts";
+import type { Entry, MemberId } from "../../engine/raft/entry.ts";
 import { hasMajority } from "../../engine/raft/quorum.ts";
 import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { CommittedLog } from "./raft/committed-log.ts";
@@ -8,9 +8,9 @@ import { check } from "./violation.ts";
 
 export class DurabilityRules {
   readonly #committed: CommittedLog;
-  readonly #diskOf: (id: ServerId) => ExpectedDisk;
+  readonly #diskOf: (id: MemberId) => ExpectedDisk;
 
-  constructor(committed: CommittedLog, diskOf: (id: ServerId) => ExpectedDisk) {
+  constructor(committed: CommittedLog, diskOf: (id: MemberId) => ExpectedDisk) {
     this.#committed = committed;
     this.#diskOf = diskOf;
   }
@@ -19,7 +19,7 @@ export class DurabilityRules {
    * Server `id` tells a leader that it has everything up to `last`. `isStale`: the server entered a later term in the turn
    * that sends the reply, and may have truncated the entries. The reply is as harmless as one that was delayed.
    */
-  acknowledging(id: ServerId, { index, term }: SnapshotPosition, isStale: boolean): void {
+  acknowledging(id: MemberId, { index, term }: SnapshotPosition, isStale: boolean): void {
     const disk = this.#diskOf(id);
     const isDurable = disk.holds(index, term) || (isStale && disk.everHeld(index, term));
     check("Durable before acknowledged", isDurable, () => {
@@ -34,7 +34,7 @@ export class DurabilityRules {
   }
 
   /** Server `id` is the first to commit `entry`. */
-  committed(id: ServerId, { index, term }: Entry, voters: readonly ServerId[]): void {
+  committed(id: MemberId, { index, term }: Entry, voters: readonly MemberId[]): void {
     const holders = voters.filter((voter) => this.#diskOf(voter).heldOnAnyDisk(index, term));
     check("Durable on a majority before committed", hasMajority(voters, new Set(holders)), () => {
       return `server ${id} committed entry ${index} of term ${term}, durable on [${holders.join()}] of [${voters.join()}]`;

@@ -1,6 +1,6 @@
 /** Reads a server's checkpoint and its segments as a start after a power loss would. */
 import type { KvState } from "../../engine/kv/state/kv-state.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import { loadCheckpoint } from "../../engine/storage/snapshot/checkpoint-loading.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import type { ServerFiles } from "../../engine/storage/server-files.ts";
@@ -12,7 +12,7 @@ import { Violation } from "./violation.ts";
 export async function readCheckpoint(
   fs: FileSystem,
   { stateFile, directory }: ServerFiles,
-  id: ServerId,
+  id: MemberId,
 ): Promise<KvState | null> {
   try {
     const bytes = Buffer.from((await fs.readFile(stateFile)) ?? []);

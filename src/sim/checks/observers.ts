@@ -9,7 +9,7 @@ import { ALL_KEYS } from "../../engine/kv/store/revision-store.ts";
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Transport } from "../../engine/node/transport.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
-import type { LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
+import type { LogIndex, MemberId, Term } from "../../engine/raft/entry.ts";
 import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import type { ServerFiles } from "../../engine/storage/server-files.ts";
@@ -25,7 +25,7 @@ import type { ObservedNode } from "./raft/raft-invariants.ts";
 import { check } from "./violation.ts";
 
 export class ObservedMachine extends KvStateMachine {
-  readonly #id: ServerId;
+  readonly #id: MemberId;
   readonly #checks: Checks;
   /** How often a snapshot has replaced the state, or readers had to give up their pins (W8). */
   setbacks = 0;
@@ -35,7 +35,7 @@ export class ObservedMachine extends KvStateMachine {
   readonly #faults: FaultCounter;
   readonly #leafKeys: number;
 
-  constructor(id: ServerId, checks: Checks, { settings, faults }: Pick<Environment, "settings" | "faults">) {
+  constructor(id: MemberId, checks: Checks, { settings, faults }: Pick<Environment, "settings" | "faults">) {
     super(settings.retryWindow, settings.store);
     this.#id = id;
     this.#checks = checks;
@@ -126,7 +126,7 @@ export class ObservedMachine extends KvStateMachine {
 const SNAPSHOTS_PER_CHECK = 8;
 
 export interface StorageObserver {
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly checks: Checks;
   readonly node: () => ObservedNode;
   readonly faults: FaultCounter;
@@ -259,7 +259,7 @@ function stateOf({ index }: SnapshotPosition, sections: readonly string[]): KvSt
 }
 
 export interface ObservedServer {
-  readonly id: ServerId;
+  readonly id: MemberId;
   /** null: the server is not running. */
   readonly node: ObservedNode | null;
   /** The node no longer handles messages. */

@@ -3,7 +3,7 @@ import type { Command } from "../../engine/kv/commands/command.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { ALL_KEYS, type RevisionStore } from "../../engine/kv/store/revision-store.ts";
 import type { StoredStamp } from "../../engine/kv/store/stamp-block.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import { check } from "./violation.ts";
 
 /** When a run begins. Right clocks stay within a day of it. */
@@ -46,12 +46,12 @@ export class StampCheck {
   }
 
   /** Server `id` has applied a command. The stamp of its latest revision is in memory. */
-  applied(id: ServerId, store: RevisionStore): void {
+  applied(id: MemberId, store: RevisionStore): void {
     this.#checkRevision(id, store, store.revision);
   }
 
   /** Server `id` has this store in a checkpoint. `complete` has applied the log at least as far, and freed nothing. */
-  saved(id: ServerId, store: RevisionStore, complete: RevisionStore): void {
+  saved(id: MemberId, store: RevisionStore, complete: RevisionStore): void {
     const { compactedRevision, revision, history, stamps } = store;
     const versions = [
       ...store.versionsAt(ALL_KEYS, revision),
@@ -70,7 +70,7 @@ export class StampCheck {
     }
   }
 
-  #checkRevision(id: ServerId, store: RevisionStore, revision: Revision): void {
+  #checkRevision(id: MemberId, store: RevisionStore, revision: Revision): void {
     const [found, expected] = [store.stamps.at(revision), this.#expected.get(revision)];
     const isSame =
       found?.timeMs === expected?.timeMs && (found?.author.endsWith(expected?.author ?? "") ?? true);

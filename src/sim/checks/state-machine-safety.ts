@@ -6,7 +6,7 @@
 import type { Command } from "../../engine/kv/commands/command.ts";
 import type { KvState } from "../../engine/kv/state/kv-state.ts";
 import { KvStateMachine, type CommandResult } from "../../engine/kv/state-machine.ts";
-import type { Entry, LogIndex, ServerId } from "../../engine/raft/entry.ts";
+import type { Entry, LogIndex, MemberId } from "../../engine/raft/entry.ts";
 import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
 import { StoreModel } from "../model/store-model.ts";
 import type { CommittedLog } from "./raft/committed-log.ts";
@@ -51,7 +51,7 @@ export class StateMachineSafety {
   }
 
   /** Server `id` committed an entry that is in its log. Another server had committed `known` there. */
-  committedAgain(id: ServerId, entry: Entry, known: Entry): void {
+  committedAgain(id: MemberId, entry: Entry, known: Entry): void {
     const { index, term } = entry;
     check("State Machine Safety", known.term === term && isSameEntry(known, entry), () => {
       return `server ${id} committed entry ${index} of term ${term}, another server entry ${index} of term ${known.term}`;
@@ -59,7 +59,7 @@ export class StateMachineSafety {
   }
 
   /** Server `id` has a snapshot of the entries up to `position`, so other servers must have committed them. */
-  checkPosition(id: ServerId, { index, term }: SnapshotPosition): void {
+  checkPosition(id: MemberId, { index, term }: SnapshotPosition): void {
     const committed = this.#committed.termAt(index);
     check("State Machine Safety", committed === term, () => {
       return `server ${id} has a snapshot at entry ${index} of term ${term}; committed there: ${committed === undefined ? "nothing" : `term ${committed}`}`;
@@ -77,7 +77,7 @@ export class StateMachineSafety {
   }
 
   /** Server `id` has this state, as its own snapshot or one that it installed says. */
-  checkState(id: ServerId, state: KvState): void {
+  checkState(id: MemberId, state: KvState): void {
     const index = state.appliedIndex;
     check("State Machine Safety", this.agreedDigest(state) === this.#digestAfter(index), () => {
       return `server ${id}: snapshot ${index} is not the state after entry ${index}`;
@@ -85,7 +85,7 @@ export class StateMachineSafety {
   }
 
   /** Server `id` has this state in a durable checkpoint. The digest of the parts beside the keys is costly, and optional. */
-  checkCheckpoint(id: ServerId, state: KvState, withDigest: boolean): void {
+  checkCheckpoint(id: MemberId, state: KvState, withDigest: boolean): void {
     const { appliedIndex: index, store } = state;
     const isAtIndex = this.#revisions[index] === revisionsOf(state);
     check("State Machine Safety", isAtIndex && hasHistory(store, this.model.history), () => {
@@ -132,7 +132,7 @@ export class StateMachineSafety {
   }
 
   /** Server `id` applied a command. Returns whether it is the first server to do so. */
-  applied(id: ServerId, index: LogIndex, command: Command, { kind: result }: CommandResult): boolean {
+  applied(id: MemberId, index: LogIndex, command: Command, { kind: result }: CommandResult): boolean {
     const known = this.#applied.get(index);
     if (known === undefined) {
       this.#applied.set(index, { command, result });

@@ -5,12 +5,12 @@
  * that attempt, too, if there is one. So the write must go with the next that are sent.
  */
 import type { Clock } from "../../engine/node/clock.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import type { WriteRouting } from "../../routing/write-routing.ts";
 import { check } from "./violation.ts";
 
 interface WriteObserver {
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly clock: Clock;
   readonly linkTimeoutMs: number;
   readonly fail: (error: unknown) => void;

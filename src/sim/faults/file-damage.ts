@@ -5,7 +5,7 @@ import { defined } from "../../base/assert.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { Random } from "../../base/random.ts";
 import { votersOf, type Configuration } from "../../engine/raft/configuration.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { decodeLogRecord, END } from "../../engine/storage/log/log-record.ts";
 import { SECTOR_BYTES, withoutPadding } from "../../engine/storage/log/log-file.ts";
@@ -18,7 +18,7 @@ const NEWLINE = 0x0a;
 
 export interface DamageParts {
   readonly disk: SimDisk;
-  readonly serverId: ServerId;
+  readonly serverId: MemberId;
   readonly random: Random;
 }
 
@@ -116,19 +116,19 @@ export const damageSegment: Damage = (parts) => {
 };
 
 /** Returns whether a start would accept the files of a server. */
-export function areFilesValid(disk: SimDisk, id: ServerId): boolean {
+export function areFilesValid(disk: SimDisk, id: MemberId): boolean {
   const files = serverFiles(STATE_DIRECTORY, id);
   return runNow(() => readServer(disk.files, files, id).catch(() => null)) !== null;
 }
 
-export function valueFilePaths(disk: SimDisk, id: ServerId): readonly string[] {
+export function valueFilePaths(disk: SimDisk, id: MemberId): readonly string[] {
   const { directory } = serverFiles(STATE_DIRECTORY, id);
   const names = runNow(() => disk.files.listDirectory(directory)) ?? [];
   return names.filter(isValueFile).map((name) => `${directory}/${name}`);
 }
 
 /** Returns the size of the files of all value segments. */
-export function valueFileBytes(disk: SimDisk, id: ServerId): number {
+export function valueFileBytes(disk: SimDisk, id: MemberId): number {
   const { files } = disk;
   const opened = runNow(() => Promise.all(valueFilePaths(disk, id).map((path) => files.openRead(path))));
   return opened.reduce((sum, file) => sum + (file?.size ?? 0), 0);
@@ -261,22 +261,22 @@ export function runNow<T>(operation: () => Promise<T>): T {
  * undamaged, so that an intact copy of every committed entry is left. Without one, no system could recover.
  */
 export class DamagedServers {
-  readonly #ids = new Set<ServerId>();
+  readonly #ids = new Set<MemberId>();
 
-  add(id: ServerId): void {
+  add(id: MemberId): void {
     this.#ids.add(id);
   }
 
-  has(id: ServerId): boolean {
+  has(id: MemberId): boolean {
     return this.#ids.has(id);
   }
 
-  delete(id: ServerId): void {
+  delete(id: MemberId): void {
     this.#ids.delete(id);
   }
 
   /** Returns whether a majority of the voters is intact, also if server `next` is damaged as well. */
-  leaveMajority(configuration: Configuration, next: ServerId | null = null): boolean {
+  leaveMajority(configuration: Configuration, next: MemberId | null = null): boolean {
     const voters = votersOf(configuration);
     const intact = voters.filter((voter) => voter !== next && !this.#ids.has(voter));
     return voters.length === 0 || intact.length >= majority(voters.length);

@@ -13,7 +13,7 @@ import {
   type Configuration,
   type ConfigurationChange,
 } from "../../engine/raft/configuration.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import type { SimCluster } from "../world/cluster.ts";
 import { spareAddress } from "../world/network.ts";
 import type { SimServer } from "../world/server.ts";
@@ -65,8 +65,8 @@ export class MembershipActions {
   readonly #leaders: LeaderCalls;
   readonly #loseDisk: MembershipParts["loseDisk"];
   /** Removed servers: whether they still have their old files. */
-  readonly #removed = new Map<ServerId, "oldFiles" | "newFiles">();
-  readonly #replaced = new Set<ServerId>();
+  readonly #removed = new Map<MemberId, "oldFiles" | "newFiles">();
+  readonly #replaced = new Set<MemberId>();
   /** The term of the leader that made the latest change. */
   #latestTerm = Infinity;
   #over = false;

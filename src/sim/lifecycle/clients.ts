@@ -95,10 +95,10 @@ export class Clients {
   /** Makes every call between members, and a read, without a login. None may succeed, whatever state the member is in. */
   async #callAsStranger(machine: Machine): Promise<void> {
     const site = this.#site;
-    const { clusterId, trust } = site;
+    const { clusterId, authenticator } = site;
     // A member without files knows no users, and takes these calls for those of its cluster.
     if (!machine.drive.volume.hasMember || !(machine.hasStartedWithFiles || machine.isServing)) return;
-    const client = new RpcClient("KeyValueStore", machine.address, trust.dialer);
+    const client = new RpcClient("KeyValueStore", machine.address, authenticator.dialer);
     const fields = { clusterId, to: site.machines.indexOf(machine), name: "state" };
     const calls = Object.entries(services.KeyValueStore).filter(([, { path }]) => FOR_MEMBERS.has(path));
     await Promise.all(
@@ -107,7 +107,11 @@ export class Clients {
         check("Users", answer === null, () => `${machine.host} answers ${method} without a login`);
       }),
     );
-    const read = await site.call(machine, request("KV/Range", [1, "key"], [2, "kez"], [7, 1]), trust.dialer);
+    const read = await site.call(
+      machine,
+      request("KV/Range", [1, "key"], [2, "kez"], [7, 1]),
+      authenticator.dialer,
+    );
     check(
       "Users",
       !site.isGenuine(read) || read.messages(2).length === 0,

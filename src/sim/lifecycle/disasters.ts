@@ -67,9 +67,9 @@ export async function restoreCluster(site: Site): Promise<void> {
   for (const machine of machines) await site.adopt(machine);
 }
 
-async function takeBackup({ trust }: Site, { address }: Machine): Promise<Buffer | null> {
+async function takeBackup({ authenticator }: Site, { address }: Machine): Promise<Buffer | null> {
   const request = { anyServer: true, withoutLeader: false };
-  using snapshot = await takeSnapshotOf(trust.asServer, { id: 0, address }, request, CALLS_END_MS);
+  using snapshot = await takeSnapshotOf(authenticator.asServer, { id: 0, address }, request, CALLS_END_MS);
   return snapshot && Buffer.concat(await Array.fromAsync(snapshot.chunks(new AbortController().signal)));
 }
 

@@ -98,7 +98,7 @@ async function areEqual(site: Site): Promise<boolean> {
       server: await site.statusOf(machine),
     })),
   );
-  const verdicts = await compareAt(members, site.trust.asServer, site.clock);
+  const verdicts = await compareAt(members, site.authenticator.asServer, site.clock);
   check(
     "Equal hashes",
     verdicts.every(({ state }) => state !== "differs"),

@@ -1,5 +1,5 @@
 /** The machines of one cluster, and what its operator does on purpose: create it, add members, and enable authentication. */
-import { Trust } from "../../auth/identity.ts";
+import { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { pause } from "../../engine/node/clock.ts";
 import type { Dialer } from "../../net/dialer.ts";
@@ -33,7 +33,7 @@ export class Site {
   readonly spare: Machine;
   /** Of the operator and the clients. */
   readonly clock: SimProcess;
-  readonly trust: Trust;
+  readonly authenticator: Authenticator;
   /** Hosts whose packets are dropped. */
   readonly cutOff: Set<string> = new Set();
   clusterId = "";
@@ -49,7 +49,7 @@ export class Site {
     this.spare = machine("spare");
     this.clock = new SimProcess(environment.timeline, 1, () => {});
     const dialer = new SimDialer(this.network, { host: "operator", clock: this.clock }, null);
-    this.trust = new Trust({ dialer, secretPath: null }, SECRET);
+    this.authenticator = new Authenticator({ dialer, secretPath: null }, SECRET);
   }
 
   /** Bootstraps all members together, or only the first, to which it adds the others as kubeadm does. */
@@ -121,7 +121,7 @@ export class Site {
   call(
     { address }: Machine,
     { method, body }: EtcdRequest,
-    dialer: Dialer = this.trust.asServer,
+    dialer: Dialer = this.authenticator.asServer,
   ): Promise<Fields | string> {
     const { grpc } = new RpcClient("KeyValueStore", address, dialer);
     return new Promise((resolve) => {
@@ -137,7 +137,7 @@ export class Site {
   }
 
   async statusOf({ address }: Machine): Promise<ServerStatus | null> {
-    const status = await askStatus(this.trust.dialer, address, CALL_MS);
+    const status = await askStatus(this.authenticator.dialer, address, CALL_MS);
     return status instanceof RaftKvError ? null : status;
   }
 

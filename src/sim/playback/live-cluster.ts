@@ -1,5 +1,5 @@
 import { Random } from "../../base/random.ts";
-import type { LogIndex, ServerId } from "../../engine/raft/entry.ts";
+import type { LogIndex, MemberId } from "../../engine/raft/entry.ts";
 import {
   ELECTION_TIMEOUT_MAX_TICKS,
   ELECTION_TIMEOUT_MIN_TICKS,
@@ -46,7 +46,7 @@ export class LiveCluster {
   }
 
   /** Sends a write to a server, or to the leader if `to` is null. Returns null, or why the write was refused. */
-  write(to: ServerId | null, key: string, value: string): string | null {
+  write(to: MemberId | null, key: string, value: string): string | null {
     const id = to ?? this.#cluster.leader?.id;
     if (id === undefined) return "There is no leader. Try again after the election.";
     if (!this.#cluster.isUp(id)) return `S${id} is down.`;
@@ -57,7 +57,7 @@ export class LiveCluster {
     return null;
   }
 
-  setRunning(id: ServerId, isRunning: boolean): void {
+  setRunning(id: MemberId, isRunning: boolean): void {
     if (this.#cluster.isUp(id) === isRunning) return;
     if (isRunning) this.#cluster.restart(id);
     else this.#cluster.crashKeeping(id, 0);
@@ -65,7 +65,7 @@ export class LiveCluster {
   }
 
   /** Cuts or restores a link in both directions. */
-  setLink(a: ServerId, b: ServerId, works: boolean): void {
+  setLink(a: MemberId, b: MemberId, works: boolean): void {
     for (const [from, to] of [
       [a, b],
       [b, a],
@@ -77,7 +77,7 @@ export class LiveCluster {
   }
 
   /** Cuts all links between these servers and the rest. */
-  partition(side: readonly ServerId[]): void {
+  partition(side: readonly MemberId[]): void {
     this.#cluster.partition(side);
     this.#record(`The network separates ${side.map((id) => `S${id}`).join(" and ")} from the other servers.`);
   }
@@ -90,13 +90,13 @@ export class LiveCluster {
   }
 
   /** Lets the election timer of a server run out now. */
-  timeOut(id: ServerId): void {
+  timeOut(id: MemberId): void {
     if (!this.#cluster.isUp(id) || this.#cluster.server(id).status.role === "leader") return;
     this.#cluster.tick(id, this.#cluster.ticksUntilTimeout(id));
     this.#record();
   }
 
-  takeSnapshot(id: ServerId): void {
+  takeSnapshot(id: MemberId): void {
     if (!this.#cluster.isUp(id)) return;
     this.#cluster.compact(id, this.#cluster.server(id).appliedIndex);
     this.#record();

@@ -1,6 +1,6 @@
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import { memberOf, votersOf } from "../../engine/raft/configuration.ts";
-import type { Entry, LogIndex, Payload, ServerId } from "../../engine/raft/entry.ts";
+import type { Entry, LogIndex, Payload, MemberId } from "../../engine/raft/entry.ts";
 import type { Reply, Request } from "../../engine/raft/message.ts";
 import type { RaftStatus } from "../../engine/raft/raft.ts";
 import { configurationText } from "../scenario/scenario-text.ts";
@@ -41,16 +41,16 @@ export class Recorder {
   }
 
   /** Records that a server is down. It keeps the log that it had last. */
-  addDown(id: ServerId): void {
+  addDown(id: MemberId): void {
     const last = this.lastState(id);
     if (last !== null) this.#addState({ ...last, ...DOWN });
   }
 
-  lastState(id: ServerId): ServerState | null {
+  lastState(id: MemberId): ServerState | null {
     return this.recording.servers[id]?.at(-1)?.value ?? null;
   }
 
-  addCuts(connects: (from: ServerId, to: ServerId) => boolean): void {
+  addCuts(connects: (from: MemberId, to: MemberId) => boolean): void {
     const { servers, cuts } = this.recording;
     const links: Link[] = [];
     for (const from of servers.keys()) {

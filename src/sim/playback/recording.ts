@@ -3,7 +3,7 @@
  * produce a recording, so one player can show each of them at any moment. Times are virtual milliseconds.
  */
 import { firstWhere } from "../../base/bisect.ts";
-import type { LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
+import type { LogIndex, MemberId, Term } from "../../engine/raft/entry.ts";
 import type { Role } from "../../engine/raft/role.ts";
 
 export interface Recording {
@@ -27,15 +27,15 @@ export interface Timed<T> {
   readonly value: T;
 }
 
-export type Link = readonly [from: ServerId, to: ServerId];
+export type Link = readonly [from: MemberId, to: MemberId];
 
 export interface ServerState {
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly role: Role["kind"] | "down";
   readonly term: Term;
-  readonly votedFor: ServerId | null;
-  readonly leaderId: ServerId | null;
-  readonly voters: readonly ServerId[];
+  readonly votedFor: MemberId | null;
+  readonly leaderId: MemberId | null;
+  readonly voters: readonly MemberId[];
   /** A snapshot has replaced the entries up to here. */
   readonly baseIndex: LogIndex;
   readonly lastIndex: LogIndex;
@@ -59,8 +59,8 @@ export interface RecordedEntry {
 
 export interface RecordedMessage {
   /** Not the id of a server if a scenario has sent the request by hand. */
-  readonly from: ServerId;
-  readonly to: ServerId;
+  readonly from: MemberId;
+  readonly to: MemberId;
   readonly topic: "vote" | "heartbeat" | "entries" | "other";
   readonly kind: "request" | "accepted" | "refused";
   readonly text: string;
@@ -109,7 +109,7 @@ export function countUntil(list: readonly Timed<unknown>[], at: number): number 
   return firstWhere(0, list.length, (i) => (list[i]?.at ?? Infinity) > at);
 }
 
-export function isCut({ cuts }: Moment, from: ServerId, to: ServerId): boolean {
+export function isCut({ cuts }: Moment, from: MemberId, to: MemberId): boolean {
   return cuts.some((link) => link[0] === from && link[1] === to);
 }
 

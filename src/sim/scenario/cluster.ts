@@ -11,7 +11,7 @@ import {
   isSameConfiguration,
   memberOf,
 } from "../../engine/raft/configuration.ts";
-import type { LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
+import type { LogIndex, MemberId, Term } from "../../engine/raft/entry.ts";
 import { hardStateAfterLoss, hardStateOfJoiner } from "../../engine/raft/hard-state.ts";
 import type { ChangeResult } from "../../engine/raft/membership.ts";
 import type { Reply, Request } from "../../engine/raft/message.ts";
@@ -24,8 +24,8 @@ import { Random } from "../../base/random.ts";
 import { SafetyChecker } from "./safety-checker.ts";
 
 interface Call {
-  readonly from: ServerId;
-  readonly to: ServerId;
+  readonly from: MemberId;
+  readonly to: MemberId;
   readonly request: Request;
   /** The sender has got the outcome, or has crashed. */
   settled: boolean;
@@ -34,8 +34,8 @@ interface Call {
 /** A message in flight: a request, or, if `reply` is set, the reply to it. */
 export interface Message {
   readonly call: Call;
-  readonly from: ServerId;
-  readonly to: ServerId;
+  readonly from: MemberId;
+  readonly to: MemberId;
   readonly reply: Reply | null;
 }
 
@@ -53,7 +53,7 @@ export class Cluster {
   readonly random: Random;
   /** In flight, oldest first. */
   messages: Message[] = [];
-  readonly #down = new Set<ServerId>();
+  readonly #down = new Set<MemberId>();
   readonly #cutLinks = new Set<string>();
   /** The requests that each server has received and not answered yet. */
   readonly #asked: Map<RpcId, Call>[];
@@ -84,12 +84,12 @@ export class Cluster {
     return leaders.toSorted((a, b) => b.status.currentTerm - a.status.currentTerm)[0] ?? null;
   }
 
-  server(id: ServerId): ManualServer {
+  server(id: MemberId): ManualServer {
     return defined(this.servers[id], `server ${id}`);
   }
 
   /** Runs `action` on a server, collects the messages that it sends, and checks everything. */
-  act<T>(id: ServerId, action: (server: ManualServer) => T): T {
+  act<T>(id: MemberId, action: (server: ManualServer) => T): T {
     assert(!this.#down.has(id), `server ${id} is down`);
     const server = this.server(id);
     const result = action(server);
@@ -109,7 +109,7 @@ export class Cluster {
     return result;
   }
 
-  #askedOf(id: ServerId): Map<RpcId, Call> {
+  #askedOf(id: MemberId): Map<RpcId, Call> {
     return defined(this.#asked[id], `server ${id}`);
   }
 
@@ -133,7 +133,7 @@ export class Cluster {
   }
 
   /** Returns whether the link works in this direction. */
-  connects(from: ServerId, to: ServerId): boolean {
+  connects(from: MemberId, to: MemberId): boolean {
     return !this.#cutLinks.has(`${from}>${to}`);
   }
 
@@ -163,43 +163,43 @@ export class Cluster {
     this.act(call.from, (server) => server.lose(call.to, call.request));
   }
 
-  tick(id: ServerId, ticks = 1): void {
+  tick(id: MemberId, ticks = 1): void {
     this.act(id, (server) => server.tick(ticks));
   }
 
   /** See ManualServer.propose. */
-  propose(id: ServerId, ...commands: readonly string[]): boolean {
+  propose(id: MemberId, ...commands: readonly string[]): boolean {
     return this.act(id, (server) => server.propose(...commands));
   }
 
-  change(id: ServerId, change: ConfigurationChange): ChangeResult {
+  change(id: MemberId, change: ConfigurationChange): ChangeResult {
     return this.act(id, (server) => server.change(change));
   }
 
-  transfer(id: ServerId, to: ServerId | null = null): TransferResult {
+  transfer(id: MemberId, to: MemberId | null = null): TransferResult {
     return this.act(id, (server) => server.transfer(to));
   }
 
   /** Starts a read that must see everything that any server has applied so far. See ManualServer.read. */
-  read(id: ServerId): ReadId | null {
+  read(id: MemberId): ReadId | null {
     const floor = this.checker.committed.length;
     return this.act(id, (server) => server.read(floor));
   }
 
-  persist(id: ServerId, count?: number): void {
+  persist(id: MemberId, count?: number): void {
     this.act(id, (server) => server.persist(count));
   }
 
   /** See ManualServer.compact. */
-  compact(id: ServerId, through: LogIndex, index?: LogIndex): boolean {
+  compact(id: MemberId, through: LogIndex, index?: LogIndex): boolean {
     return this.act(id, (server) => server.compact(through, index));
   }
 
-  fillDisk(id: ServerId): void {
+  fillDisk(id: MemberId): void {
     this.act(id, (server) => server.fillDisk());
   }
 
-  freeDiskSpace(id: ServerId): void {
+  freeDiskSpace(id: MemberId): void {
     this.act(id, (server) => server.freeDiskSpace());
   }
 
@@ -207,7 +207,7 @@ export class Cluster {
    * Gives a crashed server an empty disk, and returns until when it abstains from elections. All other members must
    * have the same configuration, so that it cannot be undone any more.
    */
-  replaceDisk(id: ServerId): SnapshotPosition | null {
+  replaceDisk(id: MemberId): SnapshotPosition | null {
     assert(this.#down.has(id), `server ${id} is up`);
     const configuration = defined(this.configurationWithout(id), "one configuration on all others");
     const hardState = hardStateAfterLoss(this.#highestTerm(id), id);
@@ -216,7 +216,7 @@ export class Cluster {
   }
 
   /** Returns the configuration that contains `id` and that all its other members have, or null. */
-  configurationWithout(id: ServerId): Configuration | null {
+  configurationWithout(id: MemberId): Configuration | null {
     const others = this.servers.filter((server) => server.id !== id);
     for (const { status } of others) {
       const { configuration } = status;
@@ -232,7 +232,7 @@ export class Cluster {
   /**
    * Starts a server that waits to be added to the cluster of `leader`: a new one, or a removed one with an empty disk.
    */
-  join(id: ServerId, leader: ManualServer): void {
+  join(id: MemberId, leader: ManualServer): void {
     const { currentTerm: term, commitIndex, noopIndex } = leader.status;
     const hardState = hardStateOfJoiner(term, id, Math.max(commitIndex, noopIndex ?? 0));
     this.checker.joined(id, term);
@@ -248,14 +248,14 @@ export class Cluster {
   }
 
   /** Returns the highest term of all servers except `id`. */
-  #highestTerm(id: ServerId): Term {
+  #highestTerm(id: MemberId): Term {
     const terms = this.servers
       .filter((server) => server.id !== id)
       .map(({ status, disk }) => Math.max(status.currentTerm, disk.hardState.currentTerm));
     return Math.max(...terms);
   }
 
-  crash(id: ServerId): void {
+  crash(id: MemberId): void {
     this.#down.add(id);
     for (const { call } of this.messages) if (call.from === id) call.settled = true;
     for (const asked of this.#asked) {
@@ -267,24 +267,24 @@ export class Cluster {
   }
 
   /** Restarts a crashed server. Some of its pending writes may have become durable. */
-  restart(id: ServerId): void {
+  restart(id: MemberId): void {
     this.#down.delete(id);
     this.checker.restarted(id);
     this.act(id, (server) => server.restart(this.random));
   }
 
   /** Cuts the link in one direction. */
-  cut(from: ServerId, to: ServerId): void {
+  cut(from: MemberId, to: MemberId): void {
     this.#cutLinks.add(`${from}>${to}`);
   }
 
   /** Restores the link in one direction. */
-  healLink(from: ServerId, to: ServerId): void {
+  healLink(from: MemberId, to: MemberId): void {
     this.#cutLinks.delete(`${from}>${to}`);
   }
 
   /** Cuts all links between `side` and the other servers, in both directions. */
-  partition(side: readonly ServerId[]): void {
+  partition(side: readonly MemberId[]): void {
     for (const a of side) {
       for (const { id: b } of this.servers) {
         if (side.includes(b)) continue;

@@ -10,7 +10,7 @@ import {
   type ConfigurationChange,
   initialConfiguration,
 } from "../../engine/raft/configuration.ts";
-import type { Entry, LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
+import type { Entry, LogIndex, MemberId, Term } from "../../engine/raft/entry.ts";
 import type { RaftEvent } from "../../engine/raft/event.ts";
 import type { HardState } from "../../engine/raft/hard-state.ts";
 import { stateViolations, stepViolations } from "../checks/raft/raft-invariants.ts";
@@ -26,22 +26,22 @@ import { ManualDisk } from "./manual-disk.ts";
 
 /** By default server 0 of {0, 1, 2}, with an empty log, in the last term of its log, without a vote. */
 export interface ServerSpec {
-  readonly id?: ServerId;
-  readonly voters?: readonly ServerId[];
+  readonly id?: MemberId;
+  readonly voters?: readonly MemberId[];
   /** The configuration at `base`. Replaces `voters`. */
   readonly configuration?: Configuration;
   /** The position of its snapshot. `log` continues after it. */
   readonly base?: SnapshotPosition;
   readonly log?: readonly Entry[];
   readonly term?: Term;
-  readonly votedFor?: ServerId;
+  readonly votedFor?: MemberId;
   /** Replaces `term` and `votedFor`. */
   readonly hardState?: HardState;
   readonly options?: Partial<RaftOptions>;
 }
 
 /** Election timeouts of 10 to 20 ticks, heartbeats every 3 ticks, and limits that are reached only on purpose. */
-function defaultOptions(id: ServerId): RaftOptions {
+function defaultOptions(id: MemberId): RaftOptions {
   return {
     id,
     electionTimeoutMinTicks: 10,
@@ -56,7 +56,7 @@ function defaultOptions(id: ServerId): RaftOptions {
 }
 
 export class ManualServer {
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly disk: ManualDisk;
   /** Requests that it has sent and that `takeSent` has not returned yet, oldest first. */
   outbox: OutgoingRequest[] = [];
@@ -143,7 +143,7 @@ export class ManualServer {
     return rpc;
   }
 
-  lose(to: ServerId, request: Request): void {
+  lose(to: MemberId, request: Request): void {
     this.turn((raft) => raft.handleLost(to, request));
   }
 
@@ -156,7 +156,7 @@ export class ManualServer {
     return this.turn((raft) => raft.changeConfiguration(change));
   }
 
-  transfer(to: ServerId | null = null): TransferResult {
+  transfer(to: MemberId | null = null): TransferResult {
     return this.turn((raft) => raft.transferLeadership(to));
   }
 
@@ -254,7 +254,7 @@ export class ManualServer {
   }
 
   /** Raft figure 2: a vote and its term are durable before any message mentions them. */
-  #checkVote(term: Term, candidate: ServerId): void {
+  #checkVote(term: Term, candidate: MemberId): void {
     const { currentTerm, votedFor } = this.disk.hardState;
     const durable = currentTerm === term && votedFor === candidate;
     assert(durable, `server ${this.id}: vote for ${candidate} in ${term} left before it was durable`);

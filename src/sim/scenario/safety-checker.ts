@@ -1,5 +1,5 @@
 import { assert } from "../../base/assert.ts";
-import type { Entry, ServerId, Term } from "../../engine/raft/entry.ts";
+import type { Entry, MemberId, Term } from "../../engine/raft/entry.ts";
 import { votersOf } from "../../engine/raft/configuration.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { isSameEntry, LogMatching } from "../checks/raft/log-matching.ts";
@@ -17,11 +17,11 @@ interface Committed {
  */
 export class SafetyChecker {
   readonly committed: Committed[] = [];
-  readonly #leaders = new Map<Term, ServerId>();
+  readonly #leaders = new Map<Term, MemberId>();
   readonly #logMatching = new LogMatching();
-  readonly #votes = new Map<string, ServerId>();
-  readonly #logsSeen = new Map<ServerId, string>();
-  readonly #appliedCount = new Map<ServerId, number>();
+  readonly #votes = new Map<string, MemberId>();
+  readonly #logsSeen = new Map<MemberId, string>();
+  readonly #appliedCount = new Map<MemberId, number>();
 
   /** The number of terms that had a leader. */
   get leaderCount(): number {
@@ -39,13 +39,13 @@ export class SafetyChecker {
   }
 
   /** A server has restarted, so it applies the log again from its snapshot on. */
-  restarted(id: ServerId): void {
+  restarted(id: MemberId): void {
     this.#appliedCount.delete(id);
     this.#logsSeen.delete(id);
   }
 
   /** A new server has joined under the id of a removed one, and may vote differently. */
-  joined(id: ServerId, term: Term): void {
+  joined(id: MemberId, term: Term): void {
     this.restarted(id);
     this.#votes.delete(`${id} in ${term}`);
   }
@@ -124,7 +124,7 @@ export class SafetyChecker {
 
   /** Consecutive configurations differ by at most one voter (dissertation §4.1). */
   #checkChanges({ id, log }: ManualServer): void {
-    let before: readonly ServerId[] | null = null;
+    let before: readonly MemberId[] | null = null;
     for (const { index, payload } of log) {
       if (payload.kind !== "configuration") continue;
       const voters = votersOf(payload.configuration);

@@ -1,10 +1,10 @@
-import type { Entry, LogIndex, Payload, ServerId, Term } from "../../engine/raft/entry.ts";
+import type { Entry, LogIndex, Payload, MemberId, Term } from "../../engine/raft/entry.ts";
 import { command } from "./text-command.ts";
 
 /** Links between servers. `nth` selects a single message in flight, counted from 1. */
 export interface Link {
-  readonly froms: readonly ServerId[] | "all";
-  readonly tos: readonly ServerId[] | "all";
+  readonly froms: readonly MemberId[] | "all";
+  readonly tos: readonly MemberId[] | "all";
   readonly nth: number | null;
 }
 
@@ -68,7 +68,7 @@ export function numberOf(text: string): number {
 }
 
 /** Parses `1` or `0,2,3`. */
-export function idsOf(text: string): readonly ServerId[] {
+export function idsOf(text: string): readonly MemberId[] {
   return text.split(",").map(numberOf);
 }
 
@@ -85,7 +85,7 @@ export function linkOf(text: string): Link {
   return { froms: sideOf(from), tos: sideOf(to), nth: nth === undefined ? null : numberOf(nth) };
 }
 
-function sideOf(ids: string | undefined): readonly ServerId[] | "all" {
+function sideOf(ids: string | undefined): readonly MemberId[] | "all" {
   return ids === undefined || ids === "*" ? "all" : idsOf(ids);
 }
 

@@ -1,6 +1,6 @@
 import { assert, defined } from "../../base/assert.ts";
 import { type Configuration, initialConfiguration } from "../../engine/raft/configuration.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import type { RaftEvent, StepDownReason } from "../../engine/raft/event.ts";
 import type { Request } from "../../engine/raft/message.ts";
 import type { RaftOptions } from "../../engine/raft/options.ts";
@@ -9,7 +9,7 @@ import type { ServerSpec, ManualServer } from "./manual-server.ts";
 import { messageText, replyText } from "./scenario-text.ts";
 
 /** The sender of hand-written requests. No server has this id. */
-const HAND: ServerId = -1;
+const HAND: MemberId = -1;
 
 /** A follower that received a request from its leader less than this many ticks ago denies pre-votes. */
 export const ELECTION_TIMEOUT_MIN_TICKS = 10;
@@ -43,7 +43,7 @@ class ElectionClocks {
   /** The timeouts of the running timers. */
   readonly #drawn: number[] = [];
   /** The server that resets its timer next. null while the servers are created, in the order of their ids. */
-  acting: ServerId | null = null;
+  acting: MemberId | null = null;
   #created = 0;
 
   constructor(timeouts: readonly number[]) {
@@ -60,7 +60,7 @@ class ElectionClocks {
     return this.#drawn[id];
   }
 
-  remaining(id: ServerId): number {
+  remaining(id: MemberId): number {
     return Math.max(0, (this.#drawn[id] ?? 0) - this.elapsed(id));
   }
 
@@ -72,17 +72,17 @@ class ElectionClocks {
     this.acting = this.#elapsed.length - 1;
   }
 
-  set(id: ServerId, timeout: number): void {
+  set(id: MemberId, timeout: number): void {
     checkTimeout(timeout);
     this.#timeouts[id] = timeout;
   }
 
-  tick(id: ServerId): void {
+  tick(id: MemberId): void {
     this.#elapsed[id] = this.elapsed(id) + 1;
   }
 
   /** Ticks since the timer was reset. */
-  elapsed(id: ServerId): number {
+  elapsed(id: MemberId): number {
     return defined(this.#elapsed[id], `a clock of server ${id}`);
   }
 }
@@ -105,7 +105,7 @@ export class ScenarioCluster extends Cluster {
   /** The initial configuration. */
   readonly created: Configuration;
   readonly #clocks: ElectionClocks;
-  readonly #pausedDisks = new Set<ServerId>();
+  readonly #pausedDisks = new Set<MemberId>();
   #handWritten: Message["call"][] = [];
   /** Whether to note every message that is sent. */
   tracing = false;
@@ -139,11 +139,11 @@ export class ScenarioCluster extends Cluster {
     this.#notes.push(this.#runTick === null ? line : `tick ${this.#runTick}: ${line}`);
   }
 
-  isUp(id: ServerId): boolean {
+  isUp(id: MemberId): boolean {
     return this.up.includes(this.server(id));
   }
 
-  override act<T>(id: ServerId, action: (server: ManualServer) => T): T {
+  override act<T>(id: MemberId, action: (server: ManualServer) => T): T {
     const server = this.server(id);
     const messagesBefore = this.messages.length;
     const eventsBefore = server.events.length;
@@ -165,7 +165,7 @@ export class ScenarioCluster extends Cluster {
     return result;
   }
 
-  #noteEvent(id: ServerId, event: RaftEvent, wasLeader: boolean): void {
+  #noteEvent(id: MemberId, event: RaftEvent, wasLeader: boolean): void {
     if (event.kind === "truncated") {
       this.note(`${id} removes ${rangeText(event.from, event.lastIndex)}`);
     } else if (event.kind === "refused") {
@@ -196,17 +196,17 @@ export class ScenarioCluster extends Cluster {
     this.messages = this.messages.filter(({ to }) => to !== HAND);
   }
 
-  override join(id: ServerId, leader: ManualServer): void {
+  override join(id: MemberId, leader: ManualServer): void {
     if (id === this.servers.length) this.#clocks.add(DEFAULT_TIMEOUT_TICKS);
     super.join(id, leader);
   }
 
-  setElectionTimeout(id: ServerId, timeout: number): void {
+  setElectionTimeout(id: MemberId, timeout: number): void {
     this.#clocks.set(id, timeout);
   }
 
   /** Returns the ticks until the election timer of a server runs out. */
-  ticksUntilTimeout(id: ServerId): number {
+  ticksUntilTimeout(id: MemberId): number {
     return this.#clocks.remaining(id);
   }
 
@@ -222,7 +222,7 @@ export class ScenarioCluster extends Cluster {
     super.lose(message);
   }
 
-  override tick(id: ServerId, ticks = 1): void {
+  override tick(id: MemberId, ticks = 1): void {
     for (let i = 0; i < ticks; i += 1) {
       this.observer?.beforeTick();
       this.#clocks.tick(id);
@@ -240,7 +240,7 @@ export class ScenarioCluster extends Cluster {
   }
 
   /** Delivers messages between these servers until none are left. Other messages stay in flight. */
-  settleAmong(ids: readonly ServerId[]): void {
+  settleAmong(ids: readonly MemberId[]): void {
     const among = ({ from, to }: Message): boolean => ids.includes(from) && ids.includes(to);
     for (let round = 0; round < 1000; round += 1) {
       const messages = this.messages.filter(among);
@@ -254,7 +254,7 @@ export class ScenarioCluster extends Cluster {
    * Lets `voters` forget their leader, then lets `id` time out. Delivers its vote requests to `voters` and their
    * replies, and loses the other requests. What the winner then sends stays in flight.
    */
-  standForElection(id: ServerId, voters: readonly ServerId[]): void {
+  standForElection(id: MemberId, voters: readonly MemberId[]): void {
     assert(this.server(id).status.role !== "leader", `server ${id} leads already`);
     for (const voter of voters) {
       const { role, leaderId } = this.server(voter).status;
@@ -280,24 +280,24 @@ export class ScenarioCluster extends Cluster {
   }
 
   /** Sends a hand-written request. The reply is noted when it arrives. */
-  sendByHand(id: ServerId, request: Request): void {
+  sendByHand(id: MemberId, request: Request): void {
     assert(this.isUp(id), `server ${id} is down`);
     const call = { from: HAND, to: id, request, settled: false };
     this.#handWritten.push(call);
     this.deliver({ call, from: HAND, to: id, reply: null });
   }
 
-  pauseDisk(id: ServerId): void {
+  pauseDisk(id: MemberId): void {
     this.#pausedDisks.add(id);
   }
 
-  resumeDisk(id: ServerId): void {
+  resumeDisk(id: MemberId): void {
     this.#pausedDisks.delete(id);
     this.act(id, () => {});
   }
 
   /** Crashes a server. Of its pending writes only the `keep` oldest are saved. */
-  crashKeeping(id: ServerId, keep: number): void {
+  crashKeeping(id: MemberId, keep: number): void {
     for (const call of this.#handWritten) if (call.to === id) call.settled = true;
     this.crash(id);
     const { disk } = this.server(id);
@@ -306,7 +306,7 @@ export class ScenarioCluster extends Cluster {
   }
 
   /** Cuts all links from `froms` to `tos`, in this direction only. */
-  cutLinks(froms: readonly ServerId[], tos: readonly ServerId[]): void {
+  cutLinks(froms: readonly MemberId[], tos: readonly MemberId[]): void {
     for (const from of froms) for (const to of tos) if (from !== to) this.cut(from, to);
   }
 }

@@ -1,5 +1,5 @@
 import type { ChangeRefusal, Configuration, ConfigurationChange } from "../../engine/raft/configuration.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Request } from "../../engine/raft/message.ts";
 import type { RaftOptions } from "../../engine/raft/options.ts";
 import type { RaftStatus } from "../../engine/raft/raft.ts";
@@ -281,7 +281,7 @@ const REFUSALS: Readonly<Record<ChangeRefusal, string>> = {
   noQuorum: "no majority of the new voters is reachable",
 };
 
-function doesNotLead(id: ServerId, leaderId: ServerId | null): string {
+function doesNotLead(id: MemberId, leaderId: MemberId | null): string {
   return `${id} is not the leader${leaderId === null ? "" : `; ${leaderId} is`}`;
 }
 
@@ -297,23 +297,23 @@ function changeOf(args: ScenarioArguments): ConfigurationChange {
   };
 }
 
-function idOf(args: ScenarioArguments): ServerId {
+function idOf(args: ScenarioArguments): MemberId {
   return numberOf(args.word("the id"));
 }
 
-function allIds(cluster: ScenarioCluster): readonly ServerId[] {
+function allIds(cluster: ScenarioCluster): readonly MemberId[] {
   return cluster.servers.map(({ id }) => id);
 }
 
-function idsOrAll(cluster: ScenarioCluster, text: string): readonly ServerId[] {
+function idsOrAll(cluster: ScenarioCluster, text: string): readonly MemberId[] {
   return text === "all" ? allIds(cluster) : idsOf(text);
 }
 
-function othersThan(cluster: ScenarioCluster, ids: readonly ServerId[]): readonly ServerId[] {
+function othersThan(cluster: ScenarioCluster, ids: readonly MemberId[]): readonly MemberId[] {
   return allIds(cluster).filter((id) => !ids.includes(id));
 }
 
-function sideOf(cluster: ScenarioCluster, side: Link["froms"]): readonly ServerId[] {
+function sideOf(cluster: ScenarioCluster, side: Link["froms"]): readonly MemberId[] {
   return side === "all" ? allIds(cluster) : side;
 }
 
@@ -371,12 +371,12 @@ function snapshotOf(text: string): SnapshotPosition {
   return { index, term };
 }
 
-function statuses(cluster: ScenarioCluster): ReadonlyMap<ServerId, string> {
-  const statusOf = (id: ServerId): RaftStatus | null => (cluster.isUp(id) ? cluster.server(id).status : null);
+function statuses(cluster: ScenarioCluster): ReadonlyMap<MemberId, string> {
+  const statusOf = (id: MemberId): RaftStatus | null => (cluster.isUp(id) ? cluster.server(id).status : null);
   return new Map(allIds(cluster).map((id) => [id, statusText(statusOf(id), cluster.created)]));
 }
 
-function logRow(cluster: ScenarioCluster, id: ServerId): LogRow {
+function logRow(cluster: ScenarioCluster, id: MemberId): LogRow {
   const { status, log, disk } = cluster.server(id);
   const isUp = cluster.isUp(id);
   if (!isUp) {

@@ -4,7 +4,7 @@
  */
 import { unreachable } from "../../base/assert.ts";
 import { type Configuration, isSameConfiguration } from "../../engine/raft/configuration.ts";
-import type { Entry, LogIndex, ServerId, Term } from "../../engine/raft/entry.ts";
+import type { Entry, LogIndex, MemberId, Term } from "../../engine/raft/entry.ts";
 import type { Conflict, Reply, Request } from "../../engine/raft/message.ts";
 import type { RaftStatus } from "../../engine/raft/raft.ts";
 import type { Message } from "./cluster.ts";
@@ -104,14 +104,14 @@ function roleText({ role, leaderId }: RaftStatus): string {
 }
 
 /** Returns lines such as `0 2: text`, one for all servers with the same text. */
-export function groupedLines(texts: ReadonlyMap<ServerId, string>): readonly string[] {
+export function groupedLines(texts: ReadonlyMap<MemberId, string>): readonly string[] {
   const groups = Map.groupBy(texts, ([, text]) => text);
   return Array.from(groups, ([text, members]) => `${members.map(([id]) => id).join(" ")}: ${text}`);
 }
 
 /** A server's line in a table of logs. */
 export interface LogRow {
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly isUp: boolean;
   /** Entries up to here were discarded. */
   readonly baseIndex: LogIndex;

@@ -1,5 +1,5 @@
 import { initialConfiguration } from "../../engine/raft/configuration.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import { Checks } from "../checks/checks.ts";
 import type { Environment } from "../environment.ts";
 import { firstVersionOf } from "../settings.ts";
@@ -34,7 +34,7 @@ export function createCluster(environment: Environment, hooks: ServerHooks): Sim
   const history = { ...settings.history };
   const space = { quotaBytes: null, maxIndexBytes: null };
   const config = { history, retention: settings.retention, space };
-  const servers = new Map<ServerId, SimServer>();
+  const servers = new Map<MemberId, SimServer>();
   const network = new SimNetwork(environment, settings.network, (id) => {
     const server = servers.get(id);
     return server === undefined || server.node === null ? null : server;
@@ -43,7 +43,7 @@ export function createCluster(environment: Environment, hooks: ServerHooks): Sim
     const [a, b] = [serverAt(from), serverAt(to)];
     return !network.connects(a, b) || !network.connects(b, a);
   });
-  const newServer = (id: ServerId): SimServer => {
+  const newServer = (id: MemberId): SimServer => {
     const clockRate = 1 + (settings.clockDrift * random.int(-100, 100)) / 100;
     if (clockRate !== 1) faults.count("clockDrift");
     const server = new SimServer(id, clockRate, { ...environment, ...hooks, network, rpc, checks, config });

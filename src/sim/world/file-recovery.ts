@@ -10,7 +10,7 @@ import { peerHandlers } from "../../api/peer/peer-service.ts";
 import { RpcServer, type Handlers } from "../../api/rpc-server.ts";
 import { defaultConfig } from "../../base/config/config.ts";
 import { RaftKvError } from "../../base/errors.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import { isMarkedRetired, unmarkDamaged } from "../../engine/storage/rebuild/damage.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
 import { eraseServer } from "../../engine/storage/server-storage.ts";
@@ -29,22 +29,22 @@ import type { Identity } from "../../engine/storage/identity.ts";
 
 const CONFIG = defaultConfig();
 
-function hostOf(id: ServerId): string {
+function hostOf(id: MemberId): string {
   return `server ${id}`;
 }
 
-export function serverAt(host: string): ServerId {
+export function serverAt(host: string): MemberId {
   return Number(host.split(" ")[1]);
 }
 
 export class FileRecovery {
-  readonly #id: ServerId;
+  readonly #id: MemberId;
   readonly #disk: SimDisk;
   readonly #network: RpcNetwork;
   readonly #checks: Checks;
   #attempt: { readonly clock: SimProcess; readonly resolve: (hasFiles: boolean) => void } | null = null;
 
-  constructor(id: ServerId, disk: SimDisk, network: RpcNetwork, checks: Checks) {
+  constructor(id: MemberId, disk: SimDisk, network: RpcNetwork, checks: Checks) {
     this.#id = id;
     this.#disk = disk;
     this.#network = network;
@@ -57,12 +57,12 @@ export class FileRecovery {
 
   /** Opens the port at which a running server answers those that recover. */
   serve(clock: SimProcess, { node, machine, capacity }: Engine, identity: Identity): void {
-    const { addresses, trust, fs, files, system } = this.#newServer(clock);
+    const { addresses, authenticator, fs, files, system } = this.#newServer(clock);
     const context = {
       node,
       identity,
       addresses,
-      trust,
+      authenticator,
       clock,
       members: new Members(node, machine, addresses, {}, identity),
       health: () => serverHealth(node, machine, capacity),

@@ -4,7 +4,7 @@
  * connections there. That is false evidence of a crash.
  */
 import type { ConnectionEnd } from "../../engine/node/transport.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Environment } from "../environment.ts";
 import type { SimProcess } from "./process.ts";
 
@@ -13,14 +13,14 @@ const REJECTING = 0.5;
 const CONNECT_TIMEOUT_US = 1_000_000;
 
 interface Links {
-  readonly isRunning: (id: ServerId) => boolean;
-  readonly connects: (from: ServerId, to: ServerId) => boolean;
+  readonly isRunning: (id: MemberId) => boolean;
+  readonly connects: (from: MemberId, to: MemberId) => boolean;
   readonly latencyUs: () => number;
 }
 
 interface Held {
-  readonly from: ServerId;
-  readonly to: ServerId;
+  readonly from: MemberId;
+  readonly to: MemberId;
   readonly end: (end: ConnectionEnd, delayUs: number) => void;
 }
 
@@ -28,7 +28,7 @@ export class HeldConnections {
   readonly #environment: Pick<Environment, "timeline" | "random">;
   readonly #links: Links;
   readonly #established = new Set<Held>();
-  readonly #withoutPower = new Set<ServerId>();
+  readonly #withoutPower = new Set<MemberId>();
   /** As "from>to". */
   readonly #rejecting = new Set<string>();
 
@@ -37,7 +37,7 @@ export class HeldConnections {
     this.#links = links;
   }
 
-  open(from: ServerId, process: SimProcess, to: ServerId, onEnd: (end: ConnectionEnd) => void): () => void {
+  open(from: MemberId, process: SimProcess, to: MemberId, onEnd: (end: ConnectionEnd) => void): () => void {
     let isCancelled = false;
     const held: Held = {
       from,
@@ -60,12 +60,12 @@ export class HeldConnections {
   }
 
   /** A machine that has booted resets the connections from before its loss of power. */
-  processStarted(id: ServerId): void {
+  processStarted(id: MemberId): void {
     this.#withoutPower.delete(id);
     this.#close((held) => held.to === id && this.#answers(held));
   }
 
-  processEnded(id: ServerId): void {
+  processEnded(id: MemberId): void {
     for (const held of this.#established) if (held.from === id) this.#established.delete(held);
     // In a later event, because `powerLost` may follow.
     this.#environment.timeline.schedule(0, () =>
@@ -73,11 +73,11 @@ export class HeldConnections {
     );
   }
 
-  powerLost(id: ServerId): void {
+  powerLost(id: MemberId): void {
     this.#withoutPower.add(id);
   }
 
-  cut(from: ServerId, to: ServerId): void {
+  cut(from: MemberId, to: MemberId): void {
     if (!this.#environment.random.chance(REJECTING)) return;
     this.#rejecting.add(`${from}>${to}`);
     this.#close((held) => held.from === from && held.to === to);

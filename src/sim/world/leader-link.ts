@@ -1,12 +1,12 @@
 import { defined } from "../../base/assert.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
-import type { LeaderDesk } from "../../routing/leader-desk.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
+import type { ForwardHandler } from "../../routing/forward-handler.ts";
 import type {
   Forward,
   ForwardReply,
   LeaderLink,
-  Question,
-  QuestionReply,
+  LeaderRequest,
+  LeaderReply,
   Silence,
 } from "../../routing/leader-link.ts";
 import type { Environment } from "../environment.ts";
@@ -19,39 +19,41 @@ export const LINK_TIMEOUT_MS = 500;
 type LinkParts = Pick<Environment, "record" | "fail"> & { readonly network: SimNetwork };
 
 /** Passes a message to a desk. `mayRepeat`: the reply stays true if the desk gets the message again. */
-type Delivery<R> = (desk: LeaderDesk, reply: (reply: R, mayRepeat: boolean) => void) => void;
+type Delivery<R> = (forwardHandler: ForwardHandler, reply: (reply: R, mayRepeat: boolean) => void) => void;
 
 /** A member's messages to the leader, over the network that carries those of Raft. */
 export class SimLink implements LeaderLink {
-  readonly #from: ServerId;
+  readonly #from: MemberId;
   readonly #process: SimProcess;
   readonly #parts: LinkParts;
 
-  constructor(from: ServerId, process: SimProcess, parts: LinkParts) {
+  constructor(from: MemberId, process: SimProcess, parts: LinkParts) {
     this.#from = from;
     this.#process = process;
     this.#parts = parts;
   }
 
-  forward(to: ServerId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void {
+  forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void {
     const writes = request.commands.length;
     this.#record("forwards", { to, writes });
-    this.#call(to, settle, (desk, reply: (reply: ForwardReply, mayRepeat: boolean) => void) => {
-      desk.forwarded(request, (answer) => reply(answer, answer.accepted === writes));
+    this.#call(to, settle, (forwardHandler, reply: (reply: ForwardReply, mayRepeat: boolean) => void) => {
+      forwardHandler.forwarded(request, (answer) => reply(answer, answer.accepted === writes));
     });
   }
 
-  ask(to: ServerId, request: Question, settle: (reply: QuestionReply | Silence) => void): void {
+  ask(to: MemberId, request: LeaderRequest, settle: (reply: LeaderReply | Silence) => void): void {
     this.#record("asks the leader", { to, topic: request.topic });
-    this.#call(to, settle, (desk, reply: (reply: QuestionReply, mayRepeat: boolean) => void) => {
-      desk.answer(request).then((answer) => reply(answer, answer.refusal === null), this.#parts.fail);
+    this.#call(to, settle, (forwardHandler, reply: (reply: LeaderReply, mayRepeat: boolean) => void) => {
+      forwardHandler
+        .answer(request)
+        .then((answer) => reply(answer, answer.refusal === null), this.#parts.fail);
     });
   }
 
   close(): void {}
 
-  #call<R extends ForwardReply | QuestionReply>(
-    to: ServerId,
+  #call<R extends ForwardReply | LeaderReply>(
+    to: MemberId,
     settle: (reply: R | Silence) => void,
     deliver: Delivery<R>,
   ): void {
@@ -69,18 +71,20 @@ export class SimLink implements LeaderLink {
     const sendBack = (reply: R | Silence): void => {
       network.send(to, this.#from, null, () => this.#process.input(0, () => settleOnce(reply)));
     };
-    const atDesk = (reply: Parameters<Delivery<R>>[1]): boolean => {
+    const atHandler = (reply: Parameters<Delivery<R>>[1]): boolean => {
       const endpoint = network.endpointOf(to);
-      endpoint?.process.input(0, () => deliver(defined(endpoint.desk, "a server has a desk"), reply));
+      endpoint?.process.input(0, () =>
+        deliver(defined(endpoint.forwardHandler, "a server has a desk"), reply),
+      );
       return endpoint !== null;
     };
     // A copy takes effect only after the message itself has: see LeaderLink.
     const isRepeatable = Promise.withResolvers<void>();
     let hasArrived = false;
     network.send(this.#from, to, null, () => {
-      if (hasArrived) return void isRepeatable.promise.then(() => atDesk(() => {}));
+      if (hasArrived) return void isRepeatable.promise.then(() => atHandler(() => {}));
       hasArrived = true;
-      const isRunning = atDesk((reply, mayRepeat) => {
+      const isRunning = atHandler((reply, mayRepeat) => {
         sendBack(reply);
         if (mayRepeat) isRepeatable.resolve();
       });

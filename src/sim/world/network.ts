@@ -1,8 +1,8 @@
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Transport } from "../../engine/node/transport.ts";
 import { memberOf, type Configuration } from "../../engine/raft/configuration.ts";
-import { entryByteLength, type Member, type ServerId } from "../../engine/raft/entry.ts";
-import type { LeaderDesk } from "../../routing/leader-desk.ts";
+import { entryByteLength, type Member, type MemberId } from "../../engine/raft/entry.ts";
+import type { ForwardHandler } from "../../routing/forward-handler.ts";
 import type { Environment } from "../environment.ts";
 import type { NetworkSettings } from "../settings.ts";
 import { HeldConnections } from "./held-connections.ts";
@@ -23,7 +23,7 @@ const LATE_MAX_US = 1_000_000;
 /** A running server, as the network sees it. */
 export interface Endpoint {
   readonly process: SimProcess;
-  readonly desk?: LeaderDesk | undefined;
+  readonly forwardHandler?: ForwardHandler | undefined;
   /** Handles a request. It replies at most once; null: it refuses the request. */
   handle(request: PeerRequest, reply: (reply: PeerReply | null) => void): void;
 }
@@ -31,15 +31,15 @@ export interface Endpoint {
 /** The network between servers, and between clients and servers. It loses, duplicates, delays and reorders messages. */
 export class SimNetwork {
   readonly #environment: Pick<Environment, "timeline" | "random" | "faults" | "record">;
-  readonly endpointOf: (id: ServerId) => Endpoint | null;
+  readonly endpointOf: (id: MemberId) => Endpoint | null;
   /** Links that are cut, as "from>to". */
   #cuts = new Set<string>();
   /** Servers that accept no connections. Their own calls are answered. */
-  readonly #blockedPorts = new Set<ServerId>();
+  readonly #blockedPorts = new Set<MemberId>();
   /** Servers whose messages with entries are lost, as on a path that drops large packets. */
-  readonly #losingEntries = new Set<ServerId>();
+  readonly #losingEntries = new Set<MemberId>();
   /** The bytes per second at which a server's entries reach each other server. Missing: at once. */
-  readonly #bandwidths = new Map<ServerId, number>();
+  readonly #bandwidths = new Map<MemberId, number>();
   /** Until when narrow links carry entries, by "from>to". */
   readonly #busyUntilUs = new Map<string, number>();
   /** The name of each link in the trace, by sender and receiver. */
@@ -55,7 +55,7 @@ export class SimNetwork {
   constructor(
     environment: Pick<Environment, "timeline" | "random" | "faults" | "record">,
     settings: NetworkSettings,
-    endpointOf: (id: ServerId) => Endpoint | null,
+    endpointOf: (id: MemberId) => Endpoint | null,
   ) {
     this.#environment = environment;
     this.settings = settings;
@@ -71,13 +71,13 @@ export class SimNetwork {
    * Cuts the link from one server to the other until `heal`. Messages that reach it, including those that are on their
    * way, are dropped or held back.
    */
-  cut(from: ServerId, to: ServerId): void {
+  cut(from: MemberId, to: MemberId): void {
     this.#cuts.add(`${from}>${to}`);
     this.held.cut(from, to);
   }
 
   /** Cuts the links between a server and each of the others, in both directions. */
-  separate({ id }: { readonly id: ServerId }, others: readonly { readonly id: ServerId }[]): void {
+  separate({ id }: { readonly id: MemberId }, others: readonly { readonly id: MemberId }[]): void {
     for (const other of others) {
       this.cut(id, other.id);
       this.cut(other.id, id);
@@ -85,21 +85,21 @@ export class SimNetwork {
   }
 
   /** Drops the calls of other servers to server `id` until `heal`. */
-  blockPort(id: ServerId): void {
+  blockPort(id: MemberId): void {
     this.#blockedPorts.add(id);
   }
 
-  acceptsCalls(id: ServerId): boolean {
+  acceptsCalls(id: MemberId): boolean {
     return !this.#blockedPorts.has(id);
   }
 
   /** Drops each AppendEntries of server `id` that has entries, until `heal`. */
-  loseEntriesOf(id: ServerId): void {
+  loseEntriesOf(id: MemberId): void {
     this.#losingEntries.add(id);
   }
 
   /** Gives each link from server `id` a bandwidth for entries, until `heal`. Other messages pass them, as with the real transport. */
-  narrow(id: ServerId, bytesPerSecond: number): void {
+  narrow(id: MemberId, bytesPerSecond: number): void {
     this.#bandwidths.set(id, bytesPerSecond);
   }
 
@@ -128,12 +128,12 @@ export class SimNetwork {
   }
 
   /** Returns whether messages from one server reach the other. */
-  connects(from: ServerId, to: ServerId): boolean {
+  connects(from: MemberId, to: MemberId): boolean {
     return this.#cuts.size === 0 || !this.#cuts.has(`${from}>${to}`);
   }
 
   /** Returns the transport of server `from`. It stops working with the server's process. */
-  transport(from: ServerId, process: SimProcess): Transport {
+  transport(from: MemberId, process: SimProcess): Transport {
     let peers: Configuration = [];
     this.held.processStarted(from);
     return {
@@ -158,7 +158,7 @@ export class SimNetwork {
   }
 
   /** Returns how long the link needs for the entries of a request, and for those before them. */
-  #reserve(from: ServerId, to: ServerId, request: PeerRequest): number {
+  #reserve(from: MemberId, to: MemberId, request: PeerRequest): number {
     const bytesPerSecond = this.#bandwidths.get(from);
     if (bytesPerSecond === undefined || request.kind !== "appendEntries" || request.entries.length === 0)
       return 0;
@@ -172,9 +172,9 @@ export class SimNetwork {
   }
 
   #call(
-    from: ServerId,
+    from: MemberId,
     process: SimProcess,
-    to: ServerId,
+    to: MemberId,
     request: PeerRequest,
     settle: (reply: PeerReply | null) => void,
   ): void {
@@ -207,7 +207,7 @@ export class SimNetwork {
   }
 
   /** Sends a message from one server to another. `arrive` is called once, twice or never. */
-  send(from: ServerId, to: ServerId, message: PeerRequest | PeerReply | null, arrive: () => void): void {
+  send(from: MemberId, to: MemberId, message: PeerRequest | PeerReply | null, arrive: () => void): void {
     const { random, faults, timeline } = this.#environment;
     if (random.chance(this.settings.loss)) {
       faults.count("messageLost");
@@ -230,7 +230,7 @@ export class SimNetwork {
   }
 
   /** Lets a message wait until the link works. Its sender may have given it up by then, or may not run any more. */
-  #holdBack(from: ServerId, to: ServerId, message: PeerRequest | PeerReply | null, arrive: () => void): void {
+  #holdBack(from: MemberId, to: MemberId, message: PeerRequest | PeerReply | null, arrive: () => void): void {
     this.#late += 1;
     const arriveLate = (): void => {
       if (!this.connects(from, to)) {
@@ -263,8 +263,8 @@ export class SimNetwork {
   }
 
   #record(
-    from: ServerId,
-    to: ServerId,
+    from: MemberId,
+    to: MemberId,
     message: PeerRequest | PeerReply | null,
     what: string,
     latencyUs = 0,
@@ -276,7 +276,7 @@ export class SimNetwork {
 }
 
 /** Returns the address of a server that is added later. Members of the new cluster have no address of their own. */
-export function spareAddress(id: ServerId): string {
+export function spareAddress(id: MemberId): string {
   return `spare-${id}:9001`;
 }
 

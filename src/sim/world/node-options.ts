@@ -1,7 +1,7 @@
 import { FIRST_VERSION, SEGMENTS_VERSION, SUPPORTED_VERSION } from "../../engine/kv/cluster-version.ts";
 import { SECTION_LENGTH } from "../../engine/kv/state/sections.ts";
 import type { NodeLimits } from "../../engine/node/node-parts.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import type { EngineParts } from "../../server/engine.ts";
 import type { Environment } from "../environment.ts";
 import { NEVER_US, type SimulationSettings } from "../settings.ts";
@@ -27,7 +27,7 @@ export const LIMITS: NodeLimits = {
 
 /** Returns the options of a node: those of a real server, but for the ones that the settings vary. */
 export function nodeOptions(
-  id: ServerId,
+  id: MemberId,
   { settings, random, timeline, config }: Environment & Pick<EngineParts, "config">,
 ): Pick<
   EngineParts,

@@ -3,12 +3,12 @@ import { RaftKvError } from "../../base/errors.ts";
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import { termOfRequest } from "../checks/observers.ts";
 import type { Node } from "../../engine/node/node.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Checks } from "../checks/checks.ts";
 import type { Environment } from "../environment.ts";
 
 interface CalledServer {
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly node: Node | null;
   readonly isStopping: boolean;
 }

@@ -3,12 +3,12 @@ import type { NodeEvent } from "../../engine/node/node-event.ts";
 import { openServerStorage } from "../../engine/storage/server-storage.ts";
 import { Violation } from "../checks/violation.ts";
 import { STATE_DIRECTORY, type SimDisk } from "./disk.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Checks } from "../checks/checks.ts";
 import type { Environment } from "../environment.ts";
 
 interface CheckedServer {
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly disk: SimDisk;
   readonly isDamaged: boolean;
   readonly state:

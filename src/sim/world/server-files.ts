@@ -1,6 +1,6 @@
 /** What the files of a simulated server begin with, and what a start finds in them. */
 import type { Configuration } from "../../engine/raft/configuration.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Recovered } from "../../engine/storage/storage.ts";
 import { firstVersionOf, type SimulationSettings } from "../settings.ts";
 import type { Identity } from "../../engine/storage/identity.ts";
@@ -8,7 +8,7 @@ import type { Identity } from "../../engine/storage/identity.ts";
 export const CLUSTER_ID = "simulated";
 
 export function simulatedIdentity(
-  serverId: ServerId,
+  serverId: MemberId,
   settings: SimulationSettings,
   members: Configuration,
 ): Identity {

@@ -16,13 +16,13 @@ import type { Node } from "../../engine/node/node.ts";
 import type { PeerReply, PeerRequest } from "../../engine/node/peer-message.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import { votersOf } from "../../engine/raft/configuration.ts";
-import type { ServerId, Term } from "../../engine/raft/entry.ts";
+import type { MemberId, Term } from "../../engine/raft/entry.ts";
 import { Reserve } from "../../engine/storage/fs/reserve.ts";
 import { DamagedValue } from "../../engine/kv/damaged-values.ts";
 import { markDamaged, markRetired, RetiredFilesError } from "../../engine/storage/rebuild/damage.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../engine/storage/server-storage.ts";
-import type { LeaderDesk } from "../../routing/leader-desk.ts";
+import type { ForwardHandler } from "../../routing/forward-handler.ts";
 import { type Engine, type EngineParts, createEngine } from "../../server/engine.ts";
 import { BoundedQueues } from "../checks/bounded-queues.ts";
 import type { Checks } from "../checks/checks.ts";
@@ -78,7 +78,7 @@ type ServerState =
   | { readonly kind: "refused" };
 
 export class SimServer implements Endpoint {
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly disk: SimDisk;
   readonly recovery: FileRecovery;
   readonly #parts: ServerParts;
@@ -100,7 +100,7 @@ export class SimServer implements Endpoint {
   #requests: PeerRequests;
 
   /** `clockRate` is the speed of its clock; 1 is exact. */
-  constructor(id: ServerId, clockRate: number, parts: ServerParts) {
+  constructor(id: MemberId, clockRate: number, parts: ServerParts) {
     this.id = id;
     this.#parts = parts;
     this.#clockRate = clockRate;
@@ -122,8 +122,8 @@ export class SimServer implements Endpoint {
     if ("process" in this.#state) return this.#state.process;
     throw new TypeError(`server ${this.id} has no process`);
   }
-  get desk(): LeaderDesk | undefined {
-    return this.#state.kind === "running" ? this.#state.services.routing.desk : undefined;
+  get forwardHandler(): ForwardHandler | undefined {
+    return this.#state.kind === "running" ? this.#state.services.routing.forwardHandler : undefined;
   }
   get isPaused(): boolean {
     return this.#state.kind === "running" && this.#state.process.paused;
@@ -136,7 +136,7 @@ export class SimServer implements Endpoint {
     return this.#state.kind === "running" ? (this.#state.storage.snapshotInfo?.totalBytes ?? 0) : 0;
   }
   /** How many messages with entries to a follower have no outcome yet. */
-  entriesInFlight(to: ServerId, term: Term): number {
+  entriesInFlight(to: MemberId, term: Term): number {
     return this.#state.kind === "running" ? this.#state.queues.entriesInFlight(to, term) : 0;
   }
   get receivesSnapshot(): boolean {

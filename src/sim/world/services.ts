@@ -5,7 +5,7 @@ import { RateGate } from "../../api/limits/rate-gate.ts";
 import { Rates } from "../../api/limits/rates.ts";
 import { Members } from "../../api/members.ts";
 import { Guard } from "../../auth/guard.ts";
-import { NO_TRUST } from "../../auth/identity.ts";
+import { NO_AUTHENTICATOR } from "../../auth/identity.ts";
 import { Passwords, type PasswordHasher } from "../../auth/passwords.ts";
 import { authorityOf, Rights } from "../../auth/rights.ts";
 import { Tokens } from "../../auth/tokens.ts";
@@ -105,7 +105,11 @@ export function startServices(
   };
   const tokens = new Tokens(users, () => clock.nowMs(), TOKEN_LIFETIME_MS);
   const authority = authorityOf(machine, (token) => tokens.userOf(token));
-  const guard = new Guard({ isEncrypted: false, trust: NO_TRUST, authority: () => authority });
+  const guard = new Guard({
+    isEncrypted: false,
+    authenticator: NO_AUTHENTICATOR,
+    authority: () => authority,
+  });
   const rights = new Rights(guard, node, machine, machine);
   const queue = new TurnQueue(settings.rangeClients > 0 ? busyClock : clock);
   const etcd = new EtcdServices({
@@ -117,7 +121,7 @@ export function startServices(
     clock,
     log: createLogger("server", String(id)),
     members: new Members(node, machine, ADDRESSES, {}, { clusterId: "simulated" }),
-    trust: NO_TRUST,
+    authenticator: NO_AUTHENTICATOR,
     rights,
     queue,
     watchSliceBytes: random.pick(SLICE_BYTES),

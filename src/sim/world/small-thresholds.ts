@@ -2,8 +2,8 @@ import type { Thresholds } from "../../engine/kv/store/tuning.ts";
 
 /** The few keys of a simulated store reach each of these. */
 export const SMALL_THRESHOLDS: Thresholds = {
-  landmarkSpacing: 2,
-  minLandmarks: 1,
+  skipPointerSpacing: 2,
+  minSkipPointers: 1,
   hintHashedBytes: 1,
   cachedKeys: 4,
   deletionBatchKeys: 2,

@@ -1,5 +1,5 @@
 import type { Clock } from "../../engine/node/clock.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import { FIRST_TIME_MS, WRONG_TIMES_MS } from "../checks/stamps.ts";
 
 const JUMP_EVERY_MS = 700;
@@ -12,7 +12,7 @@ const ORIGINS_MS = WRONG_TIMES_MS.flatMap((wrongMs) => [FIRST_TIME_MS, FIRST_TIM
  * Returns the time of day of a server whose process has this clock. A clock that drifts also jumps. That of server 0 is at times
  * years ahead, if other voters can overrule it (H5). At times all clocks are years ahead, or in 1970.
  */
-export function timeOfDayAt(id: ServerId, clock: Clock, isDrifting: boolean, voters: number): number {
+export function timeOfDayAt(id: MemberId, clock: Clock, isDrifting: boolean, voters: number): number {
   const nowMs = clock.nowMs();
   if (!isDrifting) return FIRST_TIME_MS + nowMs;
   const phase = Math.floor(nowMs / JUMP_EVERY_MS) + id;

@@ -1,6 +1,6 @@
 /** The servers on a circle, their links, and the messages on the links. */
 import { isCut, type Moment, type RecordedMessage, type ServerState } from "../../sim/playback/recording.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import { MessageMark } from "./messages.tsx";
 import { ROLE_NAMES, termClass } from "./names.ts";
 
@@ -16,9 +16,9 @@ const LANE = 8;
 const MAX_MESSAGES = 120;
 
 export interface DiagramActions {
-  readonly selected: ServerId;
-  readonly onSelect: (id: ServerId) => void;
-  readonly onLink: (a: ServerId, b: ServerId, works: boolean) => void;
+  readonly selected: MemberId;
+  readonly onSelect: (id: MemberId) => void;
+  readonly onLink: (a: MemberId, b: MemberId, works: boolean) => void;
 }
 
 interface DiagramProps {
@@ -65,14 +65,14 @@ function circleRadius(places: number): number {
 }
 
 /** Requests that a scenario sends by hand come from the centre. */
-function placeOf(id: ServerId, places: number): Point {
+function placeOf(id: MemberId, places: number): Point {
   if (id < 0) return { x: 0, y: 0 };
   const angle = (2 * Math.PI * id) / places;
   return { x: circleRadius(places) * Math.sin(angle), y: -circleRadius(places) * Math.cos(angle) };
 }
 
 /** Returns the distance between two servers, and coordinates in which the x axis leads from one to the other. */
-function wayOf(from: ServerId, to: ServerId, places: number) {
+function wayOf(from: MemberId, to: MemberId, places: number) {
   const [a, b] = [placeOf(from, places), placeOf(to, places)];
   const degrees = (Math.atan2(b.y - a.y, b.x - a.x) * 180) / Math.PI;
   return {
@@ -88,7 +88,7 @@ function Link({
   actions,
   a,
   b,
-}: DiagramProps & { readonly a: ServerId; readonly b: ServerId }) {
+}: DiagramProps & { readonly a: MemberId; readonly b: MemberId }) {
   const [from, to] = isCut(moment, a, b) ? [a, b] : [b, a];
   const works = !isCut(moment, from, to);
   const isOneWay = !works && !isCut(moment, to, from);

@@ -2,7 +2,7 @@ import { useState } from "preact/hooks";
 import { LiveCluster } from "../../sim/playback/live-cluster.ts";
 import { Player } from "../../sim/playback/player.ts";
 import { isCut, leaderOf, type Moment, type ServerState } from "../../sim/playback/recording.ts";
-import type { ServerId } from "../../engine/raft/entry.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
 import { Board } from "./board.tsx";
 import { Events } from "./events.tsx";
 import { ROLE_NAMES, timeText } from "./names.ts";
@@ -35,7 +35,7 @@ export function LiveView() {
       player.jumpToEnd();
       action();
     });
-  const onLink = (a: ServerId, b: ServerId, works: boolean): void => act(() => live.setLink(a, b, works));
+  const onLink = (a: MemberId, b: MemberId, works: boolean): void => act(() => live.setLink(a, b, works));
   const controls = { live, moment, act };
   const leader = leaderOf(moment);
   const minority = [0, 1].map((i) => ((leader?.id ?? 0) + i) % moment.servers.length);

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { anonymousCall } from "../call-context.ts";
 import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
-import { NO_TRUST, identityOf } from "../../../src/auth/identity.ts";
+import { NO_AUTHENTICATOR, identityOf } from "../../../src/auth/identity.ts";
 import { RpcServer } from "../../../src/api/rpc-server.ts";
 import type { StoreAccess } from "../../../src/api/etcd/store-access.ts";
 import { answeredInTime } from "../../../src/api/native/native-write.ts";
@@ -61,6 +61,6 @@ test("a call of the original API notes its times and its user where the log read
   const call = { ...anonymousCall(), header: (name: string) => (name === "token" ? "t" : null) };
   const copy = answeredInTime(call, 1000);
   copy.record.waitBeganMs = 5;
-  NO_TRUST.identify(copy, () => "alice");
+  NO_AUTHENTICATOR.identify(copy, () => "alice");
   expect([call.record.waitBeganMs, identityOf(call)]).toEqual([5, { kind: "user", name: "alice" }]);
 });

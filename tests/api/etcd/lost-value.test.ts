@@ -5,7 +5,7 @@ import { kvService } from "../../../src/api/etcd/kv/kv-service.ts";
 import { watchMethod } from "../../../src/api/etcd/watch/watch-service.ts";
 import type { EtcdContext } from "../../../src/api/etcd/context.ts";
 import { RpcServer } from "../../../src/api/rpc-server.ts";
-import { NO_TRUST } from "../../../src/auth/identity.ts";
+import { NO_AUTHENTICATOR } from "../../../src/auth/identity.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import { CurrentCluster } from "../../../src/client/current-cluster.ts";
@@ -89,7 +89,7 @@ async function startMember(): Promise<FakeCluster> {
 }
 
 async function startFrontend({ cluster }: FakeCluster): Promise<string> {
-  const current = new CurrentCluster(NO_TRUST);
+  const current = new CurrentCluster(NO_AUTHENTICATOR);
   current.set(cluster);
   cleanup.defer(() => void current.set(null));
   const limits = { maxKeyBytes: 64, maxValueBytes: 1024, maxPendingBytes: 1_000_000 };

@@ -9,10 +9,10 @@ import { VirtualClock } from "../../engine/node/virtual-clock.ts";
  */
 async function questionsOf(sentAtMs: readonly number[], lone = -1): Promise<string[]> {
   const clock = new VirtualClock();
-  const questions: string[] = [];
+  const leaderRequests: string[] = [];
   const renew = new RenewalGathering(clock).of({
     async renew(ids) {
-      questions.push(`${clock.nowMs()}: ${ids.join(" ")}`);
+      leaderRequests.push(`${clock.nowMs()}: ${ids.join(" ")}`);
       await pause(clock, 2);
       return ids.map((id) => 60 + Number(id));
     },
@@ -23,7 +23,7 @@ async function questionsOf(sentAtMs: readonly number[], lone = -1): Promise<stri
     clock.setTimer(atMs, () => void renew(BigInt(id), (seconds) => (times[id] = seconds)));
   await clock.advance(1000);
   expect(times).toEqual(sentAtMs.map((_, id) => 60 + id));
-  return questions;
+  return leaderRequests;
 }
 
 test("renewals that follow each other's answers do not wait", async () => {

@@ -63,6 +63,6 @@ test("C8: after a doubt, the refusal of an old leader is an unknown outcome", as
 
 test("an old leader gets a question as the call of its client", async () => {
   const { cluster, routing, writer } = await start();
-  const answer = routing.questions.ask("/path", Buffer.from("body"), { ...writer, isChange: true });
+  const answer = routing.leaderRequests.ask("/path", Buffer.from("body"), { ...writer, isChange: true });
   expect(await cluster.finish(answer)).toEqual(Buffer.from("/path body"));
 });

@@ -9,7 +9,7 @@ import { keysWithPrefix, singleKey } from "../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../src/engine/kv/key-version.ts";
 import type { Limit } from "../../../src/engine/kv/limits.ts";
 import type { Comparison, Operation } from "../../../src/engine/kv/txn/transaction.ts";
-import { LeaderDesk } from "../../../src/routing/leader-desk.ts";
+import { ForwardHandler } from "../../../src/routing/forward-handler.ts";
 import { type LeaderLink, LATER } from "../../../src/routing/leader-link.ts";
 import { WriteRouting } from "../../../src/routing/write-routing.ts";
 import { ledByServer0 } from "../../engine/node/node-cluster.ts";
@@ -22,7 +22,7 @@ async function limited(...limits: readonly (Partial<Limit> & Pick<Limit, "name">
   const link: LeaderLink = {
     forward: (to, request, settle) =>
       void clock.setTimer(1, () =>
-        defined(members[to], "a member").desk.forwarded(
+        defined(members[to], "a member").forwardHandler.forwarded(
           request,
           (reply) => void clock.setTimer(1, () => settle(reply)),
         ),
@@ -36,8 +36,8 @@ async function limited(...limits: readonly (Partial<Limit> & Pick<Limit, "name">
     const machine = defined(cluster.machines.get(id), "a machine");
     const usage = new QuotaUsage(machine);
     const tally = new LimitTally(() => machine.clusterInfo.limits, createLogger("test"), clock);
-    const desk = new LeaderDesk(node);
-    desk.gate = new QuotaGate({ node, machine, usage, tally });
+    const forwardHandler = new ForwardHandler(node);
+    forwardHandler.gate = new QuotaGate({ node, machine, usage, tally });
     node.observe({ afterTurn: () => usage.step() && node.wake() });
     const parts = {
       node,
@@ -46,7 +46,7 @@ async function limited(...limits: readonly (Partial<Limit> & Pick<Limit, "name">
       routerId: id + 1,
       limits: { maxPendingProposals: 1000, maxPendingBytes: 1e6 },
     };
-    return { machine, usage, tally, desk, writes: new WriteRouting(parts, desk) };
+    return { machine, usage, tally, forwardHandler, writes: new WriteRouting(parts, forwardHandler) };
   });
   const write = (...contents: readonly (CommandContent | Command)[]): Promise<string[]> => {
     const writer = { deadlineMs: clock.nowMs() + 5000, isAllowed: () => true };

@@ -1,6 +1,6 @@
 /** Three members share their rates in virtual time. */
 import { expect, test } from "bun:test";
-import type { Access } from "../../../src/api/limits/call-demand.ts";
+import type { Access } from "../../../src/api/limits/request-cost.ts";
 import { Rates } from "../../../src/api/limits/rates.ts";
 import { keysWithPrefix, singleKey } from "../../../src/engine/kv/key-range.ts";
 import type { Limit } from "../../../src/engine/kv/limits.ts";
@@ -33,19 +33,19 @@ function clusterWith(numbers: Partial<Limit>) {
     for (const member of members) member.follow(changed === null ? [] : [limit]);
   };
   const call = (id: number, access: Access, onPassed: () => void, user = "") => {
-    const passage =
-      members[id]?.passageOf(
+    const reservation =
+      members[id]?.reservationOf(
         { branches: [[access]], priority: access === DELETE ? 1 : access === SWEEP ? 2 : 0 },
         () => user,
       ) ?? null;
-    if (passage?.enter(onPassed) !== false) onPassed();
-    return passage;
+    if (reservation?.enter(onPassed) !== false) onPassed();
+    return reservation;
   };
   const repeat = (id: number, access: Access, answerBytes: number): void => {
-    const passage = call(id, access, () =>
+    const reservation = call(id, access, () =>
       clock.setTimer(3, () => {
-        passage?.answered(answerBytes);
-        passage?.finish();
+        reservation?.answered(answerBytes);
+        reservation?.finish();
         if (id !== state.down) state.served[id] = (state.served[id] ?? 0) + 1;
         repeat(id, access, answerBytes);
       }),
@@ -97,8 +97,8 @@ test("Q3: the others get the whole rate when a member is down", async () => {
 test("Q3: calls pass in order, one that leaves frees its place, and reports end with the calls", async () => {
   const { clock, call, state } = clusterWith({ writesPerSecond: 1 });
   const order: number[] = [];
-  const passages = [0, 1, 2, 3].map((n) => call(0, PUT, () => order.push(n)));
-  passages[1]?.leave();
+  const reservations = [0, 1, 2, 3].map((n) => call(0, PUT, () => order.push(n)));
+  reservations[1]?.leave();
   await clock.advance(2000);
   expect([order, state.reached]).toEqual([[0, 2, 3], 3]);
   expect(clock.timerCount).toBe(0);
@@ -157,7 +157,7 @@ test("Q3: a deletion helps no read past its rate", async () => {
   flood([0], LIST);
   let hasPassed = false;
   members[0]
-    ?.passageOf({ branches: [[DELETE, LIST]], priority: 1 }, () => "")
+    ?.reservationOf({ branches: [[DELETE, LIST]], priority: 1 }, () => "")
     ?.enter(() => (hasPassed = true));
   await clock.advance(3000);
   expect(hasPassed).toBe(false);

@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
 import { Accounting } from "../../../src/api/load/accounting.ts";
 import { FinishedCalls } from "../../../src/api/load/finished-calls.ts";
-import { NO_TRUST } from "../../../src/auth/identity.ts";
+import { NO_AUTHENTICATOR } from "../../../src/auth/identity.ts";
 import type { ServerCall } from "../../../src/net/grpc/server/server-call.ts";
 import { CallRecord } from "../../../src/net/grpc/server/call-record.ts";
 
 function member() {
-  const calls = new FinishedCalls({ trust: NO_TRUST });
+  const calls = new FinishedCalls({ authenticator: NO_AUTHENTICATOR });
   const time = { nowMs: 1_000_000, endSecond: (): void => {} };
   let draws = 0;
   const accounting = new Accounting({

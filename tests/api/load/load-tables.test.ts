@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { prefixOf } from "../../../src/api/load/call-cost.ts";
-import { Figures } from "../../../src/api/load/figures.ts";
+import { LoadCounters } from "../../../src/api/load/load-counters.ts";
 import { LoadTables } from "../../../src/api/load/load-tables.ts";
 
-const CALL = Object.assign(new Figures(), { cost: 30, calls: 1 });
+const CALL = Object.assign(new LoadCounters(), { cost: 30, calls: 1 });
 
 /** A third of the calls come from one of many connections, and go to `heavy`. They are spread over two members. */
 function ranked(heavy: (at: number) => string, light: (at: number) => string) {

@@ -98,7 +98,7 @@ test("all members count the lag of a dead agent from the next write on, and keep
 test("members give up the log before their disks are full, and the gap is reported", async () => {
   const [cluster, agent] = await archived();
   agent.kill();
-  for (const id of IDS) cluster.member(id).diskSpace.roomBytes = 1500;
+  for (const id of IDS) cluster.member(id).diskSpace.availableBytes = 1500;
   await cluster.write(4000);
   expect(IDS.map((id) => cluster.member(id).storage.keepsLog)).toEqual([false, false, false]);
   cluster.startAgent();

@@ -6,7 +6,7 @@ import type { CallContext } from "../../../src/api/rpc-server.ts";
 import { Agent } from "../../../src/backup/agent/agent.ts";
 import type { Source } from "../../../src/backup/agent/sources.ts";
 import { readCatalogue } from "../../../src/backup/archive/archive-objects.ts";
-import type { ClusterCatalogue } from "../../../src/backup/archive/catalogue.ts";
+import type { HistoryCatalogue } from "../../../src/backup/archive/catalogue.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
 import { defined } from "../../../src/base/assert.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
@@ -255,7 +255,7 @@ export class BackedCluster {
     await this.until(() => this.members.values().every(({ node }) => node.feed.archive.lagMs === 0));
   }
 
-  async catalogue(): Promise<ClusterCatalogue> {
+  async catalogue(): Promise<HistoryCatalogue> {
     const all = await readCatalogue(this.store);
     return defined(
       all.find(({ clusterId }) => clusterId === this.#clusterId),

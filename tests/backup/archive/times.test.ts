@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
-import { readClusterCatalogue } from "../../../src/backup/archive/archive-objects.ts";
-import { ArchivePast } from "../../../src/backup/archive/archive-past.ts";
+import { readHistoryCatalogue } from "../../../src/backup/archive/archive-objects.ts";
+import { ArchiveHistorySource } from "../../../src/backup/archive/archive-history-source.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
 import type { ArchiveReading } from "../../../src/backup/archive/replay.ts";
 import { alter, memoryArchive, put, SampleCluster, START_MS } from "./sample-archive.ts";
@@ -40,7 +40,11 @@ test.each(
 )("version %d: only the times of an error of %d ms are refused", async (version, errorMs) => {
   for (const objectEntries of [1, 3, 12]) {
     const reading = await jumped(version, errorMs, objectEntries);
-    await using past = new ArchivePast(reading, await readClusterCatalogue(reading.store, "one"), () => {});
+    await using past = new ArchiveHistorySource(
+      reading,
+      await readHistoryCatalogue(reading.store, "one"),
+      () => {},
+    );
     for (const at of [1, 3, 4, 6, 7, 12]) {
       const isDoubted = at >= 4 && at <= 6;
       expect(await restored(reading, at)).toContain(isDoubted ? "revisions 5 to 7" : `gives ${at + 1}.`);

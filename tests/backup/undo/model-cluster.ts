@@ -1,5 +1,5 @@
 /** The calls that an undo makes, answered from a list of changes. */
-import { ClusterPast } from "../../../src/backup/undo/cluster-past.ts";
+import { ClusterHistorySource } from "../../../src/backup/undo/cluster-history-source.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import type { EtcdClient } from "../../../src/client/etcd-client.ts";
 import type {
@@ -49,7 +49,7 @@ export class ModelCluster {
     EtcdClient,
     "call"
   >;
-  readonly past = new ClusterPast(this.etcd, {
+  readonly past = new ClusterHistorySource(this.etcd, {
     changes: async (query) => this.#changes(query),
     moment: async (query) => this.#moment(query),
   });

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { parsePastPoint, zoneOf } from "../../../src/backup/undo/past-point.ts";
-import { findPoint, momentBefore, type Past } from "../../../src/backup/undo/past.ts";
+import { findPoint, momentBefore, type HistorySource } from "../../../src/backup/undo/history-source.ts";
 import { clockWarnings } from "../../../src/client/health/clocks.ts";
 import type { Moment } from "../../../src/engine/kv/history/history-types.ts";
 import type { ServerStatus } from "../../../src/net/wire/wire.ts";
@@ -33,7 +33,7 @@ test.each<[Partial<Moment>, string]>([
   const past = {
     kind: "cluster",
     moment: (query) => Promise.resolve("revision" in query ? later : { revision: 5, timeMs: 1, ...answer }),
-  } as Past;
+  } as HistorySource;
   const point = { kind: "time", timeMs: Date.now() - 1000, zone: "UTC" } as const;
   await expect(findPoint(past, point)).rejects.toThrow(text);
   await expect(momentBefore(past, point)).rejects.toThrow(text);

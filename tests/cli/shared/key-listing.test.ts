@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
-import { ClusterPast } from "../../../src/backup/undo/cluster-past.ts";
+import { ClusterHistorySource } from "../../../src/backup/undo/cluster-history-source.ts";
 import { printKeys } from "../../../src/cli/shared/key-listing.ts";
 import type { EtcdClient } from "../../../src/client/etcd-client.ts";
-import type { HistorySource } from "../../../src/client/history.ts";
+import type { HistoryCalls } from "../../../src/client/history.ts";
 
 /** Lists keys that come one on each page, from a store that changes after each page. */
 async function listed(...keys: string[]) {
@@ -12,7 +12,7 @@ async function listed(...keys: string[]) {
     kvs: [{ key: Buffer.from(keys.shift() ?? ""), value: Buffer.from("v"), lease: "0" }],
     more: keys.length > 0,
   });
-  const past = new ClusterPast({ call } as unknown as EtcdClient, {} as HistorySource);
+  const past = new ClusterHistorySource({ call } as unknown as EtcdClient, {} as HistoryCalls);
   const result = await printKeys(past, { range: { start: "", end: null }, revision: null }, false, {});
   return { revisions, text: result.kind === "done" ? String(result.output.stdout) : "" };
 }

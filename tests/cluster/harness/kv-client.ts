@@ -4,7 +4,7 @@
  */
 import { RaftKvError } from "../../../src/base/errors.ts";
 import type { Random } from "../../../src/base/random.ts";
-import type { ServerId } from "../../../src/engine/raft/entry.ts";
+import type { MemberId } from "../../../src/engine/raft/entry.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { decodeText, encodeText } from "../../../src/base/text.ts";
 import type { WireCode } from "../../../src/net/wire/wire.ts";
@@ -53,8 +53,8 @@ export function frontendClient(address: string): KvClient {
 
 /** Calls the servers directly: puts go to the leader as far as it is known, gets to any server. */
 export function serversClient(
-  ids: readonly ServerId[],
-  addressOf: (id: ServerId) => string,
+  ids: readonly MemberId[],
+  addressOf: (id: MemberId) => string,
   random: Random,
 ): KvClient {
   const servers = ids.map((id) => new RpcClient("KeyValueStore", addressOf(id)));

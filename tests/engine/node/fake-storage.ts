@@ -4,7 +4,7 @@ import { KvStateLoader } from "../../../src/engine/kv/state/kv-state-loader.ts";
 import type { DiskSpace } from "../../../src/engine/node/upkeep/disk-space.ts";
 import type { Persist } from "../../../src/engine/raft/batch.ts";
 import type { Configuration } from "../../../src/engine/raft/configuration.ts";
-import type { Entry, ServerId } from "../../../src/engine/raft/entry.ts";
+import type { Entry, MemberId } from "../../../src/engine/raft/entry.ts";
 import { INITIAL_HARD_STATE, type HardState } from "../../../src/engine/raft/hard-state.ts";
 import { ORIGIN, type SnapshotPosition } from "../../../src/engine/raft/snapshot-position.ts";
 import type {
@@ -97,7 +97,7 @@ export class FakeStorage implements Storage {
   }
 
   /** Returns what a starting server finds. */
-  recovered(serverId: ServerId, members: Configuration): Recovered {
+  recovered(serverId: MemberId, members: Configuration): Recovered {
     [this.prepared, this.received, this.openSources] = [null, null, 0];
     const { hardState, snapshot, base, entries } = this;
     return {

@@ -6,13 +6,13 @@ import {
   votersOf,
   type ConfigurationChange,
 } from "../../../src/engine/raft/configuration.ts";
-import type { ServerId } from "../../../src/engine/raft/entry.ts";
+import type { MemberId } from "../../../src/engine/raft/entry.ts";
 import { fill, ledByServer0, type NodeCluster, put } from "./node-cluster.ts";
 
 /** Requests the change from server `id`, and retries while the server is not ready for one. */
 async function change(
   cluster: NodeCluster,
-  id: ServerId,
+  id: MemberId,
   wanted: ConfigurationChange,
 ): Promise<ChangeOutcome> {
   for (let i = 0; ; i += 1) {
@@ -22,12 +22,12 @@ async function change(
   }
 }
 
-function add(id: ServerId): ConfigurationChange {
+function add(id: MemberId): ConfigurationChange {
   return { kind: "add", id, address: "" };
 }
 
 /** Promotes server `id` as soon as it has caught up. */
-async function promote(cluster: NodeCluster, leader: ServerId, id: ServerId): Promise<void> {
+async function promote(cluster: NodeCluster, leader: MemberId, id: MemberId): Promise<void> {
   for (let i = 0; i < 100; i += 1) {
     const outcome = await change(cluster, leader, { kind: "promote", id });
     if (outcome.kind === "done") return;
@@ -37,7 +37,7 @@ async function promote(cluster: NodeCluster, leader: ServerId, id: ServerId): Pr
   throw new Error(`server ${id} does not catch up`);
 }
 
-function hasCaughtUp(cluster: NodeCluster, id: ServerId): boolean {
+function hasCaughtUp(cluster: NodeCluster, id: MemberId): boolean {
   return cluster.node(id).appliedIndex === cluster.node(0).appliedIndex;
 }
 

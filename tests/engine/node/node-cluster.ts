@@ -11,7 +11,7 @@ import { Node } from "../../../src/engine/node/node.ts";
 import type { PeerReply, PeerRequest } from "../../../src/engine/node/peer-message.ts";
 import type { Transport } from "../../../src/engine/node/transport.ts";
 import { initialConfiguration, type Configuration } from "../../../src/engine/raft/configuration.ts";
-import type { ServerId } from "../../../src/engine/raft/entry.ts";
+import type { MemberId } from "../../../src/engine/raft/entry.ts";
 import type { RaftOptions } from "../../../src/engine/raft/options.ts";
 import { FakeStorage } from "./fake-storage.ts";
 import { VirtualClock } from "./virtual-clock.ts";
@@ -35,35 +35,35 @@ const SNAPSHOTS: SnapshotOptions = {
 /** Real nodes with a virtual clock, fake stores, and a network in memory that tests can disturb. */
 export class NodeCluster {
   readonly clock = new VirtualClock();
-  readonly nodes = new Map<ServerId, Node>();
-  readonly storages = new Map<ServerId, FakeStorage>();
-  readonly events: { readonly id: ServerId; readonly event: NodeEvent }[] = [];
+  readonly nodes = new Map<MemberId, Node>();
+  readonly storages = new Map<MemberId, FakeStorage>();
+  readonly events: { readonly id: MemberId; readonly event: NodeEvent }[] = [];
   readonly history = { revisions: 1_000_000, bytes: 1_000_000_000 };
   /** Of a message, in one direction. */
   latencyMs = 1;
   /** For servers that start from now on. */
   corruptCheckMs = 0;
   /** What the programs support, if not the first cluster version. */
-  readonly versions = new Map<ServerId, number>();
-  readonly machines = new Map<ServerId, KvStateMachine>();
-  readonly closedTransports = new Set<ServerId>();
+  readonly versions = new Map<MemberId, number>();
+  readonly machines = new Map<MemberId, KvStateMachine>();
+  readonly closedTransports = new Set<MemberId>();
   readonly failures: unknown[] = [];
-  onApplied: (id: ServerId) => void = () => {};
+  onApplied: (id: MemberId) => void = () => {};
   /** Returns the request that arrives instead of the sent one; null if it is lost. */
-  intercept: (from: ServerId, to: ServerId, request: PeerRequest) => PeerRequest | null = (
+  intercept: (from: MemberId, to: MemberId, request: PeerRequest) => PeerRequest | null = (
     _from,
     _to,
     request,
   ) => request;
   /** Returns the latency of the reply to a request from `from`. */
-  replyLatencyMs: (from: ServerId, to: ServerId, request: PeerRequest) => number = () => this.latencyMs;
+  replyLatencyMs: (from: MemberId, to: MemberId, request: PeerRequest) => number = () => this.latencyMs;
   /** What every transport reports about its transfers. */
   sinceProgressMs: number | null = null;
   #starts = 0;
-  readonly #isolated = new Set<ServerId>();
-  readonly #processes = new Map<ServerId, { isDead: boolean }>();
+  readonly #isolated = new Set<MemberId>();
+  readonly #processes = new Map<MemberId, { isDead: boolean }>();
   /** The members that each server was created with. */
-  readonly #created = new Map<ServerId, Configuration>();
+  readonly #created = new Map<MemberId, Configuration>();
   readonly #snapshots: SnapshotOptions;
   readonly #raftOptions: Partial<RaftOptions>;
 
@@ -79,12 +79,12 @@ export class NodeCluster {
   }
 
   /** Starts a new server that is not a member yet. */
-  join(id: ServerId): Node {
+  join(id: MemberId): Node {
     return this.#create(id, []);
   }
 
   /** Starts the server with the content of its store. */
-  start(id: ServerId): Node {
+  start(id: MemberId): Node {
     const storage = this.storage(id);
     const process = { isDead: false };
     this.#processes.set(id, process);
@@ -130,13 +130,13 @@ export class NodeCluster {
   }
 
   /** Stops the server and starts it again. */
-  async restart(id: ServerId): Promise<Node> {
+  async restart(id: MemberId): Promise<Node> {
     await this.finish(this.node(id).stop());
     return this.start(id);
   }
 
   /** Kills the server and starts it again with what was durable. */
-  killAndStart(id: ServerId): Node {
+  killAndStart(id: MemberId): Node {
     const process = this.#processes.get(id);
     if (process !== undefined) process.isDead = true;
     this.storages.set(id, this.storage(id).copy());
@@ -144,7 +144,7 @@ export class NodeCluster {
   }
 
   /** Returns how many events of this kind server `id` has reported; null: all servers together. */
-  count(kind: NodeEvent["kind"], id: ServerId | null = null): number {
+  count(kind: NodeEvent["kind"], id: MemberId | null = null): number {
     return this.events.filter((entry) => entry.event.kind === kind && (id === null || entry.id === id))
       .length;
   }
@@ -168,18 +168,18 @@ export class NodeCluster {
   }
 
   /** Returns whether the server leads and has applied its no-op. */
-  isReady(id: ServerId): boolean {
+  isReady(id: MemberId): boolean {
     const { noopIndex } = this.node(id).status();
     return noopIndex !== null && this.node(id).appliedIndex >= noopIndex;
   }
 
-  node(id: ServerId): Node {
+  node(id: MemberId): Node {
     const node = this.nodes.get(id);
     if (node === undefined) throw new TypeError(`no server ${id}`);
     return node;
   }
 
-  storage(id: ServerId): FakeStorage {
+  storage(id: MemberId): FakeStorage {
     const store = this.storages.get(id);
     if (store === undefined) throw new TypeError(`no server ${id}`);
     return store;
@@ -197,12 +197,12 @@ export class NodeCluster {
     return recorded;
   }
 
-  isolate(id: ServerId): void {
+  isolate(id: MemberId): void {
     this.#isolated.add(id);
   }
 
   /** Isolates the server, and waits until the leader no longer keeps its log for it. */
-  async loseContact(id: ServerId): Promise<void> {
+  async loseContact(id: MemberId): Promise<void> {
     this.isolate(id);
     await this.clock.advance(300);
   }
@@ -211,14 +211,14 @@ export class NodeCluster {
     this.#isolated.clear();
   }
 
-  #create(id: ServerId, members: Configuration): Node {
+  #create(id: MemberId, members: Configuration): Node {
     this.storages.set(id, new FakeStorage(this.clock));
     this.#created.set(id, members);
     return this.start(id);
   }
 
-  #transportOf(from: ServerId, process: { readonly isDead: boolean }): Transport {
-    const reaches = (to: ServerId): boolean => !this.#isolated.has(from) && !this.#isolated.has(to);
+  #transportOf(from: MemberId, process: { readonly isDead: boolean }): Transport {
+    const reaches = (to: MemberId): boolean => !this.#isolated.has(from) && !this.#isolated.has(to);
     let peers: Configuration = [];
     return {
       hold: () => () => {},
@@ -283,7 +283,7 @@ export function put(key: string, value: string): Command {
 /** Puts `count` keys, beginning with k<first>, and expects all puts to succeed. */
 export async function fill(
   cluster: NodeCluster,
-  leader: ServerId,
+  leader: MemberId,
   count: number,
   { first = 0, valueLength = 20 } = {},
 ): Promise<void> {

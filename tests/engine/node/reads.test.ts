@@ -1,22 +1,22 @@
 /** Linearizable reads. Server 0 leads at first. */
 import { describe, expect, test } from "bun:test";
 import type { Readiness } from "../../../src/engine/node/linearizable-reads.ts";
-import type { ServerId } from "../../../src/engine/raft/entry.ts";
+import type { MemberId } from "../../../src/engine/raft/entry.ts";
 import { fill, ledByServer0, type NodeCluster, put } from "./node-cluster.ts";
 
 /** Reads a key linearizably from server `id`. */
-async function read(cluster: NodeCluster, id: ServerId, key: string): Promise<string | undefined> {
+async function read(cluster: NodeCluster, id: MemberId, key: string): Promise<string | undefined> {
   const outcome = await cluster.finish(cluster.node(id).read());
   expect(outcome).toEqual({ kind: "ready" });
   return cluster.node(id).get(key);
 }
 
-async function write(cluster: NodeCluster, id: ServerId, key: string, value: string): Promise<void> {
+async function write(cluster: NodeCluster, id: MemberId, key: string, value: string): Promise<void> {
   expect(await cluster.finish(cluster.node(id).execute(put(key, value)))).toMatchObject({ kind: "done" });
 }
 
 /** Begins a read. `outcome` is null until it is settled. */
-function begin(cluster: NodeCluster, id: ServerId): { outcome: Readiness | null } {
+function begin(cluster: NodeCluster, id: MemberId): { outcome: Readiness | null } {
   const reading: { outcome: Readiness | null } = { outcome: null };
   void cluster
     .node(id)
@@ -26,7 +26,7 @@ function begin(cluster: NodeCluster, id: ServerId): { outcome: Readiness | null 
 }
 
 /** Drops entries and new commit indexes on their way to server `id`, but not heartbeats. */
-function withholdEntries(cluster: NodeCluster, id: ServerId): void {
+function withholdEntries(cluster: NodeCluster, id: MemberId): void {
   const { commitIndex } = cluster.node(id).status();
   cluster.intercept = (_from, to, request) => {
     if (to !== id || request.kind !== "appendEntries") return request;
@@ -35,7 +35,7 @@ function withholdEntries(cluster: NodeCluster, id: ServerId): void {
 }
 
 /** Isolates server 0, and writes `value` to `key` with the next leader. */
-async function deposeServer0(cluster: NodeCluster, key: string, value: string): Promise<ServerId> {
+async function deposeServer0(cluster: NodeCluster, key: string, value: string): Promise<MemberId> {
   cluster.isolate(0);
   await cluster.until(() => [1, 2].some((id) => cluster.isReady(id)));
   const leader = cluster.isReady(1) ? 1 : 2;

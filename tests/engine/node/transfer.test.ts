@@ -2,10 +2,10 @@
 import { describe, expect, test } from "bun:test";
 import type { TransferOutcome } from "../../../src/engine/node/pending-transfers.ts";
 import type { CommandOutcome } from "../../../src/engine/node/pending-proposals.ts";
-import type { ServerId } from "../../../src/engine/raft/entry.ts";
+import type { MemberId } from "../../../src/engine/raft/entry.ts";
 import { fill, ledByServer0, type NodeCluster, put } from "./node-cluster.ts";
 
-function transfer(cluster: NodeCluster, id: ServerId, to: ServerId | null): Promise<TransferOutcome> {
+function transfer(cluster: NodeCluster, id: MemberId, to: MemberId | null): Promise<TransferOutcome> {
   return cluster.finish(cluster.node(id).transferLeadership(to));
 }
 
@@ -142,7 +142,7 @@ describe("a leader that is stopped", () => {
     const cluster = await ledByServer0(3);
     const kinds = new Set<string>();
     const running = { over: false };
-    let at: ServerId = 0;
+    let at: MemberId = 0;
     const client = async (name: string): Promise<number> => {
       let done = 0;
       while (!running.over) {

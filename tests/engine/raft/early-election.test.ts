@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
-import type { ServerId } from "../../../src/engine/raft/entry.ts";
+import type { MemberId } from "../../../src/engine/raft/entry.ts";
 import { TestServer } from "./harness.ts";
 import { appendEntries, logOf, type Position, requestVote, voteReply } from "./raft-values.ts";
 
@@ -18,7 +18,7 @@ function withEvidence(server = follower()): TestServer {
   return server;
 }
 
-function grantsPreVote(server: TestServer, rival: ServerId, last: Position): boolean {
+function grantsPreVote(server: TestServer, rival: MemberId, last: Position): boolean {
   const reply = server.answerTo(requestVote(2, rival, last, { preVote: true }));
   return reply.kind === "requestVoteReply" && reply.voteGranted;
 }

@@ -1,6 +1,6 @@
 import { assert, defined } from "../../../src/base/assert.ts";
 import type { Batch, OutgoingRequest, RpcId } from "../../../src/engine/raft/batch.ts";
-import type { ServerId, Term } from "../../../src/engine/raft/entry.ts";
+import type { MemberId, Term } from "../../../src/engine/raft/entry.ts";
 import type { Reply, Request } from "../../../src/engine/raft/message.ts";
 import { ManualServer } from "../../../src/sim/scenario/manual-server.ts";
 import { accepted, installReply, voteReply } from "./raft-values.ts";
@@ -30,7 +30,7 @@ export class TestServer extends ManualServer {
     return defined(this.replies.get(rpc), "an answer when all is durable");
   }
 
-  receive(from: ServerId, request: Request, reply: Reply): void {
+  receive(from: MemberId, request: Request, reply: Reply): void {
     this.turn((raft) => raft.handleReply(from, request, reply));
   }
 
@@ -59,7 +59,7 @@ export class TestServer extends ManualServer {
    * Lets `followers`, by default all, accept every request until no more are sent. Requests to other followers are
    * lost. Returns all these requests.
    */
-  acceptAll(...followers: readonly ServerId[]): readonly OutgoingRequest[] {
+  acceptAll(...followers: readonly MemberId[]): readonly OutgoingRequest[] {
     const all: OutgoingRequest[] = [];
     while (this.outbox.length > 0) {
       const sent = this.takeSent();

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
-import { entryByteLength, type ServerId } from "../../../src/engine/raft/entry.ts";
+import { entryByteLength, type MemberId } from "../../../src/engine/raft/entry.ts";
 import type { AppendEntries } from "../../../src/engine/raft/message.ts";
 import { TestServer } from "./harness.ts";
 import { command } from "../../../src/sim/scenario/text-command.ts";
@@ -18,19 +18,19 @@ import {
 const fiveVoters = { voters: [0, 1, 2, 3, 4] };
 
 /** Removes everything from the outbox and returns the AppendEntries for `to`. */
-function sentTo(leader: TestServer, to: ServerId): readonly AppendEntries[] {
+function sentTo(leader: TestServer, to: MemberId): readonly AppendEntries[] {
   return appendsIn(leader.takeSent(), to);
 }
 
 /** Empties the outbox and returns the only AppendEntries with entries for `to`. */
-function theAppend(leader: TestServer, to: ServerId): AppendEntries {
+function theAppend(leader: TestServer, to: MemberId): AppendEntries {
   const appends = sentTo(leader, to).filter(({ entries }) => entries.length > 0);
   expect(appends).toHaveLength(1);
   return defined(appends[0], "an AppendEntries");
 }
 
 /** Returns how many ticks a new leader continues to lead while only `followers` reply. */
-function ticksLed(followers: readonly ServerId[], reply = accepted(1)): number {
+function ticksLed(followers: readonly MemberId[], reply = accepted(1)): number {
   const leader = new TestServer(fiveVoters).lead();
   leader.takeSent();
   for (let ticks = 0; ticks < 100; ticks += 1) {

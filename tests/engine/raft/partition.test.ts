@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import type { ServerId } from "../../../src/engine/raft/entry.ts";
+import type { MemberId } from "../../../src/engine/raft/entry.ts";
 import type { Message } from "../../../src/sim/scenario/cluster.ts";
 import type { ManualServer } from "../../../src/sim/scenario/manual-server.ts";
 import { logOf } from "./raft-values.ts";
@@ -169,7 +169,7 @@ function figure8c(): { readonly cluster: TestCluster; readonly held: () => reado
     ],
   });
   cluster.partition([0, 1, 2]);
-  const isBehind = (id: ServerId): boolean => cluster.server(id).log.length < 2;
+  const isBehind = (id: MemberId): boolean => cluster.server(id).log.length < 2;
   const takesEffect = ({ to, reply, call: { request } }: Message): boolean =>
     reply === null &&
     !isBehind(to) &&
@@ -192,7 +192,7 @@ function forgetLeader(cluster: TestCluster): void {
 }
 
 /** Advances only this server's time, through two elections: in the first it may learn of a higher term. */
-function stand(cluster: TestCluster, id: ServerId): void {
+function stand(cluster: TestCluster, id: MemberId): void {
   for (let ticks = 0; ticks < 2 * TIMEOUT_TICKS && cluster.server(id).status.role !== "leader"; ticks += 1) {
     cluster.tick(id);
     cluster.settle();

@@ -1,6 +1,6 @@
 import type { OutgoingRequest } from "../../../src/engine/raft/batch.ts";
 import { type Configuration, initialConfiguration } from "../../../src/engine/raft/configuration.ts";
-import type { Entry, LogIndex, ServerId, Term } from "../../../src/engine/raft/entry.ts";
+import type { Entry, LogIndex, MemberId, Term } from "../../../src/engine/raft/entry.ts";
 import type { HardState } from "../../../src/engine/raft/hard-state.ts";
 import type {
   AppendEntries,
@@ -26,7 +26,7 @@ export function logOf(...terms: readonly Term[]): readonly Entry[] {
 }
 
 /** The state of a server that does not abstain. */
-export function hardState(currentTerm: Term, votedFor: ServerId | null = null): HardState {
+export function hardState(currentTerm: Term, votedFor: MemberId | null = null): HardState {
   return { currentTerm, votedFor, abstainsUntil: null };
 }
 
@@ -35,7 +35,7 @@ export type Position = readonly [index: LogIndex, term: Term];
 
 export function requestVote(
   term: Term,
-  candidateId: ServerId,
+  candidateId: MemberId,
   last: Position,
   options: { readonly preVote?: boolean } = {},
 ): RequestVote {
@@ -49,7 +49,7 @@ export function appendEntries(
   term: Term,
   prev: Position,
   rest: {
-    readonly leaderId?: ServerId;
+    readonly leaderId?: MemberId;
     readonly terms?: readonly Term[];
     readonly leaderCommit?: LogIndex;
   } = {},
@@ -91,7 +91,7 @@ export function refusedForSpace(term: Term): AppendEntriesReply {
 export function installSnapshot(
   term: Term,
   at: Position,
-  leaderId: ServerId = 1,
+  leaderId: MemberId = 1,
   configuration: Configuration = initialConfiguration([0, 1, 2]),
 ): InstallSnapshot {
   return {
@@ -103,12 +103,12 @@ export function installSnapshot(
   };
 }
 
-export function timeoutNow(term: Term, leaderId: ServerId = 1): TimeoutNow {
+export function timeoutNow(term: Term, leaderId: MemberId = 1): TimeoutNow {
   return { kind: "timeoutNow", term, leaderId };
 }
 
 /** Returns a configuration without addresses. */
-export function members(voters: readonly ServerId[], nonVoters: readonly ServerId[] = []): Configuration {
+export function members(voters: readonly MemberId[], nonVoters: readonly MemberId[] = []): Configuration {
   return initialConfiguration([...voters, ...nonVoters]).map(({ id, address }) => ({
     id,
     address,
@@ -129,7 +129,7 @@ export function voteReply(term: Term, voteGranted: boolean) {
 }
 
 /** Returns the AppendEntries among `requests`, or only those for `to`. */
-export function appendsIn(requests: readonly OutgoingRequest[], to?: ServerId): readonly AppendEntries[] {
+export function appendsIn(requests: readonly OutgoingRequest[], to?: MemberId): readonly AppendEntries[] {
   return requests
     .filter((outgoing) => to === undefined || outgoing.to === to)
     .map(({ request }) => request)

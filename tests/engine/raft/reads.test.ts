@@ -1,29 +1,29 @@
 import { describe, expect, test } from "bun:test";
 import type { OutgoingRequest } from "../../../src/engine/raft/batch.ts";
-import type { ServerId } from "../../../src/engine/raft/entry.ts";
+import type { MemberId } from "../../../src/engine/raft/entry.ts";
 import { TestServer } from "./harness.ts";
 import { accepted, appendEntries, appendsIn, members, refusedForSpace, refused } from "./raft-values.ts";
 
 const fiveVoters = { voters: [0, 1, 2, 3, 4] };
 
-function answer(leader: TestServer, sent: readonly OutgoingRequest[], ...from: readonly ServerId[]) {
+function answer(leader: TestServer, sent: readonly OutgoingRequest[], ...from: readonly MemberId[]) {
   for (const { to, request } of sent)
     if (from.includes(to)) leader.receive(to, request, accepted(request.term));
 }
 
 /** Lets `count` heartbeats pass that only `from` answers. */
-function answerHeartbeats(leader: TestServer, count: number, from: ServerId): void {
+function answerHeartbeats(leader: TestServer, count: number, from: MemberId): void {
   for (let heartbeat = 0; heartbeat < count; heartbeat += 1) {
     leader.tick(3);
     answer(leader, leader.takeSent(), from);
   }
 }
 
-function indexFor(server: TestServer, id: ServerId, term = 1) {
+function indexFor(server: TestServer, id: MemberId, term = 1) {
   return server.turn((raft) => raft.readIndexFor({ id, term }));
 }
 
-function askedIn(sent: readonly OutgoingRequest[]): readonly ServerId[] {
+function askedIn(sent: readonly OutgoingRequest[]): readonly MemberId[] {
   return sent.map(({ to }) => to);
 }
 

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
-import type { ServerId, Term } from "../../../src/engine/raft/entry.ts";
+import type { MemberId, Term } from "../../../src/engine/raft/entry.ts";
 import { TestServer } from "./harness.ts";
 import { COMMAND_BYTES, command } from "../../../src/sim/scenario/text-command.ts";
 import { accepted, appendEntries, appendsIn, entriesOf, logOf, refused, shapeOf } from "./raft-values.ts";
@@ -9,7 +9,7 @@ import type { RaftOptions } from "../../../src/engine/raft/options.ts";
 
 const ones = (count: number): readonly Term[] => Array.from({ length: count }, () => 1);
 
-function sentTo(leader: TestServer, to: ServerId) {
+function sentTo(leader: TestServer, to: MemberId) {
   return appendsIn(leader.takeSent(), to);
 }
 

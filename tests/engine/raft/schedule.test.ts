@@ -10,7 +10,7 @@ import type { Random } from "../../../src/base/random.ts";
 import { memberOf, votersOf } from "../../../src/engine/raft/configuration.ts";
 import type { Request } from "../../../src/engine/raft/message.ts";
 import { hasMajority } from "../../../src/engine/raft/quorum.ts";
-import type { ServerId } from "../../../src/engine/raft/entry.ts";
+import type { MemberId } from "../../../src/engine/raft/entry.ts";
 import type { Message } from "../../../src/sim/scenario/cluster.ts";
 import type { ManualServer } from "../../../src/sim/scenario/manual-server.ts";
 import { TestCluster } from "./test-cluster.ts";
@@ -106,7 +106,7 @@ function changeLinks(cluster: TestCluster, server: ManualServer): void {
   if (random.chance(0.6)) return cluster.healLinks();
   if (random.chance(0.4))
     return cluster.partition(servers.map(({ id }) => id).filter(() => random.chance(0.5)));
-  const peer: ServerId = random.int(0, servers.length - 1);
+  const peer: MemberId = random.int(0, servers.length - 1);
   return cluster.cut(server.id, peer);
 }
 

@@ -1,5 +1,5 @@
 import { assert, defined } from "../../../src/base/assert.ts";
-import type { ServerId } from "../../../src/engine/raft/entry.ts";
+import type { MemberId } from "../../../src/engine/raft/entry.ts";
 import { Cluster, type Message } from "../../../src/sim/scenario/cluster.ts";
 import type { ManualServer } from "../../../src/sim/scenario/manual-server.ts";
 
@@ -8,7 +8,7 @@ export class TestCluster extends Cluster {
   /** How often the disk of a leader became full. */
   fullLeaders = 0;
 
-  override fillDisk(id: ServerId): void {
+  override fillDisk(id: MemberId): void {
     if (this.server(id).status.role === "leader") this.fullLeaders += 1;
     super.fillDisk(id);
   }
@@ -18,7 +18,7 @@ export class TestCluster extends Cluster {
     this.giveUp(message.call);
   }
 
-  isolate(id: ServerId): void {
+  isolate(id: MemberId): void {
     this.partition([id]);
   }
 

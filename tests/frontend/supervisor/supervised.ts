@@ -1,7 +1,7 @@
 import { mkdtemp, readdir, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { NO_TRUST } from "../../../src/auth/identity.ts";
+import { NO_AUTHENTICATOR } from "../../../src/auth/identity.ts";
 import type { Cluster } from "../../../src/client/cluster.ts";
 import { deadlineIn, type Deadline } from "../../../src/base/deadline.ts";
 import { parseConfig, type Config } from "../../../src/base/config/config.ts";
@@ -58,7 +58,7 @@ active = 0,1,2
 `,
       "config.ini",
     );
-    this.#current = new CurrentCluster(NO_TRUST, {
+    this.#current = new CurrentCluster(NO_AUTHENTICATOR, {
       onMembers: (cluster) => this.#supervisor?.follow(cluster),
     });
     this.membership = new Membership(this.#current);
@@ -89,7 +89,7 @@ active = 0,1,2
     await this.#supervisor?.release();
     this.#current.set(null);
     this.#supervisor = new Supervisor({
-      trust: NO_TRUST,
+      authenticator: NO_AUTHENTICATOR,
       config: this.#config,
       fs,
       command: FAKE_COMMAND,

@@ -156,8 +156,8 @@ test("a failed call has the status, the message and the trailers of the error", 
     }),
   });
   const client = newClient(port);
-  const { error, isUnseen } = await call(client, "/test.Service/Fail");
-  expect([error?.status, error?.message, isUnseen]).toEqual([STATUS.aborted, message, false]);
+  const { error, isUnprocessed } = await call(client, "/test.Service/Fail");
+  expect([error?.status, error?.message, isUnprocessed]).toEqual([STATUS.aborted, message, false]);
 
   const later = await call(client, "/test.Service/FailLater");
   expect([later.error?.status, later.error?.message]).toEqual([STATUS.dataLoss, message]);
@@ -183,8 +183,8 @@ test("a call ends at its deadline, on both sides", async () => {
   const client = newClient(port);
   await call(client, ECHO);
   for (const path of ["/test.Service/Never", "/test.Service/Wait"]) {
-    const { error, isUnseen } = await call(client, path, "", { timeoutMs: 100 });
-    expect([error?.status, isUnseen]).toEqual([STATUS.deadlineExceeded, false]);
+    const { error, isUnprocessed } = await call(client, path, "", { timeoutMs: 100 });
+    expect([error?.status, isUnprocessed]).toEqual([STATUS.deadlineExceeded, false]);
   }
   await waitFor("the handler is told", () => aborted.length === 1);
 });

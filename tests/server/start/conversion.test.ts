@@ -1,7 +1,7 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtemp, readdir, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
-import { Trust } from "../../../src/auth/identity.ts";
+import { Authenticator } from "../../../src/auth/identity.ts";
 import { Addresses } from "../../../src/client/addresses.ts";
 import { defaultConfig } from "../../../src/base/config/config.ts";
 import { convertedMembers } from "../../../src/etcd-files/converted-cluster.ts";
@@ -46,7 +46,7 @@ async function converted(name: string, stop: AbortSignal = new AbortController()
     id,
     addresses: new Addresses(defaultConfig(), via),
     system: OS_SYSTEM,
-    trust: new Trust({ dialer: PLAIN_DIALER, secretPath: `${directory}/secret` }),
+    authenticator: new Authenticator({ dialer: PLAIN_DIALER, secretPath: `${directory}/secret` }),
     tls: null,
     hosts: ["127.0.0.1"],
     port: basePort + id,

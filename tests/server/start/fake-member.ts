@@ -1,4 +1,4 @@
-import { NO_TRUST } from "../../../src/auth/identity.ts";
+import { NO_AUTHENTICATOR } from "../../../src/auth/identity.ts";
 import { parseConfig } from "../../../src/base/config/config.ts";
 import type { PeerAddress } from "../../../src/base/config/peers.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
@@ -109,7 +109,7 @@ export function newServer(basePort: number, id: number, fs = new MemoryDisk().mo
     id,
     addresses,
     system: OS_SYSTEM,
-    trust: NO_TRUST,
+    authenticator: NO_AUTHENTICATOR,
     tls: null,
     hosts: ["127.0.0.1"],
     port: basePort + id,

@@ -4,7 +4,7 @@ import { createServerStorage } from "../../../src/engine/storage/server-storage.
 import { readIdentities } from "../../../src/engine/storage/state-file.ts";
 import { ForceMark } from "../../../src/client/forcing.ts";
 import type { RaftStatus } from "../../../src/engine/raft/raft.ts";
-import { createOrForce, untilLeftBehind } from "../../../src/server/start/forcing.ts";
+import { createOrForce, untilClusterReplaced } from "../../../src/server/start/forcing.ts";
 import type { NewServer } from "../../../src/server/start/new-server.ts";
 import { freePorts } from "../../cluster/harness/free-ports.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
@@ -63,7 +63,7 @@ test("B7: a member stops beside the survivor of its cluster, but not beside that
   const pollOnce = (clusterId: string): Promise<void> => {
     const stop = new AbortController();
     const status = () => (stop.abort(), { id: 0, leaderId: null, configuration } as RaftStatus);
-    return untilLeftBehind(
+    return untilClusterReplaced(
       { clock: systemClock, ...newServer(basePort, 0), node: { status }, clusterId },
       stop.signal,
     );

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { connect } from "node:http2";
-import { NO_TRUST } from "../../../src/auth/identity.ts";
+import { NO_AUTHENTICATOR } from "../../../src/auth/identity.ts";
 import { NO_SITES } from "../../../src/api/http/other-sites.ts";
 import { holdingPort, type NewServer } from "../../../src/server/start/new-server.ts";
 import { failureLine } from "../../cli/command-answer.ts";
@@ -24,7 +24,7 @@ test("a server that waits for its cluster is alive on all ports, and its clients
   });
   const server: Partial<NewServer> = {
     system: OS_SYSTEM,
-    trust: NO_TRUST,
+    authenticator: NO_AUTHENTICATOR,
     id: 0,
     hosts,
     port,
@@ -43,8 +43,8 @@ test("a server that waits for its cluster is alive on all ports, and its clients
     );
     session.destroy();
     expect(headers).toMatchObject({ ":status": 200 });
-    const { isUnseen } = await call(newClient(client), "/etcdserverpb.KV/Put", "", { timeoutMs: 100 });
-    expect(isUnseen).toBe(true);
+    const { isUnprocessed } = await call(newClient(client), "/etcdserverpb.KV/Put", "", { timeoutMs: 100 });
+    expect(isUnprocessed).toBe(true);
     for (const each of [port, client]) {
       // At the client port, the command asks over HTTP when its timeout has passed.
       const timeout = each === client ? "0.3" : "60";

@@ -75,7 +75,7 @@ export const membershipMutants: readonly Mutant[] = [
     name: "snapshot-without-members",
     rule: "S5",
     what: "A server does not load the members from its snapshot when it starts.",
-    file: "src/engine/node/resumption.ts",
+    file: "src/engine/node/startup-read-barrier.ts",
     find: "configuration: snapshot?.configuration ?? identity.members,",
     replace: "configuration: identity.members,",
   },

@@ -16,7 +16,7 @@ export const restartMutants: readonly Mutant[] = [
     name: "resumes-at-log-end",
     rule: "P12",
     what: "After a crash, a server serves as soon as it has applied its own log.",
-    file: "src/engine/node/resumption.ts",
+    file: "src/engine/node/startup-read-barrier.ts",
     find: "isOnlyVoter(status) ? status.lastLogIndex : Infinity",
     replace: "status.lastLogIndex",
     focus: POWER_LOSSES,
@@ -53,7 +53,7 @@ export const restartMutants: readonly Mutant[] = [
     rule: "P14",
     what: "A rebuild takes the last readable entry for the end of the log.",
     file: "src/engine/storage/rebuild/rebuild.ts",
-    find: "const lastIndex = lastIndexBeforeDamage(remains);",
+    find: "const lastIndex = lastIndexBeforeDamage(recoverable);",
     replace: "const lastIndex = log.at(-1)?.lastIndex ?? null;",
   },
   {

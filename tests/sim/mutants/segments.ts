@@ -71,8 +71,8 @@ export const segmentMutants: readonly Mutant[] = [
     also: [
       {
         file: "src/engine/storage/running-storage.ts",
-        find: "await patientFs.syncDirectory(directory);",
-        replace: "if (segments === null) await patientFs.syncDirectory(directory);",
+        find: "await retryingFs.syncDirectory(directory);",
+        replace: "if (segments === null) await retryingFs.syncDirectory(directory);",
       },
     ],
     focus: CHECKPOINTS,

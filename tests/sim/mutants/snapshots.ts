@@ -21,7 +21,7 @@ export const snapshotMutants: readonly Mutant[] = [
     file: "src/engine/storage/running-storage.ts",
     find: "    await save({ snapshot: name,",
     replace:
-      "    if (previous !== null) await patientFs.removeFile(`${directory}/${previous.name}`);\n    await save({ snapshot: name,",
+      "    if (previous !== null) await retryingFs.removeFile(`${directory}/${previous.name}`);\n    await save({ snapshot: name,",
     focus: SNAPSHOT_CRASHES,
   },
   {
@@ -47,7 +47,7 @@ export const snapshotMutants: readonly Mutant[] = [
     rule: "P2",
     what: "The directory is not synced before the state file names a new snapshot.",
     file: "src/engine/storage/running-storage.ts",
-    find: "    await patientFs.syncDirectory(directory);\n    await save(",
+    find: "    await retryingFs.syncDirectory(directory);\n    await save(",
     replace: "    await save(",
     focus: SNAPSHOT_CRASHES,
   },

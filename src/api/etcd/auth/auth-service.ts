@@ -7,8 +7,8 @@ import { permissionFields } from "../../../engine/kv/auth/permission-message.ts"
 import { ACCESS, type Permission } from "../../../engine/kv/auth/permission.ts";
 import { isEmptyRange } from "../../../engine/kv/key-range.ts";
 import { rangeOf } from "../../../engine/kv/txn/transaction-codec.ts";
-import { tokenOf, type Trust } from "../../../auth/identity.ts";
-import { NO_NEEDS } from "../../../auth/rights.ts";
+import { tokenOf, type Authenticator } from "../../../auth/identity.ts";
+import { NO_PERMISSIONS } from "../../../auth/rights.ts";
 import type { GrpcError } from "../../../net/grpc/status.ts";
 import type { Fields, Etcd } from "../../../net/wire/etcd-codec.ts";
 import { argumentError, etcdError } from "../../../net/wire/etcd-errors.ts";
@@ -22,7 +22,7 @@ import { RPC } from "../../../net/methods.ts";
 import type { Declaration } from "../../../net/declaration.ts";
 
 export interface AuthContext extends EtcdContext {
-  readonly trust: Trust;
+  readonly authenticator: Authenticator;
   readonly passwords: Passwords;
   readonly tokens: Tokens;
   /** Resolves when the users and roles that this server has applied are saved. */
@@ -58,7 +58,7 @@ function changing<Request extends Named>(
   return serveUnary(context, rpc, async (request, call, bytes) => {
     checkName(request);
     // The rights come first, so that other callers cannot keep this server busy with hashes.
-    await access.ready(call, NO_NEEDS);
+    await access.ready(call, NO_PERMISSIONS);
     const content = { kind: "auth", change: await changeOf(request) } as const;
     keepAuthRequest(content.change, [rpc.path, bytes]);
     const response = await access.write(call, content);
@@ -132,13 +132,13 @@ export function authService(context: AuthContext): readonly ServedMethod[] {
   ) => {
     checkName({ user });
     if (bytes.length > 2 * MAX_PASSWORD_BYTES) throw etcdError("request is too large");
-    await access.ready(call, NO_NEEDS);
+    await access.ready(call, NO_PERMISSIONS);
     const { auth } = machine;
     if (!auth.isEnabled) throw etcdError("authentication is not enabled");
     const { passwordHash = null, passwordRevision = 0 } = auth.users.get(user) ?? {};
     call.memory.releaseClaim();
     const isCorrect = await context.passwords
-      .isCorrect(user, password, passwordHash, context.trust.clientAddressOf(call), call)
+      .isCorrect(user, password, passwordHash, context.authenticator.clientAddressOf(call), call)
       .catch((error: GrpcError) => Promise.reject(call.isOver ? error : context.rights.refused(call, error)));
     if (!isCorrect) {
       throw context.rights.refused(call, etcdError("authentication failed, invalid user ID or password"));

@@ -1,7 +1,7 @@
 /** Alarms that clients activate are replicated. A full disk is listed as an alarm, too, and ends by itself. */
 import { isSameAlarm, NO_SPACE, type Alarm } from "../../../engine/kv/cluster-info.ts";
 import type { Node } from "../../../engine/node/node.ts";
-import { NO_NEEDS } from "../../../auth/rights.ts";
+import { NO_PERMISSIONS } from "../../../auth/rights.ts";
 import { encodeFields, fieldsIn, type Etcd } from "../../../net/wire/etcd-codec.ts";
 import { argumentError, etcdError } from "../../../net/wire/etcd-errors.ts";
 import { alarmMemberOf } from "../../../engine/node/checks/corruption-alarms.ts";
@@ -59,13 +59,13 @@ export function alarmMethod(context: AlarmContext): ServedMethod {
       await access.write(call, { kind: "clusterInfo", change: { kind: "alarm", alarm, isActive } });
       return respond([alarm]);
     }
-    rights.check(call, NO_NEEDS);
+    rights.check(call, NO_PERMISSIONS);
     // "etcdctl endpoint health" relies on this call, which at etcd needs a write.
     if (node.health.stall !== null) throw etcdError("request timed out");
     // Lists the full disk of this server, or else that of the leader, which stops all writes.
     const { diskFull } = node.status();
     if (diskFull) await access.resumed(call);
-    const fields = diskFull ? list(bytes) : await listAtLeader(call, bytes, NO_NEEDS);
+    const fields = diskFull ? list(bytes) : await listAtLeader(call, bytes, NO_PERMISSIONS);
     return Buffer.concat([headers.field(machine.revision), fields]);
   };
   return serveUnary(context, RPC.Maintenance.Alarm, serve);

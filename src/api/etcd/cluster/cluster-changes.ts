@@ -1,18 +1,18 @@
 /** The calls of etcd's clients that change the members of the cluster, or its leader. The leader makes the change. */
-import type { Trust } from "../../../auth/identity.ts";
+import type { Authenticator } from "../../../auth/identity.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { MemberAttributes } from "../../../engine/kv/cluster-info.ts";
 import { pause } from "../../../engine/node/clock.ts";
 import type { ChangeRefusal, ConfigurationChange } from "../../../engine/raft/configuration.ts";
-import type { ServerId } from "../../../engine/raft/entry.ts";
+import type { MemberId } from "../../../engine/raft/entry.ts";
 import { askStatus } from "../../../net/probe.ts";
 import { commitChange } from "../../configuration-change.ts";
 import { peerAddressOf, UNSTARTED } from "../../members.ts";
-import { NO_NEEDS } from "../../../auth/rights.ts";
+import { NO_PERMISSIONS } from "../../../auth/rights.ts";
 import { memberFields, type ClusterContext } from "./cluster-service.ts";
 import { encodeFields, fieldIn, fieldsIn, type Fields } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, type EtcdErrorText } from "../../../net/wire/etcd-errors.ts";
-import type { Answerer } from "../../../routing/leader-desk.ts";
+import type { Answerer } from "../../../routing/forward-handler.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
 import { decoded } from "../../../net/requests/request-cursor.ts";
@@ -28,7 +28,7 @@ const MAX_PEER_URLS = 16;
 const NO_FIELDS = Buffer.alloc(0);
 
 interface ChangeContext extends ClusterContext {
-  readonly trust: Trust;
+  readonly authenticator: Authenticator;
   readonly deadlineMs: number;
 }
 
@@ -54,7 +54,7 @@ export function clusterChanges(context: Omit<ChangeContext, "deadlineMs">): read
     };
     const ask = access.atLeader(path, answerer, { isChange: true });
     const serve: Handler = async (_, call, request) => {
-      const fields = await ask(call, request, NO_NEEDS);
+      const fields = await ask(call, request, NO_PERMISSIONS);
       return Buffer.concat([headers.field(0), fields]);
     };
     return serveUnary<unknown>(context, RPC.Cluster[name], serve);
@@ -67,7 +67,7 @@ export function clusterChanges(context: Omit<ChangeContext, "deadlineMs">): read
     throw etcdError(outcome.kind === "refused" ? "bad leader transferee" : "request timed out");
   };
   const askToTransfer = access.atLeader(RPC.Maintenance.MoveLeader.path, transfer, { isChange: true });
-  const moveLeader: Handler = (_, call, request) => askToTransfer(call, request, NO_NEEDS);
+  const moveLeader: Handler = (_, call, request) => askToTransfer(call, request, NO_PERMISSIONS);
 
   return [
     change("MemberAdd", add),
@@ -125,7 +125,7 @@ function serverOf(
   { members }: ClusterContext,
   memberId: bigint,
   ifUnknown: EtcdErrorText = "member not found",
-): ServerId {
+): MemberId {
   const id = members.serverIdOf(memberId);
   if (id === null) throw etcdError(ifUnknown);
   return id;
@@ -139,7 +139,7 @@ async function commit(context: ChangeContext, change: ConfigurationChange): Prom
 
 async function record(
   { node }: ChangeContext,
-  id: ServerId,
+  id: MemberId,
   attributes: Partial<MemberAttributes>,
 ): Promise<void> {
   const change = { kind: "member", id, attributes } as const;
@@ -160,14 +160,14 @@ async function recordSchemes(context: ChangeContext, newUrls: readonly string[])
  * would be unreachable there.
  */
 async function requireFreeAddress(
-  { members, clusterId, clock, trust }: ChangeContext,
-  id: ServerId,
+  { members, clusterId, clock, authenticator }: ChangeContext,
+  id: MemberId,
   address: string,
 ): Promise<void> {
   const isListed = members.list().some((member) => member.address === address);
   if (isListed) throw etcdError(REFUSALS.addressTaken);
   for (let probes = 0; probes < MAX_PROBES; probes++) {
-    const status = await askStatus(trust.dialer, address, PROBE_TIMEOUT_MS);
+    const status = await askStatus(authenticator.dialer, address, PROBE_TIMEOUT_MS);
     if (status instanceof RaftKvError || status.clusterId !== clusterId || status.id === id) return;
     await pause(clock, PROBE_PAUSE_MS);
   }

@@ -5,7 +5,7 @@ import type { Node } from "../../../engine/node/node.ts";
 import { serverHealth } from "../../http/member-health.ts";
 import type { Members } from "../../members.ts";
 import { hangs, serverProblems } from "../../../client/problems.ts";
-import { NO_NEEDS } from "../../../auth/rights.ts";
+import { NO_PERMISSIONS } from "../../../auth/rights.ts";
 import { alarmText } from "./alarm-service.ts";
 import type { Etcd } from "../../../net/wire/etcd-codec.ts";
 import { ETCD_VERSION } from "../header.ts";
@@ -31,15 +31,15 @@ export function clusterService(context: ClusterContext): readonly ServedMethod[]
   const { headers, node, machine, access, rights, members, capacity, clock } = context;
 
   const memberList: Handler<Etcd["MemberListRequest"]> = async ({ linearizable }, call) => {
-    if (linearizable) await access.ready(call, NO_NEEDS);
+    if (linearizable) await access.ready(call, NO_PERMISSIONS);
     else await access.resumed(call);
-    rights.check(call, NO_NEEDS);
+    rights.check(call, NO_PERMISSIONS);
     return headers.message(0, "MemberListResponse", { members: memberFields(members) });
   };
 
   const status: Handler = async (_, call) => {
     await access.resumed(call);
-    rights.check(call, NO_NEEDS);
+    rights.check(call, NO_PERMISSIONS);
     const { leaderId, currentTerm, lastLogIndex, configuration, id, diskFull } = node.status();
     const { fileBytes, liveBytes } = machine.store.usage;
     const isLearner = configuration.some((member) => member.id === id && !member.voter);
@@ -69,7 +69,7 @@ export function clusterService(context: ClusterContext): readonly ServedMethod[]
 
   // Space comes back by itself. This waits for that, so that an alarm NOSPACE which is disarmed next does not return.
   const defragment: Handler = async (_, call) => {
-    rights.check(call, NO_NEEDS);
+    rights.check(call, NO_PERMISSIONS);
     const endMs = clock.nowMs() + MAX_DEFRAGMENT_MS;
     for (
       let before = -1;

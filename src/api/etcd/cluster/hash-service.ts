@@ -4,7 +4,7 @@ import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import { revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import type { StateHasher } from "../../../engine/node/checks/state-hasher.ts";
-import { NO_NEEDS } from "../../../auth/rights.ts";
+import { NO_PERMISSIONS } from "../../../auth/rights.ts";
 import { inSteps } from "../long-range.ts";
 import type { EtcdContext } from "../context.ts";
 import type { Etcd } from "../../../net/wire/etcd-codec.ts";
@@ -32,7 +32,7 @@ export function hashService(context: EtcdContext, hasher: StateHasher): readonly
 function hash(context: EtcdContext): Handler {
   return async (_, call) => {
     const { access, machine, headers } = context;
-    await access.local(call, NO_NEEDS);
+    await access.local(call, NO_PERMISSIONS);
     const { revision } = machine;
     return headers.message(revision, "HashResponse", {
       hash: await hashAt(context, revision, call, indexHash),
@@ -44,7 +44,7 @@ function hashKv(context: EtcdContext, hasher: StateHasher): Handler<Etcd["HashKV
   return async (request, call) => {
     const { access, machine, headers } = context;
     const wanted = nearestInteger(request.revision);
-    await access.local(call, NO_NEEDS);
+    await access.local(call, NO_PERMISSIONS);
     if (call.header(STATE_HASH_HEADER) !== null) {
       const state = await hasher.withoutKeys(wanted);
       if (state === null) throw new GrpcError(STATUS.unavailable, "the member stops, or installs a snapshot");

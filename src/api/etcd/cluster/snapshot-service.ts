@@ -20,7 +20,7 @@ import type { Node } from "../../../engine/node/node.ts";
 import type { FileChunk } from "../../../etcd-files/bbolt/bulk-writer.ts";
 import { etcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
 import type { SnapshotHeader } from "../../../engine/storage/snapshot/snapshot-file.ts";
-import { NO_NEEDS } from "../../../auth/rights.ts";
+import { NO_PERMISSIONS } from "../../../auth/rights.ts";
 import { RETRY_MS } from "../../../routing/write-routing.ts";
 import { explained, untilChanged } from "../damaged-value.ts";
 import { ETCD_VERSION } from "../header.ts";
@@ -66,7 +66,7 @@ async function sendBackup(context: SnapshotContext, stream: ServerStream): Promi
   const { call } = stream;
   checkLeader(context, call);
   const isCurrent = await catchUp(context, stream);
-  rights.check(call, NO_NEEDS);
+  rights.check(call, NO_PERMISSIONS);
   let progressMs = clock.nowMs();
   const { header, state } = await freeze(context, (pressure) => {
     if (pressure === "near" && clock.nowMs() - progressMs < PROGRESS_MS) return;

@@ -30,7 +30,7 @@ import { checkChanges, checkOverlap, comparesRanges, maxScansOf } from "./transa
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
 import { decoded } from "../../../net/requests/request-cursor.ts";
-import { type Need, needsOfOperation } from "../../../engine/kv/auth/needs.ts";
+import { type RequiredPermission, permissionsOfOperation } from "../../../engine/kv/auth/needs.ts";
 import { nearestInteger } from "../../../base/protobuf/message-cursor.ts";
 
 export function kvService(context: EtcdContext): readonly ServedMethod[] {
@@ -173,7 +173,7 @@ async function admitTransaction(
   operation: Transaction,
 ): Promise<void> {
   // The limit reveals how many keys a range has, and thereby their names. So the rights come first.
-  const needs = (): Iterable<Need> => needsOfOperation(operation, context.machine.store);
+  const needs = (): Iterable<RequiredPermission> => permissionsOfOperation(operation, context.machine.store);
   try {
     context.rights.check(call, needs);
   } catch {
@@ -193,7 +193,7 @@ function readAndChange(
     change(context, call, { kind: "operation", operation });
   if (!ordersValues(operation) && !keepsDamagedValue(machine, operation)) return propose();
   return access
-    .ready(call, () => needsOfOperation(operation, machine.store))
+    .ready(call, () => permissionsOfOperation(operation, machine.store))
     .then(() => inSteps(queue, call, readOrdered(machine, operation)))
     .then(propose);
 }
@@ -207,7 +207,7 @@ function serveTransaction(
   const { machine, access } = context;
   checkOverlap(operation, maxScansOf(context.requestLimits));
   checkComparisons(machine, operation);
-  const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
+  const needs = (): Iterable<RequiredPermission> => permissionsOfOperation(operation, machine.store);
   if (!isReadOnly(operation)) return readAndChange(context, call, operation);
   const isReady = isSerializable(operation) ? access.local(call, needs) : access.ready(call, needs);
   return isReady.then(() => read(context, call, operation, repeatedAt(request)));
@@ -220,7 +220,7 @@ function isReadOnly(operation: Operation): boolean {
 
 function range(context: EtcdContext, operation: RangeOperation, call: ServerCall): ReturnType<Handler> {
   const { machine, access } = context;
-  const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
+  const needs = (): Iterable<RequiredPermission> => permissionsOfOperation(operation, machine.store);
   const respond = (): ReturnType<Handler> | null => answerRange(context, call, operation);
   return operation.serializable
     ? access.local(call, needs).then(respond)

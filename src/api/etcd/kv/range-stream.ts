@@ -17,7 +17,7 @@ import { asField, responseInSteps, whole } from "../long-result.ts";
 import type { EtcdContext } from "../context.ts";
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveStream } from "../../calls/pipeline.ts";
-import { type Need, needsOfOperation } from "../../../engine/kv/auth/needs.ts";
+import { type RequiredPermission, permissionsOfOperation } from "../../../engine/kv/auth/needs.ts";
 
 /** As in etcd, the first chunk has ten keys, and each one twice as many as the last. */
 export const FIRST_CHUNK_KEYS = 10;
@@ -40,7 +40,7 @@ export function rangeStream(context: EtcdContext): ServedMethod {
   return serveStream(context, RPC.KV.RangeStream, async (request, stream) => {
     const { call } = stream;
     const operation = streamable(request);
-    const needs = (): Iterable<Need> => needsOfOperation(operation, machine.store);
+    const needs = (): Iterable<RequiredPermission> => permissionsOfOperation(operation, machine.store);
     await (operation.serializable ? access.local(call, needs) : access.ready(call, needs));
     const refusal = revisionRefusal(machine.store, operation.revision);
     if (refusal !== null) throw etcdError(REFUSALS[refusal]);

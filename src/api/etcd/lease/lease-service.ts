@@ -8,10 +8,10 @@ import { NO_LEASE, type LeaseId } from "../../../engine/kv/key-version.ts";
 import { sortedKeys } from "../../../engine/kv/sorting.ts";
 import type { Steps } from "../../../engine/kv/steps.ts";
 import { LEASE_KEEP_ALIVE_REQUEST, LEASE_KEEP_ALIVE_RESPONSE } from "../../../engine/kv/txn/etcd-fields.ts";
-import { NO_NEEDS, reading, type Needs } from "../../../auth/rights.ts";
+import { NO_PERMISSIONS, reading, type RequiredPermissions } from "../../../auth/rights.ts";
 import { encodeFields, fieldIn, type Etcd } from "../../../net/wire/etcd-codec.ts";
 import { etcdError } from "../../../net/wire/etcd-errors.ts";
-import type { Answerer, Urgency } from "../../../routing/leader-desk.ts";
+import type { Answerer, Urgency } from "../../../routing/forward-handler.ts";
 import { lossOfLeader } from "../leader-requirement.ts";
 import { grantLease } from "./lease-grant.ts";
 import { RenewalGathering } from "./renewal-gathering.ts";
@@ -21,7 +21,7 @@ import type { EtcdContext } from "../context.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
 import { decoded } from "../../../net/requests/request-cursor.ts";
-import { type Need, writingKeysOf } from "../../../engine/kv/auth/needs.ts";
+import { type RequiredPermission, writingKeysOf } from "../../../engine/kv/auth/needs.ts";
 
 /** A shorter TTL is raised: the lease must outlive an election. */
 const MIN_TTL_SECONDS = 2;
@@ -51,7 +51,7 @@ function grant(context: EtcdContext): Handler<Etcd["LeaseGrantRequest"]> {
   return async ({ TTL: ttl, ID: id }, call) => {
     if (ttl > MAX_TTL_SECONDS) {
       // As in etcd, a caller without a valid token learns of that first.
-      await context.access.ready(call, NO_NEEDS);
+      await context.access.ready(call, NO_PERMISSIONS);
       throw etcdError("too large lease TTL");
     }
     return grantLease(context, call, Math.max(Number(ttl), MIN_TTL_SECONDS), id);
@@ -89,7 +89,8 @@ function timeToLive({
   });
   return async (request, call) => {
     const { ID: id, keys: hasKeys } = request;
-    const needs = (): Iterable<Need> => (hasKeys ? reading(machine.store.leases.get(id)?.keys ?? []) : []);
+    const needs = (): Iterable<RequiredPermission> =>
+      hasKeys ? reading(machine.store.leases.get(id)?.keys ?? []) : [];
     // Encoded again, so that the leader answers for the lease whose rights are checked, even if the request has two ids.
     const fields = await ask(call, encodeFields("LeaseTimeToLiveRequest", request), needs);
     return Buffer.concat([headers.field(machine.revision), fields]);
@@ -132,8 +133,8 @@ function* fieldsInSteps<T>(
 /** The question to the leader is a LeaseKeepAliveRequest for each lease, one after the other. Its answer has their responses. */
 function keepAlive(context: EtcdContext): Method {
   const { access, machine, headers, leaseClock, rights } = context;
-  const answer: Answerer = (question) => {
-    const ids = decoded(question, decodeIds);
+  const answer: Answerer = (leaderRequest) => {
+    const ids = decoded(leaderRequest, decodeIds);
     const undoings: Promise<boolean>[] = [];
     const times = ids.map((id) => {
       const seconds = leaseClock.renew(id);
@@ -150,20 +151,20 @@ function keepAlive(context: EtcdContext): Method {
   };
   // The time of a lease runs on while a long write is applied, so its renewals must not wait for that (W5).
   const urgency: Urgency = {
-    arrived: (question) => leaseClock.extend(renewedIds(question)),
-    needsApplied: (question) => !leaseClock.areSettled(renewedIds(question)),
+    arrived: (leaderRequest) => leaseClock.extend(renewedIds(leaderRequest)),
+    needsApplied: (leaderRequest) => !leaseClock.areSettled(renewedIds(leaderRequest)),
   };
   const ask = access.atLeader(RPC.Lease.LeaseKeepAlive.path, answer, { urgency });
-  const needsOf = (ids: readonly LeaseId[]): Needs =>
+  const needsOf = (ids: readonly LeaseId[]): RequiredPermissions =>
     function* () {
       for (const id of ids) yield* writingKeysOf(id, machine.store);
     };
   const renew = async (call: ServerCall, ids: readonly LeaseId[]): Promise<readonly number[]> => {
-    const question = encodeMessage(ids.map((id) => [LEASE_KEEP_ALIVE_REQUEST.ID, id]));
+    const leaderRequest = encodeMessage(ids.map((id) => [LEASE_KEEP_ALIVE_REQUEST.ID, id]));
     for (let attempts = 0; attempts < MAX_RENEWAL_ATTEMPTS; attempts++) {
-      const fields = await ask(call, question, needsOf(ids));
+      const fields = await ask(call, leaderRequest, needsOf(ids));
       // The lease 0 does not exist, and its answer has no fields either.
-      if (fields.length > 0 || question.length === 0) return timesIn(new MessageCursor(fields));
+      if (fields.length > 0 || leaderRequest.length === 0) return timesIn(new MessageCursor(fields));
     }
     throw etcdError("request timed out");
   };
@@ -220,9 +221,9 @@ function decodeIds(cursor: MessageCursor): LeaseId[] {
 }
 
 /** A malformed question of another member names no lease here, and gets its error with the answer. */
-function renewedIds(question: Buffer): readonly LeaseId[] {
+function renewedIds(leaderRequest: Buffer): readonly LeaseId[] {
   try {
-    return decoded(question, decodeIds);
+    return decoded(leaderRequest, decodeIds);
   } catch {
     return [];
   }

@@ -20,7 +20,7 @@ export interface Renewer {
   mayShare(id: LeaseId): boolean;
 }
 
-interface Question {
+interface GatheredRequest {
   readonly ids: LeaseId[];
   readonly times: Promise<readonly number[]>;
 }
@@ -40,8 +40,8 @@ export class RenewalGathering {
     let inFlight = 0;
     let hasOverlapped = false;
     let chainedUntilMs = Infinity;
-    let shared: Question | null = null;
-    const gathered = (): Question => {
+    let shared: GatheredRequest | null = null;
+    const gathered = (): GatheredRequest => {
       const ids: LeaseId[] = [];
       const times = this.#gather().then(() => {
         shared = null;
@@ -53,9 +53,9 @@ export class RenewalGathering {
       hasOverlapped ||= inFlight > 0;
       inFlight += 1;
       const isAwaited = !hasOverlapped && clock.nowMs() < chainedUntilMs;
-      const question = isAwaited ? null : mayShare(id) ? (shared ??= gathered()) : gathered();
-      const at = question === null ? 0 : question.ids.push(id) - 1;
-      return (question?.times ?? renew([id])).then((times) => {
+      const leaderRequest = isAwaited ? null : mayShare(id) ? (shared ??= gathered()) : gathered();
+      const at = leaderRequest === null ? 0 : leaderRequest.ids.push(id) - 1;
+      return (leaderRequest?.times ?? renew([id])).then((times) => {
         inFlight -= 1;
         if (!hasOverlapped) chainedUntilMs = clock.nowMs() + CHAINED_MS;
         return answer(times[at] ?? 0);

@@ -23,7 +23,7 @@ import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveStream, serveUnary } from "../../calls/pipeline.ts";
 import { decoded } from "../../../net/requests/request-cursor.ts";
 import { queueOf } from "../../../net/requests/etcd-requests.ts";
-import type { Need } from "../../../engine/kv/auth/needs.ts";
+import type { RequiredPermission } from "../../../engine/kv/auth/needs.ts";
 
 export function electionService(context: EtcdContext): readonly ServedMethod[] {
   const { headers, machine } = context;
@@ -74,7 +74,7 @@ function observe(context: EtcdContext): ServedMethod {
   const { rights } = context;
   return serveStream(context, RPC.Election.Observe, async (name, stream) => {
     const range = queueOf(name);
-    const needs = (): readonly Need[] => [{ access: "read", range }];
+    const needs = (): readonly RequiredPermission[] => [{ access: "read", range }];
     await context.access.ready(stream.call, needs);
     const holder = rights.check(stream.call, needs);
     const loss = Promise.withResolvers<never>();

@@ -15,7 +15,7 @@ import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
 import { decodeTransaction, encodeOperation } from "../../../engine/kv/txn/transaction-codec.ts";
 import type { Transaction } from "../../../engine/kv/txn/transaction.ts";
 import type { Watch } from "../../../engine/watch/watch-hub.ts";
-import { NO_NEEDS } from "../../../auth/rights.ts";
+import { NO_PERMISSIONS } from "../../../auth/rights.ts";
 import { ROUTED_CALL } from "../../../routing/call-ids.ts";
 import type { Caller } from "../store-access.ts";
 import { fieldIn } from "../../../net/wire/etcd-codec.ts";
@@ -86,7 +86,7 @@ export async function takeTurn(
   let createRevision: Revision | undefined;
   for (;;) {
     // A server that is behind does not know yet that the client's lease has ended.
-    await access.ready(ITSELF, NO_NEEDS);
+    await access.ready(ITSELF, NO_PERMISSIONS);
     const present = machine.store.get(key)?.createRevision;
     createRevision ??= present;
     if (createRevision === undefined || present !== createRevision) return null;

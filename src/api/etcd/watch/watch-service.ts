@@ -9,7 +9,7 @@ import { isEmptyRange, type KeyRange } from "../../../engine/kv/key-range.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { Timer } from "../../../engine/node/clock.ts";
 import type { WatchHub } from "../../../engine/watch/watch-hub.ts";
-import { NO_NEEDS, type Holder, type Rights } from "../../../auth/rights.ts";
+import { NO_PERMISSIONS, type Holder, type Rights } from "../../../auth/rights.ts";
 import { argumentError } from "../../../net/wire/etcd-errors.ts";
 import { EventResponses } from "./event-responses.ts";
 import type { ResponseHeaders } from "../header.ts";
@@ -25,7 +25,7 @@ import {
   type WatchNotice,
 } from "./watch-messages.ts";
 import { WatchOutbox } from "./watch-outbox.ts";
-import type { Need } from "../../../engine/kv/auth/needs.ts";
+import type { RequiredPermission } from "../../../engine/kv/auth/needs.ts";
 
 export interface WatchContext extends LeaderContext {
   readonly access: Pick<StoreAccess, "ready" | "resumed">;
@@ -94,7 +94,8 @@ class WatchStream implements WatchOwner {
   /** Resolves when the client is gone. Rejects with GrpcError. */
   async serve(): Promise<void> {
     await this.#context.access.resumed(this.#stream.call);
-    if (this.#context.rights.isCatchingUp) await this.#context.access.ready(this.#stream.call, NO_NEEDS);
+    if (this.#context.rights.isCatchingUp)
+      await this.#context.access.ready(this.#stream.call, NO_PERMISSIONS);
     for await (const message of this.#stream) {
       await this.#context.rights.latest(this.#stream.call);
       if (this.call.isOver) return;
@@ -231,7 +232,7 @@ class WatchStream implements WatchOwner {
   }
 }
 
-function reading(range: KeyRange): readonly Need[] {
+function reading(range: KeyRange): readonly RequiredPermission[] {
   return [{ access: "read", range }];
 }
 

@@ -1,6 +1,6 @@
 import { randomUUID } from "node:crypto";
 import { resolve } from "node:path";
-import { Trust } from "../../../auth/identity.ts";
+import { Authenticator } from "../../../auth/identity.ts";
 import { oneOf, type ValueReader } from "../../../base/config/value-reader.ts";
 import { nullIfExpected } from "../../../base/errors.ts";
 import { LOG_LEVELS } from "../../../base/observability/log-line.ts";
@@ -105,5 +105,5 @@ export const backupRunCommand = command({
 
 function frontendDialer({ files, allowsPlain, allowsWeak }: AgentTls, secretPath: string): Dialer {
   const dialer = new Dialer(files && clientTls({ files, allowsPlain, allowsWeak, onProblem: () => {} }));
-  return new Trust({ dialer, secretPath }).asServer;
+  return new Authenticator({ dialer, secretPath }).asServer;
 }

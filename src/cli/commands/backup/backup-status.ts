@@ -1,4 +1,4 @@
-import type { ClusterCatalogue } from "../../../backup/archive/catalogue.ts";
+import type { HistoryCatalogue } from "../../../backup/archive/catalogue.ts";
 import { formatSize } from "../../../base/config/amounts.ts";
 import { ARCHIVE, ARCHIVE_OPTIONS, openArchiveObjects } from "../../shared/archive/archive-options.ts";
 import { FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
@@ -36,7 +36,7 @@ export const backupStatusCommand = command({
   },
 });
 
-function rowsOf(cluster: ClusterCatalogue, nowMs: number): readonly Row[] {
+function rowsOf(cluster: HistoryCatalogue, nowMs: number): readonly Row[] {
   const age = ageMs(cluster, nowMs);
   const { bases, logObjects } = countsOf(cluster);
   const lag = age === null ? "unknown" : `the last archived write is ${durationText(age)} old`;
@@ -48,7 +48,7 @@ function rowsOf(cluster: ClusterCatalogue, nowMs: number): readonly Row[] {
   ];
 }
 
-function jsonOf(cluster: ClusterCatalogue, nowMs: number): object {
+function jsonOf(cluster: HistoryCatalogue, nowMs: number): object {
   return {
     ...coverageJson(cluster),
     lastWriteAgeMs: ageMs(cluster, nowMs),
@@ -57,12 +57,12 @@ function jsonOf(cluster: ClusterCatalogue, nowMs: number): object {
   };
 }
 
-function ageMs({ spans }: ClusterCatalogue, nowMs: number): number | null {
+function ageMs({ spans }: HistoryCatalogue, nowMs: number): number | null {
   const timeMs = spans.at(-1)?.last.timeMs ?? 0;
   return timeMs === 0 ? null : Math.max(0, nowMs - timeMs);
 }
 
-function countsOf({ objects }: ClusterCatalogue): { readonly bases: number; readonly logObjects: number } {
+function countsOf({ objects }: HistoryCatalogue): { readonly bases: number; readonly logObjects: number } {
   const count = (wanted: string): number => objects.filter(({ kind }) => kind === wanted).length;
   return { bases: count("base"), logObjects: count("log") };
 }

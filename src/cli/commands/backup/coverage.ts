@@ -1,6 +1,6 @@
 /** How `backup status` and `backup verify` show what an archive covers. */
 import { readCatalogue } from "../../../backup/archive/archive-objects.ts";
-import type { ClusterCatalogue, Gap } from "../../../backup/archive/catalogue.ts";
+import type { HistoryCatalogue, Gap } from "../../../backup/archive/catalogue.ts";
 import { chooseCluster, namedHistories } from "../../../backup/archive/choice.ts";
 import { markText, missingText, spanText, timeText, keysOf } from "../../../backup/archive/coverage-text.ts";
 import type { Mark } from "../../../backup/archive/layout.ts";
@@ -10,7 +10,7 @@ import type { ObjectStore } from "../../../backup/objects/object-store.ts";
 export async function shownClusters(
   store: ObjectStore,
   clusterId: string | null,
-): Promise<readonly ClusterCatalogue[]> {
+): Promise<readonly HistoryCatalogue[]> {
   const clusters = await readCatalogue(store);
   const named = namedHistories(clusters, clusterId);
   if (named.length > 0) return named;
@@ -24,7 +24,7 @@ export function clusterText(clusterId: string, rows: readonly Row[]): string {
 }
 
 /** Returns the spans and the gaps in the order of the log. */
-export function coverageRows(history: ClusterCatalogue): readonly Row[] {
+export function coverageRows(history: HistoryCatalogue): readonly Row[] {
   const { spans, gaps } = history;
   const rows: (readonly [index: number, row: Row])[] = [
     ...originsOf(history).map(({ parent, index }) => {
@@ -40,14 +40,14 @@ export function coverageRows(history: ClusterCatalogue): readonly Row[] {
 
 function originsOf({
   notes,
-}: ClusterCatalogue): readonly { readonly parent: string; readonly index: number }[] {
+}: HistoryCatalogue): readonly { readonly parent: string; readonly index: number }[] {
   return notes
     .filter((each) => each.kind === "origin")
     .filter(({ parentIndex }) => parentIndex > 0)
     .map(({ parent, index }) => ({ parent, index }));
 }
 
-function gapText({ clusterId, branch }: ClusterCatalogue, gap: Gap): string {
+function gapText({ clusterId, branch }: HistoryCatalogue, gap: Gap): string {
   const ends = [
     ...(gap.after === null ? [] : [`after ${markText(gap.after)}`]),
     ...(gap.before === null ? [] : [`before ${markText(gap.before)}`]),
@@ -55,7 +55,7 @@ function gapText({ clusterId, branch }: ClusterCatalogue, gap: Gap): string {
   return `${ends.join(", ") || "everything"}: ${missingText(clusterId, gap, branch)}`;
 }
 
-export function coverageJson(history: ClusterCatalogue): object {
+export function coverageJson(history: HistoryCatalogue): object {
   const { clusterId, branch, spans, gaps } = history;
   return {
     clusterId,

@@ -1,6 +1,12 @@
-import { findPoint, momentBefore, revisionText, USE_ARCHIVE, type Past } from "../../../backup/undo/past.ts";
+import {
+  findPoint,
+  momentBefore,
+  revisionText,
+  USE_ARCHIVE,
+  type HistorySource,
+} from "../../../backup/undo/history-source.ts";
 import { formatTime, localZone, type PastPoint } from "../../../backup/undo/past-point.ts";
-import { keyBytes } from "../../../backup/undo/cluster-past.ts";
+import { keyBytes } from "../../../backup/undo/cluster-history-source.ts";
 import { bytesToJson } from "../../../base/json-bytes.ts";
 import { encodeText } from "../../../base/text.ts";
 import type { Change, Moment, Stamp } from "../../../engine/kv/history/history-types.ts";
@@ -13,7 +19,7 @@ import { UsageError } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { printRemark, printText } from "../../shared/terminal.ts";
 import { pastPoint, utf8Text } from "../../shared/values.ts";
-import { FROM_OPTIONS, openPast } from "./past-options.ts";
+import { FROM_OPTIONS, openHistorySource } from "./past-options.ts";
 
 /** A longer history is printed as several tables, so that it need not fit into memory. */
 const TABLE_ROWS = 10_000;
@@ -40,7 +46,7 @@ export const historyCommand = clientCommand({
     const key = argumentBytes(values.key, values.base64).toString("latin1");
     if (key === "" && !prefix) throw new UsageError("KEY is empty: with --prefix, that means all keys");
     await using cleanup = new AsyncDisposableStack();
-    const past = await openPast(values, null, cleanup);
+    const past = await openHistorySource(values, null, cleanup);
     const zone = since?.kind === "time" ? since.zone : localZone();
     const start = await momentBefore(past, since);
     const first = await firstRevisionOf(past, since, start, zone);
@@ -74,7 +80,7 @@ export const historyCommand = clientCommand({
 
 /** Resolves to null for all that there is, and to Infinity for nothing. Reports if earlier changes are gone. */
 async function firstRevisionOf(
-  past: Past,
+  past: HistorySource,
   since: PastPoint | null,
   start: Moment,
   zone: string,

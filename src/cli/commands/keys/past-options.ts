@@ -1,16 +1,16 @@
 /** The options with which commands read the past. */
 import { readCatalogue } from "../../../backup/archive/archive-objects.ts";
-import type { ClusterCatalogue } from "../../../backup/archive/catalogue.ts";
+import type { HistoryCatalogue } from "../../../backup/archive/catalogue.ts";
 import { chooseCluster } from "../../../backup/archive/choice.ts";
-import { ArchivePast } from "../../../backup/archive/archive-past.ts";
-import { ClusterPast } from "../../../backup/undo/cluster-past.ts";
+import { ArchiveHistorySource } from "../../../backup/archive/archive-history-source.ts";
+import { ClusterHistorySource } from "../../../backup/undo/cluster-history-source.ts";
 import {
   findPoint,
   newestRevision,
   revisionText,
   type FoundPoint,
-  type Past,
-} from "../../../backup/undo/past.ts";
+  type HistorySource,
+} from "../../../backup/undo/history-source.ts";
 import { formatTime, PAST_POINT_FORMS, type PastPoint } from "../../../backup/undo/past-point.ts";
 import { EtcdClient } from "../../../client/etcd-client.ts";
 import { HistoryClient } from "../../../client/history.ts";
@@ -56,9 +56,12 @@ interface Connection {
 export function openCluster(
   { address, timeout, dialer }: Connection,
   cleanup: AsyncDisposableStack,
-): { readonly etcd: EtcdClient; readonly cluster: Past } {
+): { readonly etcd: EtcdClient; readonly cluster: HistorySource } {
   const etcd = cleanup.use(new EtcdClient(address, timeout, dialer));
-  return { etcd, cluster: new ClusterPast(etcd, cleanup.use(new HistoryClient(address, timeout, dialer))) };
+  return {
+    etcd,
+    cluster: new ClusterHistorySource(etcd, cleanup.use(new HistoryClient(address, timeout, dialer))),
+  };
 }
 
 /** Resolves to the archive of --from; to null without it. `choose` picks one of its clusters. */
@@ -67,10 +70,10 @@ export async function openArchive(
   cleanup: AsyncDisposableStack,
   choose: (
     location: string,
-    clusters: readonly ClusterCatalogue[],
-  ) => ClusterCatalogue | Promise<ClusterCatalogue>,
+    clusters: readonly HistoryCatalogue[],
+  ) => HistoryCatalogue | Promise<HistoryCatalogue>,
   signal?: AbortSignal,
-): Promise<Past | null> {
+): Promise<HistorySource | null> {
   if (values.from === null) {
     if (values["from-cluster"] !== null) throw new UsageError("--from-cluster needs --from ARCHIVE");
     return null;
@@ -89,24 +92,26 @@ export async function openArchive(
     );
   }
   const reading = { store, ...commandReading(cleanup.use(new LiveLine()), signal) };
-  return cleanup.use(new ArchivePast(reading, cluster, (warning) => void printRemark(`warning: ${warning}`)));
+  return cleanup.use(
+    new ArchiveHistorySource(reading, cluster, (warning) => void printRemark(`warning: ${warning}`)),
+  );
 }
 
 /** Resolves to the archive of --from, or else to the cluster. `point` decides between the clusters of an archive. */
-export async function openPast(
+export async function openHistorySource(
   values: Connection & FromValues,
   point: PastPoint | null,
   cleanup: AsyncDisposableStack,
   signal?: AbortSignal,
-): Promise<Past> {
-  const choose = (location: string, clusters: readonly ClusterCatalogue[]): ClusterCatalogue =>
+): Promise<HistorySource> {
+  const choose = (location: string, clusters: readonly HistoryCatalogue[]): HistoryCatalogue =>
     chooseCluster(location, clusters, values["from-cluster"], point);
   return (await openArchive(values, cleanup, choose, signal)) ?? openCluster(values, cleanup).cluster;
 }
 
 /** What --at and --from have chosen. */
 export interface Reading {
-  readonly past: Past;
+  readonly past: HistorySource;
   /** null: the cluster's present keys. */
   readonly revision: Revision | null;
   /** For the output of --json. */
@@ -119,7 +124,7 @@ export async function openReading(
   cleanup: AsyncDisposableStack,
   signal?: AbortSignal,
 ): Promise<Reading> {
-  const past = await openPast(values, values.at, cleanup, signal);
+  const past = await openHistorySource(values, values.at, cleanup, signal);
   if (values.at === null && past.kind === "cluster") return { past, revision: null, fields: {} };
   const found = await findPoint(
     past,

@@ -1,5 +1,5 @@
 /** What `raftkv undo` prints about its plan and its result. */
-import { keyBytes } from "../../../backup/undo/cluster-past.ts";
+import { keyBytes } from "../../../backup/undo/cluster-history-source.ts";
 import type { Undo } from "../../../backup/undo/undo.ts";
 import { LEFT_ALONE, type UndoTally } from "../../../backup/undo/undo-tally.ts";
 import { textOf, type ByteString } from "../../../base/byte-string.ts";

@@ -1,10 +1,15 @@
 /** Decides what `undo --from` may take from an archive: only the past of the running cluster, unless the user names another one. */
 import { kinshipOf, sharedIndex, type AppliedLineage } from "../../../backup/archive/ancestry.ts";
-import type { ClusterCatalogue } from "../../../backup/archive/catalogue.ts";
+import type { HistoryCatalogue } from "../../../backup/archive/catalogue.ts";
 import { chooseCluster, isBeforeEntry } from "../../../backup/archive/choice.ts";
 import { coverageText, historyId } from "../../../backup/archive/coverage-text.ts";
 import type { PastPoint } from "../../../backup/undo/past-point.ts";
-import { findPoint, type FoundPoint, type Past, newestRevision } from "../../../backup/undo/past.ts";
+import {
+  findPoint,
+  type FoundPoint,
+  type HistorySource,
+  newestRevision,
+} from "../../../backup/undo/history-source.ts";
 import type { UndoGoal } from "../../../backup/undo/undo.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 
@@ -17,11 +22,11 @@ export interface RunningCluster extends AppliedLineage {
 /** The revisions of another history mean other writes, so they cannot guard keys. Throws RaftKvError. */
 export function historyToUndoFrom(
   location: string,
-  histories: readonly ClusterCatalogue[],
+  histories: readonly HistoryCatalogue[],
   running: RunningCluster,
   namedId: string | null,
   { kind, point }: { readonly kind: UndoGoal["kind"]; readonly point: PastPoint },
-): ClusterCatalogue {
+): HistoryCatalogue {
   if (namedId !== null || histories.length === 0) {
     const named = chooseCluster(location, histories, namedId, point);
     if (kind === "to" || isPastOf(named, running)) return named;
@@ -46,7 +51,7 @@ export function historyToUndoFrom(
   );
 }
 
-export function isPastOf({ clusterId, objects }: ClusterCatalogue, running: RunningCluster): boolean {
+export function isPastOf({ clusterId, objects }: HistoryCatalogue, running: RunningCluster): boolean {
   return clusterId === running.clusterId && objects.every((each) => kinshipOf(each, running) !== "foreign");
 }
 
@@ -55,8 +60,8 @@ export function isPastOf({ clusterId, objects }: ClusterCatalogue, running: Runn
  * it has not, unless the user has named the history to copy keys from it.
  */
 export async function hasSameStamp(
-  archive: Past,
-  cluster: Past,
+  archive: HistorySource,
+  cluster: HistorySource,
   isNamed: boolean,
   kind: UndoGoal["kind"],
 ): Promise<boolean> {
@@ -70,7 +75,11 @@ export async function hasSameStamp(
 }
 
 /** As `findPoint`. A time after the end of an archive means its last revision only if the cluster says so. */
-export async function findArchivedPoint(archive: Past, cluster: Past, point: PastPoint): Promise<FoundPoint> {
+export async function findArchivedPoint(
+  archive: HistorySource,
+  cluster: HistorySource,
+  point: PastPoint,
+): Promise<FoundPoint> {
   const known = point.kind === "time" ? await cluster.moment({ timeMs: point.timeMs }) : null;
   if (known?.outcome !== "found") return findPoint(archive, point);
   await findPoint(archive, { kind: "revision", revision: known.revision });

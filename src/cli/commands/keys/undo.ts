@@ -1,6 +1,6 @@
-import type { ClusterCatalogue } from "../../../backup/archive/catalogue.ts";
+import type { HistoryCatalogue } from "../../../backup/archive/catalogue.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
-import { findPoint, type FoundPoint } from "../../../backup/undo/past.ts";
+import { findPoint, type FoundPoint } from "../../../backup/undo/history-source.ts";
 import type { PastPoint } from "../../../backup/undo/past-point.ts";
 import { PlanFile } from "../../../backup/undo/plan-file.ts";
 import { Undo, type UndoContext, type UndoGoal } from "../../../backup/undo/undo.ts";
@@ -65,8 +65,8 @@ export const undoCommand = clientCommand({
         let [isOwnArchive, isTraced] = [false, false];
         const choose = async (
           location: string,
-          clusters: readonly ClusterCatalogue[],
-        ): Promise<ClusterCatalogue> => {
+          clusters: readonly HistoryCatalogue[],
+        ): Promise<HistoryCatalogue> => {
           const running = await callBackup(values, "ReadLineage", {}).catch(async (error: unknown) => {
             if (!isUnknownCall(error)) throw error;
             return { ...(await frontend.call("Status", {})), appliedIndex: Infinity, waypoints: [] };

@@ -31,7 +31,7 @@ import { commandHelp } from "../../shared/help.ts";
 import { done } from "../../shared/result.ts";
 import { bumpOf } from "../../shared/revision-bump.ts";
 import { VERSION } from "../version.ts";
-import { followMemberDirectory } from "../../../server/stand-in.ts";
+import { followMemberDirectory } from "../../../server/placeholder-db.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 
 /** As in etcd. */
@@ -126,7 +126,7 @@ async function optionsOf(
     isOpen: flags.insecure,
     trustsClients: true,
     stopsWhenRemoved: true,
-    hasStandIn: true,
+    hasPlaceholderDb: true,
     version: VERSION,
     pages: pageResponse,
     stop,

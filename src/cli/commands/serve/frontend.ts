@@ -13,7 +13,7 @@ import {
 } from "../../../frontend/frontend.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import { clusterSecretPath } from "../../../auth/cluster-secret.ts";
-import { Trust } from "../../../auth/identity.ts";
+import { Authenticator } from "../../../auth/identity.ts";
 import { ARCHIVE_OPTIONS, archiveLocation } from "../../shared/archive/archive-options.ts";
 import { agentCommandOf } from "../backup/backup-to.ts";
 import { command, flag, option } from "../../shared/command.ts";
@@ -103,7 +103,7 @@ export const frontendCommand = command({
     const { clientAuth, isInsecure } = config.tls;
     const distrustsClients = !clientAuth && !isInsecure && !hosts.every(isLoopback);
     const secretPath = secret ?? clusterSecretPath(config.stateDirectory);
-    const base = { config, tls, trust: new Trust({ dialer, secretPath, distrustsClients }) };
+    const base = { config, tls, authenticator: new Authenticator({ dialer, secretPath, distrustsClients }) };
     const agentCommand = await agentCommandOf(values, config, secretPath);
     if (servers !== null) return routing(base, servers);
     // The servers must read the same files.

@@ -6,16 +6,16 @@ import type { Operation } from "../txn/transaction.ts";
 import type { StoreReader } from "../store/store-reader.ts";
 
 /** A right that a call needs besides the right to call its method. "root": the caller must have the role root. */
-export type Need = { readonly access: "read" | "write"; readonly range: KeyRange } | "root";
+export type RequiredPermission = { readonly access: "read" | "write"; readonly range: KeyRange } | "root";
 
 export type LeaseStore = Pick<StoreReader, "leases">;
 
 /** `checked` are the leases of earlier puts of the transaction. Checking 10,000 keys again for each of 600 puts took over 2 s. */
-export function* needsOfOperation(
+export function* permissionsOfOperation(
   operation: Operation,
   store: LeaseStore,
   checked?: Set<LeaseId>,
-): Generator<Need, void, undefined> {
+): Generator<RequiredPermission, void, undefined> {
   switch (operation.kind) {
     case "range":
       return yield { access: "read", range: operation.range };
@@ -39,7 +39,7 @@ export function* needsOfOperation(
       for (const { range } of operation.compare) yield { access: "read", range };
       const leases = checked ?? new Set();
       for (const each of [...operation.success, ...operation.failure])
-        yield* needsOfOperation(each, store, leases);
+        yield* permissionsOfOperation(each, store, leases);
       return;
     }
     default:
@@ -48,6 +48,9 @@ export function* needsOfOperation(
 }
 
 /** Returns what a user needs to delete the keys of a lease, or to keep them. */
-export function* writingKeysOf(lease: LeaseId, { leases }: LeaseStore): Generator<Need, void, undefined> {
+export function* writingKeysOf(
+  lease: LeaseId,
+  { leases }: LeaseStore,
+): Generator<RequiredPermission, void, undefined> {
   for (const key of leases.get(lease)?.keys ?? []) yield { access: "write", range: singleKey(key) };
 }

@@ -14,7 +14,12 @@ import { isFingerprint } from "../retries/retry-window.ts";
 import type { Operation, PutOperation } from "../txn/transaction.ts";
 import { decodeWriteList, encodeWriteList } from "./write-codec.ts";
 import { FIRST_VERSION, LIMITS_VERSION, LINEAGE_VERSION, SAVED_TTLS_VERSION } from "../cluster-version.ts";
-import { needsOfOperation, writingKeysOf, type LeaseStore, type Need } from "../auth/needs.ts";
+import {
+  permissionsOfOperation,
+  writingKeysOf,
+  type LeaseStore,
+  type RequiredPermission,
+} from "../auth/needs.ts";
 import { singleKey } from "../key-range.ts";
 
 /** No field is optional, so that no command escapes a check by default. */
@@ -26,7 +31,7 @@ interface Declaration<C extends CommandContent> {
   /** Returns the cluster version from which the command may be proposed (V1). */
   version(command: C): number;
   /** Returns the rights that a user needs, besides the right to call the method. */
-  needs(command: C, store: LeaseStore): Iterable<Need>;
+  needs(command: C, store: LeaseStore): Iterable<RequiredPermission>;
   /** Returns whether `needs` reads the keys of a lease. Then a member catches up before it checks the rights. */
   namesLease(command: C): boolean;
   /** "store" is keys, their history or which leases exist: the alarm CORRUPT refuses that. "rights" is users and roles. */
@@ -112,7 +117,7 @@ export const COMMANDS: { readonly [C in CommandContent as C["kind"]]: Declaratio
     number: 4,
     codec: "inline",
     version: () => FIRST_VERSION,
-    needs: ({ operation }, store) => needsOfOperation(operation, store),
+    needs: ({ operation }, store) => permissionsOfOperation(operation, store),
     namesLease: ({ operation }) => putsOf(operation).some(({ lease }) => (lease ?? NO_LEASE) !== NO_LEASE),
     changes: "store",
     needsSpace: ({ operation }) => putsOf(operation).length > 0,
@@ -279,7 +284,7 @@ function putsOf(operation: Operation): readonly PutOperation[] {
   return operation.kind === "put" ? [operation] : [];
 }
 
-function writing({ key }: Write): Need {
+function writing({ key }: Write): RequiredPermission {
   return { access: "write", range: singleKey(key) };
 }
 

@@ -24,7 +24,7 @@ import { Deletions } from "./writing/deletions.ts";
 import { History, type ChangeNumber } from "./history.ts";
 import { KeyIndex } from "./index/key-index.ts";
 import { KeyTable } from "./key-table.ts";
-import { Landmarks } from "./index/landmarks.ts";
+import { SkipPointers } from "./index/skip-pointers.ts";
 import type { GiveWay } from "./pins.ts";
 import { SegmentSet } from "./segment-set.ts";
 import { Stamps } from "./stamps.ts";
@@ -63,7 +63,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
   readonly deletions = new Deletions(this);
   readonly reclaimer: Reclaimer = new Reclaimer(this, this.deletions);
   readonly writer: StoreWriter = new StoreWriter(this, this.deletions, this.reclaimer);
-  readonly #landmarks = new Landmarks(this.versions);
+  readonly #skipPointers = new SkipPointers(this.versions);
   counts = new StoreCounts();
   onResize: StoreReader["onResize"] = null;
   #compactedRevision: Revision = 0;
@@ -138,7 +138,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
 
   idUpTo(latest: VersionId, revision: Revision): VersionId | null {
     const isNewer = latest !== NO_VERSION && this.versions.wide(latest, MOD) > revision;
-    const id = isNewer ? this.#landmarks.find(latest, revision) : latest;
+    const id = isNewer ? this.#skipPointers.find(latest, revision) : latest;
     return id === NO_VERSION ? null : id;
   }
 
@@ -228,7 +228,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
   /** Forgets what only reads before `revision` need. It must be after the compacted revision, and not in the future. */
   compact(revision: Revision): void {
     this.#compactedRevision = revision;
-    this.#landmarks.clear();
+    this.#skipPointers.clear();
   }
 
   pin(revision: Revision, giveWay: GiveWay | null = null): () => void {

@@ -382,11 +382,11 @@ export class SegmentSet {
     if (damaged.search === "abandoned") throw damaged;
     if (damaged.search !== "lost") return null;
     this.#segmentOf(id).hasLostValues = true;
-    return this.remainsOf(id);
+    return this.recoverableStateOf(id);
   }
 
   /** Returns the bytes that the file has in the place of a value, unchecked; zeros after its end; null if it cannot be read. */
-  remainsOf(id: VersionId): Buffer | null {
+  recoverableStateOf(id: VersionId): Buffer | null {
     const bytes = Buffer.alloc(this.#versions.get(id, LENGTH));
     try {
       this.#segmentOf(id).values.readInto(bytes, 0, bytes.length, this.#versions.get(id, OFFSET));

@@ -18,9 +18,9 @@ export const DEFAULT_TUNING: StoreTuning = {
 
 const thresholds = {
   /** A walk along a chain notes one of so many versions. */
-  landmarkSpacing: 16,
+  skipPointerSpacing: 16,
   /** A key gets its first landmarks when a walk has passed so many. */
-  minLandmarks: 4,
+  minSkipPointers: 4,
   /** A place hint hashes the end of its key, where keys mostly differ. */
   hintHashedBytes: 40,
   /** So many keys stay in the CPU's cache. */

@@ -1,18 +1,18 @@
 /** What follows from the hashes that members had at one index (D3, D4). */
 import { CORRUPT, WHOLE_CLUSTER, type Alarm, type InfoChange } from "../../kv/cluster-info.ts";
 import type { Configuration } from "../../raft/configuration.ts";
-import type { LogIndex, ServerId } from "../../raft/entry.ts";
+import type { LogIndex, MemberId } from "../../raft/entry.ts";
 import { smallIdOf } from "../../storage/member-ids.ts";
 
 /** In the log, alarms name members by their small ids. */
-export function alarmMemberOf(id: ServerId): string {
+export function alarmMemberOf(id: MemberId): string {
   return String(smallIdOf(id));
 }
 
 /** `hashes` lacks the members that did not answer. Alarms that a client has activated are never ended. */
 export function alarmChanges(
   index: LogIndex,
-  hashes: ReadonlyMap<ServerId, string>,
+  hashes: ReadonlyMap<MemberId, string>,
   configuration: Configuration,
   alarms: readonly Alarm[],
 ): readonly InfoChange[] {

@@ -6,7 +6,7 @@
  *   3. It raises and ends alarms (corruption-alarms.ts). A member stops when it applies an alarm that proves it wrong.
  */
 import type { Command } from "../../kv/commands/command.ts";
-import type { ServerId, Term } from "../../raft/entry.ts";
+import type { MemberId, Term } from "../../raft/entry.ts";
 import type { Timer } from "../clock.ts";
 import { alarmChanges, alarmMemberOf } from "./corruption-alarms.ts";
 import type { NodeContext } from "../node-parts.ts";
@@ -27,8 +27,8 @@ interface Round {
   readonly request: HashState;
   readonly term: Term;
   readonly sinceMs: number;
-  readonly pending: Set<ServerId>;
-  readonly hashes: Map<ServerId, string>;
+  readonly pending: Set<MemberId>;
+  readonly hashes: Map<MemberId, string>;
   deadlineMs: number;
   isMissed: boolean;
 }
@@ -103,7 +103,7 @@ export class CorruptionCheck {
     }
   }
 
-  #answered(round: Round, id: ServerId, reply: PeerReply | null): void {
+  #answered(round: Round, id: MemberId, reply: PeerReply | null): void {
     if (reply?.kind !== "hashStateReply" || reply.isPast) {
       if (round.pending.delete(id) && reply !== null) round.isMissed = true;
     } else if (reply.hash !== "") {

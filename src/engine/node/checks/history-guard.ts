@@ -13,7 +13,7 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import { CORRUPT } from "../../kv/cluster-info.ts";
 import type { Command } from "../../kv/commands/command.ts";
-import type { ServerId, Term } from "../../raft/entry.ts";
+import type { MemberId, Term } from "../../raft/entry.ts";
 import type { AppendEntries, LogHistory, RequestVote } from "../../raft/message.ts";
 import { OtherHistoryError } from "../../storage/recovery/corrupt-mark.ts";
 import type { NodeContext } from "../node-parts.ts";
@@ -36,12 +36,12 @@ export class HistoryGuard {
   readonly #reader: HistoryReader;
   /** Tells this process from others of the same member, which may lead the same term after a rollback. */
   readonly #runId: number;
-  #accepted: { readonly leaderId: ServerId; readonly term: Term; readonly runId: number } | null = null;
+  #accepted: { readonly leaderId: MemberId; readonly term: Term; readonly runId: number } | null = null;
   /** The term in which each follower has accepted this leader. */
-  readonly #acceptedBy = new Map<ServerId, Term>();
+  readonly #acceptedBy = new Map<MemberId, Term>();
   /** The checksum of each log whose alarm is committed; undefined until then. */
-  readonly #outvoted = new Map<ServerId, number | undefined>();
-  readonly #contradictedMs = new Map<ServerId, number>();
+  readonly #outvoted = new Map<MemberId, number | undefined>();
+  readonly #contradictedMs = new Map<MemberId, number>();
 
   constructor(node: NodeContext, execute: (command: Command) => Promise<CommandOutcome>) {
     const { transport } = node;
@@ -60,7 +60,7 @@ export class HistoryGuard {
   }
 
   /** Returns whether a member has lately shown another history than this one's. */
-  isContradictedBy(id: ServerId): boolean {
+  isContradictedBy(id: MemberId): boolean {
     return this.#node.clock.nowMs() < (this.#contradictedMs.get(id) ?? -Infinity) + REPORTED_MS;
   }
 
@@ -105,7 +105,7 @@ export class HistoryGuard {
     return Promise.resolve({ kind: "requestVoteReply", term: 0, voteGranted: false });
   }
 
-  #send(to: ServerId, request: PeerRequest, settle: Settle): void {
+  #send(to: MemberId, request: PeerRequest, settle: Settle): void {
     const { transport } = this.#node;
     if (request.kind === "appendEntries") this.#sendEntries(to, request, settle);
     else if (request.kind === "snapshotChunk") transport.send(to, { ...request, runId: this.#runId }, settle);
@@ -116,7 +116,7 @@ export class HistoryGuard {
     else transport.send(to, request, settle);
   }
 
-  #sendEntries(to: ServerId, request: AppendEntries, settle: Settle): void {
+  #sendEntries(to: MemberId, request: AppendEntries, settle: Settle): void {
     const { term } = request;
     const history =
       this.#acceptedBy.get(to) === term
@@ -138,7 +138,7 @@ export class HistoryGuard {
     });
   }
 
-  #judge(id: ServerId, history: LogHistory): void {
+  #judge(id: MemberId, history: LogHistory): void {
     if (this.#node.raft.status().role !== "leader" || !contradicts(history, this.#reader.read())) return;
     this.#report(id, history);
     if (this.#outvoted.has(id) && (this.#outvoted.get(id) ?? history.checksum) === history.checksum) return;
@@ -150,7 +150,7 @@ export class HistoryGuard {
     );
   }
 
-  #report(id: ServerId, { commitIndex }: LogHistory): void {
+  #report(id: MemberId, { commitIndex }: LogHistory): void {
     if (!this.isContradictedBy(id)) this.#node.onEvent({ kind: "otherHistory", memberId: id, commitIndex });
     this.#contradictedMs.set(id, this.#node.clock.nowMs());
   }

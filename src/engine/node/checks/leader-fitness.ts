@@ -10,7 +10,7 @@
  * one leader has served for a while, or after a minute.
  */
 import { votersOf } from "../../raft/configuration.ts";
-import type { LogIndex, ServerId, Term } from "../../raft/entry.ts";
+import type { LogIndex, MemberId, Term } from "../../raft/entry.ts";
 import type { AppendEntriesReply, Reply } from "../../raft/message.ts";
 import { majority } from "../../raft/quorum.ts";
 import type { RaftStatus } from "../../raft/raft.ts";
@@ -39,8 +39,8 @@ export class LeaderFitness {
   readonly #patienceMs: number;
   readonly #report: FollowerReport;
   /** The latest reply of each follower to a heartbeat. */
-  readonly #replies = new Map<ServerId, AppendEntriesReply>();
-  #waits = new Map<ServerId, Wait>();
+  readonly #replies = new Map<MemberId, AppendEntriesReply>();
+  #waits = new Map<MemberId, Wait>();
   #term: Term = 0;
   #uncheckedMs = 0;
   /** For how long this term has had a leader without a known fault. */
@@ -60,7 +60,7 @@ export class LeaderFitness {
     return this.#report.addTo(reply);
   }
 
-  heartbeatAnswered(from: ServerId, reply: AppendEntriesReply): void {
+  heartbeatAnswered(from: MemberId, reply: AppendEntriesReply): void {
     this.#replies.set(from, reply);
   }
 
@@ -90,7 +90,7 @@ export class LeaderFitness {
   }
 
   #fault({ configuration, lastLogIndex }: RaftStatus, elapsedMs: number): LeaderFault | null {
-    const waits = new Map<ServerId, Wait>();
+    const waits = new Map<MemberId, Wait>();
     let cutOff = 0;
     let starved = 0;
     for (const { id, matchIndex } of this.#parts.raft.successors) {

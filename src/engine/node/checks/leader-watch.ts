@@ -9,7 +9,7 @@
  *   - A connection is refused, and a heartbeat is overdue. A refusal alone proves nothing: a firewall or a full port may
  *     refuse all followers of every new leader.
  */
-import type { ServerId, Term } from "../../raft/entry.ts";
+import type { MemberId, Term } from "../../raft/entry.ts";
 import type { RaftOptions } from "../../raft/options.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { ConnectionEnd, Transport } from "../transport.ts";
@@ -18,7 +18,7 @@ import type { ConnectionEnd, Transport } from "../transport.ts";
 const RETRY_MS = 1000;
 
 interface Watched {
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly term: Term;
   /** Closes the connection; null: there is none. */
   close: (() => void) | null;

@@ -3,7 +3,7 @@
  * doubt. Members therefore add their time of day to their votes and to their replies to the leader. A leader whose clock is
  * far from the median of the voters uses that median. Of two clocks, the earlier one counts.
  */
-import type { ServerId } from "../../raft/entry.ts";
+import type { MemberId } from "../../raft/entry.ts";
 import type { Reply } from "../../raft/message.ts";
 import type { RaftStatus } from "../../raft/raft.ts";
 import type { Clock } from "../clock.ts";
@@ -20,7 +20,7 @@ type Context = Pick<NodeContext, "timeOfDay" | "onEvent"> & {
 export class TimeOfDay {
   readonly #node: Context;
   /** How far the time of day of each other member is ahead of `clock`, which does not jump. */
-  readonly #offsets = new Map<ServerId, number>();
+  readonly #offsets = new Map<MemberId, number>();
   /** This member's clock is the median if its offset is between these. */
   #lowest = -Infinity;
   #highest = Infinity;
@@ -60,7 +60,7 @@ export class TimeOfDay {
   }
 
   /** `timeMs` undefined: the member is of an earlier release. */
-  reported(from: ServerId, timeMs: number | undefined): void {
+  reported(from: MemberId, timeMs: number | undefined): void {
     if (timeMs === undefined || !Number.isSafeInteger(timeMs)) return;
     const offset = timeMs - this.#node.clock.nowMs();
     // Most replies tell nothing new.

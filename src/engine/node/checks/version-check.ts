@@ -7,7 +7,7 @@
  */
 import { SUPPORTED_VERSION, tooOld } from "../../kv/cluster-version.ts";
 import type { Command } from "../../kv/commands/command.ts";
-import type { LogIndex, ServerId } from "../../raft/entry.ts";
+import type { LogIndex, MemberId } from "../../raft/entry.ts";
 import type { RaftStatus } from "../../raft/raft.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { VersionsReply } from "../peer-message.ts";
@@ -70,7 +70,7 @@ export class VersionCheck {
     step().then(() => (this.#isBusy = false), fail);
   }
 
-  async #askLeader(leaderId: ServerId): Promise<void> {
+  async #askLeader(leaderId: MemberId): Promise<void> {
     const reply = await this.#ask(leaderId);
     this.#hasLeaderAnswered = reply !== null && !this.stopsAt(reply.cluster);
   }
@@ -100,7 +100,7 @@ export class VersionCheck {
     });
   }
 
-  #ask(id: ServerId): Promise<VersionsReply | null> {
+  #ask(id: MemberId): Promise<VersionsReply | null> {
     const { transport, raftOptions } = this.#node;
     if (id === raftOptions.id) return Promise.resolve(this.reply());
     return new Promise((resolve) => {

@@ -65,8 +65,8 @@ export class LogFeed {
 
   /** The log to keep for agents. It never takes more of the disk than it leaves for new data. */
   get claim(): LogClaim {
-    const { isFull, isShort, roomBytes } = this.#node.diskSpace;
-    const maxBytes = isFull || isShort ? 0 : Math.min(MAX_KEPT_BYTES, roomBytes);
+    const { isFull, isShort, availableBytes } = this.#node.diskSpace;
+    const maxBytes = isFull || isShort ? 0 : Math.min(MAX_KEPT_BYTES, availableBytes);
     return { from: this.archive.neededIndex, maxBytes };
   }
 

@@ -6,7 +6,7 @@ import { RaftKvError } from "../../../base/errors.ts";
 import { DamagedValue, type Search, type ValueName, isCopy, type Copy } from "../../kv/damaged-values.ts";
 import type { SegmentSet } from "../../kv/store/segment-set.ts";
 import { votersOf } from "../../raft/configuration.ts";
-import type { LogIndex, ServerId } from "../../raft/entry.ts";
+import type { LogIndex, MemberId } from "../../raft/entry.ts";
 import { hasMajority } from "../../raft/quorum.ts";
 import { withoutAdvice } from "../../storage/refusal.ts";
 import { pause, type Timer } from "../clock.ts";
@@ -51,9 +51,9 @@ export class ValueRepair {
   #segments: SegmentSet | null = null;
   readonly #attempts = new WeakMap<DamagedValue, Attempts>();
   /** The members with a request in flight. */
-  readonly #asked = new Set<ServerId>();
+  readonly #asked = new Set<MemberId>();
   /** What each member had applied at its last answer, and since when. */
-  readonly #progress = new Map<ServerId, { readonly index: LogIndex; readonly sinceMs: number }>();
+  readonly #progress = new Map<MemberId, { readonly index: LogIndex; readonly sinceMs: number }>();
   #round: readonly DamagedValue[] | null = null;
   #timer: Timer | null = null;
   #isStopped = false;
@@ -120,7 +120,7 @@ export class ValueRepair {
 
   /** Reads a value again, because the disk may have failed only for a while. Then looks in the member's other files. */
   #ownCopy({ id, value }: DamagedValue): Copy {
-    const remains = this.#node.machine.store.segments.remainsOf(id);
+    const remains = this.#node.machine.store.segments.recoverableStateOf(id);
     if (remains !== null && isCopy(value, remains)) return remains;
     const spare = this.#node.storage.spareCopy(value);
     return spare === "none" && remains === null ? "unknown" : spare;
@@ -148,7 +148,7 @@ export class ValueRepair {
     const { id: own, configuration } = raft.status();
     const others = configuration.map(({ id }) => id).filter((id) => id !== own);
     const pending = new Set(others.filter((id) => !this.#asked.has(id)));
-    const replies = new Map<ServerId, FetchValuesReply>();
+    const replies = new Map<MemberId, FetchValuesReply>();
     const endIfDone = (): void => {
       const missing = batch.filter(({ isGone }) => !isGone);
       if (this.#round !== batch || (pending.size > 0 && missing.length > 0)) return;
@@ -186,7 +186,7 @@ export class ValueRepair {
   /** `isComplete`: all other members have answered. `mayExist`: a member has not read all its files that may have a copy. */
   #notFound(
     damaged: DamagedValue,
-    replies: ReadonlyMap<ServerId, FetchValuesReply>,
+    replies: ReadonlyMap<MemberId, FetchValuesReply>,
     isComplete: boolean,
     mayExist: boolean,
   ): void {
@@ -221,7 +221,7 @@ export class ValueRepair {
   }
 
   /** Returns whether asking the member again is pointless after this reply without the value. */
-  #isFinal(damaged: DamagedValue, from: ServerId, reply: FetchValuesReply): boolean {
+  #isFinal(damaged: DamagedValue, from: MemberId, reply: FetchValuesReply): boolean {
     const { machine, clock } = this.#node;
     if (reply.revision < damaged.value.modRevision)
       return clock.nowMs() - (this.#progress.get(from)?.sinceMs ?? Infinity) >= STANDSTILL_MS;

@@ -3,7 +3,7 @@
  * (storage/log/kept-log.ts). That spares the follower a second index. They go out as AppendEntries, one message at a time, which the core
  * does not know of. That is safe because all of them are committed, so no leader has others (S7).
  */
-import { entryByteLength, type LogIndex, type ServerId } from "../../raft/entry.ts";
+import { entryByteLength, type LogIndex, type MemberId } from "../../raft/entry.ts";
 import type { AppendEntries, AppendEntriesReply, InstallSnapshot } from "../../raft/message.ts";
 import type { OldEntries } from "../../storage/log/kept-log.ts";
 import type { CancellableWaits } from "./cancellable-waits.ts";
@@ -25,7 +25,7 @@ export interface Carrier {
  */
 export async function sendOldEntries(
   node: NodeContext,
-  to: ServerId,
+  to: MemberId,
   request: InstallSnapshot,
   { waits, maxBytes, mayContinue, pace }: Carrier,
 ): Promise<"done" | "unavailable" | "interrupted"> {
@@ -70,7 +70,7 @@ function messageOf({ term, leaderId }: InstallSnapshot, { previous, entries }: O
 
 function send(
   { transport, raft, wake }: NodeContext,
-  to: ServerId,
+  to: MemberId,
   message: AppendEntries,
   done: (reply: AppendEntriesReply | null) => void,
 ): void {

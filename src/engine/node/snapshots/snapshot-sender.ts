@@ -14,7 +14,7 @@ import { assert } from "../../../base/assert.ts";
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { memberOf } from "../../raft/configuration.ts";
-import type { ServerId, Term } from "../../raft/entry.ts";
+import type { MemberId, Term } from "../../raft/entry.ts";
 import type { InstallSnapshot, InstallSnapshotReply } from "../../raft/message.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
 import type { NodeContext } from "../node-parts.ts";
@@ -38,7 +38,7 @@ const MIN_CHUNKS_PER_SECOND = 32;
 const NO_DATA = new Uint8Array(0);
 
 interface Transfer {
-  readonly to: ServerId;
+  readonly to: MemberId;
   readonly request: InstallSnapshot;
   done: Promise<void>;
 }
@@ -47,7 +47,7 @@ export class SnapshotSender {
   readonly #node: NodeContext;
   readonly #waits = new CancellableWaits();
   /** The latest transfer to each follower. The one before it may be about to end. */
-  readonly #transfers = new Map<ServerId, Transfer>();
+  readonly #transfers = new Map<MemberId, Transfer>();
   /** When the next chunk may be sent, so that all transfers together keep to `transferBytesPerSecond` (S6). */
   #nextChunkMs = 0;
 
@@ -56,7 +56,7 @@ export class SnapshotSender {
   }
 
   /** Begins a transfer. Calls `settle` once, later: with the core's reply, or with null if there is none. */
-  send(to: ServerId, request: InstallSnapshot, settle: (reply: InstallSnapshotReply | null) => void): void {
+  send(to: MemberId, request: InstallSnapshot, settle: (reply: InstallSnapshotReply | null) => void): void {
     const previous = this.#transfers.get(to)?.done;
     const transfer: Transfer = { to, request, done: Promise.resolve() };
     transfer.done = this.#run(transfer, previous).then(settle);
@@ -179,7 +179,7 @@ export class SnapshotSender {
     return !this.#waits.isCancelled && role === "leader" && currentTerm === term;
   }
 
-  async #exchange(to: ServerId, chunk: SnapshotChunk): Promise<SnapshotChunkReply | null> {
+  async #exchange(to: MemberId, chunk: SnapshotChunk): Promise<SnapshotChunkReply | null> {
     const { transport } = this.#node;
     const reply = await this.#waits.until<PeerReply | null>((done) => transport.send(to, chunk, done));
     if (reply?.kind === "snapshotChunkReply") return reply;

@@ -221,7 +221,7 @@ export class SnapshotTaker {
     const { machine, storage, diskSpace } = this.#node;
     if (!diskSpace.isTight || !this.#takesCheckpoints) return false;
     const pauseMs = machine.appliedIndex > snapshotIndex ? TIGHT_RECLAIM_MS : QUIET_MS;
-    return nowMs >= this.#lastMs + pauseMs && storage.logBytes > tightLogBytes(diskSpace.roomBytes);
+    return nowMs >= this.#lastMs + pauseMs && storage.logBytes > tightLogBytes(diskSpace.availableBytes);
   }
 
   /** Returns whether a snapshot would replace a damaged file (P13). */

@@ -7,7 +7,7 @@ import { NO_SPACE } from "../../kv/cluster-info.ts";
 import type { Command } from "../../kv/commands/command.ts";
 import type { KvStateMachine } from "../../kv/state-machine.ts";
 import { MAX_KEY_BUFFERS } from "../../kv/store/key-table.ts";
-import type { ServerId } from "../../raft/entry.ts";
+import type { MemberId } from "../../raft/entry.ts";
 import { alarmMemberOf } from "../checks/corruption-alarms.ts";
 import { needsSpace, possiblePuts } from "../../kv/commands/declarations.ts";
 
@@ -36,7 +36,7 @@ export interface CapacityActions {
 }
 
 export class Capacity {
-  readonly #id: ServerId;
+  readonly #id: MemberId;
   readonly #machine: KvStateMachine;
   readonly #config: Pick<Config, "space">;
   readonly #actions: CapacityActions;
@@ -46,7 +46,7 @@ export class Capacity {
   #diskRoom: { readonly segments: number; readonly history: number } | null = null;
 
   constructor(
-    id: ServerId,
+    id: MemberId,
     machine: KvStateMachine,
     config: Pick<Config, "space">,
     actions: CapacityActions,
@@ -83,7 +83,7 @@ export class Capacity {
   }
 
   /** The disk space that the history takes, and what is free. */
-  get historyRoomBytes(): number {
+  get availableHistoryBytes(): number {
     return this.#diskRoom?.history ?? Infinity;
   }
 

@@ -60,12 +60,15 @@ export class Compactor implements HistoryOptions {
 
   /** How large the history may be now. It leaves as much of the disk free as it takes. */
   get bytes(): number {
-    return Math.min(this.#wanted("bytes"), Math.max(MIN_HISTORY_BYTES, this.#capacity.historyRoomBytes / 2));
+    return Math.min(
+      this.#wanted("bytes"),
+      Math.max(MIN_HISTORY_BYTES, this.#capacity.availableHistoryBytes / 2),
+    );
   }
 
   get usedShare(): number {
-    const roomBytes = Math.max(MIN_HISTORY_BYTES, this.#capacity.historyRoomBytes);
-    return Math.max(this.#capacity.usedShare, this.#machine.store.history.byteLength / roomBytes);
+    const availableBytes = Math.max(MIN_HISTORY_BYTES, this.#capacity.availableHistoryBytes);
+    return Math.max(this.#capacity.usedShare, this.#machine.store.history.byteLength / availableBytes);
   }
 
   /** Runs until the node halts. The first periodic compaction comes a whole period later. */

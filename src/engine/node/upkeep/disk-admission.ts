@@ -4,7 +4,7 @@
  */
 import { decodeCommand } from "../../kv/commands/command-codec.ts";
 import type { Command } from "../../kv/commands/command.ts";
-import type { ServerId } from "../../raft/entry.ts";
+import type { MemberId } from "../../raft/entry.ts";
 import { majority } from "../../raft/quorum.ts";
 import type { NodeContext } from "../node-parts.ts";
 import { needsSpace, possiblePuts } from "../../kv/commands/declarations.ts";
@@ -24,33 +24,33 @@ const COMPACTOR = { key: "compact_rev_key", maxBytes: 512, pauseMs: 10_000 } as 
 type Parts = Pick<NodeContext, "raft" | "machine" | "diskSpace" | "clock" | "tickMs" | "raftOptions">;
 
 interface Report {
-  roomBytes: number;
+  availableBytes: number;
   atMs: number;
 }
 
 export class DiskAdmission {
   readonly #node: Parts;
-  readonly #transfer: (to: ServerId) => void;
-  readonly #reports = new Map<ServerId, Report>();
+  readonly #transfer: (to: MemberId) => void;
+  readonly #reports = new Map<MemberId, Report>();
   /** The room that a majority of the voters has, this leader included. */
   #majorityBytes = Infinity;
   /** The follower with the most room, if a majority could go on without this leader's disk. */
-  #successor: ServerId | null = null;
+  #successor: MemberId | null = null;
   #nextTransferMs = 0;
   /** What small updates have taken since there was last room. It protects the followers, which only report that they have none. */
   #updatedBytes = 0;
   #nextCompactorMs = 0;
 
-  constructor(node: Parts, transfer: (to: ServerId) => void) {
+  constructor(node: Parts, transfer: (to: MemberId) => void) {
     this.#node = node;
     this.#transfer = transfer;
   }
 
-  reported(from: ServerId, roomBytes: number): void {
+  reported(from: MemberId, availableBytes: number): void {
     let report = this.#reports.get(from);
-    if (report === undefined) this.#reports.set(from, (report = { roomBytes, atMs: 0 }));
-    const hasChanged = report.roomBytes !== roomBytes;
-    report.roomBytes = roomBytes;
+    if (report === undefined) this.#reports.set(from, (report = { availableBytes, atMs: 0 }));
+    const hasChanged = report.availableBytes !== availableBytes;
+    report.availableBytes = availableBytes;
     report.atMs = this.#node.clock.nowMs();
     if (hasChanged) this.#count();
   }
@@ -58,7 +58,7 @@ export class DiskAdmission {
   tick(): void {
     const { diskSpace, clock } = this.#node;
     this.#count();
-    if (Math.min(diskSpace.roomBytes, this.#majorityBytes) > COPIES * SMALL_UPDATE_BYTES)
+    if (Math.min(diskSpace.availableBytes, this.#majorityBytes) > COPIES * SMALL_UPDATE_BYTES)
       this.#updatedBytes = 0;
     if (this.#successor === null || !diskSpace.isShort || clock.nowMs() < this.#nextTransferMs) return;
     this.#nextTransferMs = clock.nowMs() + this.#silentMs;
@@ -68,12 +68,12 @@ export class DiskAdmission {
   /** Returns why a command is not proposed now; null if it may be. After "overloaded", its member sends it again. */
   refusalOf(command: Buffer, inFlightBytes: number): "diskFull" | "overloaded" | null {
     const { diskSpace, raft } = this.#node;
-    const roomBytes = Math.min(diskSpace.roomBytes, this.#majorityBytes);
-    if (COPIES * (command.length + inFlightBytes) <= IN_FLIGHT_SHARE * roomBytes) return null;
+    const availableBytes = Math.min(diskSpace.availableBytes, this.#majorityBytes);
+    if (COPIES * (command.length + inFlightBytes) <= IN_FLIGHT_SHARE * availableBytes) return null;
     if (raft.status().role !== "leader") return null;
     const decoded = decodeCommand(command);
     if (!needsSpace(decoded)) return null;
-    if (COPIES * command.length <= roomBytes) return inFlightBytes === 0 ? null : "overloaded";
+    if (COPIES * command.length <= availableBytes) return inFlightBytes === 0 ? null : "overloaded";
     this.#count();
     if (this.#successor !== null) return "overloaded";
     return this.#drawsOnReserve(decoded, command.length) ? null : "diskFull";
@@ -115,11 +115,13 @@ export class DiskAdmission {
       .flatMap((voter) => {
         const report = voter.id === id ? undefined : this.#reports.get(voter.id);
         const isRecent = report !== undefined && clock.nowMs() - report.atMs < this.#silentMs;
-        return isRecent ? [{ id: voter.id, roomBytes: report.roomBytes }] : [];
+        return isRecent ? [{ id: voter.id, availableBytes: report.availableBytes }] : [];
       })
-      .toSorted((a, b) => Number(a.roomBytes < b.roomBytes) - Number(a.roomBytes > b.roomBytes));
+      .toSorted(
+        (a, b) => Number(a.availableBytes < b.availableBytes) - Number(a.availableBytes > b.availableBytes),
+      );
     const needed = majority(voters.length);
-    this.#majorityBytes = others[needed - 2]?.roomBytes ?? Infinity;
-    if ((others[needed - 1]?.roomBytes ?? 0) >= SUCCESSOR_BYTES) this.#successor = others[0]?.id ?? null;
+    this.#majorityBytes = others[needed - 2]?.availableBytes ?? Infinity;
+    if ((others[needed - 1]?.availableBytes ?? 0) >= SUCCESSOR_BYTES) this.#successor = others[0]?.id ?? null;
   }
 }

@@ -47,7 +47,7 @@ export interface DiskBudget {
   /** The size that the reserve should have, and how much of that fits now. */
   readonly reserveBytes: number;
   readonly fittingBytes: number;
-  readonly roomBytes: number;
+  readonly availableBytes: number;
   /** What small updates may still take. */
   readonly updateBytes: number;
   readonly isShort: boolean;
@@ -61,13 +61,13 @@ export function diskBudget(disk: DiskMeasurement, wasShort: boolean): DiskBudget
   const cleanupBytes = Math.min(MAX_CLEANUP_BYTES, unitBytes * (BASE_UNITS + Math.round(bytes / unitBytes)));
   const reserveBytes = cleanupBytes + updateShareOf(disk.segmentBytes, unitBytes);
   const marginBytes = MARGIN_UNITS * unitBytes;
-  const roomBytes = Math.max(0, freeBytes + heldBytes - reserveBytes - marginBytes);
+  const availableBytes = Math.max(0, freeBytes + heldBytes - reserveBytes - marginBytes);
   return {
     reserveBytes,
     fittingBytes: Math.min(reserveBytes, heldBytes + Math.max(0, freeBytes - marginBytes)),
-    roomBytes,
+    availableBytes,
     updateBytes: Math.max(0, freeBytes + heldBytes - cleanupBytes),
-    isShort: roomBytes < unitBytes * (wasShort ? AMPLE_UNITS : SHORT_UNITS),
+    isShort: availableBytes < unitBytes * (wasShort ? AMPLE_UNITS : SHORT_UNITS),
   };
 }
 
@@ -77,8 +77,8 @@ export function updateShareOf(segmentBytes: number, unitBytes: number = MIB): nu
 }
 
 /** Returns the size above which the log is dropped on a tight disk. */
-export function tightLogBytes(roomBytes: number): number {
-  return Math.max(MIB / 4, roomBytes / 2);
+export function tightLogBytes(availableBytes: number): number {
+  return Math.max(MIB / 4, availableBytes / 2);
 }
 
 /** Returns the size of a log file on a small disk, and otherwise undefined. The log gives its space back in whole files. */

@@ -8,7 +8,7 @@ const BACKOFF: Backoff = { firstMs: 100, maxMs: 1000 };
 /** Knows from the server's writes whether the disk is full (P6), and when to repeat a write that was refused. */
 export class DiskSpace {
   /** The space for new data, and whether that is nearly used up. Set by reserve-keeper.ts. */
-  roomBytes = Infinity;
+  availableBytes = Infinity;
   isShort = false;
   /** What is left of the part of the reserve that small updates may use. Set by reserve-keeper.ts. */
   updateBytes = Infinity;
@@ -33,7 +33,7 @@ export class DiskSpace {
 
   /** Whether space must be given back early, and the leader must know the room. */
   get isTight(): boolean {
-    return this.roomBytes < TIGHT_BYTES;
+    return this.availableBytes < TIGHT_BYTES;
   }
 
   /** Calls `onChange` whenever the disk becomes full or has space again. */

@@ -16,7 +16,7 @@ export class ReserveKeeper {
   #measuring: Promise<void> | null = null;
   #dueMs = 0;
   /** The room at the last measurement, and the size of the segments before it. */
-  #roomBytes = Infinity;
+  #availableBytes = Infinity;
   #segmentBytes = 0;
   #isStopped = false;
 
@@ -24,7 +24,7 @@ export class ReserveKeeper {
     this.#node = node;
     this.#reserve = reserve;
     reserve.onDrawn = () => {
-      node.diskSpace.roomBytes = this.#roomBytes = 0;
+      node.diskSpace.availableBytes = this.#availableBytes = 0;
       this.#dueMs = 0;
     };
   }
@@ -38,8 +38,8 @@ export class ReserveKeeper {
     const { machine, diskSpace } = this.#node;
     const takenBytes = COPIES * (machine.store.segments.size - this.#segmentBytes);
     if (takenBytes <= 0) return;
-    diskSpace.roomBytes = Math.max(0, this.#roomBytes - takenBytes);
-    if (takenBytes > MEASURE_SHARE * Math.max(this.#reserve.unitBytes, this.#roomBytes)) this.#measure();
+    diskSpace.availableBytes = Math.max(0, this.#availableBytes - takenBytes);
+    if (takenBytes > MEASURE_SHARE * Math.max(this.#reserve.unitBytes, this.#availableBytes)) this.#measure();
   }
 
   /** Resolves when this object no longer uses the disk. */
@@ -88,7 +88,7 @@ export class ReserveKeeper {
       });
     }
     const { reserveBytes, isShort } = budget;
-    this.#roomBytes = diskSpace.roomBytes = budget.roomBytes;
+    this.#availableBytes = diskSpace.availableBytes = budget.availableBytes;
     diskSpace.updateBytes = budget.updateBytes;
     this.#segmentBytes = disk.segmentBytes;
     this.update();

@@ -4,7 +4,7 @@
  */
 import { isDiskFull, type RaftKvError } from "../../../base/errors.ts";
 import type { AppendFile, FileSystem } from "./file-system.ts";
-import { patientFileSystem } from "./patient-file-system.ts";
+import { retryingFileSystem } from "./retrying-file-system.ts";
 import { cutFile, removeFile } from "./removal.ts";
 
 /** Every release knows this name in a member's directory, and deletes the file with the member. */
@@ -72,7 +72,7 @@ export class Reserve {
     const drawOrFail = async (error: RaftKvError): Promise<void> => {
       if (!(await this.draw(error))) throw error;
     };
-    return patientFileSystem(fs, drawOrFail, () => this.#releases);
+    return retryingFileSystem(fs, drawOrFail, () => this.#releases);
   }
 
   /** Brings the size nearer to what `sizeFor` returns for the present one, as far as the disk allows. */

@@ -9,7 +9,7 @@
  */
 import { RaftKvError } from "../../../base/errors.ts";
 import { sectionsOf } from "../../kv/state/kv-state.ts";
-import type { ServerId } from "../../raft/entry.ts";
+import type { MemberId } from "../../raft/entry.ts";
 import { ORIGIN } from "../../raft/snapshot-position.ts";
 import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
@@ -29,7 +29,7 @@ import { removeFile } from "../fs/removal.ts";
 export async function migrateFormat1(
   fs: FileSystem,
   files: ServerFiles,
-  serverId: ServerId,
+  serverId: MemberId,
 ): Promise<readonly string[]> {
   const server = await readFormat1Server(fs, files, serverId);
   if (server === null) return [];

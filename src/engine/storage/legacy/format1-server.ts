@@ -1,5 +1,5 @@
 /** Reads the files of a server in format 1, decides whether it can start with them, and converts them in memory. */
-import type { Entry, ServerId } from "../../raft/entry.ts";
+import type { Entry, MemberId } from "../../raft/entry.ts";
 import { ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { corrupted, unusable } from "../refusal.ts";
@@ -45,7 +45,7 @@ export async function readFormat1State(
 export async function readFormat1Server(
   fs: FileSystem,
   files: ServerFiles,
-  serverId: ServerId,
+  serverId: MemberId,
 ): Promise<Format1Server | null> {
   const state = await readFormat1State(fs, files);
   if (state === null) return null;

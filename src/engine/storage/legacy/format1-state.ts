@@ -5,7 +5,7 @@
 import { crc32 } from "node:zlib";
 import { jsonOrNull } from "../../../base/json-bytes.ts";
 import { initialConfiguration, type Configuration } from "../../raft/configuration.ts";
-import type { LogIndex, ServerId, Term } from "../../raft/entry.ts";
+import type { LogIndex, MemberId, Term } from "../../raft/entry.ts";
 import type { HardState } from "../../raft/hard-state.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { corrupted } from "../refusal.ts";
@@ -23,17 +23,17 @@ export interface Format1State {
 
 /** One of the two: `servers` are voters at the addresses of config.ini. */
 interface MemberFields {
-  readonly servers?: readonly ServerId[] | undefined;
+  readonly servers?: readonly MemberId[] | undefined;
   readonly members?: Configuration | undefined;
 }
 
 interface Fields extends MemberFields {
   readonly format: number;
   readonly clusterId: string;
-  readonly serverId: ServerId;
+  readonly serverId: MemberId;
   readonly membersFrom?: LogIndex;
   readonly currentTerm: Term;
-  readonly votedFor: ServerId | null;
+  readonly votedFor: MemberId | null;
   /** The server does not vote before it has an entry of a later term. */
   readonly abstainsThrough?: Term;
   /** The server does not vote before it has this entry. */

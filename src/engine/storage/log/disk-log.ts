@@ -271,8 +271,8 @@ export class DiskLog {
     const start = file.size;
     let { lastIndex, lastTerm } = this;
     let next = at;
-    const roomBytes = Math.min(WRITE_BYTES, this.#maxLogFileBytes - start);
-    while (next < entries.length && (next === at || this.#records.size < roomBytes)) {
+    const availableBytes = Math.min(WRITE_BYTES, this.#maxLogFileBytes - start);
+    while (next < entries.length && (next === at || this.#records.size < availableBytes)) {
       const entry = defined(entries[next], "the position is inside the array");
       const { index, term } = entry;
       if (index !== lastIndex + 1) throw new AssertionError(`entry ${index} cannot follow ${lastIndex}`);

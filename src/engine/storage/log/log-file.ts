@@ -16,7 +16,7 @@
  *
  * Synced records that the disk loses at the very end look the same. A mark outside the file tells them apart (end-mark.ts).
  */
-import type { Entry, LogIndex, ServerId, Term } from "../../raft/entry.ts";
+import type { Entry, LogIndex, MemberId, Term } from "../../raft/entry.ts";
 import { decodeLogRecord, END } from "./log-record.ts";
 import { corrupted, unusable, wrongFormat } from "../refusal.ts";
 import { FORMAT } from "../server-files.ts";
@@ -47,7 +47,7 @@ const NUL = 0;
 /** The server that a log belongs to. */
 export interface LogOwner {
   readonly clusterId: string;
-  readonly serverId: ServerId;
+  readonly serverId: MemberId;
 }
 
 interface LogFileHeader extends LogOwner {

@@ -1,6 +1,6 @@
 /** Tells damage, which a rebuild mends, from the other reasons for which a start refuses the files of a member (P4, P10). */
 import { isDamage, RaftKvError } from "../../../base/errors.ts";
-import type { ServerId } from "../../raft/entry.ts";
+import type { MemberId } from "../../raft/entry.ts";
 import { replaceFile } from "../fs/durable-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { isFormat1Data } from "../legacy/format1-names.ts";
@@ -36,7 +36,7 @@ export class NeedsRebuildError extends RaftKvError {
 
 /** Ends a member whose cluster has a later incarnation of it (P18). */
 export class RetiredFilesError extends RaftKvError {
-  constructor(id: ServerId) {
+  constructor(id: MemberId) {
     super(
       "failedPrecondition",
       `server ${id} has rejoined its cluster since it last used these files, so they may lack votes and writes`,
@@ -52,7 +52,7 @@ export interface Damage {
 }
 
 /** Reads all files that a start reads. Resolves to null if they are intact, or are refused for another reason than damage. */
-export async function findDamage(fs: FileSystem, files: ServerFiles, id: ServerId): Promise<Damage | null> {
+export async function findDamage(fs: FileSystem, files: ServerFiles, id: MemberId): Promise<Damage | null> {
   const names = await fs.listDirectory(files.directory);
   if (names?.some((name) => name === CORRUPT_MARK || isFormat1Data(name)) === true) return null;
   // A member repairs damaged values while it runs, unless it has had to end for that.

@@ -12,7 +12,7 @@ import { latestConfiguration, readWithoutSegments, type ServerContent } from "..
 import { STATE_COPY, type ServerFiles } from "../server-files.ts";
 import { encodeStateFile } from "../state-file.ts";
 import { COMMIT_HINT } from "../log/commit-files.ts";
-import type { ServerId } from "../../raft/entry.ts";
+import type { MemberId } from "../../raft/entry.ts";
 
 /** Replaces the state file of the only voter with its copy, if that fits the other files. Any other member may have voted since. */
 export async function restoreStateFile(fs: FileSystem, files: ServerFiles): Promise<boolean> {
@@ -65,7 +65,7 @@ function votersIn({
   state: { identity },
   snapshot,
   log,
-}: Omit<ServerContent, "segments">): readonly ServerId[] {
+}: Omit<ServerContent, "segments">): readonly MemberId[] {
   return votersOf(latestConfiguration({ identity, snapshot, log }));
 }
 

@@ -38,7 +38,7 @@ import type { SnapshotContent } from "../storage.ts";
 import { isMarkedDamaged } from "./damage.ts";
 import { localSource, readFrom, STATE_FILE, type FileSource } from "./file-source.ts";
 import { provenSuffix, readFragment, type LogFragment, type LogSuffix } from "./log-fragment.ts";
-import { lastIndexBeforeDamage, type Remains } from "./remains.ts";
+import { lastIndexBeforeDamage, type RecoverableState } from "./recoverable-state.ts";
 import { hasSum, intactCopy } from "./segment-copy.ts";
 import { mendedSnapshots } from "./snapshot-copy.ts";
 import { beginSetAside, setAside } from "./set-aside.ts";
@@ -71,10 +71,10 @@ interface Rebuild {
 export async function rebuildFiles(
   fs: FileSystem,
   files: ServerFiles,
-  remains: Remains,
+  recoverable: RecoverableState,
   others: readonly FileSource[],
 ): Promise<boolean> {
-  const { state, log, snapshotPosition, synced } = remains;
+  const { state, log, snapshotPosition, synced } = recoverable;
   if (state === null) return false;
   const own = { source: localSource(fs, files), state };
   const found = await Promise.all(
@@ -86,7 +86,7 @@ export async function rebuildFiles(
   );
   const donors = [own, ...found.filter((donor) => donor !== null)];
   const fragments = (await Promise.all(donors.slice(1).map(fragmentsOf))).flat();
-  const lastIndex = lastIndexBeforeDamage(remains);
+  const lastIndex = lastIndexBeforeDamage(recoverable);
   if (lastIndex === null) return false;
   const anchors = [...anchorAt(snapshotPosition), ...anchorAt(synced?.isExact === true ? synced : null)];
   const suffix = provenSuffix(lastIndex, [...log, ...anchors], fragments);

@@ -1,11 +1,11 @@
 /** Empty files that keep a server from starting after its state (D3) or its history (D5) has differed from that of the majority. */
 import { RaftKvError } from "../../../base/errors.ts";
-import type { ServerId } from "../../raft/entry.ts";
+import type { MemberId } from "../../raft/entry.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { CORRUPT_MARK, OTHER_HISTORY_MARK, type ServerFiles } from "../server-files.ts";
 
 export class CorruptStateError extends RaftKvError {
-  constructor(id: ServerId) {
+  constructor(id: MemberId) {
     super(
       "corruption",
       `alarm CORRUPT: the data of server ${id} differs from that of the majority, so it does not serve. ` +
@@ -17,7 +17,7 @@ export class CorruptStateError extends RaftKvError {
 
 /** Its files are intact, so commands may read them, and a cluster may be forced from them. */
 export class OtherHistoryError extends RaftKvError {
-  constructor(id: ServerId) {
+  constructor(id: MemberId) {
     super(
       "corruption",
       `alarm CORRUPT: server ${id} has another history than the majority, so it does not serve. Disks were rolled back to older copies, ` +
@@ -39,6 +39,6 @@ export async function markCorrupt(
 }
 
 /** Throws CorruptStateError if the server's files are marked. */
-export function refuseCorrupt(fs: FileSystem, { directory }: ServerFiles, id: ServerId): void {
+export function refuseCorrupt(fs: FileSystem, { directory }: ServerFiles, id: MemberId): void {
   if (fs.exists(`${directory}/${CORRUPT_MARK}`)) throw new CorruptStateError(id);
 }

@@ -13,7 +13,7 @@ import { ClusterInfo, type Alarm } from "../../kv/cluster-info.ts";
 import { SEGMENTS_VERSION } from "../../kv/cluster-version.ts";
 import { freezeState, type KvState } from "../../kv/state/kv-state.ts";
 import { memberOf, type Configuration } from "../../raft/configuration.ts";
-import type { Member, ServerId } from "../../raft/entry.ts";
+import type { Member, MemberId } from "../../raft/entry.ts";
 import { defined } from "../../../base/assert.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
@@ -76,7 +76,7 @@ export interface ForcedCluster {
 export async function forceServerStorage(
   fs: FileSystem,
   stateDir: string,
-  id: ServerId,
+  id: MemberId,
   forcing: Forcing,
 ): Promise<ForcedCluster> {
   const files = serverFiles(stateDir, id);
@@ -146,7 +146,7 @@ function ownMember({ files, identity: { serverId }, configurations }: StoppedSer
   throw unusable(files.stateFile, `server ${serverId} has not yet received the entry that adds it: ${how}`);
 }
 
-function forcedState(old: KvState, id: ServerId, clusterId: string, bump: number): KvState {
+function forcedState(old: KvState, id: MemberId, clusterId: string, bump: number): KvState {
   const { store } = old;
   const revision = store.revision + bump;
   if (bump > 0 && revision > MAX_BUMPED_REVISION) {

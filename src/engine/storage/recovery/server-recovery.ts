@@ -1,5 +1,5 @@
 /** Reads the files of a server and decides whether it can start with them. Changes nothing. */
-import type { ServerId } from "../../raft/entry.ts";
+import type { MemberId } from "../../raft/entry.ts";
 import { ORIGIN } from "../../raft/snapshot-position.ts";
 import { refuseCorrupt } from "./corrupt-mark.ts";
 import type { FileSystem } from "../fs/file-system.ts";
@@ -36,7 +36,7 @@ export interface ServerContent {
 export async function readServer(
   fs: FileSystem,
   files: ServerFiles,
-  serverId: ServerId,
+  serverId: MemberId,
   verifiedBytes: number = VERIFIED_BYTES,
   repairsValues = false,
 ): Promise<ServerContent> {
@@ -101,7 +101,7 @@ export function latestConfiguration({
 }
 
 /** Rejects with RaftKvError "failedPrecondition" unless the server's state file and its directory exist. */
-export async function requireServer(fs: FileSystem, files: ServerFiles, serverId: ServerId): Promise<void> {
+export async function requireServer(fs: FileSystem, files: ServerFiles, serverId: MemberId): Promise<void> {
   const names = await fs.listDirectory(files.directory);
   if (fs.exists(files.stateFile)) {
     if (names !== null) return;
@@ -119,7 +119,7 @@ export async function requireServer(fs: FileSystem, files: ServerFiles, serverId
   );
 }
 
-async function readState(fs: FileSystem, files: ServerFiles, serverId: ServerId): Promise<ServerState> {
+async function readState(fs: FileSystem, files: ServerFiles, serverId: MemberId): Promise<ServerState> {
   const state = decodeStateFile(files.stateFile, await readNamed(fs, files.stateFile));
   const found = state.identity.serverId;
   if (found === serverId) return state;

@@ -14,7 +14,7 @@ import { KvStateMachine } from "../../kv/state-machine.ts";
 import { RevisionStore } from "../../kv/store/revision-store.ts";
 import type { SegmentSet } from "../../kv/store/segment-set.ts";
 import type { Configuration } from "../../raft/configuration.ts";
-import type { Entry, ServerId } from "../../raft/entry.ts";
+import type { Entry, MemberId } from "../../raft/entry.ts";
 import type { HardState } from "../../raft/hard-state.ts";
 import { ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { closeSegments } from "../snapshot/checkpoint-loading.ts";
@@ -51,7 +51,7 @@ export interface StoppedServer {
 export async function readStoppedServer(
   fs: FileSystem,
   stateDir: string,
-  id: ServerId,
+  id: MemberId,
   repairsValues: boolean = false,
 ): Promise<StoppedServer> {
   const files = serverFiles(stateDir, id);
@@ -126,12 +126,12 @@ function emptyState({ firstVersion }: Identity): KvState {
 }
 
 /** Returns the servers that have a state file in the directory. */
-export async function serversIn(fs: FileSystem, stateDir: string): Promise<readonly ServerId[]> {
+export async function serversIn(fs: FileSystem, stateDir: string): Promise<readonly MemberId[]> {
   return ((await fs.listDirectory(stateDir)) ?? []).flatMap((name) => stateFileServer(name) ?? []);
 }
 
 export interface Survivor {
-  readonly id: ServerId;
+  readonly id: MemberId;
   /** Why the files of other servers could not be used, one line for each. */
   readonly unreadable: readonly string[];
 }

@@ -3,7 +3,7 @@ import { crc32 } from "node:zlib";
 import { freezeState, type KvState } from "../../kv/state/kv-state.ts";
 import type { FrozenSegment } from "../../kv/store/frozen-store.ts";
 import { SEGMENT_PARTS, type SegmentPart } from "../../kv/store/value-segment.ts";
-import type { ServerId } from "../../raft/entry.ts";
+import type { MemberId } from "../../raft/entry.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { closeSegments } from "./checkpoint-loading.ts";
 import { orClose, type FileSystem, type Lock } from "../fs/file-system.ts";
@@ -27,7 +27,7 @@ export interface DirectoryBackup extends AsyncDisposable {
 export async function openDirectoryBackup(
   fs: FileSystem,
   stateDir: string,
-  id: ServerId,
+  id: MemberId,
 ): Promise<DirectoryBackup> {
   const lock = await lockIfPossible(fs, stateDir, id);
   const server = await orClose({ close: () => lock.release() }, () => readStoppedServer(fs, stateDir, id));
@@ -47,7 +47,7 @@ export async function openDirectoryBackup(
 }
 
 /** A copy of the directory may lack the file of the lock, or be read-only. No server runs in such a directory. */
-async function lockIfPossible(fs: FileSystem, stateDir: string, id: ServerId): Promise<Lock> {
+async function lockIfPossible(fs: FileSystem, stateDir: string, id: MemberId): Promise<Lock> {
   const files = serverFiles(stateDir, id);
   const none: Lock = { release: async () => {} };
   const lock = fs.exists(files.lock) ? await fs.lock(files.lock).catch(() => none) : none;

@@ -27,7 +27,7 @@ export interface CallEnd {
    * The server has certainly not processed the call: it was never sent, or the server said so. Then it is safe to send it
    * again, whatever it does.
    */
-  readonly isUnseen: boolean;
+  readonly isUnprocessed: boolean;
 }
 
 export interface ResponseHandler extends MessageReceiver {
@@ -145,7 +145,7 @@ export class ClientCall implements StreamListener {
   /** Ends the call from this side. */
   fail(error: GrpcError): void {
     const stream = this.#stream;
-    this.#end({ error, isUnseen: stream === null });
+    this.#end({ error, isUnprocessed: stream === null });
     stream?.reset(ERROR.cancel, error.message);
   }
 
@@ -197,16 +197,16 @@ export class ClientCall implements StreamListener {
   closed(end: StreamEnd): void {
     if (end.kind === "complete" || this.#isOver) return;
     // A server that has begun to answer has seen the call, whatever it says afterwards.
-    const isUnseen = end.kind === "refused" && this.#reader === null;
+    const isUnprocessed = end.kind === "refused" && this.#reader === null;
     const isLate = performance.now() >= this.#deadlineMs;
     const status = end.kind === "reset" ? statusOfReset(end.code, isLate) : STATUS.unavailable;
-    this.#end({ error: new GrpcError(status, end.reason), isUnseen });
+    this.#end({ error: new GrpcError(status, end.reason), isUnprocessed });
   }
 
   #handleTrailers(fields: readonly HeaderField[]): void {
     this.#trailers = fields;
     const isCut = (this.#reader?.partialBytes ?? 0) > 0;
-    this.#end({ error: errorOf(fields) ?? (isCut ? CUT_ANSWER : null), isUnseen: false });
+    this.#end({ error: errorOf(fields) ?? (isCut ? CUT_ANSWER : null), isUnprocessed: false });
     // The server has answered before it had everything.
     if (this.#stream?.isLocalEnded === false) this.#stream.reset(ERROR.none, "answered");
   }

@@ -26,7 +26,7 @@ import { HeaderCollector, MAX_HEADER_BYTES } from "./header-collector.ts";
 import { HeaderDecoder } from "./hpack/header-decoder.ts";
 import type { HeaderField } from "./hpack/header-table.ts";
 import { Inbox } from "./inbox.ts";
-import { Intake } from "./intake.ts";
+import { ReceiveWindow } from "./receive-window.ts";
 import { Liveness, type LivenessOptions } from "./liveness.ts";
 import type { MemoryAccount, MemoryBudget } from "./memory-budget.ts";
 import { Outbox } from "./outbox.ts";
@@ -70,7 +70,7 @@ export interface ConnectionOptions extends LivenessOptions {
 }
 
 export class Connection implements StreamOwner {
-  readonly intake: Intake;
+  readonly receiveWindow: ReceiveWindow;
   readonly outbox: Outbox;
   readonly memory: MemoryAccount;
   readonly #socket: ByteStream;
@@ -104,7 +104,13 @@ export class Connection implements StreamOwner {
       progressed: () => this.#flood.forgive(),
       overflowed: () => this.#drop(ERROR.enhanceYourCalm, "the peer does not read"),
     });
-    this.intake = new Intake(this.outbox, this.#streams, this.memory, options.streamWindowBytes, isClient);
+    this.receiveWindow = new ReceiveWindow(
+      this.outbox,
+      this.#streams,
+      this.memory,
+      options.streamWindowBytes,
+      isClient,
+    );
     this.#inbox = new Inbox(socket, options.turns ?? null, this.memory, (bytes, at) => this.#read(bytes, at));
     this.#missingPreface = isClient ? 0 : PREFACE.length;
     this.#liveness = new Liveness(
@@ -270,7 +276,7 @@ export class Connection implements StreamOwner {
     const { streamId, byteLength } = frame;
     const content = withoutPadding(frame);
     const isLast = hasFlag(frame, FLAG.endStream);
-    this.intake.received(byteLength);
+    this.receiveWindow.received(byteLength);
     if (content.byteLength < MIN_DATA_BYTES && !isLast) this.#flood.count();
     const stream = this.#streams.get(streamId);
     if (stream === undefined) {
@@ -282,7 +288,7 @@ export class Connection implements StreamOwner {
       throw new StreamError(ERROR.streamClosed, "data after the end of the stream");
     }
     stream.receiveWindowBytes -= byteLength;
-    if (stream.receiveWindowBytes < -this.intake.slackBytes) {
+    if (stream.receiveWindowBytes < -this.receiveWindow.slackBytes) {
       throw new StreamError(ERROR.flowControl, "more data than the window allows");
     }
     stream.isRemoteEnded = isLast;
@@ -408,7 +414,7 @@ export class Connection implements StreamOwner {
       [SETTING.initialWindowBytes, this.#options.streamWindowBytes],
       [SETTING.maxHeaderListBytes, MAX_HEADER_BYTES],
     ]);
-    this.intake.received(0);
+    this.receiveWindow.received(0);
   }
 
   #addStream(streamId: number): Stream {

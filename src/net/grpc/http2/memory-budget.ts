@@ -1,4 +1,4 @@
-import { Room, Share } from "./room.ts";
+import { MemorySemaphore, Share } from "./memory-semaphore.ts";
 
 const MEBIBYTE = 1024 * 1024;
 
@@ -17,12 +17,12 @@ export class MemoryBudget {
    * Without this, clients send all their messages together, a part of each in turn. 60 writes of 1 MiB would be complete at the same
    * moment, and keep a leader so busy that it is deposed.
    */
-  readonly arriving: Room;
+  readonly arriving: MemorySemaphore;
   /** A light client waits for the writes in here, so more would only add to its wait. */
-  readonly serving = new Room({ totalBytes: 8 * MEBIBYTE, shareBytes: 4 * MEBIBYTE });
-  readonly leaving: Room;
+  readonly serving = new MemorySemaphore({ totalBytes: 8 * MEBIBYTE, shareBytes: 4 * MEBIBYTE });
+  readonly leaving: MemorySemaphore;
   /** For what compressed requests become. No window limits that. */
-  readonly inflating = new Room({
+  readonly inflating = new MemorySemaphore({
     totalBytes: 16 * MEBIBYTE,
     shareBytes: 4 * MEBIBYTE,
     patienceMs: PATIENCE_MS,
@@ -38,8 +38,12 @@ export class MemoryBudget {
   constructor(maxBytes: number, stallMs = 10_000) {
     this.maxBytes = maxBytes;
     this.stallMs = stallMs;
-    this.arriving = new Room({ totalBytes: maxBytes / 32, shareBytes: MEBIBYTE, patienceMs: PATIENCE_MS });
-    this.leaving = new Room({
+    this.arriving = new MemorySemaphore({
+      totalBytes: maxBytes / 32,
+      shareBytes: MEBIBYTE,
+      patienceMs: PATIENCE_MS,
+    });
+    this.leaving = new MemorySemaphore({
       totalBytes: maxBytes / 16,
       shareBytes: maxBytes / 128,
       patienceMs: PATIENCE_MS,

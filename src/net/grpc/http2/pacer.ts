@@ -124,10 +124,10 @@ export class Pacer {
     if (this.#burst !== null) return false;
     if (this.#probe !== "none") return true;
     if (this.sentBytes === this.#takenBytes) return false;
-    return this.#roomBytes < Math.max(MIN_BURST_BYTES, this.#fullBurstBytes / 4);
+    return this.#availableBytes < Math.max(MIN_BURST_BYTES, this.#fullBurstBytes / 4);
   }
 
-  get #roomBytes(): number {
+  get #availableBytes(): number {
     return this.#windowBytes - (this.sentBytes - this.#takenBytes);
   }
 
@@ -169,7 +169,7 @@ export class Pacer {
       }
       this.#usedAtMs = nowMs;
       if (unpacedBytes <= Math.min(this.#windowBytes / 2, MAX_UNPACED_BYTES)) return restBytes;
-      const maxBytes = Math.max(MIN_BURST_BYTES, Math.min(this.#fullBurstBytes, this.#roomBytes));
+      const maxBytes = Math.max(MIN_BURST_BYTES, Math.min(this.#fullBurstBytes, this.#availableBytes));
       this.#burst = { start: this.sentBytes, maxBytes, beganAtMs: nowMs };
     }
     return this.#burst.start + this.#burst.maxBytes - this.sentBytes;

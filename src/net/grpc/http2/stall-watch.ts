@@ -8,7 +8,7 @@
  */
 import type { MemoryAccount } from "./memory-budget.ts";
 import type { Outbox } from "./outbox.ts";
-import type { Share } from "./room.ts";
+import type { Share } from "./memory-semaphore.ts";
 import type { Stream } from "./stream.ts";
 
 const CHECK_MS = 10;

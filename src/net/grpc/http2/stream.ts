@@ -2,7 +2,7 @@ import type { ByteChain } from "../../../base/byte-chain.ts";
 import type { HeaderField } from "./hpack/header-table.ts";
 import type { FixedFields } from "./hpack/header-encoder.ts";
 import type { MemoryAccount } from "./memory-budget.ts";
-import type { Claim } from "./room.ts";
+import type { Claim } from "./memory-semaphore.ts";
 
 /** How a stream ended. */
 export type StreamEnd =
@@ -70,7 +70,7 @@ export interface MessageCounts {
 
 /** What a stream needs of its connection. */
 export interface StreamOwner {
-  readonly intake: {
+  readonly receiveWindow: {
     readonly streamWindowBytes: number;
     readonly stalls: { progressed(): void };
     claimRest(stream: Stream): void;
@@ -134,7 +134,7 @@ export class Stream {
     this.#owner = owner;
     this.id = id;
     this.sendWindowBytes = sendWindowBytes;
-    this.receiveWindowBytes = owner.intake.streamWindowBytes;
+    this.receiveWindowBytes = owner.receiveWindow.streamWindowBytes;
   }
 
   /** Of the whole connection. */
@@ -193,7 +193,7 @@ export class Stream {
    */
   allow(): void {
     // An update for every small message would cost more than it helps.
-    const { streamWindowBytes } = this.#owner.intake;
+    const { streamWindowBytes } = this.#owner.receiveWindow;
     if (2 * this.receiveWindowBytes < streamWindowBytes) this.openWindow(streamWindowBytes);
   }
 
@@ -203,11 +203,11 @@ export class Stream {
    */
   allowRest(missingBytes: number): void {
     if (this.arrival?.isGranted === true && missingBytes !== this.missingBytes)
-      this.#owner.intake.stalls.progressed();
+      this.#owner.receiveWindow.stalls.progressed();
     this.missingBytes = missingBytes;
     if (missingBytes === 0) {
       if (this.arrival?.isGranted === false || !this.keepsArrival) this.releaseArrival();
-    } else if (missingBytes > this.receiveWindowBytes) this.#owner.intake.claimRest(this);
+    } else if (missingBytes > this.receiveWindowBytes) this.#owner.receiveWindow.claimRest(this);
   }
 
   /** Returns `departure`, which is claimed if the stream has none. */
@@ -238,7 +238,7 @@ export class Stream {
   /** Lets the peer send at least `byteLength` bytes from now on. */
   openWindow(byteLength: number): void {
     if (this.isRemoteEnded || this.isClosed || byteLength <= this.receiveWindowBytes) return;
-    this.#owner.intake.updateWindow(this.id, byteLength - this.receiveWindowBytes);
+    this.#owner.receiveWindow.updateWindow(this.id, byteLength - this.receiveWindowBytes);
     this.receiveWindowBytes = byteLength;
   }
 

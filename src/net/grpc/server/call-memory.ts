@@ -1,5 +1,5 @@
 /** The share that one call has of its server's memory budget (../README.md). */
-import type { Claim } from "../http2/room.ts";
+import type { Claim } from "../http2/memory-semaphore.ts";
 import type { GzipRequests } from "./gzip-requests.ts";
 import type { Stream } from "../http2/stream.ts";
 

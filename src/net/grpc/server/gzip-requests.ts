@@ -4,7 +4,7 @@
  * 16 KB can become 16 MB and take 50 ms. So a message waits for room, and is decompressed on another thread, up to the limit for messages.
  */
 import { gunzip } from "node:zlib";
-import type { Claim } from "../http2/room.ts";
+import type { Claim } from "../http2/memory-semaphore.ts";
 import type { Stream } from "../http2/stream.ts";
 import type { MessageReceiver } from "../message.ts";
 import { GrpcError, STATUS } from "../status.ts";

@@ -235,7 +235,7 @@ export class GrpcServer {
       },
       onClose: () => this.#connections.delete(connection),
     });
-    connection.intake.stalls.onRefused = (reason) => this.#refused(socket, reason);
+    connection.receiveWindow.stalls.onRefused = (reason) => this.#refused(socket, reason);
     this.#connections.set(connection, socket);
     if (this.#state === "closing") connection.drain();
     else if (this.#state === "draining" && socket.isInternal !== true) connection.announceDrain();

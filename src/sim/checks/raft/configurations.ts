@@ -1,5 +1,5 @@
 import { votersOf, memberOf, type Configuration } from "../../../engine/raft/configuration.ts";
-import type { Entry, LogIndex, ServerId } from "../../../engine/raft/entry.ts";
+import type { Entry, LogIndex, MemberId } from "../../../engine/raft/entry.ts";
 import type { SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
 import type { ObservedNode } from "./raft-invariants.ts";
 
@@ -31,7 +31,7 @@ interface ServerView {
 export class Configurations {
   /** Ascending. The first is the configuration of the new cluster. */
   readonly #committed: PlacedConfiguration[];
-  readonly #views = new Map<ServerId, ServerView>();
+  readonly #views = new Map<MemberId, ServerView>();
   /** Uncommitted ones that a log has dropped. A crash brings them back, until the truncation is durable. */
   #truncated: PlacedConfiguration[] = [];
   #commitIndex: LogIndex = 0;
@@ -58,7 +58,7 @@ export class Configurations {
   }
 
   /** Server `id` starts. It was created with the `initial` configuration. */
-  started(id: ServerId, initial: PlacedConfiguration): void {
+  started(id: MemberId, initial: PlacedConfiguration): void {
     this.#views.set(id, {
       initial,
       changes: [],
@@ -69,7 +69,7 @@ export class Configurations {
   }
 
   /** The files of server `id` are gone. */
-  forget(id: ServerId): void {
+  forget(id: MemberId): void {
     this.#views.delete(id);
   }
 
@@ -98,7 +98,7 @@ export class Configurations {
   }
 
   /** Returns the latest configuration in the log of server `id`, committed or not. The server must use it. */
-  latestOf(id: ServerId): PlacedConfiguration {
+  latestOf(id: MemberId): PlacedConfiguration {
     const view = this.#views.get(id);
     if (view === undefined) return NO_CONFIGURATION;
     return (view.latest ??= this.#latestBefore(id, Infinity));
@@ -108,7 +108,7 @@ export class Configurations {
    * Returns whether the members that server `id` uses depend on an entry in its log. If the disk loses that entry without a
    * trace, the server uses former members, and may elect itself.
    */
-  dependOnLog(id: ServerId): boolean {
+  dependOnLog(id: MemberId): boolean {
     const view = this.#views.get(id);
     if (view === undefined) return false;
     const { initial, changes, firstLogIndex } = view;
@@ -116,11 +116,11 @@ export class Configurations {
   }
 
   /** Returns the configuration that server `id` used before its latest one. */
-  previousOf(id: ServerId): PlacedConfiguration {
+  previousOf(id: MemberId): PlacedConfiguration {
     return this.#latestBefore(id, this.latestOf(id).index);
   }
 
-  #latestBefore(id: ServerId, end: LogIndex): PlacedConfiguration {
+  #latestBefore(id: MemberId, end: LogIndex): PlacedConfiguration {
     const view = this.#views.get(id);
     if (view === undefined) return NO_CONFIGURATION;
     const { changes, firstLogIndex, initial } = view;
@@ -133,7 +133,7 @@ export class Configurations {
   }
 
   /** Returns the index of the entry that added `member`, as server `id` knows it; 0: it belongs to the first members. */
-  addedAt(id: ServerId, member: ServerId): LogIndex {
+  addedAt(id: MemberId, member: MemberId): LogIndex {
     const { firstLogIndex = 1, changes = [] } = this.#views.get(id) ?? {};
     const own = changes.filter(({ index }) => index >= firstLogIndex);
     const older = this.#committed.filter(({ index }) => index < (own[0]?.index ?? Infinity));
@@ -143,12 +143,12 @@ export class Configurations {
   }
 
   /** Returns the voters of the latest configuration in the log of server `id`. */
-  votersOf(id: ServerId): readonly ServerId[] {
+  votersOf(id: MemberId): readonly MemberId[] {
     return votersOf(this.latestOf(id).configuration);
   }
 
   /** Returns whether a server is a member, or some log has a later configuration with it. */
-  mayBecomeMember(id: ServerId): boolean {
+  mayBecomeMember(id: MemberId): boolean {
     const { index } = this.#committed.at(-1) ?? { index: 0 };
     const later = [...this.#views.keys()]
       .map((server) => this.latestOf(server))

@@ -3,7 +3,7 @@
  * and all of it is checked here: a server votes once per term, its vote is durable before it is sent, and a server that
  * lost its disk takes part in no election until it has caught up (P9).
  */
-import type { LogIndex, ServerId, Term } from "../../../engine/raft/entry.ts";
+import type { LogIndex, MemberId, Term } from "../../../engine/raft/entry.ts";
 import type { HardState } from "../../../engine/raft/hard-state.ts";
 import type { RequestVote } from "../../../engine/raft/message.ts";
 import { hasMajority } from "../../../engine/raft/quorum.ts";
@@ -16,19 +16,19 @@ import { check } from "../violation.ts";
 export class ElectionSafety {
   readonly #committed: CommittedLog;
   readonly #configurations: Configurations;
-  readonly #diskOf: (id: ServerId) => ExpectedDisk;
-  readonly #leaders = new Map<Term, ServerId>();
+  readonly #diskOf: (id: MemberId) => ExpectedDisk;
+  readonly #leaders = new Map<Term, MemberId>();
   /** The candidate that got a vote, by "voter/term". */
-  readonly #votes = new Map<string, ServerId>();
+  readonly #votes = new Map<string, MemberId>();
   /** For each server that joined with new files: the last committed entry at that time. */
-  readonly #committedAtJoin = new Map<ServerId, LogIndex>();
+  readonly #committedAtJoin = new Map<MemberId, LogIndex>();
   /** Servers that have caught up since they lost their disk. That they vote again may not be durable yet. */
-  readonly #caughtUp = new Set<ServerId>();
+  readonly #caughtUp = new Set<MemberId>();
 
   constructor(
     committed: CommittedLog,
     configurations: Configurations,
-    diskOf: (id: ServerId) => ExpectedDisk,
+    diskOf: (id: MemberId) => ExpectedDisk,
   ) {
     this.#committed = committed;
     this.#configurations = configurations;
@@ -41,16 +41,16 @@ export class ElectionSafety {
   }
 
   /** Returns whether server `id` would abstain from elections if it restarted now. */
-  abstains(id: ServerId): boolean {
+  abstains(id: MemberId): boolean {
     return this.#diskOf(id).hardState.abstainsUntil !== null;
   }
 
-  started(id: ServerId): void {
+  started(id: MemberId): void {
     this.#caughtUp.delete(id);
   }
 
   /** Server `id` joins with new files. Everything up to `committed` was committed before. */
-  joined(id: ServerId, committed: LogIndex): void {
+  joined(id: MemberId, committed: LogIndex): void {
     this.#committedAtJoin.set(id, committed);
   }
 
@@ -58,7 +58,7 @@ export class ElectionSafety {
    * Server `id` gets new files. Its candidacies in terms that no other server knows are over, since no vote for them can
    * reach the process any more. So it may vote for another candidate there.
    */
-  replaced(id: ServerId, { currentTerm }: HardState): void {
+  replaced(id: MemberId, { currentTerm }: HardState): void {
     for (const [vote, candidate] of this.#votes) {
       const [voter, term = 0] = vote.split("/").map(Number);
       if (voter === id && candidate === id && term > currentTerm) this.#votes.delete(vote);
@@ -66,12 +66,12 @@ export class ElectionSafety {
   }
 
   /** Server `id`, which had lost its disk, reports that it votes again. */
-  caughtUp(id: ServerId): void {
+  caughtUp(id: MemberId): void {
     this.#caughtUp.add(id);
   }
 
   /** P9: a server that lost its disk may vote again only when it holds everything that it may have acknowledged before. */
-  persisting(id: ServerId, hardState: HardState | null): void {
+  persisting(id: MemberId, hardState: HardState | null): void {
     const disk = this.#diskOf(id);
     const { abstainsUntil } = disk.hardState;
     if (abstainsUntil === null || hardState === null) return;
@@ -94,7 +94,7 @@ export class ElectionSafety {
   }
 
   /** Server `id` sends its vote for `candidate`, or asks for votes as the candidate itself. */
-  voting(id: ServerId, { term, preVote, lastLogIndex, lastLogTerm }: RequestVote, candidate: ServerId): void {
+  voting(id: MemberId, { term, preVote, lastLogIndex, lastLogTerm }: RequestVote, candidate: MemberId): void {
     // P17: a server that has lost only the end of its log may vote for a candidate that has at least as much.
     const { hasLostEnd, abstainsUntil: end } = this.#diskOf(id).hardState;
     const hasEnd =
@@ -104,7 +104,7 @@ export class ElectionSafety {
   }
 
   /** A pre-vote promises nothing, so a server that has caught up may give it before that is durable. */
-  #checkMayVote(id: ServerId, preVote: boolean): void {
+  #checkMayVote(id: MemberId, preVote: boolean): void {
     const mayVote = !this.abstains(id) || (preVote && this.#caughtUp.has(id));
     check("No vote before catching up", mayVote, () => {
       return `server ${id} takes part in an election and has not caught up since it lost its disk`;
@@ -117,7 +117,7 @@ export class ElectionSafety {
     });
   }
 
-  #checkVote(id: ServerId, term: Term, candidate: ServerId): void {
+  #checkVote(id: MemberId, term: Term, candidate: MemberId): void {
     const vote = `${id}/${term}`;
     const earlier = this.#votes.get(vote);
     check("One vote per term", earlier === undefined || earlier === candidate, () => {
@@ -144,7 +144,7 @@ export class ElectionSafety {
     });
   }
 
-  #votedFor(voter: ServerId, candidate: ServerId, term: Term): boolean {
+  #votedFor(voter: MemberId, candidate: MemberId, term: Term): boolean {
     if (this.#votes.get(`${voter}/${term}`) === candidate) return true;
     // The only voter of a cluster sends no request for votes, but its own vote is durable.
     const { currentTerm, votedFor } = this.#diskOf(voter).hardState;

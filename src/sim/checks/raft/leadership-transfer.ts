@@ -1,7 +1,7 @@
 /**
  * Leadership transfer (dissertation §3.10). That a transfer ends in time is checked in timeouts.ts.
  */
-import type { ServerId } from "../../../engine/raft/entry.ts";
+import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { TimeoutNow } from "../../../engine/raft/message.ts";
 import type { RaftStatus } from "../../../engine/raft/raft.ts";
 import type { ExpectedDisk } from "../expected-disk.ts";
@@ -9,14 +9,14 @@ import type { ObservedNode } from "./raft-invariants.ts";
 import { check } from "../violation.ts";
 
 export class LeadershipTransfer {
-  readonly #diskOf: (id: ServerId) => ExpectedDisk;
+  readonly #diskOf: (id: MemberId) => ExpectedDisk;
 
-  constructor(diskOf: (id: ServerId) => ExpectedDisk) {
+  constructor(diskOf: (id: MemberId) => ExpectedDisk) {
     this.#diskOf = diskOf;
   }
 
   /** A leader asks server `to` to take over. `to` must have the whole log: otherwise it cannot win. */
-  askingToTakeOver(node: ObservedNode, to: ServerId): void {
+  askingToTakeOver(node: ObservedNode, to: MemberId): void {
     const { id, lastLogIndex } = node.status();
     const term = node.termAt(lastLogIndex) ?? 0;
     check("Leadership transfer", this.#diskOf(to).heldOnAnyDisk(lastLogIndex, term), () => {

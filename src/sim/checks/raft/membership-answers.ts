@@ -10,7 +10,7 @@ import {
   type Configuration,
   type ConfigurationChange,
 } from "../../../engine/raft/configuration.ts";
-import type { LogIndex, ServerId } from "../../../engine/raft/entry.ts";
+import type { LogIndex, MemberId } from "../../../engine/raft/entry.ts";
 import type { RaftStatus } from "../../../engine/raft/raft.ts";
 import type { SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
 import type { CommittedLog } from "./committed-log.ts";
@@ -19,7 +19,7 @@ import { check } from "../violation.ts";
 
 /** A server that operators ask for changes. */
 interface ChangingServer {
-  readonly id: ServerId;
+  readonly id: MemberId;
   readonly node: {
     status(): Pick<RaftStatus, "currentTerm" | "commitIndex" | "lastLogIndex">;
     changeConfiguration(change: ConfigurationChange): Promise<ChangeOutcome>;
@@ -83,7 +83,7 @@ function isMade({ kind, id }: ConfigurationChange, configuration: Configuration)
   return member?.voter === (kind === "promote");
 }
 
-function isTrue(why: ChangeRefusal, configuration: Configuration, id: ServerId): boolean {
+function isTrue(why: ChangeRefusal, configuration: Configuration, id: MemberId): boolean {
   const member = memberOf(configuration, id);
   switch (why) {
     case "member":

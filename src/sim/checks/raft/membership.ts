@@ -5,7 +5,7 @@ import {
   votersOf,
   type Configuration,
 } from "../../../engine/raft/configuration.ts";
-import type { LogIndex, Member, ServerId } from "../../../engine/raft/entry.ts";
+import type { LogIndex, Member, MemberId } from "../../../engine/raft/entry.ts";
 import type { RaftStatus } from "../../../engine/raft/raft.ts";
 import { describeConfiguration, type Configurations } from "./configurations.ts";
 import type { ExpectedDisk } from "../expected-disk.ts";
@@ -14,10 +14,10 @@ import { check } from "../violation.ts";
 
 export class MembershipRules {
   readonly #configurations: Configurations;
-  readonly #diskOf: (id: ServerId) => ExpectedDisk;
+  readonly #diskOf: (id: MemberId) => ExpectedDisk;
   readonly #timeouts: Timeouts;
 
-  constructor(configurations: Configurations, diskOf: (id: ServerId) => ExpectedDisk, timeouts: Timeouts) {
+  constructor(configurations: Configurations, diskOf: (id: MemberId) => ExpectedDisk, timeouts: Timeouts) {
     this.#configurations = configurations;
     this.#diskOf = diskOf;
     this.#timeouts = timeouts;
@@ -32,7 +32,7 @@ export class MembershipRules {
   }
 
   /** S5: the snapshot of server `id` at entry `index` names the members as of that entry. */
-  checkSnapshot(id: ServerId, index: LogIndex, configuration: Configuration): void {
+  checkSnapshot(id: MemberId, index: LogIndex, configuration: Configuration): void {
     const expected = this.#configurations.committedAt(index);
     check("Membership", isSameConfiguration(configuration, expected), () => {
       return `server ${id}: the members in snapshot ${index} are ${describeConfiguration(configuration)}, not ${describeConfiguration(expected)}`;
@@ -86,7 +86,7 @@ export class MembershipRules {
   }
 
   /** M5: a new voter has at least the entry that added it. */
-  #checkPromotion(leader: ServerId, id: ServerId): void {
+  #checkPromotion(leader: MemberId, id: MemberId): void {
     const addedAt = this.#configurations.addedAt(leader, id);
     const { lastIndex } = this.#diskOf(id);
     check("Membership", lastIndex >= addedAt, () => {
@@ -95,7 +95,7 @@ export class MembershipRules {
   }
 }
 
-function isVoter(configuration: Configuration, id: ServerId): boolean {
+function isVoter(configuration: Configuration, id: MemberId): boolean {
   return memberOf(configuration, id)?.voter === true;
 }
 

@@ -6,7 +6,7 @@
  */
 import type { PeerReply, PeerRequest } from "../../../engine/node/peer-message.ts";
 import { votersOf } from "../../../engine/raft/configuration.ts";
-import type { ServerId } from "../../../engine/raft/entry.ts";
+import type { MemberId } from "../../../engine/raft/entry.ts";
 import { hasMajority } from "../../../engine/raft/quorum.ts";
 import type { RaftStatus } from "../../../engine/raft/raft.ts";
 import type { Asker } from "../../../engine/raft/reads.ts";
@@ -16,7 +16,7 @@ export class ReadConfirmations {
   /** How many requests all servers together have sent. */
   #sent = 0;
   /** For each server, which others have replied to it, and the place of the latest request that they replied to. */
-  readonly #replied = new Map<ServerId, Map<ServerId, number>>();
+  readonly #replied = new Map<MemberId, Map<MemberId, number>>();
 
   /** How many requests all servers together have sent so far. */
   get sent(): number {
@@ -24,13 +24,13 @@ export class ReadConfirmations {
   }
 
   /** Server `id` sends a request. Returns the function to call with the reply. */
-  sending(id: ServerId, to: ServerId, request: PeerRequest): (reply: PeerReply | null) => void {
+  sending(id: MemberId, to: MemberId, request: PeerRequest): (reply: PeerReply | null) => void {
     this.#sent += 1;
     const place = this.#sent;
     return (reply) => {
       if (request.kind !== "appendEntries" || reply?.kind !== "appendEntriesReply") return;
       if (reply.term !== request.term) return;
-      const replied = this.#replied.get(id) ?? new Map<ServerId, number>();
+      const replied = this.#replied.get(id) ?? new Map<MemberId, number>();
       if (replied.size === 0) this.#replied.set(id, replied);
       replied.set(to, Math.max(place, replied.get(to) ?? 0));
     };

@@ -2,7 +2,7 @@
 import { unreachable } from "../../../base/assert.ts";
 import type { PeerRequest } from "../../../engine/node/peer-message.ts";
 import { memberOf } from "../../../engine/raft/configuration.ts";
-import type { ServerId, Term } from "../../../engine/raft/entry.ts";
+import type { MemberId, Term } from "../../../engine/raft/entry.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
 import type { RaftStatus } from "../../../engine/raft/raft.ts";
 import type { Timeline } from "../../world/timeline.ts";
@@ -18,7 +18,7 @@ const TURNS_US = 1000;
 
 /** A running server, as these checks see it. */
 export interface TimedServer {
-  readonly id: ServerId;
+  readonly id: MemberId;
   /** A snapshot chunk waits for the ones before it, so the core does not yet know that the leader sent it. */
   readonly receivesSnapshot: boolean;
   /** Returns how many clients wait for an answer to a call that the server accepted as leader before `untilUs`. */
@@ -40,41 +40,41 @@ interface Times {
   /** When the disk was first seen to be full; null while it has space. */
   fullSinceUs: number | null;
   /** When each other server last responded to a request. */
-  readonly respondedUs: Map<ServerId, number>;
+  readonly respondedUs: Map<MemberId, number>;
 }
 
 export class Timeouts {
   readonly #timeline: Timeline;
   readonly #configurations: Configurations;
-  readonly #servers = new Map<ServerId, Times>();
+  readonly #servers = new Map<MemberId, Times>();
 
   constructor(timeline: Timeline, configurations: Configurations) {
     this.#timeline = timeline;
     this.#configurations = configurations;
   }
 
-  started(id: ServerId): void {
+  started(id: MemberId): void {
     this.#timesOf(id).contactUs = this.#timeline.nowUs;
   }
 
   /** Server `id` runs again after a pause. */
-  resumed(id: ServerId): void {
+  resumed(id: MemberId): void {
     const times = this.#timesOf(id);
     times.resumedUs = this.#timeline.nowUs;
     times.contactUs = this.#timeline.nowUs;
   }
 
-  transferFailed(id: ServerId): void {
+  transferFailed(id: MemberId): void {
     this.#timesOf(id).transferFailedUs = this.#timeline.nowUs;
   }
 
   /** Server `id` installed a snapshot. Its last chunk came earlier: the file was made durable and read in between. */
-  installed(id: ServerId): void {
+  installed(id: MemberId): void {
     this.#timesOf(id).contactUs = this.#timeline.nowUs;
   }
 
   /** Server `id` got a response from `from`. */
-  responded(id: ServerId, from: ServerId): void {
+  responded(id: MemberId, from: MemberId): void {
     this.#timesOf(id).respondedUs.set(from, this.#timeline.nowUs);
   }
 
@@ -86,12 +86,12 @@ export class Timeouts {
   }
 
   /** Returns when server `id` last had a reason not to start an election: mostly a message from the leader. */
-  lastContactUs(id: ServerId): number {
+  lastContactUs(id: MemberId): number {
     return this.#timesOf(id).contactUs;
   }
 
   /** Returns whether a majority of `voters` has responded to server `id`, a leader, within an election timeout. */
-  reachesMajority(id: ServerId, voters: readonly ServerId[]): boolean {
+  reachesMajority(id: MemberId, voters: readonly MemberId[]): boolean {
     const { resumedUs, respondedUs } = this.#timesOf(id);
     const sinceUs = this.#timeline.nowUs - ELECTION_TIMEOUT_US - REACTION_US;
     // After a pause, a leader does not know yet how much time has passed.
@@ -196,7 +196,7 @@ export class Timeouts {
     );
   }
 
-  #timesOf(id: ServerId): Times {
+  #timesOf(id: MemberId): Times {
     const known = this.#servers.get(id);
     if (known !== undefined) return known;
     const times: Times = {

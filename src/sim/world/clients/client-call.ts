@@ -4,7 +4,7 @@ import { unreachable } from "../../../base/assert.ts";
 import type { Command, RoutedCall } from "../../../engine/kv/commands/command.ts";
 import type { CommandResult } from "../../../engine/kv/state-machine.ts";
 import type { Node } from "../../../engine/node/node.ts";
-import type { ServerId } from "../../../engine/raft/entry.ts";
+import type { MemberId } from "../../../engine/raft/entry.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
 import { ANSWER_LOST } from "../../../net/wire/etcd-errors.ts";
 import type { Checks } from "../../checks/checks.ts";
@@ -24,7 +24,7 @@ export type ClientAnswer =
   /** Of etcd's API. null: the state machine has refused the write. */
   | { readonly kind: "response"; readonly response: Fields | null }
   /** The server did nothing. `leaderId` is the leader, if the server knows it. */
-  | { readonly kind: "refused"; readonly leaderId: ServerId | null }
+  | { readonly kind: "refused"; readonly leaderId: MemberId | null }
   /** The write may take effect, now or later. */
   | { readonly kind: "unknown" }
   /** The write may have taken effect before; servers no longer know. Another attempt would get the same answer. */

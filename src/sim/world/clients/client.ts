@@ -5,7 +5,7 @@
 import type { Command, WriteIds, RequestId, Write } from "../../../engine/kv/commands/command.ts";
 import { singleKey } from "../../../engine/kv/key-range.ts";
 import type { Comparison, Operation } from "../../../engine/kv/txn/transaction.ts";
-import type { ServerId } from "../../../engine/raft/entry.ts";
+import type { MemberId } from "../../../engine/raft/entry.ts";
 import { check } from "../../checks/violation.ts";
 import type { History, PutObservation, Value } from "../../linearizability/history.ts";
 import type { ModelResponse } from "../../model/evaluation.ts";
@@ -78,7 +78,7 @@ export class SimClient {
   /** What the client knows of the keys. */
   readonly #seen = new Map<string, Value>();
   /** The server that the client calls next. A client of raft.proto takes it for the leader. */
-  #server: ServerId;
+  #server: MemberId;
   #busy = false;
   #stopped = false;
   #thinkTimeUs: number;

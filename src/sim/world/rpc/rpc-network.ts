@@ -190,9 +190,9 @@ export class SimDialer extends Dialer {
       timer.cancel();
       port?.onClose.delete(reset);
       if (outcome instanceof GrpcError)
-        return handler.ended({ error: outcome, isUnseen: outcome === REFUSED });
+        return handler.ended({ error: outcome, isUnprocessed: outcome === REFUSED });
       handler.message(outcome);
-      handler.ended({ error: null, isUnseen: false });
+      handler.ended({ error: null, isUnprocessed: false });
     };
     const answer = (outcome: Buffer | GrpcError): void => {
       if (!isCut()) clock.input(latencyUs, () => end(outcome));

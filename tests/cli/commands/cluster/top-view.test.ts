@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
-import { Figures } from "../../../../src/api/load/figures.ts";
+import { LoadCounters } from "../../../../src/api/load/load-counters.ts";
 import { topText } from "../../../../src/cli/commands/cluster/top-view.ts";
 
-const load = Object.assign(new Figures(), { cost: 10, calls: 5000, isEstimate: true });
+const load = Object.assign(new LoadCounters(), { cost: 10, calls: 5000, isEstimate: true });
 const key = Buffer.from(`/\u001B[2J${"鍵".repeat(40)}/`);
 const client = { address: "::1", port: 7, user: "a\nb", load, method: "Put", key };
 const reply = {

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
-import { readClusterCatalogue } from "../../../../src/backup/archive/archive-objects.ts";
-import { ArchivePast } from "../../../../src/backup/archive/archive-past.ts";
+import { readHistoryCatalogue } from "../../../../src/backup/archive/archive-objects.ts";
+import { ArchiveHistorySource } from "../../../../src/backup/archive/archive-history-source.ts";
 import { catalogueOf } from "../../../../src/backup/archive/catalogue.ts";
-import type { Past } from "../../../../src/backup/undo/past.ts";
+import type { HistorySource } from "../../../../src/backup/undo/history-source.ts";
 import {
   findArchivedPoint,
   historyToUndoFrom,
@@ -12,14 +12,14 @@ import {
 import { memoryArchive, START_MS, tenPuts } from "../../../backup/archive/sample-archive.ts";
 
 const clusterWith = (outcome: string, revision: number) =>
-  ({ kind: "cluster", moment: async () => ({ outcome, revision, timeMs: 0 }) }) as unknown as Past;
+  ({ kind: "cluster", moment: async () => ({ outcome, revision, timeMs: 0 }) }) as unknown as HistorySource;
 
 test("a time after the end of an archive counts only if the cluster was quiet until then", async () => {
   const { store } = memoryArchive();
   await tenPuts(store);
-  await using archive = new ArchivePast(
+  await using archive = new ArchiveHistorySource(
     { store, directory: tmpdir() },
-    await readClusterCatalogue(store, "one"),
+    await readHistoryCatalogue(store, "one"),
     () => {},
   );
   const point = { kind: "time", timeMs: START_MS + 60_000, zone: "UTC" } as const;

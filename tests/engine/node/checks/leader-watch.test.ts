@@ -3,14 +3,14 @@ import { defined } from "../../../../src/base/assert.ts";
 import { LeaderWatch } from "../../../../src/engine/node/checks/leader-watch.ts";
 import type { PeerReply } from "../../../../src/engine/node/peer-message.ts";
 import type { ConnectionEnd } from "../../../../src/engine/node/transport.ts";
-import type { ServerId } from "../../../../src/engine/raft/entry.ts";
+import type { MemberId } from "../../../../src/engine/raft/entry.ts";
 import { TestServer } from "../../raft/harness.ts";
 import { appendEntries } from "../../raft/raft-values.ts";
 
 /** Server 0, which follows server 1. Its election timeout is 10 ticks, and heartbeats come every 3. */
 class Follower {
   readonly server = new TestServer({});
-  readonly connections = new Map<ServerId, (end: ConnectionEnd) => void>();
+  readonly connections = new Map<MemberId, (end: ConnectionEnd) => void>();
   readonly questions: ((reply: PeerReply | null) => void)[] = [];
   attempts = 0;
   readonly watch = new LeaderWatch({

@@ -7,9 +7,9 @@ import { ledByServer0, put, type NodeCluster } from "../node-cluster.ts";
 const COMPACT: Command = { kind: "compact", revision: 1, request: null, routed: null };
 
 async function setRoom(cluster: NodeCluster, ...rooms: readonly number[]): Promise<void> {
-  for (const [id, roomBytes] of [...rooms.entries()].toReversed()) {
+  for (const [id, availableBytes] of [...rooms.entries()].toReversed()) {
     const diskSpace = defined(cluster.storage(id).diskSpace, "the server runs");
-    Object.assign(diskSpace, { roomBytes, isShort: roomBytes === 0 });
+    Object.assign(diskSpace, { availableBytes, isShort: availableBytes === 0 });
     await cluster.clock.advance(200);
   }
 }

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { DiskSpace } from "../../../../src/engine/node/upkeep/disk-space.ts";
 import { ReserveKeeper } from "../../../../src/engine/node/upkeep/reserve-keeper.ts";
-import { patientFileSystem } from "../../../../src/engine/storage/fs/patient-file-system.ts";
+import { retryingFileSystem } from "../../../../src/engine/storage/fs/retrying-file-system.ts";
 import { Reserve } from "../../../../src/engine/storage/fs/reserve.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { FakeStorage } from "../fake-storage.ts";
@@ -33,9 +33,9 @@ test("I8: writes draw on the reserve in steps, and it comes back with the free s
       keeper.tick();
       await clock.advance(100);
     }
-    return [reserve.size / MIB, diskSpace.roomBytes / MIB];
+    return [reserve.size / MIB, diskSpace.availableBytes / MIB];
   };
-  const drawing = patientFileSystem(fs, async (error) => {
+  const drawing = retryingFileSystem(fs, async (error) => {
     if (!(await reserve.draw(error))) throw error;
   });
 

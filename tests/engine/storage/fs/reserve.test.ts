@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { patientFileSystem } from "../../../../src/engine/storage/fs/patient-file-system.ts";
+import { retryingFileSystem } from "../../../../src/engine/storage/fs/retrying-file-system.ts";
 import { Reserve } from "../../../../src/engine/storage/fs/reserve.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 
@@ -14,7 +14,7 @@ test.each([false, true])(
     const drawOrFail = async (error: Parameters<Reserve["draw"]>[0]): Promise<void> => {
       if (!(await reserve.draw(error))) throw error;
     };
-    const drawing = patientFileSystem(fs, drawOrFail, () => reserve.releases);
+    const drawing = retryingFileSystem(fs, drawOrFail, () => reserve.releases);
     const files = await Promise.all(["d/a", "d/b", "d/c"].map((path) => drawing.openAppend(path)));
     disk.copiesOnWrite = copies;
     disk.capacityBytes = disk.usedBytes + 10;

@@ -6,7 +6,7 @@ import { correctStateFile, findDamage, markDamaged } from "../../../../src/engin
 import { countRebuilds, keepDamagedFile } from "../../../../src/engine/storage/rebuild/damaged-files.ts";
 import { localSource } from "../../../../src/engine/storage/rebuild/file-source.ts";
 import { rebuildFiles } from "../../../../src/engine/storage/rebuild/rebuild.ts";
-import { readRemains } from "../../../../src/engine/storage/rebuild/remains.ts";
+import { readRecoverableState } from "../../../../src/engine/storage/rebuild/recoverable-state.ts";
 import { END_MARK, valueFileName } from "../../../../src/engine/storage/server-files.ts";
 import { openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
@@ -43,7 +43,7 @@ import { FILES, Member, RAISE, STATE_DIR } from "../sample-member.ts";
 
 async function rebuild(fs: FileSystem, ...others: readonly FileSystem[]): Promise<boolean> {
   const sources = others.map((other) => localSource(other, FILES));
-  return rebuildFiles(fs, FILES, await readRemains(fs, FILES, 1), sources);
+  return rebuildFiles(fs, FILES, await readRecoverableState(fs, FILES, 1), sources);
 }
 
 async function expectWhole(fs: FileSystem): Promise<void> {

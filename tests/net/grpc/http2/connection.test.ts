@@ -58,16 +58,16 @@ test("a server that closes cuts off calls that take too long", async () => {
   const open = call(newClient(port), HOLD);
   await waitFor("the call is served", () => calls.length === 1);
   await server.close(50);
-  const { error, isUnseen } = await open;
-  expect([error?.status, isUnseen]).toEqual([STATUS.unavailable, false]);
+  const { error, isUnprocessed } = await open;
+  expect([error?.status, isUnprocessed]).toEqual([STATUS.unavailable, false]);
 });
 
 test("a client connects again when a server is back, and fails fast meanwhile", async () => {
   const port = await freePorts(1);
   const client = newClient(port);
   for (let i = 0; i < 3; i++) {
-    const { error, isUnseen } = await call(client, ECHO);
-    expect([error?.status, isUnseen]).toEqual([STATUS.unavailable, true]);
+    const { error, isUnprocessed } = await call(client, ECHO);
+    expect([error?.status, isUnprocessed]).toEqual([STATUS.unavailable, true]);
   }
   const { server } = await startServer();
   await server.listen(["127.0.0.1"], port);
@@ -99,10 +99,10 @@ async function reactToCall(peer: RawPeer, react: (peer: RawPeer) => void): Promi
 /** What the client reports if the server reacts to a call like this. */
 async function outcomeOf(
   react: (peer: RawPeer) => void,
-): Promise<readonly [status: number | undefined, isUnseen: boolean]> {
+): Promise<readonly [status: number | undefined, isUnprocessed: boolean]> {
   const port = await rawServer((peer) => void reactToCall(peer, react));
-  const { error, isUnseen } = await call(newClient(port), ECHO, "x", { timeoutMs: 5000 });
-  return [error?.status, isUnseen];
+  const { error, isUnprocessed } = await call(newClient(port), ECHO, "x", { timeoutMs: 5000 });
+  return [error?.status, isUnprocessed];
 }
 
 const RESPONSE = { ":status": "200", "content-type": "application/grpc" };

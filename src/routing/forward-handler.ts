@@ -7,8 +7,8 @@ import type {
   Forward,
   ForwardReply,
   LeaderRefusal,
-  Question,
-  QuestionReply,
+  LeaderRequest,
+  LeaderReply,
   Withheld,
 } from "./leader-link.ts";
 import { forwardedProposal, type Proposal } from "../engine/kv/commands/proposal.ts";
@@ -46,7 +46,7 @@ const REFUSALS: Readonly<Record<ProposalRefusal["kind"], LeaderRefusal>> = {
   diskStalled: "diskStalled",
 };
 
-export class LeaderDesk {
+export class ForwardHandler {
   gate: ProposalGate | null = null;
   readonly #node: Node;
   readonly #answerers = new Map<string, Answerer>();
@@ -124,7 +124,7 @@ export class LeaderDesk {
     return last;
   }
 
-  async answer({ topic, body, checkedIndex, timeoutMs, asker }: Question): Promise<QuestionReply> {
+  async answer({ topic, body, checkedIndex, timeoutMs, asker }: LeaderRequest): Promise<LeaderReply> {
     const node = this.#node;
     const urgency = this.#urgencies.get(topic);
     let leads = node.status().role === "leader";

@@ -4,7 +4,7 @@ import type { Clock } from "../../engine/node/clock.ts";
 const MAX_TIMER_MS = 2 ** 31 - 1;
 
 /** Lets the tasks of an agent wait for each other and for time. No wait outlasts `end`. */
-export class Waits {
+export class Condition {
   readonly clock: Clock;
   readonly #waiters = new Set<() => void>();
   #hasEnded = false;

@@ -1,24 +1,26 @@
 import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
-import { readClusterCatalogue } from "../../../src/backup/archive/archive-objects.ts";
-import { ArchivePast } from "../../../src/backup/archive/archive-past.ts";
+import { readHistoryCatalogue } from "../../../src/backup/archive/archive-objects.ts";
+import { ArchiveHistorySource } from "../../../src/backup/archive/archive-history-source.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
 import type { Change, ChangesQuery } from "../../../src/engine/kv/history/history-types.ts";
 import { singleKey } from "../../../src/engine/kv/key-range.ts";
 import { ALL_KEYS } from "../../../src/engine/kv/store/revision-store.ts";
 import { alter, memoryArchive, NO_IDS, put, SampleCluster, START_MS, tenPuts } from "./sample-archive.ts";
 
-async function open(store: ObjectStore, remarks: string[] = []): Promise<ArchivePast> {
-  return new ArchivePast({ store, directory: tmpdir() }, await readClusterCatalogue(store, "one"), (text) =>
-    remarks.push(text),
+async function open(store: ObjectStore, remarks: string[] = []): Promise<ArchiveHistorySource> {
+  return new ArchiveHistorySource(
+    { store, directory: tmpdir() },
+    await readHistoryCatalogue(store, "one"),
+    (text) => remarks.push(text),
   );
 }
 
-async function changesOf(past: ArchivePast, query: ChangesQuery): Promise<readonly Change[]> {
+async function changesOf(past: ArchiveHistorySource, query: ChangesQuery): Promise<readonly Change[]> {
   return (await Array.fromAsync(past.changes(query))).flatMap(({ changes }) => changes);
 }
 
-async function valuesAt(past: ArchivePast, revision: number | null): Promise<string> {
+async function valuesAt(past: ArchiveHistorySource, revision: number | null): Promise<string> {
   const keys = (await Array.fromAsync(past.keys({ range: ALL_KEYS, revision }))).flat();
   return keys.map(({ value }) => value).join(" ");
 }

@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
-import { mayBeTooLarge } from "../../../src/backup/undo/cluster-past.ts";
-import { findPoint, momentBefore, type Past } from "../../../src/backup/undo/past.ts";
+import { mayBeTooLarge } from "../../../src/backup/undo/cluster-history-source.ts";
+import { findPoint, momentBefore, type HistorySource } from "../../../src/backup/undo/history-source.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import type { Moment } from "../../../src/engine/kv/history/history-types.ts";
 
-function pastWith(ofRevision: Moment, ofTime: Moment): Past {
-  const moment: Past["moment"] = async (query) => ("revision" in query ? ofRevision : ofTime);
-  return { kind: "cluster", moment } as Past;
+function pastWith(ofRevision: Moment, ofTime: Moment): HistorySource {
+  const moment: HistorySource["moment"] = async (query) => ("revision" in query ? ofRevision : ofTime);
+  return { kind: "cluster", moment } as HistorySource;
 }
 
 const SINCE = { kind: "time", timeMs: 1000, zone: "UTC" } as const;

@@ -1,7 +1,7 @@
 /** What the damaged files of a member still tell. Reading them changes nothing. */
 import { isDamage, nullIfExpected } from "../../../base/errors.ts";
 import type { Configuration } from "../../raft/configuration.ts";
-import type { LogIndex, ServerId } from "../../raft/entry.ts";
+import type { LogIndex, MemberId } from "../../raft/entry.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { COMMIT_HINT } from "../log/commit-files.ts";
@@ -18,7 +18,7 @@ import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
 
 const HEADER_BYTES = 64 * 1024;
 
-export interface Remains {
+export interface RecoverableState {
   /** null: the state file is lost, or is an older copy. */
   readonly state: ServerState | null;
   /** null: no file names it. */
@@ -38,13 +38,17 @@ export interface Remains {
 /** The first line of a log file, a snapshot or the commit hint. */
 interface Header {
   readonly clusterId?: string;
-  readonly serverId?: ServerId;
+  readonly serverId?: MemberId;
   readonly position?: SnapshotPosition;
   readonly configuration?: Configuration;
 }
 
 /** Rejects with RaftKvError "failedPrecondition" for files of another member, cluster or format, and "io" for unreadable ones. */
-export async function readRemains(fs: FileSystem, files: ServerFiles, id: ServerId): Promise<Remains> {
+export async function readRecoverableState(
+  fs: FileSystem,
+  files: ServerFiles,
+  id: MemberId,
+): Promise<RecoverableState> {
   const source = localSource(fs, files);
   const state = stateOrNull(files.stateFile, (await fs.readFile(files.stateFile)) ?? new Uint8Array());
   const copy = await readStateCopy(fs, files.directory);
@@ -100,7 +104,7 @@ export async function readRemains(fs: FileSystem, files: ServerFiles, id: Server
 }
 
 /** Returns the index at which the log ended before the damage; null if the member may have forgotten later entries. */
-export function lastIndexBeforeDamage({ state, log, synced }: Remains): LogIndex | null {
+export function lastIndexBeforeDamage({ state, log, synced }: RecoverableState): LogIndex | null {
   if (state === null) return null;
   const [last, snapshotIndex] = [log.at(-1), snapshotIndexOf(state.snapshot ?? "") ?? 0];
   const lastIndex = Math.max(snapshotIndex, ...log.map((fragment) => fragment.lastIndex));
@@ -136,7 +140,7 @@ function isOlderCopy(
 }
 
 /** Returns the size of a log file without a torn write, which only an otherwise intact file can be said to have. */
-function intactEnd(path: string, bytes: Buffer, clusterId: string, serverId: ServerId): number {
+function intactEnd(path: string, bytes: Buffer, clusterId: string, serverId: MemberId): number {
   try {
     return readLogFile(path, bytes, { clusterId, serverId }).end;
   } catch (error) {

@@ -25,7 +25,7 @@ const HINTS_PER_SYNC = 10;
 /** Between two requests for a read index. */
 const RETRY_MS = 50;
 
-export class Resumption {
+export class StartupReadBarrier {
   readonly #context: NodeContext;
   readonly #reads: LinearizableReads;
   /** Infinity: the files give none. */

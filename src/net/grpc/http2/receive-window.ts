@@ -26,7 +26,7 @@ const IDLE_STREAM_BYTES = 2048;
 /** So that small messages do not make thousands of claims at a time. */
 const MIN_CLAIM_BYTES = 16 * 1024;
 
-export class Intake {
+export class ReceiveWindow {
   /** What the peer may send on a new stream. */
   streamWindowBytes: number;
   /** How far the peer may exceed a window, because it does not know yet that it has become narrow. */

@@ -7,9 +7,9 @@ import type { ChangesQuery, Moment, MomentQuery } from "../../engine/kv/history/
 import { momentOf } from "../../engine/kv/history/moment.ts";
 import type { LeaseId, Revision } from "../../engine/kv/key-version.ts";
 import { complete } from "../../engine/kv/steps.ts";
-import type { ChangeBatch, KeysQuery, Past, StoredKey } from "../undo/past.ts";
+import type { ChangeBatch, KeysQuery, HistorySource, StoredKey } from "../undo/history-source.ts";
 import { intactPart, replayTo, timeAcrossJumps, endsBeforeTime } from "./archived-state.ts";
-import type { ClusterCatalogue, Span } from "./catalogue.ts";
+import type { HistoryCatalogue, Span } from "./catalogue.ts";
 import { baseFor, reaches, spanBefore, startTimeMs, type ArchivePoint } from "./choice.ts";
 import { missingText, markText } from "./coverage-text.ts";
 import type { DamagedObjects } from "./log-reading.ts";
@@ -22,10 +22,10 @@ const PAGE_BYTES = 1024 * 1024;
 type KeyPoint = Exclude<ArchivePoint, { readonly kind: "entry" }>;
 
 /** Calls must not overlap, but one may come between two pages of another. */
-export class ArchivePast implements Past, AsyncDisposable {
+export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
   readonly kind = "archive";
   readonly #reading: ArchiveReading;
-  readonly #cluster: ClusterCatalogue;
+  readonly #cluster: HistoryCatalogue;
   readonly #damaged: DamagedObjects = new Map();
   readonly #warn: (warning: string) => void;
   readonly #warnings = new Set<string>();
@@ -36,7 +36,7 @@ export class ArchivePast implements Past, AsyncDisposable {
   readonly #held: Replay[] = [];
 
   /** `warn` gets what the answers lack, and the damaged objects that were avoided. */
-  constructor(reading: ArchiveReading, cluster: ClusterCatalogue, warn: (warning: string) => void) {
+  constructor(reading: ArchiveReading, cluster: HistoryCatalogue, warn: (warning: string) => void) {
     this.#reading = reading;
     this.#cluster = cluster;
     this.#warn = warn;
@@ -138,7 +138,7 @@ export class ArchivePast implements Past, AsyncDisposable {
     return this.#keep(null);
   }
 
-  #intact(): ClusterCatalogue {
+  #intact(): HistoryCatalogue {
     return this.#damaged.size === 0 ? this.#cluster : intactPart(this.#cluster, this.#damaged);
   }
 

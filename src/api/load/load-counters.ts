@@ -1,7 +1,7 @@
 /** The figures of one row of the accounting. raft.proto documents them, as LoadFigures. */
 import type { LoadFigures } from "../../net/wire/wire.ts";
 
-export class Figures implements LoadFigures {
+export class LoadCounters implements LoadFigures {
   cost = 0;
   calls = 0;
   writes = 0;
@@ -31,8 +31,8 @@ export class Figures implements LoadFigures {
   }
 }
 
-export function sumOf(rows: readonly { readonly load: LoadFigures }[]): Figures {
-  return rows.reduce((sum, { load }) => sum.add(load), new Figures());
+export function sumOf(rows: readonly { readonly load: LoadFigures }[]): LoadCounters {
+  return rows.reduce((sum, { load }) => sum.add(load), new LoadCounters());
 }
 
 /** Returns whole numbers, as the wire needs them. */

@@ -2,17 +2,17 @@
 import { createLogger, type Logger } from "../base/observability/logger.ts";
 import { FIRST_VERSION } from "../engine/kv/cluster-version.ts";
 import type { KvStateMachine } from "../engine/kv/state-machine.ts";
-import { followStandIn, writeStandIn } from "../etcd-files/member-directory.ts";
+import { followPlaceholderDb, writePlaceholderDb } from "../etcd-files/member-directory.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { OS_SYSTEM } from "./system.ts";
 
-/** Moves the server's files as "member" was moved, and logs that. Rejects as followStandIn. */
+/** Moves the server's files as "member" was moved, and logs that. Rejects as followPlaceholderDb. */
 export async function followMemberDirectory(
   fs: FileSystem,
   directory: string,
   needsData: boolean,
 ): Promise<void> {
-  const { setAside, broughtBack } = await followStandIn(fs, directory, newId(), needsData);
+  const { setAside, broughtBack } = await followPlaceholderDb(fs, directory, newId(), needsData);
   const log = createLogger("server");
   if (setAside !== null) {
     const how =
@@ -25,7 +25,7 @@ export async function followMemberDirectory(
 }
 
 /** Writes "member" as soon as the cluster version has risen. Until then release 0.1, which refuses it, may need the files. */
-export class StandIn {
+export class PlaceholderDb {
   readonly #fs: FileSystem;
   readonly #directory: string;
   readonly #machine: Pick<KvStateMachine, "clusterInfo">;
@@ -48,7 +48,7 @@ export class StandIn {
 
   async #write(): Promise<void> {
     try {
-      await writeStandIn(this.#fs, this.#directory, newId());
+      await writePlaceholderDb(this.#fs, this.#directory, newId());
     } catch (error) {
       const risk = "deleting it does not wipe this member, and etcd would start here with an empty store";
       this.#log.error(`"member" was not written. Until the next start, ${risk}`, { error });

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { amountOf, demandOf } from "../../../src/api/limits/call-demand.ts";
+import { amountOf, requestCostOf } from "../../../src/api/limits/request-cost.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import { keysWithPrefix } from "../../../src/engine/kv/key-range.ts";
 import type { StateReader } from "../../../src/engine/kv/state-reader.ts";
@@ -19,10 +19,10 @@ test.each([
     [1, key],
     [2, rangeEnd],
   ]);
-  const demand = demandOf(
+  const requestCost = requestCostOf(
     { operation: decoded(request, decodeRange) },
     store as unknown as StateReader["store"],
   );
-  expect(amountOf(demand, "readsPerSecond", keysWithPrefix(""))).toBe(reads);
-  expect(amountOf(demand, "readsPerSecond", null)).toBe(reads);
+  expect(amountOf(requestCost, "readsPerSecond", keysWithPrefix(""))).toBe(reads);
+  expect(amountOf(requestCost, "readsPerSecond", null)).toBe(reads);
 });

@@ -6,7 +6,7 @@ const LIGHT_BYTES = 64 * 1024;
 /** How far light clients may overfill a room. */
 const OVERFILL = 1.5;
 
-export interface RoomLimits {
+export interface SemaphoreLimits {
   /** While less is claimed, one more claim of any size is granted. */
   readonly totalBytes: number;
   /** The same for one client. */
@@ -19,8 +19,8 @@ export interface RoomLimits {
 }
 
 /** Memory for one purpose, which clients claim before it is used. When it is full they wait, and get what becomes free in turns. */
-export class Room {
-  readonly limits: RoomLimits;
+export class MemorySemaphore {
+  readonly limits: SemaphoreLimits;
   /** Of the claims that count only in their shares. */
   privateBytes = 0;
   /** The fields and methods from here on are only for Share and Claim. */
@@ -33,7 +33,7 @@ export class Room {
   #isGranting = false;
   #isWatching = false;
 
-  constructor(limits: RoomLimits) {
+  constructor(limits: SemaphoreLimits) {
     this.limits = limits;
   }
 
@@ -60,13 +60,13 @@ export class Room {
 
 /** What one client has of a room. Its claims are granted in order. */
 export class Share {
-  readonly room: Room;
+  readonly room: MemorySemaphore;
   /** Only Claim changes it. */
   claimedBytes = 0;
   readonly #waiting: Claim[] = [];
   #isDue = false;
 
-  constructor(room: Room) {
+  constructor(room: MemorySemaphore) {
     this.room = room;
   }
 
@@ -100,7 +100,7 @@ export class Share {
     }
   }
 
-  /** Only for Room: it is the turn of this share. */
+  /** Only for MemorySemaphore: it is the turn of this share. */
   grantNext(): void {
     this.#isDue = false;
     if (this.#hasRoom) this.#waiting.shift()?.grant();
@@ -195,7 +195,7 @@ export class Claim {
     this.#stopWaiting()?.();
   }
 
-  /** Only for Room. */
+  /** Only for MemorySemaphore. */
   age(): void {
     if (this.isStalled?.() === true) this.release();
     else if (this.#isOld) this.makePrivate();

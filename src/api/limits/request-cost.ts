@@ -16,7 +16,7 @@ export interface Access {
   readonly bytes: number | null;
 }
 
-export interface Demand {
+export interface RequestCost {
   /** One of these lists is done. The larger one counts. */
   readonly branches: readonly (readonly Access[])[];
   /** At the rates of writes. */
@@ -29,7 +29,7 @@ type Store = StateReader["store"];
 const HEALTH_KEY = /(?:^|\/)health$/;
 
 /** Returns how much of a rate a call takes; null: the size of its answer. `within` is null for the limit of a user. */
-export function amountOf({ branches }: Demand, rate: Rate, within: KeyRange | null): number | null {
+export function amountOf({ branches }: RequestCost, rate: Rate, within: KeyRange | null): number | null {
   const isOfCalls = rate === "writesPerSecond" || rate === "readsPerSecond";
   let most = 0;
   for (const branch of branches) {
@@ -55,11 +55,11 @@ function overlap(a: KeyRange, b: KeyRange): boolean {
 }
 
 /** `visible` has the ranges that the caller of a filtered read may see; null: all. */
-export function demandOf(
+export function requestCostOf(
   { operation, isFiltered }: KeyAccess,
   store: Store,
   visible: readonly KeyRange[] | null = null,
-): Demand {
+): RequestCost {
   if (operation === null) return { branches: [[{ isWrite: true, range: null, bytes: 0 }]] };
   if (isFiltered && operation.kind === "range")
     return {
@@ -75,7 +75,7 @@ function contains(operation: Operation, kind: Operation["kind"]): boolean {
   return [...operation.success, ...operation.failure].some((each) => contains(each, kind));
 }
 
-function branchesOf(operation: Operation, store: Store): Demand["branches"] {
+function branchesOf(operation: Operation, store: Store): RequestCost["branches"] {
   if (operation.kind !== "transaction") return [accessesOf(operation, store)];
   const success = operation.success.flatMap((each) => accessesOf(each, store));
   const failure = operation.failure.flatMap((each) => accessesOf(each, store));

@@ -35,7 +35,7 @@ export interface KeysQuery {
 export type ChangeBatch = Pick<ChangesPage, "changes" | "isPartial">;
 
 /** All methods reject with RaftKvError. */
-export interface Past {
+export interface HistorySource {
   readonly kind: "cluster" | "archive";
   moment(query: MomentQuery): Promise<Moment>;
   /** Yields keys in their order, all of one revision. */
@@ -59,12 +59,12 @@ export interface FoundPoint {
 export const USE_ARCHIVE = "--from ARCHIVE reads older revisions from a continuous backup";
 
 /** Resolves to the newest revision. */
-export async function newestRevision(past: Past): Promise<Revision> {
+export async function newestRevision(past: HistorySource): Promise<Revision> {
   return (await past.moment({ revision: Number.MAX_SAFE_INTEGER })).revision;
 }
 
 /** Resolves to where the changes from `since` on begin; null means all. It is "compacted" if some of them may be gone. */
-export async function momentBefore(past: Past, since: PastPoint | null): Promise<Moment> {
+export async function momentBefore(past: HistorySource, since: PastPoint | null): Promise<Moment> {
   if (since?.kind !== "time") return past.moment({ revision: since?.revision ?? 1 });
   const moment = await certainMoment(past, since, since.timeMs - 1);
   if (moment.outcome !== "unknown") return moment;
@@ -75,7 +75,7 @@ export async function momentBefore(past: Past, since: PastPoint | null): Promise
 
 /** Resolves to the moment of `timeMs`. Rejects with the candidates if a wrong clock leaves it in doubt (H7). */
 async function certainMoment(
-  past: Past,
+  past: HistorySource,
   asked: Extract<PastPoint, { kind: "time" }>,
   timeMs: number,
   callerMs?: number,
@@ -112,7 +112,11 @@ export function ambiguousTime(
 }
 
 /** Resolves to a revision that can be read. Rejects with RaftKvError that names the nearest one, if there is none. */
-export async function findPoint(past: Past, point: PastPoint, callerMs?: number): Promise<FoundPoint> {
+export async function findPoint(
+  past: HistorySource,
+  point: PastPoint,
+  callerMs?: number,
+): Promise<FoundPoint> {
   const zone = point.kind === "time" ? point.zone : localZone();
   const askedMs = point.kind === "time" ? point.timeMs : null;
   const moment = await (point.kind === "time"

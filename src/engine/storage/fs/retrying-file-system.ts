@@ -13,7 +13,7 @@ type Repeat = <T>(call: () => Promise<T>) => Promise<T>;
  *
  * `releases` counts how often space was freed. If that has happened during a call, its failure is outdated, and it is repeated at once.
  */
-export function patientFileSystem(
+export function retryingFileSystem(
   fs: FileSystem,
   whenFull: WhenFull,
   releases: () => number = () => 0,
@@ -34,12 +34,12 @@ export function patientFileSystem(
     syncDirectory: (path) => repeat(() => fs.syncDirectory(path)),
     openRead: (path, staysOnDisk) => repeat(() => fs.openRead(path, staysOnDisk)),
     openAppend: async (path, paddingBytes) =>
-      patientFile(await repeat(() => fs.openAppend(path, paddingBytes)), repeat),
+      retryingFile(await repeat(() => fs.openAppend(path, paddingBytes)), repeat),
     lock: (path) => repeat(() => fs.lock(path)),
   };
 }
 
-function patientFile(file: AppendFile, repeat: Repeat): AppendFile {
+function retryingFile(file: AppendFile, repeat: Repeat): AppendFile {
   // File systems that copy on write need space even to cut a file.
   const truncate = (size: number): Promise<void> => repeat(() => file.truncate(size));
   return {

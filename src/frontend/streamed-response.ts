@@ -5,11 +5,11 @@ import { isDelayed } from "../api/limits/delay-notice.ts";
 import { PREFIX_BYTES } from "../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 
-/** Decides whether an answer of this size is gathered. If not, its receiver gets an ArrivingAnswer. */
+/** Decides whether an answer of this size is gathered. If not, its receiver gets a StreamedResponse. */
 export type TakesWhole = (byteLength: number) => boolean;
 
 /** Gets the whole answer, or one that has only begun; null if the call failed. */
-export type AnswerDone = (answer: Buffer | ArrivingAnswer | null, end: CallEnd) => void;
+export type AnswerDone = (answer: Buffer | StreamedResponse | null, end: CallEnd) => void;
 
 /** How much of an answer has arrived before it is judged. It covers etcd's ResponseHeader. */
 const HEAD_BYTES = 128;
@@ -18,11 +18,11 @@ const HEAD_BYTES = 128;
 const SILENCE_MS = 10_000;
 const SILENT = new GrpcError(STATUS.unavailable, "the server has stopped within its answer");
 
-const BEGUN: CallEnd = { error: null, isUnseen: false };
+const BEGUN: CallEnd = { error: null, isUnprocessed: false };
 const WRONG_SIZE = new GrpcError(STATUS.internal, "the answer is not one message");
 
 /** A unary call whose answer is gathered, passed on piece by piece, or refused, as soon as its size is known. */
-export class ArrivingAnswer implements ResponseHandler {
+export class StreamedResponse implements ResponseHandler {
   readonly call: ClientCall;
   /** Called when the call has ended for any reason. */
   onEnded: (() => void) | null = null;

@@ -1,6 +1,6 @@
 import { expect, spyOn, test } from "bun:test";
 import type { LinearizableReads } from "../../../src/engine/node/linearizable-reads.ts";
-import { Resumption } from "../../../src/engine/node/resumption.ts";
+import { StartupReadBarrier } from "../../../src/engine/node/startup-read-barrier.ts";
 import type { Recovered } from "../../../src/engine/storage/storage.ts";
 import { members } from "../raft/raft-values.ts";
 import { FakeContext } from "./fake-context.ts";
@@ -25,12 +25,12 @@ test.each<[string, object, boolean]>([
   const { context, machine } = Object.assign(new FakeContext(), { raft });
   const reads = { lowestReadIndex: Infinity };
   const recovered = { committed: { index: 0, coversServed: false } } as Recovered;
-  const resumption = new Resumption(context, reads as LinearizableReads, recovered);
-  expect(resumption.hasResumed).toBe(false);
+  const readBarrier = new StartupReadBarrier(context, reads as LinearizableReads, recovered);
+  expect(readBarrier.hasResumed).toBe(false);
   machine.skip(1);
-  expect(resumption.hasResumed).toBe(resumes);
+  expect(readBarrier.hasResumed).toBe(resumes);
   reads.lowestReadIndex = 1;
-  expect(resumption.hasResumed).toBe(true);
+  expect(readBarrier.hasResumed).toBe(true);
 });
 
 test.each([
@@ -45,10 +45,14 @@ test.each([
       raft: { status: () => status, termAt: () => 1 },
     });
     const save = spyOn(context.storage, "saveCommitted");
-    const resumption = new Resumption(context, { lowestReadIndex } as LinearizableReads, {} as Recovered);
+    const readBarrier = new StartupReadBarrier(
+      context,
+      { lowestReadIndex } as LinearizableReads,
+      {} as Recovered,
+    );
     status.commitIndex = 3;
     machine.skip(1);
-    await resumption.saveStop();
+    await readBarrier.saveStop();
     expect(save.mock.calls).toEqual([[{ index, term: 1 }, coversServed, true]]);
   },
 );

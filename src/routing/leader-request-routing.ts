@@ -1,9 +1,9 @@
 /** Gets a question to the leader, and to the next one if the term changes before the answer. */
 import { pause } from "../engine/node/clock.ts";
-import type { ServerId, Term } from "../engine/raft/entry.ts";
+import type { MemberId, Term } from "../engine/raft/entry.ts";
 import type { GrpcError } from "../net/grpc/status.ts";
-import type { LeaderDesk } from "./leader-desk.ts";
-import type { Question, QuestionReply, Silence } from "./leader-link.ts";
+import type { ForwardHandler } from "./forward-handler.ts";
+import type { LeaderRequest, LeaderReply, Silence } from "./leader-link.ts";
 import type { Writer } from "./pending-writes.ts";
 import { RETRY_MS, type RoutingParts } from "./write-routing.ts";
 
@@ -16,18 +16,18 @@ export interface Asker extends Omit<Writer, "needsLeadership"> {
 }
 
 /** A GrpcError is the leader's. "timedOut": a change may have taken effect. */
-export type QuestionOutcome = Buffer | GrpcError | "denied" | "timedOut";
+export type LeaderRequestOutcome = Buffer | GrpcError | "denied" | "timedOut";
 
-export class QuestionRouting {
+export class LeaderRequestRouting {
   readonly #parts: RoutingParts;
-  readonly #desk: LeaderDesk;
+  readonly #forwardHandler: ForwardHandler;
   /** Ends the attempts that wait for the leader of `#term`. */
   readonly #attempts = new Set<(reply: Silence) => void>();
   #term: Term = 0;
 
-  constructor(parts: RoutingParts, desk: LeaderDesk) {
+  constructor(parts: RoutingParts, forwardHandler: ForwardHandler) {
     this.#parts = parts;
-    this.#desk = desk;
+    this.#forwardHandler = forwardHandler;
     parts.node.observe({
       afterTurn: () => {
         if (this.#attempts.size > 0) this.#noteTerm();
@@ -35,17 +35,17 @@ export class QuestionRouting {
     });
   }
 
-  async ask(topic: string, body: Buffer, asker: Asker): Promise<QuestionOutcome> {
+  async ask(topic: string, body: Buffer, asker: Asker): Promise<LeaderRequestOutcome> {
     const { node, clock } = this.#parts;
     for (; clock.nowMs() < asker.deadlineMs; await pause(clock, RETRY_MS)) {
       const { id, leaderId, currentTerm: term } = node.status();
       if (leaderId === null) continue;
       if (!asker.isAllowed()) return "denied";
       const timeoutMs = Math.ceil(asker.deadlineMs - clock.nowMs());
-      const question = { topic, body, checkedIndex: node.appliedIndex, timeoutMs };
+      const leaderRequest = { topic, body, checkedIndex: node.appliedIndex, timeoutMs };
       const reply = await (leaderId === id
-        ? this.#desk.answer(question)
-        : this.#send(leaderId, { ...question, asker: { id, term } }, asker));
+        ? this.#forwardHandler.answer(leaderRequest)
+        : this.#send(leaderId, { ...leaderRequest, asker: { id, term } }, asker));
       const outcome = await this.#read(reply, asker);
       if (typeof outcome !== "string") return outcome;
       if (outcome === "lost" && asker.isChange) break;
@@ -53,20 +53,24 @@ export class QuestionRouting {
     return "timedOut";
   }
 
-  #send(leaderId: ServerId, question: Question, { isChange }: Asker): Promise<QuestionReply | Silence> {
+  #send(
+    leaderId: MemberId,
+    leaderRequest: LeaderRequest,
+    { isChange }: Asker,
+  ): Promise<LeaderReply | Silence> {
     this.#noteTerm();
     return new Promise((resolve) => {
-      const settle = (reply: QuestionReply | Silence): void => {
+      const settle = (reply: LeaderReply | Silence): void => {
         this.#attempts.delete(settle);
         resolve(reply);
       };
       // A change may itself end the term, and only its leader knows the outcome.
       if (!isChange) this.#attempts.add(settle);
-      this.#parts.link.ask(leaderId, question, settle);
+      this.#parts.link.ask(leaderId, leaderRequest, settle);
     });
   }
 
-  async #read(reply: QuestionReply | Silence, { isChange }: Asker): Promise<Buffer | GrpcError | Silence> {
+  async #read(reply: LeaderReply | Silence, { isChange }: Asker): Promise<Buffer | GrpcError | Silence> {
     if (typeof reply === "string") return reply;
     const { node, clock } = this.#parts;
     const { committed, refusal, answer } = reply;

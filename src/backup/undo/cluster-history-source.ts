@@ -2,12 +2,18 @@ import type { ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { EtcdClient, EtcdKeyValue } from "../../client/etcd-client.ts";
 import { isUnknownCall } from "../../client/frontend-connection.ts";
-import type { HistorySource } from "../../client/history.ts";
+import type { HistoryCalls } from "../../client/history.ts";
 import type { ChangesQuery, Moment, MomentQuery } from "../../engine/kv/history/history-types.ts";
 import { onlyKeyOf, type KeyRange } from "../../engine/kv/key-range.ts";
 import type { LeaseId } from "../../engine/kv/key-version.ts";
 import { MAX_MESSAGE_BYTES } from "../../net/wire/definition.ts";
-import { USE_ARCHIVE, type ChangeBatch, type KeysQuery, type Past, type StoredKey } from "./past.ts";
+import {
+  USE_ARCHIVE,
+  type ChangeBatch,
+  type KeysQuery,
+  type HistorySource,
+  type StoredKey,
+} from "./history-source.ts";
 
 /** For each page the server counts all keys that are left, so larger pages are faster. A message may have twice as much. */
 const PAGE_BYTES = MAX_MESSAGE_BYTES / 2;
@@ -17,12 +23,12 @@ const OVERHEAD_BYTES = 256;
 const GROWTH = 8;
 
 /** The revisions that a cluster has not compacted. */
-export class ClusterPast implements Past {
+export class ClusterHistorySource implements HistorySource {
   readonly kind = "cluster";
   readonly #etcd: Pick<EtcdClient, "call">;
-  readonly #history: HistorySource;
+  readonly #history: HistoryCalls;
 
-  constructor(etcd: Pick<EtcdClient, "call">, history: HistorySource) {
+  constructor(etcd: Pick<EtcdClient, "call">, history: HistoryCalls) {
     this.#etcd = etcd;
     this.#history = history;
   }

@@ -8,7 +8,7 @@ import type { KeyRef } from "../key-table.ts";
 import { FORMER, KEY, MOD, NO_VERSION, type VersionId, type VersionTable } from "../version-table.ts";
 import { THRESHOLDS } from "../tuning.ts";
 
-export class Landmarks {
+export class SkipPointers {
   readonly #versions: VersionTable;
   /**
    * Pairs of a revision and a version, the oldest first. A freed version can stay here: a reader uses only those after its revision,
@@ -36,10 +36,10 @@ export class Landmarks {
     let id = known?.[at + 1] ?? latest;
     let passed: VersionId[] | null = null;
     for (let steps = 0; id !== NO_VERSION && versions.wide(id, MOD) > revision; steps++) {
-      if (steps > 0 && steps % THRESHOLDS.landmarkSpacing === 0) (passed ??= []).push(id);
+      if (steps > 0 && steps % THRESHOLDS.skipPointerSpacing === 0) (passed ??= []).push(id);
       id = versions.get(id, FORMER);
     }
-    if (passed !== null && (known !== undefined || passed.length >= THRESHOLDS.minLandmarks))
+    if (passed !== null && (known !== undefined || passed.length >= THRESHOLDS.minSkipPointers))
       this.#insert(key, known ?? [], at, passed);
     return id;
   }

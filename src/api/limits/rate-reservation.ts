@@ -11,14 +11,14 @@ interface Place extends Waiter, Charge {
   spent: number;
 }
 
-interface PassageParts {
+interface ReservationParts {
   readonly clock: Clock;
   readonly tally: Pick<LimitTally, "reached">;
 }
 
-export class Passage {
+export class RateReservation {
   readonly #ahead: Charge[];
-  readonly #parts: PassageParts;
+  readonly #parts: ReservationParts;
   readonly #passed: Place[] = [];
   /** The dry runs that count the answer, and would have delayed it. */
   readonly #spared: RateQueue[] = [];
@@ -26,7 +26,7 @@ export class Passage {
   #answerBytes = 0;
   #isFinished = false;
 
-  constructor(charges: Charge[], parts: PassageParts) {
+  constructor(charges: Charge[], parts: ReservationParts) {
     this.#ahead = charges;
     this.#parts = parts;
   }
