@@ -44,6 +44,7 @@ export type Handlers<S extends ServiceName> = {
 
 const URGENT = pathsWhere(isUrgent);
 
+const NATIVE = pathsWhere(({ isNative }) => isNative);
 const PROBES = pathsWhere(
   ({ isNative, name, service }) => (isNative && name === "Status") || service === "Health",
 );
@@ -148,7 +149,7 @@ export class RpcServer {
       // Enough for the largest message in base64.
       maxBodyBytes: 2 * (maxRequestBytes + MESSAGE_SLACK_BYTES),
       maxMessageBytes: (path) => {
-        if (METHODS.get(path)?.isNative !== true) return maxRequestBytes + MESSAGE_SLACK_BYTES;
+        if (!NATIVE.has(path)) return maxRequestBytes + MESSAGE_SLACK_BYTES;
         return METHODS.get(path)?.peer === "commands"
           ? MAX_RAISED_REQUEST_BYTES + MAX_MESSAGE_BYTES
           : MAX_MESSAGE_BYTES;

@@ -66,6 +66,12 @@ export class Guard {
     if (this.#options.checkedLater?.has(path) !== true) this.authorize(call, path);
   }
 
+  /** Returns whether the caller may call everything, because neither TLS nor authentication is in use. */
+  isUnrestricted(call: CallOrigin): boolean {
+    // The frontend of a stranger may be on a network although this server is not.
+    return !this.#options.isEncrypted && !this.#options.authority().isEnabled && !isStranger(call);
+  }
+
   /** Returns who makes the call, as far as that matters. Throws GrpcError if the caller may not call `path`. */
   authorize(call: CallOrigin, path = call.header(":path") ?? ""): Identity {
     try {
@@ -106,8 +112,7 @@ export class Guard {
     const { isEncrypted, arePeersProven = false } = this.#options;
     const authority = this.#options.authority();
     const { isEnabled } = authority;
-    // The frontend of a stranger may be on a network although this server is not.
-    if (!isEncrypted && !isEnabled && !isStranger(call)) return identityOf(call);
+    if (this.isUnrestricted(call)) return identityOf(call);
     const { authenticated, otherwise } =
       KINDS[defined(CALLS.get(path), `net/methods.ts has no row for ${path}`)];
     const needed = isEnabled ? authenticated : otherwise;

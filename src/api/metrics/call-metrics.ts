@@ -32,6 +32,7 @@ interface Calls {
   readonly labels: Readonly<Record<string, string>>;
   readonly untimed: boolean;
   started: number;
+  /** By status. `read` takes the count for OK from `succeeded`. */
   readonly ended: Map<number, number>;
   readonly succeeded: Histogram;
   readonly failed: Histogram;
@@ -63,7 +64,7 @@ export class CallMetrics {
     call.countIn(peerTraffic ?? this.#clientTraffic, calls.messages);
     const startMs = monotonicMs();
     return (status) => {
-      calls.ended.set(status, (calls.ended.get(status) ?? 0) + 1);
+      if (status !== STATUS.ok) calls.ended.set(status, (calls.ended.get(status) ?? 0) + 1);
       const ms = monotonicMs() - startMs;
       (status === STATUS.ok ? calls.succeeded : calls.failed).observe(ms);
       if (calls.peerMethod === null) this.finished?.ended(path, call, status, ms);
@@ -72,8 +73,11 @@ export class CallMetrics {
 
   read(): readonly Metric[] {
     const all = [...this.#byPath.values()].filter(({ peerMethod }) => peerMethod === null);
-    const ended = all.flatMap(({ labels, ended }) =>
-      Array.from(ended, ([status, value]) => [{ ...labels, grpc_code: statusName(status) }, value] as const),
+    const ended = all.flatMap(({ labels, ended, succeeded }) =>
+      Array.from(
+        ended.set(STATUS.ok, succeeded.count),
+        ([status, value]) => [{ ...labels, grpc_code: statusName(status) }, value] as const,
+      ),
     );
     const { sentBytes, receivedBytes } = this.#clientTraffic;
     return [

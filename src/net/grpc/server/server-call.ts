@@ -83,6 +83,8 @@ export class ServerCall implements StreamListener {
   readonly memory: CallMemory;
   readonly connection: ByteStream;
   readonly #fields: readonly HeaderField[];
+  /** A bit for the length of each name. Most names that are asked for are absent, and this spares the search. */
+  #nameLengths = 0;
   readonly #stream: Stream;
   /** On the clock of `performance.now()`; null: the client waits for ever. */
   readonly #deadlineMs: number | null;
@@ -108,11 +110,12 @@ export class ServerCall implements StreamListener {
     this.connection = connection;
     this.#stream = stream;
     this.#fields = fields;
+    for (const { name } of fields) this.#nameLengths |= 1 << name.length;
     this.memory = new CallMemory(stream);
     const timeout = valueOf(fields, "grpc-timeout");
     const timeoutMs = timeout === null ? null : parseTimeout(timeout);
     this.#deadlineMs = timeoutMs === null ? null : performance.now() + timeoutMs;
-    const encoding = valueOf(fields, "grpc-encoding") ?? "identity";
+    const encoding = this.header("grpc-encoding") ?? "identity";
     this.#isCompressed = encoding === "gzip";
     if (timeout !== null && timeoutMs === null) {
       this.#finish(new GrpcError(STATUS.internal, `malformed grpc-timeout: ${timeout}`));
@@ -149,7 +152,7 @@ export class ServerCall implements StreamListener {
 
   /** Returns the first value of a name in the metadata; null if there is none. */
   header(name: string): string | null {
-    return valueOf(this.#fields, name);
+    return (this.#nameLengths & (1 << name.length)) === 0 ? null : valueOf(this.#fields, name);
   }
 
   /** Milliseconds until the client gives up, 0 when it has; null: it has no deadline. */
