@@ -25,6 +25,9 @@ export const STATUS = {
 /** The trailer with the reason of a GrpcError. */
 export const REASON_TRAILER = "error-reason";
 
+/** Marks an error that lost data has caused, although its status is not DATA_LOSS. */
+export const DATA_LOSS_TRAILER = "error-data-loss";
+
 /** A call that did not succeed. Handlers throw it to choose what the client gets. */
 export class GrpcError extends Error {
   override readonly name = "GrpcError";
@@ -52,6 +55,7 @@ export const DAMAGED = new GrpcError(
 
 /** Returns whether the data is lost at every server. After DAMAGED, another server may have it. */
 export function isDataLoss(error: GrpcError): boolean {
+  if (error.trailers.some(({ name }) => name === DATA_LOSS_TRAILER)) return true;
   return error.status === STATUS.dataLoss && error.reason !== DAMAGED.reason;
 }
 

@@ -74,6 +74,15 @@ async function startMember(): Promise<FakeCluster> {
     access: {
       resumed: async () => {},
       ready: async () => {},
+      apply: async (_call: unknown, content: object, respond: (...result: unknown[]) => unknown) => {
+        const result = machine.apply(machine.appliedIndex + 1, {
+          ...content,
+          request: null,
+          routed: null,
+          maxResultKeys: 100,
+        } as never);
+        return respond({ revision: machine.revision }, result.kind === "applied" ? result.long : undefined);
+      },
       whenReady: async (_call: unknown, _needs: unknown, read: () => unknown) => read(),
     },
   };
@@ -165,6 +174,12 @@ describe.each(["member", "frontend"])("G6: at a %s", (target) => {
     ],
   ])("the first %s that meets a lost value names its key", async (_, call) => {
     expect(await failure(call())).toMatch(NAMES_KEY);
+  });
+
+  test("C8: a write that meets a lost value says that it has taken effect", async () => {
+    expect(await failure(api.call("KV/DeleteRange", { ...prefix("k"), prev_kv: true }))).toMatch(
+      /^14 the write has taken effect, but the value of key "k9"/,
+    );
   });
 
   test("a Range of grpc-go ends so that etcd's client repeats it, and then names the key", async () => {

@@ -16,9 +16,9 @@ import type {
   Transaction,
 } from "../../../engine/kv/txn/transaction.ts";
 import { ClientPin } from "../../../engine/watch/client-pin.ts";
-import { errorWith, etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
+import { etcdError, REFUSALS, type Reason } from "../../../net/wire/etcd-errors.ts";
 import type { LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
-import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
+import { GrpcError, STATUS, DATA_LOSS_TRAILER } from "../../../net/grpc/status.ts";
 import { checkComparisons, hasLowerLimits } from "../../legacy/first-version-limits.ts";
 import { inSteps, inTurns, underPin } from "../long-range.ts";
 import { responseInSteps, SMALL_BYTES, versionCount } from "../long-result.ts";
@@ -32,6 +32,7 @@ import { RPC } from "../../../net/methods.ts";
 import { decoded } from "../../../net/requests/request-cursor.ts";
 import { type RequiredPermission, permissionsOfOperation } from "../../../engine/kv/auth/needs.ts";
 import { nearestInteger } from "../../../base/protobuf/message-cursor.ts";
+import { HeaderField } from "../../../net/grpc/http2/hpack/header-table.ts";
 
 export function kvService(context: EtcdContext): readonly ServedMethod[] {
   const { Range, Put, DeleteRange, Txn, Compact } = RPC.KV;
@@ -84,11 +85,30 @@ function longAnswer(
     call,
     oldest,
     responseInSteps(context.headers.field(revision), long, context.machine.store.newPace()),
-  ).catch((error: unknown) => {
-    // The write has taken effect, and clients take DATA_LOSS for a refusal (C8).
-    if (!(error instanceof GrpcError) || error.status !== STATUS.dataLoss) throw error;
-    throw errorWith("answerLost", STATUS.unavailable, `the write has taken effect, but ${error.message}`);
-  });
+  ).then(
+    (response) => ("pieces" in response ? { ...response, pieces: piecesAfterWrite(response) } : response),
+    failAfterWrite,
+  );
+}
+
+function* piecesAfterWrite({ pieces }: LongMessage): Generator<Uint8Array> {
+  try {
+    yield* pieces;
+  } catch (error) {
+    failAfterWrite(error);
+  }
+}
+
+/** The write has taken effect, and clients take DATA_LOSS for a refusal (C8). */
+function failAfterWrite(error: unknown): never {
+  if (!(error instanceof GrpcError) || error.status !== STATUS.dataLoss) throw error;
+  const trailers = [new HeaderField(DATA_LOSS_TRAILER, "1")];
+  throw new GrpcError(
+    STATUS.unavailable,
+    `the write has taken effect, but ${error.message}`,
+    trailers,
+    "answerLost" satisfies Reason,
+  );
 }
 
 /** Resolves to the response. Pins a revision until nothing more is read for it. */

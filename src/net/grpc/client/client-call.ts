@@ -8,7 +8,7 @@ import { valueOf } from "../http2/request-head.ts";
 import type { SharedContent, Stream, StreamEnd, StreamListener } from "../http2/stream.ts";
 import { MessageReader, type MessageReceiver } from "../message.ts";
 import { metadataFields, metadataOf, type Metadata } from "../metadata.ts";
-import { decodeStatusMessage, GrpcError, REASON_TRAILER, STATUS } from "../status.ts";
+import { DATA_LOSS_TRAILER, decodeStatusMessage, GrpcError, REASON_TRAILER, STATUS } from "../status.ts";
 import { formatTimeout, MAX_TIMER_MS } from "../timeout.ts";
 
 export interface CallOptions {
@@ -248,7 +248,8 @@ function errorOf(trailers: readonly HeaderField[]): GrpcError | null {
   if (status === "0") return null;
   if (status === null) return fromHttpStatus(valueOf(trailers, ":status") ?? "missing");
   const message = decodeStatusMessage(valueOf(trailers, "grpc-message") ?? "");
-  return new GrpcError(parseStatus(status), message, [], valueOf(trailers, REASON_TRAILER) ?? "");
+  const kept = trailers.filter(({ name }) => name === DATA_LOSS_TRAILER);
+  return new GrpcError(parseStatus(status), message, kept, valueOf(trailers, REASON_TRAILER) ?? "");
 }
 
 function parseStatus(text: string): number {
