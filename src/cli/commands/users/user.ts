@@ -58,13 +58,7 @@ export const userAddCommand = clientCommand({
     if (withoutPassword && file !== null) {
       throw new UsageError(`--without-password and --${NEW_PASSWORD_FILE} exclude each other`);
     }
-    // etcdctl reads NAME:PASSWORD here. Either option shows that the colon belongs to the name.
-    if (name.includes(":") && !withoutPassword && file === null) {
-      throw new UsageError(
-        "NAME has a colon, so it may contain a password. Give only the name. " +
-          `If the name itself has a colon, add --without-password or --${NEW_PASSWORD_FILE}`,
-      );
-    }
+
     const password = withoutPassword ? "" : await newPassword(name, file);
     await etcd.call("Auth/UserAdd", { name, password, options: { no_password: withoutPassword } });
     return done(`created the user ${name}`, { ok: true, name });
@@ -126,7 +120,13 @@ export const userDeleteCommand = clientCommand({
 async function newPassword(user: string, file: string | null): Promise<string> {
   if (file !== null) return passwordIn(file);
   // The text after a colon may be a password.
-  const password = askPassword(`New password of ${user.replace(/:.*/s, ":…")}: `, `--${NEW_PASSWORD_FILE}`);
+  const hint = user.includes(":")
+    ? "The colon and what follows it are part of the name, and not a password. "
+    : "";
+  const password = askPassword(
+    `${hint}New password of ${user.replace(/:.*/s, ":…")}: `,
+    `--${NEW_PASSWORD_FILE}`,
+  );
   if (askPassword("The same again: ", `--${NEW_PASSWORD_FILE}`) === password) return password;
   throw new RaftKvError("invalidArgument", "the two passwords differ: nothing was changed");
 }

@@ -125,12 +125,14 @@ test("with authentication, /metrics names no limited user or prefix", async () =
   ]);
 });
 
-test("NAME:PASSWORD, as etcdctl takes it, is neither stored as a name nor shown", async () => {
-  const added = await atTerminal("user add dave:hunter2", ["x\r", "x\r"]);
-  expect(added.shown).toContain("may contain a password");
+test("the prompt warns of NAME:PASSWORD without showing it, and accepts a name with a colon", async () => {
+  const added = await atTerminal("user add dave:hunter2", ["\u0003"]);
+  expect(added.shown).toContain("part of the name, and not a password");
   const changed = await atTerminal("user password dave:hunter2", ["x\r", "x\r"]);
   expect(changed.shown).toContain("user name not found");
   expect(added.shown + changed.shown).not.toContain("hunter2");
+  expect((await atTerminal("user add system:api", ["x\r", "x\r"])).exitCode).toBe(0);
+  await runAsRoot("user delete system:api");
 });
 
 test("role get lists the rights that were granted, and role revoke takes them", async () => {
