@@ -10,22 +10,25 @@ export function twoHistories(one: Listed, other: Listed): string {
 
 /**
  * Notes every object from the first contradiction on as damaged, because nothing tells which history is meant. It reads only the log
- * objects within which another object ends with another waypoint.
+ * objects within which another object ends with another waypoint. Resolves to true if it has read them all, and found no contradiction.
  */
 export async function noteForks(
   store: ReadableStore,
   { objects }: HistoryCatalogue,
   damaged: DamagedObjects,
-): Promise<void> {
+): Promise<boolean> {
   const traced = objects.filter((each) => each.kind !== "hash").filter(({ trace }) => trace !== undefined);
   let forkIndex = Infinity;
+  let hasReadAll = true;
   for (const [at, log] of traced.entries()) {
     if (log.kind !== "log" || log.firstIndex >= forkIndex) continue;
     let first = at;
     while ((traced[first - 1]?.index ?? 0) >= log.firstIndex) first -= 1;
     const within = new Map(traced.slice(first, at).map((each) => [each.trace?.waypoint, each]));
     within.delete(log.trace?.waypoint);
-    const entries = within.size === 0 ? null : await readLog(store, log).catch(nullIfExpected);
+    if (within.size === 0) continue;
+    const entries = await readLog(store, log).catch(nullIfExpected);
+    hasReadAll &&= entries !== null;
     if (entries === null) continue;
     const other = within
       .values()
@@ -35,4 +38,5 @@ export async function noteForks(
     const why = twoHistories(log, other);
     for (const { name, index } of objects) if (index >= forkIndex) damaged.set(name, why);
   }
+  return hasReadAll && forkIndex === Infinity;
 }

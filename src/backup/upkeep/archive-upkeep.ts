@@ -4,7 +4,13 @@
  */
 import type { Logger } from "../../base/observability/logger.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
-import { catalogueOf, type ArchiveObject, type Listed, historyCatalogueOf } from "../archive/catalogue.ts";
+import {
+  catalogueOf,
+  type ArchiveObject,
+  type Listed,
+  historyCatalogueOf,
+  type HistoryCatalogue,
+} from "../archive/catalogue.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import { Ages, type AgentClocks } from "./ages.ts";
 import { expiredObjects } from "./expiry.ts";
@@ -74,11 +80,9 @@ export class ArchiveUpkeep {
     [checks.failure, this.#refusals] = [null, 0];
     const silent = others.filter((each) => each.objects.every(isOld));
     // The newest base of a folder with two histories replaces only one of them. A gap may hide a second history.
-    const forked = new Map<string, string>();
-    for (const each of silent) await noteForks(store, each, forked);
-    const unforked = silent.filter(
-      (each) => each.spans.length <= 1 && !each.objects.some(({ name }) => forked.has(name)),
-    );
+    const unforked: HistoryCatalogue[] = [];
+    for (const each of silent)
+      if (each.spans.length <= 1 && (await noteForks(store, each, new Map()))) unforked.push(each);
     const expired = new Set(await expiredObjects(own, unforked, isOld, checks));
     let isRemoved = true;
     for (const group of Map.groupBy(expired, ({ kind }) => kind === "base").values())
