@@ -26,6 +26,7 @@ import { checkLeader } from "../etcd/leader-requirement.ts";
 import { decoderOf, schemaOf } from "./request.ts";
 import { sendBytes, sendReply } from "./responses.ts";
 import { unary } from "../../net/grpc/server/unary-method.ts";
+import { defined } from "../../base/assert.ts";
 
 /** A method with its path. */
 export type ServedMethod = readonly [path: string, method: Method];
@@ -43,7 +44,7 @@ export interface CallPipeline {
   readonly requestLimits?: RequestLimits;
   /** Absent: the metadata "hasleader" has no effect. */
   readonly hasLeader?: () => boolean;
-  /** For the check "linearizable". Only a process without a store may lack it. */
+  /** Required for the check "linearizable". */
   readonly access?: Pick<StoreAccess, "authorize"> | undefined;
 }
 
@@ -116,11 +117,13 @@ function handling<Request, Result>(
 ): (call: ServerCall, bytes: Buffer) => Promise<Result> {
   const decode = decoderOf(rpc, requestLimits);
   const leader = hasLeader === undefined ? null : { hasLeader };
+  const checker =
+    rpc.check === "linearizable" ? defined(access, `nothing checks the rights of ${rpc.path}`) : null;
   const authorized: typeof handler =
-    rpc.check !== "linearizable" || access === undefined
+    checker === null
       ? handler
       : (request, call, bytes) =>
-          access.authorize(call, rpc.format.keys?.(request) ?? null, () => handler(request, call, bytes));
+          checker.authorize(call, rpc.format.keys?.(request) ?? null, () => handler(request, call, bytes));
   return (call, bytes) => {
     if (leader !== null) checkLeader(leader, call);
     return authorized(decode(call, bytes), call, bytes);

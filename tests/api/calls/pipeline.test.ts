@@ -39,6 +39,9 @@ test("a new method with keys is decoded once, and its handler runs only with the
     },
   );
   server.addMethods([method]);
+  expect(() => serveUnary({ queue: server.queue }, Lock, async () => null)).toThrow(
+    "nothing checks the rights",
+  );
   const connection = memoryConnection({});
   server.serve(connection.server);
   const client = new GrpcClient("", { maxMessageBytes: Infinity, open: () => connection.client });
