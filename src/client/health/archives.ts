@@ -29,8 +29,9 @@ export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveSt
     const { lagMs, mayLagMore, proofAgeMs } = [...informed, ...(latest.fault === "" ? [] : [latest])].reduce(
       (a, b) => (b.lagMs > a.lagMs ? b : a),
     );
+    const { proofAgeMs: _, ...reported } = latest;
     return {
-      ...latest,
+      ...reported,
       lagMs,
       mayLagMore,
       ...(proofAgeMs !== undefined && { proofAgeMs }),

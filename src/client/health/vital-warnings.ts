@@ -31,7 +31,7 @@ export function vitalWarnings(server: ServerStatus): readonly Warning[] {
 
 function diskWarnings({ vitals, usage, diskFull, diskShort, diskFailing }: ServerStatus): readonly Warning[] {
   const warnings: Warning[] = [];
-  const freeBytes = vitals?.freeDiskBytes ?? usage?.freeDiskBytes ?? Infinity;
+  const freeBytes = (vitals ?? usage)?.freeDiskBytes ?? Infinity;
   const storeBytes = vitals?.storeBytes ?? 0;
   const isLow = freeBytes < LOW_DISK_BYTES || storeBytes >= NEAR * (storeBytes + freeBytes);
   if (isLow && !diskFull && !diskShort) {
