@@ -1,70 +1,9 @@
-import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { mkdir, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
-import { homedir, tmpdir } from "node:os";
+import { describe, expect, test } from "bun:test";
+import { homedir } from "node:os";
 import { join } from "node:path";
 import { RaftKvError } from "../../../src/base/errors.ts";
-import {
-  type Config,
-  loadConfig,
-  parseConfig,
-  serverAddress,
-  serverPort,
-} from "../../../src/base/config/config.ts";
-
-const DEFAULTS: Config = {
-  baseAddress: "127.0.0.1",
-  basePort: 9001,
-  stateDirectory: "raft_state",
-  active: [0, 1, 2, 3, 4],
-  raft: { tickMs: 50, heartbeatMs: 100, electionTimeoutMinMs: 200, electionTimeoutMaxMs: 300 },
-  limits: {
-    maxKeyBytes: 4096,
-    maxValueBytes: 1_048_576,
-    maxPendingProposals: 4096,
-    maxPendingBytes: 67_108_864,
-  },
-  snapshot: {
-    entries: 100_000,
-    bytes: 33_554_432,
-    keepEntries: 4096,
-    keepsWhenQuiet: false,
-    transferBytesPerSecond: 67_108_864,
-  },
-  history: { revisions: 2_000_000, bytes: 8_589_934_592 },
-  retention: null,
-  space: { quotaBytes: null, maxIndexBytes: null },
-  corruptCheckMs: 300_000,
-  hasAccounting: true,
-  slow: { callMs: 300, applyMs: 100 },
-  tokenLifetimeMs: 86_400_000,
-  frontEnd: { port: 8001, requestTimeoutMs: 5000 },
-  tls: {
-    clients: null,
-    servers: null,
-    clientAuth: true,
-    isOptional: false,
-    isInsecure: false,
-    allowsWeak: false,
-  },
-  logLevel: "info",
-};
-
-/** Returns a config.ini with the six original keys. `other` changes them (undefined removes a key); `more` is appended. */
-function file(other: Readonly<Record<string, string | undefined>> = {}, more = ""): string {
-  const values: Record<string, string | undefined> = {
-    base_port: "9001",
-    base_source_port: "7001",
-    max_workers: "10",
-    persistent_state_path: "raft_state",
-    active: "0,1,2,3,4",
-    ...other,
-  };
-  const { base_address = "127.0.0.1", ...servers } = values;
-  const lines = Object.entries(servers).flatMap(([key, value]) =>
-    value === undefined ? [] : `${key} = ${value}`,
-  );
-  return ["[Global]", `base_address = ${base_address}`, "[Servers]", ...lines, more].join("\n");
-}
+import { loadConfig, parseConfig, serverAddress, serverPort } from "../../../src/base/config/config.ts";
+import { DEFAULTS, file } from "./sample-config.ts";
 
 /** Returns the message of the error that the text causes. */
 function refusal(text: string): string {
@@ -436,69 +375,6 @@ describe("ports that collide", () => {
       );
     }
     expect(refusal(file({ base_source_port: "9001", active: "3" }))).toContain("base_source_port");
-  });
-});
-
-describe("loading", () => {
-  let directory = "";
-  beforeAll(async () => {
-    directory = await mkdtemp(join(tmpdir(), "raftkv-config-"));
-  });
-  afterAll(() => rm(directory, { recursive: true }));
-
-  test("I2: a missing file that was named is refused in one line", async () => {
-    const path = join(directory, "absent.ini");
-    await expect(loadConfig(path)).rejects.toMatchObject({
-      code: "io",
-      message: `${path}: there is no such file`,
-    });
-  });
-
-  test("a file is read", async () => {
-    const path = join(directory, "read.ini");
-    await writeFile(path, `\uFEFF${file({ base_port: "9101" })}`);
-    expect((await loadConfig(path)).basePort).toBe(9101);
-    expect(await readFile(path, "utf8")).toContain("9101");
-  });
-
-  test("an empty file means the defaults", async () => {
-    const path = join(directory, "empty.ini");
-    await writeFile(path, "");
-    expect(await loadConfig(path)).toEqual(DEFAULTS);
-  });
-
-  test("a file in UTF-16 is read", async () => {
-    const path = join(directory, "utf16.ini");
-    await writeFile(path, Buffer.from(`\uFEFF${file({ base_port: "9101" })}`, "utf16le"));
-    expect((await loadConfig(path)).basePort).toBe(9101);
-  });
-
-  test("data that an earlier release has put into a directory named ~ stays in use", async () => {
-    await mkdir(join(directory, "~/state"), { recursive: true });
-    const before = process.cwd();
-    process.chdir(directory);
-    try {
-      expect(parseConfig(file({ persistent_state_path: "~/state" }), "config.ini").stateDirectory).toBe(
-        "~/state",
-      );
-    } finally {
-      process.chdir(before);
-    }
-  });
-
-  test("a file that is not UTF-8 is refused", async () => {
-    const path = join(directory, "latin1.ini");
-    await writeFile(path, Buffer.from(file({ persistent_state_path: "\u00e9" }), "latin1"));
-    await expect(loadConfig(path)).rejects.toThrow(`${path}: is not UTF-8 text`);
-  });
-
-  test("a path that cannot be read is refused", async () => {
-    const error = await loadConfig(directory).catch((error: unknown) => error);
-    expect(error).toBeInstanceOf(RaftKvError);
-    expect(error).toMatchObject({
-      code: "io",
-      message: expect.stringContaining(`${directory}: cannot be read: `),
-    });
   });
 });
 

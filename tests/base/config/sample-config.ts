@@ -1,0 +1,56 @@
+import type { Config } from "../../../src/base/config/config.ts";
+
+export const DEFAULTS: Config = {
+  baseAddress: "127.0.0.1",
+  basePort: 9001,
+  stateDirectory: "raft_state",
+  active: [0, 1, 2, 3, 4],
+  raft: { tickMs: 50, heartbeatMs: 100, electionTimeoutMinMs: 200, electionTimeoutMaxMs: 300 },
+  limits: {
+    maxKeyBytes: 4096,
+    maxValueBytes: 1_048_576,
+    maxPendingProposals: 4096,
+    maxPendingBytes: 67_108_864,
+  },
+  snapshot: {
+    entries: 100_000,
+    bytes: 33_554_432,
+    keepEntries: 4096,
+    keepsWhenQuiet: false,
+    transferBytesPerSecond: 67_108_864,
+  },
+  history: { revisions: 2_000_000, bytes: 8_589_934_592 },
+  retention: null,
+  space: { quotaBytes: null, maxIndexBytes: null },
+  corruptCheckMs: 300_000,
+  hasAccounting: true,
+  slow: { callMs: 300, applyMs: 100 },
+  tokenLifetimeMs: 86_400_000,
+  frontEnd: { port: 8001, requestTimeoutMs: 5000 },
+  tls: {
+    clients: null,
+    servers: null,
+    clientAuth: true,
+    isOptional: false,
+    isInsecure: false,
+    allowsWeak: false,
+  },
+  logLevel: "info",
+};
+
+/** Returns a config.ini with the six original keys. `other` changes them (undefined removes a key); `more` is appended. */
+export function file(other: Readonly<Record<string, string | undefined>> = {}, more = ""): string {
+  const values: Record<string, string | undefined> = {
+    base_port: "9001",
+    base_source_port: "7001",
+    max_workers: "10",
+    persistent_state_path: "raft_state",
+    active: "0,1,2,3,4",
+    ...other,
+  };
+  const { base_address = "127.0.0.1", ...servers } = values;
+  const lines = Object.entries(servers).flatMap(([key, value]) =>
+    value === undefined ? [] : `${key} = ${value}`,
+  );
+  return ["[Global]", `base_address = ${base_address}`, "[Servers]", ...lines, more].join("\n");
+}
