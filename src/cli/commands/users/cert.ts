@@ -28,7 +28,7 @@ export const certServerCommand = command({
   details:
     "Copy the new directory to each machine, and start RaftKV there with --tls DIRECTORY. To renew a certificate, replace " +
     "its files: running processes notice that.\n\n" +
-    "The first certificate also creates a CA, in the directory ca. Whoever has ca/ca.key can create certificates for " +
+    "The first certificate also creates a CA, in the directory ca. The key ca/ca.key can sign certificates for " +
     "everything: do not copy it to the servers.",
   arguments: {
     hosts: argument(hostList, "The IP addresses and host names of the machines, separated by commas"),
