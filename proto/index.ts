@@ -118,6 +118,12 @@ export interface Messages {
   readonly "raft.JournalSource": raft.JournalSource;
   readonly "raft.EventsReply": raft.EventsReply;
   readonly "raft.SharedEvents": raft.SharedEvents;
+  readonly "raft.SourceMember": raft.SourceMember;
+  readonly "raft.StandbyNotes": raft.StandbyNotes;
+  readonly "raft.StandbyState": raft.StandbyState;
+  readonly "raft.ReadStandbyArgs": raft.ReadStandbyArgs;
+  readonly "raft.StepArgs": raft.StepArgs;
+  readonly "raft.StandbyReply": raft.StandbyReply;
   readonly "authpb.UserAddOptions": authpb.UserAddOptions;
   readonly "authpb.Permission": authpb.Permission;
   readonly "v3electionpb.CampaignRequest": v3electionpb.CampaignRequest;
@@ -309,6 +315,10 @@ export interface Services {
   readonly "raft.Journal": {
     readonly Events: { request: raft.EventsArgs; response: raft.EventsReply };
     readonly Timeline: { request: raft.EventsArgs; response: raft.EventsReply };
+  };
+  readonly "raft.Standby": {
+    readonly ReadStandby: { request: raft.ReadStandbyArgs; response: raft.StandbyReply };
+    readonly TakeStep: { request: raft.StepArgs; response: raft.StandbyReply };
   };
   readonly "v3electionpb.Election": {
     readonly Campaign: { request: v3electionpb.CampaignRequest; response: v3electionpb.CampaignResponse };

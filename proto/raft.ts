@@ -957,3 +957,59 @@ export interface SharedEvents {
   readonly clusterId: string;
   readonly events: readonly JournalEvent[];
 }
+
+export interface SourceMember {
+  readonly id: string;
+  readonly name: string;
+  readonly clientAddresses: readonly string[];
+  readonly peerAddresses: readonly string[];
+}
+
+export interface StandbyNotes {
+  readonly source: readonly string[];
+  readonly sourceClusterId: string;
+  readonly sourceRevision: number;
+  readonly reportedMs: number;
+  readonly currentMs: number;
+  readonly fault: string;
+  readonly loadReason: string;
+  readonly isLoading: boolean;
+  readonly equalMs: number;
+  readonly equalRevision: number;
+  readonly differentRevision: number;
+  readonly compareByMs: number;
+  readonly usersMark: string;
+  readonly isTakingOver: boolean;
+  readonly members: readonly SourceMember[];
+  readonly sealedMs: number;
+  readonly isSourceLost: boolean;
+  readonly lagMs: number;
+  readonly isIdle: boolean;
+  readonly hasParted: boolean;
+}
+
+export interface StandbyState {
+  readonly agent: number;
+  readonly sequence: number;
+  readonly loads: number;
+  readonly isOpen: boolean;
+  readonly notes: StandbyNotes | null;
+  readonly revision: number;
+  readonly compactedRevision: number;
+  readonly timeMs: number;
+}
+
+export interface ReadStandbyArgs {
+  readonly withLeases: boolean;
+}
+
+export interface StepArgs {
+  readonly clusterId: string;
+  readonly step: Buffer;
+}
+
+export interface StandbyReply {
+  readonly clusterId: string;
+  readonly state: StandbyState | null;
+  readonly leases: Buffer;
+}

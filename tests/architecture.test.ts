@@ -26,6 +26,7 @@ const LAYERS = [
   "client",
   "api",
   "backup",
+  "standby",
   "server",
   "frontend",
   "sim",

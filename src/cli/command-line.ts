@@ -67,6 +67,9 @@ import { watchCommand } from "./commands/keys/watch.ts";
 import { backupForgetCommand } from "./commands/backup/backup-forget.ts";
 import { backupProveCommand } from "./commands/backup/backup-prove.ts";
 import { eventsCommand } from "./commands/cluster/events.ts";
+import { followRunCommand } from "./commands/follow/follow-run.ts";
+import { followStatusCommand } from "./commands/follow/follow-status.ts";
+import { followFenceCommand, followTakeoverCommand } from "./commands/follow/follow-takeover.ts";
 
 /** All commands that `raftkv --help` lists. */
 export const COMMANDS: CommandGroups = {
@@ -118,6 +121,7 @@ export const COMMANDS: CommandGroups = {
     roleDeleteCommand,
   ],
   Certificates: [certServerCommand, certClientCommand, certCaCommand],
+  "A standby": [followRunCommand, followStatusCommand, followTakeoverCommand, followFenceCommand],
   "Backups and files": [
     snapshotSaveCommand,
     snapshotRestoreCommand,

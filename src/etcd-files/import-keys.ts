@@ -10,7 +10,7 @@ import type { RevisionStore } from "../engine/kv/store/revision-store.ts";
 import { SegmentLoader } from "../engine/kv/store/segment-loader.ts";
 import { Spool, type SpoolFile } from "../engine/kv/store/spool.ts";
 import { RECORD_HEAD_BYTES, writeRecordHead, type RecordHead } from "../engine/kv/store/value-segment.ts";
-import type { BoltReader } from "./bbolt/reader.ts";
+import type { BoltItem, BoltReader } from "./bbolt/reader.ts";
 import { compactedRevisionIn, decodeItem, decodeRevision, type ChangePlace } from "./items.ts";
 import { BUCKETS } from "./schema.ts";
 
@@ -43,8 +43,26 @@ export function importKeys(bolt: BoltReader, store: RevisionStore, progress: Key
     MAX_SEGMENT_BYTES,
     Math.max(store.segments.tuning.segmentBytes, bolt.file.size / 64),
   );
-  let last: ChangePlace = { revision: 1, number: -1, isDeletion: false };
+  let last: Revision = 1;
   let segment = new ImportedSegment(bolt, progress.copied);
+  for (const [version, item] of versionsIn(bolt)) {
+    last = version.modRevision;
+    segment.add(version, item.offset + version.valueAt);
+    if (segment.size < segmentBytes) continue;
+    segment.loadInto(store, last);
+    progress.indexed(segment.size);
+    segment = new ImportedSegment(bolt, progress.copied);
+  }
+  if (segment.size > 0) segment.loadInto(store, last);
+  progress.indexed(segment.size);
+  store.restoreRevisions(Math.max(last, compacted), compacted);
+  while (store.reclaimer.tidy(false) !== null) progress.indexed(0);
+}
+
+/** Yields the versions of all keys in the order of their revisions, each with its item. Throws as BoltReader. */
+export function* versionsIn(bolt: BoltReader): Generator<readonly [KeyValue, BoltItem], void, void> {
+  const compacted = compactedRevisionIn(bolt);
+  let last: ChangePlace = { revision: 1, number: -1, isDeletion: false };
   for (const item of bolt.items(BUCKETS.key)) {
     const place = decodeRevision(bolt, item.key, item.offset);
     if (place.revision > Math.max(1, compacted) && !follows(place, last, compacted))
@@ -54,16 +72,8 @@ export function importKeys(bolt: BoltReader, store: RevisionStore, progress: Key
     if (item.value.length === 0 && place.revision <= compacted) continue;
     const version = decodeItem(bolt, item, (cursor) => decodeKeyValue(cursor, place));
     if (version === null) throw bolt.damaged(item.offset, `this is not a key of revision ${place.revision}`);
-    segment.add(version, item.offset + version.valueAt);
-    if (segment.size < segmentBytes) continue;
-    segment.loadInto(store, place.revision);
-    progress.indexed(segment.size);
-    segment = new ImportedSegment(bolt, progress.copied);
+    yield [version, item];
   }
-  if (segment.size > 0) segment.loadInto(store, last.revision);
-  progress.indexed(segment.size);
-  store.restoreRevisions(Math.max(last.revision, compacted), compacted);
-  while (store.reclaimer.tidy(false) !== null) progress.indexed(0);
 }
 
 /** After the compacted revision, no change is missing. */

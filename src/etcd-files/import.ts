@@ -59,7 +59,10 @@ export function importDatabase(bolt: BoltReader, progress: ImportProgress): Snap
     term: Math.max(1, numberIn(bolt, BUCKETS.meta, META_KEYS.term)),
   };
   const [auth, store] = [importUsers(bolt), new RevisionStore()];
-  importLeases(bolt, store);
+  for (const { id, ttlSeconds, remainingSeconds } of leasesIn(bolt)) {
+    store.leases.grant(id, ttlSeconds);
+    store.leases.setRemaining(id, remainingSeconds);
+  }
   let [indexedBytes, copiedBytes] = [0, 0];
   importKeys(bolt, store, {
     indexed: (bytes) => progress("reading", (indexedBytes += bytes), bolt.file.size),
@@ -93,7 +96,8 @@ export function importDatabase(bolt: BoltReader, progress: ImportProgress): Snap
   };
 }
 
-function checkSchema(bolt: BoltReader): void {
+/** Throws as BoltReader. */
+export function checkSchema(bolt: BoltReader): void {
   const lacking = NEEDED_BUCKETS.find((bucket) => !bolt.has(bucket));
   if (lacking !== undefined)
     throw bolt.damaged(
@@ -111,13 +115,13 @@ function checkSchema(bolt: BoltReader): void {
   }
 }
 
-function importLeases(bolt: BoltReader, { leases }: RevisionStore): void {
+/** Throws as BoltReader. */
+export function* leasesIn(bolt: BoltReader): Generator<EtcdLease, void, void> {
   for (const item of bolt.items(BUCKETS.lease)) {
     const { id, ttlSeconds, remainingSeconds } = decodeItem(bolt, item, decodeLease);
     const fits = item.key.length === 8 && item.key.readBigInt64BE() === id && id !== NO_LEASE;
     if (!fits || !isCount(ttlSeconds)) throw bolt.damaged(item.offset, "this lease is damaged");
-    leases.grant(id, ttlSeconds);
-    leases.setRemaining(id, remainingSeconds);
+    yield { id, ttlSeconds, remainingSeconds };
   }
 }
 

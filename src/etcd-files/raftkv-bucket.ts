@@ -81,14 +81,8 @@ export async function withRaftkvBucket(
   imported: SnapshotContent,
 ): Promise<SnapshotContent> {
   const { store, auth } = imported.state;
-  // etcd saves the cluster version when it has a leader. "etcdutl snapshot restore" does not.
-  if (!bolt.has(RAFTKV_BUCKET) || bolt.get(BUCKETS.cluster, CLUSTER_KEYS.version) !== null) return imported;
-  async function* lines(): AsyncGenerator<Uint8Array> {
-    for (const { key, value } of bolt.items(RAFTKV_BUCKET)) {
-      if (key.toString("latin1").startsWith(LINE)) yield Buffer.from(value);
-    }
-  }
-  const own = await loadSnapshot(bolt.path, lines());
+  const own = await raftkvContent(bolt);
+  if (own === null) return imported;
   const written = Number(bolt.get(RAFTKV_BUCKET, REVISION)?.value.toString("latin1"));
   if (!Number.isSafeInteger(written)) throw bolt.damaged(null, `the bucket "${RAFTKV_BUCKET}" is damaged`);
   // etcd can apply a write before it has saved the cluster version. A bump by etcdutl raises the revision without a change.
@@ -107,4 +101,16 @@ export async function withRaftkvBucket(
       historyStart: store.historyStart,
     },
   };
+}
+
+/** Resolves to the state in the bucket; to null if there is none, or etcd has run on the file. Rejects as loadSnapshot. */
+export async function raftkvContent(bolt: BoltReader): Promise<SnapshotContent | null> {
+  // etcd saves the cluster version when it has a leader. "etcdutl snapshot restore" does not.
+  if (!bolt.has(RAFTKV_BUCKET) || bolt.get(BUCKETS.cluster, CLUSTER_KEYS.version) !== null) return null;
+  async function* lines(): AsyncGenerator<Uint8Array> {
+    for (const { key, value } of bolt.items(RAFTKV_BUCKET)) {
+      if (key.toString("latin1").startsWith(LINE)) yield Buffer.from(value);
+    }
+  }
+  return loadSnapshot(bolt.path, lines());
 }

@@ -119,6 +119,10 @@ export const RPC = {
       check: "inHandler",
     }),
   }),
+  Standby: service("raft.Standby", {
+    ReadStandby: rpc("cluster", NO_KEYS, "read", [], { check: "linearizable" }),
+    TakeStep: rpc("cluster", NO_KEYS, "write", [], { check: "linearizable", untimed: true }),
+  }),
   KV: service("etcdserverpb.KV", {
     Range: etcdRpc("keys", RANGE, "byRequest", ["kv/range"], { largeAnswer: true, isSafeToRetry: true }),
     RangeStream: etcdRpc("keys", RANGE, "own", [], { stream: "server" }),

@@ -35,7 +35,7 @@ type RpcOf<Types> = Types extends { request: infer Request; response: infer Resp
 let raftSchema: protobuf.Root | null = null;
 
 /** The schema is parsed at the first call, because members load this module, too. */
-function rpc<Service extends keyof Services, Name extends keyof Services[Service] & string>(
+export function rpc<Service extends keyof Services, Name extends keyof Services[Service] & string>(
   service: Service,
   name: Name,
 ): RpcOf<Services[Service][Name]> {

@@ -10,6 +10,7 @@ import type { LeaderContext } from "./leader-requirement.ts";
 import type { RequestLimits } from "../../net/requests/request-limits.ts";
 import type { StoreAccess } from "./store-access.ts";
 import type { Audit } from "../journal/audit.ts";
+import { etcdError, STANDBY } from "../../net/wire/etcd-errors.ts";
 
 export interface EtcdContext extends LeaderContext {
   /** Returns a random text that nobody can guess. */
@@ -27,4 +28,9 @@ export interface EtcdContext extends LeaderContext {
   readonly requestLimits: RequestLimits;
   /** Clients' calls wait here for their turn, so that they delay no heartbeat. */
   readonly queue: TurnQueue;
+}
+
+/** Throws GrpcError at a standby, which cannot know whether its source has later writes. */
+export function requireOpen({ machine }: Pick<EtcdContext, "machine">): void {
+  if (machine.clusterInfo.isStandby) throw etcdError(STANDBY);
 }

@@ -37,6 +37,7 @@ import type { Routing } from "../../routing/routing.ts";
 import { RPC } from "../../net/methods.ts";
 import type { ServedMethod } from "../calls/pipeline.ts";
 import type { Audit } from "../journal/audit.ts";
+import { standbyService } from "../native/standby-service.ts";
 
 export interface EtcdServicesOptions {
   readonly node: Node;
@@ -117,6 +118,7 @@ export class EtcdServices {
       ...limitService({ ...context, limitTally: this.limitTally, quotaUsage }),
       ...historyService(context, options.timeOfDay),
       sizesMethod(context),
+      ...standbyService(context),
       [RPC.Watch.Watch.path, watchMethod(context)],
     ];
   }

@@ -28,7 +28,7 @@ import { peerHandlers, type PeerContext } from "../peer/peer-service.ts";
 import { membershipHandlers } from "./membership-service.ts";
 import { writeAsLeader, type WriteContext } from "./native-write.ts";
 import type { OpenSnapshots } from "./open-snapshots.ts";
-import { readRefusal, type Refusal } from "./refusal.ts";
+import { readRefusal, type Refusal, STANDBY_REFUSAL } from "./refusal.ts";
 import { snapshotHandlers } from "./snapshot-service.ts";
 import { incarnationField } from "../../engine/raft/configuration.ts";
 import type { Audit } from "../journal/audit.ts";
@@ -165,6 +165,7 @@ export async function getValue(
     call.record.waitEndedMs = context.clock.nowMs();
     const refusal = readRefusal(readiness);
     if (refusal !== null) return { key, ...refusal };
+    if (node.isStandby && request.consistency === "LINEARIZABLE") return { key, ...STANDBY_REFUSAL };
   }
   const bytes = valueLength(key);
   if (

@@ -8,6 +8,7 @@ import type { CallContext } from "../rpc-server.ts";
 import type { KeyHandlers } from "./frontend-service.ts";
 import { getValue, type ServiceContext } from "./key-value-service.ts";
 import { answeredInTime, replyTo, writeAnywhere } from "./native-write.ts";
+import { STANDBY } from "../../net/wire/etcd-errors.ts";
 
 export function memberKeys(context: ServiceContext): KeyHandlers {
   return {
@@ -20,8 +21,10 @@ export function memberKeys(context: ServiceContext): KeyHandlers {
 async function get(context: ServiceContext, request: GetKey, call: CallContext): Promise<FrontendReply> {
   const key = parseKey(request.key, context.limits);
   parseRequestId(request);
-  if (request.consistency !== "LOCAL")
+  if (request.consistency !== "LOCAL") {
     await context.access.ready(answeredInTime(call, context.requestTimeoutMs), () => reading([key]));
+    if (context.node.isStandby) return failedReply("FAILED_PRECONDITION", STANDBY);
+  }
   const {
     code = "OK",
     error = "",

@@ -9,6 +9,7 @@ import { MAX_MEMBERS, type ChangeRefusal } from "../../engine/raft/configuration
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { TransferRefusal } from "../../engine/raft/transfer.ts";
 import type { WireCode } from "../../net/wire/wire.ts";
+import { STANDBY } from "../../net/wire/etcd-errors.ts";
 
 export interface Refusal {
   readonly error: string;
@@ -85,10 +86,13 @@ export function putRefusal(outcome: CommandOutcome): Refusal | null {
   }
 }
 
-/** Only an alarm makes the state machine refuse a put. */
+export const STANDBY_REFUSAL: Refusal = { error: STANDBY, code: "FAILED_PRECONDITION" };
+
+/** The state machine refuses a put only during an alarm, or at a standby. */
 function alarmRefusal(result: Exclude<CommandResult, { kind: "expired" }>): Refusal | null {
   const why = result.kind === "refused" ? result.why : result.answer;
   if (typeof why !== "string") return null;
+  if (why === "standby") return STANDBY_REFUSAL;
   const alarm = why === "corrupt" ? "CORRUPT" : "NOSPACE";
   return {
     error: `the alarm ${alarm} is active (etcdctl alarm disarm); nothing was written`,

@@ -1,5 +1,6 @@
 /** Reads passwords. Only --user takes one as an argument, which everybody on the machine can read. */
 import { closeSync, openSync, readSync, writeSync } from "node:fs";
+import { stat } from "node:fs/promises";
 import { ReadStream } from "node:tty";
 import { RaftKvError } from "../../base/errors.ts";
 
@@ -111,4 +112,11 @@ function readLine(terminal: number): string | null {
 function notEmpty(password: string): string {
   if (password === "") throw new RaftKvError("invalidArgument", "the password is empty");
   return password;
+}
+
+/** Resolves to null if the file cannot be read again: it is a pipe, has been removed, or is being rewritten. */
+export async function currentPassword(file: string | null): Promise<string | null> {
+  if (file === null || file === "-") return null;
+  const found = await stat(file).catch(() => null);
+  return found?.isFile() ? passwordIn(file).catch(() => null) : null;
 }

@@ -1,7 +1,8 @@
-/** What is known of a cluster beyond Raft's configuration: the names and URLs of members, alarms, limits, archives, and its version. */
+/** What is known of a cluster beyond Raft's configuration: the names and URLs of members, alarms, limits, archives, its version, and whether it is a standby. */
 import type { ByteString } from "../../base/byte-string.ts";
 import { FIRST_VERSION } from "./cluster-version.ts";
 import { isLimit, isSubject, withLimit, type Limit, type LimitSubject } from "./limits.ts";
+import { isStandbyRecord, type Standby } from "./standby/standby-step.ts";
 
 export interface MemberAttributes {
   /** "": the member was added, and has not started yet. */
@@ -42,6 +43,8 @@ export type InfoChange =
   | { readonly kind: "noLimit"; readonly subject: LimitSubject }
   /** From cluster version 4 on. */
   | { readonly kind: "archive"; readonly name: string; readonly isExpected: boolean }
+  /** Only in snapshots. In the log, the command "standby" changes it. */
+  | { readonly kind: "standby"; readonly standby: Standby }
   | { readonly kind: "version"; readonly version: number };
 
 /** Immutable, so a snapshot needs no copy. */
@@ -55,6 +58,10 @@ export class ClusterInfo {
   readonly limits: readonly Limit[];
   /** The names of those that an agent must keep up to date, in UTF-8. The array is replaced only when one changes. */
   readonly archives: readonly string[];
+  /** null: it has never been one. */
+  readonly standby: Standby | null;
+  /** Whether only the steps of an agent change keys, leases and users. */
+  readonly isStandby: boolean;
   readonly isOutOfSpace: boolean;
   /** Whether an alarm CORRUPT refuses all changes of keys and leases (D4). Entries of version 1 take effect in spite of it. */
   readonly isCorrupt: boolean;
@@ -65,7 +72,10 @@ export class ClusterInfo {
     version: number = FIRST_VERSION,
     limits: readonly Limit[] = [],
     archives: readonly string[] = [],
+    standby: Standby | null = null,
   ) {
+    this.standby = standby;
+    this.isStandby = standby !== null && !standby.isOpen;
     this.archives = archives;
     this.limits = limits;
     this.version = version;
@@ -76,8 +86,9 @@ export class ClusterInfo {
   }
 
   after(change: InfoChange): ClusterInfo {
-    let { members, alarms, version, limits, archives } = this;
+    let { members, alarms, version, limits, archives, standby } = this;
     if (change.kind === "version") version = Math.max(version, change.version);
+    else if (change.kind === "standby") standby = change.standby;
     else if (change.kind === "member")
       members = new Map(members).set(change.id, { ...members.get(change.id), ...change.attributes });
     else if (change.kind === "limit") limits = withLimit(limits, change.limit, change.limit);
@@ -88,7 +99,7 @@ export class ClusterInfo {
       alarms = alarms
         .filter((alarm) => !isSameAlarm(alarm, change.alarm))
         .concat(change.isActive ? change.alarm : []);
-    return new ClusterInfo(members, alarms, version, limits, archives);
+    return new ClusterInfo(members, alarms, version, limits, archives, standby);
   }
 
   /** Returns changes that lead from an empty ClusterInfo to this one. */
@@ -99,6 +110,7 @@ export class ClusterInfo {
       ...this.alarms.map((alarm) => ({ kind: "alarm", alarm, isActive: true }) as const),
       ...this.limits.map((limit) => ({ kind: "limit", limit }) as const),
       ...this.archives.map((name) => ({ kind: "archive", name, isExpected: true }) as const),
+      ...(this.standby === null ? [] : [{ kind: "standby", standby: this.standby } as const]),
     ];
   }
 }
@@ -126,6 +138,7 @@ export function parseInfoChange(text: string): InfoChange | null {
 function isValid(change: InfoChange): boolean {
   if (change.kind === "version")
     return Number.isSafeInteger(change.version) && change.version > FIRST_VERSION;
+  if (change.kind === "standby") return isStandbyRecord(change.standby);
   if (change.kind === "limit") return isLimit(change.limit);
   if (change.kind === "noLimit") return isSubject(change.subject);
   if (change.kind === "archive")

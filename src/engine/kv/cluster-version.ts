@@ -8,6 +8,7 @@
  *       etcd's default limits
  *   3   release 0.3 (aa9af30c): HashKV is etcd's number, revisions have times and authors, and prefixes and users can have limits
  *   4   release 0.4: members have incarnations, states have a lineage, stamps can step back, and the cluster remembers its archives
+ *       and can be a standby
  */
 import { RaftKvError } from "../../base/errors.ts";
 
@@ -46,6 +47,9 @@ export const STEPS_BACK_VERSION = 4;
 
 /** Clients have sessions, which do not displace those of frontends and members. */
 export const CLIENT_SESSIONS_VERSION = 4;
+
+/** From here on, a cluster can be a standby (standby/). */
+export const STANDBY_VERSION = 4;
 
 /** The highest cluster version that this program understands. */
 export const SUPPORTED_VERSION = 4;

@@ -56,6 +56,8 @@ export class DamagedValue extends RaftKvError {
 
   /** For a client that gets no value. */
   get explanation(): string {
+    if (this.value.key === "" && this.value.modRevision === 1)
+      return 'data that the standby has not applied yet is damaged: restart "raftkv follow run"';
     if (this.value.key === "") {
       const stamps = `the times and authors of the revisions up to ${this.value.modRevision} are damaged in part`;
       return `${stamps}, and ${this.search === "lost" ? "no member has a copy" : "no member has sent a copy yet"}`;

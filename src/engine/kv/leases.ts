@@ -67,6 +67,12 @@ export class Leases {
     lease.remainingSeconds = seconds !== null && seconds > 0 && seconds <= lease.ttlSeconds ? seconds : null;
   }
 
+  /** Only for a standby, which counts no time. A frozen state keeps the former object. */
+  setTtl(id: LeaseId, ttlSeconds: number): void {
+    const lease = this.#leases.get(id);
+    if (lease !== undefined) this.#leases.set(id, { ...lease, ttlSeconds });
+  }
+
   /** Only for loading a snapshot. Returns false if the lease does not exist. */
   restore({ id, grantIndex, remainingSeconds }: SavedTtl): boolean {
     const lease = this.#leases.get(id);

@@ -35,5 +35,8 @@ export const MAX_RELEASED = 1024;
 /** Longer answers are not remembered: all servers would keep many of them. Those of locks and elections are shorter. */
 export const MAX_ANSWER_BYTES = 1024;
 
+/** Of a lease that a standby knows only from a key, until its agent has asked the source. */
+export const PLACEHOLDER_TTL_SECONDS = 60;
+
 /** The user without whom authentication cannot be enabled, and the role that may do everything. */
 export const ROOT = "root";

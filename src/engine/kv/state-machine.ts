@@ -29,6 +29,8 @@ import type { OperationResult } from "./txn/transaction.ts";
 import { LineageRecorder, type Lineage, type SummedEntry } from "./state/lineage.ts";
 import { needsSpace, declarationOf } from "./commands/declarations.ts";
 import type { Answer, RememberedCall } from "./retries/remembered-calls.ts";
+import type { StandbyStep } from "./standby/standby-step.ts";
+import { takeStep } from "./standby/take-step.ts";
 
 /** The result of a command. For the client, the first two are success. */
 export type CommandResult =
@@ -50,7 +52,10 @@ const EXPIRED: CommandResult = { kind: "expired" };
  * It depends on the log alone, so servers that have applied the same entries have the same state.
  */
 export class KvStateMachine {
+  /** Called before the load of a standby replaces the store. */
+  onReplacing: (() => void) | null = null;
   #store = new RevisionStore();
+  #nextStore: RevisionStore | null = null;
   #retries: RetryWindow;
   #auth = new AuthState();
   #clusterInfo = new ClusterInfo();
@@ -112,9 +117,14 @@ export class KvStateMachine {
     return this.#clusterInfo;
   }
 
-  /** For reading, and for the upkeep of its segments. A snapshot from a leader replaces it. */
+  /** For reading, and for the upkeep of its segments. A snapshot from a leader replaces it, and so does the load of a standby. */
   get store(): RevisionStore {
     return this.#store;
+  }
+
+  /** The store that the running entry is filling. Its segments must be written, too. */
+  get nextStore(): RevisionStore | null {
+    return this.#nextStore;
   }
 
   /** Whether `begin` has returned null, and `resume` no result yet. Leases may have lost keys that readers still see. */
@@ -253,6 +263,7 @@ export class KvStateMachine {
     this.#awaited = null;
     this.#running = null;
     this.#store = store;
+    this.#nextStore = null;
     this.#retries = retries;
     this.#auth = auth;
     this.#clusterInfo = clusterInfo;
@@ -270,6 +281,7 @@ export class KvStateMachine {
 
   /** Returns null for a command that runs in steps. */
   #runOnce(index: number, command: Command): CommandResult | null {
+    if (this.#clusterInfo.isStandby && isOfClient(command)) return { kind: "refused", why: "standby" };
     const isCorrupt = this.#clusterInfo.isCorrupt && declarationOf(command).changes === "store";
     if (isCorrupt || (this.#clusterInfo.isOutOfSpace && needsSpace(command))) {
       // A refused request is not remembered: its retry must take effect when the alarm has ended.
@@ -296,6 +308,9 @@ export class KvStateMachine {
       case "clusterInfo":
         this.#clusterInfo = this.#clusterInfo.after(command.change);
         return this.#applied("");
+      case "standby":
+        this.#running = { command, steps: this.#takeStep(command.step) };
+        return null;
       default:
         this.#running = {
           command,
@@ -303,6 +318,27 @@ export class KvStateMachine {
         };
         return null;
     }
+  }
+
+  *#takeStep(step: StandbyStep): Steps<ChangeOutcome> {
+    const newStore = (): RevisionStore => {
+      this.#nextStore = new RevisionStore();
+      this.#nextStore.segments.tuning = this.#tuning;
+      this.#nextStore.counts = this.#store.counts;
+      return this.#nextStore;
+    };
+    const before = { store: this.#store, auth: this.#auth, standby: this.#clusterInfo.standby };
+    const after = yield* takeStep(
+      { ...before, index: this.#appliedIndex + 1, isStamped: this.#author !== null, newStore },
+      step,
+    );
+    this.#nextStore = null;
+    if (typeof after === "string") return { kind: "refused", why: after };
+    if (after.store !== before.store) this.onReplacing?.();
+    this.#store = after.store;
+    this.#auth = after.auth;
+    this.#clusterInfo = this.#clusterInfo.after({ kind: "standby", standby: after.standby });
+    return { kind: "done", result: Buffer.alloc(0) };
   }
 
   #changeAuth(authChange: AuthChange): CommandResult {
@@ -334,6 +370,12 @@ export class KvStateMachine {
     if (index !== this.#appliedIndex + 1 || this.#running !== null)
       throw new AssertionError(`entry ${index} applied after entry ${this.#appliedIndex}`);
   }
+}
+
+/** Returns whether a standby refuses the command. The leader's own compactions have no routing ids. */
+function isOfClient(command: Command): boolean {
+  if (command.kind === "compact") return command.routed !== null;
+  return command.kind !== "standby" && declarationOf(command).changes !== "metadata";
 }
 
 function* finishedWith(outcome: ChangeOutcome): Steps<ChangeOutcome> {

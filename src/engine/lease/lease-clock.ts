@@ -176,6 +176,8 @@ export class LeaseClock {
 
   /** null also until this leader has applied its no-op: it may know a saved TTL, but not the entry that has undone it. */
   #leadingTerm(): number | null {
+    // Leases get their whole time when the standby opens.
+    if (this.#machine.clusterInfo.isStandby) return null;
     const { role, noopIndex, currentTerm } = this.#node.status();
     return role === "leader" && this.#machine.appliedIndex >= (noopIndex ?? 0) ? currentTerm : null;
   }

@@ -18,7 +18,7 @@ type OnApplied = (entry: Entry, applied: AppliedCommand | null) => boolean;
 const MIN_POSTPONED_ENTRIES = 4;
 
 /** Operations read values, which is slow on a slow disk. The others can have thousands of writes. */
-const SLOW_KINDS: ReadonlySet<Command["kind"]> = new Set(["operation", "putMany", "baseWrites"]);
+const SLOW_KINDS: ReadonlySet<Command["kind"]> = new Set(["operation", "putMany", "baseWrites", "standby"]);
 
 /** Applies committed entries in their order. One that concerns many keys takes a step in each turn, and the later ones wait. */
 export class Applier {
@@ -53,7 +53,7 @@ export class Applier {
    * Does one turn's work. Returns whether any entry was applied. `mayPostpone`: the turn has written or sent something. The disk and
    * the sockets get that only when the turn ends, so many new entries wait for the next one.
    */
-  apply(committed: readonly Entry[], mayPostpone: boolean): boolean {
+  apply(committed: readonly Entry[], mayPostpone: boolean, mustWait: boolean = false): boolean {
     const { machine, fail } = this.#node;
     const before = machine.appliedIndex;
     if (mayPostpone && committed.length >= MIN_POSTPONED_ENTRIES && !this.hasMore) {
@@ -63,6 +63,7 @@ export class Applier {
     const entries = this.#postponed?.concat(committed) ?? committed;
     this.#postponed = null;
     if (entries.length > 0) this.#batches.push(entries);
+    if (mustWait) return false;
     try {
       this.#applyBatch(this.#batches[0] ?? []);
     } catch (error) {

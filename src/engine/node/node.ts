@@ -193,6 +193,10 @@ export class Node {
     return this.#context.machine.appliedIndex;
   }
 
+  get isStandby(): boolean {
+    return this.#context.machine.clusterInfo.isStandby;
+  }
+
   get clusterVersion(): number {
     return this.#context.machine.clusterInfo.version;
   }
@@ -308,7 +312,12 @@ export class Node {
     if (batch.persist !== null) this.#persister.add(batch.persist);
     if (batch.install !== null) this.#install(batch.install);
     const hasOutput = batch.persist !== null || batch.requests.length > 0;
-    const hasApplied = this.#applier.apply(batch.committed, hasOutput && !this.#proposer.mustGiveUp);
+    const { isBehind } = this.maintenance.upkeep;
+    const hasApplied = this.#applier.apply(
+      batch.committed,
+      hasOutput && !this.#proposer.mustGiveUp,
+      isBehind,
+    );
     if (this.#state === "failed") return;
     if (this.hasher.isProvenWrong())
       return this.#fail(new CorruptStateError(status.id), "the server is corrupt");
@@ -322,7 +331,8 @@ export class Node {
     this.maintenance.afterTurn(status);
     this.#versionCheck.update(status);
     for (const observer of this.#observers) observer.afterTurn?.();
-    if (this.#raft.hasMore || (this.#applier.hasMore && this.#context.machine.awaited === null)) this.wake();
+    if (this.#raft.hasMore || (this.#applier.hasMore && !isBehind && this.#context.machine.awaited === null))
+      this.wake();
   }
 
   #install(position: SnapshotPosition): void {
@@ -355,6 +365,7 @@ export class Node {
       this.#proposer.applied(index, term, result);
       if ((command.kind === "auth" || command.kind === "clusterInfo") && result.kind === "applied")
         for (const each of this.#observers) each.changed?.(entry, command);
+      if (command.kind === "standby") this.maintenance.valueRepair.followStore();
       if (command.kind === "clusterInfo" && this.#versionCheck.stopsAt(this.clusterVersion)) return false;
     }
     this.maintenance.snapshotTaker.applied(payload.kind === "command" ? payload.command.length : 0);

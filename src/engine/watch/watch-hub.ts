@@ -52,6 +52,9 @@ export class WatchHub {
   readonly maxSliceBytes: number;
   /** Only metrics read these. */
   readonly counts = { streams: 0, watches: 0, inStep: 0, events: 0, pendingEvents: 0 };
+  /** Called when a standby has loaded a snapshot. They must end their watches, because it may be of another history. */
+  readonly onLoad = new Set<() => void>();
+  #loads: number;
   readonly #machine: StateReader;
   readonly #turns: Turns | null;
   readonly #index = new RangeIndex<Watches>();
@@ -66,6 +69,7 @@ export class WatchHub {
     this.#turns = turns;
     this.maxSliceBytes = maxSliceBytes;
     this.#toldRevision = machine.revision;
+    this.#loads = machine.clusterInfo.standby?.loads ?? 0;
   }
 
   /** The watch is in step from now on: it must have got every change of the store. */
@@ -105,10 +109,21 @@ export class WatchHub {
   /** Called after each turn that has applied entries, and before a compaction. */
   applied(): void {
     const { store } = this;
+    const loads = this.#machine.clusterInfo.standby?.loads ?? 0;
+    if (loads !== this.#loads) this.#loaded(loads);
     if (this.#telling !== null || store.revision === this.#toldRevision) return;
     if (this.#index.isEmpty) return this.#told(store.revision);
     this.#telling = { store, steps: this.#tell(store) };
     this.#step();
+  }
+
+  #loaded(loads: number): void {
+    this.#loads = loads;
+    this.#telling?.steps.return();
+    this.#telling = null;
+    for (const endWatches of this.onLoad) endWatches();
+    this.#toldRevision = this.store.revision;
+    for (const [, action] of this.#waiting.splice(0)) action();
   }
 
   #step(): void {

@@ -22,6 +22,9 @@ export type Reason =
   /** Any other answer of a member or a frontend, as opposed to an error of the connection. */
   | "other";
 
+export const STANDBY =
+  "this cluster is a standby: until its takeover, it refuses writes, renewals and linearizable reads";
+
 /** "request is too large", "corrupt cluster" and a lack of space are no verdicts: a member also gives them before it proposes a write. */
 export const ETCD_ERRORS = {
   "key is not provided": [STATUS.invalidArgument],
@@ -73,6 +76,11 @@ export const ETCD_ERRORS = {
   "request timed out, possibly due to previous leader failure": [STATUS.unavailable, "answerLost"],
   "request timed out, possibly due to connection lost": [STATUS.unavailable],
   "server stopped": [STATUS.unavailable],
+  // etcd has none of these.
+  [STANDBY]: [STATUS.failedPrecondition],
+  "the cluster is not empty": [STATUS.failedPrecondition, "verdict"],
+  "another agent has claimed the standby": [STATUS.failedPrecondition, "verdict"],
+  "the changes do not continue those of the standby": [STATUS.failedPrecondition, "verdict"],
 } as const satisfies Readonly<Record<string, readonly [status: number, reason?: Reason]>>;
 
 export type EtcdErrorText = keyof typeof ETCD_ERRORS;
@@ -116,6 +124,10 @@ export const REFUSALS: Readonly<Record<CommandRefusal, EtcdErrorText>> = {
   leaseNotFound: "requested lease not found",
   leaseExists: "lease already exists",
   corrupt: "corrupt cluster",
+  standby: STANDBY,
+  notEmpty: "the cluster is not empty",
+  superseded: "another agent has claimed the standby",
+  misfit: "the changes do not continue those of the standby",
   noSpace: "mvcc: database space exceeded",
   keyNotFound: "key not found",
   compacted: "mvcc: required revision has been compacted",

@@ -1551,6 +1551,93 @@ service Journal {
   // The latest starts, stops, outages, elections and changes of members. It needs no login, and is always redacted.
   rpc Timeline(EventsArgs) returns (EventsReply);
 }
+
+// A member of the source, as a takeover has found it.
+message SourceMember {
+  // Its id in etcd's API, in hexadecimal.
+  string id = 1;
+  string name = 2;
+  // The advertised host:port at which it has answered clients.
+  repeated string clientAddresses = 3;
+  // Its advertised host:port for peers, if connections from here get there.
+  repeated string peerAddresses = 4;
+}
+
+// What the agents of a standby tell each other, and the operator. Times are by the standby's clock, since the epoch; 0: never.
+message StandbyNotes {
+  // The host:port of the source, and its cluster id in etcd's API, in hexadecimal.
+  repeated string source = 1;
+  string sourceClusterId = 2;
+  // The highest one that the agent has seen.
+  int64 sourceRevision = 3;
+  int64 reportedMs = 4;
+  // The standby has every revision that the source had at this time.
+  int64 currentMs = 5;
+  // Why the agent does not follow; "": it does.
+  string fault = 6;
+  // Why the last snapshot was loaded, or is being loaded.
+  string loadReason = 7;
+  bool isLoading = 8;
+  // The last comparison since that load that found both sides equal.
+  int64 equalMs = 9;
+  int64 equalRevision = 10;
+  // The revision at which a later one found them different; 0: none has.
+  int64 differentRevision = 11;
+  // When the next comparison is overdue.
+  int64 compareByMs = 12;
+  // Changes with the users and roles of the source.
+  string usersMark = 13;
+  // A takeover has begun, so the source may be fenced.
+  bool isTakingOver = 14;
+  repeated SourceMember members = 15;
+  // When a takeover last saw that the source was fenced, and that the standby had all its keys, leases and users.
+  int64 sealedMs = 16;
+  // The standby was opened without the source.
+  bool isSourceLost = 17;
+  // How long ago currentMs was when it was last measured.
+  int64 lagMs = 18;
+  // The agent has given up its claim, so another one may step in at once.
+  bool isIdle = 19;
+  // The source was seen with another history than the standby.
+  bool hasParted = 20;
+}
+
+// See src/engine/kv/standby/standby-step.ts.
+message StandbyState {
+  int64 agent = 1;
+  int64 sequence = 2;
+  int64 loads = 3;
+  bool isOpen = 4;
+  StandbyNotes notes = 5;
+  int64 revision = 6;
+  int64 compactedRevision = 7;
+  // The member's time of day.
+  int64 timeMs = 8;
+}
+
+message ReadStandbyArgs {
+  bool withLeases = 1;
+}
+
+message StepArgs {
+  string clusterId = 1;
+  bytes step = 2;
+}
+
+message StandbyReply {
+  string clusterId = 1;
+  // Absent: the cluster has never been a standby.
+  StandbyState state = 2;
+  // See src/engine/kv/standby/items.ts.
+  bytes leases = 3;
+}
+
+// For "raftkv follow". Members and frontends serve it, for root. Failures are gRPC statuses.
+service Standby {
+  rpc ReadStandby(ReadStandbyArgs) returns (StandbyReply);
+  // It may be repeated, and needs cluster version 4.
+  rpc TakeStep(StepArgs) returns (StandbyReply);
+}
 `;
 
 // src/base/assert.ts
@@ -3334,6 +3421,7 @@ function backoffMs({ firstMs, maxMs = Infinity }, failures) {
 }
 
 // src/net/wire/etcd-errors.ts
+var STANDBY = "this cluster is a standby: until its takeover, it refuses writes, renewals and linearizable reads";
 var ETCD_ERRORS = {
   "key is not provided": [STATUS.invalidArgument],
   "key not found": [STATUS.invalidArgument, "verdict"],
@@ -3382,7 +3470,11 @@ var ETCD_ERRORS = {
   "request timed out": [STATUS.unavailable],
   "request timed out, possibly due to previous leader failure": [STATUS.unavailable, "answerLost"],
   "request timed out, possibly due to connection lost": [STATUS.unavailable],
-  "server stopped": [STATUS.unavailable]
+  "server stopped": [STATUS.unavailable],
+  [STANDBY]: [STATUS.failedPrecondition],
+  "the cluster is not empty": [STATUS.failedPrecondition, "verdict"],
+  "another agent has claimed the standby": [STATUS.failedPrecondition, "verdict"],
+  "the changes do not continue those of the standby": [STATUS.failedPrecondition, "verdict"]
 };
 function etcdError(text) {
   const [status, reason = "other"] = ETCD_ERRORS[text];

@@ -82,6 +82,8 @@ export function infoEvent(
         member: null,
         text: `the archive ${quoted(change.name)} was ${change.isExpected ? "added" : "given up"}`,
       };
+    case "standby":
+      return null;
     case "version":
       return { kind: "upgraded", member: null, text: `the cluster version was raised to ${change.version}` };
     default:

@@ -22,7 +22,7 @@ import { GrpcError, STATUS, DATA_LOSS_TRAILER } from "../../../net/grpc/status.t
 import { checkComparisons, hasLowerLimits } from "../../legacy/first-version-limits.ts";
 import { inSteps, inTurns, underPin } from "../long-range.ts";
 import { responseInSteps, SMALL_BYTES, versionCount } from "../long-result.ts";
-import type { EtcdContext } from "../context.ts";
+import { type EtcdContext, requireOpen } from "../context.ts";
 import type { Caller } from "../store-access.ts";
 import { tokenOf } from "../../../auth/identity.ts";
 import { ordersValues, readOrdered, keepsDamagedValue } from "./ordered-values.ts";
@@ -233,7 +233,10 @@ function serveTransaction(
   if (!isReadOnly(operation)) return readAndChange(context, call, operation);
   const reader = readerOf(context, call, operation);
   const isReady = isSerializable(operation) ? access.local(reader, needs) : access.ready(reader, needs);
-  return isReady.then(() => read(context, call, operation, repeatedAt(request)));
+  return isReady.then(() => {
+    if (!isSerializable(operation)) requireOpen(context);
+    return read(context, call, operation, repeatedAt(request));
+  });
 }
 
 /**
@@ -266,6 +269,7 @@ function answerRange(
   operation: RangeOperation,
 ): ReturnType<Handler> | null {
   const { machine, headers } = context;
+  if (!operation.serializable) requireOpen(context);
   // Most ranges are one key, which would take 2 µs longer to read and encode in steps.
   const found = operation.revision === 0 ? readKey(machine.store, operation, machine.revision) : null;
   if (found === null || !found.versions.haveValuesUpTo(SMALL_BYTES)) return read(context, call, operation);

@@ -14,7 +14,7 @@ import type { ServerStream } from "../../../net/grpc/server/streaming-method.ts"
 import { etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
 import { inSteps, underPin } from "../long-range.ts";
 import { asField, responseInSteps, whole } from "../long-result.ts";
-import type { EtcdContext } from "../context.ts";
+import { type EtcdContext, requireOpen } from "../context.ts";
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveStream } from "../../calls/pipeline.ts";
 import { type RequiredPermission, permissionsOfOperation } from "../../../engine/kv/auth/needs.ts";
@@ -42,6 +42,7 @@ export function rangeStream(context: EtcdContext): ServedMethod {
     const operation = streamable(request);
     const needs = (): Iterable<RequiredPermission> => permissionsOfOperation(operation, machine.store);
     await (operation.serializable ? access.local(call, needs) : access.ready(call, needs));
+    if (!operation.serializable) requireOpen(context);
     const refusal = revisionRefusal(machine.store, operation.revision);
     if (refusal !== null) throw etcdError(REFUSALS[refusal]);
     const revision = operation.revision > 0 ? operation.revision : machine.revision;

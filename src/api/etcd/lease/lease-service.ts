@@ -17,7 +17,7 @@ import { grantLease } from "./lease-grant.ts";
 import { RenewalGathering } from "./renewal-gathering.ts";
 import { inSteps } from "../long-range.ts";
 import { PIECE_KEYS } from "../long-result.ts";
-import type { EtcdContext } from "../context.ts";
+import { type EtcdContext, requireOpen } from "../context.ts";
 import { type Handler, type ServedMethod, serveUnary } from "../../calls/pipeline.ts";
 import { RPC } from "../../../net/methods.ts";
 import { decoded } from "../../../net/requests/request-cursor.ts";
@@ -134,6 +134,7 @@ function* fieldsInSteps<T>(
 function keepAlive(context: EtcdContext): Method {
   const { access, machine, headers, leaseClock, rights } = context;
   const answer: Answerer = (leaderRequest) => {
+    requireOpen(context);
     const ids = decoded(leaderRequest, decodeIds);
     const undoings: Promise<boolean>[] = [];
     const times = ids.map((id) => {

@@ -17,7 +17,7 @@ import { revisionOf } from "../header.ts";
 import { lossOfLeader } from "../leader-requirement.ts";
 import { explained } from "../damaged-value.ts";
 import { inSteps } from "../long-range.ts";
-import type { EtcdContext } from "../context.ts";
+import { type EtcdContext, requireOpen } from "../context.ts";
 import { firstOf, leaving, takeTurn, transact, waiting } from "./queue.ts";
 import { RPC } from "../../../net/methods.ts";
 import { type ServedMethod, serveStream, serveUnary } from "../../calls/pipeline.ts";
@@ -59,6 +59,7 @@ export function electionService(context: EtcdContext): readonly ServedMethod[] {
   });
 
   const leader = serveUnary(context, RPC.Election.Leader, async (name, call) => {
+    requireOpen(context);
     const range = queueOf(name);
     const { store, revision } = machine;
     const found = await inSteps(context.queue, call, leaderAt(store, range, revision));
@@ -76,6 +77,7 @@ function observe(context: EtcdContext): ServedMethod {
     const range = queueOf(name);
     const needs = (): readonly RequiredPermission[] => [{ access: "read", range }];
     await context.access.ready(stream.call, needs);
+    requireOpen(context);
     const holder = rights.check(stream.call, needs);
     const loss = Promise.withResolvers<never>();
     const observer = new Observer(context, stream, range);

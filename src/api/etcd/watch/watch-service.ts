@@ -89,6 +89,7 @@ class WatchStream implements WatchOwner {
     this.#open = { call: stream.call, watches: this.#watches };
     this.finished?.watchStreams.add(this.#open);
     this.#forget = context.rights.onChange(() => this.#rightsChanged());
+    this.hub.onLoad.add(this.#endAll);
   }
 
   /** Resolves when the client is gone. Rejects with GrpcError. */
@@ -109,6 +110,7 @@ class WatchStream implements WatchOwner {
 
   close(): void {
     this.#forget();
+    this.hub.onLoad.delete(this.#endAll);
     this.finished?.watchStreams.delete(this.#open);
     this.outbox.close();
     this.#progress?.cancel();
@@ -185,6 +187,14 @@ class WatchStream implements WatchOwner {
     if (creation.wantsProgress && this.#progress === null) this.#planProgress();
     watch.start();
   }
+
+  /** After a compaction, clients read the keys again. */
+  readonly #endAll = (): void => {
+    for (const [watchId, watch] of this.#watches) {
+      watch.close();
+      this.compacted(watchId, this.hub.store.revision);
+    }
+  };
 
   /** Ends the watches that the client may not have any more. */
   #rightsChanged(): void {

@@ -1,5 +1,4 @@
 /** The connection of a command that runs for months. It outlives any one address, token and cluster, and may begin before the cluster. */
-import { stat } from "node:fs/promises";
 import { RaftKvError } from "../../../base/errors.ts";
 import { EtcdClient } from "../../../client/etcd-client.ts";
 import { NO_CREDENTIALS } from "../../../net/credentials.ts";
@@ -7,7 +6,7 @@ import type { Dialer } from "../../../net/dialer.ts";
 import { destinationOf } from "../../shared/connection/destination.ts";
 import { dialerOf, type ConnectionOptions } from "../../shared/client-command.ts";
 import type { CommonValues, ValuesOf } from "../../shared/command.ts";
-import { passwordIn, withLogin } from "../../shared/password.ts";
+import { currentPassword, withLogin } from "../../shared/password.ts";
 
 interface LastingConnection {
   readonly addresses: readonly string[];
@@ -39,11 +38,4 @@ export async function lastingConnection(
     }
   };
   return { addresses, dialer: dialer.with((to) => credentials(to)), logIn };
-}
-
-/** Resolves to null if the file cannot be read again: it is a pipe, has been removed, or is being rewritten. */
-async function currentPassword(file: string | null): Promise<string | null> {
-  if (file === null || file === "-") return null;
-  const found = await stat(file).catch(() => null);
-  return found?.isFile() ? passwordIn(file).catch(() => null) : null;
 }

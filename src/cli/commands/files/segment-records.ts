@@ -15,6 +15,7 @@ import { checkpointBeside } from "../../../backup/inspection.ts";
 import { corrupted } from "../../../engine/storage/refusal.ts";
 import { openPart, verifyPart } from "../../../engine/storage/values/segment-reading.ts";
 import { chunksOf } from "../../../engine/storage/snapshot/snapshot-file.ts";
+import { isStagedRecord } from "../../../engine/kv/store/staged-parts.ts";
 
 /** Longer than any request. A damaged length must not fill the memory. */
 const MAX_FIELD_BYTES = 16 * 1024 * 1024;
@@ -38,7 +39,9 @@ export async function* segmentRecords(fs: FileSystem, path: string): AsyncGenera
       const hasStamps = key === "" && isStampRecord(head);
       const fields = hasStamps
         ? { record, stampsUpTo: modRevision, dead }
-        : { record, key: bytesToJson(key), modRevision, createRevision, version, lease, dead };
+        : isStagedRecord(head)
+          ? { record, staged: true, dead }
+          : { record, key: bytesToJson(key), modRevision, createRevision, version, lease, dead };
       if (values === null) yield { ...fields, valueOffset: offset, valueLength, valueChecksum };
       else {
         const value = Buffer.allocUnsafe(valueLength);

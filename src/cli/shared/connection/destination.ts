@@ -41,7 +41,12 @@ export async function destinationOf(
   return { addresses: addresses ?? [`127.0.0.1:${await loadFrontendPort()}`], tlsFiles, user };
 }
 
-function tlsFilesOf(given: GivenOptions, variables: EtcdctlVariables, endpoints: string): TlsFiles | null {
+/** Throws UsageError. */
+export function tlsFilesOf(
+  given: GivenOptions,
+  variables: EtcdctlVariables,
+  endpoints: string,
+): TlsFiles | null {
   if (given["tls"] !== undefined) {
     const other = ["cacert", "cert", "key"].find((name) => name in given);
     if (other !== undefined) throw new UsageError(`--tls and --${other} exclude each other`);

@@ -11,6 +11,7 @@ import type {
   GrantLeaseCommand,
   PutCommand,
   PutManyCommand,
+  StandbyCommand,
 } from "./command.ts";
 import type { LeaseId } from "../key-version.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
@@ -32,7 +33,7 @@ export function* change(
   store: RevisionStore,
   command: Exclude<
     Command,
-    PutCommand | PutManyCommand | BaseWritesCommand | AuthCommand | ClusterInfoCommand
+    PutCommand | PutManyCommand | BaseWritesCommand | AuthCommand | ClusterInfoCommand | StandbyCommand
   >,
   index: number,
   clusterVersion: number,

@@ -5,6 +5,7 @@ import type { InfoChange } from "../cluster-info.ts";
 import type { LeaseId, Revision } from "../key-version.ts";
 import type { SavedTtl } from "../leases.ts";
 import type { DeleteOperation, PutOperation, Transaction, TransactionRefusal } from "../txn/transaction.ts";
+import type { StandbyStep, StepRefusal } from "../standby/standby-step.ts";
 
 /** Everything that can change the store. Commands stay in the log: kinds may be added, but never changed. */
 export type Command = CommandStamp &
@@ -19,6 +20,7 @@ export type Command = CommandStamp &
     | CompactCommand
     | AuthCommand
     | ClusterInfoCommand
+    | StandbyCommand
   );
 
 /** What the revision of a command is stamped with. */
@@ -104,13 +106,19 @@ export interface ClusterInfoCommand extends WriteIds {
   readonly change: InfoChange;
 }
 
+export interface StandbyCommand extends WriteIds {
+  readonly kind: "standby";
+  readonly step: StandbyStep;
+}
+
 /** A command without its ids. */
 export type CommandContent = WithoutIds<Command>;
 
 type WithoutIds<C> = C extends unknown ? Omit<C, keyof WriteIds> : never;
 
 /** Why a command was refused. Then it has changed nothing. */
-export type CommandRefusal = TransactionRefusal | AuthRefusal | "leaseExists" | "noSpace" | "corrupt";
+export type CommandRefusal =
+  TransactionRefusal | AuthRefusal | StepRefusal | "standby" | "leaseExists" | "noSpace" | "corrupt";
 
 /** Identifies a write, so that it is applied once however often it is sent (retry-window.ts). */
 export interface WriteIds {

@@ -13,7 +13,13 @@ import type { SavedTtl } from "../leases.ts";
 import { isFingerprint } from "../retries/retry-window.ts";
 import type { Operation, PutOperation } from "../txn/transaction.ts";
 import { decodeWriteList, encodeWriteList } from "./write-codec.ts";
-import { FIRST_VERSION, LIMITS_VERSION, LINEAGE_VERSION, SAVED_TTLS_VERSION } from "../cluster-version.ts";
+import {
+  FIRST_VERSION,
+  LIMITS_VERSION,
+  LINEAGE_VERSION,
+  SAVED_TTLS_VERSION,
+  STANDBY_VERSION,
+} from "../cluster-version.ts";
 import {
   permissionsOfOperation,
   writingKeysOf,
@@ -21,6 +27,7 @@ import {
   type RequiredPermission,
 } from "../auth/needs.ts";
 import { singleKey } from "../key-range.ts";
+import { addsData, decodeStep, encodeStep } from "../standby/standby-step.ts";
 
 /** No field is optional, so that no command escapes a check by default. */
 interface Declaration<C extends CommandContent> {
@@ -64,6 +71,7 @@ const AUTH_CHANGE = 27;
 export const INFO_CHANGE = 28;
 const SAVED_TTL = 33;
 const FINGERPRINT = 40;
+const STANDBY_STEP = 43;
 
 const OPERATION_LABELS = { put: "Put", delete: "DeleteRange", transaction: "Txn" } as const;
 
@@ -75,6 +83,7 @@ const INFO_VERSIONS: Readonly<Record<InfoChange["kind"], number>> = {
   limit: LIMITS_VERSION,
   noLimit: LIMITS_VERSION,
   archive: LINEAGE_VERSION,
+  standby: STANDBY_VERSION,
 };
 
 const always = (): boolean => true;
@@ -232,6 +241,25 @@ export const COMMANDS: { readonly [C in CommandContent as C["kind"]]: Declaratio
     puts: none,
     isUserWrite: never,
     label: () => "leaseTimes",
+  },
+  standby: {
+    number: 11,
+    codec: {
+      encode: ({ step }) => [[STANDBY_STEP, encodeStep(step)]],
+      decode: (entry) => {
+        const message = field(entry, bytesTag(STANDBY_STEP))?.message();
+        if (message === undefined) throw invalid("an entry has no step of a standby");
+        return { kind: "standby", step: decodeStep(message) };
+      },
+    },
+    version: () => STANDBY_VERSION,
+    needs: () => ["root"],
+    namesLease: never,
+    changes: "store",
+    needsSpace: ({ step }) => addsData(step),
+    puts: none,
+    isUserWrite: ({ step }) => addsData(step) || step.users !== "" || step.revision > 0,
+    label: () => "Standby",
   },
   baseWrites: {
     number: 15,

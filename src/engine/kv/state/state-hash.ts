@@ -61,6 +61,7 @@ function* itemsOf(
     yield [
       [clusterInfo.alarms.map(({ member, type }) => `${member} ${type}`).toSorted(), clusterInfo.archives],
     ];
+  if (clusterInfo.standby !== null) yield [["standby", clusterInfo.standby]];
   for (const { id, ttlSeconds } of store.leases) yield [["lease", `${id}`, ttlSeconds]];
   for (const [section, items] of authItems(auth)) for (const item of items) yield [[section, ...item]];
   for (const limit of clusterInfo.limits)

@@ -49,6 +49,7 @@ import {
 import { VersionView } from "./version-view.ts";
 import { Reclaimer } from "./writing/reclaimer.ts";
 import { StoreWriter } from "./writing/store-writer.ts";
+import { StagedParts } from "./staged-parts.ts";
 
 export const ALL_KEYS: KeyRange = { start: "", end: null };
 
@@ -60,6 +61,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
   readonly index = new KeyIndex(this.keys, this.versions);
   readonly history = new History(this);
   readonly stamps = new Stamps(this);
+  readonly staged = new StagedParts(this);
   readonly deletions = new Deletions(this);
   readonly reclaimer: Reclaimer = new Reclaimer(this, this.deletions);
   readonly writer: StoreWriter = new StoreWriter(this, this.deletions, this.reclaimer);
@@ -88,7 +90,7 @@ export class RevisionStore implements StoreReader, QueriedStore {
 
   /** What the present keys and the history take on disk. */
   get byteLength(): number {
-    return this.segments.liveBytes;
+    return this.segments.liveBytes - this.staged.byteLength;
   }
 
   /** About what the index takes in memory. */

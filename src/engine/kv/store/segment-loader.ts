@@ -12,6 +12,7 @@ import {
 } from "./value-segment.ts";
 import { CHECKSUM, FORMER, LENGTH, MOD, NO_VERSION, type VersionId } from "./version-table.ts";
 import { isCount } from "../state/sections.ts";
+import { isStagedRecord } from "./staged-parts.ts";
 
 /** What a checkpoint says of its store. */
 export interface SegmentList {
@@ -95,8 +96,10 @@ export class SegmentLoader {
     const { modRevision, createRevision, version } = head;
     if (!isCount(modRevision) || !isCount(createRevision) || !isCount(version)) return false;
     if (modRevision === 0 || modRevision > store.revision) return false;
-    if (head.keyLength === 0 && isStampRecord(head)) {
-      const id = store.stamps.restoreRecord(modRevision);
+    if (head.keyLength === 0 && (isStampRecord(head) || isStagedRecord(head))) {
+      const id = isStampRecord(head)
+        ? store.stamps.restoreRecord(modRevision)
+        : store.staged.restoreRecord(version);
       if (id !== null) this.#locate(id, head);
       return id !== null;
     }

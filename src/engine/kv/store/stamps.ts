@@ -7,11 +7,11 @@ import { crc32 } from "node:zlib";
 import type { ByteString } from "../../../base/byte-string.ts";
 import { DamagedValue } from "../damaged-values.ts";
 import { timeAfter } from "../history/time-search.ts";
-import { NO_LEASE, type KeyVersion, type Revision } from "../key-version.ts";
+import type { KeyVersion, Revision } from "../key-version.ts";
 import type { KeyRef } from "./key-table.ts";
 import { BLOCK_REVISIONS, blockStartOf, StampBlock, type StoredStamp } from "./stamp-block.ts";
 import { StoredVersion, type Tables } from "./stored-version.ts";
-import { CREATE, FORMER, KEY, MOD, NO_VERSION, VERSION, type VersionId } from "./version-table.ts";
+import { MOD, NO_VERSION, type VersionId } from "./version-table.ts";
 
 /** A revision whose time is before `fromMs`, the time of the revision before it. */
 type StepBack = readonly [revision: Revision, fromMs: number];
@@ -209,14 +209,7 @@ export class Stamps {
 
   #newRow(start: Revision): VersionId {
     const { keys, versions } = this.#tables;
-    const id = versions.allocate();
-    versions.setWide(id, MOD, start + BLOCK_REVISIONS - 1);
-    versions.setWide(id, CREATE, 0);
-    versions.setWide(id, VERSION, 1);
-    versions.setLease(id, NO_LEASE);
-    versions.set(id, KEY, (this.#key ||= keys.add("")));
-    versions.set(id, FORMER, NO_VERSION);
-    return id;
+    return versions.allocateKeyless((this.#key ||= keys.add("")), start + BLOCK_REVISIONS - 1, 1);
   }
 
   #free(held: Held): void {

@@ -15,6 +15,7 @@ import type { Stamps } from "./stamps.ts";
 import type { StoreCounts } from "./store-counts.ts";
 import type { VersionId } from "./version-table.ts";
 import type { ShownVersion, VersionView } from "./version-view.ts";
+import type { StagedParts } from "./staged-parts.ts";
 
 export type { ChangeNumber, GiveWay, ShownVersion, VersionId, VersionView };
 
@@ -24,6 +25,7 @@ export interface StoreReader {
   readonly revision: Revision;
   /** The oldest revision that can be read; 0: every one. */
   readonly compactedRevision: Revision;
+  readonly staged: Pick<StagedParts, "read" | "byteLength">;
   readonly leases: LeaseReader;
   readonly history: Pick<History, "end" | "firstFrom" | "revisionOf" | "idOf" | "changeOf" | "formerOf">;
   readonly stamps: Pick<Stamps, "at" | "firstRevision" | "timeMs" | "stepBack">;

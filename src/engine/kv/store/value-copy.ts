@@ -10,9 +10,10 @@ export function copyOf(
   store: RevisionStore,
   { key, modRevision, valueLength, valueChecksum }: ValueName,
 ): Buffer | DamagedValue | null {
-  const stamps = key === "" ? store.stamps.recordOf(modRevision) : null;
+  const keyless =
+    key === "" ? (store.staged.recordWith(valueChecksum) ?? store.stamps.recordOf(modRevision)) : null;
   const version =
-    stamps?.valueChecksum === valueChecksum ? stamps : versionWith(store, key, modRevision, valueChecksum);
+    keyless?.valueChecksum === valueChecksum ? keyless : versionWith(store, key, modRevision, valueChecksum);
   if (version?.modRevision !== modRevision) return null;
   if (version.valueLength !== valueLength) return null;
   const bytes = Buffer.allocUnsafe(valueLength);

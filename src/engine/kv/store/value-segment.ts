@@ -7,7 +7,7 @@
  *
  * Numbers are little-endian. A deletion has the version 0. A checkpoint has the size and the CRC-32 of both files, and says which
  * records are dead. From cluster version 3 on, a record without a key and a createRevision, and with the version 1, has a block of
- * stamps as its value (stamps.ts). It can be anywhere.
+ * stamps as its value (stamps.ts). It can be anywhere. From cluster version 4 on, one with a higher version has a staged part (staged-parts.ts).
  *
  * Segments of changes are in the order of their revisions. A base segment has versions from before the history, in any order,
  * and all of them together have at most one live record of a key.

@@ -76,6 +76,18 @@ export class VersionTable {
     return id;
   }
 
+  /** Returns the row of a record that is no version of a key. `emptyKey` refers to the key "". */
+  allocateKeyless(emptyKey: number, modRevision: number, version: number): VersionId {
+    const id = this.allocate();
+    this.setWide(id, MOD, modRevision);
+    this.setWide(id, CREATE, 0);
+    this.setWide(id, VERSION, version);
+    this.setLease(id, NO_LEASE);
+    this.set(id, KEY, emptyKey);
+    this.set(id, FORMER, NO_VERSION);
+    return id;
+  }
+
   free(id: VersionId): void {
     this.setWide(id, MOD, 0);
     this.set(id, FORMER, this.#free);

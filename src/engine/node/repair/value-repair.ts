@@ -63,9 +63,10 @@ export class ValueRepair {
     this.followStore();
   }
 
-  /** Called when a snapshot has replaced the store. */
+  /** Called when the store may have been replaced. */
   followStore(): void {
     const { machine, wake, onEvent } = this.#node;
+    if (this.#segments === machine.store.segments) return;
     this.#segments?.damaged.abandon();
     this.#segments = machine.store.segments;
     this.#segments.damaged.onFound = wake;

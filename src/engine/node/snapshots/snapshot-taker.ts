@@ -182,6 +182,12 @@ export class SnapshotTaker {
     this.#collectedBytes = 0;
   }
 
+  /** As `interrupt`, for the load of a standby. The files of the old store go with the next checkpoint, so one is owed. */
+  replacingStore(): void {
+    this.#release();
+    this.#collectedBytes = -1;
+  }
+
   /** Resolves when this object no longer uses the storage. */
   async stop(): Promise<void> {
     this.#release();

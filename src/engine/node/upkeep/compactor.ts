@@ -21,7 +21,7 @@ const FIRST_VERSION_HISTORY: HistoryOptions = { revisions: 1_000_000, bytes: 256
 const COMPACTED_SHARE = 1 / 32;
 
 /** What a change takes in the index. */
-const CHANGE_BYTES = 72;
+export const CHANGE_BYTES = 72;
 /** From this share of the index's limit on, the history makes room for keys. It keeps MIN_HISTORY_SHARE, for watches. */
 const COMPACTING_SHARE = 0.9;
 const MIN_HISTORY_SHARE = 0.05;
@@ -116,6 +116,8 @@ export class Compactor implements HistoryOptions {
   #oldestKept(retention: Retention, atMs: number): Revision {
     const { revision } = this.#machine;
     if (retention.mode === "revision") return revision - retention.revisions;
+    // The load of a standby can set the revision back.
+    if (revision < (this.#seen.at(-1)?.revision ?? 0)) this.#seen.length = 0;
     this.#seen.push({ atMs, revision });
     const due = this.#seen.findLastIndex((each) => each.atMs <= atMs - retention.ms);
     return this.#seen.splice(0, due + 1).at(-1)?.revision ?? 0;

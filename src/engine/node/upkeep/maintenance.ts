@@ -31,6 +31,10 @@ export class Maintenance {
     this.upkeep = new StoreUpkeep(context);
     this.#scrubs = new ScrubScheduler(context);
     this.valueRepair = new ValueRepair(context);
+    context.machine.onReplacing = () => {
+      this.snapshotTaker.replacingStore();
+      this.upkeep.retire();
+    };
   }
 
   /**

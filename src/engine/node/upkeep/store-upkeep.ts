@@ -18,6 +18,8 @@ export class StoreUpkeep {
   readonly #node: NodeContext;
   /** Of stores that a snapshot has replaced, until their last readers have ended. */
   #retired: SegmentSet[] = [];
+  /** Of the machine's `nextStore`. */
+  #next: SegmentSet | null = null;
   #spilling: Promise<void> | null = null;
   /** Set while nothing is written, and while nothing is collected. */
   #retry: Timer | null = null;
@@ -57,19 +59,43 @@ export class StoreUpkeep {
       return fail(error);
     }
     this.pinLimit.update();
+    this.#followNextStore();
     if (isWriting) return;
     const segments = store.segments.needsStorage
       ? store.segments
-      : this.#retired.find((each) => each.needsStorage);
+      : this.#next?.needsStorage
+        ? this.#next
+        : this.#retired.find((each) => each.needsStorage);
     if (segments !== undefined) this.#spilling = this.#spill(segments);
   }
 
-  /** Called before a snapshot replaces the store. */
+  /** Whether the load of a standby must wait for the disk. Otherwise its values would pile up in memory. */
+  get isBehind(): boolean {
+    return (
+      this.#node.machine.nextStore?.segments.needsStorage === true &&
+      (this.#spilling !== null || this.#retry !== null)
+    );
+  }
+
+  /** Called before the store is replaced. */
   retire(): void {
-    const { segments } = this.#node.machine.store;
-    segments.retireAll();
+    if (this.#next === this.#node.machine.store.segments) this.#next = null;
+    this.#retireSegments(this.#node.machine.store.segments);
     this.pinLimit.retire();
+  }
+
+  #retireSegments(segments: SegmentSet): void {
+    segments.retireAll();
     if (segments.hasRetired) this.#retired.push(segments);
+  }
+
+  /** Retires the store of a load that was refused, or overtaken by a snapshot. */
+  #followNextStore(): void {
+    const { store, nextStore } = this.#node.machine;
+    const next = nextStore?.segments ?? null;
+    if (this.#next !== null && this.#next !== next && this.#next !== store.segments)
+      this.#retireSegments(this.#next);
+    this.#next = next;
   }
 
   /** Resolves when this object no longer uses the storage. */
@@ -86,11 +112,16 @@ export class StoreUpkeep {
       await storage.spill(segments);
     } catch (error) {
       // The values stay in memory. They cannot grow far: the log needs the same disk.
-      if (this.#isTemporary(error)) this.#retry = clock.setTimer(RETRY_MS, () => (this.#retry = null));
+      if (this.#isTemporary(error))
+        this.#retry = clock.setTimer(RETRY_MS, () => {
+          this.#retry = null;
+          if (this.#next !== null) wake();
+        });
     }
     this.#retired = this.#retired.filter(({ hasRetired }) => hasRetired);
     this.#spilling = null;
-    if (this.#pause === null && this.#retry === null && segments.needsStorage) wake();
+    if (this.#pause === null && this.#retry === null && (segments.needsStorage || this.#next !== null))
+      wake();
   }
 
   /** Returns whether to try again. Any other error than a lack of space or descriptors stops the node. */

@@ -171,6 +171,7 @@ function forcedState(old: KvState, id: MemberId, clusterId: string, bump: number
       Math.max(SEGMENTS_VERSION, old.clusterInfo.version),
       old.clusterInfo.limits,
       old.clusterInfo.archives,
+      old.clusterInfo.standby,
     ),
   };
 }

@@ -31,6 +31,8 @@ export function restoredBeginning(
   }: Pick<Identity, "clusterId" | "members" | "longIds" | "firstVersion">,
 ): Required<Beginning> {
   const auth = withOwnTokenKey(state.auth, clusterId);
+  // The backup of a standby restores an ordinary cluster.
+  state.store.staged.clear();
   // An earlier program would answer with small ids, and could not read stamps or limits.
   const { limits } = state.clusterInfo;
   const isNew = longIds || state.store.stamps.timeMs > 0 || limits.length > 0;

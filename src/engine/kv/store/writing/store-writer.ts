@@ -120,12 +120,12 @@ export class StoreWriter {
   restore(
     key: ByteString,
     numbers: VersionNumbers,
-    value: ByteString | ((id: VersionId) => void),
+    value: ByteString | ByteRange | ((id: VersionId) => void),
     isChange: boolean,
   ): VersionId {
     const place = this.#store.index.seek(key);
     const id = this.#newVersion(this.#store.index.found(place), key, numbers);
-    if (typeof value === "string") this.#store.segments.append(id, value, !isChange);
+    if (typeof value !== "function") this.#store.segments.append(id, value, !isChange);
     else value(id);
     this.#link(place, id, key, isChange);
     this.#store.stamps.count(numbers.modRevision, 1);

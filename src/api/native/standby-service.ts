@@ -1,0 +1,102 @@
+/** The service Standby of raft.proto. Like etcd's services, it fails with gRPC statuses. */
+import { RaftKvError } from "../../base/errors.ts";
+import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
+import { leaseItem } from "../../engine/kv/standby/items.ts";
+import { addsData, decodeStep, type StandbyStep } from "../../engine/kv/standby/standby-step.ts";
+import { everyItem } from "../../engine/kv/standby/take-step.ts";
+import { parseUsers } from "../../engine/kv/standby/users.ts";
+import type { StateReader } from "../../engine/kv/state-reader.ts";
+import type { Steps } from "../../engine/kv/steps.ts";
+import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
+import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
+import { CHANGE_BYTES } from "../../engine/node/upkeep/compactor.ts";
+import type { ServerCall } from "../../net/grpc/server/server-call.ts";
+import { RPC } from "../../net/methods.ts";
+import { codecOf } from "../../net/wire/definition.ts";
+import type { StandbyNotes, StandbyState } from "../../net/wire/wire.ts";
+import { type ServedMethod, serveUnary } from "../calls/pipeline.ts";
+import type { AuthContext } from "../etcd/auth/auth-service.ts";
+import { inSteps } from "../etcd/long-range.ts";
+
+interface StandbyContext extends AuthContext {
+  readonly capacity: Capacity;
+  readonly clusterId: string;
+  readonly timeOfDay?: () => number;
+}
+
+export function standbyService(context: StandbyContext): readonly ServedMethod[] {
+  const { machine, access, queue, clusterId } = context;
+  const reply = (): object => ({ clusterId, state: standbyState(machine, context.timeOfDay?.() ?? 0) });
+  return [
+    serveUnary(context, RPC.Standby.ReadStandby, async ({ withLeases }, call) => ({
+      ...reply(),
+      ...(withLeases && { leases: await inSteps(queue, call, leaseItems(machine.store)) }),
+    })),
+    serveUnary(context, RPC.Standby.TakeStep, async (request, call) => {
+      if (request.clusterId !== clusterId)
+        throw new RaftKvError("failedPrecondition", "this is another cluster");
+      const step = decodeStep(new MessageCursor(request.step));
+      await admit(context, step, call);
+      await access.write(call, { kind: "standby", step });
+      await access.saved(context.usersSaved());
+      return reply();
+    }),
+  ];
+}
+
+/** Returns null if the cluster has never been a standby. `timeMs`: the time of day. */
+export function standbyState({ clusterInfo, store }: StateReader, timeMs: number): StandbyState | null {
+  const { standby } = clusterInfo;
+  const { revision, compactedRevision } = store;
+  return (
+    standby && {
+      ...standby,
+      notes: decodeNotes(standby.notes),
+      revision,
+      compactedRevision,
+      timeMs: Math.floor(timeMs),
+    }
+  );
+}
+
+/** Throws RaftKvError "invalidArgument". */
+function decodeNotes(notes: string): StandbyNotes {
+  return codecOf("raft.StandbyNotes").decode(Buffer.from(notes, "base64"));
+}
+
+/** Rejects if the step would cut the members off from each other, or would not fit. */
+async function admit(context: StandbyContext, step: StandbyStep, call: ServerCall): Promise<void> {
+  const { machine, capacity, queue } = context;
+  decodeNotes(step.notes);
+  if (step.users !== "" && !machine.auth.isEnabled && parseUsers(step.users)?.isEnabled)
+    await context.checkPeers();
+  if (!addsData(step) || step.action === "stage") return;
+  const { store } = machine;
+  let memoryBytes = step.action === "load" ? 0 : store.usage.memoryBytes;
+  // This also finds a damaged part, for which the entry would have to wait.
+  const counting = everyItem(store, step, (item) => {
+    memoryBytes += CHANGE_BYTES + ("key" in item ? item.key.length : 0);
+    return true;
+  });
+  const unpin = store.pin(store.revision);
+  await inSteps(queue, call, counting).finally(unpin);
+  if (memoryBytes > capacity.maxIndexBytes) {
+    const why = `the keys need ${memoryBytes} bytes of memory, and the index may take ${capacity.maxIndexBytes}`;
+    throw new RaftKvError("failedPrecondition", `${why}: add memory`);
+  }
+  const diskBytes = step.parts > 0 ? store.staged.byteLength : 0;
+  if (diskBytes > (capacity.resources?.freeDiskBytes ?? Infinity))
+    throw new RaftKvError(
+      "failedPrecondition",
+      `each member needs ${diskBytes} more bytes of free disk space`,
+    );
+}
+
+function* leaseItems(store: StoreReader): Steps<Buffer> {
+  const [items, pace] = [[] as Buffer[], store.newPace()];
+  for (const lease of store.leases.all()) {
+    items.push(leaseItem(lease));
+    if (pace.spend(1)) yield;
+  }
+  return Buffer.concat(items);
+}

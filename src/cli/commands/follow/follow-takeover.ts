@@ -1,0 +1,114 @@
+import { configureLogging } from "../../../base/observability/logger.ts";
+import { systemClock } from "../../../net/system-clock.ts";
+import { connectSource } from "../../../standby/source.ts";
+import { StandbyClient } from "../../../standby/standby-client.ts";
+import { abortTakeover, planWithLostSource } from "../../../standby/takeover/exits.ts";
+import { alarmsOf, fenceOf, hasOnlyFence, isFence, setFence } from "../../../standby/takeover/fence.ts";
+import { refusal, type Plan } from "../../../standby/takeover/plan.ts";
+import { Takeover } from "../../../standby/takeover/takeover.ts";
+import { connectionOptions } from "../../shared/client-command.ts";
+import { command, flag, option } from "../../shared/command.ts";
+import { ALLOW_WEAK } from "../../shared/options.ts";
+import { done, UsageError, type Job } from "../../shared/result.ts";
+import { askAtTerminal, printRemark } from "../../shared/terminal.ts";
+import { freeText } from "../../shared/values.ts";
+import { COPY_OPTIONS, followParts, SOURCE, SOURCE_OPTIONS, sourceSide } from "./sides.ts";
+
+const YES = flag("Go on without asking");
+
+export const followTakeoverCommand = command({
+  name: "follow takeover",
+  summary: "Move the writes from the source to its standby",
+  details:
+    "Shows its plan, and asks. Then it fences the source, copies the rest, tells you to stop the source, and opens the standby when every " +
+    "member of the source is known to be stopped. It refuses while the standby is behind or differs. After an interruption, repeat it.",
+  arguments: { source: SOURCE },
+  options: {
+    yes: YES,
+    abort: flag("Lift the fence, unless the standby is open already. The source must run"),
+    stopped: option(
+      "NAMES",
+      freeText,
+      "Members of the source that you know to be stopped, but that cannot be reached; with commas",
+    ),
+    "source-is-lost": flag(
+      "Open the standby without the source, and bump its revision. The last writes may be missing",
+    ),
+    ...COPY_OPTIONS,
+  },
+  sharedOptions: connectionOptions(10),
+  examples: [
+    "follow takeover 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379 --address 10.0.1.1:2379,10.0.1.2:2379,10.0.1.3:2379",
+  ],
+  async run(values) {
+    const modes = ["abort", "stopped", "source-is-lost"].filter((name) => name in values.given);
+    if (modes.length > 1) throw new UsageError(`--${modes[0]} and --${modes[1]} exclude each other`);
+    configureLogging("warn");
+    const parts = await followParts(values, 0);
+    const standby = new StandbyClient(parts);
+    if (values.abort) return jobOf({ lines: [], run: () => abortTakeover(parts, standby) }, true);
+    if (values["source-is-lost"]) return jobOf(await planWithLostSource(parts, standby), values.yes);
+    await (await parts.createScratch()).close();
+    const takeover = new Takeover(
+      parts,
+      standby,
+      values.stopped?.split(",").map((name) => name.trim()) ?? [],
+    );
+    return jobOf(await takeover.plan(), values.yes, () => takeover[Symbol.dispose]());
+  },
+});
+
+export const followFenceCommand = command({
+  name: "follow fence",
+  summary: "Make etcd refuse writes, before a move in place",
+  details:
+    "Raises the fence of a takeover without a standby, so that clients can keep running while you stop the members.",
+  arguments: { source: SOURCE },
+  options: {
+    yes: YES,
+    abort: flag("Lift the fence, also that of a standby which is gone"),
+    ...SOURCE_OPTIONS,
+    "allow-weak-certificates": ALLOW_WEAK,
+  },
+  examples: ["follow fence 10.0.0.1:2379"],
+  async run(values) {
+    const source = await connectSource(await sourceSide(values), systemClock);
+    const own = fenceOf("");
+    if (!values.abort) {
+      await hasOnlyFence(source, own);
+      const lines = [
+        `The cluster at ${source.address} will refuse all writes until it is converted, or you use --abort.`,
+      ];
+      return jobOf(
+        { lines, run: () => setFence(source, own, true).then(() => "The source is fenced.") },
+        values.yes,
+      );
+    }
+    const fences = (await alarmsOf(source)).filter(isFence);
+    const risk =
+      "The source is fenced for a standby. If that one has taken over, or does so later, both clusters take writes.";
+    const run = async (): Promise<string> => {
+      for (const fence of fences) await setFence(source, fence, false);
+      if ((await alarmsOf(source)).length > 0)
+        throw refusal("the source still has an alarm CORRUPT, and refuses writes");
+      return fences.length > 0 ? "The fence is lifted." : "The source is not fenced.";
+    };
+    return jobOf({ lines: fences.some((fence) => fence !== own) ? [risk] : [], run }, values.yes);
+  },
+});
+
+function jobOf(plan: Plan, isAgreed: boolean, interrupt: () => void = () => {}): Job {
+  return {
+    kind: "job",
+    async run(signal) {
+      signal.addEventListener("abort", interrupt);
+      for (const line of plan.lines) await printRemark(line);
+      if (!isAgreed && plan.lines.length > 0) {
+        if (!process.stdin.isTTY) throw refusal("nothing was changed: go on with --yes");
+        await askAtTerminal("Go on?", signal);
+      }
+      const outcome = await plan.run((line) => void printRemark(line));
+      return done(outcome, { plan: plan.lines, outcome });
+    },
+  };
+}

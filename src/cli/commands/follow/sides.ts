@@ -1,0 +1,178 @@
+/** How the commands of "raftkv follow" reach the source and the standby. */
+import { randomBytes, randomInt } from "node:crypto";
+import { connect } from "node:net";
+import { ScratchFile } from "../../../backup/archive/scratch-file.ts";
+import { limitSize } from "../../../base/config/amounts.ts";
+import { describeError, RaftKvError } from "../../../base/errors.ts";
+import { createLogger } from "../../../base/observability/logger.ts";
+import { Dialer } from "../../../net/dialer.ts";
+import { pinnedAddress, splitAddress } from "../../../net/grpc/client/client-socket.ts";
+import { systemClock } from "../../../net/system-clock.ts";
+import { clientTls } from "../../../net/tls.ts";
+import type { Side } from "../../../standby/link.ts";
+import type { FollowParts, PortState } from "../../../standby/parts.ts";
+import { dialerOf, type ConnectionOptions } from "../../shared/client-command.ts";
+import { argument, option, type CommonValues, type ValuesOf } from "../../shared/command.ts";
+import { destinationOf, tlsFilesOf } from "../../shared/connection/destination.ts";
+import { askPassword, currentPassword, passwordIn, withLogin, type Login } from "../../shared/password.ts";
+import { UsageError } from "../../shared/result.ts";
+import { directoryPath, filePath, reachableAddresses, utf8Text } from "../../shared/values.ts";
+
+const STEP_BYTES = 512 * 1024;
+const PROBE_MS = 1000;
+
+/** Its text is kept, because "https://" asks for TLS. */
+export const SOURCE = argument(
+  {
+    expected: reachableAddresses.expected,
+    read: (text) => (reachableAddresses.read(text) === null ? null : text),
+  },
+  "The client URLs of the source, which is etcd or RaftKV, with commas. Give all members",
+);
+
+export const SOURCE_OPTIONS = {
+  "source-tls": option(
+    "DIRECTORY",
+    filePath,
+    "Call the source with TLS, with ca.crt, tls.crt and tls.key in this directory",
+  ),
+  "source-cacert": option("FILE", filePath, "Call the source with TLS, and trust the CAs in this file"),
+  "source-cert": option("FILE", filePath, "The client certificate for the source. Needs --source-key"),
+  "source-key": option("FILE", filePath, "The key of --source-cert"),
+  "source-user": option(
+    "NAME[:PASSWORD]",
+    utf8Text,
+    "Log in to the source as this user, who needs the role root",
+  ),
+  "source-password-file": option(
+    "FILE",
+    filePath,
+    "Read the password of --source-user from the first line of this file",
+  ),
+};
+
+export const COPY_OPTIONS = {
+  ...SOURCE_OPTIONS,
+  "compare-rate": option(
+    "SIZE",
+    limitSize,
+    "How much a comparison reads from the source in a second",
+    "8MiB",
+  ),
+  "temp-dir": option(
+    "DIRECTORY",
+    directoryPath,
+    "Has room for a snapshot of the source. If not given, TMPDIR or /var/tmp",
+  ),
+};
+
+type SourceValues = ValuesOf<typeof SOURCE_OPTIONS> &
+  CommonValues & { readonly source: string; readonly "allow-weak-certificates": boolean };
+type StandbyValues = ValuesOf<ConnectionOptions> & CommonValues;
+
+/** Rejects with UsageError and RaftKvError. */
+export async function sourceSide(values: SourceValues): Promise<Side> {
+  const { source, given, "source-user": user, "source-password-file": file } = values;
+  if (user === null && file !== null) throw new UsageError("--source-password-file needs --source-user");
+  const own = Object.entries(given).flatMap(([name, text]) =>
+    name.startsWith("source-") ? [[name.slice("source-".length), text]] : [],
+  );
+  try {
+    const files = tlsFilesOf(Object.fromEntries(own), {}, source);
+    const allowsWeak = values["allow-weak-certificates"];
+    const dialer = new Dialer(
+      files && clientTls({ files, allowsPlain: false, allowsWeak, onProblem: () => {} }),
+    );
+    const logins = loginsOf(user === null ? null : await sourceLogin(user, file), file);
+    return { name: "source", addresses: reachableAddresses.read(source) ?? [], dialer, logins };
+  } catch (error) {
+    if (error instanceof UsageError) throw new UsageError(error.message.replaceAll("--", "--source-"));
+    throw ofSide("source", error);
+  }
+}
+
+async function sourceLogin(user: string, file: string | null): Promise<Login> {
+  if (file !== null) return { name: user, password: await passwordIn(file) };
+  const [, name = user, password] = /^([^:]+):(.+)$/s.exec(user) ?? [];
+  return {
+    name,
+    password: password ?? askPassword(`Password of ${user} at the source: `, "--source-password-file"),
+  };
+}
+
+/** The variables of etcdctl do not count, because they may be meant for either side. Rejects as `sourceSide`. */
+export async function standbySide(values: StandbyValues): Promise<Side> {
+  try {
+    const { addresses, tlsFiles, user } = await destinationOf(values, false);
+    const login = user && (await withLogin(user, async (given) => given));
+    return {
+      name: "standby",
+      addresses,
+      dialer: dialerOf(values, tlsFiles),
+      logins: loginsOf(login, user?.passwordFile ?? null),
+    };
+  } catch (error) {
+    throw error instanceof UsageError ? error : ofSide("standby", error);
+  }
+}
+
+function ofSide(name: Side["name"], cause: unknown): RaftKvError {
+  return new RaftKvError(
+    cause instanceof RaftKvError ? cause.code : "io",
+    `for the ${name}: ${describeError(cause)}`,
+    { cause },
+  );
+}
+
+/** The file is read again for each login. The former password is tried, too, because the standby gets a new one later. */
+function loginsOf(first: Login | null, file: string | null): Side["logins"] {
+  let logins = first === null ? [] : [first];
+  return async () => {
+    const password = await currentPassword(file);
+    const [latest] = logins;
+    if (latest !== undefined && password !== null && password !== latest.password)
+      logins = [{ ...latest, password }, latest];
+    return logins;
+  };
+}
+
+/** Rejects as `sourceSide`. */
+export async function followParts(
+  values: SourceValues & StandbyValues & ValuesOf<typeof COPY_OPTIONS>,
+  compareEveryMs: number,
+): Promise<FollowParts> {
+  const [source, standby] = [await sourceSide(values), await standbySide(values)];
+  // /tmp is often in memory.
+  const directory = values["temp-dir"] ?? (process.env["TMPDIR"] || "/var/tmp");
+  const createScratch = (): Promise<ScratchFile> => ScratchFile.create(directory);
+  return {
+    source,
+    // The standby has the users of the source.
+    standby: { ...standby, logins: async () => [...(await standby.logins()), ...(await source.logins())] },
+    clock: systemClock,
+    log: createLogger("follow"),
+    patienceMs: values.timeout,
+    compareEveryMs,
+    compareBytesPerSecond: values["compare-rate"],
+    stepBytes: STEP_BYTES,
+    createScratch,
+    probePort,
+    newAgentId: () => randomInt(1, 2 ** 48),
+    newSecret: () => randomBytes(32).toString("base64url"),
+  };
+}
+
+function probePort(address: string): Promise<PortState> {
+  const { promise, resolve } = Promise.withResolvers<PortState>();
+  const timer = setTimeout(() => resolve("unknown"), PROBE_MS);
+  const socket = connect(splitAddress(pinnedAddress(address)), () => resolve("open"));
+  socket.on("error", (error) => {
+    // A name can have several addresses.
+    const errors: readonly NodeJS.ErrnoException[] = error instanceof AggregateError ? error.errors : [error];
+    resolve(errors.every(({ code }) => code === "ECONNREFUSED") ? "refused" : "unknown");
+  });
+  return promise.finally(() => {
+    clearTimeout(timer);
+    socket.destroy();
+  });
+}

@@ -1,0 +1,57 @@
+/** What the notes of a standby mean for its operator. */
+import type { StandbyState } from "../../net/wire/wire.ts";
+
+/** Above the time that an agent needs to get over an election, or to step in for another one. */
+const MAX_LAG_MS = 5000;
+/** An agent measures the lag every second. After this time without a measurement, the source may have any writes. */
+const MEASURED_MS = 2000;
+
+export interface StandbyProblem {
+  readonly kind: "standbyBehind" | "standbyDiffers" | "standbyUnproven" | "sourceFenced";
+  readonly text: string;
+}
+
+/** Returns how old the writes may be that the standby lacks; null before its first snapshot. */
+export function lagMsOf({ notes, loads, timeMs }: StandbyState): number | null {
+  if (notes === null || loads === 0) return null;
+  const ageMs = Math.abs(timeMs - notes.currentMs);
+  return ageMs < notes.lagMs + MEASURED_MS && !notes.isIdle ? notes.lagMs : ageMs;
+}
+
+export function standbyProblems(state: StandbyState): readonly StandbyProblem[] {
+  const { notes, timeMs, isOpen } = state;
+  if (isOpen) return [];
+  const problems: StandbyProblem[] = [];
+  const lagMs = lagMsOf(state);
+  if (lagMs === null || lagMs > MAX_LAG_MS || notes?.hasParted || notes?.isLoading) {
+    const what =
+      lagMs === null ? "has no data yet" : `may lack the writes of the last ${Math.ceil(lagMs / 1000)} s`;
+    problems.push({ kind: "standbyBehind", text: `The standby ${what}: ${causeOfLag(state)}.` });
+  }
+  if (notes === null) return problems;
+  if (notes.differentRevision > 0) {
+    const what = `The standby differs from its source at revision ${notes.differentRevision}`;
+    problems.push({ kind: "standbyDiffers", text: `${what}: see the log of "raftkv follow run".` });
+  } else if (problems.length === 0 && (notes.equalMs === 0 || timeMs > notes.compareByMs)) {
+    const when = notes.equalMs === 0 ? "yet" : `since ${new Date(notes.equalMs).toISOString()}`;
+    problems.push({
+      kind: "standbyUnproven",
+      text: `The standby has not been proven equal to its source ${when}.`,
+    });
+  }
+  if (notes.isTakingOver) {
+    const advice = 'finish "raftkv follow takeover", or run it with --abort';
+    problems.push({
+      kind: "sourceFenced",
+      text: `A takeover has begun, so neither cluster may take writes: ${advice}.`,
+    });
+  }
+  return problems;
+}
+
+function causeOfLag({ notes, timeMs }: StandbyState): string {
+  if (notes?.fault) return notes.fault;
+  if (notes === null || timeMs - notes.reportedMs > MAX_LAG_MS - MEASURED_MS)
+    return '"raftkv follow run" does not report';
+  return notes.isLoading ? "it is loading a snapshot" : "it has not caught up with its source";
+}

@@ -1,0 +1,108 @@
+/**
+ * A standby copies another cluster, its source, and takes no writes of clients. Only the steps of its agent change it (src/standby/).
+ *
+ *   claim   makes an empty cluster a standby, or takes a standby from its former agent
+ *   stage   stores a part of what is too large for one entry. No reader sees it
+ *   apply   adds the next revisions, and corrects leases
+ *   load    replaces the store, at once
+ *   open    makes the standby an ordinary cluster
+ */
+import type { ByteString } from "../../../base/byte-string.ts";
+import { bytesTag, integerTag, type MessageCursor } from "../../../base/protobuf/message-cursor.ts";
+import { encodeMessage } from "../../../base/protobuf/message-writer.ts";
+import { invalid } from "../../../base/received.ts";
+import type { Revision } from "../key-version.ts";
+
+/** What ClusterInfo has of a cluster that is or was a standby. */
+export interface Standby {
+  /** A random number for each claim. */
+  readonly agent: number;
+  /** That of the agent's last step. */
+  readonly sequence: number;
+  /** How often the store was replaced. Revisions of different loads may belong to different histories. */
+  readonly loads: number;
+  readonly isOpen: boolean;
+  /** The message StandbyNotes of raft.proto, in base64. The engine only keeps it. */
+  readonly notes: string;
+}
+
+/** In the order of their numbers in the log. */
+const ACTIONS = ["claim", "stage", "apply", "load", "open"] as const;
+
+export interface StandbyStep extends Pick<Standby, "agent" | "sequence" | "notes"> {
+  readonly action: (typeof ACTIONS)[number];
+  /** Of a claim; 0: the cluster is no standby yet. */
+  readonly formerAgent: number;
+  /** How many staged parts come before `items`: all, or 0. */
+  readonly parts: number;
+  /** See items.ts. */
+  readonly items: Buffer;
+  /** Replaces users and roles (users.ts); "": they stay. */
+  readonly users: ByteString;
+  /** The revision after "load" and "open". */
+  readonly revision: Revision;
+  /** Of "load". */
+  readonly compactedRevision: Revision;
+}
+
+/** "superseded": another agent has claimed the standby, or it is open. "misfit": the step does not continue the store. */
+export type StepRefusal = "notEmpty" | "superseded" | "misfit";
+
+/** It changes nothing but the notes. */
+export const EMPTY_STEP: StandbyStep = {
+  action: "apply",
+  agent: 0,
+  sequence: 0,
+  formerAgent: 0,
+  parts: 0,
+  revision: 0,
+  compactedRevision: 0,
+  items: Buffer.alloc(0),
+  users: "",
+  notes: "",
+};
+
+const ACTION = 1;
+const ITEMS = 2;
+const USERS = 3;
+const NOTES = 4;
+const FIRST_COUNT = 5;
+const COUNTS = ["agent", "sequence", "formerAgent", "parts", "revision", "compactedRevision"] as const;
+
+export function addsData({ items, parts }: StandbyStep): boolean {
+  return items.length > 0 || parts > 0;
+}
+
+export function encodeStep(step: StandbyStep): Buffer {
+  return encodeMessage([
+    [ACTION, ACTIONS.indexOf(step.action)],
+    [ITEMS, step.items],
+    [USERS, step.users],
+    [NOTES, step.notes],
+    ...COUNTS.map((name, at) => [FIRST_COUNT + at, step[name]] as const),
+  ]);
+}
+
+/** Throws RaftKvError "invalidArgument". Items and users are checked when the step is applied. */
+export function decodeStep(cursor: MessageCursor): StandbyStep {
+  const step = { ...EMPTY_STEP };
+  let action: StandbyStep["action"] | undefined = ACTIONS[0];
+  for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
+    const count = COUNTS.find((_, at) => tag === integerTag(FIRST_COUNT + at));
+    if (count !== undefined) step[count] = cursor.wideInteger();
+    else if (tag === integerTag(ACTION)) action = ACTIONS[cursor.integer()];
+    else if (tag === bytesTag(ITEMS)) step.items = cursor.view();
+    else if (tag === bytesTag(USERS)) step.users = cursor.byteString();
+    else if (tag === bytesTag(NOTES)) step.notes = cursor.byteString();
+    else cursor.skip(tag & 7);
+  }
+  const hasCounts = COUNTS.every((name) => Number.isSafeInteger(step[name]) && step[name] >= 0);
+  if (action === undefined || !hasCounts || step.agent === 0)
+    throw invalid("a step of a standby is malformed");
+  return { ...step, action };
+}
+
+export function isStandbyRecord({ agent, sequence, loads, isOpen, notes }: Standby): boolean {
+  const hasCounts = [agent, sequence, loads].every(Number.isSafeInteger);
+  return hasCounts && typeof isOpen === "boolean" && typeof notes === "string";
+}

@@ -1,0 +1,175 @@
+/** Applies a step of a standby. A step that is refused changes nothing, and one that is repeated takes effect once (Y1). */
+import type { ByteString } from "../../../base/byte-string.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import type { AuthState } from "../auth/auth-state.ts";
+import { patiently } from "../damaged-values.ts";
+import { singleKey } from "../key-range.ts";
+import { NO_LEASE, type LeaseId } from "../key-version.ts";
+import { PLACEHOLDER_TTL_SECONDS, ROOT } from "../log-rules.ts";
+import { BYTES_PER_KEY, type Steps } from "../steps.ts";
+import type { RevisionStore } from "../store/revision-store.ts";
+import type { StoreReader } from "../store/store-reader.ts";
+import type { VersionNumbers } from "../store/writing/store-writer.ts";
+import { itemsIn, type LeaseItem, type VersionItem } from "./items.ts";
+import type { Standby, StandbyStep, StepRefusal } from "./standby-step.ts";
+import { adoptedUsers, parseUsers } from "./users.ts";
+
+interface Stepped {
+  readonly store: RevisionStore;
+  readonly auth: AuthState;
+  readonly standby: Standby;
+}
+
+interface StepContext extends Omit<Stepped, "standby"> {
+  readonly standby: Standby | null;
+  /** Of the step's entry. */
+  readonly index: number;
+  /** Whether new revisions get the time of the entry. */
+  readonly isStamped: boolean;
+  /** Returns the empty store for a load. */
+  readonly newStore: () => RevisionStore;
+}
+
+export function* takeStep(context: StepContext, step: StandbyStep): Steps<Stepped | StepRefusal> {
+  const { auth, standby } = context;
+  const { action, agent, sequence } = step;
+  // The former agent may have changed the notes since the new one has read them.
+  const notes = action === "claim" ? (standby?.notes ?? "") : step.notes;
+  if (standby?.agent === agent && sequence <= standby.sequence) return { ...context, standby };
+  const refusal = refusalOf(context, step);
+  if (refusal !== null) return refusal;
+  const users = step.users === "" ? auth : parseUsers(step.users);
+  const store = users === null ? null : yield* changedStore(context, step);
+  if (users === null || store === null) return "misfit";
+  const loads = (standby?.loads ?? 0) + Number(action === "load");
+  return {
+    store,
+    auth: users === auth ? auth : adoptedUsers(auth, users),
+    standby: { agent, sequence, loads, isOpen: action === "open", notes },
+  };
+}
+
+function refusalOf({ store, auth, standby }: StepContext, step: StandbyStep): StepRefusal | null {
+  if (standby === null) {
+    if (step.action !== "claim" || step.formerAgent !== 0) return "superseded";
+    // Root may exist, because some clusters admit no agent without it.
+    const hasUsers = [...auth.users.keys(), ...auth.roles.keys()].some((name) => name !== ROOT);
+    return store.revision > 1 || store.size > 0 || store.leases.size > 0 || hasUsers ? "notEmpty" : null;
+  }
+  const isNext =
+    step.action === "claim"
+      ? step.formerAgent === standby.agent
+      : step.agent === standby.agent && step.sequence === standby.sequence + 1;
+  if (standby.isOpen || !isNext) return "superseded";
+  return step.parts === 0 || step.parts === store.staged.count ? null : "misfit";
+}
+
+/** Returns null if the step does not fit. */
+function* changedStore(context: StepContext, step: StandbyStep): Steps<RevisionStore | null> {
+  const { store } = context;
+  switch (step.action) {
+    case "stage":
+      store.staged.add(step.items);
+      return store;
+    case "load":
+      return yield* load(context, step);
+    case "apply":
+      if (!(yield* continues(store, step))) return null;
+      yield* apply(context, step);
+      if (step.parts === 0) return store;
+      break;
+    case "open":
+      if (step.revision < store.revision) return null;
+      if (step.revision > store.revision) store.restoreRevisions(step.revision, step.revision);
+      break;
+    case "claim":
+  }
+  store.staged.clear();
+  return store;
+}
+
+/** Returns false as soon as `visit` does, or an item is malformed. */
+export function* everyItem(
+  store: Pick<StoreReader, "staged" | "newPace">,
+  { parts, items }: StandbyStep,
+  visit: (item: VersionItem | LeaseItem) => boolean,
+): Steps<boolean> {
+  const pace = store.newPace();
+  try {
+    for (let part = 0; part <= parts; part++) {
+      const bytes = part === parts ? items : yield* patiently(() => store.staged.read(part));
+      if (bytes === null) return false;
+      for (const item of itemsIn(bytes)) {
+        if (!visit(item)) return false;
+        if (pace.spend(1 + ("value" in item ? item.value.length / BYTES_PER_KEY : 0))) yield;
+      }
+    }
+  } catch (error) {
+    if (error instanceof RaftKvError && error.code === "invalidArgument") return false;
+    throw error;
+  }
+  return true;
+}
+
+/** Returns whether the store would give each version the numbers that the source has given it. */
+function continues(store: RevisionStore, step: StandbyStep): Steps<boolean> {
+  const changed = new Map<ByteString, Pick<VersionNumbers, "createRevision" | "version">>();
+  let reached = store.revision;
+  return everyItem(store, step, (item) => {
+    if ("id" in item) return true;
+    const { key, createRevision, modRevision, version } = item;
+    if (modRevision === reached + 1) reached = modRevision;
+    if (modRevision !== reached || reached === store.revision) return false;
+    const former = changed.get(key) ?? store.get(key);
+    changed.set(key, { createRevision, version });
+    if (former === null || former.version === 0) return version === 1 && createRevision === modRevision;
+    return version === 0 || (version === former.version + 1 && createRevision === former.createRevision);
+  });
+}
+
+function* apply({ store, index, isStamped }: StepContext, step: StandbyStep): Steps<void> {
+  const { writer, leases } = store;
+  // Events do not name their author.
+  const author = isStamped ? "" : null;
+  yield* everyItem(store, step, (item) => {
+    if ("id" in item) return setLease(store, item, index);
+    if (item.modRevision > store.revision + 1) writer.commit(author);
+    if (item.lease !== NO_LEASE) leases.grant(item.lease, PLACEHOLDER_TTL_SECONDS, index);
+    if (item.version === 0) writer.deleteIfSimple(singleKey(item.key), () => {});
+    else writer.put(item.key, item.value, item.lease);
+    return true;
+  });
+  writer.commit(author);
+}
+
+/** A lease that has ended stays until the revision that deletes its keys has arrived. */
+function setLease({ leases }: RevisionStore, { id, ttlSeconds }: LeaseItem, index: number): true {
+  if (ttlSeconds > 0 && !leases.grant(id, ttlSeconds, index)) leases.setTtl(id, ttlSeconds);
+  if (ttlSeconds === 0 && leases.get(id)?.keys.size === 0) leases.remove(id);
+  return true;
+}
+
+/** The items are the leases, and then the versions in their order. The old store serves until the new one is complete (Y2). */
+function* load({ store: old, index, newStore }: StepContext, step: StandbyStep): Steps<RevisionStore | null> {
+  const { revision, compactedRevision } = step;
+  const store = newStore();
+  const placeholders: LeaseId[] = [];
+  let reached = 1;
+  const isOrdered = yield* everyItem(old, step, (item) => {
+    if ("id" in item) return setLease(store, item, index);
+    const { key, value, modRevision, lease } = item;
+    if (modRevision < reached || modRevision > Math.max(reached, compactedRevision) + 1) return false;
+    // Keys of revision 1 are no changes.
+    if (modRevision === 1 && store.get(key) !== null) return false;
+    reached = modRevision;
+    if (lease !== NO_LEASE && store.leases.grant(lease, PLACEHOLDER_TTL_SECONDS, index))
+      placeholders.push(lease);
+    store.writer.restore(key, item, value, modRevision > 1);
+    return true;
+  });
+  if (!isOrdered || revision !== Math.max(reached, compactedRevision)) return null;
+  for (const id of placeholders) setLease(store, { id, ttlSeconds: 0 }, index);
+  store.restoreRevisions(revision, compactedRevision);
+  store.stamps.advanceTo(old.stamps.timeMs);
+  return store;
+}

@@ -1,0 +1,77 @@
+/**
+ * Data that a later step of a standby will apply (../standby/). Each part is the value of a record without a key, so it is saved, sent,
+ * checked and repaired like any value.
+ */
+import type { KeyVersion } from "../key-version.ts";
+import type { KeyRef } from "./key-table.ts";
+import { StoredVersion, type Tables } from "./stored-version.ts";
+import type { VersionId } from "./version-table.ts";
+
+/** The field `version` of the first part. That of a block of stamps is 1. */
+const FIRST_VERSION = 2;
+
+export function isStagedRecord(record: Pick<KeyVersion, "createRevision" | "version">): boolean {
+  return record.createRevision === 0 && record.version >= FIRST_VERSION;
+}
+
+export class StagedParts {
+  readonly #tables: Tables;
+  /** By the number of the part, from 0 on. */
+  readonly #ids = new Map<number, VersionId>();
+  /** The empty key of the records; 0 before the first. */
+  #key: KeyRef = 0;
+
+  constructor(tables: Tables) {
+    this.#tables = tables;
+  }
+
+  get count(): number {
+    return this.#ids.size;
+  }
+
+  get byteLength(): number {
+    let bytes = 0;
+    if (this.count > 0) for (const id of this.#ids.values()) bytes += this.#tables.segments.bytesOf(id);
+    return bytes;
+  }
+
+  /** The bytes must never change. */
+  add(bytes: Buffer): void {
+    this.#tables.segments.append(this.#newRow(this.count), { bytes, start: 0, length: bytes.length }, true);
+  }
+
+  /** Returns null if there is no such part. Throws DamagedValue. */
+  read(number: number): Buffer | null {
+    const id = this.#ids.get(number);
+    if (id === undefined) return null;
+    const record = new StoredVersion(this.#tables, id, "");
+    const bytes = Buffer.allocUnsafe(record.valueLength);
+    record.readValue(bytes, 0, true);
+    return bytes;
+  }
+
+  recordWith(checksum: number): KeyVersion | null {
+    const id = this.#ids.values().find((each) => this.#tables.versions.checksum(each) === checksum);
+    return id === undefined ? null : new StoredVersion(this.#tables, id, "");
+  }
+
+  clear(): void {
+    for (const id of this.#ids.values()) {
+      this.#tables.segments.kill(id);
+      this.#tables.versions.free(id);
+    }
+    this.#ids.clear();
+  }
+
+  /** Adds the row of a record that exists, which the caller must locate. Returns null if the part has one already. */
+  restoreRecord(version: number): VersionId | null {
+    return this.#ids.has(version - FIRST_VERSION) ? null : this.#newRow(version - FIRST_VERSION);
+  }
+
+  #newRow(number: number): VersionId {
+    const { keys, versions } = this.#tables;
+    const id = versions.allocateKeyless((this.#key ||= keys.add("")), 1, FIRST_VERSION + number);
+    this.#ids.set(number, id);
+    return id;
+  }
+}

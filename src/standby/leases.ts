@@ -1,0 +1,44 @@
+/** Copies leases. Events have only their ids, and a lease without keys has none. */
+import type { LeaseId } from "../engine/kv/key-version.ts";
+import { itemsIn, leaseItem } from "../engine/kv/standby/items.ts";
+import { rpc } from "../sdk/rpcs.ts";
+import { latestRevision } from "./calls.ts";
+import type { Claim } from "./claim.ts";
+import { LONG_CALL_MS, type Link } from "./link.ts";
+
+const LEASES = rpc("etcdserverpb.Lease", "LeaseLeases");
+const TIME_TO_LIVE = rpc("etcdserverpb.Lease", "LeaseTimeToLive");
+const PARALLEL_CALLS = 32;
+const STEP_LEASES = 32_768;
+
+/** The TTL of each lease, in seconds. */
+export type Ttls = ReadonlyMap<LeaseId, number>;
+
+/** Asks for the TTL of each lease that is not `known`. Rejects with SideError. */
+export async function sourceLeases(source: Link, known: Ttls): Promise<Ttls> {
+  await latestRevision(source);
+  const listed = (await source.call(LEASES, {}, LONG_CALL_MS)).leases.values();
+  const ttls = new Map<LeaseId, number>();
+  const ask = async (): Promise<void> => {
+    for (const { ID } of listed) {
+      const ttlSeconds = known.get(ID) ?? Number((await source.call(TIME_TO_LIVE, { ID })).grantedTTL);
+      if (ttlSeconds > 0) ttls.set(ID, ttlSeconds);
+    }
+  };
+  await Promise.all(Array.from({ length: PARALLEL_CALLS }, ask));
+  return ttls;
+}
+
+/** Resolves to whether the standby had exactly these leases already. Rejects with RaftKvError. */
+export async function correctLeases(claim: Claim, wanted: Ttls): Promise<boolean> {
+  const corrections = new Map(wanted);
+  for (const item of itemsIn((await claim.standby.read(true)).leases)) {
+    if (!("id" in item)) continue;
+    if (wanted.get(item.id) === item.ttlSeconds) corrections.delete(item.id);
+    else if (!wanted.has(item.id)) corrections.set(item.id, 0);
+  }
+  const items = Array.from(corrections, ([id, ttlSeconds]) => leaseItem({ id, ttlSeconds }));
+  for (let at = 0; at < items.length; at += STEP_LEASES)
+    await claim.step({ items: Buffer.concat(items.slice(at, at + STEP_LEASES)) });
+  return items.length === 0;
+}

@@ -1,0 +1,27 @@
+import type { ScratchFile } from "../backup/archive/scratch-file.ts";
+import type { Logger } from "../base/observability/logger.ts";
+import type { Clock } from "../engine/node/clock.ts";
+import type { Side } from "./link.ts";
+
+/** "refused": the machine says that nothing listens. "unknown": it does not answer. */
+export type PortState = "open" | "refused" | "unknown";
+
+/** What following and taking over need of their process. The simulator has its own. */
+export interface FollowParts {
+  readonly source: Side;
+  readonly standby: Side;
+  readonly clock: Clock;
+  readonly log: Logger;
+  /** How long a call to the standby is repeated. */
+  readonly patienceMs: number;
+  /** The pause between two comparisons, and how fast one reads. */
+  readonly compareEveryMs: number;
+  readonly compareBytesPerSecond: number;
+  /** A step has about so many bytes. */
+  readonly stepBytes: number;
+  readonly createScratch: () => Promise<ScratchFile>;
+  readonly probePort: (address: string) => Promise<PortState>;
+  /** Returns a random number above 0. */
+  readonly newAgentId: () => number;
+  readonly newSecret: () => string;
+}

@@ -1,0 +1,84 @@
+/** The other ends of a takeover: the source takes writes again, or the standby opens without it. */
+import { pause } from "../../engine/node/clock.ts";
+import { PLACEHOLDER_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
+import { Claim, notesOf } from "../claim.ts";
+import { STATUS_CALL } from "../calls.ts";
+import type { FollowParts } from "../parts.ts";
+import { connectSource } from "../source.ts";
+import type { StandbyClient } from "../standby-client.ts";
+import { alarmsOf, fenceOf, setFence } from "./fence.ts";
+import { ALREADY_OPEN, refusal, requireItsSource, requireStandby, timeText, type Plan } from "./plan.ts";
+import { answering } from "./source-members.ts";
+
+/** More revisions than a source makes in a day. */
+const BUMP = 1_000_000_000;
+/** Within this time, an agent that reaches the source says so. */
+const REPORT_MS = 1500;
+
+/** Resolves to what was achieved. Rejects with RaftKvError. */
+export async function abortTakeover(parts: FollowParts, standby: StandbyClient): Promise<string> {
+  const state = await requireStandby(standby);
+  if (state.isOpen)
+    throw refusal("the standby has taken over, and may have writes that the source lacks: the fence stays");
+  using source = await connectSource(parts.source, parts.clock);
+  requireItsSource(source, state);
+  const fence = fenceOf(standby.clusterId);
+  const alarms = await alarmsOf(source);
+  if (notesOf(state).isTakingOver || alarms.includes(fence)) {
+    // No takeover can open the standby after this, unless it fences the source again.
+    using claim = await Claim.take(parts, standby, await requireStandby(standby), { sealedMs: 0 });
+    await setFence(source, fence, false);
+    await claim.release({ isTakingOver: false, members: [] });
+  }
+  if (alarms.some((id) => id !== fence))
+    throw refusal(
+      "the source is not fenced for this standby any more, but another alarm CORRUPT still refuses its writes",
+    );
+  return alarms.length > 0
+    ? "The fence is lifted: the source takes writes again."
+    : "The source is not fenced.";
+}
+
+/** Rejects with RaftKvError if the source shows any life. */
+export async function planWithLostSource(parts: FollowParts, standby: StandbyClient): Promise<Plan> {
+  const before = await requireStandby(standby);
+  if (before.isOpen) return ALREADY_OPEN;
+  if (before.loads === 0)
+    throw refusal("the standby has no data: it has not finished loading its first snapshot");
+  const addresses = [...new Set([...parts.source.addresses, ...notesOf(before).source])];
+  const ownId = (await standby.call(STATUS_CALL, {})).header?.cluster_id.toString(16) ?? "";
+  const requireSilence = async (): Promise<void> => {
+    const alive = await answering(parts, addresses, ownId);
+    if (alive.length > 0)
+      throw refusal(
+        `the source is not lost: it answers at ${alive.join(", ")}. Take over without --source-is-lost, or stop it first`,
+      );
+  };
+  await Promise.all([requireSilence(), pause(parts.clock, REPORT_MS)]);
+  const state = await requireStandby(standby);
+  const { currentMs, sourceRevision, differentRevision, equalMs } = notesOf(state);
+  const reached = refusal('the source is not lost: "raftkv follow run" still reaches it');
+  if (currentMs > before.timeMs) throw reached;
+  const ports = await Promise.all(addresses.map(parts.probePort));
+  const doubtful = addresses.filter((_, at) => ports[at] !== "refused");
+  const revision = Math.max(state.revision, sourceRevision) + BUMP;
+  const lines = [
+    `The standby has revision ${state.revision}, with every write up to ${timeText(currentMs)}. Later writes may be missing.`,
+    sourceRevision > state.revision &&
+      `The revisions ${state.revision + 1} to ${sourceRevision} are known to be missing.`,
+    `The last changes of leases and users may be missing, too. A lease whose TTL is not known gets ${PLACEHOLDER_TTL_SECONDS} s.`,
+    differentRevision > 0 && `The standby differed from the source at revision ${differentRevision}.`,
+    equalMs === 0 && "The standby was never proven equal to the source.",
+    doubtful.length > 0 && `The source may still run at ${doubtful.join(", ")}.`,
+    "The source must never serve clients again: both clusters would take writes, and a lock could have two holders.",
+    `The revision is bumped to ${revision}, and the history is compacted, so that watchers read their keys again.`,
+  ];
+  const run = async (): Promise<string> => {
+    await requireSilence();
+    using claim = await Claim.take(parts, standby, await requireStandby(standby));
+    if (claim.notes.currentMs > before.timeMs || claim.state.loads !== state.loads) throw reached;
+    await claim.step({ action: "open", revision }, { isTakingOver: false, isSourceLost: true, fault: "" });
+    return `The standby has taken over at revision ${revision}. Never start the source again.`;
+  };
+  return { lines: lines.filter((line) => line !== false), run };
+}

@@ -1,0 +1,104 @@
+/** What an agent does beside copying revisions. Each task limits its cost to the source. */
+import { Comparison } from "./comparison.ts";
+import { correctLeases, sourceLeases, type Ttls } from "./leases.ts";
+import { hasText } from "./link.ts";
+import type { Session } from "./session.ts";
+import { alarmsOf, fenceOf } from "./takeover/fence.ts";
+import { copyUsers } from "./users.ts";
+
+const LEASES_MS = 1000;
+const USERS_MS = 2000;
+/** A task rests this many times as long as it has worked. */
+export const REST_FACTOR = 10;
+/** A comparison may begin so much later than planned, or stand still for so long. */
+const COMPARE_SLACK_MS = 60_000;
+
+/** `work` is thorough the first time, and then as often as the keys are compared. */
+async function repeat(
+  session: Session,
+  everyMs: number,
+  work: (isThorough: boolean) => Promise<void>,
+): Promise<void> {
+  const { clock, compareEveryMs } = session.parts;
+  for (let thoroughMs = -Infinity; ;) {
+    const startMs = clock.nowMs();
+    const isThorough = startMs >= thoroughMs;
+    await work(isThorough);
+    const restMs = REST_FACTOR * (clock.nowMs() - startMs);
+    if (isThorough) thoroughMs = startMs + Math.max(compareEveryMs, restMs);
+    await session.pause(isThorough ? everyMs : Math.max(everyMs, restMs));
+  }
+}
+
+export function keepLeases(session: Session): Promise<void> {
+  let known: Ttls = new Map();
+  return repeat(session, LEASES_MS, async (isThorough) => {
+    // A client can grant an id again, with another TTL.
+    known = await sourceLeases(session.source, isThorough ? new Map() : known);
+    await correctLeases(session.claim, known);
+  });
+}
+
+export function keepUsers(session: Session): Promise<void> {
+  return repeat(session, USERS_MS, (isThorough) =>
+    copyUsers(session.parts, session.source, session.claim, isThorough),
+  );
+}
+
+/** Notices it when somebody lifts the fence of a takeover that was interrupted. */
+export function watchFence(session: Session): Promise<void> {
+  const { source, claim } = session;
+  return repeat(session, LEASES_MS, async () => {
+    if (claim.notes.sealedMs === 0) return;
+    const isFenced = (await alarmsOf(source)).includes(fenceOf(claim.standby.clusterId));
+    if (!isFenced) await claim.save({ sealedMs: 0, isTakingOver: false });
+  });
+}
+
+export async function keepComparing(session: Session): Promise<void> {
+  const { claim, parts } = session;
+  const { compareEveryMs } = parts;
+  let waitMs = Math.min(compareEveryMs, claim.notes.equalMs + compareEveryMs - claim.timeMs);
+  for (; ; waitMs = compareEveryMs) {
+    if (waitMs > 0) claim.note({ compareByMs: Math.ceil(claim.timeMs + waitMs + COMPARE_SLACK_MS) });
+    await session.pause(Math.max(0, waitMs));
+    await compare(session);
+  }
+}
+
+/** Compares all keys, and notes the verdict. If the revision is compacted meanwhile, the remaining keys are compared at a later one. */
+export async function compare(session: Session): Promise<void> {
+  const { claim, source } = session;
+  const { clock, log, compareBytesPerSecond } = session.parts;
+  const comparison = new Comparison();
+  const [equalMs, startMs] = [claim.timeMs, clock.nowMs()];
+  let { revision } = claim.state;
+  while (!comparison.isOver) {
+    const dueInMs = startMs + (1000 * comparison.bytes) / compareBytesPerSecond - clock.nowMs();
+    if (dueInMs > 0) await session.pause(dueInMs);
+    try {
+      await comparison.advance(source, claim.standby, revision);
+      // A comparison that begins again and again earns no more time.
+      const allowedMs = Math.ceil(clock.nowMs() - startMs + COMPARE_SLACK_MS);
+      const dueMs = claim.notes.equalMs === 0 ? equalMs : claim.notes.equalMs + session.parts.compareEveryMs;
+      claim.note({ compareByMs: Math.max(claim.notes.compareByMs, Math.ceil(dueMs) + 2 * allowedMs) });
+    } catch (error) {
+      if (!hasText(error, "mvcc: required revision has been compacted")) throw error;
+      await session.reaches(revision + 1);
+      ({ revision } = claim.state);
+    }
+  }
+  const key = comparison.differentKey;
+  if (key !== null)
+    log.error("the standby differs from the source", {
+      revision,
+      key: key.toString(),
+      member: source.address,
+    });
+  else log[claim.notes.equalMs === 0 ? "info" : "debug"]("the standby equals the source", { revision });
+  await claim.save(
+    key === null
+      ? { equalMs, equalRevision: revision, differentRevision: 0 }
+      : { differentRevision: revision },
+  );
+}
