@@ -453,6 +453,7 @@ export interface ServerStatus {
   readonly diverged: readonly Member[];
   readonly forked: readonly Member[];
   readonly indexFull?: boolean;
+  readonly standby?: StandbyState;
   readonly diskShort?: boolean;
   readonly snapshotBytes?: number;
   readonly repairs?: number;
@@ -592,6 +593,7 @@ export interface CallerRights {
   readonly mayManage: boolean;
   readonly permissions: readonly Permission[];
   readonly retryScope?: string;
+  readonly continues?: string;
 }
 
 export interface RateUse {

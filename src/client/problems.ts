@@ -8,6 +8,7 @@ import type { MemberStatus, ServerStatus, MemberVerdict } from "../net/wire/wire
 import { clockWarnings } from "./health/clocks.ts";
 import { vitalWarnings } from "./health/vital-warnings.ts";
 import { archivesOf, archiveWarnings } from "./health/archives.ts";
+import { standbyNotes, standbyProblems } from "./health/standby.ts";
 
 /** The most severe first. An error means that writes fail, at one server or at all. */
 const KINDS = {
@@ -21,6 +22,11 @@ const KINDS = {
   indexFull: { severity: "error", title: "Memory full" },
   noLeader: { severity: "error", title: "No leader" },
   certificateExpired: { severity: "error", title: "Certificate expired" },
+  standby: { severity: "error", title: "Standby" },
+  sourceFenced: { severity: "error", title: "Takeover unfinished" },
+  standbyDiffers: { severity: "warning", title: "Standby differs" },
+  standbyBehind: { severity: "warning", title: "Standby behind" },
+  standbyUnproven: { severity: "warning", title: "Standby unproven" },
   otherHistory: { severity: "warning", title: "Disks rolled back" },
   keysDiffer: { severity: "warning", title: "Members differ" },
   diverged: { severity: "warning", title: "Alarm CORRUPT" },
@@ -76,6 +82,7 @@ export type ServerHealth = Pick<
   | "repairs"
   | "diskFailing"
   | "damagedValues"
+  | "standby"
 >;
 
 /** The members report at different moments, so under load they differ by fewer entries than this. */
@@ -97,6 +104,7 @@ export function serverProblems(server: ServerHealth): readonly Problem[] {
   const leader = server.leaderId === undefined ? [NO_LEADER] : [];
   return sorted([
     ...leader,
+    ...(server.standby ? [problem("standby", null, "A standby takes no writes.")] : []),
     ...alarmProblems(server, byId),
     ...historyProblems(server, byId),
     ...ownProblems(server, byId),
@@ -146,6 +154,9 @@ export function clusterProblems(
     ...archivesOf(members)
       .flatMap(archiveWarnings)
       .map(([kind, text]) => problem(kind, null, text)),
+    ...(latest?.standby ? standbyProblems(latest.standby) : []).map(({ kind, text }) =>
+      problem(kind, null, text),
+    ),
     ...versionProblems(servers),
     ...members.flatMap(memberProblems),
   ]);
@@ -156,9 +167,10 @@ const LIMIT_REFUSES =
 const RATE_DELAYS =
   'The rate of a limit has delayed calls within the last minute. "raftkv limit list" shows which, and "raftkv top" shows the clients. If they need more, raise it with "raftkv limit set".';
 
-/** Returns what explains slow calls, but is no problem: a rate is set to delay calls, and may do so all day. */
+/** Returns what explains slow or refused calls, but is no problem: a rate is set to delay calls, and may do so all day. */
 export function clusterNotes(members: readonly MemberStatus[]): readonly string[] {
-  return members.some(({ server }) => server?.vitals?.hasDelayingRate) ? [RATE_DELAYS] : [];
+  const isDelaying = members.some(({ server }) => server?.vitals?.hasDelayingRate);
+  return [...standbyNotes(members), ...(isDelaying ? [RATE_DELAYS] : [])];
 }
 
 /** Returns the age of the oldest write that an archive lacks: 0 if each has all, and null if there is no archive. */
@@ -186,9 +198,9 @@ function versionProblems(servers: readonly ServerStatus[]): readonly Problem[] {
   ];
 }
 
-/** Returns whether one of the problems makes calls wait without end. Only then is a member NOT_SERVING in gRPC's health service. */
-export function hangs(problems: readonly Problem[]): boolean {
-  return problems.some(({ kind }) => kind === "diskHangs" || kind === "commitHangs");
+/** Returns whether one of the problems makes calls wait without end, or is that of a standby. Only then is a member NOT_SERVING in gRPC's health service. */
+export function turnsClientsAway(problems: readonly Problem[]): boolean {
+  return problems.some(({ kind }) => kind === "diskHangs" || kind === "commitHangs" || kind === "standby");
 }
 
 export function canVote({ voter, server }: MemberStatus): boolean {

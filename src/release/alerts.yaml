@@ -83,6 +83,12 @@ groups:
         labels: { severity: critical }
         annotations:
           description: "A write to the disk of {{ $labels.instance }} hangs. Check the disk."
+      - alert: RaftKVStandbyUnhealthy
+        expr: raftkv_standby_healthy == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          description: "The standby at {{ $labels.instance }} is behind, differs or is unproven. See raftkv follow status."
       - alert: RaftKVLimitReached
         expr: increase(raftkv_limit_reached_total{dry_run="false"}[5m]) > 0
         for: 10m

@@ -53,7 +53,7 @@ export class Connection {
   #loggingIn: Promise<void> | null = null;
   /** Of the last answer. */
   #revision = 0;
-  /** Of the first answer. Revisions, leases and locks mean nothing in another cluster, so the client stays with this one. */
+  /** Of the first answer. Revisions, leases and locks mean nothing in another cluster, so the client stays with this one, or with its standby after a takeover. */
   #clusterId: bigint | undefined;
   /** The endpoint that was last seen to be of that cluster. */
   #verified: Endpoint | null = null;
@@ -240,6 +240,8 @@ export class Connection {
   ): boolean {
     if (!header?.cluster_id) return true;
     this.#clusterId ??= header.cluster_id;
+    if (endpoint !== this.#verified && endpoint.continues === this.#clusterId.toString(16))
+      this.#clusterId = header.cluster_id;
     this.#verified = header.cluster_id === this.#clusterId ? endpoint : null;
     return this.#verified !== null;
   }

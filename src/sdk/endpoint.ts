@@ -46,6 +46,8 @@ export class Endpoint {
   isRaftKv = false;
   /** A write can be repeated at the endpoints with the same scope. undefined: at none. */
   retryScope: string | undefined;
+  /** The id of the cluster from which this one has taken over, in hexadecimal. */
+  continues: string | undefined;
   /** The user that the client's certificate names. */
   user = "";
   readonly #dialing: Dialing;
@@ -89,6 +91,7 @@ export class Endpoint {
     this.#checks = setInterval(() => void this.#check(), CHECK_MS).unref();
     const attempt = await this.send(RPCS.whoAmI, {}, { deadline: performance.now() + this.#probeMs, signal });
     if ("response" in attempt) {
+      this.continues = attempt.response.continues;
       [this.isRaftKv, this.retryScope, this.user] = [
         true,
         attempt.response.retryScope,

@@ -83,9 +83,8 @@ export class Watch implements AsyncIterable<KeyValue> {
       request,
       this.#connection.budgetOf(this.#options),
     );
-    this.#clusterId ??= response.header?.cluster_id;
-    if (response.header?.cluster_id !== this.#clusterId || revisionOf(response) < this.#reached)
-      throw clusterChanged();
+    this.#clusterId = response.header?.cluster_id;
+    if (revisionOf(response) < this.#reached) throw clusterChanged();
     this.#reached = revisionOf(response);
     this.#next ||= this.#reached + 1;
   }

@@ -127,7 +127,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     },
     stopping.signal,
   );
-  recorder.start();
+  recorder.start(engine.machine);
   engine.start();
   services.etcd.start();
   services.series.start();

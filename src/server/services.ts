@@ -35,6 +35,7 @@ import { claimHandler } from "./start/claims.ts";
 import { SeriesRecorder } from "../api/series/series-recorder.ts";
 import { pathsWhere } from "../net/methods.ts";
 import { CLIENT_SESSIONS_VERSION } from "../engine/kv/cluster-version.ts";
+import { continuedCluster } from "../api/native/standby-service.ts";
 
 export interface Services {
   readonly guard: Guard;
@@ -232,7 +233,7 @@ function nativeContext(
       node,
     }),
     readFile: readFileHandler(fs, serverFiles(stateDirectory, id), identity.clusterId),
-    health: () => serverHealth(node, machine, capacity, metrics.repairs),
+    health: () => serverHealth(node, machine, capacity, metrics.repairs, system.timeOfDay()),
     usage: usageMeter(system, serverFiles(stateDirectory, id).directory, capacity),
     vitals: () => vitalsOf(server, { machine, capacity }, etcd.limitTally),
     timings: () => ({
@@ -243,6 +244,7 @@ function nativeContext(
     rightsOf: (call) => ({
       ...callerRights(call, guard, users.auth),
       ...(node.clusterVersion >= CLIENT_SESSIONS_VERSION && { retryScope: identity.clusterId }),
+      ...continuedCluster(machine),
     }),
     onTooOld: (call, why) => onServerRefused(authenticator.clientAddressOf(call), why),
     checkPeer: (call) => ({

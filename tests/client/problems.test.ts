@@ -1,6 +1,11 @@
 import { expect, test } from "bun:test";
 import { probes } from "../../src/api/http/probes.ts";
-import { clusterNotes, clusterProblems, hangs, serverProblems } from "../../src/client/problems.ts";
+import {
+  clusterNotes,
+  clusterProblems,
+  turnsClientsAway,
+  serverProblems,
+} from "../../src/client/problems.ts";
 import type { MemberStatus, ServerStatus } from "../../src/net/wire/wire.ts";
 import { serverStatus } from "../cli/fake-server.ts";
 import { members, vitals } from "./health/fake-members.ts";
@@ -77,5 +82,5 @@ test.each<[Partial<ServerStatus>, boolean]>([
   [{ stall: "disk" }, true],
   [{ stall: "commit" }, true],
 ])("whether a server with %j hangs is %j", (parts, expected) => {
-  expect(hangs(serverProblems(serverStatus(parts)))).toBe(expected);
+  expect(turnsClientsAway(serverProblems(serverStatus(parts)))).toBe(expected);
 });

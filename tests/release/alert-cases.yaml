@@ -205,6 +205,20 @@ tests:
         }
   - interval: 1m
     input_series:
+      - { series: 'raftkv_standby_healthy{instance="a"}', values: 1x10 0x20 }
+    promql_expr_test:
+      - {
+          expr: 'count(ALERTS{alertname="RaftKVStandbyUnhealthy",alertstate="firing"})',
+          eval_time: 14m,
+          exp_samples: [],
+        }
+      - {
+          expr: 'count(ALERTS{alertname="RaftKVStandbyUnhealthy",alertstate="firing"})',
+          eval_time: 25m,
+          exp_samples: [{ value: 1 }],
+        }
+  - interval: 1m
+    input_series:
       - { series: 'etcd_server_has_leader{instance="a"}', values: "1x14 0 1x4 0x30" }
     promql_expr_test:
       - {

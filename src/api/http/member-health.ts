@@ -8,6 +8,7 @@ import type { Node } from "../../engine/node/node.ts";
 import type { Repairs } from "../../engine/node/repair/repairs.ts";
 import { serverProblems, type ServerHealth } from "../../client/problems.ts";
 import type { HealthSource } from "./probes.ts";
+import { standbyState } from "../native/standby-service.ts";
 
 /** A read is repeated for so long, so that a change of leaders fails no probe. */
 const READ_MS = 5000;
@@ -17,10 +18,13 @@ const TIMED_OUT = "etcdserver: request timed out";
 
 export function serverHealth(
   node: Node,
-  { clusterInfo }: StateReader,
+  machine: StateReader,
   capacity: Capacity,
   repairs: Repairs | null = null,
+  timeOfDayMs: number = 0,
 ): ServerHealth {
+  const { clusterInfo } = machine;
+  const standby = clusterInfo.isStandby ? standbyState(machine, timeOfDayMs) : null;
   const { id, leaderId, diskFull, abstains, configuration } = node.status();
   const outvoted = clusterInfo.alarms.filter(({ type, isAutomatic }) => type === CORRUPT && isAutomatic);
   const forked = configuration.filter(
@@ -39,6 +43,7 @@ export function serverHealth(
       outvoted.some(({ member }) => member === alarmMemberOf(each.id)),
     ),
     forked,
+    ...(standby === null ? {} : { standby }),
     ...(node.health.isDiskShort ? { diskShort: true } : {}),
     ...(capacity.keyShortage === null ? {} : { indexFull: true }),
     ...(node.health.damagedValues === 0 ? {} : { damagedValues: node.health.damagedValues }),

@@ -1,6 +1,6 @@
 /** Answers /health, /livez and /readyz with the checks and the texts of etcd. */
 import { counter, gauge, type Metric } from "../../base/observability/metrics.ts";
-import { hangs, type Problem, type ProblemKind } from "../../client/problems.ts";
+import { turnsClientsAway, type Problem, type ProblemKind } from "../../client/problems.ts";
 
 /** What a process knows of its health. What is missing does not apply to it. */
 export interface HealthSource {
@@ -47,12 +47,14 @@ async function kindsOf(
 /** Resolves to a frontend's status in gRPC's health service. As in etcd, alarms do not count: clients must reach a member to end them. */
 export async function isServing(source: Pick<HealthSource, "problems">): Promise<boolean> {
   const problems = await source.problems(false);
-  return !hangs(problems) && problems.every(({ kind }) => kind !== "noLeader");
+  return !turnsClientsAway(problems) && problems.every(({ kind }) => kind !== "noLeader");
 }
 
+const NOT_OPEN = "this cluster has not taken over from its source";
 const BEHIND = "this member has not caught up since its start";
 
-/** etcd has no such check, so it is listed only when it fails. */
+/** etcd has no such checks, so they are listed only when they fail. */
+const STANDBY = "standby";
 const WRITE = "write";
 
 /** Of all ports of the process. */
@@ -71,6 +73,7 @@ export function probes(source: HealthSource): ReadonlyMap<string, Answer> {
     linearizable_read: async (kinds) =>
       kinds.has("noLeader") ? "etcdserver: no leader" : ((await read?.()) ?? null),
     non_learner: () => (isLearner?.() === true ? "not supported for learner" : null),
+    [STANDBY]: (kinds) => (kinds.has("standby") ? NOT_OPEN : null),
     [WRITE]: (kinds) => firstOf([...STALLS, ["diskFull", "the disk is full"]], kinds),
   };
   return new Map([
@@ -109,7 +112,7 @@ async function run(
     const failure = failures[at] ?? null;
     count(type, name, failure === null);
     if (failure !== null) return `[-]${name} failed: ${failure}\n`;
-    return name === WRITE ? "" : `[+]${name} ok\n`;
+    return name === WRITE || name === STANDBY ? "" : `[+]${name} ok\n`;
   });
   if (failures.some((failure) => failure !== null)) return plainText(`${lines.join("")}\n`, 503);
   return plainText(`${query.has("verbose") ? lines.join("") : ""}ok\n`);
@@ -130,6 +133,7 @@ async function illness(source: HealthSource, query: URLSearchParams): Promise<st
   if (alarm !== null) return `ALARM ${alarm}`;
   // The process only has to answer.
   if (isSerializable) return "";
+  if (kinds.has("standby") && !query.getAll("exclude").includes(STANDBY)) return `STANDBY: ${NOT_OPEN}`;
   const stall = firstOf(STALLS, kinds);
   if (stall !== null) return `STALLED: ${stall}`;
   if (kinds.has("noLeader")) return "RAFT NO LEADER";

@@ -15,6 +15,9 @@ import { WorkMetrics } from "./work-metrics.ts";
 import { hexIdOf, type ClusterIds } from "../../engine/storage/member-ids.ts";
 import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
 import { archiveWarnings } from "../../client/health/archives.ts";
+import { lagMsOf, standbyProblems } from "../../client/health/standby.ts";
+import { standbyState } from "../native/standby-service.ts";
+import type { StandbyState } from "../../net/wire/wire.ts";
 
 /** The services that count limited calls, watches and leases. */
 interface Services {
@@ -100,6 +103,7 @@ export class ServerMetrics {
         REPAIR_KINDS.map((kind) => [{ kind }, this.repairs.countOf(kind)]),
       ),
       ...archiveMetrics(node.feed.archive.statuses()),
+      ...standbyMetrics(standbyState(machine, 1000 * epochSeconds())),
       ...activity(machine, services),
       ...services.limitTally.metrics(machine.auth.isEnabled),
       ...this.work.read(),
@@ -147,6 +151,39 @@ function archiveMetrics(archives: readonly ArchiveStatus[]): readonly Metric[] {
         proofAgeMs === undefined ? 0 : Math.round(epochSeconds() - proofAgeMs / 1000),
       ),
     ),
+  ];
+}
+
+function standbyMetrics(state: StandbyState | null): readonly Metric[] {
+  if (state === null || state.isOpen) return [];
+  const { equalMs = 0, differentRevision = 0 } = state.notes ?? {};
+  const lagMs = lagMsOf(state);
+  return [
+    gauge(
+      "raftkv_standby_healthy",
+      "1 if the standby is current, and proven equal to its source.",
+      standbyProblems(state).length === 0,
+    ),
+    ...(lagMs === null
+      ? []
+      : [
+          gauge(
+            "raftkv_standby_lag_seconds",
+            "How old the writes may be that the standby lacks.",
+            lagMs / 1000,
+          ),
+        ]),
+    gauge(
+      "raftkv_standby_differs",
+      "Whether the last comparison has found a difference.",
+      differentRevision > 0,
+    ),
+    gauge(
+      "raftkv_standby_last_equal_timestamp_seconds",
+      "When both were last proven equal. 0: not yet.",
+      equalMs / 1000,
+    ),
+    counter("raftkv_standby_loads_total", "Snapshots of the source that were loaded.", state.loads),
   ];
 }
 

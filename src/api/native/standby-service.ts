@@ -59,6 +59,12 @@ export function standbyState({ clusterInfo, store }: StateReader, timeMs: number
   );
 }
 
+/** Returns the field by which a client knows that its revisions, leases and locks of the source hold here. */
+export function continuedCluster({ clusterInfo: { standby } }: StateReader): { readonly continues?: string } {
+  const notes = standby?.isOpen === true ? decodeNotes(standby.notes) : null;
+  return notes === null || notes.isSourceLost ? {} : { continues: notes.sourceClusterId };
+}
+
 /** Throws RaftKvError "invalidArgument". */
 function decodeNotes(notes: string): StandbyNotes {
   return codecOf("raft.StandbyNotes").decode(Buffer.from(notes, "base64"));

@@ -48,6 +48,7 @@ export const EVENT_KINDS = {
   backupChanged: { level: "info", redacted: "an archive was added or given up" },
   backupFailing: { level: "error", redacted: "a continuous backup has a problem" },
   backupHealthy: { level: "info", redacted: "a continuous backup works" },
+  standbyChanged: { level: "warn", redacted: null },
   journalDamaged: { level: "warn", redacted: null },
   warning: { level: "warn", redacted: "logged a warning" },
   error: { level: "error", redacted: "logged an error" },

@@ -73,9 +73,16 @@ export class ChangeList {
     return rest;
   }
 
-  /** Returns the version that a change has replaced; null if there was none, or if it is compacted. */
+  /** Returns the version that a key had before the revision of its change; null if there was none, or if it is compacted. */
   formerIdOf({ id, modRevision }: Pick<KeyVersion, "id" | "modRevision">): VersionId | null {
-    return modRevision > this.#compactedRevision ? this.store.formerIdOf(id) : null;
+    const { store } = this;
+    if (modRevision <= this.#compactedRevision || store.numberOf(id, "createRevision") === modRevision)
+      return null;
+    let former = store.formerIdOf(id);
+    // etcd can change a key twice in one revision.
+    while (former !== null && store.numberOf(former, "modRevision") === modRevision)
+      former = store.formerIdOf(former);
+    return former;
   }
 
   /** Yields the versions that the changes have made. */

@@ -710,6 +710,8 @@ message ServerStatus {
   repeated Member forked = 93;
   // The index has reached its limit of memory, so this server refuses new keys.
   optional bool indexFull = 35;
+  // Absent: the cluster is no standby.
+  optional StandbyState standby = 120;
   // Little but the reserve is left of the disk.
   optional bool diskShort = 60;
   // The size of the latest snapshot, with its segments.
@@ -903,6 +905,8 @@ message CallerRights {
   repeated Permission permissions = 4;
   // The id of the cluster, if this process reads the retry ids of clients (src/net/wire/client-call.ts).
   optional string retryScope = 5;
+  // The cluster from which this one has taken over without any loss: its id in etcd's API, in hexadecimal.
+  optional string continues = 6;
 }
 
 // Port 8001. Finds the leader for reads and writes, and starts the servers of this machine.
@@ -3619,8 +3623,8 @@ class Watch {
   async#findRevision(serializable = false) {
     const request = { key: this.#range.key, count_only: true, serializable };
     const response = await this.#connection.read(RPCS.range, request, this.#connection.budgetOf(this.#options));
-    this.#clusterId ??= response.header?.cluster_id;
-    if (response.header?.cluster_id !== this.#clusterId || revisionOf(response) < this.#reached)
+    this.#clusterId = response.header?.cluster_id;
+    if (revisionOf(response) < this.#reached)
       throw clusterChanged();
     this.#reached = revisionOf(response);
     this.#next ||= this.#reached + 1;
@@ -4210,6 +4214,7 @@ class Endpoint {
   address;
   isRaftKv = false;
   retryScope;
+  continues;
   user = "";
   #dialing;
   #client;
@@ -4242,6 +4247,7 @@ class Endpoint {
     this.#checks = setInterval(() => void this.#check(), CHECK_MS).unref();
     const attempt = await this.send(RPCS.whoAmI, {}, { deadline: performance.now() + this.#probeMs, signal });
     if ("response" in attempt) {
+      this.continues = attempt.response.continues;
       [this.isRaftKv, this.retryScope, this.user] = [
         true,
         attempt.response.retryScope,
@@ -4522,6 +4528,8 @@ class Connection {
     if (!header?.cluster_id)
       return true;
     this.#clusterId ??= header.cluster_id;
+    if (endpoint !== this.#verified && endpoint.continues === this.#clusterId.toString(16))
+      this.#clusterId = header.cluster_id;
     this.#verified = header.cluster_id === this.#clusterId ? endpoint : null;
     return this.#verified !== null;
   }

@@ -18,6 +18,9 @@ import type { NodeEvent } from "../../engine/node/node-event.ts";
 import type { ServerProcess } from "../options.ts";
 import { askAll } from "../../base/ask-all.ts";
 import { describeError } from "../../base/errors.ts";
+import { standbyState } from "../../api/native/standby-service.ts";
+import { standbyEvents } from "./standby.ts";
+import type { StateReader } from "../../engine/kv/state-reader.ts";
 
 /** A member that ends waits at most this long for the others to take its last events. */
 const LAST_SHARE_MS = 200;
@@ -51,7 +54,7 @@ export class Recorder {
     });
   }
 
-  start(): void {
+  start(machine: StateReader): void {
     const { options, journal, audit, system } = this.#server;
     const { clock, timeOfDay } = system;
     const { unmeteredFs, recovered } = this.#files;
@@ -75,7 +78,12 @@ export class Recorder {
     const parts = { node: this.#node, journal, audit, clock, timeOfDay, patienceMs };
     const [leadership, conditions] = [new LeadershipRecorder(parts), new ConditionRecorder(parts)];
     this.#running = { leadership, conditions };
+    let standby = standbyState(machine, 0);
     const look = (): void => {
+      const before = standby;
+      if (before?.isOpen !== true) standby = standbyState(machine, 0);
+      if (before !== standby && this.#ledTerm() !== null)
+        for (const event of standbyEvents(before, standby)) journal.record(event);
       conditions.look();
       leadership.look();
       this.#timer = clock.setTimer(LOOK_MS, look);

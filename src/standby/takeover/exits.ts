@@ -7,8 +7,9 @@ import type { FollowParts } from "../parts.ts";
 import { connectSource } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
 import { alarmsOf, fenceOf, setFence } from "./fence.ts";
-import { ALREADY_OPEN, refusal, requireItsSource, requireStandby, timeText, type Plan } from "./plan.ts";
+import { ALREADY_OPEN, refusal, requireItsSource, requireStandby, type Plan } from "./plan.ts";
 import { answering } from "./source-members.ts";
+import { timeText } from "../../client/health/standby.ts";
 
 /** More revisions than a source makes in a day. */
 const BUMP = 1_000_000_000;

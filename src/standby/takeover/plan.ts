@@ -31,7 +31,3 @@ export function requireItsSource(source: Link, state: StandbyState): void {
 }
 
 export const ALREADY_OPEN: Plan = { lines: [], run: async () => "The standby has already taken over." };
-
-export function timeText(timeMs: number): string {
-  return new Date(timeMs).toISOString();
-}

@@ -21,9 +21,10 @@ import { connectSource } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
 import { compare } from "../upkeep.ts";
 import { copyUsers, hidesPasswords, usersMarkOf } from "../users.ts";
-import { fenceOf, hasOnlyFence, setFence } from "./fence.ts";
-import { ALREADY_OPEN, refusal, requireItsSource, requireStandby, timeText, type Plan } from "./plan.ts";
+import { fenceOf, hasOnlyFence, setFence, refusesWrites } from "./fence.ts";
+import { ALREADY_OPEN, refusal, requireItsSource, requireStandby, type Plan } from "./plan.ts";
 import { advertisedMembers, answering, isObservable, StopCheck, survey } from "./source-members.ts";
+import { timeText } from "../../client/health/standby.ts";
 
 /** A standby that needs longer for the source's present revision is behind. */
 const CATCH_UP_MS = 3000;
@@ -195,6 +196,12 @@ export class Takeover implements Disposable {
         continue;
       }
       this.#wasFenced = true;
+      if (!(await refusesWrites(source))) {
+        await this.#unseal(claim);
+        throw refusal(
+          "the fence has no effect, as after a change of the alarm NOSPACE: use --abort, and begin again",
+        );
+      }
       if (await hasChanged(session)) await this.#unseal(claim);
       // While no takeover ran, the fence may have been down.
       if (isFirst || claim.notes.sealedMs === 0) await this.#copyRest(session, fence);

@@ -4,7 +4,7 @@ import { pause, type Clock } from "../../../engine/node/clock.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import { serverHealth } from "../../http/member-health.ts";
 import type { Members } from "../../members.ts";
-import { hangs, serverProblems } from "../../../client/problems.ts";
+import { turnsClientsAway, serverProblems } from "../../../client/problems.ts";
 import { NO_PERMISSIONS } from "../../../auth/rights.ts";
 import { alarmText } from "./alarm-service.ts";
 import type { Etcd } from "../../../net/wire/etcd-codec.ts";
@@ -83,7 +83,7 @@ export function clusterService(context: ClusterContext): readonly ServedMethod[]
 
   // As in etcd, neither an alarm nor a missing leader counts: a liveness probe would restart the member in vain.
   const isServing = async (): Promise<boolean> =>
-    !hangs(serverProblems(serverHealth(node, machine, capacity)));
+    !turnsClientsAway(serverProblems(serverHealth(node, machine, capacity)));
 
   return [
     serveUnary(context, RPC.Cluster.MemberList, memberList),

@@ -12,6 +12,7 @@ import { renderTable, type Cell } from "../../shared/table.ts";
 import { NAME_HEADINGS, nameCells } from "../../shared/named-member.ts";
 import { archivesOf, archiveText } from "../../../client/health/archives.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
+import { standbyNotes } from "../../../client/health/standby.ts";
 
 const HEADINGS = [
   "ID",
@@ -47,6 +48,7 @@ export const statusCommand = clientCommand({
     const parts = [
       `${heading}, ${versionText(clusterVersion, members)}`,
       renderTable(HEADINGS, rows),
+      ...standbyNotes(members),
       ...(backupLagMs === null ? [] : [backupLines(members)]),
       ...(problems.length === 0 ? [] : [problems.map(problemLine).join("\n")]),
     ];

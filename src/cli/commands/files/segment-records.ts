@@ -15,7 +15,7 @@ import { checkpointBeside } from "../../../backup/inspection.ts";
 import { corrupted } from "../../../engine/storage/refusal.ts";
 import { openPart, verifyPart } from "../../../engine/storage/values/segment-reading.ts";
 import { chunksOf } from "../../../engine/storage/snapshot/snapshot-file.ts";
-import { isStagedRecord } from "../../../engine/kv/store/staged-parts.ts";
+import { isStagedRecord } from "../../../engine/kv/standby/staged-parts.ts";
 
 /** Longer than any request. A damaged length must not fill the memory. */
 const MAX_FIELD_BYTES = 16 * 1024 * 1024;

@@ -1,8 +1,8 @@
-import { lagMsOf, standbyProblems } from "../../../client/health/standby.ts";
+import { lagMsOf, standbyProblems, timeText } from "../../../client/health/standby.ts";
 import { systemClock } from "../../../net/system-clock.ts";
 import { notesOf } from "../../../standby/claim.ts";
 import { StandbyClient } from "../../../standby/standby-client.ts";
-import { requireStandby, timeText } from "../../../standby/takeover/plan.ts";
+import { requireStandby } from "../../../standby/takeover/plan.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command } from "../../shared/command.ts";
 import { done } from "../../shared/result.ts";

@@ -48,7 +48,7 @@ export function* itemsIn(bytes: Buffer): Generator<VersionItem | LeaseItem, void
 }
 
 /** Throws RaftKvError "invalidArgument". */
-export function decodeVersion(cursor: MessageCursor): VersionItem {
+function decodeVersion(cursor: MessageCursor): VersionItem {
   let [key, start, end] = ["", 0, 0];
   let [createRevision, modRevision, version, lease] = [0, 0, 0, NO_LEASE];
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {

@@ -49,7 +49,7 @@ import {
 import { VersionView } from "./version-view.ts";
 import { Reclaimer } from "./writing/reclaimer.ts";
 import { StoreWriter } from "./writing/store-writer.ts";
-import { StagedParts } from "./staged-parts.ts";
+import { StagedParts } from "../standby/staged-parts.ts";
 
 export const ALL_KEYS: KeyRange = { start: "", end: null };
 

@@ -12,7 +12,7 @@ import {
 } from "./value-segment.ts";
 import { CHECKSUM, FORMER, LENGTH, MOD, NO_VERSION, type VersionId } from "./version-table.ts";
 import { isCount } from "../state/sections.ts";
-import { isStagedRecord } from "./staged-parts.ts";
+import { isStagedRecord } from "../standby/staged-parts.ts";
 
 /** What a checkpoint says of its store. */
 export interface SegmentList {

@@ -15,7 +15,7 @@ import type { Stamps } from "./stamps.ts";
 import type { StoreCounts } from "./store-counts.ts";
 import type { VersionId } from "./version-table.ts";
 import type { ShownVersion, VersionView } from "./version-view.ts";
-import type { StagedParts } from "./staged-parts.ts";
+import type { StagedParts } from "../standby/staged-parts.ts";
 
 export type { ChangeNumber, GiveWay, ShownVersion, VersionId, VersionView };
 

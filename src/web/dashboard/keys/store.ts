@@ -40,11 +40,7 @@ interface WatchJson {
 }
 
 export async function listKeys(range: KeyRange, limit: number): Promise<Listing> {
-  const {
-    header,
-    kvs = [],
-    count = 0,
-  } = await call<RangeJson>("kv/range", { ...rangeJson(range), limit, keys_only: true });
+  const { header, kvs = [], count = 0 } = await readRange({ ...rangeJson(range), limit, keys_only: true });
   return {
     keys: kvs.map(({ key = "" }) => atob(key)),
     count: Number(count),
@@ -60,7 +56,7 @@ export interface KeyState {
 }
 
 export async function readKey(key: ByteString): Promise<KeyState> {
-  const { header, kvs = [] } = await call<RangeJson>("kv/range", { key: btoa(key) });
+  const { header, kvs = [] } = await readRange({ key: btoa(key) });
   return { current: kvs.map(versionOf)[0] ?? null, revision: Number(header.revision) };
 }
 
@@ -127,4 +123,12 @@ function versionOf({
     version: Number(version),
     lease,
   };
+}
+
+/** A standby serves only serializable reads. */
+function readRange(request: object): Promise<RangeJson> {
+  return call<RangeJson>("kv/range", request).catch((error: unknown) => {
+    if (!String(error).includes("this cluster is a standby")) throw error;
+    return call<RangeJson>("kv/range", { ...request, serializable: true });
+  });
 }

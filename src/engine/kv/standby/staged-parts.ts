@@ -1,11 +1,11 @@
 /**
- * Data that a later step of a standby will apply (../standby/). Each part is the value of a record without a key, so it is saved, sent,
+ * Data that a later step of a standby will apply. Each part is the value of a record without a key, so it is saved, sent,
  * checked and repaired like any value.
  */
 import type { KeyVersion } from "../key-version.ts";
-import type { KeyRef } from "./key-table.ts";
-import { StoredVersion, type Tables } from "./stored-version.ts";
-import type { VersionId } from "./version-table.ts";
+import type { KeyRef } from "../store/key-table.ts";
+import { StoredVersion, type Tables } from "../store/stored-version.ts";
+import type { VersionId } from "../store/version-table.ts";
 
 /** The field `version` of the first part. That of a block of stamps is 1. */
 const FIRST_VERSION = 2;

@@ -1,0 +1,132 @@
+/** The commands on real processes. The source is RaftKV, or the executable that RAFTKV_TEST_SOURCE names. */
+import { expect } from "bun:test";
+import { rm } from "node:fs/promises";
+import { createConnection, createServer } from "node:net";
+import { join } from "node:path";
+import { pipeline } from "node:stream";
+import { splitAddress } from "../../src/net/grpc/client/client-socket.ts";
+import { connect } from "../../src/sdk/index.ts";
+import { EXECUTABLE } from "../cluster/harness/deployment.ts";
+import { EtcdMembers } from "../cluster/harness/etcd-members.ts";
+import { LoggedProcess } from "../cluster/harness/processes.ts";
+import { waitFor } from "../cluster/harness/waiting.ts";
+import { longTest } from "../long-test.ts";
+
+async function post(members: EtcdMembers, path: string, body: object) {
+  return (
+    await fetch(`${members.clientUrl(0)}/v3/${path}`, { method: "POST", body: JSON.stringify(body) })
+  ).text();
+}
+const put = (members: EtcdMembers, key: string) =>
+  post(members, "kv/put", { key: btoa(key), value: btoa("v") });
+const has = async (members: EtcdMembers, key: string) =>
+  (await post(members, "kv/range", { key: btoa(key), serializable: true })).includes("kvs");
+const said = (process: LoggedProcess, text: string) => waitFor(text, () => process.output().includes(text));
+const kill = (process: LoggedProcess) => {
+  process.signal("SIGKILL");
+  return process.ended;
+};
+
+/** A standby that has the key "a", and is proven equal. */
+async function following(stack: AsyncDisposableStack) {
+  const source = stack.use(await EtcdMembers.create("http", process.env["RAFTKV_TEST_SOURCE"]));
+  const standby = stack.use(await EtcdMembers.create());
+  const [member] = await Promise.all([source.start(0, [0]), standby.start(0, [0])]);
+  const { directory } = standby;
+  let count = 0;
+  const raftkv = (...args: string[]) => {
+    const command = [EXECUTABLE, ...args, "--address", standby.clientAddress(0)];
+    const process = new LoggedProcess(command, {
+      directory,
+      logPath: join(directory, `command-${count++}.log`),
+    });
+    return stack.adopt(process, async () => void (await kill(process)));
+  };
+  const follow = (verb: string, ...flags: string[]) => raftkv("follow", verb, source.clientUrl(0), ...flags);
+  await put(source, "a");
+  const agent = follow("run");
+  await waitFor("no problem", async () => (await raftkv("follow", "status").ended).code === 0);
+  return { source, standby, member, agent, raftkv, follow };
+}
+
+longTest(
+  "Y5: a takeover can be aborted and repeated, waits for the source to stop, and a client goes on",
+  async () => {
+    await using stack = new AsyncDisposableStack();
+    const { source, standby, member, agent, raftkv, follow } = await following(stack);
+    const page = (path: string) => fetch(`${standby.clientUrl(0)}/${path}`);
+    expect([(await page("readyz")).status, (await page("readyz?exclude=standby")).status]).toEqual([
+      503, 200,
+    ]);
+    expect(await (await page("metrics")).text()).toContain("raftkv_standby_differs 0");
+    expect(await put(standby, "b")).toContain("is a standby");
+    expect(await post(standby, "kv/range", { key: btoa("a") })).toContain("is a standby");
+    expect(await post(standby, "lease/keepalive", { ID: 1 })).toContain("is a standby");
+    expect((await follow("takeover").ended).output).toContain("go on with --yes");
+    expect((await follow("takeover", "--source-is-lost", "--yes").ended).output).toContain("is not lost");
+
+    const first = follow("takeover", "--yes");
+    await said(first, "still accepts connections");
+    expect(await put(source, "b")).toContain("corrupt cluster");
+    expect((await raftkv("check").ended).output).toContain("A takeover has begun");
+    expect([(await follow("takeover", "--abort").ended).code, (await first.ended).code]).toEqual([0, 1]);
+
+    const client = stack.use(await connect({ endpoints: source.clientAddress(0) }));
+    const watch = client.watch({ prefix: "c" })[Symbol.asyncIterator]();
+    await client.put("c", "before");
+    expect((await watch.next()).value?.value).toBe("before");
+    const second = follow("takeover", "--yes");
+    await said(second, "Stop every member");
+    await kill(second);
+    await kill(member);
+    expect([(await follow("takeover", "--yes").ended).code, (await agent.ended).code]).toEqual([0, 0]);
+    expect((await page("readyz")).status).toBe(200);
+    expect((await follow("takeover", "--abort").ended).output).toContain("the fence stays");
+
+    stack.use(forward(source.clientAddress(0), standby.clientAddress(0)));
+    await client.put("c", "after");
+    expect((await watch.next()).value?.value).toBe("after");
+  },
+);
+
+longTest("Y4: a standby keeps its data when the source comes back empty, and opens with a bump", async () => {
+  await using stack = new AsyncDisposableStack();
+  const { source, standby, member, agent, raftkv, follow } = await following(stack);
+  await Promise.all([kill(agent), kill(member)]);
+  await rm(join(source.directory, "m0.etcd"), { recursive: true });
+  const empty = await source.start(0, [0]);
+  for (const key of "xyz") await put(source, key);
+  await said(follow("run"), "keeps its data");
+  expect([await has(standby, "a"), await has(standby, "z")]).toEqual([true, false]);
+  expect((await raftkv("check").ended).output).toContain("keeps its data");
+  expect((await follow("takeover", "--yes").ended).code).toBe(1);
+  await kill(empty);
+  expect((await follow("takeover", "--source-is-lost", "--yes").ended).output).toContain("may be missing");
+  expect(await put(standby, "b")).toContain('"revision":"1000000003"');
+});
+
+longTest(
+  "Y3: a standby that has missed a compaction cannot take over, and loads a new snapshot",
+  async () => {
+    await using stack = new AsyncDisposableStack();
+    const { source, standby, agent, raftkv, follow } = await following(stack);
+    await kill(agent);
+    for (const key of "abc") await put(source, key);
+    await post(source, "kv/compaction", { revision: 5 });
+    expect((await follow("takeover", "--yes").ended).output).toContain("is behind");
+    await said(follow("run"), "the snapshot is loaded");
+    expect(await has(standby, "c")).toBeTrue();
+    await waitFor("the event", async () =>
+      (await raftkv("events").ended).output.includes("because the source compacted"),
+    );
+  },
+);
+
+/** Stands in for a load balancer. */
+function forward(from: string, to: string) {
+  const server = createServer((socket) =>
+    pipeline(socket, createConnection(splitAddress(to)), socket, () => {}),
+  );
+  server.listen(splitAddress(from));
+  return { [Symbol.dispose]: () => void server.close() };
+}
