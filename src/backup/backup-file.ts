@@ -111,14 +111,18 @@ async function checkTrailer({ path, file }: FilePart, snapshotBytes: number): Pr
   }
 }
 
-/** Rejects as readBackupFile and bumpRevision. */
+/** Rejects as readBackupFile and bumpRevision, and with RaftKvError "failedPrecondition" for an empty standby. */
 export async function readBumpedBackup(
   fs: FileSystem,
   path: string,
   bump: number,
   progress?: ImportProgress,
 ): Promise<Backup> {
-  return bumpRevision(await readBackupFile(fs, path, progress), bump);
+  const backup = await readBackupFile(fs, path, progress);
+  const { isStandby, standby } = backup.state.clusterInfo;
+  if (!isStandby || standby?.loads !== 0) return bumpRevision(backup, bump);
+  await backup[Symbol.asyncDispose]();
+  throw new RaftKvError("failedPrecondition", `${path} is of a standby that had not loaded its source yet`);
 }
 
 /**

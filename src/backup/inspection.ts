@@ -8,6 +8,8 @@ import { nullIfExpected, RaftKvError } from "../base/errors.ts";
 import { decodeCommand } from "../engine/kv/commands/command-codec.ts";
 import { usersWithoutBcrypt } from "../engine/kv/auth/password-hash.ts";
 import type { Command } from "../engine/kv/commands/command.ts";
+import { itemsIn } from "../engine/kv/standby/items.ts";
+import type { StandbyStep } from "../engine/kv/standby/standby-step.ts";
 import { SEGMENT_PARTS, type SegmentInfo, type SegmentPart } from "../engine/kv/store/value-segment.ts";
 import type { Configuration } from "../engine/raft/configuration.ts";
 import type { Entry, LogIndex, MemberId, Term } from "../engine/raft/entry.ts";
@@ -80,8 +82,13 @@ export type FileContent =
 export interface InspectedEntry {
   readonly index: LogIndex;
   readonly term: Term;
-  readonly command?: Command;
+  readonly command?: Command | InspectedStep;
   readonly configuration?: Configuration;
+}
+
+interface InspectedStep {
+  readonly kind: "standby";
+  readonly step: Omit<StandbyStep, "items"> & { readonly items: readonly object[] };
 }
 
 export interface LogInspection {
@@ -181,12 +188,30 @@ function inspectEntry({ index, term, payload }: Entry): InspectedEntry {
 }
 
 /** People send what is printed to others. */
-function withoutSecrets(command: Command): Command {
+function withoutSecrets(command: Command): Command | InspectedStep {
+  if (command.kind === "standby") {
+    const { items, users } = command.step;
+    return { ...command, step: { ...command.step, items: inspectItems(items), users: users && HIDDEN } };
+  }
   if (command.kind !== "auth") return command;
   const { change } = command;
   if (change.kind === "enable") return { ...command, change: { ...change, tokenKey: HIDDEN } };
   const hasPassword = "passwordHash" in change && change.passwordHash !== null;
   return hasPassword ? { ...command, change: { ...change, passwordHash: HIDDEN } } : command;
+}
+
+/** A malformed item is no damage of the log: its step was refused. */
+function inspectItems(items: Buffer): readonly object[] {
+  try {
+    return Array.from(itemsIn(items), (item) => {
+      if ("id" in item) return item;
+      const { bytes, start, length } = item.value;
+      return { ...item, value: bytes.toString("latin1", start, start + length) };
+    });
+  } catch (error) {
+    if (!(error instanceof RaftKvError)) throw error;
+    return [{ malformed: error.message }];
+  }
 }
 
 /** Checks the state file, and every file that it names. */

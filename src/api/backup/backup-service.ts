@@ -18,6 +18,7 @@ import type { Members } from "../members.ts";
 import type { OpenSnapshots } from "../native/open-snapshots.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { LINEAGE_VERSION } from "../../engine/kv/cluster-version.ts";
+import { BEFORE_LOAD, waypointAt } from "../../engine/kv/state/lineage.ts";
 import { MAX_ARCHIVES } from "../../engine/node/feed/archive-progress.ts";
 import type { Identity } from "../../engine/storage/identity.ts";
 import type { Audit } from "../journal/audit.ts";
@@ -178,12 +179,19 @@ function catchesUp({ node, clock }: BackupContext): Promise<boolean> {
   return Promise.race([read, late.promise]).finally(() => timer.cancel());
 }
 
+function requireLoaded({ feed }: Node): void {
+  if (feed.awaitsLoad) throw new RaftKvError("unavailable", "the standby has not loaded its source yet");
+}
+
 async function takeBase({ node, snapshots }: BackupContext): Promise<BaseReply> {
+  requireLoaded(node);
   await node.maintenance.takeSnapshot();
   const source = await node.maintenance.openSnapshot();
   if (source !== null) snapshots.add(source);
   const mark = source === null ? null : node.feed.markAt(source.info.position.index);
-  if (source === null || mark === null)
+  // The cluster may have become a standby meanwhile.
+  requireLoaded(node);
+  if (source === null || mark === null || waypointAt(node.feed.waypoints, mark.index) === BEFORE_LOAD)
     throw new RaftKvError("unavailable", "the snapshot was replaced; retry");
   return { ...snapshotInfoToWire(source.info), ...mark, waypoints: node.feed.waypoints };
 }

@@ -268,7 +268,8 @@ export class ClusterBackup {
     store.acceptVolume?.();
     const histories = await readCatalogue(store);
     const member = await currentState(await this.#source(), clusterId);
-    const { history, origins } = await findContinuation(histories, member, sources, this.#refuted);
+    const continuation = await findContinuation(histories, member, sources, this.#refuted);
+    const { history, origins, followsLoad } = continuation;
     const span = history.spans.at(-1);
     const base = (
       span ??
@@ -281,7 +282,7 @@ export class ClusterBackup {
     this.#reader.adopt(member);
     this.#history = { clusterId, branch: history.branch };
     if (span === undefined || base === undefined) {
-      if (history.branch > 1)
+      if (history.branch > 1 && !followsLoad)
         log.error(
           "the cluster is not proven to continue the archive, and gets a new history: were its files replaced by older ones?",
           { history: historyFolder(history) },

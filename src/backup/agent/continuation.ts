@@ -2,6 +2,7 @@
 import { answersOf, askAll } from "../../base/ask-all.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { decodeForApplying } from "../../engine/kv/commands/command-codec.ts";
+import { BEFORE_LOAD, waypointAt } from "../../engine/kv/state/lineage.ts";
 import type { LogReply } from "../../net/wire/wire.ts";
 import { entriesFromWire } from "../../net/wire/codec.ts";
 import { kinshipOf, sharedIndex, hasForeignPart } from "../archive/ancestry.ts";
@@ -21,6 +22,8 @@ export interface Continuation {
   readonly history: HistoryCatalogue;
   /** To be stored before anything else. */
   readonly origins: readonly Omit<OriginName, "timeMs">[];
+  /** Whether the load of a standby explains why the history is new. */
+  readonly followsLoad?: boolean;
 }
 
 /** Resolves to the state of a member that has every acknowledged write. Rejects with RaftKvError. */
@@ -53,7 +56,8 @@ export async function findContinuation(
       : shared;
     return { kind: "origin", clusterId, branch, index, parent, parentIndex: lastKnownIndex(other) };
   });
-  return { history: historyCatalogueOf(clusterId, [], { branch, notes: [] }), origins };
+  const followsLoad = own.every((each) => waypointAt(waypoints, lastKnownIndex(each) || 1) === BEFORE_LOAD);
+  return { history: historyCatalogueOf(clusterId, [], { branch, notes: [] }), origins, followsLoad };
 }
 
 /** Notes that a cluster still runs beside each later history, such as that of a drill. Rejects as the store. */

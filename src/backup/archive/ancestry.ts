@@ -1,5 +1,5 @@
 /** Compares the histories of an archive with the lineage of a running cluster (K5). */
-import { waypointAt, type Waypoint } from "../../engine/kv/state/lineage.ts";
+import { BEFORE_LOAD, waypointAt, type Waypoint } from "../../engine/kv/state/lineage.ts";
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { type ArchiveObject, type HistoryCatalogue, quietIndex } from "./catalogue.ts";
 
@@ -16,6 +16,7 @@ export function kinshipOf(
 ): "own" | "foreign" | "unknown" {
   if (object.index > appliedIndex) return "foreign";
   const waypoint = waypointAt(waypoints, object.index);
+  if (waypoint === BEFORE_LOAD) return "foreign";
   if (object.kind === "hash" || object.trace === undefined || waypoint === 0) return "unknown";
   return object.trace.waypoint === waypoint ? "own" : "foreign";
 }
@@ -40,6 +41,7 @@ export function sharedIndex(
     (each) => each.kind !== "hash" && kinshipOf(each, { appliedIndex, waypoints }) === "foreign",
   );
   return objects.slice(0, foreign + 1 || undefined).reduce((shared, each) => {
+    if (waypointAt(waypoints, each.index) === BEFORE_LOAD) return shared;
     const end = each.kind === "hash" ? 0 : (ends.get(each.trace?.waypoint ?? 0) ?? 0);
     return Math.max(shared, Math.min(each.index, end));
   }, 0);

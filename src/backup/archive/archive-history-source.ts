@@ -61,6 +61,7 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
       return complete(momentOf(oldest.history(), query, nowMs));
     }
     const replay = await (found === null ? this.#near(point) : this.#restore(found));
+    if (point.kind === "revision") replay.refuseSkipped(point.revision);
     const moment = complete(
       momentOf(replay.history(), found === null ? query : { revision: replay.mark.revision }, nowMs),
     );
@@ -185,7 +186,8 @@ export class ArchiveHistorySource implements HistorySource, AsyncDisposable {
       const isUsable =
         point.kind === "revision" && current !== null && current.base.index <= baseFor(span, point).index;
       const reached = current?.machine.revision ?? 0;
-      if (isUsable && (isExact ? reached === point.revision : reached >= point.revision)) return current;
+      if (isUsable && (isExact ? current.hasJustMade(point.revision) : reached >= point.revision))
+        return current;
       if (isUsable && reached < point.revision && current.base === baseFor(span, point)) {
         if (await this.#advance(current, span, point)) return current;
       }

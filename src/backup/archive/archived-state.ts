@@ -48,7 +48,8 @@ export async function openArchivedState(
   if (point !== null && found?.kind === "ambiguous")
     throw ambiguousTime(pointText(point), found.first, found.last);
   const entry = found?.kind === "entry" ? found : null;
-  const replay = await replayTo(reading, cluster, entry ?? point, damaged);
+  const exact = point?.kind === "revision" ? { ...point, cutsEntry: true } : point;
+  const replay = await replayTo(reading, cluster, entry ?? exact, damaged);
   const warnings = Array.from(new Set(damaged.values()), (why) => `${why}. Other objects were used instead`);
   if (point !== null && endsBeforeTime(reading, cluster, point, replay, entry?.endMs)) {
     await replay[Symbol.asyncDispose]();
@@ -179,6 +180,7 @@ async function replayAround(
       const isThere = await orClose({ close }, async () => {
         await confirmBefore(confirming, replay, point);
         const hasReached = await replay.advance(span.logs, point, damaged);
+        if (point.kind === "revision" && point.cutsEntry === true) replay.refuseSkipped(point.revision);
         await confirmUntraced(confirming, replay);
         await confirmAcrossGaps(confirming, replay);
         return hasReached;

@@ -9,8 +9,8 @@ import { hasJumps, mayInclude, timesOf } from "./times.ts";
 import { isImpossible } from "../../engine/kv/history/time-search.ts";
 
 export type ArchivePoint =
-  /** Right after the entry that has made this revision. */
-  | { readonly kind: "revision"; readonly revision: Revision }
+  /** Right after the entry that has made this revision. `cutsEntry`: without its later revisions, so the replay cannot go on. */
+  | { readonly kind: "revision"; readonly revision: Revision; readonly cutsEntry?: boolean }
   /** After the last entry at or before this time. */
   | { readonly kind: "time"; readonly timeMs: number }
   | { readonly kind: "entry"; readonly index: LogIndex };
@@ -90,7 +90,7 @@ export function originOf(
 
 /**
  * A history replaces one of which it has every entry. A restored or forced cluster also replaces its parent, and earlier histories
- * that never had a key, unless they have gone on.
+ * that never had a key, unless they have gone on. So does a standby with the empty cluster that it was.
  */
 function replaces(
   child: HistoryCatalogue,
@@ -103,7 +103,8 @@ function replaces(
     (each) => each.clusterId !== child.clusterId && (originOf(child, each)?.index ?? 0) > 0,
   );
   const isEmpty = keysOf(other) === 0 && !hasRevision(other, (each) => each > 1);
-  const isGivenUp = parents.includes(other) || (parents.length > 0 && isEmpty);
+  const isSuccessor = parents.length > 0 || child.clusterId === other.clusterId;
+  const isGivenUp = parents.includes(other) || (isSuccessor && isEmpty);
   return lastKnownIndex(other) <= (isGivenUp ? origin.parentIndex : origin.index);
 }
 

@@ -20,6 +20,7 @@ import type { ArchivePoint } from "./choice.ts";
 import type { Mark } from "./layout.ts";
 import { entriesAfter, type DamagedObjects } from "./log-reading.ts";
 import { ScratchFile } from "./scratch-file.ts";
+import { cutAfter } from "./step-cutting.ts";
 
 /** An archive that is being read. */
 export interface ArchiveReading {
@@ -52,6 +53,10 @@ export class Replay implements AsyncDisposable {
   #configuration: Configuration;
   /** The compacted revision of the state, which `history` hides. */
   #compactedRevision: Revision;
+  /** The revision before the last entry. */
+  #formerRevision: Revision = Infinity;
+  /** The revisions before and after the takeover of a standby. */
+  #takeover: readonly [Revision, Revision] = [0, 0];
 
   private constructor(
     reading: ArchiveReading,
@@ -129,14 +134,34 @@ export class Replay implements AsyncDisposable {
       for (const entry of entries) {
         const command = entry.payload.kind === "command" ? decodeForApplying(entry.payload.command) : null;
         if (point.kind === "time" && (command?.timeMs ?? 0) > point.timeMs) return true;
-        this.#apply(entry, command);
-        machine.record(entry);
+        const mayCut = point.kind === "revision" && point.cutsEntry === true;
+        const cut = mayCut ? cutAfter(point.revision, command, machine.store) : null;
+        this.#apply(entry, cut ?? command);
+        // A no-op is a waypoint, so the lineage parts from the archive before the entry that was cut.
+        machine.record(cut !== null && this.#isAt(point) ? { ...entry, payload: { kind: "noop" } } : entry);
         if (this.#isAt(point)) return true;
       }
       this.#file.spill(machine.store.segments);
       report(this.#reading, `applying the log: revision ${machine.revision}`);
     }
     return false;
+  }
+
+  /** Returns whether the revision is the present one, or another one of the last entry. */
+  hasJustMade(revision: Revision): boolean {
+    const present = this.machine.revision;
+    return revision === present || (this.#formerRevision < revision && revision < present);
+  }
+
+  /** Throws RaftKvError "failedPrecondition" if the replay has passed the revision without making it. The lost source may have made it. */
+  refuseSkipped(revision: Revision): void {
+    const [before, after] = this.#takeover;
+    if (revision <= before || revision >= after) return;
+    const why = `a takeover has skipped the revisions between ${before} and ${after}`;
+    throw new RaftKvError(
+      "failedPrecondition",
+      `${this.#reading.store.location} has no revision ${revision}: ${why}`,
+    );
   }
 
   /** Returns the store as if the log had no compactions. Until the next `advance`, it is only for reading keys and their history. */
@@ -163,8 +188,20 @@ export class Replay implements AsyncDisposable {
     return point.kind === "revision" && this.machine.revision >= point.revision;
   }
 
+  /** With its staged parts, a step can be as large as the store. */
+  #takeStep(index: number, command: Command): void {
+    const { machine } = this;
+    const { isStandby } = machine.clusterInfo;
+    for (let result = machine.begin(index, command); result === null; result = machine.resume())
+      this.#file.spill((machine.nextStore ?? machine.store).segments);
+    if (isStandby && !machine.clusterInfo.isStandby)
+      this.#takeover = [this.#formerRevision, machine.revision];
+  }
+
   #apply({ index, term, payload }: Entry, command: Command | null): void {
+    this.#formerRevision = this.machine.revision;
     if (command === null) this.machine.skip(index);
+    else if (command.kind === "standby") this.#takeStep(index, command);
     else this.machine.apply(index, command);
     this.#term = term;
     this.#compactedRevision = this.machine.store.compactedRevision;

@@ -21,6 +21,8 @@ export interface Standby {
   readonly sequence: number;
   /** How often the store was replaced. Revisions of different loads may belong to different histories. */
   readonly loads: number;
+  /** The entry of the last load, or else of the first claim. */
+  readonly loadIndex: number;
   readonly isOpen: boolean;
   /** The message StandbyNotes of raft.proto, in base64. The engine only keeps it. */
   readonly notes: string;
@@ -102,7 +104,7 @@ export function decodeStep(cursor: MessageCursor): StandbyStep {
   return { ...step, action };
 }
 
-export function isStandbyRecord({ agent, sequence, loads, isOpen, notes }: Standby): boolean {
-  const hasCounts = [agent, sequence, loads].every(Number.isSafeInteger);
+export function isStandbyRecord({ agent, sequence, loads, loadIndex, isOpen, notes }: Standby): boolean {
+  const hasCounts = [agent, sequence, loads, loadIndex].every(Number.isSafeInteger);
   return hasCounts && typeof isOpen === "boolean" && typeof notes === "string";
 }

@@ -42,10 +42,11 @@ export function* takeStep(context: StepContext, step: StandbyStep): Steps<Steppe
   const store = users === null ? null : yield* changedStore(context, step);
   if (users === null || store === null) return "misfit";
   const loads = (standby?.loads ?? 0) + Number(action === "load");
+  const loadIndex = standby === null || action === "load" ? context.index : standby.loadIndex;
   return {
     store,
     auth: users === auth ? auth : adoptedUsers(auth, users),
-    standby: { agent, sequence, loads, isOpen: action === "open", notes },
+    standby: { agent, sequence, loads, loadIndex, isOpen: action === "open", notes },
   };
 }
 
@@ -112,7 +113,7 @@ export function* everyItem(
 }
 
 /** Returns whether the store would give each version the numbers that the source has given it. */
-function continues(store: RevisionStore, step: StandbyStep): Steps<boolean> {
+export function continues(store: RevisionStore, step: StandbyStep): Steps<boolean> {
   const changed = new Map<ByteString, Pick<VersionNumbers, "createRevision" | "version">>();
   let reached = store.revision;
   return everyItem(store, step, (item) => {

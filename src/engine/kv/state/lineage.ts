@@ -49,6 +49,18 @@ export function waypointAt(waypoints: readonly Waypoint[], index: number): numbe
   return waypoints.findLast((each) => each.index <= index)?.checksum ?? 0;
 }
 
+/** In place of a checksum: the state is from before the load of a standby, so it is not the past of the present keys (K8). */
+export const BEFORE_LOAD = 2 ** 32;
+
+/** Returns the waypoints as archives see them. Members compare their logs by the whole lineage (D5). */
+export function waypointsSinceLoad(waypoints: readonly Waypoint[], loadIndex: number): readonly Waypoint[] {
+  return [
+    { index: 1, checksum: BEFORE_LOAD },
+    { index: loadIndex, checksum: waypointAt(waypoints, loadIndex) },
+    ...waypoints.filter(({ index }) => index > loadIndex),
+  ];
+}
+
 export class LineageRecorder {
   #checksum: number;
   #waypoints: readonly Waypoint[];

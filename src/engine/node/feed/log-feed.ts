@@ -11,7 +11,7 @@ import type { LogClaim } from "../../storage/log/kept-log.ts";
 import type { NodeContext } from "../node-parts.ts";
 import { ArchiveProgress } from "./archive-progress.ts";
 import { THRESHOLDS } from "../../kv/store/tuning.ts";
-import type { Waypoint } from "../../kv/state/lineage.ts";
+import { waypointsSinceLoad, type Waypoint } from "../../kv/state/lineage.ts";
 import { isUserWrite } from "../../kv/commands/declarations.ts";
 
 /** The most log that a member keeps for an agent. */
@@ -79,7 +79,15 @@ export class LogFeed {
   }
 
   get waypoints(): readonly Waypoint[] {
-    return this.#node.machine.lineage.waypoints;
+    const { waypoints } = this.#node.machine.lineage;
+    const { standby } = this.#node.machine.clusterInfo;
+    return standby === null ? waypoints : waypointsSinceLoad(waypoints, standby.loadIndex);
+  }
+
+  /** Whether this is a standby that has nothing of its source yet. */
+  get awaitsLoad(): boolean {
+    const { isStandby, standby } = this.#node.machine.clusterInfo;
+    return isStandby && standby?.loads === 0;
   }
 
   /** Called after each entry. */

@@ -1,0 +1,32 @@
+/** One step of a standby can add many revisions, and a restore may end at any of them (K1). */
+import { defined } from "../../base/assert.ts";
+import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
+import type { Command } from "../../engine/kv/commands/command.ts";
+import type { Revision } from "../../engine/kv/key-version.ts";
+import { itemsIn } from "../../engine/kv/standby/items.ts";
+import { continues, everyItem } from "../../engine/kv/standby/take-step.ts";
+import { complete } from "../../engine/kv/steps.ts";
+import type { RevisionStore } from "../../engine/kv/store/revision-store.ts";
+
+/** Returns the command without what follows the revision; null if it adds no later one. */
+export function cutAfter(revision: Revision, command: Command | null, store: RevisionStore): Command | null {
+  if (command?.kind !== "standby" || command.step.action !== "apply") return null;
+  const { step } = command;
+  if (complete(everyItem(store, step, (item) => "id" in item || item.modRevision <= revision))) return null;
+  // The beginning of a step that was refused may fit.
+  const hasParts = step.parts === 0 || step.parts === store.staged.count;
+  if (!hasParts || !complete(continues(store, step))) return null;
+  const parts = Array.from({ length: step.parts }, (_, at) => defined(store.staged.read(at), "it is staged"));
+  const items = itemsThrough(revision, Buffer.concat([...parts, step.items]));
+  return { ...command, step: { ...step, items, parts: 0, users: "" } };
+}
+
+function itemsThrough(revision: Revision, items: Buffer): Buffer {
+  const cursor = new MessageCursor(items);
+  for (const item of itemsIn(items)) {
+    if ("key" in item && item.modRevision > revision) break;
+    cursor.nextTag();
+    cursor.message();
+  }
+  return items.subarray(0, cursor.at);
+}
