@@ -6,22 +6,22 @@
  *   member/wal/*.wal      the log (wal.ts), unless --wal-dir has it
  *
  * etcd acknowledges a write when it is in the log, and commits its database later. The database is used only if it has the effect
- * of every entry, committed or not: another member may know that the entry is committed.
+ * of every entry, committed or not: another member may know that the entry is committed. A write behind a fence has no effect
+ * (fence.ts).
  */
 import { RaftKvError } from "../base/errors.ts";
-import { integerTag } from "../base/protobuf/message-cursor.ts";
-import { CORRUPT, type MemberAttributes } from "../engine/kv/cluster-info.ts";
-import { ClusterInfo } from "../engine/kv/cluster-info.ts";
+import { ClusterInfo, type MemberAttributes } from "../engine/kv/cluster-info.ts";
 import { LIMITS_VERSION } from "../engine/kv/cluster-version.ts";
 import type { KvState } from "../engine/kv/state/kv-state.ts";
 import { orClose, type FileSystem } from "../engine/storage/fs/file-system.ts";
 import { BoltReader } from "./bbolt/reader.ts";
+import { corruptAlarmsIn, unsettledChanges } from "./fence.ts";
 import { importMembers, wasStored } from "./import-members.ts";
 import { isAuthEnabledIn } from "./import-users.ts";
 import { importDatabase, type ImportProgress } from "./import.ts";
-import { compactedRevisionIn, fieldOf, numberIn, type EtcdId } from "./items.ts";
+import { compactedRevisionIn, numberIn, type EtcdId } from "./items.ts";
 import { ETCD_FILES } from "./member-directory.ts";
-import { readRaftSnapshot } from "./raft-snapshot.ts";
+import { readRaftSnapshot, type RaftSnapshot } from "./raft-snapshot.ts";
 import { withRaftkvBucket } from "./raftkv-bucket.ts";
 import { BUCKETS, META_KEYS } from "./schema.ts";
 import { logFilesIn, readLog, type EtcdLog } from "./wal.ts";
@@ -29,6 +29,8 @@ import { logFilesIn, readLog, type EtcdLog } from "./wal.ts";
 const SNAPSHOT_PROCEDURE =
   'stop its clients, run "etcdctl snapshot save FILE", and start each member of RaftKV with an empty --data-dir and --restore FILE';
 const IF_SOUND = `etcd still starts on its files. Start it, ${SNAPSHOT_PROCEDURE}`;
+const IF_FENCED =
+  'etcd still starts on its files. Start it, lift its fence with "raftkv follow fence ENDPOINTS --abort", put a key, raise the fence again, and stop etcd with SIGTERM';
 const IF_DAMAGED = `The files are unchanged, but etcd may not start on them either. Restore a backup, or start etcd at a sound member, ${SNAPSHOT_PROCEDURE}`;
 
 /** Returns the error for a directory that is left as it is. */
@@ -47,6 +49,8 @@ export interface EtcdDirectory extends AsyncDisposable {
   /** They are not converted. */
   readonly hasV2Keys: boolean;
   readonly isAuthEnabled: boolean;
+  /** The fence is not converted. */
+  readonly isFenced: boolean;
   /** Whether a clean stop leaves the index of the last entry in the database, as from 3.5 on. */
   readonly recordsEveryEntry: boolean;
   /** Throws if the log has a write that the database lacks. */
@@ -100,7 +104,9 @@ export async function inspectEtcdDirectory(
     const members = importMembers(bolt, log, snapshot);
     if (!members.has(log.memberId))
       throw notConverted(path, `member ${log.memberId} is not in its cluster`, IF_DAMAGED);
-    if (hasCorruptAlarm(bolt)) throw notConverted(path, "its cluster has the alarm CORRUPT", IF_DAMAGED);
+    const fences = corruptAlarmsIn(bolt);
+    if (!fences.every((id) => isInvented(id, bolt, log, snapshot)))
+      throw notConverted(path, "its cluster has the alarm CORRUPT", IF_DAMAGED);
     const recordsEveryEntry = bolt.get(BUCKETS.meta, META_KEYS.term) !== null;
     return {
       path,
@@ -110,13 +116,16 @@ export async function inspectEtcdDirectory(
       members,
       hasV2Keys: log.hasV2Keys || snapshot.hasV2Keys,
       isAuthEnabled: isAuthEnabledIn(bolt),
+      isFenced: fences.length > 0,
       recordsEveryEntry,
       requireWholeLog() {
         try {
+          const later = unsettledChanges(log.changes, appliedIndex, fences);
           const lacking =
-            snapshot.index > appliedIndex ? snapshot.index : firstLacking(bolt, log, appliedIndex);
+            snapshot.index > appliedIndex ? snapshot.index : firstLacking(bolt, later, log.commitIndex);
           if (lacking === null) return;
           const why = `its log has a write that its database lacks (entry ${lacking}; the database ends at ${appliedIndex})`;
+          if (fences.length > 0) throw notConverted(path, why, IF_FENCED);
           const hint =
             ". etcd 3.4 does not record a write that changed nothing, so put a key before you stop it";
           throw notConverted(path, recordsEveryEntry ? why : why + hint);
@@ -156,17 +165,15 @@ export async function inspectEtcdDirectory(
  * Returns the index of an entry whose effect the database lacks; null if there is none. etcd 3.4 notes its index only with
  * changes of keys and users, so the database can have the effect of later entries.
  */
-function firstLacking(
-  bolt: BoltReader,
-  { changes, commitIndex }: EtcdLog,
-  appliedIndex: number,
-): number | null {
+function firstLacking(bolt: BoltReader, later: EtcdLog["changes"], commitIndex: number): number | null {
   const leases = new Set(Array.from(bolt.items(BUCKETS.lease), ({ key }) => key.toString("hex")));
   /** Of each lease only the last change counts. But a grant does not bring back the keys of a revoked lease. */
   const decided = new Set<bigint>();
   const has = (change: EtcdLog["changes"][number]): boolean => {
     if (change.kind === "compaction") return change.revision <= compactedRevisionIn(bolt);
     if (change.kind === "enableAuth") return isAuthEnabledIn(bolt);
+    // Alarms are not converted.
+    if (change.kind === "alarm") return true;
     // Members are taken from the log (import-members.ts).
     if (change.kind === "published") return true;
     if (change.kind === "member")
@@ -176,12 +183,14 @@ function firstLacking(
     decided.add(change.id);
     return leases.has(BigInt.asUintN(64, change.id).toString(16).padStart(16, "0")) === change.isGrant;
   };
-  const later = changes.filter(({ index }) => index > appliedIndex);
   return later.findLast((change) => !has(change))?.index ?? null;
 }
 
-function hasCorruptAlarm(bolt: BoltReader): boolean {
-  return [...bolt.items(BUCKETS.alarm)].some(({ key }) => fieldOf(key, integerTag(2))?.integer() === CORRUPT);
+/** etcd raises CORRUPT for the member that differs, or for 0 if it cannot tell which one does. */
+function isInvented(id: EtcdId, bolt: BoltReader, log: EtcdLog, snapshot: RaftSnapshot): boolean {
+  const logged = log.changes.flatMap((change) => (change.kind === "member" ? [change.id] : []));
+  const known = ["0", ...snapshot.configuration.keys(), ...snapshot.removed, ...logged];
+  return !known.includes(id) && !wasStored(bolt, id);
 }
 
 async function hasGrown(fs: FileSystem, { end }: EtcdLog): Promise<boolean> {

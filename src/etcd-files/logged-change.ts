@@ -19,11 +19,13 @@ export interface MemberChange {
 const NO_MEMBER: MemberAttributes = { name: "", peerUrls: [], clientUrls: [], isLearner: false };
 
 export type LoggedChange =
-  /** Of keys, users or roles, or one that this program does not know. */
+  | { readonly kind: "keys" }
+  /** Of users or roles, or one that this program does not know. */
   | { readonly kind: "write" }
   | { readonly kind: "lease"; readonly id: LeaseId; readonly isGrant: boolean }
   | { readonly kind: "compaction"; readonly revision: Revision }
   | { readonly kind: "enableAuth" }
+  | { readonly kind: "alarm"; readonly type: number; readonly id: EtcdId; readonly isRaised: boolean }
   | MemberChange
   /** Each member logs this when it starts. */
   | ({ readonly kind: "published"; readonly id: EtcdId } & Pick<MemberAttributes, "name" | "clientUrls">)
@@ -31,20 +33,25 @@ export type LoggedChange =
   | { readonly kind: "v2" };
 
 /**
- * The fields of InternalRaftRequest that change no data of clients: the id and the header, reads, alarms, checkpoints of leases,
+ * The fields of InternalRaftRequest that change no data of clients: the id and the header, reads, checkpoints of leases,
  * logins, and the version of the cluster.
  */
 const SAFE_TO_RETRY: ReadonlySet<number> = new Set([
-  1, 100, 3, 10, 11, 1012, 1013, 1102, 1106, 1107, 1202, 1300, 1302, 9900,
+  1, 100, 3, 11, 1012, 1013, 1102, 1106, 1107, 1202, 1300, 1302, 9900,
 ]);
 const REQUEST = {
   v2: 2,
+  put: 4,
+  deleteRange: 5,
+  transaction: 6,
   compaction: 7,
   leaseGrant: 8,
   leaseRevoke: 9,
+  alarm: 10,
   enableAuth: 1000,
   publish: 1301,
 } as const;
+const ALARM_ACTION = { list: 0, raise: 1 } as const;
 const ENTRY = { normal: 0, configuration: 1 } as const;
 
 /** Returns null for an entry that changes nothing. Throws as MessageCursor. */
@@ -76,6 +83,12 @@ function requestedChange(data: Buffer): LoggedChange | null {
       case REQUEST.v2:
         // A request of v2 can also be the whole entry. Then this field is its method, and the next one its path.
         return v2Change(fieldOf(data, bytesTag(3)) === null ? request : data);
+      case REQUEST.put:
+      case REQUEST.deleteRange:
+      case REQUEST.transaction:
+        return { kind: "keys" };
+      case REQUEST.alarm:
+        return alarmChange(request);
       case REQUEST.compaction:
         return { kind: "compaction", revision: numberAt(request, 1) };
       case REQUEST.leaseGrant:
@@ -96,6 +109,13 @@ function requestedChange(data: Buffer): LoggedChange | null {
     }
   }
   return null;
+}
+
+function alarmChange(request: Buffer): LoggedChange | null {
+  const action = numberAt(request, 1);
+  if (action === ALARM_ACTION.list) return null;
+  const isRaised = action === ALARM_ACTION.raise;
+  return { kind: "alarm", type: numberAt(request, 3), id: idOf(request, 2), isRaised };
 }
 
 function publication(request: Buffer): LoggedChange {

@@ -16,6 +16,7 @@ import { changeOf, type LoggedChange } from "./logged-change.ts";
 const FILE_NAME = /^[0-9a-f]{16}-([0-9a-f]{16})\.wal$/;
 const FRAME_BYTES = 8;
 const RECORD = { metadata: 1, entry: 2, hardState: 3, checksum: 4, snapshot: 5 } as const;
+const ALWAYS_KEPT: ReadonlySet<LoggedChange["kind"]> = new Set(["member", "published", "alarm"]);
 
 export interface EtcdLog {
   readonly memberId: EtcdId;
@@ -24,7 +25,7 @@ export interface EtcdLog {
   readonly snapshot: Buffer;
   /** The entries up to this one are known to be committed. */
   readonly commitIndex: number;
-  /** All changes of members and of their names, and the other changes after the database's index. */
+  /** All changes of members, of their names and of alarms, and the other changes after the database's index. */
   readonly changes: readonly (LoggedChange & { readonly index: number })[];
   /** Whether a client has written a key of the API v2, which the database does not have. */
   readonly hasV2Keys: boolean;
@@ -152,10 +153,7 @@ class LogReader {
     while ((this.changes.at(-1)?.index ?? -1) >= index) this.changes.pop();
     const change = changeOf(entry);
     if (change?.kind === "v2") this.hasV2Keys = true;
-    else if (
-      change !== null &&
-      (change.kind === "member" || change.kind === "published" || index > this.#appliedIndex)
-    )
+    else if (change !== null && (ALWAYS_KEPT.has(change.kind) || index > this.#appliedIndex))
       this.changes.push({ ...change, index });
   }
 }

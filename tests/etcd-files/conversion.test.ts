@@ -1,6 +1,5 @@
 import { describe, expect, test } from "bun:test";
 import { defined } from "../../src/base/assert.ts";
-import { integerTag } from "../../src/base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import { Random } from "../../src/base/random.ts";
 import { META, metaChecksum, PAGE_HEADER_BYTES } from "../../src/etcd-files/bbolt/page.ts";
@@ -12,13 +11,11 @@ import {
   type ConvertedCluster,
 } from "../../src/etcd-files/converted-cluster.ts";
 import { openEtcdDirectory } from "../../src/etcd-files/data-directory.ts";
-import { fieldOf } from "../../src/etcd-files/items.ts";
 import { changeOf } from "../../src/etcd-files/logged-change.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
 import { createServerStorage, openServerStorage } from "../../src/engine/storage/server-storage.ts";
+import { appendToLog, grant, LOG, revoke } from "./logged-requests.ts";
 import { bytesOf, etcdDisk, VERSIONS } from "./recorded.ts";
-
-const LOG = "wal/0000000000000000-0000000000000000.wal";
 
 async function clusterIn(fs: FileSystem, path: string, isAlone = false): Promise<ConvertedCluster> {
   await using etcd = await openEtcdDirectory(fs, path);
@@ -57,49 +54,6 @@ async function expectServer(fs: FileSystem): Promise<void> {
 
 function etcdFilesIn(fs: FileSystem, directory: string): Promise<readonly Buffer[]> {
   return Promise.all(["snap/db", LOG].map((name) => bytesOf(fs, `${directory}/${name}`)));
-}
-
-/** A field of InternalRaftRequest. */
-type LoggedRequest = readonly [field: number, request: Buffer];
-
-function grant(lease: bigint): LoggedRequest {
-  return [8, encodeMessage([[2, lease]])];
-}
-
-function revoke(lease: bigint): LoggedRequest {
-  return [9, encodeMessage([[1, lease]])];
-}
-
-/** Appends entries to a log of etcd, from index 1000 on. */
-async function appendToLog(fs: FileSystem, path: string, requests: readonly LoggedRequest[]): Promise<void> {
-  const log = await bytesOf(fs, path);
-  let [end, checksum] = [0, 0];
-  while (end < log.length && log.readUInt32LE(end) > 0) {
-    const record = log.subarray(end + 8, end + 8 + log.readUInt32LE(end));
-    checksum = fieldOf(record, integerTag(2))?.integer() ?? 0;
-    end += 8 + record.length + (log.readUInt8(end + 7) & 7);
-  }
-  const frames = requests.flatMap((request, at) => {
-    const entry = encodeMessage([
-      [3, 1000 + at],
-      [4, encodeMessage([request])],
-    ]);
-    let rest = ~checksum;
-    for (const byte of entry) {
-      rest ^= byte;
-      for (let bit = 0; bit < 8; bit++) rest = (rest >>> 1) ^ ((rest & 1) * 0x82f63b78);
-    }
-    checksum = ~rest >>> 0;
-    const record = encodeMessage([
-      [1, 2],
-      [2, checksum],
-      [3, entry],
-    ]);
-    const length = Buffer.alloc(8);
-    length.writeUInt32LE(record.length);
-    return [length, record];
-  });
-  await fs.writeFile(path, Buffer.concat([log.subarray(0, end), ...frames]));
 }
 
 describe.each([...VERSIONS])("data directories of etcd %s", (version) => {
@@ -328,7 +282,7 @@ test("an entry of etcd's log counts as a write unless it is known to be somethin
     [2, 7],
   ]);
   expect([4, 5, 6, 1100, 12_345].map((field) => of(field, message))).toEqual(
-    Array.from({ length: 5 }, () => ({ kind: "write" })),
+    ["keys", "keys", "keys", "write", "write"].map((kind) => ({ kind })),
   );
   expect([of(1012, message), of(2, v2Put("/0/version")), changeOf(Buffer.alloc(0))]).toEqual([
     null,

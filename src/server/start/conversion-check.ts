@@ -71,6 +71,8 @@ class ConversionCheck {
     await this.#checkPlace().catch((error: unknown) => this.#findings.refusals.push(describeError(error)));
     const found = await this.#read("the members", async (etcd) => {
       if (etcd.hasV2Keys) this.#findings.warnings.push("keys of etcd's API v2 would not be converted");
+      if (etcd.isFenced)
+        this.#findings.warnings.push("etcd is fenced; RaftKV would drop the fence, and accept writes");
       return { cluster: convertedMembers(etcd, isAlone), isAuthEnabled: etcd.isAuthEnabled };
     });
     if (found === null) return { cluster: null, data: null, isIncomplete: this.#isIncomplete };
