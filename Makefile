@@ -117,7 +117,8 @@ ceiling: build ## Measure how many cores etcd needs to keep up with a member's b
 conformance: build $(VENV_STAMP) ## Test gRPC, the API of etcd, Kubernetes, S3, the alerts and the web pages; needs Go, Rust, Maven, promtool and Chromium
 	RAFTKV_LONG_TESTS=1 $(BUN) test tests/web tests/backup/upkeep tests/release/alerts.test.ts; web=$$?; \
 	$(BUN) tests/net/grpc/interop/conformance.ts; grpc=$$?; $(BUN) tests/conformance/kubernetes.ts; kubernetes=$$?; \
-	$(BUN) tests/conformance/s3.ts; s3=$$?; $(BUN) tests/conformance/etcd.ts && exit $$((web || grpc || kubernetes || s3))
+	$(BUN) tests/conformance/kubernetes-takeover.ts; takeover=$$?; \
+	$(BUN) tests/conformance/s3.ts; s3=$$?; $(BUN) tests/conformance/etcd.ts && exit $$((web || grpc || kubernetes || takeover || s3))
 
 kubernetes: build ## Check the manifests, and run their pods; needs root, and the programs of Kubernetes
 	unshare --net sh -c 'ip link set lo up && $(BUN) tests/release/kubernetes.ts'

@@ -78,9 +78,19 @@ export async function buildGoPrograms(): Promise<void> {
 
 /** Builds etcd, and the program that compares RaftKV with it, into TOOLS. */
 export async function buildDiffer(): Promise<void> {
+  await buildEtcd();
+  await prepare("differ", [[...GO_INSTALL, "./differ"]], INTO_TOOLS);
+}
+
+/** Builds etcd, etcdctl, and the client that runs through a takeover, into TOOLS. */
+export async function buildTakeoverPrograms(): Promise<void> {
+  await buildEtcd();
+  await prepare("etcdctl", [[...GO_INSTALL, "./etcdctl", "./moving"]], INTO_TOOLS);
+}
+
+async function buildEtcd(): Promise<void> {
   const etcd = join(import.meta.dir, "../bench/compare/etcd");
   await prepare("etcd", [["go", "build", "-C", etcd, "-o", join(TOOLS, "etcd"), "."]]);
-  await prepare("differ", [[...GO_INSTALL, "./differ"]], INTO_TOOLS);
 }
 
 export function differCommand(flags: readonly string[]): readonly string[] {

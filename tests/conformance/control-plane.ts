@@ -68,8 +68,25 @@ export class ControlPlane implements AsyncDisposable {
     await $`ln -sf ${program} ${this.directory}/etcd`.quiet();
   }
 
-  startApiServer(): Promise<void> {
-    return this.#start(0, "kube-apiserver", (command) => command);
+  addressOf(n: number): string {
+    return this.#network.addressOf(n);
+  }
+
+  /** Resolves to the flags in the manifest of a pod. */
+  async flagsOf(n: number, pod: string): Promise<readonly string[]> {
+    return (await this.#container(n, pod)).command.slice(1);
+  }
+
+  /** Starts a process on machine `n`, which ends with this object at the latest. */
+  run(n: number, pod: string, command: readonly string[]): LoggedProcess {
+    const options = { directory: this.directory, logPath: this.#path(n, `${pod}.log`) };
+    const started = new LoggedProcess([...this.#network.prefixOf(n), ...command], options);
+    this.#running.set(this.#manifest(n, pod), started);
+    return started;
+  }
+
+  async startApiServer(): Promise<void> {
+    this.run(0, "kube-apiserver", (await this.#container(0, "kube-apiserver")).command);
   }
 
   async killApiServer(): Promise<void> {
@@ -131,10 +148,14 @@ export class ControlPlane implements AsyncDisposable {
   }
 
   /** Calls member `n`. Rejects with what etcdctl has printed. */
-  async etcdctl(n: number, ...args: readonly string[]): Promise<string> {
+  etcdctl(n: number, ...args: readonly string[]): Promise<string> {
+    return this.etcdctlAt(`${this.addressOf(n)}:2379`, ...args);
+  }
+
+  async etcdctlAt(address: string, ...args: readonly string[]): Promise<string> {
     const pki = this.#path(0, "pki/etcd");
     const { exitCode, stdout, stderr } = await $`${TOOLS}/etcdctl ${[
-      `--endpoints=https://${this.#network.addressOf(n)}:2379`,
+      `--endpoints=https://${address}`,
       `--cacert=${pki}/ca.crt`,
       `--cert=${pki}/healthcheck-client.crt`,
       `--key=${pki}/healthcheck-client.key`,
@@ -146,13 +167,18 @@ export class ControlPlane implements AsyncDisposable {
     return stdout.toString();
   }
 
-  /** Resolves to the flags with which a command of RaftKV calls the members. */
-  async clientFlags(): Promise<readonly string[]> {
+  /** Resolves to a directory with ca.crt, tls.crt and tls.key. */
+  async clientCertificates(): Promise<string> {
     const [pki, tls] = [this.#path(0, "pki/etcd"), join(this.directory, "client")];
     await $`mkdir -p ${tls} && cp ${pki}/ca.crt ${tls}`;
     for (const kind of ["crt", "key"]) await $`cp ${pki}/healthcheck-client.${kind} ${tls}/tls.${kind}`;
+    return tls;
+  }
+
+  /** Resolves to the flags with which a command of RaftKV calls the members. */
+  async clientFlags(): Promise<readonly string[]> {
     const addresses = MACHINES.map((n) => `${this.#network.addressOf(n)}:2379`);
-    return [`--tls=${tls}`, `--address=${addresses.join()}`];
+    return [`--tls=${await this.clientCertificates()}`, `--address=${addresses.join()}`];
   }
 
   async makeLeader(n: number): Promise<void> {
@@ -172,18 +198,8 @@ export class ControlPlane implements AsyncDisposable {
     await Promise.all(Array.from(this.#running.values(), ({ ended }) => ended));
   }
 
-  #launch(n: number, flags: readonly string[]): Promise<void> {
-    return this.#start(n, "etcd", ([, ...args]) => [join(this.directory, "etcd"), ...args, ...flags]);
-  }
-
-  async #start(
-    n: number,
-    pod: string,
-    edit: (command: readonly string[]) => readonly string[],
-  ): Promise<void> {
-    const command = [...this.#network.prefixOf(n), ...edit((await this.#container(n, pod)).command)];
-    const options = { directory: this.directory, logPath: this.#path(n, `${pod}.log`) };
-    this.#running.set(this.#manifest(n, pod), new LoggedProcess(command, options));
+  async #launch(n: number, flags: readonly string[]): Promise<void> {
+    this.run(n, "etcd", [join(this.directory, "etcd"), ...(await this.flagsOf(n, "etcd")), ...flags]);
   }
 
   async #stop(n: number, pod: string, signal: NodeJS.Signals): Promise<void> {

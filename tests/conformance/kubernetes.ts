@@ -9,20 +9,15 @@
  *   micromamba create --prefix ~/kubernetes --channel conda-forge kubernetes-server kubernetes-client
  */
 import { deepEqual, equal, match, ok, rejects } from "node:assert/strict";
-import { mkdtemp, rm } from "node:fs/promises";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { $ } from "bun";
 import { EXECUTABLE } from "../cluster/harness/deployment.ts";
-import { NetworkNamespaces, whyUnavailable } from "../cluster/harness/network-namespaces.ts";
 import { waitFor } from "../cluster/harness/waiting.ts";
-import { buildGoPrograms, finish, report, TOOLS } from "./cases.ts";
-import { ControlPlane, MACHINES, poll } from "./control-plane.ts";
+import { buildGoPrograms, report, TOOLS } from "./cases.ts";
+import { MACHINES, poll, type ControlPlane } from "./control-plane.ts";
+import { runIsolated } from "./isolated.ts";
 import { CONFIG_MAPS, KubernetesApi, type KubernetesObject, type Watch } from "./kubernetes-api.ts";
 
-const PROGRAMS = ["kubeadm", "kube-apiserver", "kubectl", "unshare", "curl"];
-/** The argument with which this program starts itself in a network namespace. */
-const ISOLATED = "--isolated";
 const ONLY_UNDO = process.argv.includes("undo");
 const BUMP = 1_000_000_000;
 const WRITERS = 4;
@@ -362,11 +357,7 @@ async function moveBack(setup: Setup): Promise<string> {
 }
 
 /** Each step needs the one before, so the first failure ends the run. */
-async function runSteps(directory: string): Promise<void> {
-  await $`ip link set lo up`;
-  await using cleanup = new AsyncDisposableStack();
-  const network = cleanup.adopt(await NetworkNamespaces.create(MACHINES), (each) => each.close());
-  const plane = cleanup.use(new ControlPlane(directory, network));
+async function runSteps(plane: ControlPlane): Promise<void> {
   const { kubeconfig, version } = await plane.configure();
   const setup = { plane, api: await KubernetesApi.create(kubeconfig) };
   const steps = [
@@ -383,27 +374,11 @@ async function runSteps(directory: string): Promise<void> {
     report(`Kubernetes ${version}: ${await step(setup)}`, null);
 }
 
-if (process.argv.includes(ISOLATED)) {
-  const directory = await mkdtemp(join(tmpdir(), "raftkv-kubeadm-"));
-  await runSteps(directory).then(
-    () => rm(directory, { recursive: true }),
-    (error: unknown) => report(`Kubernetes (the logs are in ${directory})`, Bun.inspect(error)),
-  );
-  finish();
-}
-
-const missing = PROGRAMS.filter((name) => Bun.which(name) === null);
-const whySkipped = missing.length > 0 ? `not on the PATH: ${missing.join(", ")}` : whyUnavailable();
-if (whySkipped === null) {
-  // Of those programs, the undo needs only etcdctl.
-  if (!ONLY_UNDO || Bun.which(join(TOOLS, "etcdctl")) === null) await buildGoPrograms();
-  const command = [
-    "unshare",
-    "--net",
-    process.execPath,
-    import.meta.path,
-    ISOLATED,
-    ...process.argv.slice(2),
-  ];
-  process.exitCode = await Bun.spawn(command, { stdout: "inherit" }).exited;
-} else process.stdout.write(`skipped Kubernetes (see docs/kubernetes.md): ${whySkipped}\n`);
+await runIsolated({
+  name: "Kubernetes",
+  async build() {
+    // Of those programs, the undo needs only etcdctl.
+    if (!ONLY_UNDO || Bun.which(join(TOOLS, "etcdctl")) === null) await buildGoPrograms();
+  },
+  run: runSteps,
+});
