@@ -14,6 +14,7 @@ import {
   OUTAGES,
   PARTITIONS,
   ROUND_ENDS,
+  STANDBY_FAULTS,
   type LifecycleFault,
   type LifecycleKind,
   RANDOM_FAULTS,
@@ -140,6 +141,7 @@ const RETENTIONS: readonly [Retention, Retention] = [
 /** Returns the settings that a seed draws. */
 export function settingsOf(seed: number): SimulationSettings {
   if (seed % 16 === 10) return { ...lifecycleSettingsOf(seed), lifecycle: BACKUP_FAULTS, servers: 3 };
+  if (seed % 32 === 22) return { ...lifecycleSettingsOf(seed), lifecycle: STANDBY_FAULTS, servers: 3 };
   return seed % 4 === 0 ? lifecycleSettingsOf(seed) : engineSettingsOf(seed);
 }
 

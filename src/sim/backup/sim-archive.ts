@@ -161,7 +161,7 @@ function readingOf(store: ObjectStore, wallMs: () => number): ArchiveReading {
   return { store, wallMs, directory: "memory", createScratch };
 }
 
-async function createScratch(directory: string): Promise<ScratchFile> {
+export async function createScratch(directory: string): Promise<ScratchFile> {
   const file = new MemoryFile();
   return new ScratchFile(directory, {
     append: (bytes) => file.append(bytes),

@@ -94,6 +94,30 @@ export const BACKUP_FAULTS = [
   "partitioned",
   "clusterReplaced",
 ] as const;
+/** The faults of standby/standby-rounds.ts. */
+export const FOLLOW_FAULTS = [
+  "followerKilled",
+  "secondFollower",
+  "sideCrashed",
+  "sideCutOff",
+  "standbyDiskFull",
+  "loadDisturbed",
+  "stagedPartDamaged",
+  "compactionMissed",
+  "sourceRestored",
+  "sourceRolledBack",
+  "sourceEmptied",
+] as const;
+/** The faults of standby/takeovers.ts. */
+export const TAKEOVER_FAULTS = [
+  "takeoverKilled",
+  "takeoverAborted",
+  "fenceLifted",
+  "stopOnlySeeming",
+  "sourceLost",
+] as const;
+/** Any of these makes a lifecycle run a standby run, which has no others. */
+export const STANDBY_FAULTS = [...FOLLOW_FAULTS, ...TAKEOVER_FAULTS] as const;
 /** How a round ends: with a healthy cluster, or with a loss that the model allows. */
 export const ROUND_ENDS = ["recovered", "beyondRepair"] as const;
 
@@ -101,7 +125,9 @@ export type DiskFault = (typeof DISK_FAULTS)[number];
 export type Mistake = (typeof MISTAKES)[number];
 export type Outage = (typeof OUTAGES)[number];
 export type BackupFault = (typeof BACKUP_FAULTS)[number];
-export type LifecycleFault = BackupFault | (typeof LIFECYCLE_FAULTS)[number];
+export type FollowFault = (typeof FOLLOW_FAULTS)[number];
+export type TakeoverFault = (typeof TAKEOVER_FAULTS)[number];
+export type LifecycleFault = BackupFault | FollowFault | TakeoverFault | (typeof LIFECYCLE_FAULTS)[number];
 export type LifecycleKind = LifecycleFault | Outage | (typeof ROUND_ENDS)[number];
 
 /** The faults that cut links. */
@@ -157,6 +183,7 @@ export const FAULT_KINDS = [
   "refusedByRate",
   ...LIFECYCLE_FAULTS,
   ...BACKUP_FAULTS,
+  ...STANDBY_FAULTS,
   ...OUTAGES,
   ...ROUND_ENDS,
 ] as const;

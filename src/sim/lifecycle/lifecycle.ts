@@ -9,9 +9,10 @@ import { Random } from "../../base/random.ts";
 import { BackupRounds } from "../backup/backup-rounds.ts";
 import { check, type Violation, violationOf, type Property } from "../checks/violation.ts";
 import type { Environment } from "../environment.ts";
-import { BACKUP_FAULTS, FaultCounter } from "../faults/fault-kinds.ts";
+import { BACKUP_FAULTS, FaultCounter, STANDBY_FAULTS } from "../faults/fault-kinds.ts";
 import { enabledFaults, type SimulationSettings } from "../settings.ts";
 import type { SimulationResult } from "../result.ts";
+import { StandbyRounds } from "../standby/standby-rounds.ts";
 import { PHASE, Trace, type TraceEvent } from "../trace.ts";
 import { Timeline } from "../world/timeline.ts";
 import { Clients, type Outcomes } from "./clients.ts";
@@ -117,6 +118,11 @@ export class LifecycleRun {
     const backupFaults = BACKUP_FAULTS.filter((kind) => settings.lifecycle?.includes(kind));
     if (backupFaults.length > 0) {
       await new BackupRounds(site, this.#operations).run(backupFaults, this.#roundsLeft);
+      this.#roundsLeft = 0;
+      return;
+    }
+    if (STANDBY_FAULTS.some((kind) => settings.lifecycle?.includes(kind))) {
+      await new StandbyRounds(site, this.#operations).run(this.#roundsLeft);
       this.#roundsLeft = 0;
       return;
     }

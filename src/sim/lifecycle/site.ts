@@ -35,16 +35,21 @@ export class Site {
   readonly clock: SimProcess;
   readonly authenticator: Authenticator;
   /** Hosts whose packets are dropped. */
-  readonly cutOff: Set<string> = new Set();
+  readonly cutOff: Set<string>;
   clusterId = "";
   hasUsers = false;
   #etcdClusterId = 0n;
 
-  constructor(environment: Environment, members: number) {
+  /** `neighbour`: another cluster, whose network this one shares. */
+  constructor(environment: Environment, members: number, neighbour: Site | null = null) {
     this.environment = environment;
-    this.network = new RpcNetwork(environment, (...hosts) => hosts.some((host) => this.cutOff.has(host)));
+    this.cutOff = neighbour?.cutOff ?? new Set();
+    this.network =
+      neighbour?.network ??
+      new RpcNetwork(environment, (...hosts) => hosts.some((host) => this.cutOff.has(host)));
     this.ledger = new Ledger(environment);
-    const machine = (host: string): Machine => new Machine(host, this.network, this.ledger);
+    const machine = (host: string): Machine =>
+      new Machine(neighbour === null ? host : `far-${host}`, this.network, this.ledger);
     this.machines = [machine("m0"), ...range(members - 1).map((at) => machine(`m${at + 1}`))];
     this.spare = machine("spare");
     this.clock = new SimProcess(environment.timeline, 1, () => {});

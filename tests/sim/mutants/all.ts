@@ -16,6 +16,7 @@ import { routingMutants } from "./routing.ts";
 import { segmentMutants } from "./segments.ts";
 import { snapshotMutants } from "./snapshots.ts";
 import { stampMutants } from "./stamps.ts";
+import { standbyMutants } from "./standby.ts";
 import { storeMutants } from "./store.ts";
 import { tenantMutants } from "./tenants.ts";
 import { transferMutants } from "./transfer.ts";
@@ -27,6 +28,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...fullDiskMutants,
   ...lifecycleMutants,
   ...backupMutants,
+  ...standbyMutants,
   ...rejoinMutants,
   ...snapshotMutants,
   ...readMutants,

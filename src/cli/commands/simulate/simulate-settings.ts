@@ -1,6 +1,11 @@
 /** `--settings '{"servers":3,"network":{"loss":0}}'`: replaces settings that the seed draws, and keeps the others. */
 import { z } from "zod";
-import { BACKUP_FAULTS, LIFECYCLE_FAULTS, RANDOM_FAULTS } from "../../../sim/faults/fault-kinds.ts";
+import {
+  BACKUP_FAULTS,
+  LIFECYCLE_FAULTS,
+  RANDOM_FAULTS,
+  STANDBY_FAULTS,
+} from "../../../sim/faults/fault-kinds.ts";
 import { settingsOf, type SimulationSettings } from "../../../sim/settings.ts";
 import { UsageError } from "../../shared/result.ts";
 
@@ -14,7 +19,7 @@ const probability = z.number().min(0).max(1);
 const LATENCY = { latencyMinUs: microseconds, latencyMaxUs: microseconds };
 
 const SETTINGS = z.strictObject({
-  lifecycle: z.array(z.enum([...LIFECYCLE_FAULTS, ...BACKUP_FAULTS])).nullable(),
+  lifecycle: z.array(z.enum([...LIFECYCLE_FAULTS, ...BACKUP_FAULTS, ...STANDBY_FAULTS])).nullable(),
   servers: positive(15),
   spares: z.int().min(0).max(15),
   clients: z.int().min(0).max(100),

@@ -1,4 +1,4 @@
-/** Carries the encoded messages of any unary call between simulated processes, in place of sockets and HTTP/2. */
+/** Carries the encoded messages of unary calls, watches and snapshots between simulated processes, in place of sockets and HTTP/2. */
 import type { GrpcPort } from "../../../api/rpc-server.ts";
 import { ByteChain } from "../../../base/byte-chain.ts";
 import { RaftKvError } from "../../../base/errors.ts";
@@ -17,6 +17,8 @@ import type { PeerUrls } from "../../../net/peer-urls.ts";
 import type { Environment } from "../../environment.ts";
 import type { SimProcess } from "../process.ts";
 import { ServedCall } from "./served-call.ts";
+import { ServedStream } from "./served-stream.ts";
+import { RPC } from "../../../net/methods.ts";
 import type { Metadata } from "../../../net/grpc/metadata.ts";
 
 /** How long calls in flight may take to end when their port closes. */
@@ -27,6 +29,9 @@ const DEAD_CONNECTION_MS = 40_000;
 const REFUSED = new GrpcError(STATUS.unavailable, "connection refused");
 const RESET = new GrpcError(STATUS.unavailable, "the connection was closed");
 const TIMED_OUT = new GrpcError(STATUS.deadlineExceeded, "the deadline has passed");
+const CANCELLED = new GrpcError(STATUS.cancelled, "the call was cancelled");
+
+const STREAMS: ReadonlySet<string> = new Set([RPC.Watch.Watch.path, RPC.Maintenance.Snapshot.path]);
 
 /** A process on the network. */
 export interface Endpoint {
@@ -135,17 +140,18 @@ export class SimDialer extends Dialer {
   override newClient(address: string, { metadata }: GrpcClientOptions): GrpcClient {
     let connection: Connection | null = null;
     let credentials: Metadata = [];
-    const call = (path: string, options: CallOptions, handler: ResponseHandler): object => ({
-      cancel: (): void => {},
-      send: (content: SharedContent): void => {
+    const call = (path: string, options: CallOptions, handler: ResponseHandler): object => {
+      let cancel: (() => void) | null = null;
+      const send = (content: SharedContent): void => {
         if (connection === null || !this.#isOpen(connection)) {
           connection = this.#connect(address);
           credentials = metadata?.() ?? [];
         }
         const all = [...credentials, ...(options.metadata ?? [])];
-        this.#call(connection, path, bytesOf(content), { ...options, metadata: all }, handler);
-      },
-    });
+        cancel = this.#call(connection, path, bytesOf(content), { ...options, metadata: all }, handler);
+      };
+      return { send, cancel: () => cancel?.(), hold: () => {}, allowMore: () => {} };
+    };
     return { address, call, close: () => {} } as unknown as GrpcClient;
   }
 
@@ -173,43 +179,61 @@ export class SimDialer extends Dialer {
     return connection;
   }
 
+  /** Returns what cancels the call. */
   #call(
     connection: Connection,
     path: string,
     framed: Buffer,
     options: CallOptions,
     handler: ResponseHandler,
-  ): void {
+  ): () => void {
     const { host, port, latencyUs } = connection;
     const { clock } = this.#owner;
     const { timeoutMs, hidesTimeout = false, metadata = [] } = options;
     const isCut = (): boolean => this.#network.isCut(this.#owner.host, host);
     let isOver = false;
+    let stream: ServedStream | null = null;
+    /** After a dropped message, nothing more of a stream arrives. */
+    let hasGap = false;
     const end = (outcome: Buffer | GrpcError): void => {
       if (isOver) return;
       isOver = true;
       timer.cancel();
       port?.onClose.delete(reset);
+      if (STREAMS.has(path)) port?.clock.input(latencyUs, () => stream?.cancel());
       if (outcome instanceof GrpcError)
         return handler.ended({ error: outcome, isUnprocessed: outcome === REFUSED });
-      handler.message(outcome);
+      if (stream === null) handler.message(outcome);
       handler.ended({ error: null, isUnprocessed: false });
     };
     const answer = (outcome: Buffer | GrpcError): void => {
-      if (!isCut()) clock.input(latencyUs, () => end(outcome));
+      if (!isCut() && !hasGap) clock.input(latencyUs, () => end(outcome));
       else if (timeoutMs > DEAD_CONNECTION_MS) clock.setTimer(DEAD_CONNECTION_MS, () => end(RESET));
     };
     const reset = (): void => answer(RESET);
+    const cancel = (): void => end(CANCELLED);
+    const deliver = (message: Buffer): void => {
+      hasGap ||= isCut();
+      if (hasGap) reset();
+      else clock.input(latencyUs, () => void (isOver || handler.message(message)));
+    };
     const timer = clock.setTimer(timeoutMs, () => end(TIMED_OUT));
-    if (port === null || isCut()) return answer(REFUSED);
+    if (port === null || isCut()) {
+      answer(REFUSED);
+      return cancel;
+    }
     port.onClose.add(reset);
     const message = framed.subarray(PREFIX_BYTES);
     const request = { path, message, metadata, timeoutMs: hidesTimeout ? null : timeoutMs };
     port.clock.input(latencyUs, () => {
-      if (this.#isOpen(connection))
-        new ServedCall(port.clock, connection, request, answer).serve(port.options);
-      else answer(REFUSED);
+      if (!this.#isOpen(connection)) return answer(REFUSED);
+      if (!STREAMS.has(path))
+        return new ServedCall(port.clock, connection, request, answer).serve(port.options);
+      stream = new ServedStream(port.clock, connection, request, answer);
+      stream.onMessage = deliver;
+      stream.serve(port.options, path !== RPC.Watch.Watch.path);
     });
+    return cancel;
   }
 }
 

@@ -2,13 +2,13 @@ import type { Clock } from "../../../engine/node/clock.ts";
 import type { Content } from "../../../net/grpc/http2/stream.ts";
 import { PREFIX_BYTES, prefixOf } from "../../../net/grpc/message.ts";
 import type { Metadata } from "../../../net/grpc/metadata.ts";
-import type { LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
+import type { CallHandler, LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import type { GrpcServerOptions } from "../../../net/grpc/server/server.ts";
 import { callErrorOf, GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import type { CallMemory } from "../../../net/grpc/server/call-memory.ts";
 import { CallRecord } from "../../../net/grpc/server/call-record.ts";
 
-const PAUSE_MS = 5;
+export const PAUSE_MS = 5;
 
 export const UNLIMITED_MEMORY: Partial<CallMemory> = {
   claim: () => true,
@@ -30,14 +30,15 @@ export interface UnaryRequest {
 export class ServedCall {
   readonly connection: object;
   readonly remainingMs: number | null;
-  readonly isDrained = true;
+  isDrained = true;
   readonly record: CallRecord = new CallRecord();
   readonly memory = UNLIMITED_MEMORY;
   isOver = false;
+  protected handler: CallHandler | null = null;
   readonly #request: UnaryRequest;
   readonly #answer: (outcome: Buffer | GrpcError) => void;
   readonly #sent: Buffer[] = [];
-  readonly #clock: Clock;
+  protected readonly clock: Clock;
   #isSendingLong = false;
 
   constructor(
@@ -46,23 +47,23 @@ export class ServedCall {
     request: UnaryRequest,
     answer: (outcome: Buffer | GrpcError) => void,
   ) {
-    this.#clock = clock;
+    this.clock = clock;
     this.connection = connection;
     this.remainingMs = request.timeoutMs;
     this.#request = request;
     this.#answer = answer;
   }
 
-  serve({ methods, authorize }: GrpcServerOptions): void {
+  serve({ methods, authorize }: GrpcServerOptions, isLastRequest: boolean = true): void {
     const { path, message } = this.#request;
     const call = this as unknown as ServerCall;
-    this.#orFail(() => {
+    this.orFail(() => {
       const method = methods.get(path);
       if (method === undefined) throw new GrpcError(STATUS.unimplemented, `unknown method ${path}`);
       authorize?.(call, path);
-      const handler = method(call);
+      const handler = (this.handler = method(call));
       handler.message(message);
-      handler.ended();
+      if (isLastRequest) handler.ended();
     });
   }
 
@@ -79,10 +80,10 @@ export class ServedCall {
     this.send(prefixOf(byteLength));
     const rest = pieces[Symbol.iterator]();
     const sendRest = (): void => {
-      this.#orFail(() => {
+      this.orFail(() => {
         for (let piece = rest.next(); piece.done !== true; piece = rest.next()) {
           // An empty piece asks for a pause, for example until a damaged value is repaired.
-          if (piece.value.length === 0) return void this.#clock.setTimer(PAUSE_MS, sendRest);
+          if (piece.value.length === 0) return void this.clock.setTimer(PAUSE_MS, sendRest);
           this.send(piece.value);
         }
         this.#isSendingLong = false;
@@ -116,7 +117,7 @@ export class ServedCall {
     this.isOver = true;
   }
 
-  #orFail(work: () => void): void {
+  protected orFail(work: () => void): void {
     try {
       work();
     } catch (error) {

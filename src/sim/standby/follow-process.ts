@@ -1,0 +1,74 @@
+/** A process that runs one command of `raftkv follow`. */
+import { Authenticator } from "../../auth/identity.ts";
+import { expectedError } from "../../base/errors.ts";
+import type { LogFields } from "../../base/observability/log-line.ts";
+import { pause } from "../../engine/node/clock.ts";
+import type { Side } from "../../standby/link.ts";
+import type { FollowParts } from "../../standby/parts.ts";
+import { createScratch } from "../backup/sim-archive.ts";
+import type { Site } from "../lifecycle/site.ts";
+import { SimProcess } from "../world/process.ts";
+import { SimDialer } from "../world/rpc/rpc-network.ts";
+import { SECRET } from "../world/rpc/system.ts";
+
+export const FOLLOW_HOST = "follow";
+const PROBE_MS = 1000;
+
+export type FollowCommand = (parts: FollowParts) => Promise<unknown>;
+
+export class FollowProcess {
+  hasEnded = false;
+  hasSucceeded = false;
+  readonly #clock: SimProcess;
+
+  constructor(source: Site, standby: Site, name: string, command: FollowCommand) {
+    const { timeline, fail } = source.environment;
+    this.#clock = new SimProcess(timeline, 1, () => {});
+    const parts = partsOf(source, standby, name, this.#clock);
+    parts.log.info("starts");
+    command(parts)
+      .then(
+        () => (this.hasSucceeded = true),
+        (error: unknown) => parts.log.error(`exits: ${expectedError(error).message}`),
+      )
+      .catch(fail)
+      .finally(() => this.kill());
+  }
+
+  kill(): void {
+    this.hasEnded = true;
+    this.#clock.kill();
+  }
+}
+
+function partsOf(source: Site, standby: Site, subject: string, clock: SimProcess): FollowParts {
+  const { network } = source;
+  const { random, record } = source.environment;
+  const dialer = new SimDialer(network, { host: FOLLOW_HOST, clock }, null);
+  const sideOf = (name: Side["name"], { machines }: Site): Side => ({
+    name,
+    addresses: random.shuffle(machines).map(({ address }) => address),
+    dialer: new Authenticator({ dialer, secretPath: null }, SECRET).asServer,
+    logins: async () => [],
+  });
+  const log = (what: string, detail?: LogFields): void => record({ subject, what, detail });
+  return {
+    source: sideOf("source", source),
+    standby: sideOf("standby", standby),
+    clock,
+    log: { debug: () => {}, info: log, warn: log, error: log },
+    patienceMs: 5000,
+    compareEveryMs: random.pick([1000, 5000]),
+    compareBytesPerSecond: random.pick([10_000, 1_000_000]),
+    stepBytes: random.pick([60, 200, 600]),
+    createScratch: () => createScratch("memory"),
+    probePort: async (address) => {
+      const isCut = network.isCut(FOLLOW_HOST, address.split(":")[0] ?? "");
+      const state = network.ports.has(address) ? "open" : "refused";
+      await pause(clock, isCut ? PROBE_MS : network.latencyUs() / 1000);
+      return isCut ? "unknown" : state;
+    },
+    newAgentId: () => random.int(1, 2 ** 31),
+    newSecret: () => String(random.int(1, 2 ** 31)).padStart(43, "s"),
+  };
+}

@@ -1,0 +1,72 @@
+/** A source, its standby, and the agents between them. */
+import { Agent } from "../../standby/agent.ts";
+import { check } from "../checks/violation.ts";
+import type { Outcomes } from "../lifecycle/clients.ts";
+import { Site } from "../lifecycle/site.ts";
+import { FollowProcess, type FollowCommand } from "./follow-process.ts";
+import { Witness } from "./witness.ts";
+import { Workload } from "./workload.ts";
+
+export class SitePair {
+  readonly source: Site;
+  readonly standby: Site;
+  readonly witness: Witness;
+  readonly workload: Workload;
+  /** Whether the source has changed its history since the standby last caught up. */
+  hasParted = false;
+  readonly #processes: FollowProcess[] = [];
+  readonly #agents: Agent[] = [];
+
+  constructor(source: Site, outcomes: Outcomes) {
+    this.source = source;
+    this.standby = new Site(source.environment, source.machines.length, source);
+    this.witness = new Witness(source, this.standby);
+    this.workload = new Workload(source, this.standby, outcomes);
+  }
+
+  start(name: string, command: FollowCommand): FollowProcess {
+    return new FollowProcess(this.source, this.standby, name, command);
+  }
+
+  startAgent(reloads: boolean = false): void {
+    const process = this.start(`agent${this.#processes.length}`, async (parts) => {
+      const agent = new Agent(parts, reloads);
+      await agent.begin();
+      this.#agents.push(agent);
+      await agent.run();
+    });
+    this.#processes.push(process);
+  }
+
+  async endAgents(): Promise<void> {
+    const { random, fail } = this.source.environment;
+    for (const agent of this.#agents.splice(0)) if (random.chance(0.5)) agent.stop().catch(fail);
+    await this.source.sleep(random.int(0, 200));
+    this.source.record("kills the agents");
+    for (const process of this.#processes.splice(0)) process.kill();
+  }
+
+  /** Starts an agent if none runs, as a service manager does. */
+  keepAgent(): void {
+    if (this.#processes.every(({ hasEnded }) => hasEnded)) this.startAgent();
+  }
+
+  /** Rejects with Violation. */
+  async catchUp(): Promise<void> {
+    const { source, witness } = this;
+    const formerMs = witness.notes?.currentMs ?? 0;
+    const isCurrent = (): boolean =>
+      witness.notes?.fault === "" && witness.notes.currentMs > formerMs && witness.areEqual;
+    const hasCaughtUp = await source.until(async () => {
+      this.keepAgent();
+      if (this.hasParted && witness.notes?.fault.includes("--reload")) {
+        await this.endAgents();
+        this.startAgent(true);
+        await source.until(isCurrent, 20_000);
+      }
+      return isCurrent();
+    });
+    check("Standby catches up", hasCaughtUp, () => `it stays behind: ${JSON.stringify(witness.notes)}`);
+    this.hasParted = false;
+  }
+}

@@ -1,0 +1,177 @@
+/** The rounds of a standby run: faults hit the agents and both sides. After their remedies, the standby must catch up. */
+import { check } from "../checks/violation.ts";
+import { FOLLOW_FAULTS, type FollowFault } from "../faults/fault-kinds.ts";
+import type { Outcomes } from "../lifecycle/clients.ts";
+import { emptyVolume, restoreCluster } from "../lifecycle/disasters.ts";
+import type { Machine } from "../lifecycle/machine.ts";
+import type { Site } from "../lifecycle/site.ts";
+import type { Random } from "../../base/random.ts";
+import { FOLLOW_HOST } from "./follow-process.ts";
+import { SitePair } from "./site-pair.ts";
+import { Takeovers } from "./takeovers.ts";
+
+export class StandbyRounds {
+  readonly #pair: SitePair;
+  readonly #random: Random;
+
+  constructor(source: Site, outcomes: Outcomes) {
+    this.#pair = new SitePair(source, outcomes);
+    this.#random = source.environment.random;
+  }
+
+  /** Rejects with Violation. */
+  async run(rounds: number): Promise<void> {
+    const pair = this.#pair;
+    const { source, standby, workload, witness } = pair;
+    const { random, settings, faults, fail } = source.environment;
+    const kinds = FOLLOW_FAULTS.filter((kind) => settings.lifecycle?.includes(kind));
+    await Promise.all([source.create(), standby.create()]);
+    await workload.write();
+    workload.probe(witness).catch(fail);
+    for (let round = 0; round < rounds; round++) {
+      for (const kind of random.shuffle(kinds).slice(0, random.int(1, 2))) {
+        pair.keepAgent();
+        source.record(kind);
+        faults.count(kind);
+        await this.#faults[kind]();
+      }
+      await workload.write();
+      await pair.catchUp();
+      faults.count("recovered");
+    }
+    await new Takeovers(pair).run();
+    await pair.endAgents();
+    standby.close();
+  }
+
+  /** Each ends with its remedy. */
+  readonly #faults: Readonly<Record<FollowFault, () => Promise<void>>> = {
+    followerKilled: () => this.#underWrites(() => this.#pair.endAgents()),
+    secondFollower: () => this.#underWrites(() => this.#pair.startAgent()),
+    sideCrashed: async () => {
+      const machines = this.#someOf(this.#anySide());
+      await this.#underWrites(() => {
+        for (const machine of machines) machine[this.#random.pick(["kill", "losePower"] as const)]();
+      });
+      for (const machine of machines) machine.start();
+    },
+    sideCutOff: async () => {
+      const { cutOff } = this.#pair.source;
+      const hosts = this.#random.chance(0.2)
+        ? [FOLLOW_HOST]
+        : this.#someOf(this.#anySide()).map(({ host }) => host);
+      await this.#underWrites(() => hosts.forEach((host) => cutOff.add(host)));
+      cutOff.clear();
+    },
+    standbyDiskFull: async () => {
+      const disks = this.#someOf(this.#pair.standby).map(({ drive }) => drive.disk);
+      await this.#underWrites(() => disks.forEach((disk) => (disk.capacityBytes = disk.usedBytes)));
+      for (const disk of disks) disk.capacityBytes = Infinity;
+    },
+    loadDisturbed: async () => {
+      await this.#reloadUntil(
+        (machine) => (this.#pair.witness.states.get(machine)?.store.staged.count ?? 0) > 0,
+      );
+      await this.#faults[
+        this.#random.pick(["followerKilled", "sideCrashed", "sideCutOff", "standbyDiskFull"] as const)
+      ]();
+    },
+    stagedPartDamaged: async () => {
+      // A single member has no other copy.
+      if (this.#pair.standby.machines.length === 1) return;
+      await this.#reloadUntil((machine) => this.#damageStagedPart(machine));
+      await this.#pair.catchUp();
+    },
+    compactionMissed: async () => {
+      await this.#pair.endAgents();
+      await this.#pair.workload.write();
+      await this.#pair.workload.compact();
+    },
+    sourceRestored: () => this.#part(() => restoreCluster(this.#pair.source)),
+    sourceRolledBack: async () => {
+      const { source, workload } = this.#pair;
+      const copies = new Map(source.machines.map((machine) => [machine, machine.drive.volume.copy()]));
+      await workload.write();
+      await this.#part(() => {
+        for (const [machine, copy] of copies) {
+          machine.kill();
+          machine.drive.mount(copy);
+        }
+      });
+    },
+    sourceEmptied: async () => {
+      const pair = this.#pair;
+      const { source, witness, workload } = pair;
+      await source.require("the source has a key", () => workload.putKept());
+      // An agent with --reload may replace anything.
+      await pair.endAgents();
+      await pair.catchUp();
+      const { loads } = witness;
+      const initialCluster = source.machines.map(({ address }) => address);
+      await this.#part(() => {
+        for (const machine of source.machines) {
+          emptyVolume(source, machine);
+          machine.flags = { initialCluster, state: "new", autoRejoin: false, forceNewCluster: false };
+        }
+      });
+      pair.keepAgent();
+      await source.sleep(5000);
+      check(
+        "Standby is true",
+        witness.loads === loads,
+        () => "a source that lost its data has replaced the standby's",
+      );
+    },
+  };
+
+  /** Gives the source another history. The agent may return only when that has passed the standby's revision. */
+  async #part(replace: () => Promise<void> | void): Promise<void> {
+    const pair = this.#pair;
+    const { source, workload } = pair;
+    if (this.#random.chance(0.5)) await pair.endAgents();
+    await replace();
+    [pair.hasParted, workload.kept] = [true, []];
+    for (const machine of source.machines) machine.start();
+    for (const machine of source.machines) await source.adopt(machine);
+    await workload.write();
+    await workload.write();
+  }
+
+  async #underWrites(strike: () => Promise<void> | void): Promise<void> {
+    const { source, workload } = this.#pair;
+    await Promise.all([workload.write(), source.sleep(this.#random.skewed(1, 400)).then(strike)]);
+    await source.sleep(this.#random.pick([0, 1000, 4000]));
+  }
+
+  /** Begins a load, and waits until the condition holds for a member of the standby, or the load is over. */
+  async #reloadUntil(holds: (machine: Machine) => boolean): Promise<void> {
+    const { standby, witness } = this.#pair;
+    await this.#pair.endAgents();
+    this.#pair.startAgent(true);
+    const [{ loads }, endMs] = [witness, standby.clock.nowMs() + 5000];
+    while (witness.loads === loads && standby.clock.nowMs() < endMs && !standby.machines.some(holds))
+      await standby.sleep(20);
+  }
+
+  /** Returns false unless the first part is in a file of values. */
+  #damageStagedPart(machine: Machine): boolean {
+    const part = machine.isServing && this.#pair.witness.states.get(machine)?.store.staged.read(0);
+    if (!part) return false;
+    for (const { name, file } of machine.drive.volume.dataFiles().toReversed()) {
+      const offset = name.endsWith(".values") ? Buffer.from(file.read()).lastIndexOf(part) : -1;
+      if (offset < 0) continue;
+      this.#pair.standby.record(`damages a staged part in ${name} at ${machine.host}`);
+      file.overwrite(offset, new Uint8Array(part.length));
+      return true;
+    }
+    return false;
+  }
+
+  #anySide(): Site {
+    return this.#random.chance(0.6) ? this.#pair.standby : this.#pair.source;
+  }
+
+  #someOf({ machines }: Site): readonly Machine[] {
+    return this.#random.shuffle(machines).slice(0, this.#random.pick([1, 1, 2, machines.length]));
+  }
+}

@@ -1,0 +1,144 @@
+/** Judges Y1 to Y5 by the states of all members after each entry. It uses no code of the agent. */
+import type { KeyVersion } from "../../engine/kv/key-version.ts";
+import { KvStateMachine } from "../../engine/kv/state-machine.ts";
+import { ALL_KEYS } from "../../engine/kv/store/revision-store.ts";
+import { codecOf } from "../../net/wire/definition.ts";
+import type { StandbyNotes } from "../../net/wire/wire.ts";
+import { createEngine } from "../../server/engine.ts";
+import { check } from "../checks/violation.ts";
+import type { Machine } from "../lifecycle/machine.ts";
+import type { Site } from "../lifecycle/site.ts";
+
+const HASH_EVERY_ENTRIES = 8;
+
+type Version = Pick<
+  KeyVersion,
+  "key" | "valueChecksum" | "createRevision" | "modRevision" | "version" | "lease"
+>;
+
+export class Witness {
+  /** Of the last process of each machine. */
+  readonly states: Map<Machine, KvStateMachine> = new Map();
+  /** The latest ones. */
+  notes: StandbyNotes | null = null;
+  loads = 0;
+  isOpen = false;
+  /** Whether the operator has agreed to lose the last writes. */
+  acceptsLoss = false;
+  readonly #source: Site;
+  readonly #standby: Site;
+  /** The keys at every revision of every history of the source. */
+  readonly #past = new Set([textOf(1, [])]);
+  /** By index. */
+  readonly #hashes = new Map<number, string>();
+  #last = { index: 0, step: "", content: "" };
+
+  constructor(source: Site, standby: Site) {
+    [this.#source, this.#standby] = [source, standby];
+    this.#observe(source, (state) => this.#past.add(keysOf(state)));
+    this.#observe(standby, (state, host) => this.#judge(state, host));
+  }
+
+  /** Whether all members of both sides have the same keys, leases and users. */
+  get areEqual(): boolean {
+    const areServing = this.#standby.machines.every(({ isServing }) => isServing);
+    return areServing && this.loads > 0 && new Set(this.states.values().map(contentOf)).size === 1;
+  }
+
+  checkServed(host: string, revision: number, versions: readonly Version[]): void {
+    this.#checkKeys(host, textOf(revision, versions));
+  }
+
+  #checkKeys(host: string, keys: string): void {
+    check("Standby is true", this.#past.has(keys), () => `the source never had the keys of ${host}: ${keys}`);
+  }
+
+  #observe({ machines, environment }: Site, applied: (state: KvStateMachine, host: string) => void): void {
+    for (const machine of machines) {
+      machine.system = {
+        createEngine: (parts) => {
+          const state = new KvStateMachine(undefined, environment.settings.store);
+          const record = state.record.bind(state);
+          state.record = (entry) => {
+            record(entry);
+            try {
+              applied(state, machine.host);
+            } catch (error) {
+              environment.fail(error);
+            }
+          };
+          this.states.set(machine, state);
+          return createEngine({ ...parts, machine: state });
+        },
+      };
+    }
+  }
+
+  #judge(state: KvStateMachine, host: string): void {
+    const [index, { standby }] = [state.appliedIndex, state.clusterInfo];
+    if (standby === null) return;
+    if (index % HASH_EVERY_ENTRIES === 0) {
+      const hash = hashOf(state);
+      check(
+        "Equal hashes",
+        this.#hashes.getOrInsert(index, hash) === hash,
+        () => `${host} differs at entry ${index}`,
+      );
+    }
+    if (!standby.isOpen) this.#checkKeys(host, keysOf(state));
+    if (index <= this.#last.index || this.isOpen) return;
+    const [step, content] = [`${standby.agent} ${standby.sequence}`, contentOf(state)];
+    const isPassive = step !== this.#last.step || content === this.#last.content;
+    check("Standby is passive", isPassive, () => `entry ${index} is no new step, but changes ${host}`);
+    this.#last = { index, step, content };
+    [this.loads, this.isOpen] = [standby.loads, standby.isOpen];
+    this.notes = codecOf("raft.StandbyNotes").decode(Buffer.from(standby.notes, "base64"));
+    check("Standby is true", this.notes.differentRevision === 0, () => "a false difference is reported");
+    if (standby.isOpen) this.#judgeOpening(content);
+  }
+
+  #judgeOpening(content: string): void {
+    const { machines, network } = this.#source;
+    for (const { address, host } of machines)
+      check("Takeover is safe", !network.ports.has(address), () => `the standby opens while ${host} runs`);
+    const [wanted] = machines
+      .flatMap((machine) => this.states.get(machine) ?? [])
+      .toSorted((a, b) => b.appliedIndex - a.appliedIndex)
+      .map(contentOf);
+    check(
+      "Takeover is safe",
+      this.acceptsLoss || content === wanted,
+      () => `the standby opens with\n${content}\nbut the source had\n${wanted}`,
+    );
+  }
+}
+
+function hashOf(state: KvStateMachine): string {
+  const hashing = state.hash();
+  let hash: string | null = null;
+  while (hash === null) hash = hashing.step();
+  hashing.release();
+  return hash;
+}
+
+function contentOf(state: KvStateMachine): string {
+  const { store, auth } = state;
+  const leases = Array.from(store.leases.all(), ({ id, ttlSeconds }) => `${id}:${ttlSeconds}`).toSorted();
+  const users = Array.from(auth.users, ([name, { roles }]) => `${name}:${roles.join("+")}`).toSorted();
+  return `${keysOf(state)}\nleases ${leases.join()}\nusers ${users.join()}, enabled: ${auth.isEnabled}`;
+}
+
+function keysOf({ store, revision }: KvStateMachine): string {
+  return textOf(
+    revision,
+    [...store.versionsAt(ALL_KEYS, revision)].filter((each) => each !== null),
+  );
+}
+
+function textOf(revision: number, versions: readonly Version[]): string {
+  const texts = versions.map(
+    ({ key, valueChecksum, createRevision, modRevision, version, lease }) =>
+      `${key}=${valueChecksum}/${createRevision}/${modRevision}/${version}/${lease}`,
+  );
+  return `revision ${revision}: ${texts.join(" ")}`;
+}

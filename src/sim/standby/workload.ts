@@ -1,0 +1,145 @@
+/** The clients of a standby run. They change the source, and judge the answers of the standby. */
+import { crc32 } from "node:zlib";
+import type { Field } from "../../base/protobuf/message-writer.ts";
+import { check } from "../checks/violation.ts";
+import type { Outcomes } from "../lifecycle/clients.ts";
+import type { Site } from "../lifecycle/site.ts";
+import {
+  compact,
+  grant,
+  headerOf,
+  keepAlive,
+  keyValueOf,
+  nested,
+  request,
+  revoke,
+  type EtcdRequest,
+} from "../world/clients/etcd-messages.ts";
+import type { Witness } from "./witness.ts";
+
+const EVERY_KEY: readonly Field[] = [
+  [1, "\0"],
+  [2, "\0"],
+];
+const SERIALIZABLE: Field = [7, 1];
+
+export class Workload {
+  /** The acknowledged keys that nothing deletes. */
+  kept: string[] = [];
+  /** A takeover tells the operator not to. */
+  changesUsers = true;
+  readonly #source: Site;
+  readonly #standby: Site;
+  readonly #outcomes: Outcomes;
+  #serial = 0;
+  /** Of the last acknowledged change. */
+  #revision = 1;
+
+  constructor(source: Site, standby: Site, outcomes: Outcomes) {
+    [this.#source, this.#standby, this.#outcomes] = [source, standby, outcomes];
+  }
+
+  async write(): Promise<void> {
+    const { random } = this.#source.environment;
+    const calls: Promise<boolean>[] = [];
+    for (let left = random.int(3, 12); left > 0; left--) {
+      calls.push(random.chance(0.1) ? this.putKept() : this.#send(this.#randomChange()));
+      await this.#source.sleep(random.skewed(2, 150));
+    }
+    await Promise.all(calls);
+  }
+
+  async putKept(): Promise<boolean> {
+    const key = `kept${(this.#serial += 1)}`;
+    const isDone = await this.#send(request("KV/Put", [1, key], [2, key]));
+    if (isDone) this.kept.push(key);
+    return isDone;
+  }
+
+  compact(): Promise<boolean> {
+    return this.#send(compact(this.#revision));
+  }
+
+  /** Calls the standby until it opens. Rejects with Violation. */
+  async probe(witness: Witness): Promise<void> {
+    const site = this.#standby;
+    const { random } = site.environment;
+    for (;;) {
+      await site.sleep(random.int(50, 800));
+      const machine = random.pick(site.machines);
+      const state = witness.states.get(machine);
+      if (state === undefined || state.clusterInfo.standby === null) continue;
+      const past = random.pick([0, random.int(1, state.revision)]);
+      const forbidden = random.pick([this.#randomChange(), keepAlive(1n), request("KV/Range", ...EVERY_KEY)]);
+      const read = await site.call(machine, request("KV/Range", ...EVERY_KEY, [4, past], SERIALIZABLE));
+      if (witness.isOpen) return;
+      if (typeof read !== "string") {
+        const versions = read
+          .messages(2)
+          .map(keyValueOf)
+          .map((pair) => Object.assign(pair, { valueChecksum: crc32(pair.value) }));
+        witness.checkServed(machine.host, past || headerOf(read).revision, versions);
+      }
+      const isRefused = typeof (await site.call(machine, forbidden)) === "string";
+      check(
+        "Standby is passive",
+        isRefused || witness.isOpen,
+        () => `${machine.host} serves ${forbidden.method}`,
+      );
+    }
+  }
+
+  /** Rejects with Violation unless every member of the former standby takes writes, and has the kept keys. */
+  async checkMoved(): Promise<void> {
+    const site = this.#standby;
+    for (const machine of site.machines) {
+      await site.require(`${machine.host} serves clients`, async () => {
+        const put = await site.call(machine, request("KV/Put", [1, "moved"]));
+        const read = await site.call(machine, request("KV/Range", ...EVERY_KEY));
+        if (typeof put === "string" || typeof read === "string") return false;
+        const values = new Set(read.messages(2).map((pair) => keyValueOf(pair).value));
+        const lost = this.kept.filter((key) => !values.has(key));
+        check("Takeover is safe", lost.length === 0, () => `${machine.host} lacks ${lost.join(", ")}`);
+        return true;
+      });
+    }
+  }
+
+  async #send(change: EtcdRequest): Promise<boolean> {
+    const site = this.#source;
+    const answer = await site.call(site.environment.random.pick(site.machines), change);
+    const isDone = site.isGenuine(answer);
+    this.#outcomes[isDone ? "done" : "unknown"] += 1;
+    if (isDone) this.#revision = headerOf(answer).revision;
+    return isDone;
+  }
+
+  /** Each value is unique, so two histories have no put in common after they part. */
+  #randomChange(): EtcdRequest {
+    const { random } = this.#source.environment;
+    const [number, lease] = [random.int(1, 6), BigInt(random.int(1, 2))];
+    const value = `value${(this.#serial += 1)}`.padEnd(random.skewed(1, 100), ".");
+    const pairAt = (offset: number): Field[] => [
+      [1, `hot${number + offset}`],
+      [2, value],
+    ];
+    if (this.changesUsers && random.chance(0.08)) {
+      const name: Field = [1, `user${random.int(1, 2)}`];
+      return random.pick([
+        request("Auth/UserAdd", name, nested(3, [1, 1])),
+        request("Auth/UserDelete", name),
+      ]);
+    }
+    if (random.chance(0.04)) return revoke(lease);
+    return random.pick([
+      request("KV/Put", ...pairAt(0)),
+      request("KV/Put", ...pairAt(1), [3, lease]),
+      request(
+        "KV/Txn",
+        ...random.shuffle([0, 1, 2]).map((offset) => nested(2, nested(2, ...pairAt(offset)))),
+      ),
+      request("KV/DeleteRange", [1, `hot${number}`], [2, `hot${number + 2}`]),
+      grant(lease, random.pick([2, 5, 600])),
+    ]);
+  }
+}

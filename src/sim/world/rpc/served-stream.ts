@@ -1,0 +1,70 @@
+import type { Content } from "../../../net/grpc/http2/stream.ts";
+import { PREFIX_BYTES, prefixOf } from "../../../net/grpc/message.ts";
+import type { LongMessage } from "../../../net/grpc/server/server-call.ts";
+import { PAUSE_MS, ServedCall } from "./served-call.ts";
+
+/** The server's end of a call with one request and many responses. The client always has room for them. */
+export class ServedStream extends ServedCall {
+  onMessage: (message: Buffer) => void = () => {};
+  onCancelled: (() => void) | null = null;
+  readonly #queue: { readonly rest: Iterator<Uint8Array>; readonly release: LongMessage["release"] }[] = [];
+  /** The beginning of the next message. */
+  #partial: Buffer = Buffer.alloc(0);
+
+  override send(content: Content): void {
+    this.#add([typeof content === "function" ? content() : content]);
+  }
+
+  sendPart(content: Content): void {
+    this.send(content);
+  }
+
+  sendHeaders(): void {}
+
+  override sendLong({ byteLength, pieces, release }: LongMessage): void {
+    this.send(prefixOf(byteLength));
+    this.#add(pieces, release);
+  }
+
+  override end(): void {
+    this.#add([], () => super.end());
+  }
+
+  cancel(): void {
+    if (this.isOver) return;
+    this.isOver = true;
+    this.onCancelled?.();
+    this.handler?.cancelled();
+  }
+
+  #add(pieces: Iterable<Uint8Array>, release?: () => void): void {
+    this.#queue.push({ rest: pieces[Symbol.iterator](), release });
+    if (this.isDrained) this.clock.defer(() => this.#flush());
+    this.isDrained = false;
+  }
+
+  #flush(): void {
+    this.orFail(() => {
+      while (this.#queue[0] !== undefined && !this.isOver) {
+        const piece = this.#queue[0].rest.next();
+        if (piece.done === true) this.#queue.shift()?.release?.();
+        else if (piece.value.length === 0) return;
+        else this.#write(piece.value);
+      }
+    });
+    if (this.isOver) for (const { release } of this.#queue.splice(0)) release?.();
+    this.isDrained = this.#queue.length === 0;
+    if (this.isDrained) this.handler?.drained();
+    else this.clock.setTimer(PAUSE_MS, () => this.#flush());
+  }
+
+  #write(bytes: Uint8Array): void {
+    this.#partial = Buffer.concat([this.#partial, bytes]);
+    while (this.#partial.length >= PREFIX_BYTES) {
+      const end = PREFIX_BYTES + this.#partial.readUInt32BE(1);
+      if (end > this.#partial.length) return;
+      this.onMessage(this.#partial.subarray(PREFIX_BYTES, end));
+      this.#partial = this.#partial.subarray(end);
+    }
+  }
+}

@@ -1,0 +1,15 @@
+import { expect, setDefaultTimeout, test } from "bun:test";
+import { settingsOf } from "../../src/sim/settings.ts";
+import { simulate } from "../../src/sim/simulation.ts";
+
+/** Only a run that hangs takes this long. */
+setDefaultTimeout(1_200_000);
+
+test("Y1 to Y5: a simulated standby follows and takes over, in the same way every time", () => {
+  const seed = 22;
+  const settings = { ...settingsOf(seed), servers: 1, faultPhaseUs: 1_000_000 };
+  expect(settings.lifecycle).toContain("takeoverKilled");
+  const { violation, hash } = simulate({ seed, settings });
+  expect(violation).toBeNull();
+  expect(simulate({ seed, settings }).hash).toBe(hash);
+});
