@@ -204,6 +204,8 @@ function configOf({ snapshot, history }: SimulationSettings): Config {
     // Half as many heartbeats as by default: they are most of the events of a run.
     raft: { tickMs: 100, heartbeatMs: 200, electionTimeoutMinMs: 400, electionTimeoutMaxMs: 700 },
     hasAccounting: false,
+    // These warnings depend on the real time, and the journal would write them to the simulated disk.
+    slow: { callMs: Infinity, applyMs: Infinity },
     history: { ...config.history, revisions: Math.max(30, history.revisions) },
     snapshot: { ...config.snapshot, entries, keepEntries: snapshot.keepEntries },
   };
