@@ -102,6 +102,7 @@ export const FOLLOW_FAULTS = [
   "sideCutOff",
   "standbyDiskFull",
   "loadDisturbed",
+  "rejoinDuringLoad",
   "stagedPartDamaged",
   "compactionMissed",
   "sourceRestored",

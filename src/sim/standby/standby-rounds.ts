@@ -1,4 +1,6 @@
 /** The rounds of a standby run: faults hit the agents and both sides. After their remedies, the standby must catch up. */
+import { nullIfExpected } from "../../base/errors.ts";
+import { RpcClient } from "../../net/rpc-client.ts";
 import { check } from "../checks/violation.ts";
 import { FOLLOW_FAULTS, type FollowFault } from "../faults/fault-kinds.ts";
 import type { Outcomes } from "../lifecycle/clients.ts";
@@ -69,12 +71,28 @@ export class StandbyRounds {
       for (const disk of disks) disk.capacityBytes = Infinity;
     },
     loadDisturbed: async () => {
-      await this.#reloadUntil(
-        (machine) => (this.#pair.witness.states.get(machine)?.store.staged.count ?? 0) > 0,
-      );
+      await this.#reloadUntil((machine) => this.#hasStaged(machine));
       await this.#faults[
         this.#random.pick(["followerKilled", "sideCrashed", "sideCutOff", "standbyDiskFull"] as const)
       ]();
+    },
+    rejoinDuringLoad: async () => {
+      const { standby } = this.#pair;
+      if (standby.machines.length === 1) return;
+      await this.#reloadUntil((machine) => this.#hasStaged(machine));
+      // The new member then needs a snapshot, which has the staged parts.
+      await Promise.all(
+        standby.machines.map(({ address }) => {
+          const client = new RpcClient("KeyValueStore", address, standby.authenticator.asServer);
+          return client.call("TakeSnapshot", { withoutLeader: true }, 1000).catch(nullIfExpected);
+        }),
+      );
+      const machine = this.#random.pick(standby.machines);
+      emptyVolume(standby, machine);
+      machine.flags.state = "rejoin";
+      machine.flags.initialCluster = standby.machines.map(({ address }) => address);
+      machine.start();
+      await standby.require(`${machine.host} votes again`, () => standby.votes(machine));
     },
     stagedPartDamaged: async () => {
       // A single member has no other copy.
@@ -151,6 +169,10 @@ export class StandbyRounds {
     const [{ loads }, endMs] = [witness, standby.clock.nowMs() + 5000];
     while (witness.loads === loads && standby.clock.nowMs() < endMs && !standby.machines.some(holds))
       await standby.sleep(20);
+  }
+
+  #hasStaged(machine: Machine): boolean {
+    return (this.#pair.witness.states.get(machine)?.store.staged.count ?? 0) > 0;
   }
 
   /** Returns false unless the first part is in a file of values. */
