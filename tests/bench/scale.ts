@@ -12,6 +12,9 @@
  *   -only quiet                   [-quiet 15s]
  *   -only accounting,limited,du   [-load 5s]
  *   -only top,accounting-memory
+ *   -only follow-lag              [-load 5s]
+ *   -only follow-small
+ *   -only follow-large            [-keys 250000]
  *
  * `make sweep` passes -sweep, which runs scale/sweep.go instead of the steps.
  *

@@ -21,12 +21,8 @@ type agent struct {
 
 // startAgent returns when the archive has all that the cluster has.
 func (t *trial) startAgent() *agent {
-	var addresses []string
-	for _, member := range t.numbers() {
-		addresses = append(addresses, strings.TrimPrefix(clientURL(member), "http://"))
-	}
 	a := &agent{archive: must(os.MkdirTemp(filepath.Dir(t.directory), "archive")), ended: make(chan struct{})}
-	a.process = exec.Command(must(filepath.EvalSymlinks(t.program)), "backup", "run", a.archive, "--address", strings.Join(addresses, ","))
+	a.process = exec.Command(must(filepath.EvalSymlinks(t.program)), "backup", "run", a.archive, "--address", t.addresses())
 	log := must(os.Create(a.archive + ".log"))
 	defer log.Close()
 	a.process.Stdout, a.process.Stderr = log, log

@@ -101,6 +101,15 @@ func (c *cluster) numbers() (all []int) {
 	return all
 }
 
+// addresses returns the value of --address.
+func (c *cluster) addresses() string {
+	var addresses []string
+	for _, member := range c.numbers() {
+		addresses = append(addresses, strings.TrimPrefix(clientURL(member), "http://"))
+	}
+	return strings.Join(addresses, ",")
+}
+
 func (c *cluster) start(member int) {
 	name := fmt.Sprint("m", member)
 	numbers, state := c.numbers(), "new"

@@ -41,6 +41,9 @@ var goalSteps = []goalStep{
 	{"du", sizesOfMany},
 	{"limited", limitedFlood},
 	{"accounting-memory", accountingMemory},
+	{"follow-lag", followLag},
+	{"follow-small", followSmall},
+	{"follow-large", followLarge},
 }
 
 // smallValue is the size of a value where the cost of a call counts, which large values would hide.
@@ -181,15 +184,15 @@ func agentCPU(program, directory string) (goals []goal) {
 	return goals
 }
 
-// fillQuickly writes the keys with transactions.
-func (t *trial) fillQuickly() {
+// fillQuickly writes `count` keys with transactions.
+func (t *trial) fillQuickly(count int) {
 	batch := max(1, min(100, (1<<19)/max(1, *valueSize)))
 	places := make(chan struct{}, 8)
-	t.each((*keys+batch-1)/batch, func(ctx context.Context, i int) error {
+	t.each((count+batch-1)/batch, func(ctx context.Context, i int) error {
 		places <- struct{}{}
 		defer func() { <-places }()
 		var puts []etcd.Op
-		for n := i * batch; n < min(*keys, (i+1)*batch); n++ {
+		for n := i * batch; n < min(count, (i+1)*batch); n++ {
 			puts = append(puts, etcd.OpPut(key(n), value(n)))
 		}
 		_, err := t.client.Txn(ctx).Then(puts...).Commit()
@@ -227,7 +230,7 @@ func restoreTime(program, directory string) []goal {
 	}
 
 	t := launch(&cluster{program: program, size: 1}, directory)
-	t.fillQuickly()
+	t.fillQuickly(*keys)
 	a := t.startAgent()
 	t.writeLater()
 	a.catchUp(t)
@@ -240,7 +243,7 @@ func restoreTime(program, directory string) []goal {
 	})
 
 	t = launch(&cluster{program: filepath.Join(*tools, "etcd"), size: 1}, directory)
-	t.fillQuickly()
+	t.fillQuickly(*keys)
 	t.writeLater()
 	revision = t.revision()
 	file := must(os.Create(filepath.Join(directory, "snapshot")))
@@ -266,7 +269,7 @@ func restoreTime(program, directory string) []goal {
 func agentMemory(program, directory string) []goal {
 	t := launch(&cluster{program: program, size: 1}, directory)
 	defer t.end()
-	t.fillQuickly()
+	t.fillQuickly(*keys)
 	a := t.startAgent()
 	defer a.kill()
 	afterBase := statusMB(a.process, "VmHWM")

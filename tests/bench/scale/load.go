@@ -9,7 +9,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -23,11 +22,7 @@ const listPrefix, listKeys, listValue = "/registry/reports/", 250, 4000
 
 // raftkv runs a command against the cluster, and returns its output.
 func (t *trial) raftkv(arguments ...string) []byte {
-	var addresses []string
-	for _, member := range t.numbers() {
-		addresses = append(addresses, strings.TrimPrefix(clientURL(member), "http://"))
-	}
-	command := exec.Command(must(filepath.EvalSymlinks(t.program)), append(arguments, "--address", strings.Join(addresses, ","))...)
+	command := exec.Command(must(filepath.EvalSymlinks(t.program)), append(arguments, "--address", t.addresses())...)
 	command.Stderr = os.Stderr
 	return must(command.Output())
 }

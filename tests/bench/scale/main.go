@@ -35,7 +35,7 @@ var (
 	bun         = flag.String("bun", "bun", "the executable of Bun, for the step accounting-memory")
 	scripts     = flag.String("scripts", "..", "the directory of accounting-memory.ts")
 	earlier     = flag.String("earlier", "", "an executable of RaftKV without times and authors, for the step stamps")
-	loadFor     = flag.Duration("load", 5*time.Second, "how long the steps lost, stamps, agent-cpu, accounting and limited load a cluster")
+	loadFor     = flag.Duration("load", 5*time.Second, "how long the steps lost, stamps, agent-cpu, accounting, limited and follow-lag load a cluster")
 	laterWrites = flag.Int("later", 100_000, "puts after the first base, in the steps restore and agent-memory")
 	quietFor    = flag.Duration("quiet", 15*time.Second, "how long the step quiet waits")
 )
