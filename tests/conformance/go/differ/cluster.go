@@ -22,14 +22,18 @@ import (
 	"google.golang.org/grpc/backoff"
 )
 
-// A member is one process, and one connection to it: etcd, a server of RaftKV, or a frontend.
+// A member is one process, and one connection to it: etcd, a server of RaftKV, or a frontend. A command has no connection.
 type member struct {
 	name, url, peerURL, dir string
 	args                    []string
 	conn                    *grpc.ClientConn
 	process                 *os.Process
 	exited                  chan struct{}
-	up                      atomic.Bool
+	// The result of the process, once it has exited.
+	exitError error
+	// Whether the process is expected to end by itself.
+	mayEnd atomic.Bool
+	up     atomic.Bool
 	// The last token of each user. The members of a cluster share them.
 	tokens *sync.Map
 }
@@ -126,7 +130,8 @@ func (m *member) start() {
 	m.up.Store(true)
 	go func() {
 		err := command.Wait()
-		unasked := m.up.Load()
+		m.exitError = err
+		unasked := m.up.Load() && (err != nil || !m.mayEnd.Load())
 		close(exited)
 		if unasked {
 			fail("%s has ended by itself (%v):\n%s", m.name, err, m.logTail())
