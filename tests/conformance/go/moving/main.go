@@ -49,6 +49,12 @@ func main() {
 	var writes int
 	long.hold(newSession(), func() {
 		workers.Go(func() { writes = write(running, connect()) })
+		workers.Go(func() {
+			for running.Err() == nil {
+				long.tryAsNewcomer()
+				time.Sleep(time.Second / 2)
+			}
+		})
 		for range contenders {
 			workers.Go(func() { long.hold(newSession(), func() {}) })
 			workers.Go(func() {
@@ -114,6 +120,22 @@ func (l *lock) hold(session *concurrency.Session, work func()) {
 	l.holders.Add(-1)
 	for mutex.Unlock(ctx) != nil {
 		time.Sleep(pause)
+	}
+}
+
+// Old connections stay with a fenced cluster, so only a new one would reach a standby that has opened too early.
+func (l *lock) tryAsNewcomer() {
+	client := connect()
+	defer client.Close()
+	limited, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	session, err := concurrency.NewSession(client, concurrency.WithContext(limited), concurrency.WithTTL(10))
+	if err != nil {
+		return
+	}
+	defer session.Close()
+	if concurrency.NewMutex(session, l.name).TryLock(limited) == nil && l.holders.Load() > 0 {
+		log.Fatalf("%s has two holders", l.name)
 	}
 }
 
