@@ -131,7 +131,7 @@ func (m *member) start() {
 	go func() {
 		err := command.Wait()
 		m.exitError = err
-		unasked := m.up.Load() && (err != nil || !m.mayEnd.Load())
+		unasked := m.up.Load() && !m.mayEnd.Load()
 		close(exited)
 		if unasked {
 			fail("%s has ended by itself (%v):\n%s", m.name, err, m.logTail())

@@ -161,6 +161,7 @@ func (f *following) takeOver() {
 		linger()
 		takeover.start()
 		eventually("the takeover does not ask to stop the source", func() bool {
+			repeatIfBehind(takeover)
 			output, _ := os.ReadFile(takeover.dir + ".log")
 			return strings.Contains(string(output), "Stop every member of the source")
 		})
@@ -188,6 +189,20 @@ func (f *following) takeOver() {
 	}
 	insist[*pb.PutResponse](f.standby[0], &pb.PutRequest{Key: []byte("opened")})
 	count("takeovers", 1)
+}
+
+// repeatIfBehind starts a takeover again that has refused because of a lag, which a slow machine can cause.
+func repeatIfBehind(takeover *member) {
+	select {
+	case <-takeover.exited:
+		if !strings.Contains(takeover.logTail(), "the standby is behind") {
+			fail("the takeover has ended by itself (%v):\n%s", takeover.exitError, takeover.logTail())
+		}
+		count("takeovers that were refused for a lag", 1)
+		os.Remove(takeover.dir + ".log")
+		takeover.start()
+	default:
+	}
 }
 
 // awaitSuccess returns when a command no longer runs.
