@@ -988,6 +988,9 @@ export interface StandbyNotes {
   readonly lagMs: number;
   readonly isIdle: boolean;
   readonly hasParted: boolean;
+  readonly wasUnrelated: boolean;
+  readonly surplusEntries: number;
+  readonly differentMember: string;
 }
 
 export interface StandbyState {

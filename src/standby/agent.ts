@@ -11,7 +11,7 @@ import { latestRevision, STATUS_CALL } from "./calls.ts";
 import { Claim, notesOf } from "./claim.ts";
 import { continuationOf } from "./continuation.ts";
 import { hasText, isPassing, type Link } from "./link.ts";
-import { keptData, load, type LoadReason } from "./loading.ts";
+import { keptData, load } from "./loading.ts";
 import type { FollowParts } from "./parts.ts";
 import { Session } from "./session.ts";
 import { connectSource } from "./source.ts";
@@ -31,18 +31,15 @@ export class Agent {
   readonly #failures: FailureLog;
   #claim: Claim | null = null;
   #source: Link | null = null;
-  /** Why a snapshot must be loaded, whatever the source looks like. */
-  #owedLoad: LoadReason | null;
+
   /** A load that was refused is not tried again before this time. */
   #restUntilMs = -Infinity;
 
-  /** `reloads`: replace the standby's data once, also by that of an unrelated cluster. */
-  constructor(parts: FollowParts, reloads: boolean = false) {
+  constructor(parts: FollowParts) {
     this.#parts = parts;
     this.#standby = new StandbyClient(parts);
     this.#condition = new Condition(parts.clock);
     this.#failures = new FailureLog(parts.clock, parts.log, "follow the source");
-    this.#owedLoad = reloads ? "asked" : null;
   }
 
   /** Makes the cluster a standby, unless it is one. Rejects with RaftKvError if the command looks mistaken. */
@@ -51,7 +48,7 @@ export class Agent {
     const { state } = await this.#standby.read();
     if (state?.isOpen === true) throw notEmpty("has taken over, and is no standby any more");
     using source = await connectSource(parts.source, parts.clock).catch((error: unknown) => {
-      if (isPassing(error) && this.#hasKnownAddress(state) && this.#owedLoad === null) return null;
+      if (isPassing(error) && this.#hasKnownAddress(state)) return null;
       throw error;
     });
     if (source === null) return;
@@ -110,7 +107,7 @@ export class Agent {
         throw new RaftKvError("unavailable", "the cluster is no standby");
       const { isIdle, isTakingOver, reportedMs } = notesOf(state);
       if (state.isOpen || isIdle || state.agent === this.#claim?.agent) return state;
-      if (this.#owedLoad === "asked" && !isTakingOver) return state;
+
       const silenceMs = isTakingOver ? TAKEOVER_SILENCE_MS : SILENCE_MS;
       const step = `${state.agent} ${state.sequence}`;
       // The clocks may differ, and a slow standby may have held up the other agent, too.
@@ -141,11 +138,14 @@ export class Agent {
       if (await claim.release({ fault })) throw error;
       const { state: now } = await this.#standby.read();
       if (now?.agent !== claim.agent) return;
-      const { sourceRevision, sealedMs, hasParted } = claim.notes;
+      const { sourceRevision, sealedMs, hasParted, wasUnrelated } = claim.notes;
       // The source has given a key other numbers than the standby would.
-      const difference = hasText(error, REFUSALS.misfit) ? { differentRevision: now.revision } : {};
+      const difference = hasText(error, REFUSALS.misfit)
+        ? { differentRevision: now.revision, differentMember: "" }
+        : {};
       this.#claim = await Claim.take(parts, this.#standby, now);
-      const seen = now.loads === claim.state.loads ? { sourceRevision, sealedMs, hasParted } : {};
+      const seen =
+        now.loads === claim.state.loads ? { sourceRevision, sealedMs, hasParted, wasUnrelated } : {};
       await this.#claim.release({ fault, ...seen, ...difference });
       throw error;
     }
@@ -156,9 +156,9 @@ export class Agent {
     const parts = this.#parts;
     if (claim.notes.sealedMs > 0 && (await latestRevision(source)) !== claim.state.revision)
       await claim.save({ sealedMs: 0 });
-    const verdict =
-      claim.state.loads === 0 ? "first" : (this.#owedLoad ?? (await continuationOf(source, claim)));
-    if (verdict === "continued") return claim.note({ source: parts.source.addresses, hasParted: false });
+    const verdict = claim.state.loads === 0 ? "first" : await continuationOf(source, claim);
+    if (verdict === "continued")
+      return claim.note({ source: parts.source.addresses, hasParted: false, wasUnrelated: false });
     await this.#requireOnlySource(claim.state);
     await claim.save({
       sealedMs: 0,
@@ -166,7 +166,7 @@ export class Agent {
       hasParted: claim.notes.hasParted || verdict === "parted",
     });
     if (verdict === "different") {
-      claim.note({ differentRevision: claim.state.revision });
+      claim.note({ differentRevision: claim.state.revision, differentMember: source.address });
       throw keptData(`the source at ${source.address} has the same changes, but other keys`);
     }
     const startMs = parts.clock.nowMs();
@@ -176,7 +176,6 @@ export class Agent {
         this.#restUntilMs = nowMs + Math.min(parts.compareEveryMs, REST_FACTOR * (nowMs - startMs));
       throw error;
     });
-    this.#owedLoad = null;
   }
 
   #hasKnownAddress(state: StandbyState | null): boolean {
@@ -185,7 +184,7 @@ export class Agent {
 
   /** A cluster that was restored for a drill has a common past with the standby, too. */
   async #requireOnlySource(state: StandbyState): Promise<void> {
-    if (this.#owedLoad === "asked" || this.#hasKnownAddress(state)) return;
+    if (this.#hasKnownAddress(state)) return;
     const { source } = notesOf(state);
     if (!(await Promise.all(source.map(this.#parts.probePort))).includes("open")) return;
     const why = `the standby follows the source at ${source.join(",")}, which still runs`;

@@ -21,13 +21,18 @@ export class Comparison {
 
   /** Compares the next page. The standby chooses its end, because etcd would count all further keys for each page. */
   async advance(source: Callee, standby: Callee, revision: Revision): Promise<void> {
+    try {
+      await this.#comparePage(source, standby, revision);
+    } catch (error) {
+      if (!isTooLarge(error) || this.#limit === 1) throw error;
+      this.#limit = 1;
+    }
+  }
+
+  async #comparePage(source: Callee, standby: Callee, revision: Revision): Promise<void> {
     const limit = this.#limit;
     const page = { ...ALL_KEYS, key: this.#start, revision, limit, serializable: true };
-    const own = await standby.call(RPCS.range, page, LONG_CALL_MS).catch((error: unknown) => {
-      if (!isTooLarge(error) || limit === 1) throw error;
-      this.#limit = 1;
-    });
-    if (own === undefined) return;
+    const own = await standby.call(RPCS.range, page, LONG_CALL_MS);
     const last = own.more ? own.kvs.at(-1) : undefined;
     const end = last === undefined ? ALL_KEYS.range_end : Buffer.concat([last.key, Buffer.of(0)]);
     const { kvs } = await source.call(

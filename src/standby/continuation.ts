@@ -1,7 +1,7 @@
 /** Finds out whether a new connection to the source continues the history of the standby (Y3). A restore of etcd can keep its cluster id. */
 import { createHash } from "node:crypto";
 import type { Revision } from "../engine/kv/key-version.ts";
-import { latestRevision } from "./calls.ts";
+import { latestRevision, STATUS_CALL } from "./calls.ts";
 import { changesAfter, Compacted } from "./changes.ts";
 import type { Claim } from "./claim.ts";
 import { lookEqual } from "./comparison.ts";
@@ -34,10 +34,17 @@ export async function continuationOf(source: Link, { standby, state, notes }: Cl
   try {
     if (await lookEqual(source, standby, revision, isShort ? Infinity : undefined)) return "continued";
   } catch (error) {
-    if (hasText(error, "mvcc: required revision has been compacted")) return "compacted";
+    if (hasText(error, "mvcc: required revision has been compacted"))
+      return (await hasShorterLog(source, notes.surplusEntries)) ? "parted" : "compacted";
     throw error;
   }
   return isShort ? "parted" : "different";
+}
+
+/** The revision is read first, so writes in between only add to the surplus. */
+async function hasShorterLog(source: Link, surplusEntries: number): Promise<boolean> {
+  const revision = await latestRevision(source);
+  return Number((await source.call(STATUS_CALL, {})).raftIndex) - revision < surplusEntries;
 }
 
 async function digestOf(

@@ -8,9 +8,9 @@ import type { RecordHead } from "../engine/kv/store/value-segment.ts";
 import { pause, type Clock } from "../engine/node/clock.ts";
 import { versionsIn } from "../etcd-files/import-keys.ts";
 import { RPCS } from "../sdk/rpcs.ts";
-import { countKeys } from "./calls.ts";
+import { countKeys, ALL_KEYS } from "./calls.ts";
 import type { Claim } from "./claim.ts";
-import type { Link } from "./link.ts";
+import { type Link, LONG_CALL_MS } from "./link.ts";
 import type { SourceSnapshot } from "./snapshot.ts";
 
 const MAX_SAMPLES = 256;
@@ -29,9 +29,9 @@ export async function isKin(
 ): Promise<boolean> {
   const { standby, state, notes } = claim;
   const { revision, compactedRevision } = state;
-  /** The last revision at which both have made the same change, and have created the same key. */
-  let [sameChange, sameCreation] = [0, 0];
-  let isContradicted = false;
+  /** The last revision at which both have made the same change. */
+  let sameChange = 0;
+  let [isContradicted, hasSurvivor] = [false, false];
   for (const { key, createRevision, modRevision, valueChecksum } of await samplesOf(
     snapshot,
     revision,
@@ -39,19 +39,22 @@ export async function isKin(
   )) {
     const at = Math.min(revision, Math.max(modRevision, compactedRevision));
     const [own] = (await standby.call(RPCS.range, { key, revision: at, serializable: true })).kvs;
+    hasSurvivor ||= Number(own?.create_revision) === createRevision;
     const ownRevision = Number(own?.mod_revision ?? Infinity);
     if (own !== undefined && ownRevision === modRevision && crc32(own.value) === valueChecksum)
       sameChange = modRevision;
     else if (at === modRevision || ownRevision === modRevision) isContradicted = true;
-    else if (Number(own?.create_revision) === createRevision)
-      sameCreation = Math.max(sameCreation, createRevision);
-    else isContradicted ||= at < modRevision;
+    else isContradicted ||= at < modRevision && Number(own?.create_revision) !== createRevision;
   }
   // A program begins alike in every empty store, so the common past must grow with the history that is at stake.
-  if (Math.max(sameChange, isContradicted ? 0 : sameCreation) >= Math.sqrt(revision)) return true;
-  // A compaction may have removed all evidence.
+  if (sameChange >= Math.max(Math.sqrt(revision), notes.wasUnrelated ? revision / 2 : 0)) return true;
   if (isContradicted || notes.hasParted) return false;
-  return (await countKeys(source, 0)) > 0 || (await countKeys(standby, revision)) === 0;
+  if (hasSurvivor || (await countKeys(standby, revision)) === 0) return true;
+  // A compaction can remove all evidence, but hardly from a store that keeps its keys for long.
+  const old = { ...ALL_KEYS, max_create_revision: Math.ceil(revision / 2) + 1, limit: 1, serializable: true };
+  return (
+    (await standby.call(RPCS.range, old, LONG_CALL_MS)).kvs.length === 0 && (await countKeys(source, 0)) > 0
+  );
 }
 
 /** Resolves to evenly spread versions of the keys that were created up to a revision. */

@@ -27,6 +27,12 @@ const REFUSALS: ReadonlySet<number> = new Set([
   STATUS.dataLoss,
 ]);
 
+const HOW_TO_LOG_IN = {
+  source: "give the rights of root with --source-user or --source-cert",
+  standby:
+    "give the rights of root with --user or --cert. It has the passwords that it has last copied from the source",
+} as const;
+
 export interface Side {
   readonly name: "source" | "standby";
   /** "host:port" */
@@ -42,9 +48,7 @@ export class SideError extends RaftKvError {
 
   constructor({ name }: Side, address: string, status: GrpcError) {
     const code = codeOf(status);
-    const prefix = name === "source" ? "--source-" : "--";
-    const advice =
-      code === "permissionDenied" ? `: give the rights of root with ${prefix}user or ${prefix}cert` : "";
+    const advice = code === "permissionDenied" ? `: ${HOW_TO_LOG_IN[name]}` : "";
     const why = status.message
       .replace(/^etcdserver: /, "")
       .replace(`cannot reach ${address}`, "cannot connect");

@@ -2,7 +2,7 @@
 import { Condition } from "../backup/agent/condition.ts";
 import { nullIfExpected } from "../base/errors.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
-import { latestRevision } from "./calls.ts";
+import { latestRevision, STATUS_CALL } from "./calls.ts";
 import { changesAfter, type Changes } from "./changes.ts";
 import type { Claim } from "./claim.ts";
 import { isTooLarge, type Link } from "./link.ts";
@@ -112,8 +112,10 @@ export class Session {
     const { claim } = this;
     const seen: { readonly timeMs: number; readonly revision: Revision }[] = [];
     for (;;) {
+      const { raftIndex } = await this.source.call(STATUS_CALL, {});
       const [timeMs, revision] = [claim.timeMs, await this.sourceRevision()];
       seen.push({ timeMs, revision });
+      claim.note({ surplusEntries: Number(raftIndex) - revision });
       const isCurrent = await this.reaches(revision, MEASURE_MS);
       const reached = seen.splice(0, seen.findLastIndex((each) => each.revision <= claim.state.revision) + 1);
       const currentMs = reached.at(-1)?.timeMs ?? claim.notes.currentMs;

@@ -20,13 +20,15 @@ async function repeat(
   work: (isThorough: boolean) => Promise<void>,
 ): Promise<void> {
   const { clock, compareEveryMs } = session.parts;
-  for (let thoroughMs = -Infinity; ;) {
+  for (let [thoroughMs, formerMs] = [-Infinity, 0]; ;) {
     const startMs = clock.nowMs();
     const isThorough = startMs >= thoroughMs;
     await work(isThorough);
-    const restMs = REST_FACTOR * (clock.nowMs() - startMs);
-    if (isThorough) thoroughMs = startMs + Math.max(compareEveryMs, restMs);
-    await session.pause(isThorough ? everyMs : Math.max(everyMs, restMs));
+    const tookMs = clock.nowMs() - startMs;
+    if (isThorough) thoroughMs = startMs + Math.max(compareEveryMs, REST_FACTOR * tookMs);
+    // One slow round may only have waited for an election.
+    await session.pause(Math.max(everyMs, REST_FACTOR * Math.min(tookMs, formerMs)));
+    formerMs = tookMs;
   }
 }
 
@@ -96,9 +98,8 @@ export async function compare(session: Session): Promise<void> {
       member: source.address,
     });
   else log[claim.notes.equalMs === 0 ? "info" : "debug"]("the standby equals the source", { revision });
-  await claim.save(
-    key === null
-      ? { equalMs, equalRevision: revision, differentRevision: 0 }
-      : { differentRevision: revision },
-  );
+  if (key !== null) return claim.save({ differentRevision: revision, differentMember: source.address });
+  // Another member of the source may still differ.
+  const isResolved = claim.notes.differentMember === source.address;
+  await claim.save({ equalMs, equalRevision: revision, ...(isResolved && { differentRevision: 0 }) });
 }

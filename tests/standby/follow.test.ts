@@ -122,6 +122,33 @@ longTest(
   },
 );
 
+longTest.each(["was seen empty, and begins alike", "has compacted all evidence"])(
+  "Y4: only --reload accepts a wiped source that %s",
+  async (what) => {
+    await using stack = new AsyncDisposableStack();
+    const { source, standby, member, agent, follow } = await following(stack);
+    for (const key of "bcdefghijklmn") await put(source, key);
+    await waitFor("the last key", () => has(standby, "n"));
+    await Promise.all([kill(agent), kill(member)]);
+    await rm(join(source.directory, "m0.etcd"), { recursive: true });
+    await source.start(0, [0]);
+    expect((await follow("run", "--reload").ended).output).toContain("the source is empty");
+    if (what.includes("empty")) {
+      const first = follow("run");
+      await said(first, "has come back empty");
+      await kill(first);
+      for (const key of "abcdz") await put(source, key);
+    } else {
+      for (const key of "z".repeat(20)) await put(source, key);
+      await post(source, "kv/compaction", { revision: 21 });
+    }
+    await said(follow("run"), "too little in common");
+    expect(await has(standby, "n")).toBeTrue();
+    expect((await follow("run", "--reload").ended).code).toBe(0);
+    expect([await has(standby, "n"), await has(standby, "z")]).toEqual([false, true]);
+  },
+);
+
 /** Stands in for a load balancer. */
 function forward(from: string, to: string) {
   const server = createServer((socket) =>

@@ -10,6 +10,7 @@ import { NO_PERMISSIONS, type Rights } from "../../auth/rights.ts";
 import type { OpenSnapshots } from "./open-snapshots.ts";
 import { notLeader, otherLeader, readRefusal } from "./refusal.ts";
 import type { Audit } from "../journal/audit.ts";
+import { NOT_LOADED } from "../../net/wire/etcd-errors.ts";
 
 export function snapshotHandlers(
   node: Node,
@@ -49,6 +50,7 @@ async function takeSnapshot(
     const refusal = anyServer ? readRefusal(await node.read()) : notLeader(leaderId);
     if (refusal !== null) return refusal;
   }
+  if (node.feed.awaitsLoad) return { error: NOT_LOADED, code: "FAILED_PRECONDITION" };
   try {
     await node.maintenance.takeSnapshot();
     const source = await node.maintenance.openSnapshot();

@@ -25,6 +25,8 @@ export type Reason =
 export const STANDBY =
   "this cluster is a standby: until its takeover, it refuses writes, renewals and linearizable reads";
 
+export const NOT_LOADED = "this standby has not loaded its source yet, so a snapshot would be empty";
+
 /** "request is too large", "corrupt cluster" and a lack of space are no verdicts: a member also gives them before it proposes a write. */
 export const ETCD_ERRORS = {
   "key is not provided": [STATUS.invalidArgument],

@@ -1604,6 +1604,12 @@ message StandbyNotes {
   bool isIdle = 19;
   // The source was seen with another history than the standby.
   bool hasParted = 20;
+  // It was also seen empty, or with too little in common.
+  bool wasUnrelated = 21;
+  // The log of the source had at least so many more entries than it had revisions. Within one history, that number never falls.
+  int64 surplusEntries = 22;
+  // The host:port of the member of the source that differed.
+  string differentMember = 23;
 }
 
 // See src/engine/kv/standby/standby-step.ts.

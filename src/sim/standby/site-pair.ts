@@ -6,6 +6,7 @@ import { Site } from "../lifecycle/site.ts";
 import { FollowProcess, type FollowCommand } from "./follow-process.ts";
 import { Witness } from "./witness.ts";
 import { Workload } from "./workload.ts";
+import { reload } from "../../standby/loading.ts";
 
 export class SitePair {
   readonly source: Site;
@@ -30,7 +31,8 @@ export class SitePair {
 
   startAgent(reloads: boolean = false): void {
     const process = this.start(`agent${this.#processes.length}`, async (parts) => {
-      const agent = new Agent(parts, reloads);
+      if (reloads) await reload(parts);
+      const agent = new Agent(parts);
       await agent.begin();
       this.#agents.push(agent);
       await agent.run();

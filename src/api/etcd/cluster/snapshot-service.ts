@@ -9,7 +9,7 @@ import type { Logger } from "../../../base/observability/logger.ts";
 import { prefixOf } from "../../../net/grpc/message.ts";
 import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
 import { streaming, type ServerStream } from "../../../net/grpc/server/streaming-method.ts";
-import { etcdError } from "../../../net/wire/etcd-errors.ts";
+import { etcdError, NOT_LOADED } from "../../../net/wire/etcd-errors.ts";
 import { NEW_PASSWORD_NEEDED, usersWithoutBcrypt } from "../../../engine/kv/auth/password-hash.ts";
 import type { StateParts } from "../../../engine/kv/state/kv-state.ts";
 import { awaitable, DamagedValue } from "../../../engine/kv/damaged-values.ts";
@@ -47,7 +47,7 @@ export interface SnapshotContext extends Pick<
   EtcdContext,
   "audit" | "machine" | "rights" | "queue" | "clock" | "hasLeader"
 > {
-  readonly node: Pick<Node, "read" | "status" | "termAt" | "maintenance">;
+  readonly node: Pick<Node, "read" | "status" | "termAt" | "maintenance" | "feed">;
   readonly clusterId: string;
   readonly log: Pick<Logger, "warn">;
 }
@@ -67,6 +67,7 @@ async function sendBackup(context: SnapshotContext, stream: ServerStream): Promi
   checkLeader(context, call);
   const isCurrent = await catchUp(context, stream);
   rights.check(call, NO_PERMISSIONS);
+  if (context.node.feed.awaitsLoad) throw new GrpcError(STATUS.failedPrecondition, NOT_LOADED);
   let progressMs = clock.nowMs();
   const { header, state } = await freeze(context, (pressure) => {
     if (pressure === "near" && clock.nowMs() - progressMs < PROGRESS_MS) return;

@@ -5,6 +5,24 @@ import { connectionOptions } from "../../shared/client-command.ts";
 import { command, flag, option } from "../../shared/command.ts";
 import { retention } from "../../shared/values.ts";
 import { COPY_OPTIONS, followParts, SOURCE } from "./sides.ts";
+import { Agent } from "../../../standby/agent.ts";
+import { reload } from "../../../standby/loading.ts";
+import { done } from "../../shared/result.ts";
+
+/** Left to itself, the collector lets the buffers of snapshots and comparisons pile up to hundreds of megabytes. */
+const COLLECT_FROM_BYTES = 160 * 1024 * 1024;
+const COLLECT_EVERY_MS = 250;
+
+function limitGarbage(): void {
+  let collectedBytes = 0;
+  setInterval(() => {
+    const bytes = process.memoryUsage.rss();
+    collectedBytes = Math.min(collectedBytes, bytes);
+    if (bytes < Math.max(COLLECT_FROM_BYTES, 1.05 * collectedBytes)) return;
+    Bun.gc(true);
+    collectedBytes = process.memoryUsage.rss();
+  }, COLLECT_EVERY_MS).unref();
+}
 
 export const followRunCommand = command({
   name: "follow run",
@@ -16,9 +34,7 @@ export const followRunCommand = command({
   arguments: { source: SOURCE },
   options: {
     "compare-every": option("TIME", retention, "The pause between two comparisons of all keys", "5m"),
-    reload: flag(
-      "Replace the standby's data once, even if the source is empty or unrelated. Never put it into a service's unit",
-    ),
+    reload: flag("Replace the standby's data, even if the source is unrelated, and exit"),
     ...COPY_OPTIONS,
     "log-level": option("LEVEL", oneOf(LOG_LEVELS), "The least level that is logged", "info"),
   },
@@ -30,8 +46,14 @@ export const followRunCommand = command({
     configureLogging(values["log-level"]);
     const parts = await followParts(values, 1000 * values["compare-every"]);
     await (await parts.createScratch()).close();
-    const { Agent } = await import("../../../standby/agent.ts");
-    const agent = new Agent(parts, values.reload);
+    limitGarbage();
+    if (values.reload) {
+      const revision = await reload(parts);
+      return done(`The standby has the source's revision ${revision}. Follow it without --reload.`, {
+        revision,
+      });
+    }
+    const agent = new Agent(parts);
     // A refusal is an error of the command, not an event in the log.
     await agent.begin();
     return {

@@ -132,7 +132,7 @@ function cellsOf(
 
 function authorText({ user, address, lease, isExpiry }: Stamp): string {
   if (isExpiry) return `lease ${lease} expired`;
-  const caller = [user, address].filter((part) => part !== "").join(" at ") || "anonymous";
+  const caller = [user, address].filter((part) => part !== "").join(" at ") || "unknown";
   return `${keyToText(encodeText(caller))}${lease === NO_LEASE ? "" : `, revoking lease ${lease}`}`;
 }
 
