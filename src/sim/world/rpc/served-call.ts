@@ -107,6 +107,10 @@ export class ServedCall {
     this.#end(error);
   }
 
+  expire(): void {
+    this.fail(new GrpcError(STATUS.deadlineExceeded, "the deadline has passed"));
+  }
+
   beginWork(): void {}
   allowMore(): void {}
 
