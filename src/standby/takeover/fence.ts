@@ -12,6 +12,9 @@ const ALARM = rpc("etcdserverpb.Maintenance", "Alarm");
 /** "RAFT", in the upper half of the id. */
 const MARK = 0x52414654n;
 
+export const FENCE_IS_OFF =
+  "the fence has no effect, as after a change of the alarm NOSPACE: use --abort, and begin again";
+
 /** Each standby has its own, so that two cannot take over one source. "": that of a move in place. */
 export function fenceOf(standbyId: string): bigint {
   return (MARK << 32n) | BigInt(crc32(standbyId));

@@ -21,7 +21,7 @@ import { connectSource } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
 import { compare } from "../upkeep.ts";
 import { copyUsers, hidesPasswords, usersMarkOf } from "../users.ts";
-import { fenceOf, hasOnlyFence, setFence, refusesWrites } from "./fence.ts";
+import { fenceOf, hasOnlyFence, setFence, refusesWrites, FENCE_IS_OFF } from "./fence.ts";
 import { ALREADY_OPEN, refusal, requireItsSource, requireStandby, type Plan } from "./plan.ts";
 import { advertisedMembers, answering, isObservable, StopCheck, survey } from "./source-members.ts";
 import { timeText } from "../../client/health/standby.ts";
@@ -198,9 +198,7 @@ export class Takeover implements Disposable {
       this.#wasFenced = true;
       if (!(await refusesWrites(source))) {
         await this.#unseal(claim);
-        throw refusal(
-          "the fence has no effect, as after a change of the alarm NOSPACE: use --abort, and begin again",
-        );
+        throw refusal(FENCE_IS_OFF);
       }
       if (await hasChanged(session)) await this.#unseal(claim);
       // While no takeover ran, the fence may have been down.

@@ -3,7 +3,15 @@ import { systemClock } from "../../../net/system-clock.ts";
 import { connectSource } from "../../../standby/source.ts";
 import { StandbyClient } from "../../../standby/standby-client.ts";
 import { abortTakeover, planWithLostSource } from "../../../standby/takeover/exits.ts";
-import { alarmsOf, fenceOf, hasOnlyFence, isFence, setFence } from "../../../standby/takeover/fence.ts";
+import {
+  alarmsOf,
+  fenceOf,
+  hasOnlyFence,
+  isFence,
+  setFence,
+  FENCE_IS_OFF,
+  refusesWrites,
+} from "../../../standby/takeover/fence.ts";
 import { refusal, type Plan } from "../../../standby/takeover/plan.ts";
 import { Takeover } from "../../../standby/takeover/takeover.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
@@ -79,10 +87,12 @@ export const followFenceCommand = command({
       const lines = [
         `The cluster at ${source.address} will refuse all writes until it is converted, or you use --abort.`,
       ];
-      return jobOf(
-        { lines, run: () => setFence(source, own, true).then(() => "The source is fenced.") },
-        values.yes,
-      );
+      const raise = async (): Promise<string> => {
+        await setFence(source, own, true);
+        if (await refusesWrites(source)) return "The source is fenced.";
+        throw refusal(FENCE_IS_OFF);
+      };
+      return jobOf({ lines, run: raise }, values.yes);
     }
     const fences = (await alarmsOf(source)).filter(isFence);
     const risk =
