@@ -991,6 +991,7 @@ export interface StandbyNotes {
   readonly wasUnrelated: boolean;
   readonly surplusEntries: number;
   readonly differentMember: string;
+  readonly advertised: readonly string[];
 }
 
 export interface StandbyState {

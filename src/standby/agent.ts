@@ -4,9 +4,9 @@
  */
 import { Condition } from "../backup/agent/condition.ts";
 import { FailureLog } from "../backup/agent/failure-log.ts";
-import { expectedError, RaftKvError } from "../base/errors.ts";
+import { expectedError, RaftKvError, nullIfExpected } from "../base/errors.ts";
 import { REFUSALS } from "../net/wire/etcd-errors.ts";
-import type { StandbyState } from "../net/wire/wire.ts";
+import { type StandbyState, type StandbyNotes } from "../net/wire/wire.ts";
 import { latestRevision, STATUS_CALL } from "./calls.ts";
 import { Claim, notesOf } from "./claim.ts";
 import { continuationOf } from "./continuation.ts";
@@ -16,7 +16,8 @@ import type { FollowParts } from "./parts.ts";
 import { Session } from "./session.ts";
 import { connectSource } from "./source.ts";
 import { StandbyClient } from "./standby-client.ts";
-import { keepComparing, keepLeases, keepUsers, REST_FACTOR, watchFence } from "./upkeep.ts";
+import { keepComparing, keepLeases, keepUsers, REST_FACTOR, watchFence, keepMembers } from "./upkeep.ts";
+import { alarmsOf, fenceOf } from "./takeover/fence.ts";
 
 const POLL_MS = 250;
 /** After so long without a step, another agent takes the claim. A takeover gets more time. */
@@ -103,18 +104,45 @@ export class Agent {
     for (let [seen, seenMs] = ["", 0]; ; await this.#condition.pause(POLL_MS)) {
       const askedMs = clock.nowMs();
       const { state } = await this.#standby.read();
+      const isSlow = clock.nowMs() - askedMs > SILENCE_MS / 3;
       if (state === null || this.#condition.hasEnded())
         throw new RaftKvError("unavailable", "the cluster is no standby");
-      const { isIdle, isTakingOver, reportedMs } = notesOf(state);
+      const { isIdle, isTakingOver, reportedMs, sealedMs } = notesOf(state);
       if (state.isOpen || isIdle || state.agent === this.#claim?.agent) return state;
 
+      if (sealedMs > 0 && (await this.#isFenceLifted(notesOf(state)))) {
+        this.#claim = await Claim.take(this.#parts, this.#standby, state, {
+          sealedMs: 0,
+          isTakingOver: false,
+        });
+        return this.#claim.state;
+      }
       const silenceMs = isTakingOver ? TAKEOVER_SILENCE_MS : SILENCE_MS;
       const step = `${state.agent} ${state.sequence}`;
       // The clocks may differ, and a slow standby may have held up the other agent, too.
       const isOverdue = state.timeMs - reportedMs > silenceMs && askedMs - seenMs > silenceMs / 2;
       if (step === seen && (isOverdue || askedMs - seenMs > silenceMs)) return state;
       if (seen === "") log.info("another agent has the standby; waiting until it falls silent");
-      if (step !== seen || clock.nowMs() - askedMs > POLL_MS * 4) [seen, seenMs] = [step, clock.nowMs()];
+      if (step !== seen || isSlow) [seen, seenMs] = [step, clock.nowMs()];
+    }
+  }
+
+  /** The takeover that has the claim may be dead. */
+  async #isFenceLifted({ sourceClusterId }: StandbyNotes): Promise<boolean> {
+    try {
+      const source = (this.#source ??= await connectSource(
+        this.#parts.source,
+        this.#parts.clock,
+        this.#condition,
+      ));
+      return (
+        source.clusterId === sourceClusterId &&
+        !(await alarmsOf(source)).includes(fenceOf(this.#standby.clusterId))
+      );
+    } catch (error) {
+      this.#source?.[Symbol.dispose]();
+      this.#source = nullIfExpected(error);
+      return false;
     }
   }
 
@@ -122,13 +150,14 @@ export class Agent {
   async #follow(state: StandbyState): Promise<void> {
     const parts = this.#parts;
     this.#claim?.[Symbol.dispose]();
+    this.#source?.[Symbol.dispose]();
     const claim = (this.#claim = await Claim.take(parts, this.#standby, state));
     try {
       using source = (this.#source = await connectSource(parts.source, parts.clock, this.#condition));
       await this.#align(source, claim);
       const session = new Session(parts, source, claim);
       parts.log.info("following the source", { member: source.address, revision: claim.state.revision });
-      await session.run(keepLeases, keepUsers, keepComparing, watchFence, async () => {
+      await session.run(keepLeases, keepUsers, keepMembers, keepComparing, watchFence, async () => {
         await session.pause(SILENCE_MS);
         this.#failures.succeeded();
         await session.pause(Infinity);

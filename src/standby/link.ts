@@ -30,7 +30,7 @@ const REFUSALS: ReadonlySet<number> = new Set([
 const HOW_TO_LOG_IN = {
   source: "give the rights of root with --source-user or --source-cert",
   standby:
-    "give the rights of root with --user or --cert. It has the passwords that it has last copied from the source",
+    "give the rights of root with --user, --source-user or --cert. It has the passwords that it has last copied from the source",
 } as const;
 
 export interface Side {
@@ -51,6 +51,7 @@ export class SideError extends RaftKvError {
     const advice = code === "permissionDenied" ? `: ${HOW_TO_LOG_IN[name]}` : "";
     const why = status.message
       .replace(/^etcdserver: /, "")
+      .replace(/: log in with .*/, "")
       .replace(`cannot reach ${address}`, "cannot connect");
     super(code, `the ${name} at ${address}: ${why}${advice}`);
     this.status = status;

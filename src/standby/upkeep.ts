@@ -5,6 +5,8 @@ import { hasText } from "./link.ts";
 import type { Session } from "./session.ts";
 import { alarmsOf, fenceOf } from "./takeover/fence.ts";
 import { copyUsers } from "./users.ts";
+import { advertisedMembers } from "./takeover/source-members.ts";
+import { isLocalAddress } from "../base/config/peers.ts";
 
 const LEASES_MS = 1000;
 const USERS_MS = 2000;
@@ -45,6 +47,17 @@ export function keepUsers(session: Session): Promise<void> {
   return repeat(session, USERS_MS, (isThorough) =>
     copyUsers(session.parts, session.source, session.claim, isThorough),
   );
+}
+
+/** SOURCE may name only some members, and the source is lost only when all are. */
+export function keepMembers(session: Session): Promise<void> {
+  const { source, claim } = session;
+  return repeat(session, USERS_MS, async () => {
+    const all = (await advertisedMembers(source)).flatMap(({ clientAddresses }) => clientAddresses);
+    claim.note({
+      advertised: all.filter((address) => isLocalAddress(source.address) || !isLocalAddress(address)),
+    });
+  });
 }
 
 /** Notices it when somebody lifts the fence of a takeover that was interrupted. */

@@ -149,6 +149,25 @@ longTest.each(["was seen empty, and begins alike", "has compacted all evidence"]
   },
 );
 
+longTest("Y5: a source is not lost for a mistake in TLS, and not stopped while it is paused", async () => {
+  await using stack = new AsyncDisposableStack();
+  const { source, member, agent, raftkv, follow } = await following(stack);
+  await kill(agent);
+  const lost = raftkv(
+    "follow",
+    "takeover",
+    `https://${source.clientAddress(0)}`,
+    "--source-is-lost",
+    "--yes",
+  );
+  expect((await lost.ended).output).toContain("is not lost");
+  const first = follow("takeover", "--yes");
+  await said(first, "Stop every member");
+  await kill(first);
+  member.signal("SIGSTOP");
+  expect((await follow("takeover", "--yes", "--stopped", "m0").ended).code).toBe(1);
+});
+
 /** Stands in for a load balancer. */
 function forward(from: string, to: string) {
   const server = createServer((socket) =>

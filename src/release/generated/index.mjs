@@ -1610,6 +1610,8 @@ message StandbyNotes {
   int64 surplusEntries = 22;
   // The host:port of the member of the source that differed.
   string differentMember = 23;
+  // The host:port that the members of the source advertise to clients.
+  repeated string advertised = 24;
 }
 
 // See src/engine/kv/standby/standby-step.ts.

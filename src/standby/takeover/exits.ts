@@ -8,8 +8,9 @@ import { connectSource } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
 import { alarmsOf, fenceOf, setFence } from "./fence.ts";
 import { ALREADY_OPEN, refusal, requireItsSource, requireStandby, type Plan } from "./plan.ts";
-import { answering } from "./source-members.ts";
+import { answering, rejecting } from "./source-members.ts";
 import { timeText } from "../../client/health/standby.ts";
+import { expectedError, RaftKvError } from "../../base/errors.ts";
 
 /** More revisions than a source makes in a day. */
 const BUMP = 1_000_000_000;
@@ -18,7 +19,13 @@ const REPORT_MS = 1500;
 
 /** Resolves to what was achieved. Rejects with RaftKvError. */
 export async function abortTakeover(parts: FollowParts, standby: StandbyClient): Promise<string> {
-  const state = await requireStandby(standby);
+  const state = await requireStandby(standby).catch((error: unknown) => {
+    const { code, message } = expectedError(error);
+    throw new RaftKvError(
+      code,
+      `${message}. If the standby is gone, and has not taken over, use "raftkv follow fence SOURCE --abort"`,
+    );
+  });
   if (state.isOpen)
     throw refusal("the standby has taken over, and may have writes that the source lacks: the fence stays");
   using source = await connectSource(parts.source, parts.clock);
@@ -46,10 +53,16 @@ export async function planWithLostSource(parts: FollowParts, standby: StandbyCli
   if (before.isOpen) return ALREADY_OPEN;
   if (before.loads === 0)
     throw refusal("the standby has no data: it has not finished loading its first snapshot");
-  const addresses = [...new Set([...parts.source.addresses, ...notesOf(before).source])];
+  const { source, advertised } = notesOf(before);
+  const isForeign = (address: string): boolean => !parts.standby.addresses.includes(address);
+  const addresses = [...new Set([...parts.source.addresses, ...source, ...advertised])].filter(isForeign);
   const ownId = (await standby.call(STATUS_CALL, {})).header?.cluster_id.toString(16) ?? "";
   const requireSilence = async (): Promise<void> => {
-    const alive = await answering(parts, addresses, ownId);
+    const found = await Promise.all([
+      answering(parts, addresses, ownId),
+      rejecting(parts, advertised.filter(isForeign)),
+    ]);
+    const alive = [...new Set(found.flat())];
     if (alive.length > 0)
       throw refusal(
         `the source is not lost: it answers at ${alive.join(", ")}. Take over without --source-is-lost, or stop it first`,

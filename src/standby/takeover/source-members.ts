@@ -88,21 +88,33 @@ export async function answering(
   return (await Promise.all(answers)).flat();
 }
 
+/** Resolves to those addresses of members at which a process ends a connection at once, as one does that lacks a certificate. */
+export async function rejecting(
+  parts: FollowParts,
+  addresses: readonly string[],
+): Promise<readonly string[]> {
+  const { source, clock, probePort } = parts;
+  const rejections = addresses.map(async (address) => {
+    using link = new Link(source, address);
+    const endMs = clock.nowMs() + 0.9 * ANSWER_MS;
+    const hasFailed = (await link.callOnce(STATUS_CALL, {}, ANSWER_MS).catch(nullIfExpected)) === null;
+    return hasFailed && clock.nowMs() < endMs && (await probePort(address)) === "open" ? [address] : [];
+  });
+  return (await Promise.all(rejections)).flat();
+}
+
 export function isObservable({ clientAddresses, peerAddresses }: SourceMember): boolean {
   return clientAddresses.length + peerAddresses.length > 0;
 }
 
 type Doubt =
-  | "still answers"
-  | "still accepts connections"
-  | "may still serve open streams"
-  | "cannot be reached, so it needs --stopped";
+  "still accepts connections" | "may still serve open streams" | "cannot be reached, so it needs --stopped";
 
 export class StopCheck {
   readonly #parts: FollowParts;
   readonly #vouched: readonly string[];
   /** By member id. */
-  readonly #refusedSinceMs = new Map<string, number>();
+  readonly #closedSinceMs = new Map<string, number>();
 
   /** `vouched`: the names or ids of the members that the operator knows to be stopped. */
   constructor(parts: FollowParts, vouched: readonly string[]) {
@@ -131,24 +143,28 @@ export class StopCheck {
 
   async countRunning(members: readonly SourceMember[]): Promise<number> {
     const doubts = await Promise.all(members.map((member) => this.#doubtOf(member)));
-    return doubts.filter((doubt) => doubt === "still accepts connections" || doubt === "still answers")
-      .length;
+    return doubts.filter((doubt) => doubt === "still accepts connections").length;
+  }
+
+  isVouchedFor({ id, name }: SourceMember): boolean {
+    return this.#vouched.includes(id) || this.#vouched.includes(name);
   }
 
   async #doubtOf(member: SourceMember): Promise<Doubt | null> {
     const { clock, probePort } = this.#parts;
-    const { id, name, clientAddresses, peerAddresses } = member;
-    // The operator's word does not count against an answer.
-    if (this.#vouched.includes(id) || this.#vouched.includes(name))
-      return (await answering(this.#parts, clientAddresses, "")).length > 0 ? "still answers" : null;
+    const { id, clientAddresses, peerAddresses } = member;
     const ports = await Promise.all([...new Set([...clientAddresses, ...peerAddresses])].map(probePort));
-    if (ports.length === 0 || ports.some((port) => port !== "refused")) {
-      this.#refusedSinceMs.delete(id);
+    const isRefused = ports.length > 0 && ports.every((port) => port === "refused");
+    // The operator's word counts only where nothing can be seen.
+    if (ports.includes("open") || !(isRefused || this.isVouchedFor(member))) {
+      this.#closedSinceMs.delete(id);
       return ports.includes("open")
         ? "still accepts connections"
         : "cannot be reached, so it needs --stopped";
     }
-    const refusedMs = clock.nowMs() - this.#refusedSinceMs.getOrInsert(id, clock.nowMs());
-    return peerAddresses.length > 0 || refusedMs >= DRAINING_MS ? null : "may still serve open streams";
+    const closedMs = clock.nowMs() - this.#closedSinceMs.getOrInsert(id, clock.nowMs());
+    return (isRefused && peerAddresses.length > 0) || closedMs >= DRAINING_MS
+      ? null
+      : "may still serve open streams";
   }
 }

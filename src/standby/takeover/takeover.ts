@@ -7,7 +7,7 @@
  *   4. Open the standby. An abort takes the claim first, so only one of the two succeeds.
  */
 import { Condition } from "../../backup/agent/condition.ts";
-import { expectedError, RaftKvError } from "../../base/errors.ts";
+import { expectedError, RaftKvError, nullIfExpected } from "../../base/errors.ts";
 import type { SourceMember, StandbyState } from "../../net/wire/wire.ts";
 import { latestRevision, STATUS_CALL } from "../calls.ts";
 import { Claim, notesOf } from "../claim.ts";
@@ -82,9 +82,11 @@ export class Takeover implements Disposable {
       `The source has revision ${revision}${isFenced ? ", and is fenced already" : ", and so has the standby"}.`,
       equalMs > 0 ? `They were last proven equal at ${timeText(equalMs)}.` : "They will be compared first.",
       ...STEPS,
-      ...members.map(memberLine),
+      ...members.map((member) => memberLine(member, this.#stops.isVouchedFor(member))),
       ...(hidesPasswords(usersMark)
-        ? ["etcd 3.4 shows new passwords only in a snapshot, so step 2 downloads one."]
+        ? [
+            "etcd 3.4 shows new passwords only in a snapshot, so step 2 downloads one. A later one is lost unnoticed.",
+          ]
         : []),
     ];
     return { lines, run: (tell) => this.#run(tell, true) };
@@ -96,10 +98,15 @@ export class Takeover implements Disposable {
   }
 
   async #planWithoutSource(state: StandbyState, error: RaftKvError): Promise<Plan> {
-    const { sealedMs, members } = notesOf(state);
+    const { sealedMs, members, advertised } = notesOf(state);
     if (error.code !== "unavailable") throw error;
-    if (sealedMs === 0)
-      throw new RaftKvError(error.code, `${error.message}. If it is gone for good, use --source-is-lost`);
+    if (sealedMs === 0) {
+      const isListening = (await Promise.all(advertised.map(this.#parts.probePort))).includes("open");
+      const advice = isListening
+        ? `Its members are at ${advertised.join(",")}`
+        : "If it is gone for good, use --source-is-lost";
+      throw new RaftKvError(error.code, `${error.message}. ${advice}`);
+    }
     this.#stops.checkNames(members);
     // A majority that runs could take writes unseen.
     if (2 * (await this.#stops.countRunning(members)) > members.length) throw error;
@@ -107,7 +114,7 @@ export class Takeover implements Disposable {
       `The source does not answer. At ${timeText(sealedMs)} it was fenced, and the standby had all of it, up to revision ${state.revision}.`,
       "If somebody has lifted the fence since, writes may be missing: then start the source again first.",
       "The standby opens when all members of the source are known to be stopped. That cannot be undone.",
-      ...members.map(memberLine),
+      ...members.map((member) => memberLine(member, this.#stops.isVouchedFor(member))),
     ];
     return { lines, run: (tell) => this.#run(tell, false) };
   }
@@ -127,7 +134,7 @@ export class Takeover implements Disposable {
     if (state.isOpen) return ALREADY_OPEN.run(tell);
     requireIntact(state);
     using claim = await Claim.take(this.#parts, this.#standby, state);
-    if (!hasSource && claim.notes.sealedMs > 0) this.#askToStop(claim);
+    this.#hasAsked = !hasSource && claim.notes.sealedMs > 0;
     const tasks = [this.#keepSealed(claim), this.#untilStopped(claim)];
     try {
       await Promise.race(tasks).finally(() => this[Symbol.dispose]());
@@ -141,6 +148,15 @@ export class Takeover implements Disposable {
     } catch (error) {
       const { code, message } = expectedError(error);
       await claim.release();
+      const now =
+        claim.failure?.code === "failedPrecondition"
+          ? await requireStandby(this.#standby).catch(nullIfExpected)
+          : null;
+      if (now?.isOpen === true) return ALREADY_OPEN.run(tell);
+      if (now !== null && now.agent !== claim.agent)
+        throw refusal(
+          'the takeover was aborted, or another command has taken its place: do not stop the source, and see "raftkv follow status"',
+        );
       const advice = claim.notes.isTakingOver
         ? "The source may be fenced: repeat the command, or use --abort"
         : "The source is not fenced for this standby";
@@ -309,7 +325,9 @@ function behind(own: number, source: number): RaftKvError {
   );
 }
 
-function memberLine(member: SourceMember): string {
+function memberLine(member: SourceMember, isVouchedFor: boolean): string {
+  if (isVouchedFor)
+    return `Member ${member.name} counts as stopped on your word, unless it accepts connections.`;
   const addresses = [...new Set([...member.clientAddresses, ...member.peerAddresses])].join(" and ");
   return isObservable(member)
     ? `Member ${member.name} counts as stopped when connections to ${addresses} are refused.`
