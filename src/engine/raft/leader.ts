@@ -205,7 +205,7 @@ export function handleAppendEntriesReply(
   reply: AppendEntriesReply,
 ): void {
   const progress = state.progressAfter(from, request.term, reply.term);
-  if (progress === null) return;
+  if (progress === null || request.leaderCommit < progress.firstCommit) return;
   const finished = progress.finish(request);
   if (reply.term < state.currentTerm) return;
   progress.lastContactTick = state.nowTick;

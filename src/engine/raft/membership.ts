@@ -136,6 +136,7 @@ function trackMembers(state: RaftState, { progress }: Leader): void {
     if (progress.has(peer)) continue;
     const added = new Progress(state.log.lastIndex + 1, state.nowTick);
     added.lastContactTick = -Infinity;
+    added.firstCommit = state.commitIndex;
     progress.set(peer, added);
   }
 }

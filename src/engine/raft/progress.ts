@@ -43,6 +43,8 @@ export class Progress {
   lastContactTick: number;
   /** When the leader began to replicate to it. */
   readonly firstTick: number;
+  /** Requests with a lower commit index went to a former member with this id, whose removal was committed since. */
+  firstCommit: LogIndex = 0;
   /** The latest read round (read-rounds.ts) that it has replied to in this term; -1: it has not replied yet. */
   confirmedRound = -1;
   /** Orders the replies to a read round by arrival: lower is earlier. */

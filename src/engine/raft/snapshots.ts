@@ -73,6 +73,7 @@ export function handleInstallSnapshotReply(
   const progress = state.progressAfter(from, request.term, reply.term);
   if (progress === null) return;
   const wasOutstanding = progress.finishSnapshot(request);
+  if (!wasOutstanding && request.snapshot.index < progress.firstCommit) return;
   if (reply.term < state.currentTerm) return;
   progress.lastContactTick = state.nowTick;
   if (reply.success) recordMatch(state, progress, request.snapshot.index);

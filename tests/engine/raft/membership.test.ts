@@ -37,6 +37,20 @@ function commit(leader: TestServer, change: ConfigurationChange): void {
 }
 
 describe("configuration changes", () => {
+  test("a late reply of a removed member does not count for a new one with its id", () => {
+    const leader = new TestServer().lead();
+    leader.change(add(3));
+    leader.persist();
+    const sent = leader.takeSent();
+    for (const { to, request } of sent) if (to !== 2) leader.receive(to, request, accepted(1));
+    commit(leader, remove(2));
+    leader.change(add(2));
+    for (const { to, request } of sent) if (to === 2) leader.receive(to, request, accepted(1));
+    leader.takeSent();
+    leader.tick(4);
+    expect(appendsIn(leader.takeSent(), 2)[0]?.prevLogIndex).toBe(0);
+  });
+
   test("M1: a change is refused until the leader's no-op is committed", () => {
     const leader = new TestServer().elect();
     expect(leader.change(add(3))).toEqual({ kind: "refused", why: "notReady" });
