@@ -992,6 +992,7 @@ export interface StandbyNotes {
   readonly surplusEntries: number;
   readonly differentMember: string;
   readonly advertised: readonly string[];
+  readonly formerRevision: number;
 }
 
 export interface StandbyState {

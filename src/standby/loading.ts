@@ -65,6 +65,7 @@ export async function load(
     sourceClusterId: source.clusterId,
     sourceRevision: revision,
     surplusEntries: -revision,
+    formerRevision: Math.max(claim.notes.formerRevision, claim.notes.sourceRevision),
   };
   await claim.step(
     { action: "load", ...staged, users, revision, compactedRevision },

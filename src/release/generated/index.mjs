@@ -1612,6 +1612,8 @@ message StandbyNotes {
   string differentMember = 23;
   // The host:port that the members of the source advertise to clients.
   repeated string advertised = 24;
+  // The highest revision of the histories that loads have replaced.
+  int64 formerRevision = 25;
 }
 
 // See src/engine/kv/standby/standby-step.ts.

@@ -70,12 +70,12 @@ export async function planWithLostSource(parts: FollowParts, standby: StandbyCli
   };
   await Promise.all([requireSilence(), pause(parts.clock, REPORT_MS)]);
   const state = await requireStandby(standby);
-  const { currentMs, sourceRevision, differentRevision, equalMs } = notesOf(state);
+  const { currentMs, sourceRevision, formerRevision, differentRevision, equalMs } = notesOf(state);
   const reached = refusal('the source is not lost: "raftkv follow run" still reaches it');
   if (currentMs > before.timeMs) throw reached;
   const ports = await Promise.all(addresses.map(parts.probePort));
   const doubtful = addresses.filter((_, at) => ports[at] !== "refused");
-  const revision = Math.max(state.revision, sourceRevision) + BUMP;
+  const revision = Math.max(state.revision, sourceRevision, formerRevision) + BUMP;
   const lines = [
     `The standby has revision ${state.revision}, with every write up to ${timeText(currentMs)}. Later writes may be missing.`,
     sourceRevision > state.revision &&

@@ -155,7 +155,7 @@ export class Takeover implements Disposable {
       if (now?.isOpen === true) return ALREADY_OPEN.run(tell);
       if (now !== null && now.agent !== claim.agent)
         throw refusal(
-          'the takeover was aborted, or another command has taken its place: do not stop the source, and see "raftkv follow status"',
+          "the takeover was aborted, or another command has taken its place: do not stop the source. Unless --abort has succeeded, it may still be fenced",
         );
       const advice = claim.notes.isTakingOver
         ? "The source may be fenced: repeat the command, or use --abort"

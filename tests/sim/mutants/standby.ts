@@ -35,8 +35,8 @@ export const standbyMutants: readonly Mutant[] = [
     rule: "Y4",
     what: "An agent loads the snapshot of a source that has lost its data.",
     file: "src/standby/kinship.ts",
-    find: "  let isContradicted =",
-    replace: "  if (revision > 0) return true;\n  let isContradicted =",
+    find: "  let sameChange =",
+    replace: "  if (revision > 0) return true;\n  let sameChange =",
     focus: among(1, "sourceEmptied"),
   },
   {
@@ -44,8 +44,8 @@ export const standbyMutants: readonly Mutant[] = [
     rule: "Y5",
     what: "A takeover counts a member that it cannot reach as stopped.",
     file: "src/standby/takeover/source-members.ts",
-    find: 'port !== "refused"',
-    replace: 'port === "open"',
+    find: 'port === "refused"',
+    replace: 'port !== "open"',
     focus: among(1, "stopOnlySeeming"),
   },
 ];
