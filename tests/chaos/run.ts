@@ -20,6 +20,7 @@ import { chaosPlan, type Episode } from "./plan.ts";
 import { ChaosRecord, type OperationCounts } from "./record.ts";
 import { findErrors } from "./verdict.ts";
 import { askStatus } from "../../src/net/probe.ts";
+import { waitFor } from "../cluster/harness/waiting.ts";
 
 export interface ChaosOptions {
   readonly seed: number;
@@ -138,6 +139,8 @@ class ChaosRun {
   async check(): Promise<readonly string[]> {
     const succeeded = Math.min(this.#record.counts.ok, this.#etcdLoad?.counts.ok ?? Infinity);
     await this.#cluster.heal();
+    // A removal with an unknown outcome may have taken effect since the members were last listed.
+    await waitFor("a leader names the members", () => this.#cluster.findLeader());
     await this.#observer.readAll();
     const finalStates = await this.#observer.finalStates();
     const etcdErrors = (await this.#etcdLoad?.check()) ?? [];
