@@ -57,7 +57,7 @@ export class Agent {
     if (header?.cluster_id.toString(16) === source.clusterId && state === null)
       throw new RaftKvError("invalidArgument", "the source and the standby are the same cluster");
     if (state !== null && source.clusterId !== notesOf(state).sourceClusterId)
-      await this.#requireOnlySource(state);
+      await this.#requireOnlySource(source, state);
     if (state !== null) return;
     try {
       const notes = { source: parts.source.addresses, sourceClusterId: source.clusterId };
@@ -188,7 +188,7 @@ export class Agent {
     const verdict = claim.state.loads === 0 ? "first" : await continuationOf(source, claim);
     if (verdict === "continued")
       return claim.note({ source: parts.source.addresses, hasParted: false, wasUnrelated: false });
-    await this.#requireOnlySource(claim.state);
+    await this.#requireOnlySource(source, claim.state);
     await claim.save({
       sealedMs: 0,
       isLoading: verdict === "first",
@@ -212,9 +212,9 @@ export class Agent {
   }
 
   /** A cluster that was restored for a drill has a common past with the standby, too. */
-  async #requireOnlySource(state: StandbyState): Promise<void> {
-    if (this.#hasKnownAddress(state)) return;
-    const { source } = notesOf(state);
+  async #requireOnlySource({ address }: Link, state: StandbyState): Promise<void> {
+    const { source, advertised } = notesOf(state);
+    if (source.includes(address) || advertised.includes(address)) return;
     if (!(await Promise.all(source.map(this.#parts.probePort))).includes("open")) return;
     const why = `the standby follows the source at ${source.join(",")}, which still runs`;
     throw new RaftKvError(

@@ -30,7 +30,7 @@ async function outcomeIn(situation: Situation): Promise<string> {
     clusterId: "c",
     queue: new TurnQueue(),
     hasLeader: () => status.leaderId !== null,
-    node: { read: async () => readiness, status: () => status, termAt: () => 1 },
+    node: { read: async () => readiness, status: () => status, termAt: () => 1, feed: { awaitsLoad: false } },
     rights: { isCatchingUp, check() {}, authorOf: () => "" },
     audit: { downloads() {} },
     log: { warn: (message: string) => events.push(message) },
