@@ -25,7 +25,7 @@ ARCHIVES := $(PLATFORMS:%=dist/release/raftkv-$(VERSION)-%.tar.gz)
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help install build release run generate verify lint fix test mutants soak torture chaos differ upgrade numbers compare scale sweep ceiling conformance kubernetes npm clean
+.PHONY: help install build release run generate verify lint fix test mutants soak torture chaos differ upgrade numbers compare scale sweep ceiling cost conformance kubernetes npm clean
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -113,6 +113,10 @@ sweep: build ## Compare the CPU time of every call with etcd's; ARGS="-only rang
 
 ceiling: build ## Measure how many cores etcd needs to keep up with a member's busiest thread; needs Go and h2load
 	$(PYTHON) tests/bench/ceiling/ceiling.py dist/raftkv $(ARGS)
+
+cost: build ## Count the work for an operation, beside etcd; ARGS names further executables; needs Go, h2load and perf
+	$(BUN) tests/bench/cost/print-simulated.ts
+	$(PYTHON) tests/bench/cost/cost.py dist/raftkv $(ARGS)
 
 conformance: build $(VENV_STAMP) ## Test gRPC, the API of etcd, Kubernetes, S3, the alerts and the web pages; needs Go, Rust, Maven, promtool and Chromium
 	RAFTKV_LONG_TESTS=1 $(BUN) test tests/web tests/backup/upkeep tests/release/alerts.test.ts; web=$$?; \

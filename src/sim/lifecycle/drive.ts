@@ -35,6 +35,7 @@ export interface DriveError {
 export class Drive {
   readonly errors: Set<DriveError> = new Set();
   readonly disk: MemoryDisk;
+  onOperation: (name: FileOperation["name"]) => void = () => {};
   readonly #root = new MemoryDirectory();
   readonly #environment: Environment;
   readonly #ledger: Ledger;
@@ -73,6 +74,7 @@ export class Drive {
     let own: Volume | null = null;
     const files = this.disk.mount(({ name, path, target = path }) => {
       this.#throwError(name, path);
+      this.onOperation(name);
       const what = `${subject} calls ${name} for ${target}`;
       if (CHANGING.test(name) && (own ??= this.#volume) !== this.#volume)
         fail(new Violation("Foreign files are untouched", `${what} on a volume that was mounted later`));

@@ -55,6 +55,8 @@ export class Machine {
   hasStartedWithFiles = false;
   /** Replaces parts of the simulated system. */
   system: Partial<ServerOptions["system"]> = {};
+  /** Replaces the configuration that follows from the settings. */
+  config: Config | null = null;
   readonly #network: RpcNetwork;
   #process: MemberProcess | null = null;
   #isEnabled = false;
@@ -149,7 +151,7 @@ export class Machine {
     return {
       ...simulated,
       system: { ...simulated.system, ...this.system },
-      config: configOf(this.#network.environment.settings),
+      config: this.config ?? configOf(this.#network.environment.settings),
       stateDirectory: DATA_DIRECTORY,
       contacts: flags.initialCluster.filter((address) => address !== this.address),
       description: { name: host, clientUrls: [`http://${this.address}`] },

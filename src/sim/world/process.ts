@@ -12,6 +12,7 @@ const TURN_US = 20;
 export class SimProcess implements Clock {
   /** Returns how much longer than usual the present turn takes. */
   busyUs: () => number = () => 0;
+  onTimer: () => void = () => {};
   readonly #timeline: Timeline;
   readonly #rate: number;
   readonly #onRan: () => void;
@@ -55,7 +56,9 @@ export class SimProcess implements Clock {
     const run = (): void => pending?.();
     this.#timeline.schedule(this.#blockedUs + (delayMs * 1000) / this.#rate, () => {
       // Most timers are timeouts that were cancelled. Nothing runs in the process then, so nothing needs to be checked.
-      if (pending !== null) this.#enter(run, this.#queuedTimers);
+      if (pending === null) return;
+      this.onTimer();
+      this.#enter(run, this.#queuedTimers);
     });
     return { cancel: () => (pending = null) };
   }

@@ -33,7 +33,7 @@ def free_urls(count):
 
 
 class Members:
-    def __init__(self, program, *flags):
+    def __init__(self, program, *flags, env=None, stderr=subprocess.DEVNULL):
         self.folder = tempfile.TemporaryDirectory()
         urls = free_urls(6)
         self.urls, peers = urls[:3], urls[3:]
@@ -59,7 +59,8 @@ class Members:
                 ],
                 cwd=self.folder.name,
                 stdout=subprocess.DEVNULL,
-                stderr=subprocess.DEVNULL,
+                stderr=stderr,
+                env=env,
             )
             for n, (url, peer) in enumerate(zip(self.urls, peers, strict=True))
         ]

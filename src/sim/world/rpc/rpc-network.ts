@@ -52,6 +52,8 @@ export class RpcNetwork {
   readonly ports: Map<string, OpenPort> = new Map();
   /** Returns whether packets between two hosts are dropped. */
   readonly isCut: (from: string, to: string) => boolean;
+  /** Called with the host of the caller, for each request and each response. */
+  onMessage: (caller: string) => void = () => {};
 
   constructor(environment: Environment, isCut: RpcNetwork["isCut"]) {
     this.environment = environment;
@@ -207,12 +209,14 @@ export class SimDialer extends Dialer {
       handler.ended({ error: null, isUnprocessed: false });
     };
     const answer = (outcome: Buffer | GrpcError): void => {
+      this.#network.onMessage(this.#owner.host);
       if (!isCut() && !hasGap) clock.input(latencyUs, () => end(outcome));
       else if (timeoutMs > DEAD_CONNECTION_MS) clock.setTimer(DEAD_CONNECTION_MS, () => end(RESET));
     };
     const reset = (): void => answer(RESET);
     const cancel = (): void => end(CANCELLED);
     const deliver = (message: Buffer): void => {
+      this.#network.onMessage(this.#owner.host);
       hasGap ||= isCut();
       if (hasGap) reset();
       else clock.input(latencyUs, () => void (isOver || handler.message(message)));
@@ -222,6 +226,7 @@ export class SimDialer extends Dialer {
       answer(REFUSED);
       return cancel;
     }
+    this.#network.onMessage(this.#owner.host);
     port.onClose.add(reset);
     const message = framed.subarray(PREFIX_BYTES);
     const request = { path, message, metadata, timeoutMs: hidesTimeout ? null : timeoutMs };
