@@ -4,7 +4,7 @@ import "./cli/early-restart.ts";
 import { readFileSync } from "node:fs";
 import { constants } from "node:os";
 import { basename } from "node:path";
-import { hasOption, runCommandLine } from "./cli/command-line.ts";
+import { dispatch } from "./cli/dispatch.ts";
 import { failed, type Job, type Service } from "./cli/shared/result.ts";
 import { print } from "./cli/shared/terminal.ts";
 import { isDamage } from "./base/errors.ts";
@@ -13,6 +13,7 @@ import { createLogger, type Logger } from "./base/observability/logger.ts";
 import { selfCommand } from "./base/self-command.ts";
 import { NeedsRebuildError } from "./engine/storage/rebuild/damage.ts";
 import { OtherHistoryError } from "./engine/storage/recovery/corrupt-mark.ts";
+import { hasOption } from "./cli/has-option.ts";
 
 /** Lets the log be written, and keeps damage that returns at once from taking a whole CPU. */
 const RESTART_PAUSE_MS = 500;
@@ -29,7 +30,7 @@ async function main(): Promise<void> {
   const args = [...(basename(process.argv0) === "etcd" ? ["etcd"] : []), ...process.argv.slice(2)];
   const asJson = hasOption(args, "--json");
   try {
-    const result = await runCommandLine(args);
+    const result = await dispatch(args);
     if (result.kind === "service") process.exit(await serve(result, asJson));
     if (result.kind === "job") process.exit(await runJob(result, asJson));
     await print(result.output, asJson);

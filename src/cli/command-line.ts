@@ -70,6 +70,7 @@ import { eventsCommand } from "./commands/cluster/events.ts";
 import { followRunCommand } from "./commands/follow/follow-run.ts";
 import { followStatusCommand } from "./commands/follow/follow-status.ts";
 import { followFenceCommand, followTakeoverCommand } from "./commands/follow/follow-takeover.ts";
+import { hasOption } from "./has-option.ts";
 
 /** All commands that `raftkv --help` lists. */
 export const COMMANDS: CommandGroups = {
@@ -191,12 +192,6 @@ function optionsBeforeCommand(args: readonly string[]): readonly string[] {
     else if (![...CONNECTION_OPTIONS.keys(), "--json"].includes(arg.replace(/=.*/s, ""))) break;
   }
   return [];
-}
-
-/** Tells whether one of the names is among the options, which end at "--". */
-export function hasOption(args: readonly string[], ...names: readonly string[]): boolean {
-  const end = args.indexOf("--");
-  return args.slice(0, end === -1 ? args.length : end).some((arg) => names.includes(arg));
 }
 
 function isServer(args: readonly string[]): boolean {

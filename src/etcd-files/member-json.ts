@@ -1,19 +1,21 @@
 /** A member, or a part of one, as etcd writes it in its database, its log and its snapshots. */
-import { z } from "zod";
 import { jsonOrNull } from "../base/json-bytes.ts";
 import type { ByteString } from "../base/byte-string.ts";
 import type { MemberAttributes } from "../engine/kv/cluster-info.ts";
+import { lazyShape, zod } from "../base/shapes/lazy-shape.ts";
 
-const memberShape = z.object({
-  peerURLs: z.array(z.string()).nullish(),
-  clientURLs: z.array(z.string()).nullish(),
-  name: z.string().default(""),
-  isLearner: z.boolean().default(false),
-});
+const memberShape = lazyShape((z) =>
+  z.object({
+    peerURLs: z.array(z.string()).nullish(),
+    clientURLs: z.array(z.string()).nullish(),
+    name: z.string().default(""),
+    isLearner: z.boolean().default(false),
+  }),
+);
 
 /** Returns null if the text is not a member. */
 export function parseMember(json: string): MemberAttributes | null {
-  const member = memberShape.safeParse(jsonOrNull(json)).data;
+  const member = memberShape().safeParse(jsonOrNull(json)).data;
   if (member === undefined) return null;
   return {
     name: asBytes(member.name),
@@ -25,7 +27,9 @@ export function parseMember(json: string): MemberAttributes | null {
 
 /** Returns whether the member of an entry that adds one is a learner that gets its vote. */
 export function isPromotion(json: string): boolean {
-  return z.object({ isPromote: z.literal(true) }).safeParse(jsonOrNull(json)).success;
+  return zod()
+    .object({ isPromote: zod().literal(true) })
+    .safeParse(jsonOrNull(json)).success;
 }
 
 function asBytes(text: string): ByteString {

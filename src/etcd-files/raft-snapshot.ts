@@ -5,7 +5,6 @@
  *
  * In that store, /0/members/<id> has raftAttributes and, once the member has started, attributes. Keys of clients are under /1.
  */
-import { z } from "zod";
 import { jsonOrNull } from "../base/json-bytes.ts";
 import { crc32c } from "../base/crc/crc32c.ts";
 import { RaftKvError } from "../base/errors.ts";
@@ -15,6 +14,7 @@ import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { etcdIdOf, fieldOf, numberAt, type EtcdId } from "./items.ts";
 import { parseMember } from "./member-json.ts";
 import type { EtcdLog } from "./wal.ts";
+import { lazyShape, zod } from "../base/shapes/lazy-shape.ts";
 
 export interface RaftSnapshot {
   /** 0: Raft has never taken one. */
@@ -27,10 +27,12 @@ export interface RaftSnapshot {
   readonly hasV2Keys: boolean;
 }
 
-const nodeShape = z.object({
-  Value: z.string().default(""),
-  Children: z.record(z.string(), z.unknown()).nullish(),
-});
+const nodeShape = lazyShape((z) =>
+  z.object({
+    Value: z.string().default(""),
+    Children: z.record(z.string(), z.unknown()).nullish(),
+  }),
+);
 
 /** `directory` is member/snap. `needsFile`: the database cannot stand in for the store. Rejects with RaftKvError. */
 export async function readRaftSnapshot(
@@ -47,7 +49,9 @@ export async function readRaftSnapshot(
   // From 3.5 on, the log has the configuration, too.
   const configuration = inner(inner(content, 2), 1) ?? (needsFile ? null : inner(snapshot, 3));
   if (configuration === null) throw new RaftKvError("corruption", `${path} is missing or damaged`);
-  const root = z.object({ Root: z.unknown() }).safeParse(jsonOrNull(`${inner(content, 1)}`)).data?.Root;
+  const root = zod()
+    .object({ Root: zod().unknown() })
+    .safeParse(jsonOrNull(`${inner(content, 1)}`)).data?.Root;
   const { 0: cluster, 1: keys } = childrenOf(root);
   const { members, removed_members: removed } = childrenOf(cluster);
   return {
@@ -85,7 +89,7 @@ function membersIn(directory: unknown): RaftSnapshot["members"] {
   for (const [id, node] of Object.entries(childrenOf(directory))) {
     const { raftAttributes, attributes } = childrenOf(node);
     const [added, published] = [raftAttributes, attributes].map((part) =>
-      parseMember(nodeShape.safeParse(part).data?.Value ?? ""),
+      parseMember(nodeShape().safeParse(part).data?.Value ?? ""),
     );
     if (added) members.set(id, { ...(published ?? added), peerUrls: added.peerUrls });
   }
@@ -93,7 +97,7 @@ function membersIn(directory: unknown): RaftSnapshot["members"] {
 }
 
 function childrenOf(node: unknown): Readonly<Record<string, unknown>> {
-  return nodeShape.safeParse(node).data?.Children ?? {};
+  return nodeShape().safeParse(node).data?.Children ?? {};
 }
 
 function inner(message: Buffer | null, field: number): Buffer | null {

@@ -1,13 +1,13 @@
 /** Opens what etcd's flags --log-outputs, --log-format and --enable-log-rotation name. */
 import { accessSync, constants, existsSync, openSync } from "node:fs";
 import { dirname } from "node:path";
-import { z } from "zod";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { LogOutputs } from "../../base/observability/logger.ts";
 import { RotatedLog, type Rotation } from "../../base/observability/rotated-log.ts";
 import { UsageError } from "../shared/result.ts";
 import { tolerating } from "../legacy/tolerance.ts";
 import type { Flags, Settings } from "./flag-table.ts";
+import { zod } from "../../base/shapes/lazy-shape.ts";
 
 /** Under systemd, stderr leads to the journal. The files in /dev cannot be opened then, because it is a socket. */
 const STREAMS: ReadonlyMap<string, number> = new Map([
@@ -89,6 +89,7 @@ function rotationOf(json: string): Rotation {
   } catch (error) {
     throw refusal(describeError(error));
   }
+  const z = zod();
   const [count, choice] = [z.int().min(0).nullish(), z.boolean().nullish()];
   const shape = { maxsize: count, maxage: count, maxbackups: count, localtime: choice, compress: choice };
   const { data, error } = z.object(shape).safeParse(parsed);

@@ -1,20 +1,22 @@
 /** Release 0.0 called the settings of a simulated run its swarm, and had other names for some of them. */
-import { z } from "zod";
 import { SESSION_CAPACITY } from "../../engine/kv/log-rules.ts";
 import type { FaultKind } from "../../sim/faults/fault-kinds.ts";
 import type { SimulationSettings } from "../../sim/settings.ts";
 import { UsageError } from "../shared/result.ts";
+import { lazyShape } from "../../base/shapes/lazy-shape.ts";
 
-const SWARM = z.looseObject({
-  strikes: z.array(z.string()).optional(),
-  // The number of sessions is a rule of the log now, so a run cannot change it.
-  memory: z.strictObject({ window: z.number(), sessions: z.number() }).partial().optional(),
-});
+const SWARM = lazyShape((z) =>
+  z.looseObject({
+    strikes: z.array(z.string()).optional(),
+    // The number of sessions is a rule of the log now, so a run cannot change it.
+    memory: z.strictObject({ window: z.number(), sessions: z.number() }).partial().optional(),
+  }),
+);
 
 /** Returns the value of --settings for a value of --swarm. Throws UsageError. */
 export function settingsOfSwarm(text: string): string {
   try {
-    const { batches, stormUs, clockSkew, strikes, memory, ...same } = SWARM.parse(JSON.parse(text));
+    const { batches, stormUs, clockSkew, strikes, memory, ...same } = SWARM().parse(JSON.parse(text));
     const faults = strikes?.map((kind) => (kind === "ambush" ? "crashPoint" : kind));
     const renamed = { batchShare: batches, faultPhaseUs: stormUs, clockDrift: clockSkew, faults };
     return JSON.stringify({ ...renamed, retryWindow: memory?.window, ...same });

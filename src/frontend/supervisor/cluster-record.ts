@@ -14,7 +14,6 @@
  * The file is replaced as a whole. Its state is "starting" from before StartRaft erases the old cluster until the new one
  * has a leader. A frontend that dies in between leaves no cluster: the next StartRaft removes what is left.
  */
-import { z } from "zod";
 import { jsonOrNull } from "../../base/json-bytes.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
@@ -23,6 +22,7 @@ import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { withListedMembers } from "../../engine/storage/legacy/format1-cluster-record.ts";
 import { wrongFormat } from "../../engine/storage/refusal.ts";
 import { removeFile, renameOver } from "../../engine/storage/fs/removal.ts";
+import { lazyShape, zod } from "../../base/shapes/lazy-shape.ts";
 
 export interface ClusterRecord {
   readonly state: "starting" | "started";
@@ -32,19 +32,23 @@ export interface ClusterRecord {
 
 const FORMAT = 1;
 
-const membersShape = z
-  .array(z.strictObject({ id: z.int().min(0), address: z.string(), voter: z.boolean() }))
-  .min(1)
-  .refine((members) => members.every(({ id }, at) => at === 0 || id > (members[at - 1]?.id ?? id)), {
-    message: "the ids do not ascend",
-  });
+const membersShape = lazyShape((z) =>
+  z
+    .array(z.strictObject({ id: z.int().min(0), address: z.string(), voter: z.boolean() }))
+    .min(1)
+    .refine((members) => members.every(({ id }, at) => at === 0 || id > (members[at - 1]?.id ?? id)), {
+      message: "the ids do not ascend",
+    }),
+);
 
-const recordShape = z.strictObject({
-  format: z.literal(FORMAT),
-  state: z.enum(["starting", "started"]),
-  clusterId: z.string().min(1),
-  members: membersShape,
-});
+const recordShape = lazyShape((z) =>
+  z.strictObject({
+    format: z.literal(FORMAT),
+    state: z.enum(["starting", "started"]),
+    clusterId: z.string().min(1),
+    members: membersShape(),
+  }),
+);
 
 export function clusterRecordPath(stateDirectory: string): string {
   return `${stateDirectory}/cluster.json`;
@@ -62,9 +66,9 @@ export async function readClusterRecord(
   const bytes = await fs.readFile(path);
   if (bytes === null) return null;
   const record = jsonOrNull(Buffer.from(bytes).toString("utf8"));
-  const format = z.object({ format: z.int() }).safeParse(record).data?.format ?? FORMAT;
+  const format = zod().object({ format: zod().int() }).safeParse(record).data?.format ?? FORMAT;
   if (format > FORMAT) throw wrongFormat(path, format, FORMAT);
-  const parsed = recordShape.safeParse(withListedMembers(record));
+  const parsed = recordShape().safeParse(withListedMembers(record));
   if (parsed.success) {
     const { state, clusterId, members } = parsed.data;
     return { state, clusterId, members };

@@ -1,5 +1,5 @@
 /** `--settings '{"servers":3,"network":{"loss":0}}'`: replaces settings that the seed draws, and keeps the others. */
-import { z } from "zod";
+import type { ZodType } from "zod";
 import {
   BACKUP_FAULTS,
   LIFECYCLE_FAULTS,
@@ -8,79 +8,82 @@ import {
 } from "../../../sim/faults/fault-kinds.ts";
 import { settingsOf, type SimulationSettings } from "../../../sim/settings.ts";
 import { UsageError } from "../../shared/result.ts";
+import { lazyShape } from "../../../base/shapes/lazy-shape.ts";
 
 /** An hour of virtual time. */
 const MAX_US = 3_600_000_000;
 
-const positive = (max: number) => z.int().min(1).max(max);
-const microseconds = z.int().min(1).max(MAX_US);
-const probability = z.number().min(0).max(1);
+const settingsShape = lazyShape((z) => {
+  const positive = (max: number) => z.int().min(1).max(max);
+  const microseconds = z.int().min(1).max(MAX_US);
+  const probability = z.number().min(0).max(1);
 
-const LATENCY = { latencyMinUs: microseconds, latencyMaxUs: microseconds };
+  const latency = { latencyMinUs: microseconds, latencyMaxUs: microseconds };
 
-const SETTINGS = z.strictObject({
-  lifecycle: z.array(z.enum([...LIFECYCLE_FAULTS, ...BACKUP_FAULTS, ...STANDBY_FAULTS])).nullable(),
-  servers: positive(15),
-  spares: z.int().min(0).max(15),
-  clients: z.int().min(0).max(100),
-  keys: positive(1000),
-  thinkTimeUs: microseconds,
-  batchShare: probability,
-  faultPhaseUs: microseconds,
-  network: z.strictObject({
-    ...LATENCY,
-    loss: probability,
-    duplication: probability,
-    delay: probability,
-    delayMaxUs: microseconds,
-    holdBack: probability,
-    lateCalls: probability,
-  }),
-  disk: z.strictObject({ ...LATENCY, fsyncError: probability, slow: probability, slowMaxUs: microseconds }),
-  faultEveryUs: microseconds,
-  faultsAtOnce: positive(100),
-  faults: z.array(z.enum(RANDOM_FAULTS)),
-  clockDrift: z.number().min(0).max(0.5),
-  maxBatchEntries: positive(10_000),
-  maxInflight: positive(1000),
-  maxSegmentBytes: positive(1_000_000_000),
-  snapshot: z.strictObject({
-    everyEntries: z.int().min(0).max(1_000_000),
-    keepEntries: z.int().min(0).max(1_000_000),
-    maxChunkBytes: positive(1_000_000),
-  }),
-  history: z.strictObject({ revisions: positive(1_000_000), bytes: positive(1_000_000_000) }),
-  retention: z
-    .discriminatedUnion("mode", [
-      z.strictObject({ mode: z.literal("periodic"), ms: positive(5000) }),
-      z.strictObject({ mode: z.literal("revision"), revisions: positive(1_000_000) }),
-    ])
-    .nullable(),
-  store: z.strictObject({
-    segmentBytes: positive(1_000_000_000),
-    chunkBytes: positive(1_000_000),
-    stepKeys: positive(1_000_000),
-  }),
-  leafKeys: z.int().min(2).max(128),
-  hasSmallThresholds: z.boolean(),
-  stepUs: z.int().min(0).max(100_000),
-  maxValueBytes: z.int().min(0).max(100_000),
-  leaseSpeed: positive(20),
-  swapShare: probability,
-  deleteShare: probability,
-  touchShare: probability,
-  watchers: z.int().min(0).max(100),
-  leaseholders: z.int().min(0).max(100),
-  historians: z.int().min(0).max(100),
-  administrators: z.int().min(0).max(100),
-  rangeClients: z.int().min(0).max(100),
-  tenants: z.int().min(0).max(100),
-  contenders: z.int().min(0).max(100),
-  frontends: positive(100),
-  frontendRestart: probability,
-  upgradeAtUs: z.int().min(0),
-  retryWindow: positive(65_536),
-}) satisfies z.ZodType<SimulationSettings>;
+  return z.strictObject({
+    lifecycle: z.array(z.enum([...LIFECYCLE_FAULTS, ...BACKUP_FAULTS, ...STANDBY_FAULTS])).nullable(),
+    servers: positive(15),
+    spares: z.int().min(0).max(15),
+    clients: z.int().min(0).max(100),
+    keys: positive(1000),
+    thinkTimeUs: microseconds,
+    batchShare: probability,
+    faultPhaseUs: microseconds,
+    network: z.strictObject({
+      ...latency,
+      loss: probability,
+      duplication: probability,
+      delay: probability,
+      delayMaxUs: microseconds,
+      holdBack: probability,
+      lateCalls: probability,
+    }),
+    disk: z.strictObject({ ...latency, fsyncError: probability, slow: probability, slowMaxUs: microseconds }),
+    faultEveryUs: microseconds,
+    faultsAtOnce: positive(100),
+    faults: z.array(z.enum(RANDOM_FAULTS)),
+    clockDrift: z.number().min(0).max(0.5),
+    maxBatchEntries: positive(10_000),
+    maxInflight: positive(1000),
+    maxSegmentBytes: positive(1_000_000_000),
+    snapshot: z.strictObject({
+      everyEntries: z.int().min(0).max(1_000_000),
+      keepEntries: z.int().min(0).max(1_000_000),
+      maxChunkBytes: positive(1_000_000),
+    }),
+    history: z.strictObject({ revisions: positive(1_000_000), bytes: positive(1_000_000_000) }),
+    retention: z
+      .discriminatedUnion("mode", [
+        z.strictObject({ mode: z.literal("periodic"), ms: positive(5000) }),
+        z.strictObject({ mode: z.literal("revision"), revisions: positive(1_000_000) }),
+      ])
+      .nullable(),
+    store: z.strictObject({
+      segmentBytes: positive(1_000_000_000),
+      chunkBytes: positive(1_000_000),
+      stepKeys: positive(1_000_000),
+    }),
+    leafKeys: z.int().min(2).max(128),
+    hasSmallThresholds: z.boolean(),
+    stepUs: z.int().min(0).max(100_000),
+    maxValueBytes: z.int().min(0).max(100_000),
+    leaseSpeed: positive(20),
+    swapShare: probability,
+    deleteShare: probability,
+    touchShare: probability,
+    watchers: z.int().min(0).max(100),
+    leaseholders: z.int().min(0).max(100),
+    historians: z.int().min(0).max(100),
+    administrators: z.int().min(0).max(100),
+    rangeClients: z.int().min(0).max(100),
+    tenants: z.int().min(0).max(100),
+    contenders: z.int().min(0).max(100),
+    frontends: positive(100),
+    frontendRestart: probability,
+    upgradeAtUs: z.int().min(0),
+    retryWindow: positive(65_536),
+  }) satisfies ZodType<SimulationSettings>;
+});
 
 const GROUPS = ["network", "disk", "snapshot", "history", "store"] as const;
 
@@ -91,7 +94,7 @@ export function parseSimulationSettings(seed: number, text: string): SimulationS
   const groups = GROUPS.flatMap((name) =>
     isObject(changes[name]) ? [[name, { ...drawn[name], ...changes[name] }]] : [],
   );
-  const parsed = SETTINGS.safeParse({ ...drawn, ...changes, ...Object.fromEntries(groups) });
+  const parsed = settingsShape().safeParse({ ...drawn, ...changes, ...Object.fromEntries(groups) });
   if (parsed.success) return parsed.data;
   const [issue] = parsed.error.issues;
   const where = issue === undefined || issue.path.length === 0 ? "" : `${issue.path.join(".")}: `;

@@ -14,7 +14,6 @@
  * after it means: the frontends that they belong to have stopped.
  */
 import { crc32 } from "node:zlib";
-import { z } from "zod";
 import { KvStateLoader } from "../../kv/state/kv-state-loader.ts";
 import { TEXT_MARK } from "../../kv/retries/retry-window.ts";
 import type { FileSystem } from "../fs/file-system.ts";
@@ -28,30 +27,35 @@ import { Format1Retries } from "./format1-retries.ts";
 import { membersOf, parseFields } from "./format1-state.ts";
 import { snapshotInfoOf } from "../snapshot/snapshot-stream.ts";
 import type { FileSum } from "../../kv/store/value-segment.ts";
+import { lazyShape, zod, type Shaped } from "../../../base/shapes/lazy-shape.ts";
 
 const OPENING = '[["';
 const PREFIX_BYTES = ',["00000000",'.length;
 const CLOSING = "]\n";
 
-const headerShape = z.object({
-  clusterId: z.string(),
-  index: z.int().min(1),
-  term: z.int().min(1),
-  servers: z.array(z.int()).optional(),
-  members: z.array(z.object({ id: z.int(), address: z.string(), voter: z.boolean() })).optional(),
-});
-const scalars = z.array(z.union([z.string(), z.int()]));
-const sectionShape = z
-  .strictObject({
-    retryCapacity: z.int().min(1),
-    sessionCapacity: z.int().min(1),
-    expiredSessions: z.int(),
-    data: z.array(z.string()).refine(({ length }) => length % 2 === 0),
-    requests: scalars,
-    routedCalls: scalars,
-    sessions: scalars,
-  })
-  .partial();
+const headerShape = lazyShape((z) =>
+  z.object({
+    clusterId: z.string(),
+    index: z.int().min(1),
+    term: z.int().min(1),
+    servers: z.array(z.int()).optional(),
+    members: z.array(z.object({ id: z.int(), address: z.string(), voter: z.boolean() })).optional(),
+  }),
+);
+const scalars = lazyShape((z) => z.array(z.union([z.string(), z.int()])));
+const sectionShape = lazyShape((z) =>
+  z
+    .strictObject({
+      retryCapacity: z.int().min(1),
+      sessionCapacity: z.int().min(1),
+      expiredSessions: z.int(),
+      data: z.array(z.string()).refine(({ length }) => length % 2 === 0),
+      requests: scalars(),
+      routedCalls: scalars(),
+      sessions: scalars(),
+    })
+    .partial(),
+);
 
 export async function isFormat1Snapshot(fs: FileSystem, path: string): Promise<boolean> {
   for await (const chunk of chunksOf(fs, path))
@@ -64,7 +68,7 @@ export async function readFormat1Snapshot(
   fs: FileSystem,
   path: string,
 ): Promise<{ readonly content: SnapshotContent; readonly retries: Format1Retries }> {
-  let begun = null as { readonly header: z.infer<typeof headerShape>; readonly loader: KvStateLoader } | null;
+  let begun = null as { readonly header: Shaped<typeof headerShape>; readonly loader: KvStateLoader } | null;
   let retries = new Format1Retries();
   const file = await readElements(fs, path, (fields, offset) => {
     if (begun === null) {
@@ -72,7 +76,7 @@ export async function readFormat1Snapshot(
       begun = { header, loader: new KvStateLoader(header.index) };
       return;
     }
-    const section = sectionShape.safeParse(fields).data;
+    const section = sectionShape().safeParse(fields).data;
     if (section === undefined) throw corrupted(path, offset, "not a section of a state");
     const { retryCapacity, sessionCapacity, expiredSessions } = section;
     if (retryCapacity !== undefined)
@@ -93,15 +97,15 @@ export async function readFormat1Snapshot(
   };
 }
 
-function decodeHeader(path: string, fields: object): z.infer<typeof headerShape> {
-  const format = z.object({ snapshot: z.int() }).safeParse(fields).data?.snapshot ?? 1;
+function decodeHeader(path: string, fields: object): Shaped<typeof headerShape> {
+  const format = zod().object({ snapshot: zod().int() }).safeParse(fields).data?.snapshot ?? 1;
   if (format !== 1) throw wrongFormat(path, format, FORMAT);
-  const header = headerShape.safeParse(fields).data;
+  const header = headerShape().safeParse(fields).data;
   if (header === undefined) throw corrupted(path, 0, "this is not the header of a snapshot");
   return header;
 }
 
-function* convertSection({ retryCapacity, data, requests }: z.infer<typeof sectionShape>): Generator<object> {
+function* convertSection({ retryCapacity, data, requests }: Shaped<typeof sectionShape>): Generator<object> {
   if (retryCapacity !== undefined) yield* [{ retryCapacity }, { revisions: [1, 0] }];
   if (data !== undefined)
     yield {
@@ -113,7 +117,7 @@ function* convertSection({ retryCapacity, data, requests }: z.infer<typeof secti
 
 function recall(
   retries: Format1Retries,
-  { requests = [], routedCalls = [], sessions = [] }: z.infer<typeof sectionShape>,
+  { requests = [], routedCalls = [], sessions = [] }: Shaped<typeof sectionShape>,
 ): void {
   for (const [name, fingerprint] of rowsOf(3, requests))
     retries.requests.set(`${name}`, `${TEXT_MARK}${fingerprint}`);

@@ -12,7 +12,6 @@
  * any damage means that the whole file is refused. The last line shows that lines are missing, repeated or swapped.
  */
 import { crc32 } from "node:zlib";
-import { z } from "zod";
 
 import { jsonOrNull } from "../../../base/json-bytes.ts";
 import { defined } from "../../../base/assert.ts";
@@ -27,6 +26,7 @@ import { FORMAT } from "../server-files.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { snapshotInfoOf } from "./snapshot-stream.ts";
 import { formatOf, NEWEST_FORMAT } from "../raised-format.ts";
+import { lazyShape } from "../../../base/shapes/lazy-shape.ts";
 
 export interface SnapshotHeader {
   readonly clusterId: string;
@@ -38,22 +38,24 @@ export interface SnapshotHeader {
   readonly version?: number;
 }
 
-const formatShape = z.object({ format: z.int() });
-const headerShape = z.object({
-  clusterId: z.string(),
-  position: z.object({ index: z.int().min(1), term: z.int().min(1) }),
-  configuration: z
-    .array(
-      z.object({
-        id: z.int().min(0),
-        address: z.string(),
-        voter: z.boolean(),
-        incarnation: z.int().min(1).exactOptional(),
-      }),
-    )
-    .min(1)
-    .refine((members) => members.every(({ id }, at) => at === 0 || id > (members[at - 1]?.id ?? id))),
-});
+const formatShape = lazyShape((z) => z.object({ format: z.int() }));
+const headerShape = lazyShape((z) =>
+  z.object({
+    clusterId: z.string(),
+    position: z.object({ index: z.int().min(1), term: z.int().min(1) }),
+    configuration: z
+      .array(
+        z.object({
+          id: z.int().min(0),
+          address: z.string(),
+          voter: z.boolean(),
+          incarnation: z.int().min(1).exactOptional(),
+        }),
+      )
+      .min(1)
+      .refine((members) => members.every(({ id }, at) => at === 0 || id > (members[at - 1]?.id ?? id))),
+  }),
+);
 
 export type SnapshotPart =
   | { readonly kind: "header"; readonly header: SnapshotHeader }
@@ -209,9 +211,9 @@ export async function* decodeSnapshot(
 /** Checks everything, because a snapshot can come from any client that knows the protocol. */
 function decodeHeader(path: string, json: string): SnapshotHeader {
   const value = jsonOrNull(json);
-  const format = formatShape.safeParse(value).data?.format ?? FORMAT;
+  const format = formatShape().safeParse(value).data?.format ?? FORMAT;
   if (format < FORMAT || format > NEWEST_FORMAT) throw wrongFormat(path, format, NEWEST_FORMAT);
-  const header = headerShape.safeParse(value);
+  const header = headerShape().safeParse(value);
   if (!header.success) throw corrupted(path, 0, "this is not the header of a snapshot");
   return header.data;
 }

@@ -1,0 +1,17 @@
+/** Loads zod at its first use. Many processes need no schema, and building them all slows down every start. */
+import type { z } from "zod";
+import type { builders } from "./builders.ts";
+
+type Builders = typeof builders;
+
+/** What a shape accepts. */
+export type Shaped<Shape extends () => z.ZodType> = z.infer<ReturnType<Shape>>;
+
+export function zod(): Builders {
+  return (require("./builders.ts") as { readonly builders: Builders }).builders;
+}
+
+export function lazyShape<Shape extends z.ZodType>(build: (z: Builders) => Shape): () => Shape {
+  let shape: Shape | undefined;
+  return () => (shape ??= build(zod()));
+}
