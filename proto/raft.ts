@@ -993,6 +993,7 @@ export interface StandbyNotes {
   readonly differentMember: string;
   readonly advertised: readonly string[];
   readonly formerRevision: number;
+  readonly usersDigest: string;
 }
 
 export interface StandbyState {

@@ -18,6 +18,7 @@ import { connectSource } from "./source.ts";
 import { StandbyClient } from "./standby-client.ts";
 import { keepComparing, keepLeases, keepUsers, REST_FACTOR, watchFence, keepMembers } from "./upkeep.ts";
 import { alarmsOf, fenceOf } from "./takeover/fence.ts";
+import { copyUsers } from "./users.ts";
 
 const POLL_MS = 250;
 /** After so long without a step, another agent takes the claim. A takeover gets more time. */
@@ -155,6 +156,8 @@ export class Agent {
     try {
       using source = (this.#source = await connectSource(parts.source, parts.clock, this.#condition));
       await this.#align(source, claim);
+      // First, so that a right that has been revoked shows nothing of the missed revisions.
+      await copyUsers(parts, source, claim, false);
       const session = new Session(parts, source, claim);
       parts.log.info("following the source", { member: source.address, revision: claim.state.revision });
       await session.run(keepLeases, keepUsers, keepMembers, keepComparing, watchFence, async () => {

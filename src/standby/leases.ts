@@ -1,5 +1,5 @@
 /** Copies leases. Events have only their ids, and a lease without keys has none. */
-import type { LeaseId } from "../engine/kv/key-version.ts";
+import { type LeaseId, NO_LEASE } from "../engine/kv/key-version.ts";
 import { itemsIn, leaseItem } from "../engine/kv/standby/items.ts";
 import { rpc } from "../sdk/rpcs.ts";
 import { latestRevision } from "./calls.ts";
@@ -17,10 +17,31 @@ export type Ttls = ReadonlyMap<LeaseId, number>;
 /** Asks for the TTL of each lease that is not `known`. Rejects with SideError. */
 export async function sourceLeases(source: Link, known: Ttls): Promise<Ttls> {
   await latestRevision(source);
-  const listed = (await source.call(LEASES, {}, LONG_CALL_MS)).leases.values();
+  const { leases } = await source.call(LEASES, {}, LONG_CALL_MS);
+  return ttlsOf(
+    source,
+    leases.map(({ ID }) => ID),
+    known,
+  );
+}
+
+/** Resolves to items for the leases of these versions, so that a backup of their revisions has the true TTLs. */
+export async function leasesOf(source: Link, versions: readonly Buffer[]): Promise<readonly Buffer[]> {
+  const ids = new Set<LeaseId>();
+  for (const bytes of versions)
+    for (const item of itemsIn(bytes)) if ("lease" in item && item.lease !== NO_LEASE) ids.add(item.lease);
+  if (ids.size === 0) return [];
+  return Array.from(await ttlsOf(source, [...ids], new Map()), ([id, ttlSeconds]) =>
+    leaseItem({ id, ttlSeconds }),
+  );
+}
+
+/** Leaves out the leases that have ended. */
+async function ttlsOf(source: Link, ids: readonly LeaseId[], known: Ttls): Promise<Ttls> {
+  const listed = ids.values();
   const ttls = new Map<LeaseId, number>();
   const ask = async (): Promise<void> => {
-    for (const { ID } of listed) {
+    for (const ID of listed) {
       const ttlSeconds = known.get(ID) ?? Number((await source.call(TIME_TO_LIVE, { ID })).grantedTTL);
       if (ttlSeconds > 0) ttls.set(ID, ttlSeconds);
     }

@@ -56,7 +56,7 @@ export async function load(
     bytes: snapshot.bolt.file.size,
   });
   await claim.save({ isLoading: true, loadReason, fault: "" });
-  const users = await snapshot.users(parts);
+  const { users, usersDigest } = await snapshot.users(parts);
   const staged = await claim.stage(snapshot.items());
   const { revision, compactedRevision } = snapshot;
   const unproven = { equalMs: 0, equalRevision: 0, differentRevision: 0, compareByMs: 0 };
@@ -72,6 +72,7 @@ export async function load(
     {
       ...unproven,
       ...origin,
+      usersDigest,
       usersMark,
       currentMs,
       isLoading: false,

@@ -7,6 +7,7 @@ import { changesAfter, type Changes } from "./changes.ts";
 import type { Claim } from "./claim.ts";
 import { isTooLarge, type Link } from "./link.ts";
 import type { FollowParts } from "./parts.ts";
+import { leasesOf } from "./leases.ts";
 
 const MEASURE_MS = 1000;
 /** Between two steps that are not full. Fewer steps cost the standby less. */
@@ -99,8 +100,10 @@ export class Session {
         if (count > 0 && bytes + next.bytes > parts.stepBytes) break;
         [count, bytes] = [count + 1, bytes + next.bytes];
       }
-      const staged = await claim.stage(this.#queue.splice(0, count).flatMap(({ items }) => items));
-      await claim.step(staged);
+      const versions = this.#queue.splice(0, count).flatMap(({ items }) => items);
+      // The revisions must not be lost with a source that has just failed.
+      const leases = (await leasesOf(this.source, versions).catch(nullIfExpected)) ?? [];
+      await claim.step(await claim.stage([...leases, ...versions]));
       this.#queuedBytes -= bytes;
       this.#condition.changed();
       if (this.#queuedBytes < parts.stepBytes) await this.pause(GATHER_MS);

@@ -47,13 +47,18 @@ export class SourceSnapshot implements AsyncDisposable {
     }
   }
 
-  /** Resolves to the field `users` of a step. */
-  async users({ newSecret }: FollowParts): Promise<string> {
+  /** Resolves to the field `users` of a step, and to its note. */
+  async users({ newSecret }: FollowParts): Promise<{ readonly users: string; readonly usersDigest: string }> {
     const imported = importUsers(this.bolt);
     // etcd's buckets have no place for some hashes of RaftKV.
     const own = (await raftkvContent(this.bolt))?.state.auth;
     const { revision, users, roles, isEnabled } = own?.revision === imported.revision ? own : imported;
-    return usersText(new AuthState({ revision, users, roles, tokenKey: isEnabled ? newSecret() : null }));
+    const textWith = (key: string): string =>
+      usersText(new AuthState({ revision, users, roles, tokenKey: isEnabled ? key : null }));
+    return {
+      users: textWith(newSecret()),
+      usersDigest: createHash("sha256").update(textWith("key")).digest("base64"),
+    };
   }
 
   *items(): Generator<Buffer, void, void> {

@@ -4,7 +4,7 @@ import { correctLeases, sourceLeases, type Ttls } from "./leases.ts";
 import { hasText } from "./link.ts";
 import type { Session } from "./session.ts";
 import { alarmsOf, fenceOf } from "./takeover/fence.ts";
-import { copyUsers } from "./users.ts";
+import { copyUsers, hidesPasswords, proveUsers } from "./users.ts";
 import { advertisedMembers } from "./takeover/source-members.ts";
 import { isLocalAddress } from "../base/config/peers.ts";
 
@@ -43,7 +43,10 @@ export function keepLeases(session: Session): Promise<void> {
   });
 }
 
-export function keepUsers(session: Session): Promise<void> {
+export async function keepUsers(session: Session): Promise<void> {
+  // With etcd 3.4, the first round does that.
+  if (!hidesPasswords(session.claim.notes.usersMark))
+    await proveUsers(session.parts, session.source, session.claim);
   return repeat(session, USERS_MS, (isThorough) =>
     copyUsers(session.parts, session.source, session.claim, isThorough),
   );

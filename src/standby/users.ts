@@ -60,7 +60,27 @@ export async function copyUsers(
   const hasChanged = usersMark !== claim.notes.usersMark;
   if (!hasChanged && !(isThorough && hidesPasswords(usersMark))) return;
   if (hasChanged) await claim.save({ sealedMs: 0 });
+  await copyFromSnapshot(parts, source, claim, usersMark);
+}
+
+/** As `copyUsers`, without trust in the mark: a source that was rolled back can reach it again with other users. */
+export async function proveUsers(parts: FollowParts, source: Link, claim: Claim): Promise<void> {
+  const [{ users }, { roles }] = [await source.call(USER_LIST, {}), await source.call(ROLE_LIST, {})];
+  const hasAny = users.length + roles.length + (await claim.standby.call(USER_LIST, {})).users.length > 0;
+  await (hasAny
+    ? copyFromSnapshot(parts, source, claim, await usersMarkOf(source))
+    : copyUsers(parts, source, claim, false));
+}
+
+async function copyFromSnapshot(
+  parts: FollowParts,
+  source: Link,
+  claim: Claim,
+  usersMark: string,
+): Promise<void> {
   await using snapshot = await SourceSnapshot.download(source, parts);
-  await claim.step({ users: await snapshot.users(parts) }, { usersMark });
-  if (hasChanged) parts.log.info("the users and roles of the source are copied");
+  const { users, usersDigest } = await snapshot.users(parts);
+  if (usersDigest === claim.notes.usersDigest) return claim.save({ usersMark });
+  await claim.step({ users }, { usersMark, usersDigest });
+  parts.log.info("the users and roles of the source are copied");
 }

@@ -1,6 +1,6 @@
 /** The commands on real processes. The source is RaftKV, or the executable that RAFTKV_TEST_SOURCE names. */
 import { expect } from "bun:test";
-import { rm } from "node:fs/promises";
+import { cp, rm } from "node:fs/promises";
 import { createConnection, createServer } from "node:net";
 import { join } from "node:path";
 import { pipeline } from "node:stream";
@@ -167,6 +167,25 @@ longTest("Y5: a source is not lost for a mistake in TLS, and not stopped while i
   member.signal("SIGSTOP");
   expect((await follow("takeover", "--yes", "--stopped", "m0").ended).code).toBe(1);
 });
+
+longTest(
+  "Y5: a rolled-back source with as many changes of users gives the standby its own users",
+  async () => {
+    await using stack = new AsyncDisposableStack();
+    const { source, standby, member, agent, follow } = await following(stack);
+    const [data, copy] = [join(source.directory, "m0.etcd"), join(source.directory, "copy")];
+    await kill(member);
+    await cp(data, copy, { recursive: true });
+    const later = await source.start(0, [0]);
+    await post(source, "auth/user/add", { name: "former", password: "p" });
+    await said(agent, "users and roles of the source are copied");
+    await Promise.all([kill(agent), kill(later)]);
+    await source.start(0, [0], `--data-dir=${copy}`);
+    await post(source, "auth/user/add", { name: "present", password: "p" });
+    await said(follow("takeover", "--yes"), "Stop every member");
+    expect(await post(standby, "auth/user/list", {})).toContain('["present"]');
+  },
+);
 
 /** Stands in for a load balancer. */
 function forward(from: string, to: string) {

@@ -1614,6 +1614,8 @@ message StandbyNotes {
   repeated string advertised = 24;
   // The highest revision of the histories that loads have replaced.
   int64 formerRevision = 25;
+  // Of the users and roles that were copied last. Two histories can have the same usersMark.
+  string usersDigest = 26;
 }
 
 // See src/engine/kv/standby/standby-step.ts.

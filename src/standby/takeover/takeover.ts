@@ -20,7 +20,7 @@ import { Session } from "../session.ts";
 import { connectSource } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
 import { compare } from "../upkeep.ts";
-import { copyUsers, hidesPasswords, usersMarkOf } from "../users.ts";
+import { copyUsers, hidesPasswords, usersMarkOf, proveUsers } from "../users.ts";
 import { fenceOf, hasOnlyFence, setFence, refusesWrites, FENCE_IS_OFF } from "./fence.ts";
 import { ALREADY_OPEN, refusal, requireItsSource, requireStandby, type Plan } from "./plan.ts";
 import { advertisedMembers, answering, isObservable, StopCheck, survey } from "./source-members.ts";
@@ -234,7 +234,7 @@ export class Takeover implements Disposable {
     }
     if (claim.notes.equalMs === 0) await compare(session);
     requireIntact(claim.state);
-    await copyUsers(parts, source, claim, false);
+    await proveUsers(parts, source, claim);
     const members = await survey(parts, source, []);
     const revision = await session.sourceRevision();
     if (!(await session.reaches(revision, CATCH_UP_MS))) throw behind(claim.state.revision, revision);
