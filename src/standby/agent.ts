@@ -18,7 +18,7 @@ import { connectSource } from "./source.ts";
 import { StandbyClient } from "./standby-client.ts";
 import { keepComparing, keepLeases, keepUsers, REST_FACTOR, watchFence, keepMembers } from "./upkeep.ts";
 import { alarmsOf, fenceOf } from "./takeover/fence.ts";
-import { copyUsers } from "./users.ts";
+import { proveUsers, hasLostOnlyUsers } from "./users.ts";
 
 const POLL_MS = 250;
 /** After so long without a step, another agent takes the claim. A takeover gets more time. */
@@ -156,8 +156,7 @@ export class Agent {
     try {
       using source = (this.#source = await connectSource(parts.source, parts.clock, this.#condition));
       await this.#align(source, claim);
-      // First, so that a right that has been revoked shows nothing of the missed revisions.
-      await copyUsers(parts, source, claim, false);
+
       const session = new Session(parts, source, claim);
       parts.log.info("following the source", { member: source.address, revision: claim.state.revision });
       await session.run(keepLeases, keepUsers, keepMembers, keepComparing, watchFence, async () => {
@@ -189,8 +188,13 @@ export class Agent {
     if (claim.notes.sealedMs > 0 && (await latestRevision(source)) !== claim.state.revision)
       await claim.save({ sealedMs: 0 });
     const verdict = claim.state.loads === 0 ? "first" : await continuationOf(source, claim);
-    if (verdict === "continued")
-      return claim.note({ source: parts.source.addresses, hasParted: false, wasUnrelated: false });
+    if (verdict !== "first" && (await hasLostOnlyUsers(source, claim)))
+      throw keptData("the source has come back empty");
+    if (verdict === "continued") {
+      claim.note({ source: parts.source.addresses, hasParted: false, wasUnrelated: false });
+      // First, so that a right that has been revoked shows nothing of the missed revisions.
+      return this.#restIfRefused(proveUsers(parts, source, claim));
+    }
     await this.#requireOnlySource(source, claim.state);
     await claim.save({
       sealedMs: 0,
@@ -201,8 +205,14 @@ export class Agent {
       claim.note({ differentRevision: claim.state.revision, differentMember: source.address });
       throw keptData(`the source at ${source.address} has the same changes, but other keys`);
     }
+    await this.#restIfRefused(load(parts, source, claim, verdict));
+  }
+
+  /** Each attempt costs the source a snapshot. */
+  async #restIfRefused(attempt: Promise<void>): Promise<void> {
+    const parts = this.#parts;
     const startMs = parts.clock.nowMs();
-    await load(parts, source, claim, verdict).catch((error: unknown) => {
+    await attempt.catch((error: unknown) => {
       const nowMs = parts.clock.nowMs();
       if (!isPassing(error))
         this.#restUntilMs = nowMs + Math.min(parts.compareEveryMs, REST_FACTOR * (nowMs - startMs));

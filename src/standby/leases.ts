@@ -12,7 +12,7 @@ const PARALLEL_CALLS = 32;
 const STEP_LEASES = 32_768;
 
 /** The TTL of each lease, in seconds. */
-export type Ttls = ReadonlyMap<LeaseId, number>;
+export type Ttls = Map<LeaseId, number>;
 
 /** Asks for the TTL of each lease that is not `known`. Rejects with SideError. */
 export async function sourceLeases(source: Link, known: Ttls): Promise<Ttls> {
@@ -50,13 +50,17 @@ async function ttlsOf(source: Link, ids: readonly LeaseId[], known: Ttls): Promi
   return ttls;
 }
 
-/** Resolves to whether the standby had exactly these leases already. Rejects with RaftKvError. */
-export async function correctLeases(claim: Claim, wanted: Ttls): Promise<boolean> {
+/** Resolves to whether the standby had exactly these leases already. Corrects outdated TTLs in `wanted`. Rejects with RaftKvError. */
+export async function correctLeases(source: Link, claim: Claim, wanted: Ttls): Promise<boolean> {
   const corrections = new Map(wanted);
   for (const item of itemsIn((await claim.standby.read(true)).leases)) {
     if (!("id" in item)) continue;
-    if (wanted.get(item.id) === item.ttlSeconds) corrections.delete(item.id);
-    else if (!wanted.has(item.id)) corrections.set(item.id, 0);
+    const { id, ttlSeconds } = item;
+    // The id may have been granted again since its TTL was asked for.
+    if (wanted.has(id) && wanted.get(id) !== ttlSeconds)
+      wanted.set(id, (await ttlsOf(source, [id], new Map())).get(id) ?? 0);
+    if (wanted.get(id) === ttlSeconds) corrections.delete(id);
+    else corrections.set(id, wanted.get(id) ?? 0);
   }
   const items = Array.from(corrections, ([id, ttlSeconds]) => leaseItem({ id, ttlSeconds }));
   for (let at = 0; at < items.length; at += STEP_LEASES)

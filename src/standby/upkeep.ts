@@ -4,7 +4,7 @@ import { correctLeases, sourceLeases, type Ttls } from "./leases.ts";
 import { hasText } from "./link.ts";
 import type { Session } from "./session.ts";
 import { alarmsOf, fenceOf } from "./takeover/fence.ts";
-import { copyUsers, hidesPasswords, proveUsers } from "./users.ts";
+import { copyUsers } from "./users.ts";
 import { advertisedMembers } from "./takeover/source-members.ts";
 import { isLocalAddress } from "../base/config/peers.ts";
 
@@ -39,14 +39,11 @@ export function keepLeases(session: Session): Promise<void> {
   return repeat(session, LEASES_MS, async (isThorough) => {
     // A client can grant an id again, with another TTL.
     known = await sourceLeases(session.source, isThorough ? new Map() : known);
-    await correctLeases(session.claim, known);
+    await correctLeases(session.source, session.claim, known);
   });
 }
 
-export async function keepUsers(session: Session): Promise<void> {
-  // With etcd 3.4, the first round does that.
-  if (!hidesPasswords(session.claim.notes.usersMark))
-    await proveUsers(session.parts, session.source, session.claim);
+export function keepUsers(session: Session): Promise<void> {
   return repeat(session, USERS_MS, (isThorough) =>
     copyUsers(session.parts, session.source, session.claim, isThorough),
   );

@@ -84,3 +84,9 @@ async function copyFromSnapshot(
   await claim.step({ users }, { usersMark, usersDigest });
   parts.log.info("the users and roles of the source are copied");
 }
+
+/** Without any key, only the users show that a source was wiped. */
+export async function hasLostOnlyUsers(source: Link, { standby, state }: Claim): Promise<boolean> {
+  if (state.revision > 1 || (await source.call(USER_LIST, {})).users.length > 0) return false;
+  return (await standby.call(USER_LIST, {})).users.length > 0;
+}

@@ -250,7 +250,8 @@ export class Takeover implements Disposable {
     const revision = await session.sourceRevision();
     await session.reaches(revision);
     const leases = await sourceLeases(source, new Map());
-    const hasLeases = (await correctLeases(claim, leases)) || (await correctLeases(claim, leases));
+    const hasLeases =
+      (await correctLeases(source, claim, leases)) || (await correctLeases(source, claim, leases));
     await copyUsers(parts, source, claim, true);
     if (await hasNewMember(session))
       claim.note({ members: await survey(parts, source, claim.notes.members) });
