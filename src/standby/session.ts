@@ -38,6 +38,7 @@ export class Session {
       this.#condition.end();
       this.source[Symbol.dispose]();
       await Promise.all(tasks.map((task) => task.catch(nullIfExpected)));
+      await this.#drain().catch(nullIfExpected);
     }
   }
 
@@ -108,6 +109,12 @@ export class Session {
       this.#condition.changed();
       if (this.#queuedBytes < parts.stepBytes) await this.pause(GATHER_MS);
     }
+  }
+
+  /** The queue may have the last copy of the source's last revisions. */
+  async #drain(): Promise<void> {
+    const versions = this.#queue.splice(0).flatMap(({ items }) => items);
+    if (versions.length > 0) await this.claim.step(await this.claim.stage(versions));
   }
 
   /** Its reads also end the session at a member that has lost its leader. */

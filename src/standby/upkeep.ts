@@ -9,6 +9,8 @@ import { advertisedMembers } from "./takeover/source-members.ts";
 import { isLocalAddress } from "../base/config/peers.ts";
 
 const LEASES_MS = 1000;
+/** The TTLs of so many leases are asked for in every round. */
+const FEW_LEASES = 100;
 const USERS_MS = 2000;
 /** A task rests this many times as long as it has worked. */
 export const REST_FACTOR = 10;
@@ -38,7 +40,7 @@ export function keepLeases(session: Session): Promise<void> {
   let known: Ttls = new Map();
   return repeat(session, LEASES_MS, async (isThorough) => {
     // A client can grant an id again, with another TTL.
-    known = await sourceLeases(session.source, isThorough ? new Map() : known);
+    known = await sourceLeases(session.source, isThorough || known.size <= FEW_LEASES ? new Map() : known);
     await correctLeases(session.source, session.claim, known);
   });
 }

@@ -187,6 +187,20 @@ longTest(
   },
 );
 
+longTest("Y5: a takeover that has seen a lifted fence does not open the standby later", async () => {
+  await using stack = new AsyncDisposableStack();
+  const { source, member, agent, follow } = await following(stack);
+  await kill(agent);
+  const first = follow("takeover", "--yes");
+  await said(first, "Stop every member");
+  await kill(first);
+  await Bun.$`${EXECUTABLE} follow fence ${source.clientUrl(0)} --abort --yes`.quiet();
+  await put(source, "b");
+  expect((await follow("takeover", "--yes").ended).output).toContain("is behind");
+  await kill(member);
+  expect((await follow("takeover", "--yes").ended).output).toContain("--source-is-lost");
+});
+
 /** Stands in for a load balancer. */
 function forward(from: string, to: string) {
   const server = createServer((socket) =>

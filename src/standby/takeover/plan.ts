@@ -4,7 +4,7 @@ import { notesOf } from "../claim.ts";
 import type { Link } from "../link.ts";
 import type { StandbyClient } from "../standby-client.ts";
 
-/** Making a plan changes nothing. */
+/** Making a plan changes no data, and raises no fence. */
 export interface Plan {
   /** What the operator must agree to. Empty: nothing. */
   readonly lines: readonly string[];

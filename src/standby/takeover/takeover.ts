@@ -21,7 +21,7 @@ import { connectSource } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
 import { compare } from "../upkeep.ts";
 import { copyUsers, hidesPasswords, usersMarkOf, proveUsers } from "../users.ts";
-import { fenceOf, hasOnlyFence, setFence, refusesWrites, FENCE_IS_OFF } from "./fence.ts";
+import { fenceOf, hasOnlyFence, setFence, refusesWrites, FENCE_IS_OFF, alarmsOf } from "./fence.ts";
 import { ALREADY_OPEN, refusal, requireItsSource, requireStandby, type Plan } from "./plan.ts";
 import { advertisedMembers, answering, isObservable, StopCheck, survey } from "./source-members.ts";
 import { timeText } from "../../client/health/standby.ts";
@@ -69,8 +69,18 @@ export class Takeover implements Disposable {
     if (found instanceof RaftKvError) return this.#planWithoutSource(state, found);
     using source = found;
     requireItsSource(source, state);
-    const isFenced = await hasOnlyFence(source, fenceOf(this.#standby.clusterId));
-    const revision = await latestRevision(source);
+    const fence = fenceOf(this.#standby.clusterId);
+    const [isFenced, revision] = [(await alarmsOf(source)).includes(fence), await latestRevision(source)];
+    // A later attempt may find the source stopped, and must know of this.
+    if (notesOf(state).sealedMs > 0 && (!isFenced || revision !== state.revision)) {
+      const seen = {
+        sealedMs: 0,
+        isTakingOver: isFenced,
+        sourceRevision: Math.max(revision, state.revision),
+      };
+      await (await Claim.take(parts, this.#standby, state, seen)).release();
+    }
+    await hasOnlyFence(source, fence);
     if (revision < state.revision)
       throw refusal(`the standby differs: the source has gone back to revision ${revision}`);
     // Behind its own fence, a takeover catches up by itself.
