@@ -227,7 +227,10 @@ export class Agent {
   /** A cluster that was restored for a drill has a common past with the standby, too. */
   async #requireOnlySource({ address }: Link, state: StandbyState): Promise<void> {
     const { source, advertised } = notesOf(state);
-    if (source.includes(address) || advertised.includes(address)) return;
+    if (advertised.includes(address)) return;
+    if (this.#parts.source.addresses.some((each) => advertised.includes(each)))
+      throw keptData(`${address} does not continue the standby, and is no known member of its source`);
+    if (source.includes(address)) return;
     if (!(await Promise.all(source.map(this.#parts.probePort))).includes("open")) return;
     const why = `the standby follows the source at ${source.join(",")}, which still runs`;
     throw new RaftKvError(

@@ -69,6 +69,7 @@ export class Takeover implements Disposable {
     if (found instanceof RaftKvError) return this.#planWithoutSource(state, found);
     using source = found;
     requireItsSource(source, state);
+    await requireFollowedAddress(parts, source, state);
     const fence = fenceOf(this.#standby.clusterId);
     const [isFenced, revision] = [(await alarmsOf(source)).includes(fence), await latestRevision(source)];
     // A later attempt may find the source stopped, and must know of this.
@@ -320,6 +321,20 @@ async function hasNewMember({ source, claim }: Session): Promise<boolean> {
   return (await advertisedMembers(source)).some(
     ({ id }) => !claim.notes.members.some((each) => each.id === id),
   );
+}
+
+/** A copy of the source has its cluster id and its history. */
+async function requireFollowedAddress(
+  { probePort }: FollowParts,
+  { address }: Link,
+  state: StandbyState,
+): Promise<void> {
+  const { source, advertised } = notesOf(state);
+  if (source.includes(address) || advertised.includes(address)) return;
+  if ((await Promise.all(source.map(probePort))).includes("open"))
+    throw refusal(
+      `the standby follows the source at ${source.join(",")}, not at ${address}: give that as SOURCE`,
+    );
 }
 
 function requireIntact(state: StandbyState): void {
