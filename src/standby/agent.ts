@@ -4,9 +4,9 @@
  */
 import { Condition } from "../backup/agent/condition.ts";
 import { FailureLog } from "../backup/agent/failure-log.ts";
-import { expectedError, RaftKvError, nullIfExpected } from "../base/errors.ts";
+import { expectedError, RaftKvError } from "../base/errors.ts";
 import { REFUSALS } from "../net/wire/etcd-errors.ts";
-import { type StandbyState, type StandbyNotes } from "../net/wire/wire.ts";
+import type { StandbyState } from "../net/wire/wire.ts";
 import { latestRevision, STATUS_CALL } from "./calls.ts";
 import { Claim, notesOf } from "./claim.ts";
 import { continuationOf } from "./continuation.ts";
@@ -17,8 +17,9 @@ import { Session } from "./session.ts";
 import { connectSource } from "./source.ts";
 import { StandbyClient } from "./standby-client.ts";
 import { keepComparing, keepLeases, keepUsers, REST_FACTOR, watchFence, keepMembers } from "./upkeep.ts";
-import { alarmsOf, fenceOf } from "./takeover/fence.ts";
+import { fenceOf } from "./takeover/fence.ts";
 import { proveUsers, hasLostOnlyUsers } from "./users.ts";
+import { FenceWatch } from "./takeover/fence-watch.ts";
 
 const POLL_MS = 250;
 /** After so long without a step, another agent takes the claim. A takeover gets more time. */
@@ -31,6 +32,7 @@ export class Agent {
   readonly #standby: StandbyClient;
   readonly #condition: Condition;
   readonly #failures: FailureLog;
+  readonly #fence = new FenceWatch();
   #claim: Claim | null = null;
   #source: Link | null = null;
 
@@ -74,6 +76,7 @@ export class Agent {
   /** Resolves after `stop`, or when the standby has taken over. */
   async run(): Promise<void> {
     const { clock, log } = this.#parts;
+    void this.#fence.run(this.#parts, fenceOf(this.#standby.clusterId), this.#condition);
     while (!this.#condition.hasEnded()) {
       try {
         const state = await this.#untilVacant();
@@ -109,15 +112,17 @@ export class Agent {
       if (state === null || this.#condition.hasEnded())
         throw new RaftKvError("unavailable", "the cluster is no standby");
       const { isIdle, isTakingOver, reportedMs, sealedMs } = notesOf(state);
-      if (state.isOpen || isIdle || state.agent === this.#claim?.agent) return state;
-
-      if (sealedMs > 0 && (await this.#isFenceLifted(notesOf(state)))) {
+      this.#fence.notes = notesOf(state);
+      if (sealedMs === 0) this.#fence.isLifted = false;
+      if (this.#fence.isLifted && !state.isOpen) {
         this.#claim = await Claim.take(this.#parts, this.#standby, state, {
           sealedMs: 0,
           isTakingOver: false,
         });
-        return this.#claim.state;
+        continue;
       }
+      if (state.isOpen || isIdle || state.agent === this.#claim?.agent) return state;
+
       const silenceMs = isTakingOver ? TAKEOVER_SILENCE_MS : SILENCE_MS;
       const step = `${state.agent} ${state.sequence}`;
       // The clocks may differ, and a slow standby may have held up the other agent, too.
@@ -125,25 +130,6 @@ export class Agent {
       if (step === seen && (isOverdue || askedMs - seenMs > silenceMs)) return state;
       if (seen === "") log.info("another agent has the standby; waiting until it falls silent");
       if (step !== seen || isSlow) [seen, seenMs] = [step, clock.nowMs()];
-    }
-  }
-
-  /** The takeover that has the claim may be dead. */
-  async #isFenceLifted({ sourceClusterId }: StandbyNotes): Promise<boolean> {
-    try {
-      const source = (this.#source ??= await connectSource(
-        this.#parts.source,
-        this.#parts.clock,
-        this.#condition,
-      ));
-      return (
-        source.clusterId === sourceClusterId &&
-        !(await alarmsOf(source)).includes(fenceOf(this.#standby.clusterId))
-      );
-    } catch (error) {
-      this.#source?.[Symbol.dispose]();
-      this.#source = nullIfExpected(error);
-      return false;
     }
   }
 
@@ -166,6 +152,8 @@ export class Agent {
       });
     } catch (error) {
       const fault = expectedError(error).message;
+      this.#fence.notes = claim.notes;
+      if (claim.notes.sealedMs === 0 && notesOf(claim.state).sealedMs === 0) this.#fence.isLifted = false;
       if (await claim.release({ fault })) throw error;
       const { state: now } = await this.#standby.read();
       if (now?.agent !== claim.agent) return;
