@@ -16,7 +16,7 @@ import type { FollowParts } from "./parts.ts";
 import { Session } from "./session.ts";
 import { connectSource } from "./source.ts";
 import { StandbyClient } from "./standby-client.ts";
-import { keepComparing, keepLeases, keepUsers, REST_FACTOR, watchFence, keepMembers } from "./upkeep.ts";
+import { keepComparing, keepLeases, keepUsers, REST_FACTOR, keepMembers } from "./upkeep.ts";
 import { fenceOf } from "./takeover/fence.ts";
 import { proveUsers, hasLostOnlyUsers } from "./users.ts";
 import { FenceWatch } from "./takeover/fence-watch.ts";
@@ -137,7 +137,6 @@ export class Agent {
   async #follow(state: StandbyState): Promise<void> {
     const parts = this.#parts;
     this.#claim?.[Symbol.dispose]();
-    this.#source?.[Symbol.dispose]();
     const claim = (this.#claim = await Claim.take(parts, this.#standby, state));
     try {
       using source = (this.#source = await connectSource(parts.source, parts.clock, this.#condition));
@@ -145,15 +144,17 @@ export class Agent {
 
       const session = new Session(parts, source, claim);
       parts.log.info("following the source", { member: source.address, revision: claim.state.revision });
-      await session.run(keepLeases, keepUsers, keepMembers, keepComparing, watchFence, async () => {
+      const untilUnfenced = async (): Promise<void> => {
+        while (!this.#fence.isLifted) await session.pause(POLL_MS);
+        await claim.release({ sealedMs: 0, isTakingOver: false });
+      };
+      await session.run(keepLeases, keepUsers, keepMembers, keepComparing, untilUnfenced, async () => {
         await session.pause(SILENCE_MS);
         this.#failures.succeeded();
         await session.pause(Infinity);
       });
     } catch (error) {
       const fault = expectedError(error).message;
-      this.#fence.notes = claim.notes;
-      if (claim.notes.sealedMs === 0 && notesOf(claim.state).sealedMs === 0) this.#fence.isLifted = false;
       if (await claim.release({ fault })) throw error;
       const { state: now } = await this.#standby.read();
       if (now?.agent !== claim.agent) return;

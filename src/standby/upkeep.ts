@@ -3,7 +3,6 @@ import { Comparison } from "./comparison.ts";
 import { correctLeases, sourceLeases, type Ttls } from "./leases.ts";
 import { hasText } from "./link.ts";
 import type { Session } from "./session.ts";
-import { alarmsOf, fenceOf } from "./takeover/fence.ts";
 import { copyUsers } from "./users.ts";
 import { advertisedMembers } from "./takeover/source-members.ts";
 import { isLocalAddress } from "../base/config/peers.ts";
@@ -59,16 +58,6 @@ export function keepMembers(session: Session): Promise<void> {
     claim.note({
       advertised: all.filter((address) => isLocalAddress(source.address) || !isLocalAddress(address)),
     });
-  });
-}
-
-/** Notices it when somebody lifts the fence of a takeover that was interrupted. */
-export function watchFence(session: Session): Promise<void> {
-  const { source, claim } = session;
-  return repeat(session, LEASES_MS, async () => {
-    if (claim.notes.sealedMs === 0) return;
-    const isFenced = (await alarmsOf(source)).includes(fenceOf(claim.standby.clusterId));
-    if (!isFenced) await claim.save({ sealedMs: 0, isTakingOver: false });
   });
 }
 
