@@ -18,6 +18,7 @@ import { connectSource } from "./source.ts";
 import { StandbyClient } from "./standby-client.ts";
 import { keepComparing, keepLeases, keepUsers, REST_FACTOR, keepMembers } from "./upkeep.ts";
 import { fenceOf } from "./takeover/fence.ts";
+import { requireNoCopy } from "./takeover/plan.ts";
 import { proveUsers, hasLostOnlyUsers } from "./users.ts";
 import { FenceWatch } from "./takeover/fence-watch.ts";
 
@@ -174,6 +175,7 @@ export class Agent {
   /** Resolves when the source continues the standby. */
   async #align(source: Link, claim: Claim): Promise<void> {
     const parts = this.#parts;
+    await requireNoCopy(parts, source, claim.state);
     if (claim.notes.sealedMs > 0 && (await latestRevision(source)) !== claim.state.revision)
       await claim.save({ sealedMs: 0 });
     const verdict = claim.state.loads === 0 ? "first" : await continuationOf(source, claim);

@@ -10,6 +10,7 @@ import { usersMarkOf } from "./users.ts";
 import { StandbyClient } from "./standby-client.ts";
 import { connectSource } from "./source.ts";
 import { refusal, requireStandby } from "./takeover/plan.ts";
+import { advertisedAddresses } from "./takeover/source-members.ts";
 
 const REASONS = {
   first: "the standby was empty",
@@ -46,7 +47,7 @@ export async function load(
   if (hasData && sourceRevision === 1)
     throw new RaftKvError("failedPrecondition", "the source is empty: to follow it, create a new standby");
   if (isGuarded && claim.notes.differentRevision > 0) throw keptData("a comparison has found a difference");
-  const usersMark = await usersMarkOf(source);
+  const [usersMark, advertised] = [await usersMarkOf(source), await advertisedAddresses(source)];
   await using snapshot = await SourceSnapshot.download(source, parts);
   if (isGuarded && !(await isKin(snapshot, source, claim, clock)))
     throw unrelated(
@@ -62,6 +63,7 @@ export async function load(
   const unproven = { equalMs: 0, equalRevision: 0, differentRevision: 0, compareByMs: 0 };
   const origin = {
     source: parts.source.addresses,
+    advertised,
     sourceClusterId: source.clusterId,
     sourceRevision: revision,
     surplusEntries: -revision,

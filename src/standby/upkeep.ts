@@ -4,8 +4,7 @@ import { correctLeases, sourceLeases, type Ttls } from "./leases.ts";
 import { hasText } from "./link.ts";
 import type { Session } from "./session.ts";
 import { copyUsers } from "./users.ts";
-import { advertisedMembers } from "./takeover/source-members.ts";
-import { isLocalAddress } from "../base/config/peers.ts";
+import { advertisedAddresses } from "./takeover/source-members.ts";
 
 const LEASES_MS = 1000;
 /** The TTLs of so many leases are asked for in every round. */
@@ -54,10 +53,7 @@ export function keepUsers(session: Session): Promise<void> {
 export function keepMembers(session: Session): Promise<void> {
   const { source, claim } = session;
   return repeat(session, USERS_MS, async () => {
-    const all = (await advertisedMembers(source)).flatMap(({ clientAddresses }) => clientAddresses);
-    claim.note({
-      advertised: all.filter((address) => isLocalAddress(source.address) || !isLocalAddress(address)),
-    });
+    claim.note({ advertised: await advertisedAddresses(source) });
   });
 }
 

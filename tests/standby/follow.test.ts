@@ -201,6 +201,60 @@ longTest("Y5: a takeover that has seen a lifted fence does not open the standby 
   expect((await follow("takeover", "--yes").ended).output).toContain("--source-is-lost");
 });
 
+/** Stops the agent, and starts a copy of the source as member 1 beside it. */
+async function startCopy({ source, member, agent }: Awaited<ReturnType<typeof following>>) {
+  await Promise.all([kill(agent), kill(member)]);
+  const copy = join(source.directory, "copy");
+  await cp(join(source.directory, "m0.etcd"), copy, { recursive: true });
+  await Promise.all([source.start(0, [0]), source.start(1, [1], `--data-dir=${copy}`)]);
+}
+
+longTest("Y3: an agent does not follow a copy that is still equal", async () => {
+  await using stack = new AsyncDisposableStack();
+  const pair = await following(stack);
+  const { source, raftkv } = pair;
+  await startCopy(pair);
+  await put(source, "b");
+  const mistaken = raftkv("follow", "run", source.clientUrl(1));
+  await waitFor("a verdict", () => /following the source|may be a copy/.test(mistaken.output()));
+  expect(mistaken.output()).toContain("may be a copy");
+});
+
+longTest(
+  "Y4: a copy does not replace a standby whose load balancer is down, but --reload accepts it",
+  async () => {
+    await using stack = new AsyncDisposableStack();
+    const pair = await following(stack);
+    const { source, standby, raftkv } = pair;
+    await startCopy(pair);
+    await put(source, "b");
+    {
+      using _ = forward(source.clientAddress(2), source.clientAddress(0));
+      const agent = raftkv("follow", "run", source.clientUrl(2));
+      await waitFor("the key", () => has(standby, "b"));
+      await kill(agent);
+    }
+    const mistaken = raftkv("follow", "run", source.clientUrl(1));
+    await waitFor("a verdict", () => /following the source|may be a copy/.test(mistaken.output()));
+    expect(await has(standby, "b")).toBeTrue();
+    await kill(mistaken);
+    expect((await raftkv("follow", "run", source.clientUrl(1), "--reload").ended).code).toBe(0);
+    await said(raftkv("follow", "run", source.clientUrl(1)), "following the source");
+  },
+);
+
+longTest("Y5: --abort at a copy of the source does not call the fenced source unfenced", async () => {
+  await using stack = new AsyncDisposableStack();
+  const pair = await following(stack);
+  const { source, raftkv, follow } = pair;
+  await startCopy(pair);
+  const first = follow("takeover", "--yes");
+  await said(first, "Stop every member");
+  await kill(first);
+  expect((await raftkv("follow", "takeover", source.clientUrl(1), "--abort").ended).code).toBe(1);
+  expect((await raftkv("follow", "status").ended).output).toContain("A takeover has begun");
+});
+
 /** Stands in for a load balancer. */
 function forward(from: string, to: string) {
   const server = createServer((socket) =>

@@ -7,7 +7,7 @@ import type { FollowParts } from "../parts.ts";
 import { connectSource } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
 import { alarmsOf, fenceOf, setFence } from "./fence.ts";
-import { ALREADY_OPEN, refusal, requireItsSource, requireStandby, type Plan } from "./plan.ts";
+import { ALREADY_OPEN, refusal, requireItsSource, requireNoCopy, requireStandby, type Plan } from "./plan.ts";
 import { answering, rejecting } from "./source-members.ts";
 import { timeText } from "../../client/health/standby.ts";
 import { expectedError, RaftKvError } from "../../base/errors.ts";
@@ -30,6 +30,7 @@ export async function abortTakeover(parts: FollowParts, standby: StandbyClient):
     throw refusal("the standby has taken over, and may have writes that the source lacks: the fence stays");
   using source = await connectSource(parts.source, parts.clock);
   requireItsSource(source, state);
+  await requireNoCopy(parts, source, state);
   const fence = fenceOf(standby.clusterId);
   const alarms = await alarmsOf(source);
   if (notesOf(state).isTakingOver || alarms.includes(fence)) {

@@ -2,7 +2,7 @@
  * Finds out whether the members of a source are stopped (Y5). A port that refuses connections proves that only if connections from here get
  * to the member: it may advertise localhost, or be behind a firewall. So the ports are tried while the source still runs.
  */
-import { formatAddress, parseUrl } from "../../base/config/peers.ts";
+import { formatAddress, isLocalAddress, parseUrl } from "../../base/config/peers.ts";
 import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import type { SourceMember } from "../../net/wire/wire.ts";
 import { RPCS } from "../../sdk/rpcs.ts";
@@ -25,6 +25,12 @@ export async function advertisedMembers(source: Link): Promise<readonly SourceMe
     clientAddresses: addressesOf(clientURLs).filter(isUnique),
     peerAddresses: addressesOf(peerURLs).filter(isUnique),
   }));
+}
+
+/** Resolves to the client addresses of the members, without those that would mean this machine instead of theirs. */
+export async function advertisedAddresses(source: Link): Promise<readonly string[]> {
+  const all = (await advertisedMembers(source)).flatMap(({ clientAddresses }) => clientAddresses);
+  return all.filter((address) => isLocalAddress(source.address) || !isLocalAddress(address));
 }
 
 function addressesOf(urls: readonly string[]): readonly string[] {

@@ -22,7 +22,7 @@ import type { StandbyClient } from "../standby-client.ts";
 import { compare } from "../upkeep.ts";
 import { copyUsers, hidesPasswords, usersMarkOf, proveUsers } from "../users.ts";
 import { fenceOf, hasOnlyFence, setFence, refusesWrites, FENCE_IS_OFF, alarmsOf } from "./fence.ts";
-import { ALREADY_OPEN, refusal, requireItsSource, requireStandby, type Plan } from "./plan.ts";
+import { ALREADY_OPEN, refusal, requireItsSource, requireNoCopy, requireStandby, type Plan } from "./plan.ts";
 import { advertisedMembers, answering, isObservable, StopCheck, survey } from "./source-members.ts";
 import { timeText } from "../../client/health/standby.ts";
 
@@ -70,6 +70,7 @@ export class Takeover implements Disposable {
     using source = found;
     requireItsSource(source, state);
     await requireFollowedAddress(parts, source, state);
+    await requireNoCopy(parts, source, state);
     const fence = fenceOf(this.#standby.clusterId);
     const [isFenced, revision] = [(await alarmsOf(source)).includes(fence), await latestRevision(source)];
     // A later attempt may find the source stopped, and must know of this.
