@@ -85,9 +85,10 @@ export class Agent {
         await this.#follow(state);
       } catch (error) {
         if (this.#condition.hasEnded()) return;
-        await this.#condition.pause(
-          Math.max(this.#failures.failed(error), this.#restUntilMs - clock.nowMs()),
-        );
+        const restMs = Math.max(this.#failures.failed(error), this.#restUntilMs - clock.nowMs());
+        // The standby must hear of a lifted fence before a takeover opens it.
+        await this.#condition.until(() => this.#fence.isLifted, restMs);
+        if (this.#fence.isLifted) await this.#condition.pause(POLL_MS);
       }
     }
     if (!this.#condition.hasEnded()) log.info("the standby has taken over, so there is nothing to follow");

@@ -24,10 +24,14 @@ export class FenceWatch {
     return !this.isLifted && (this.notes?.sealedMs ?? 0) > 0;
   }
 
-  async #watch({ source: side, clock }: FollowParts, fence: bigint, until: Condition): Promise<void> {
+  async #watch({ source: side, clock, log }: FollowParts, fence: bigint, until: Condition): Promise<void> {
     using source = await connectSource(side, clock, until);
-    for (; this.#isDue() && !until.hasEnded(); await until.pause(POLL_MS))
-      this.isLifted =
-        source.clusterId === this.notes?.sourceClusterId && !(await alarmsOf(source)).includes(fence);
+    for (; this.#isDue() && !until.hasEnded(); await until.pause(POLL_MS)) {
+      if (source.clusterId !== this.notes?.sourceClusterId || (await alarmsOf(source)).includes(fence))
+        continue;
+      log.warn("the fence is lifted, so the takeover has ended: do not stop the source");
+      this.isLifted = true;
+      until.changed();
+    }
   }
 }

@@ -29,6 +29,8 @@ import { timeText } from "../../client/health/standby.ts";
 /** A standby that needs longer for the source's present revision is behind. */
 const CATCH_UP_MS = 3000;
 const POLL_MS = 100;
+/** Within this time after the standby's return, an agent that has seen a lifted fence says so. */
+const OBJECTION_MS = 1500;
 
 const STEPS = [
   '1. Fence the source. From then on it refuses writes, with the error "corrupt cluster".',
@@ -142,9 +144,12 @@ export class Takeover implements Disposable {
 
   async #run(tell: (line: string) => void, hasSource: boolean): Promise<string> {
     this.#tell = tell;
+    if (!hasSource) await this.#pause(OBJECTION_MS);
     const state = await requireStandby(this.#standby);
     if (state.isOpen) return ALREADY_OPEN.run(tell);
     requireIntact(state);
+    if (!hasSource && notesOf(state).sealedMs === 0)
+      throw refusal("the source has changed or lost its fence before it stopped: start it again");
     using claim = await Claim.take(this.#parts, this.#standby, state);
     this.#hasAsked = !hasSource && claim.notes.sealedMs > 0;
     const tasks = [this.#keepSealed(claim), this.#untilStopped(claim)];
@@ -306,8 +311,8 @@ export class Takeover implements Disposable {
     }
   }
 
-  async #pause(): Promise<void> {
-    await this.#condition.pause(POLL_MS);
+  async #pause(ms: number = POLL_MS): Promise<void> {
+    await this.#condition.pause(ms);
     if (this.#condition.hasEnded()) throw new RaftKvError("unavailable", "the takeover was interrupted");
   }
 }

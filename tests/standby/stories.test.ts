@@ -1,0 +1,79 @@
+/** Orders of faults that a random run hardly finds, in virtual time. */
+import { expect, test } from "bun:test";
+import type { Site } from "../../src/sim/lifecycle/site.ts";
+import type { FollowCommand } from "../../src/sim/standby/follow-process.ts";
+import { SitePair } from "../../src/sim/standby/site-pair.ts";
+import { Agent } from "../../src/standby/agent.ts";
+import type { FollowParts } from "../../src/standby/parts.ts";
+import { connectSource } from "../../src/standby/source.ts";
+import { StandbyClient } from "../../src/standby/standby-client.ts";
+import { fenceOf, setFence } from "../../src/standby/takeover/fence.ts";
+import { Takeover } from "../../src/standby/takeover/takeover.ts";
+import { atSite } from "../server/recording/simulated-site.ts";
+
+async function following(source: Site): Promise<SitePair> {
+  const pair = new SitePair(source, { done: 0, unknown: 0, failed: 0 });
+  await Promise.all([source.create(), pair.standby.create()]);
+  await source.require("a key", () => pair.workload.putKept());
+  await pair.catchUp();
+  return pair;
+}
+
+async function run(pair: SitePair, command: FollowCommand): Promise<boolean> {
+  const process = pair.start("command", command);
+  await pair.source.require("the command ends", () => process.hasEnded);
+  return process.hasSucceeded;
+}
+
+async function takeOver(parts: FollowParts, tell: (line: string) => void = () => {}): Promise<void> {
+  using takeover = new Takeover(parts, new StandbyClient(parts), []);
+  await (await takeover.plan()).run(tell);
+}
+
+/** Leaves the source fenced, and the standby with all of it. */
+async function interruptTakeover(pair: SitePair): Promise<void> {
+  let said = "";
+  const process = pair.start("takeover", (parts) => takeOver(parts, (line) => (said += line)));
+  await pair.source.require("the source may be stopped", () => said.includes("Stop every member"));
+  await pair.source.sleep(500);
+  process.kill();
+}
+
+/** Starts the only agent. Resolves to its warnings, which grow. */
+async function replaceAgent(pair: SitePair, changed: Partial<FollowParts> = {}): Promise<string[]> {
+  await pair.endAgents();
+  const warnings: string[] = [];
+  const warn = (text: string) => void warnings.push(text);
+  pair.start("agent", async (parts) => {
+    const agent = new Agent({ ...parts, log: { ...parts.log, warn }, ...changed });
+    await agent.begin();
+    await agent.run();
+  });
+  return warnings;
+}
+
+test.each([1, 2, 3, 4])(
+  "Y5: an agent that has seen a lifted fence gets ahead of a takeover when the standby returns (seed %d)",
+  (seed) =>
+    atSite(seed, async (source) => {
+      const pair = await following(source);
+      const { standby, workload } = pair;
+      await interruptTakeover(pair);
+      const warnings = await replaceAgent(pair);
+      await source.sleep(1000);
+      for (const machine of standby.machines) machine.kill();
+      await run(pair, async (parts) =>
+        setFence(await connectSource(parts.source, parts.clock), fenceOf(standby.clusterId), false),
+      );
+      await source.require("a write", () => workload.putKept());
+      await source.sleep(1000);
+      for (const machine of source.machines) machine.kill();
+      // The standby returns just when the agent has given up an attempt.
+      await source.sleep(40_000);
+      const failures = warnings.length;
+      await source.require("another failure", () => warnings.length > failures);
+      for (const machine of standby.machines) machine.start();
+      expect(await run(pair, takeOver)).toBeFalse();
+      expect(warnings.join()).toContain("the fence is lifted");
+    }),
+);
