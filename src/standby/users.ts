@@ -59,7 +59,6 @@ export async function copyUsers(
   const usersMark = await usersMarkOf(source);
   const hasChanged = usersMark !== claim.notes.usersMark;
   if (!hasChanged && !(isThorough && hidesPasswords(usersMark))) return;
-  if (hasChanged) await claim.save({ sealedMs: 0 });
   await copyFromSnapshot(parts, source, claim, usersMark);
 }
 
@@ -78,6 +77,8 @@ async function copyFromSnapshot(
   claim: Claim,
   usersMark: string,
 ): Promise<void> {
+  // First, because the download may fail.
+  if (usersMark !== claim.notes.usersMark) await claim.save({ sealedMs: 0 });
   await using snapshot = await SourceSnapshot.download(source, parts);
   const { users, usersDigest } = await snapshot.users(parts);
   if (usersDigest === claim.notes.usersDigest) return claim.save({ usersMark });

@@ -1,8 +1,10 @@
 /** Orders of faults that a random run hardly finds, in virtual time. */
 import { expect, test } from "bun:test";
+import { RaftKvError } from "../../src/base/errors.ts";
 import type { Site } from "../../src/sim/lifecycle/site.ts";
 import type { FollowCommand } from "../../src/sim/standby/follow-process.ts";
 import { SitePair } from "../../src/sim/standby/site-pair.ts";
+import { nested, request } from "../../src/sim/world/clients/etcd-messages.ts";
 import { Agent } from "../../src/standby/agent.ts";
 import type { FollowParts } from "../../src/standby/parts.ts";
 import { connectSource } from "../../src/standby/source.ts";
@@ -77,3 +79,18 @@ test.each([1, 2, 3, 4])(
       expect(warnings.join()).toContain("the fence is lifted");
     }),
 );
+
+test("Y5: a takeover does not open a standby whose agent has seen other users, and could not copy them", () =>
+  atSite(1, async (source) => {
+    const pair = await following(source);
+    await pair.endAgents();
+    await interruptTakeover(pair);
+    await source.call(source.machines[0], request("Auth/UserAdd", [1, "late"], nested(3, [1, 1])));
+    const warnings = await replaceAgent(pair, {
+      createScratch: () => Promise.reject(new RaftKvError("io", "the disk is full")),
+    });
+    await source.require("the agent fails", () => warnings.length > 0);
+    for (const machine of source.machines) machine.kill();
+    await source.sleep(5000);
+    expect(await run(pair, takeOver)).toBeFalse();
+  }));
