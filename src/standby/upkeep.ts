@@ -36,9 +36,17 @@ async function repeat(
 
 export function keepLeases(session: Session): Promise<void> {
   let known: Ttls = new Map();
+  let isLogged = false;
   return repeat(session, LEASES_MS, async (isThorough) => {
     // A client can grant an id again, with another TTL.
     known = await sourceLeases(session.source, isThorough || known.size <= FEW_LEASES ? new Map() : known);
+    if (known.size > FEW_LEASES && !isLogged) {
+      isLogged = true;
+      session.parts.log.info(
+        `the source has more than ${FEW_LEASES} leases, so a reused id without keys keeps its old TTL for up to --compare-every`,
+        { leases: known.size },
+      );
+    }
     await correctLeases(session.source, session.claim, known);
   });
 }

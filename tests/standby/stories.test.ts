@@ -4,7 +4,7 @@ import { RaftKvError } from "../../src/base/errors.ts";
 import type { Site } from "../../src/sim/lifecycle/site.ts";
 import type { FollowCommand } from "../../src/sim/standby/follow-process.ts";
 import { SitePair } from "../../src/sim/standby/site-pair.ts";
-import { nested, request } from "../../src/sim/world/clients/etcd-messages.ts";
+import { grant, nested, request } from "../../src/sim/world/clients/etcd-messages.ts";
 import { Agent } from "../../src/standby/agent.ts";
 import type { FollowParts } from "../../src/standby/parts.ts";
 import { connectSource } from "../../src/standby/source.ts";
@@ -93,4 +93,16 @@ test("Y5: a takeover does not open a standby whose agent has seen other users, a
     for (const machine of source.machines) machine.kill();
     await source.sleep(5000);
     expect(await run(pair, takeOver)).toBeFalse();
+  }));
+
+test("an agent says once that it has too many leases to ask for every TTL", () =>
+  atSite(1, async (source) => {
+    const pair = await following(source);
+    const lines: string[] = [];
+    const add = (text: string) => void lines.push(text);
+    await replaceAgent(pair, { log: { debug: () => {}, info: add, warn: add, error: add } });
+    const ids = Array.from({ length: 101 }, (_, at) => BigInt(at + 1));
+    await Promise.all(ids.map((id) => source.call(source.machines[0], grant(id, 600))));
+    await source.sleep(10_000);
+    expect(lines.filter((text) => text.includes("more than 100 leases"))).toHaveLength(1);
   }));
