@@ -33,7 +33,7 @@ export function standbyProblems(state: StandbyState): readonly StandbyProblem[] 
     const what = `The standby differs from its source at revision ${notes.differentRevision}`;
     problems.push({ kind: "standbyDiffers", text: `${what}: see the log of "raftkv follow run".` });
   } else if (problems.length === 0 && (notes.equalMs === 0 || timeMs > notes.compareByMs)) {
-    const when = notes.equalMs === 0 ? "yet" : `since ${timeText(notes.equalMs)}`;
+    const when = notes.equalMs === 0 ? "yet" : `since ${new Date(notes.equalMs).toISOString()}`;
     problems.push({
       kind: "standbyUnproven",
       text: `The standby has not been proven equal to its source ${when}.`,
@@ -58,7 +58,7 @@ export function standbyNotes(members: readonly MemberStatus[]): readonly string[
   const { source, equalMs } = latest.standby.notes;
   const lagMs = lagMsOf(latest.standby);
   const lag = lagMs === null ? "" : ` Its lag is ${(lagMs / 1000).toFixed(1)} s.`;
-  const proof = equalMs === 0 ? "" : ` Both were last proven equal at ${timeText(equalMs)}.`;
+  const proof = equalMs === 0 ? "" : ` Both were last proven equal at ${new Date(equalMs).toISOString()}.`;
   return [`This cluster is a standby of ${source.join(", ")}, and takes no writes.${lag}${proof}`];
 }
 
@@ -67,8 +67,4 @@ function causeOfLag({ notes, timeMs }: StandbyState): string {
   if (notes === null || timeMs - notes.reportedMs > MAX_LAG_MS - MEASURED_MS)
     return '"raftkv follow run" does not report';
   return notes.isLoading ? "it is loading a snapshot" : "it has not caught up with its source";
-}
-
-export function timeText(timeMs: number): string {
-  return new Date(timeMs).toISOString();
 }

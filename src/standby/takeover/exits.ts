@@ -9,7 +9,7 @@ import type { StandbyClient } from "../standby-client.ts";
 import { alarmsOf, fenceOf, setFence } from "./fence.ts";
 import { ALREADY_OPEN, refusal, requireItsSource, requireNoCopy, requireStandby, type Plan } from "./plan.ts";
 import { answering, rejecting } from "./source-members.ts";
-import { timeText } from "../../client/health/standby.ts";
+import { timeText } from "../../backup/archive/coverage-text.ts";
 import { expectedError, RaftKvError } from "../../base/errors.ts";
 
 /** More revisions than a source makes in a day. */

@@ -24,7 +24,7 @@ import { copyUsers, hidesPasswords, usersMarkOf, proveUsers } from "../users.ts"
 import { fenceOf, hasOnlyFence, setFence, refusesWrites, FENCE_IS_OFF, alarmsOf } from "./fence.ts";
 import { ALREADY_OPEN, refusal, requireItsSource, requireNoCopy, requireStandby, type Plan } from "./plan.ts";
 import { advertisedMembers, answering, isObservable, StopCheck, survey } from "./source-members.ts";
-import { timeText } from "../../client/health/standby.ts";
+import { timeText } from "../../backup/archive/coverage-text.ts";
 
 /** A standby that needs longer for the source's present revision is behind. */
 const CATCH_UP_MS = 3000;

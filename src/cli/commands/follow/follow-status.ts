@@ -1,4 +1,5 @@
-import { lagMsOf, standbyProblems, timeText } from "../../../client/health/standby.ts";
+import { timeText } from "../../../backup/archive/coverage-text.ts";
+import { lagMsOf, standbyProblems } from "../../../client/health/standby.ts";
 import { systemClock } from "../../../net/system-clock.ts";
 import { notesOf } from "../../../standby/claim.ts";
 import { StandbyClient } from "../../../standby/standby-client.ts";
