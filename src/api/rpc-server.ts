@@ -132,7 +132,7 @@ export class RpcServer {
   }: RpcServerOptions = {}) {
     this.queue = queue;
     this.#gate = gate;
-    this.#pipeline = { queue, access };
+    this.#pipeline = { queue, access, guard };
     this.#isForClients = isForClients;
     this.#server = transport({
       tls,

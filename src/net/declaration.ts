@@ -47,6 +47,8 @@ interface Traits {
   readonly peer?: "queued" | "urgent" | "commands";
   /** It waits in no queue, and is frequent or has a deadline that moves, so its caller sends no deadline. */
   readonly hidesTimeout?: true;
+  /** Members call it with every heartbeat, read or write, so its calls share a stream (grpc/multiplexing.ts). They have no deadline there. */
+  readonly isMultiplexed?: true;
   readonly stream?: "server" | "bidi";
   /** It can wait without end. */
   readonly endless?: true;

@@ -1,7 +1,7 @@
 import { defined } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { type Dialer, PLAIN_DIALER } from "./dialer.ts";
-import type { CallEnd, ResponseHandler } from "./grpc/client/client-call.ts";
+import type { CallEnd, ResponseHandler, UnaryDone } from "./grpc/client/client-call.ts";
 import type { GrpcClient } from "./grpc/client/client.ts";
 import type { PaceListener } from "./grpc/http2/pacer.ts";
 import type { Traffic } from "./grpc/http2/stream.ts";
@@ -19,6 +19,8 @@ export type ResponseOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
   ServiceRpcs[S][M] extends Rpc<unknown, infer Response> ? Response : never;
 
 const HIDE_TIMEOUT = pathsWhere(({ hidesTimeout }) => hidesTimeout === true);
+const MULTIPLEXED = pathsWhere(({ isMultiplexed }) => isMultiplexed === true);
+const NO_METADATA: Metadata = [];
 
 /** Calls one service of one process. It connects with the first call, and again when the connection is lost. */
 export class RpcClient<S extends ServiceName> {
@@ -78,24 +80,20 @@ export class RpcClient<S extends ServiceName> {
     request: RequestOf<S, M>,
     timeoutMs: number,
     done: (outcome: ResponseOf<S, M> | RaftKvError) => void,
-    credentials: Metadata = [],
+    credentials: Metadata = NO_METADATA,
     began?: ResponseHandler["began"],
   ): void {
-    const definition = defined(services[this.#service][method], `no RPC ${this.#service}.${method}`);
-    const message = definition.shareRequest(request);
+    const { path, shareRequest, responseDeserialize } = defined(services[this.#service][method], method);
+    const message = shareRequest(request);
     this.#traffic.sentBytes += message.length;
-    const options = { timeoutMs, hidesTimeout: HIDE_TIMEOUT.has(definition.path), metadata: credentials };
-    callUnary(
-      this.grpc,
-      definition.path,
-      message,
-      options,
-      (answer, end) => {
-        this.#traffic.receivedBytes += answer?.length ?? 0;
-        done(answer === null ? this.#errorOf(end) : this.#decoded(answer, definition.responseDeserialize));
-      },
-      began,
-    );
+    const answered: UnaryDone = (answer, end) => {
+      this.#traffic.receivedBytes += answer?.length ?? 0;
+      done(answer === null ? this.#errorOf(end) : this.#decoded(answer, responseDeserialize));
+    };
+    const isPlain = credentials === NO_METADATA && began === undefined;
+    if (isPlain && MULTIPLEXED.has(path) && this.grpc.multiplex(path, message, timeoutMs, answered)) return;
+    const options = { timeoutMs, hidesTimeout: HIDE_TIMEOUT.has(path), metadata: credentials };
+    callUnary(this.grpc, path, message, options, answered, began);
   }
 
   /** Calls in flight still end. */

@@ -1,5 +1,5 @@
 import type { Clock } from "../engine/node/clock.ts";
-import { flushConnections } from "./grpc/http2/outbox.ts";
+import { flushAfterImmediates } from "./grpc/http2/outbox.ts";
 
 /** About 25 days. The event loop runs a timer with a longer delay at once. */
 const MAX_DELAY_MS = 2 ** 31 - 1;
@@ -15,6 +15,6 @@ export const systemClock: Clock = {
   defer(action) {
     setImmediate(action);
     // What the action and its promises have sent would otherwise wait until all sockets have been read again.
-    setImmediate(flushConnections);
+    flushAfterImmediates();
   },
 };

@@ -23,9 +23,11 @@ import type { StoreAccess } from "../etcd/store-access.ts";
 import type { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import { answerSizeOf } from "../etcd/kv/answer-size.ts";
 import { checkLeader } from "../etcd/leader-requirement.ts";
-import { decoderOf, schemaOf } from "./request.ts";
+import { bySchema, decoderOf, schemaOf } from "./request.ts";
 import { sendBytes, sendReply } from "./responses.ts";
 import { unary } from "../../net/grpc/server/unary-method.ts";
+import { multiplexed, type ServeMultiplexed } from "../../net/grpc/server/multiplexed-method.ts";
+import type { Guard } from "../../auth/guard.ts";
 import { defined } from "../../base/assert.ts";
 
 /** A method with its path. */
@@ -46,6 +48,8 @@ export interface CallPipeline {
   readonly hasLeader?: () => boolean;
   /** Required for the check "linearizable". */
   readonly access?: Pick<StoreAccess, "authorize"> | undefined;
+  /** Admits each multiplexed call, because authentication may have been enabled since its stream began. Absent: anybody may call. */
+  readonly guard?: Pick<Guard, "check"> | null;
 }
 
 /** In etcd, locks and elections are clients of the other services, and pass on only the text of these errors. */
@@ -82,7 +86,29 @@ export function serveUnary<Request>(
     call.borrowsRequest = true;
     return method(call);
   };
+  if (rpc.isMultiplexed) return [rpc.path, multiplexed(method, serveMultiplexed(pipeline, rpc, handler))];
   return [rpc.path, rpc.borrowsRequest ? borrowing : method];
+}
+
+/** Such a method is between members, so it has no keys, no rates and no accounting. */
+function serveMultiplexed<Request>(
+  { guard }: CallPipeline,
+  rpc: Declaration<Request>,
+  handler: Handler<Request>,
+): ServeMultiplexed {
+  const decode = bySchema(rpc);
+  const { responseSerialize } = defined(schemaOf(rpc), `raft.proto lacks ${rpc.path}`);
+  return (bytes, stream, answer) => {
+    try {
+      guard?.check(stream, rpc.path);
+      void handler(decode(bytes) as Request, stream, bytes).then(
+        (response) => answer(responseSerialize(defined(response, "a multiplexed call has a response"))),
+        (error: unknown) => answer(statusOf(rpc, error)),
+      );
+    } catch (error) {
+      answer(statusOf(rpc, error));
+    }
+  };
 }
 
 /** Returns a method with one request, whose handler sends the responses, and learns when its client gives up. */

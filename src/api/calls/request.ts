@@ -40,7 +40,7 @@ export function keysOfRequest(
   }
 }
 
-function bySchema(rpc: Declaration): (bytes: Buffer) => unknown {
+export function bySchema(rpc: Declaration): (bytes: Buffer) => unknown {
   // gRPC's own service is not in proto/.
   if (rpc.service === "Health") return (bytes) => bytes;
   const schema = schemaOf(rpc);

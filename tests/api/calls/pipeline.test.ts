@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { anonymousCall } from "../call-context.ts";
 import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
 import { NO_AUTHENTICATOR, identityOf } from "../../../src/auth/identity.ts";
-import { RpcServer } from "../../../src/api/rpc-server.ts";
+import { RpcServer, type Handlers } from "../../../src/api/rpc-server.ts";
 import type { StoreAccess } from "../../../src/api/etcd/store-access.ts";
 import { answeredInTime } from "../../../src/api/native/native-write.ts";
 import { callUnary } from "../../../src/net/grpc/server/unary-call.ts";
@@ -12,6 +12,8 @@ import { frameMessage } from "../../../src/net/grpc/message.ts";
 import { memoryConnection } from "../../../src/net/grpc/memory-socket.ts";
 import { putOf } from "../../../src/net/requests/request-format.ts";
 import { rpc, service } from "../../../src/net/declaration.ts";
+import { Dialer } from "../../../src/net/dialer.ts";
+import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { serveUnary } from "../../../src/api/calls/pipeline.ts";
 
 const authorize: StoreAccess["authorize"] = async (_, keys, handle) => {
@@ -66,4 +68,26 @@ test("a call of the original API notes its times and its user where the log read
   copy.record.waitBeganMs = 5;
   NO_AUTHENTICATOR.identify(copy, () => "alice");
   expect([call.record.waitBeganMs, identityOf(call)]).toEqual([5, { kind: "user", name: "alice" }]);
+});
+
+test("each multiplexed call is admitted anew, so an open stream keeps no right that was lost", async () => {
+  let isAllowed = true;
+  const check = () => {
+    if (!isAllowed) throw etcdError("permission denied");
+  };
+  const server = new RpcServer({ guard: { check } });
+  const callers = new Set();
+  const ReadIndex = async (_: unknown, call: unknown) => (callers.add(call), { index: 7 });
+  server.add("KeyValueStore", { ReadIndex } as unknown as Handlers<"KeyValueStore">);
+  const connection = memoryConnection({});
+  server.serve(connection.server);
+  const dialer = Object.assign(new Dialer(null), { open: () => connection.client });
+  const client = new RpcClient("KeyValueStore", "member:1", dialer);
+  for (let calls = 0; calls < 10; calls++) expect((await client.call("ReadIndex", {}, 60_000)).index).toBe(7);
+  // Two ordinary calls come before the stream is open.
+  expect(callers.size).toBe(3);
+  isAllowed = false;
+  const refused = await client.call("ReadIndex", {}, 60_000).catch((error: unknown) => error);
+  expect(refused).toMatchObject({ code: "permissionDenied" });
+  client.close();
 });

@@ -1,4 +1,5 @@
 /** The client's end of one gRPC call. */
+import type { ByteChain } from "../../../base/byte-chain.ts";
 import type { Connection } from "../http2/connection.ts";
 import { ERROR } from "../http2/frame.ts";
 import type { FixedFields } from "../http2/hpack/header-encoder.ts";
@@ -29,6 +30,9 @@ export interface CallEnd {
    */
   readonly isUnprocessed: boolean;
 }
+
+/** Gets the answer, or null if the call failed: `end.error` says how. */
+export type UnaryDone = (answer: Buffer | null, end: CallEnd) => void;
 
 export interface ResponseHandler extends MessageReceiver {
   /** Called once, last. */
@@ -107,6 +111,11 @@ export class ClientCall implements StreamListener {
     if (this.#isOver) return;
     if (this.#stream === null) this.#unsent.push({ content, isLast });
     else this.#stream.sendData(content, isLast);
+  }
+
+  /** Sends a framed message in two parts. See `Stream.sendAtOnce`. */
+  sendAtOnce(head: Uint8Array, rest: Uint8Array | ByteChain): boolean {
+    return this.#stream?.sendAtOnce(head, rest) === true;
   }
 
   /** Tells the server that no more messages will come. */

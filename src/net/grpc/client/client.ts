@@ -1,6 +1,8 @@
 /** A gRPC client of one server. It connects with the first call, and again when a connection is lost. */
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
-import { ClientCall, type CallOptions, type ResponseHandler } from "./client-call.ts";
+import type { ByteChain } from "../../../base/byte-chain.ts";
+import { Multiplexer } from "./multiplexer.ts";
+import { ClientCall, type CallOptions, type ResponseHandler, type UnaryDone } from "./client-call.ts";
 import { openPlain } from "./client-socket.ts";
 import { Connection } from "../http2/connection.ts";
 import type { FixedFields } from "../http2/hpack/header-encoder.ts";
@@ -57,9 +59,14 @@ export class GrpcClient {
   readonly #waiting = new Map<ClientCall, string>();
   /** By path. */
   readonly #fixedFields = new Map<string, FixedFields>();
+  /** Of this connection, by path. */
+  readonly #multiplexers = new Map<string, Multiplexer>();
   /** What all calls on this connection have in common. */
   #metadata: readonly HeaderField[] = [];
-  readonly #onTimeout = (call: ClientCall): void => this.#replaceSilentConnection(call);
+  readonly #onTimeout = (call: ClientCall): void => {
+    this.#waiting.delete(call);
+    this.#replaceSilentConnection(call.sentAtMs);
+  };
   #isClosed = false;
 
   constructor(address: string, options: GrpcClientOptions) {
@@ -80,6 +87,33 @@ export class GrpcClient {
     this.#waiting.set(call, path);
     if (this.#connection === null) this.#connect();
     return call;
+  }
+
+  /**
+   * Makes a unary call on the stream that its method has on this connection (../multiplexing.ts). Returns false if the caller must
+   * make an ordinary call instead: the request is large or would have to wait, or the server has not accepted such a stream.
+   */
+  multiplex(path: string, request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryDone): boolean {
+    const multiplexer = this.#multiplexers.get(path);
+    if (multiplexer?.needsReplacement === false) return multiplexer.call(request, timeoutMs, done);
+    this.#offerMultiplexing(path);
+    return false;
+  }
+
+  #offerMultiplexing(path: string): void {
+    if (this.#connection?.canOpen !== true) return;
+    const [connection, fields] = [this.#connection, this.#fixedFieldsOf(path)];
+    const multiplexer = new Multiplexer(connection, fields, this.#options.maxMessageBytes, (sentAtMs) =>
+      this.#replaceSilentConnection(sentAtMs),
+    );
+    // The stream may have taken the last id of the connection.
+    if (this.#connection === connection) this.#multiplexers.set(path, multiplexer);
+    else multiplexer.close();
+  }
+
+  #closeMultiplexers(): void {
+    for (const multiplexer of this.#multiplexers.values()) multiplexer.close();
+    this.#multiplexers.clear();
   }
 
   /** Lets open calls end, and refuses new ones. */
@@ -117,6 +151,7 @@ export class GrpcClient {
     const former = this.#connection;
     this.#attempt = null;
     this.#connection = connection;
+    this.#closeMultiplexers();
     this.#fixedFields.clear();
     this.#metadata = metadataFields(this.#options.metadata?.() ?? []);
     this.#failedAttempts = 0;
@@ -135,6 +170,7 @@ export class GrpcClient {
   #left(connection: Connection): void {
     if (this.#connection !== connection) return;
     this.#connection = null;
+    this.#closeMultiplexers();
     if (this.#waiting.size > 0) this.#connect();
   }
 
@@ -164,9 +200,8 @@ export class GrpcClient {
    * interrupted, TCP sends again only after a pause that is as long as the interruption was; a new connection works at
    * once. It replaces the old one when the first frame of the server arrives.
    */
-  #replaceSilentConnection(call: ClientCall): void {
-    this.#waiting.delete(call);
-    if (this.#connection !== null && this.#connection.receivedAtMs < call.sentAtMs) this.#connect();
+  #replaceSilentConnection(sentAtMs: number): void {
+    if (this.#connection !== null && this.#connection.receivedAtMs < sentAtMs) this.#connect();
   }
 
   #fixedFieldsOf(path: string): FixedFields {

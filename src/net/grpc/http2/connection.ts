@@ -73,6 +73,8 @@ export class Connection implements StreamOwner {
   readonly receiveWindow: ReceiveWindow;
   readonly outbox: Outbox;
   readonly memory: MemoryAccount;
+  /** How many of a client's streams wait for no answer (client/multiplexer.ts). */
+  idleStreams = 0;
   readonly #socket: ByteStream;
   readonly #options: ConnectionOptions;
   readonly #inbox: Inbox;
@@ -142,11 +144,15 @@ export class Connection implements StreamOwner {
 
   /** Opens a stream; `canOpen` must be true. */
   open(listener: StreamListener): Stream {
-    if (this.#streams.isEmpty) this.outbox.pacer?.idle();
+    this.beforeRequest();
     const stream = this.#addStream(this.#streams.takeLocalId());
     stream.listener = listener;
     if (!this.#streams.hasUnusedIds) this.#startDraining();
     return stream;
+  }
+
+  beforeRequest(): void {
+    if (this.#streams.size === this.idleStreams) this.outbox.pacer?.idle();
   }
 
   /** Refuses new streams, and closes the connection when the open ones have ended. */

@@ -72,10 +72,11 @@ export class FrameWriter {
   }
 
   /** Writes a DATA frame whose payload has two parts. */
-  data(streamId: number, head: Uint8Array, rest: Uint8Array): void {
+  data(streamId: number, head: Uint8Array, rest: Uint8Array | ByteChain): void {
     const at = this.#header(FRAME.data, 0, streamId, head.length + rest.length);
     this.#copy(head, at);
-    this.#copy(rest, at + head.length);
+    if (rest instanceof ByteChain) rest.copy(this.#bytes, at + head.length, 0, rest.length);
+    else this.#copy(rest, at + head.length);
   }
 
   /** Writes a DATA frame with `content[start..end)`. */

@@ -3,6 +3,7 @@
  * the wake-up of the peer cost more than the bytes. Data and trailers wait in the queue of their stream until the
  * peer's windows (RFC 9113 §5.2) and the socket have room for them.
  */
+import type { ByteChain } from "../../../base/byte-chain.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 import type { Task, TurnQueue } from "../server/turn-queue.ts";
 import { DEFAULT_MAX_FRAME_BYTES, FLAG, FRAME, FRAME_HEADER_BYTES } from "./frame.ts";
@@ -53,6 +54,20 @@ export function flushConnections(): void {
   const writes = dueWrites;
   dueWrites = [];
   for (const write of writes) write();
+}
+
+/** How many calls of `flushConnections` the event loop has queued. */
+let queuedFlushes = 0;
+
+function queuedFlush(): void {
+  queuedFlushes -= 1;
+  flushConnections();
+}
+
+/** Writes what all connections have gathered when the immediates that are queued now have run, with their promises. */
+export function flushAfterImmediates(): void {
+  queuedFlushes += 1;
+  setImmediate(queuedFlush);
 }
 
 export interface OutboxListener {
@@ -146,13 +161,15 @@ export class Outbox implements Task {
   }
 
   /** Gathers a DATA frame of two parts, for a stream with an empty queue. Returns false if that is large, or would have to wait. */
-  dataAtOnce(stream: Stream, head: Uint8Array, rest: Uint8Array): boolean {
+  dataAtOnce(stream: Stream, head: Uint8Array, rest: Uint8Array | ByteChain): boolean {
     const byteLength = head.length + rest.length;
     if (
       !this.isFree ||
-      byteLength > Math.min(stream.sendWindowBytes, this.#windowBytes, DEFAULT_MAX_FRAME_BYTES)
+      byteLength > Math.min(stream.sendWindowBytes, this.#windowBytes, DEFAULT_MAX_FRAME_BYTES) ||
+      this.pacer?.admitsAtOnce(byteLength) === false
     )
       return false;
+    this.pacer?.sent(byteLength, true);
     this.frames.data(stream.id, head, rest);
     this.#gathered(stream, byteLength, true);
     // The other client can read its answers while the rest of this turn's are made.
@@ -211,7 +228,8 @@ export class Outbox implements Task {
   flushSoon(): void {
     if (this.#isFlushDue) return;
     this.#isFlushDue = true;
-    if (dueWrites.push(this.#flush) === 1) setImmediate(flushConnections);
+    dueWrites.push(this.#flush);
+    if (queuedFlushes === 0) flushAfterImmediates();
   }
 
   /**

@@ -161,18 +161,27 @@ export class Pacer {
   /** Called before each DATA frame, with what its message still lacks. Returns how many bytes the frame may have. */
   admit(restBytes: number): number {
     if (this.#burst === null) {
-      const unpacedBytes = this.#unpacedBytes - this.#unpacedTakenBytes + restBytes;
-      if (unpacedBytes <= MIN_BURST_BYTES / 2) return restBytes;
-      const nowMs = this.#nowMs();
-      if (nowMs - Math.max(this.#usedAtMs, this.#answeredAtMs) > IDLE_MS) {
-        this.#windowBytes = Math.min(this.#windowBytes, FIRST_WINDOW_BYTES);
-      }
-      this.#usedAtMs = nowMs;
-      if (unpacedBytes <= Math.min(this.#windowBytes / 2, MAX_UNPACED_BYTES)) return restBytes;
+      if (this.#needsNoBurst(restBytes)) return restBytes;
       const maxBytes = Math.max(MIN_BURST_BYTES, Math.min(this.#fullBurstBytes, this.#availableBytes));
-      this.#burst = { start: this.sentBytes, maxBytes, beganAtMs: nowMs };
+      this.#burst = { start: this.sentBytes, maxBytes, beganAtMs: this.#usedAtMs };
     }
     return this.#burst.start + this.#burst.maxBytes - this.sentBytes;
+  }
+
+  /** In place of `admit`: returns whether a whole message may leave now, with no burst in flight before it. */
+  admitsAtOnce(byteLength: number): boolean {
+    return this.#burst === null && this.sentBytes === this.#takenBytes && this.#needsNoBurst(byteLength);
+  }
+
+  #needsNoBurst(byteLength: number): boolean {
+    const unpacedBytes = this.#unpacedBytes - this.#unpacedTakenBytes + byteLength;
+    if (unpacedBytes <= MIN_BURST_BYTES / 2) return true;
+    const nowMs = this.#nowMs();
+    if (nowMs - Math.max(this.#usedAtMs, this.#answeredAtMs) > IDLE_MS) {
+      this.#windowBytes = Math.min(this.#windowBytes, FIRST_WINDOW_BYTES);
+    }
+    this.#usedAtMs = nowMs;
+    return unpacedBytes <= Math.min(this.#windowBytes / 2, MAX_UNPACED_BYTES);
   }
 
   /** Called after each DATA frame. `isComplete`: it ends its message. */

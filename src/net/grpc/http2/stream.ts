@@ -79,7 +79,7 @@ export interface StreamOwner {
   readonly outbox: {
     readonly isFree: boolean;
     headers(stream: Stream, fixed: FixedFields, others: readonly HeaderField[], isLast: boolean): void;
-    dataAtOnce(stream: Stream, head: Uint8Array, rest: Uint8Array): boolean;
+    dataAtOnce(stream: Stream, head: Uint8Array, rest: Uint8Array | ByteChain): boolean;
     ready(stream: Stream): void;
   };
   readonly memory: MemoryAccount;
@@ -162,7 +162,7 @@ export class Stream {
   }
 
   /** Sends both parts, which may change afterwards, if they need not wait. Returns false otherwise. `drained` does not follow. */
-  sendAtOnce(head: Uint8Array, rest: Uint8Array): boolean {
+  sendAtOnce(head: Uint8Array, rest: Uint8Array | ByteChain): boolean {
     return !this.isClosed && this.queue.length === 0 && this.#owner.outbox.dataAtOnce(this, head, rest);
   }
 

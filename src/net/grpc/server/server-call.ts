@@ -278,16 +278,20 @@ export class ServerCall implements StreamListener {
   /** Sends a message that has no prefix yet and must stay as it is, and ends the call successfully. */
   reply(message: Uint8Array): void {
     if (!this.#isOver) {
-      const stream = this.#stream;
       this.sendHeaders();
       PREFIX.writeUInt32BE(message.length, 1);
-      if (!stream.sendAtOnce(PREFIX, message)) sendMessage(this, message);
-      else {
-        this.record.countSent(PREFIX_BYTES + message.length);
-        if (stream.messages !== null) stream.messages.sent += 1;
-      }
+      if (!this.sendAtOnce(PREFIX, message)) sendMessage(this, message);
     }
     this.end();
+  }
+
+  /** Sends a framed message in two parts, after the headers. See `Stream.sendAtOnce`. */
+  sendAtOnce(head: Uint8Array, rest: Uint8Array): boolean {
+    const stream = this.#stream;
+    if (this.#isOver || !stream.sendAtOnce(head, rest)) return false;
+    this.record.countSent(head.length + rest.length);
+    if (stream.messages !== null) stream.messages.sent += 1;
+    return true;
   }
 
   /** Ends the call successfully. */

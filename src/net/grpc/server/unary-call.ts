@@ -1,10 +1,7 @@
-import type { CallEnd, CallOptions, ClientCall, ResponseHandler } from "../client/client-call.ts";
+import type { CallEnd, CallOptions, ClientCall, ResponseHandler, UnaryDone } from "../client/client-call.ts";
 import type { GrpcClient } from "../client/client.ts";
 import type { SharedContent } from "../http2/stream.ts";
 import { GrpcError, STATUS } from "../status.ts";
-
-/** Gets the answer, or null if the call failed: `end.error` says how. */
-export type UnaryDone = (answer: Buffer | null, end: CallEnd) => void;
 
 /** Sends one framed message (message.ts) and waits for one. */
 export function callUnary(

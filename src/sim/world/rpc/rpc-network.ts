@@ -154,7 +154,7 @@ export class SimDialer extends Dialer {
       };
       return { send, cancel: () => cancel?.(), hold: () => {}, allowMore: () => {} };
     };
-    return { address, call, close: () => {} } as unknown as GrpcClient;
+    return { address, call, multiplex: () => false, close: () => {} } as unknown as GrpcClient;
   }
 
   #isOpen({ port }: Connection): boolean {

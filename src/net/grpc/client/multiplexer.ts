@@ -1,0 +1,148 @@
+/** The client's end of a stream of multiplexed calls (../multiplexing.ts). */
+import type { ByteChain } from "../../../base/byte-chain.ts";
+import { part } from "../../../base/part.ts";
+import { SequenceMap } from "../../../base/sequence-map.ts";
+import type { Connection } from "../http2/connection.ts";
+import type { FixedFields } from "../http2/hpack/header-encoder.ts";
+import { PREFIX_BYTES } from "../message.ts";
+import { decodeError, ID_BYTES, MULTIPLEXED } from "../multiplexing.ts";
+import { GrpcError, STATUS } from "../status.ts";
+import {
+  ClientCall,
+  type CallEnd,
+  type CallOptions,
+  type ResponseHandler,
+  type UnaryDone,
+} from "./client-call.ts";
+
+const OPTIONS: CallOptions = { timeoutMs: Infinity, metadata: [[MULTIPLEXED, "1"]] };
+const SUCCESS: CallEnd = { error: null, isUnprocessed: false };
+/** Ids stay small integers for the compiler. No call is in flight for a billion later ones. */
+const ID_MASK = 2 ** 30 - 1;
+/** Used by every call. */
+const HEAD = Buffer.alloc(PREFIX_BYTES + ID_BYTES);
+
+interface PendingCall {
+  readonly id: number;
+  readonly sentAtMs: number;
+  readonly deadlineMs: number;
+  readonly done: UnaryDone;
+}
+
+export class Multiplexer implements ResponseHandler {
+  readonly #connection: Connection;
+  readonly #stream: ClientCall;
+  readonly #onTimeout: (sentAtMs: number) => void;
+  readonly #pending = new SequenceMap<PendingCall>();
+  #state: "offered" | "open" | "closing" | "ended" = "offered";
+  #wasAccepted = false;
+  #isIdle = false;
+  #nextId = 0;
+  /** One timer serves all calls. It is not cleared when they are answered, and fires no later than the earliest deadline. */
+  #timer: ReturnType<typeof setTimeout> | undefined;
+  #timerAtMs = Infinity;
+
+  /** The connection must be able to open a stream. `onTimeout` is called when the deadline of a call has passed, before its `done`. */
+  constructor(
+    connection: Connection,
+    fields: FixedFields,
+    maxMessageBytes: number,
+    onTimeout: (sentAtMs: number) => void,
+  ) {
+    this.#connection = connection;
+    this.#onTimeout = onTimeout;
+    this.#stream = new ClientCall(this, OPTIONS, maxMessageBytes, () => {});
+    this.#stream.start(connection, fields);
+    this.#setIdle(true);
+  }
+
+  /** Whether the stream has worked and ended, as when a proxy limits its time. A stream that was refused would be refused again. */
+  get needsReplacement(): boolean {
+    return this.#wasAccepted && this.#state === "ended";
+  }
+
+  /** Makes a call if its request can leave at once. Otherwise returns false, and nothing was sent. */
+  call(request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryDone): boolean {
+    if (this.#state !== "open") return false;
+    const id = this.#nextId;
+    this.#connection.beforeRequest();
+    HEAD.writeUInt32BE(ID_BYTES + request.length, 1);
+    HEAD.writeUInt32BE(id, PREFIX_BYTES);
+    if (!this.#stream.sendAtOnce(HEAD, request)) return false;
+    const sentAtMs = performance.now();
+    const deadlineMs = sentAtMs + timeoutMs;
+    this.#nextId = (id + 1) & ID_MASK;
+    this.#pending.set(id, { id, sentAtMs, deadlineMs, done });
+    this.#setIdle(false);
+    if (deadlineMs < this.#timerAtMs) this.#setTimer(deadlineMs);
+    return true;
+  }
+
+  /** Takes no more calls, and ends the stream when those in flight have ended. */
+  close(): void {
+    if (this.#state === "ended") return;
+    this.#state = "closing";
+    if (this.#pending.size === 0) this.#stream.cancel();
+  }
+
+  began(): void {
+    this.#wasAccepted = true;
+    if (this.#state === "offered") this.#state = "open";
+  }
+
+  message(message: Buffer): void {
+    if (message.length <= ID_BYTES) throw new GrpcError(STATUS.internal, "an answer without a status");
+    this.#stream.allowMore();
+    // It is missing if its deadline has passed.
+    const call = this.#pending.get(message.readUInt32BE(0));
+    if (call === undefined) return;
+    const status = message.readUInt8(ID_BYTES);
+    const content = part(message, ID_BYTES + 1, message.length);
+    if (status === STATUS.ok) this.#finish(call, content, SUCCESS);
+    else this.#finish(call, null, { error: decodeError(status, content), isUnprocessed: false });
+  }
+
+  /** The status of the stream says nothing about its calls: the server may have processed each of them. */
+  ended(end: CallEnd): void {
+    this.#state = "ended";
+    this.#setIdle(false);
+    clearTimeout(this.#timer);
+    const error = new GrpcError(STATUS.unavailable, end.error?.message ?? "the stream has ended");
+    for (const call of this.#pending.values()) this.#finish(call, null, { error, isUnprocessed: false });
+  }
+
+  drained(): void {}
+
+  #finish({ id, done }: PendingCall, answer: Buffer | null, end: CallEnd): void {
+    if (this.#pending.get(id) === undefined) return;
+    this.#pending.delete(id);
+    if (this.#pending.size === 0 && this.#state === "open") this.#setIdle(true);
+    done(answer, end);
+    if (this.#state === "closing") this.close();
+  }
+
+  #setIdle(isIdle: boolean): void {
+    this.#connection.idleStreams += Number(isIdle) - Number(this.#isIdle);
+    this.#isIdle = isIdle;
+  }
+
+  #setTimer(atMs: number): void {
+    clearTimeout(this.#timer);
+    this.#timerAtMs = atMs;
+    this.#timer = setTimeout(() => this.#expire(), Math.ceil(Math.max(0, atMs - performance.now())));
+  }
+
+  #expire(): void {
+    this.#timerAtMs = Infinity;
+    if (this.#pending.size === 0) return;
+    const nowMs = performance.now();
+    for (const call of this.#pending.values()) {
+      if (this.#state === "ended") return;
+      if (call.deadlineMs <= nowMs) {
+        this.#onTimeout(call.sentAtMs);
+        const error = new GrpcError(STATUS.deadlineExceeded, "no answer in time");
+        this.#finish(call, null, { error, isUnprocessed: false });
+      } else if (call.deadlineMs < this.#timerAtMs) this.#setTimer(call.deadlineMs);
+    }
+  }
+}

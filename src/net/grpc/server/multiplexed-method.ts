@@ -1,0 +1,78 @@
+/** The server's end of a stream of multiplexed calls (../multiplexing.ts). */
+import { part } from "../../../base/part.ts";
+import { PREFIX_BYTES } from "../message.ts";
+import { encodeError, ID_BYTES, MULTIPLEXED } from "../multiplexing.ts";
+import { GrpcError, STATUS } from "../status.ts";
+import { CALL_BYTES } from "./call-memory.ts";
+import type { CallHandler, Method, ServerCall } from "./server-call.ts";
+
+/**
+ * Serves one request, and calls `answer` once, now or later. `stream` has the metadata of all requests. It may have been open for
+ * days, so the caller's rights must be checked again.
+ */
+export type ServeMultiplexed = (
+  request: Buffer,
+  stream: ServerCall,
+  answer: (outcome: Uint8Array | GrpcError) => void,
+) => void;
+
+const REQUEST_START = ID_BYTES + PREFIX_BYTES;
+/** Used by every answer. */
+const HEAD = Buffer.alloc(PREFIX_BYTES + ID_BYTES + 1);
+
+/** Returns `method`, extended by multiplexed calls. These wait in no queue, so they are only for urgent methods. */
+export function multiplexed(method: Method, serve: ServeMultiplexed): Method {
+  return (call) => (call.header(MULTIPLEXED) === null ? method(call) : new MultiplexedCalls(call, serve));
+}
+
+class MultiplexedCalls implements CallHandler {
+  readonly #stream: ServerCall;
+  readonly #serve: ServeMultiplexed;
+  #inFlight = 0;
+  #hasEnded = false;
+
+  constructor(stream: ServerCall, serve: ServeMultiplexed) {
+    this.#stream = stream;
+    this.#serve = serve;
+    stream.beginWork();
+    stream.sendHeaders();
+  }
+
+  message(message: Buffer): void {
+    const stream = this.#stream;
+    if (message.length < REQUEST_START) throw new GrpcError(STATUS.internal, "a request without an id");
+    const id = message.readUInt32BE(0);
+    const heldBytes = CALL_BYTES + message.length;
+    this.#inFlight += 1;
+    stream.hold(heldBytes);
+    // A client that does not read its answers gets no more window.
+    if (stream.isDrained) stream.allowMore();
+    this.#serve(part(message, REQUEST_START, message.length), stream, (outcome) => {
+      this.#inFlight -= 1;
+      stream.hold(-heldBytes);
+      if (outcome instanceof GrpcError) this.#send(id, outcome.status, encodeError(outcome));
+      else this.#send(id, STATUS.ok, outcome);
+      if (this.#hasEnded) this.ended();
+    });
+  }
+
+  ended(): void {
+    this.#hasEnded = true;
+    if (this.#inFlight === 0) this.#stream.end();
+  }
+
+  cancelled(): void {
+    this.ended();
+  }
+
+  drained(): void {
+    this.#stream.allowMore();
+  }
+
+  #send(id: number, status: number, content: Uint8Array): void {
+    HEAD.writeUInt32BE(ID_BYTES + 1 + content.length, 1);
+    HEAD.writeUInt32BE(id, PREFIX_BYTES);
+    HEAD[PREFIX_BYTES + ID_BYTES] = status;
+    if (!this.#stream.sendAtOnce(HEAD, content)) this.#stream.send(Buffer.concat([HEAD, content]));
+  }
+}
