@@ -1,6 +1,5 @@
 import type { Batch, LogWrite } from "../raft/batch.ts";
 import type { Entry } from "../raft/entry.ts";
-import type { HardState } from "../raft/hard-state.ts";
 import type { Storage } from "../storage/storage.ts";
 
 type Group = NonNullable<Batch["persist"]>;
@@ -13,7 +12,8 @@ export class Persister {
   readonly #storage: Storage;
   readonly #onPersisted: (sequence: number) => void;
   readonly #onFailure: (error: unknown) => void;
-  readonly #waiting: Group[] = [];
+  #waiting: Group[] = [];
+  /** Resolves when the present call of the storage has ended. */
   #running: Promise<void> | null = null;
   #hasFailed = false;
 
@@ -37,8 +37,8 @@ export class Persister {
 
   add(group: Group): void {
     if (this.#hasFailed) return;
-    this.#waiting.push(group);
-    this.#running ??= this.#run();
+    if (this.#running === null) this.#write(group);
+    else this.#waiting.push(group);
   }
 
   /** Resolves when everything added so far is durable, or has failed. */
@@ -46,28 +46,31 @@ export class Persister {
     while (this.#running !== null) await this.#running;
   }
 
-  async #run(): Promise<void> {
-    while (this.#waiting.length > 0 && !this.#hasFailed) {
-      const groups = this.#waiting.splice(0);
-      await this.#storage.persist(merge(groups)).then(
-        () => this.#onPersisted(groups.at(-1)?.sequence ?? 0),
-        (error: unknown) => {
-          this.#hasFailed = true;
-          this.#onFailure(error);
-        },
-      );
-    }
-    this.#running = null;
+  #write(group: Group): void {
+    this.#running = this.#storage.persist(group).then(() => this.#written(group.sequence), this.#fail);
   }
+
+  #written(sequence: number): void {
+    this.#onPersisted(sequence);
+    const groups = this.#waiting;
+    this.#running = null;
+    if (groups.length === 0) return;
+    this.#waiting = [];
+    this.#write(merge(groups));
+  }
+
+  readonly #fail = (error: unknown): void => {
+    this.#hasFailed = true;
+    this.#running = null;
+    this.#onFailure(error);
+  };
 }
 
 /** The last hard state serves all groups: a later term or vote never makes an earlier write wrong. */
-function merge(groups: readonly Group[]): {
-  hardState: HardState | null;
-  writes: readonly LogWrite[];
-} {
+function merge(groups: readonly Group[]): Group {
+  const sequence = groups.at(-1)?.sequence ?? 0;
   const hardState = groups.findLast((group) => group.hardState !== null)?.hardState ?? null;
-  return { hardState, writes: joinAppends(groups.flatMap((group) => group.writes)) };
+  return { sequence, hardState, writes: joinAppends(groups.flatMap((group) => group.writes)) };
 }
 
 /** Joins successive appends, because each one costs the storage a write. */

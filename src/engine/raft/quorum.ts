@@ -1,4 +1,4 @@
-import { assert, defined } from "../../base/assert.ts";
+import { assert } from "../../base/assert.ts";
 import type { MemberId } from "./entry.ts";
 
 /** Returns how many of `voterCount` servers are a majority. */
@@ -14,6 +14,14 @@ export function hasMajority(voters: readonly MemberId[], servers: ReadonlySet<Me
 
 /** Returns the largest value that a majority of `voters` has reached. */
 export function reachedByMajority(voters: readonly MemberId[], valueOf: (voter: MemberId) => number): number {
-  const descending = voters.map(valueOf).toSorted((a, b) => b - a);
-  return defined(descending[majority(voters.length) - 1], "a majority within the voters");
+  const values = voters.map(valueOf);
+  const needed = majority(voters.length);
+  let reached = -Infinity;
+  // For so few voters, counting is quicker than sorting.
+  for (const value of values) {
+    let count = 0;
+    for (const other of values) if (other >= value) count += 1;
+    if (count >= needed && value > reached) reached = value;
+  }
+  return reached;
 }

@@ -3,11 +3,13 @@
  * a newline. Snapshots consist of them, and each log file begins with one.
  */
 import { crc32 } from "node:zlib";
+import { assert } from "../../base/assert.ts";
 
 /** Stands in for the checksum while it is computed. */
 const NO_CHECKSUM = "00000000";
 const PREFIX_BYTES = NO_CHECKSUM.length + 1;
 const SPACE = 0x20;
+const HEX_DIGITS = "0123456789abcdef";
 
 /** Returns a CRC-32 as 8 lowercase hex digits. */
 export function checksumText(checksum: number): string {
@@ -17,8 +19,33 @@ export function checksumText(checksum: number): string {
 /** Returns the line for a JSON text, its newline included. */
 export function encodeTextRecord(json: string): Buffer {
   const line = Buffer.from(`${NO_CHECKSUM} ${json}\n`);
-  line.write(checksumText(crc32(line.subarray(PREFIX_BYTES, -1))), "latin1");
+  writeChecksum(line, line.subarray(PREFIX_BYTES, -1));
   return line;
+}
+
+function writeChecksum(line: Buffer, json: Buffer): void {
+  let checksum = crc32(json);
+  for (let at = NO_CHECKSUM.length - 1; at >= 0; at--, checksum >>>= 4)
+    line[at] = HEX_DIGITS.charCodeAt(checksum & 15);
+}
+
+/** A record that is encoded again and again in the same buffer. Its JSON is ASCII, and padded with spaces. */
+export class FixedTextRecord {
+  readonly #line: Buffer;
+  readonly #json: Buffer;
+
+  constructor(jsonLength: number) {
+    this.#line = encodeTextRecord(" ".repeat(jsonLength));
+    this.#json = this.#line.subarray(PREFIX_BYTES, -1);
+  }
+
+  /** The result is valid until the next call. */
+  encode(json: string): Buffer {
+    assert(json.length <= this.#json.length, "the JSON fits into its record");
+    this.#json.fill(SPACE, this.#json.write(json, "latin1"));
+    writeChecksum(this.#line, this.#json);
+    return this.#line;
+  }
 }
 
 /** Returns the JSON text of the line at `start`, whose newline is at `end`; null when the line is damaged. */

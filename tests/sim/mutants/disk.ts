@@ -41,8 +41,8 @@ export const diskMutants: readonly Mutant[] = [
     rule: "P1",
     what: "An fsync also acknowledges writes that came while it ran.",
     file: "src/engine/node/persister.ts",
-    find: "() => this.#onPersisted(groups.at(-1)?.sequence ?? 0)",
-    replace: "() => this.#onPersisted((this.#waiting.at(-1) ?? groups.at(-1))?.sequence ?? 0)",
+    find: "this.#onPersisted(sequence);",
+    replace: "this.#onPersisted(this.#waiting.at(-1)?.sequence ?? sequence);",
     // Without this, the core notices that the next group is reported twice.
     also: [
       {

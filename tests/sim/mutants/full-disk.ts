@@ -8,8 +8,8 @@ export const fullDiskMutants: readonly Mutant[] = [
     rule: "P6",
     what: "A write that a full disk refused is reported as done.",
     file: "src/engine/storage/fs/retrying-file-system.ts",
-    find: "      if (releases() === before) await whenFull(error);\n",
-    replace: "      return undefined as never;\n",
+    find: "await truncate(size);\n          if (releases() === before) await whenFull(error);\n",
+    replace: "return truncate(size);\n",
     focus: FULL_DISKS,
   },
   {
@@ -17,7 +17,7 @@ export const fullDiskMutants: readonly Mutant[] = [
     rule: "P6",
     what: "The part of an append that was written before the disk was full stays in front of the repeated append.",
     file: "src/engine/storage/fs/retrying-file-system.ts",
-    find: "    if (isDiskFull(error)) await truncate(size);\n",
+    find: "          await truncate(size);\n",
     replace: "",
     also: [
       {

@@ -5,6 +5,7 @@ import {
   closeSync,
   constants,
   existsSync,
+  fdatasync,
   openSync,
   readFileSync,
   readSync,
@@ -181,6 +182,7 @@ class OsAppendFile implements AppendFile {
   #size: number;
   /** When the path was checked last. */
   #checkedMs = -Infinity;
+  #syncing: Promise<unknown> | null = null;
   readonly #meter: FileMeter | null;
 
   constructor(path: string, handle: FileHandle, size: number, inode: string, meter: FileMeter | null) {
@@ -197,7 +199,8 @@ class OsAppendFile implements AppendFile {
 
   async append(data: Appended): Promise<void> {
     let buffers = buffersOf(data);
-    const byteLength = buffers.reduce((sum, { length }) => sum + length, 0);
+    let byteLength = 0;
+    for (const { length } of buffers) byteLength += length;
     const end = this.#size + byteLength;
     const startMs = performance.now();
     try {
@@ -236,9 +239,12 @@ class OsAppendFile implements AppendFile {
   }
 
   async sync(): Promise<void> {
+    while (this.#syncing !== null) await this.#syncing;
     const startMs = performance.now();
     // Never on the event loop, although that is quicker: a disk that hangs would freeze the whole process (P11).
-    await attempt(`cannot sync ${this.#path}`, () => this.#handle.datasync(), ioError);
+    const error = await (this.#syncing = datasync(this.#handle.fd));
+    this.#syncing = null;
+    if (error !== null) throw ioError(`cannot sync ${this.#path}`, error);
     flushDriveCache(this.#handle, this.#path);
     const endMs = performance.now();
     this.#meter?.synced(endMs - startMs);
@@ -261,8 +267,18 @@ class OsAppendFile implements AppendFile {
   }
 
   async close(): Promise<void> {
+    // Otherwise the descriptor could be another file's when it is synced.
+    while (this.#syncing !== null) await this.#syncing;
     await attempt(`cannot close ${this.#path}`, () => this.#handle.close(), ioError);
   }
+}
+
+/** Resolves to the error, or null. `FileHandle.datasync` takes several promises more. */
+function datasync(fd: number): Promise<unknown> {
+  return new Promise((resolve) => {
+    if (fd < 0) resolve(new Error("EBADF: the file is closed"));
+    else fdatasync(fd, (error) => resolve(error ?? null));
+  });
 }
 
 class OsReadFile implements ReadFile {

@@ -1,5 +1,5 @@
 import { isDiskFull, type RaftKvError } from "../../../base/errors.ts";
-import type { Appended, AppendFile, FileSystem } from "./file-system.ts";
+import type { AppendFile, FileSystem } from "./file-system.ts";
 
 /** Resolves when it is time to repeat a call that failed with `error`, a "diskFull". Rejects to give up. */
 export type WhenFull = (error: RaftKvError) => Promise<void>;
@@ -34,19 +34,32 @@ export function retryingFileSystem(
     syncDirectory: (path) => repeat(() => fs.syncDirectory(path)),
     openRead: (path, staysOnDisk) => repeat(() => fs.openRead(path, staysOnDisk)),
     openAppend: async (path, paddingBytes) =>
-      retryingFile(await repeat(() => fs.openAppend(path, paddingBytes)), repeat),
+      retryingFile(await repeat(() => fs.openAppend(path, paddingBytes)), whenFull, releases),
     lock: (path) => repeat(() => fs.lock(path)),
   };
 }
 
-function retryingFile(file: AppendFile, repeat: Repeat): AppendFile {
+function retryingFile(file: AppendFile, whenFull: WhenFull, releases: () => number): AppendFile {
   // File systems that copy on write need space even to cut a file.
-  const truncate = (size: number): Promise<void> => repeat(() => file.truncate(size));
+  const truncate = (size: number): Promise<void> =>
+    repeatWhileFull(whenFull, releases, () => file.truncate(size));
   return {
     get size() {
       return file.size;
     },
-    append: (data) => repeat(() => appendOrUndo(file, data, truncate)),
+    // A part that was written before the disk was full is undone.
+    async append(data) {
+      for (const { size } = file; ;) {
+        const before = releases();
+        try {
+          return await file.append(data);
+        } catch (error) {
+          if (!isDiskFull(error)) throw error;
+          await truncate(size);
+          if (releases() === before) await whenFull(error);
+        }
+      }
+    },
     pad: (byteLength) => file.pad(byteLength),
     overwrite: (data) => file.overwrite(data),
     readIfDeleted: async () => (await file.readIfDeleted?.()) ?? null,
@@ -54,21 +67,6 @@ function retryingFile(file: AppendFile, repeat: Repeat): AppendFile {
     truncate,
     close: () => file.close(),
   };
-}
-
-/** Appends all of the data or, on a full disk, nothing. */
-async function appendOrUndo(
-  file: AppendFile,
-  data: Appended,
-  truncate: AppendFile["truncate"],
-): Promise<void> {
-  const { size } = file;
-  try {
-    await file.append(data);
-  } catch (error) {
-    if (isDiskFull(error)) await truncate(size);
-    throw error;
-  }
 }
 
 async function repeatWhileFull<T>(

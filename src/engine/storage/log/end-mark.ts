@@ -14,7 +14,7 @@ import { type SnapshotPosition, endsBefore } from "../../raft/snapshot-position.
 import { orClose, type AppendFile, type FileSystem } from "../fs/file-system.ts";
 import { cutFile } from "../fs/removal.ts";
 import { END_MARK } from "../server-files.ts";
-import { encodeTextRecord, firstRecordOf } from "../text-record.ts";
+import { firstRecordOf, FixedTextRecord } from "../text-record.ts";
 
 const JSON_LENGTH = 140;
 
@@ -45,6 +45,7 @@ export class EndMark {
   readonly #path: string;
   #file: AppendFile;
   readonly #cluster: number;
+  readonly #record = new FixedTextRecord(JSON_LENGTH);
   #bootId: string;
   #end: SnapshotPosition;
   #syncing: Promise<void> = Promise.resolve();
@@ -137,7 +138,7 @@ export class EndMark {
     const { index, term } = this.#end;
     const fields: Fields = { cluster: this.#cluster, index, term, bootId: this.#bootId };
     try {
-      this.#file.overwrite(encodeTextRecord(JSON.stringify(fields).padEnd(JSON_LENGTH)));
+      this.#file.overwrite(this.#record.encode(JSON.stringify(fields)));
       return true;
     } catch (error) {
       if (isDiskFull(error)) return false;

@@ -195,13 +195,33 @@ function noSpace(): never {
 }
 
 test("P5: every sync reaches the operating system, and its failure is an io error even for lack of space", async () => {
-  using _ = watchingOpen((handle) => Object.assign(handle, { sync: noSpace, datasync: noSpace }));
+  using _ = watchingOpen((handle) => Object.assign(handle, { sync: noSpace }));
+  const error = Object.assign(new Error("ENOSPC"), { code: "ENOSPC" });
+  using fdatasync = spyOn(nodeFs, "fdatasync");
+  fdatasync.mockImplementation(((_fd, done) => done(error)) as typeof nodeFs.fdatasync);
   const path = `${directory}/unsynced`;
   const file = await fs.openAppend(path);
   for (const sync of [() => file.sync(), () => fs.syncFile(path), () => fs.syncDirectory(directory)]) {
     expect(await refusal(sync())).toMatchObject({ code: "io", cause: { code: "ENOSPC" } });
   }
   await file.close();
+});
+
+test("a file is closed only after all its syncs, and a later one fails", async () => {
+  const ends: (() => void)[] = [];
+  using fdatasync = spyOn(nodeFs, "fdatasync");
+  fdatasync.mockImplementation(((fd, done) => {
+    ends.push(() => done(nodeFs.fstatSync(fd) && null));
+  }) as typeof nodeFs.fdatasync);
+  const file = await fs.openAppend(`${directory}/closing`);
+  const all = Promise.all([file.sync(), file.sync(), file.close()]);
+  for (let ended = 0; ended < 2; ended++) {
+    await Bun.sleep(1);
+    ends.pop()?.();
+  }
+  await all;
+  expect(await refusal(file.sync())).toMatchObject({ code: "io" });
+  expect(fdatasync).toHaveBeenCalledTimes(2);
 });
 
 test("P5, P11: not even a quick sync runs on the event loop, and the path is checked every 5 ms", async () => {
