@@ -30,6 +30,8 @@ export interface System {
   residentBytes(): number;
   /** Returns the CPU time that this process has used. */
   readonly cpuUs: () => number;
+  /** Ends the JIT policy with which the executable starts. */
+  readonly compileEagerly: () => void;
   readonly clock: Clock;
   /** Returns the time of day in milliseconds. It can go back. */
   readonly timeOfDay: () => number;
@@ -60,12 +62,17 @@ export interface System {
 
 export { systemClock };
 
+/** Finding the limit reads a dozen files, so its result counts for so long. */
+const MEMORY_LIMIT_MS = 10_000;
+let memoryLimit = { bytes: 0, untilMs: -Infinity };
+
 export const OS_SYSTEM: System = {
   residentBytes,
   cpuUs() {
     const { user, system } = process.cpuUsage();
     return user + system;
   },
+  compileEagerly: () => Bun.unsafe.setJITPolicy(1),
   clock: systemClock,
   timeOfDay: () => Date.now(),
   randomInt: (min, max) => min + Math.floor(Math.random() * (max - min + 1)),
@@ -84,7 +91,12 @@ export const OS_SYSTEM: System = {
     const files = await Promise.all(names.map((name) => stat(`${directory}/${name}`).catch(() => null)));
     return files.reduce((sum, file) => sum + (file?.size ?? 0), 0);
   },
-  memoryLimitBytes: () => Math.min(totalmem(), cgroupMemoryBytes()),
+  memoryLimitBytes() {
+    const nowMs = systemClock.nowMs();
+    if (nowMs >= memoryLimit.untilMs)
+      memoryLimit = { bytes: Math.min(totalmem(), cgroupMemoryBytes()), untilMs: nowMs + MEMORY_LIMIT_MS };
+    return memoryLimit.bytes;
+  },
   secretFile: {
     open: (path) => new ClusterSecret(path),
     create: createClusterSecret,

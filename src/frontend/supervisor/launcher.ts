@@ -28,6 +28,9 @@ export interface LauncherOptions {
  * `thresholdForFTLOptimizeAfterWarmUp`: only hot code gets the last compiler, which otherwise takes a fifth of a busy
  * server's CPU time in its first minute.
  *
+ * `BUN_GC_TIMER_INTERVAL`: how often Bun starts a collection of its own, in milliseconds. With the default of 1000, that takes a quarter of
+ * an idle member's CPU time.
+ *
  * `MIMALLOC_PURGE_DELAY`: how many milliseconds freed memory is kept. A busy server needs it again, and a page fault costs more than
  * copying a value does.
  *
@@ -44,6 +47,7 @@ export const SERVER_ENVIRONMENT: Readonly<Record<string, string>> = {
   BUN_JSC_minEdenToOldGenerationRatio: "0.893",
   BUN_JSC_largeHeapSize: "330000000",
   BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "400000",
+  BUN_GC_TIMER_INTERVAL: "30000",
   MIMALLOC_PURGE_DELAY: "3000",
   MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "3000",
   BUN_CONFIG_DNS_TIME_TO_LIVE_SECONDS: "1",
@@ -59,10 +63,14 @@ const LATE_OPTIMISING: Readonly<Record<string, string>> = {
 };
 
 /**
- * With a whole core, it begins eight times as early as usual. The path of a call has hundreds of functions, and is more than twice as slow
- * until they are optimised.
+ * With a whole core, both compilers begin early. The path of a call has hundreds of functions, and is four times as slow until they are
+ * optimised. A function notices the end of the start's JIT policy (server/services.ts) only at its next checkpoint.
  */
-const EARLY_OPTIMISING: Readonly<Record<string, string>> = { BUN_JSC_thresholdForOptimizeAfterWarmUp: "120" };
+const EARLY_OPTIMISING: Readonly<Record<string, string>> = {
+  BUN_JSC_thresholdForJITAfterWarmUp: "150",
+  BUN_JSC_thresholdForOptimizeAfterWarmUp: "30",
+  BUN_JSC_maximumExecutionCountsBetweenCheckpointsForBaseline: "60",
+};
 
 /** Returns the environment variables of a server with a CPU quota of so many cores. */
 export function serverEnvironment(cores: number = cgroupCores()): Readonly<Record<string, string>> {

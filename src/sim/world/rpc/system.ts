@@ -72,6 +72,7 @@ function simulatedSystem(network: RpcNetwork, owner: Endpoint, { fileSystem, fre
     residentBytes: () => 0,
     directoryBytes: async () => GIB,
     cpuUs: () => 0,
+    compileEagerly: () => {},
     memoryLimitBytes: () => GIB,
     secretFile: { open: () => SECRET, create: () => {}, copy: () => {} },
     newGrpcServer: (options) => network.newServer(owner, options),
