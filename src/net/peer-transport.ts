@@ -8,7 +8,7 @@ import { reportedVersion, SUPPORTED_VERSION } from "../engine/kv/cluster-version
 import type { PeerReply, PeerRequest, SnapshotChunk } from "../engine/node/peer-message.ts";
 import type { ConnectionEnd, Transport } from "../engine/node/transport.ts";
 import type { Configuration } from "../engine/raft/configuration.ts";
-import { entryByteLength, type Member, type MemberId } from "../engine/raft/entry.ts";
+import { entriesByteLength, type Member, type MemberId } from "../engine/raft/entry.ts";
 import {
   appendEntriesReplyFromWire,
   appendEntriesToWire,
@@ -108,9 +108,9 @@ export class PeerTransport implements Transport {
         return;
       }
       case "appendEntries": {
-        const args = { ...appendEntriesToWire(request, this.#clusterId), to };
+        const args = appendEntriesToWire(request, this.#clusterId, to);
         const connection = request.entries.length === 0 ? peer.urgent : peer.entries;
-        const bytes = request.entries.reduce((sum, entry) => sum + entryByteLength(entry), 0);
+        const bytes = entriesByteLength(request.entries);
         connection.send(
           "AppendEntries",
           args,

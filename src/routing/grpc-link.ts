@@ -63,9 +63,15 @@ export class GrpcLink implements LeaderLink {
   forward(to: MemberId, request: Forward, settle: (reply: ForwardReply | Silence) => void): void {
     const client = this.#clientsOf(to)?.writes;
     if (client === undefined) return void Promise.resolve("unseen" as const).then(settle);
-    client.send("Forward", { ...request, clusterId: this.#clusterId, to }, FORWARD_TIMEOUT_MS, (reply) => {
-      settle(reply instanceof RaftKvError ? this.#silenceOf(client, reply) : fromWire(reply));
-    });
+    const { commands, checkedIndex, from } = request;
+    client.send(
+      "Forward",
+      { commands, checkedIndex, from, clusterId: this.#clusterId, to },
+      FORWARD_TIMEOUT_MS,
+      (reply) => {
+        settle(reply instanceof RaftKvError ? this.#silenceOf(client, reply) : fromWire(reply));
+      },
+    );
   }
 
   ask(to: MemberId, request: LeaderRequest, settle: (reply: LeaderReply | Silence) => void): void {
@@ -124,8 +130,10 @@ export function leaderReplyToWire(reply: ForwardReply | LeaderReply): Partial<Wi
     rightsIndex,
     committedIndex: committed?.index ?? 0,
     committedTerm: committed?.term ?? 0,
+    accepted: "accepted" in reply ? reply.accepted : 0,
   };
-  if ("accepted" in reply) return { ...common, accepted: reply.accepted, withheld: reply.withheld ?? [] };
+  if ("accepted" in reply)
+    return reply.withheld === undefined ? common : { ...common, withheld: reply.withheld };
   const { answer } = reply;
   return answer instanceof GrpcError
     ? { ...common, status: answer.status, error: answer.message, reason: answer.reason }

@@ -77,7 +77,7 @@ export class WriteRouting {
     this.#parts = parts;
     this.#forwardHandler = forwardHandler;
     this.#ids = new CallIds(parts.routerId);
-    this.#pipeline = new Pipeline(parts.clock, () => parts.node.wake(), 2, MAX_BATCH_BYTES);
+    this.#pipeline = new Pipeline(parts.clock, () => parts.node.requestTurn(), 2, MAX_BATCH_BYTES);
     parts.node.observe({
       beforeTurn: () => this.#send(),
       applied: (ids, result) => this.#writes.applied(ids, result),
@@ -117,7 +117,7 @@ export class WriteRouting {
     this.#queue.push(write);
     this.#planCheck(writer);
     if (this.#timer === null) this.#setTimer();
-    node.wake();
+    node.requestTurn();
     return promise;
   }
 
@@ -226,7 +226,7 @@ export class WriteRouting {
         node.learnCommitted(committed);
       }
     }
-    if (this.#queue.length > 0) node.wake();
+    if (this.#queue.length > 0) node.requestTurn();
   }
 
   /** Ends or postpones the withheld writes. Returns the others. */

@@ -11,7 +11,7 @@ import { offerConnection, takeOffers } from "../net/grpc/server/offered-connecti
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import { MAX_OFFERS, type PeerUrls } from "../net/peer-urls.ts";
 import { reportMove } from "./start/moved-member.ts";
-import type { Clock } from "../engine/node/clock.ts";
+import { untilPollMs, type Clock } from "../engine/node/clock.ts";
 
 const REFILL_MS = 100;
 /** An idle connection does not show that the other machine has restarted. */
@@ -89,8 +89,8 @@ function keepOffering(urls: PeerUrls, member: Member, stop: AbortSignal): void {
       // A member that is down gets one attempt at a time.
       for (let missing = count === 0 ? 1 : MAX_OFFERS - count; missing > 0; missing--) offer(address);
     }
-    // An idle server should rarely wake up.
-    timer = member.clock.setTimer(targets.size === 0 ? 10 * REFILL_MS : REFILL_MS, refill);
+    const delayMs = targets.size === 0 ? untilPollMs(member.clock, 10 * REFILL_MS) : REFILL_MS;
+    timer = member.clock.setTimer(delayMs, refill);
   };
   let timer = member.clock.setTimer(0, refill);
   stop.addEventListener("abort", () => {

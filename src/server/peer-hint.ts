@@ -4,7 +4,7 @@
  */
 import { dirname } from "node:path";
 import { nullIfExpected } from "../base/errors.ts";
-import { pause, type Clock } from "../engine/node/clock.ts";
+import { nextPoll, type Clock } from "../engine/node/clock.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { PEER_HINT } from "../engine/storage/server-files.ts";
 import { encodeTextRecord, firstRecordOf } from "../engine/storage/text-record.ts";
@@ -34,7 +34,7 @@ export class PeerHint {
   /** Writes the file whenever the result of `peersNow` changes, until `stop` is aborted. A failed write is repeated. */
   async follow(peersNow: () => readonly string[], clock: Clock, stop: AbortSignal): Promise<void> {
     let saved: readonly string[] | null = await this.read();
-    for (; !stop.aborted; await pause(clock, CHECK_MS)) {
+    for (; !stop.aborted; await nextPoll(clock, CHECK_MS)) {
       const peers = peersNow();
       if (peers.join() !== saved?.join()) saved = await this.#write(peers).then(() => peers, nullIfExpected);
     }

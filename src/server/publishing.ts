@@ -1,6 +1,6 @@
 /** Publishes a server's name and client URLs (api/members.ts), and notices when the server has been removed. */
 import { nullIfExpected } from "../base/errors.ts";
-import { pause, type Clock } from "../engine/node/clock.ts";
+import { nextPoll, pause, type Clock } from "../engine/node/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
@@ -88,7 +88,7 @@ async function publishOnce({
 
 /** Resolves when this server has been removed from its cluster, or `stop` is aborted. */
 export async function removal(membership: Membership, stop: AbortSignal): Promise<void> {
-  while (!stop.aborted && !(await isRemoved(membership))) await pause(membership.clock, REMOVAL_POLL_MS);
+  while (!stop.aborted && !(await isRemoved(membership))) await nextPoll(membership.clock, REMOVAL_POLL_MS);
   if (stop.aborted) return;
   // A directory of release 0.1 has no "member" whose deletion would do (placeholder-db.ts).
   membership.log.warn(

@@ -12,7 +12,7 @@ import { Authenticator } from "../auth/identity.ts";
 import { serverAddress } from "../base/config/config.ts";
 import { Repairs } from "../engine/node/repair/repairs.ts";
 import { isDamage, isDiskFull } from "../base/errors.ts";
-import { pause, type Clock } from "../engine/node/clock.ts";
+import { nextPoll, pause, type Clock } from "../engine/node/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
 import {
@@ -238,7 +238,7 @@ async function keepPeerHint(
 
 /** Rejects when another directory has taken the place of the member's, which an idle member would not notice (P16). */
 async function watchDirectory({ fs }: MemberFiles, clock: Clock, stop: AbortSignal): Promise<void> {
-  for (; !stop.aborted; await pause(clock, DIRECTORY_CHECK_MS)) {
+  for (; !stop.aborted; await nextPoll(clock, DIRECTORY_CHECK_MS)) {
     try {
       fs.requireInPlace();
     } catch (error) {

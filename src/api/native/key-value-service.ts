@@ -115,6 +115,7 @@ export function serverStatus({
   timings,
 }: ServiceContext): Partial<ServerStatus> {
   const { role, currentTerm, commitIndex, lastLogIndex, ...more } = node.status();
+  const timeOfDayMs = node.time.ownMs;
   const { lagMs: backupLagMs } = node.feed.archive;
   return {
     ...health(),
@@ -136,7 +137,7 @@ export function serverStatus({
     firstLogIndex: more.firstLogIndex,
     members: more.configuration.map((member) => ({ ...member, address: addresses.advertised(member) })),
     configurationIndex: more.configurationIndex,
-    ...node.time.own,
+    ...(timeOfDayMs === undefined ? {} : { timeOfDayMs }),
     usage: usage(),
     vitals: vitals(),
     ...timings(),

@@ -12,8 +12,21 @@ export interface Timer {
   cancel(): void;
 }
 
+const EARLY_MS = 2;
+
 export function pause(clock: Clock, ms: number): Promise<void> {
   return new Promise((resolve) => {
     clock.setTimer(ms, resolve);
   });
+}
+
+/** Returns the time until the next multiple of `intervalMs`. Checks that use it wake an idle process together. */
+export function untilPollMs(clock: Pick<Clock, "nowMs">, intervalMs: number): number {
+  const ms = intervalMs - (clock.nowMs() % intervalMs);
+  // The last timer may have been a little early.
+  return ms < EARLY_MS ? ms + intervalMs : ms;
+}
+
+export function nextPoll(clock: Clock, intervalMs: number): Promise<void> {
+  return pause(clock, untilPollMs(clock, intervalMs));
 }

@@ -180,7 +180,7 @@ export class LinearizableReads {
     }
   }
 
-  /** Does steps 2 and 3. Called in every turn, after the entries of the batch are applied. */
+  /** Does steps 2 and 3. Called with the chores, after the entries of the batch are applied. */
   settle(outcomes: readonly ReadOutcome[], status: RaftStatus): void {
     for (const { read, readIndex } of outcomes) {
       const group = this.#asked.get(read);

@@ -1,21 +1,21 @@
 /** Carries the core's requests and replies to the other servers, and theirs to the core. */
 import type { Batch } from "../raft/batch.ts";
 import { type Configuration, memberOf } from "../raft/configuration.ts";
-import { entryByteLength, type MemberId } from "../raft/entry.ts";
+import { entriesByteLength, type MemberId } from "../raft/entry.ts";
 import type { Reply, Request, InstallSnapshot } from "../raft/message.ts";
 import type { Raft, RaftStatus } from "../raft/raft.ts";
 import type { LeaderFitness } from "./checks/leader-fitness.ts";
 import type { TimeOfDay } from "./checks/time-of-day.ts";
 import type { NodeContext } from "./node-parts.ts";
-import { asCoreReply, asPeerReply, type PeerReply, type PeerRequest } from "./peer-message.ts";
+import { asCoreReply, type PeerReply, type PeerRequest } from "./peer-message.ts";
 import { PendingRpcs } from "./pending-rpcs.ts";
 import { Pipeline } from "./pipeline.ts";
 import { SnapshotSender } from "./snapshots/snapshot-sender.ts";
 import type { DiskAdmission } from "./upkeep/disk-admission.ts";
 import { RetiredFilesError } from "../storage/rebuild/damage.ts";
 
-/** Gives the core an input, unless the node has halted. */
-type Input = (feed: (raft: Raft) => void) => void;
+/** Gives the core an input, unless the node has halted. `endsHeartbeat`: it is the outcome of a heartbeat, which seldom needs a turn. */
+type Input = (feed: (raft: Raft) => void, endsHeartbeat?: boolean) => void;
 
 export class Messenger {
   /** Returns whether clients of this server wait for events. */
@@ -49,16 +49,16 @@ export class Messenger {
   }
 
   /** Resolves to the core's reply to another server. Rejects with RaftKvError "overloaded", and RetiredFilesError. */
-  handle(request: Request): Promise<PeerReply> {
+  handle(request: Exclude<Request, InstallSnapshot>): Promise<PeerReply> {
     const retired = "toIncarnation" in request ? this.#retireBefore(request.toIncarnation) : null;
     if (retired !== null) return Promise.reject(retired);
-    return this.#rpcs
-      .askBounded((rpc) => this.#input((raft) => raft.handleRequest(rpc, request)))
-      .then(asPeerReply);
+    if (request.kind !== "appendEntries") this.#node.wake();
+    return this.#rpcs.askBounded((rpc) => this.#input((raft) => raft.handleRequest(rpc, request)));
   }
 
   /** Resolves to the core's reply, however many requests wait. */
   ask(request: Request): Promise<Reply> {
+    this.#node.wake();
     return this.#rpcs.ask((rpc) => this.#input((raft) => raft.handleRequest(rpc, request)));
   }
 
@@ -67,13 +67,13 @@ export class Messenger {
     if (configuration !== this.#configuration) {
       if (this.#retireBefore(memberOf(configuration, id)?.incarnation) !== null) return false;
       this.#configuration = configuration;
-      const { transport, clock, wake, raftOptions } = this.#node;
+      const { transport, clock, requestTurn, raftOptions } = this.#node;
       const peers = configuration.filter((member) => member.id !== id);
       transport.setPeers(peers);
       this.#pipelines = new Map(
         peers.map((peer) => [
           peer.id,
-          this.#pipelines.get(peer.id) ?? new Pipeline(clock, wake, 1, raftOptions.maxBatchBytes),
+          this.#pipelines.get(peer.id) ?? new Pipeline(clock, requestTurn, 1, raftOptions.maxBatchBytes),
         ]),
       );
     }
@@ -112,9 +112,7 @@ export class Messenger {
     for (const { to, request } of requests) {
       const ended =
         request.kind === "appendEntries"
-          ? this.#pipelines
-              .get(to)
-              ?.sent(request.entries.reduce((sum, each) => sum + entryByteLength(each), 0))
+          ? this.#pipelines.get(to)?.sent(entriesByteLength(request.entries))
           : undefined;
       const settle = (reply: PeerReply | Reply | null): void => {
         ended?.(reply !== null);
@@ -125,8 +123,7 @@ export class Messenger {
     }
     // The way through a follower is longer than that to this server's own disk.
     if (persist !== null && requests.length > 0) this.#node.transport.flush?.();
-    for (const { rpc, reply } of replies)
-      this.#rpcs.answer(rpc, this.#time.addTo(this.#withNeeds(this.#fitness.withReport(reply))));
+    for (const { rpc, reply } of replies) this.#rpcs.answer(rpc, this.#withReport(reply));
   }
 
   /** Resolves when no snapshot is being sent any more. */
@@ -134,11 +131,25 @@ export class Messenger {
     return this.#snapshotSender.stop();
   }
 
-  #withNeeds(reply: Reply): Reply {
+  /** Adds what this server's driver reports to a candidate or a leader. */
+  #withReport(reply: Reply): Reply {
+    if (reply.kind === "requestVoteReply") return { ...reply, timeOfDayMs: this.#time.ownMs };
     if (reply.kind !== "appendEntriesReply") return reply;
+    const { kind, term, success, conflict, diskFull } = reply;
     const { isTight, availableBytes } = this.#node.diskSpace;
-    const withRoom = isTight ? { ...reply, roomBytes: availableBytes } : reply;
-    return this.isWatched() ? { ...withRoom, isWatched: true } : withRoom;
+    const { report } = this.#fitness;
+    return {
+      kind,
+      term,
+      success,
+      conflict,
+      diskFull,
+      cannotCallLeader: report.cannotCallLeaderOf(term) || undefined,
+      isWritingSlowly: report.isWritingSlowly || undefined,
+      isWatched: this.isWatched() || undefined,
+      roomBytes: isTight ? availableBytes : undefined,
+      timeOfDayMs: this.#time.ownMs,
+    };
   }
 
   #settled(to: MemberId, request: Request, reply: PeerReply | Reply | null): void {
@@ -147,8 +158,11 @@ export class Messenger {
       this.#time.reported(to, reply.timeOfDayMs);
     const isHeartbeat = request.kind === "appendEntries" && request.entries.length === 0;
     if (isHeartbeat && reply?.kind === "appendEntriesReply") this.#fitness.heartbeatAnswered(to, reply);
-    this.#input((raft) =>
-      reply === null ? raft.handleLost(to, request) : raft.handleReply(to, request, asCoreReply(reply)),
+    if (request.kind !== "appendEntries") this.#node.wake();
+    this.#input(
+      (raft) =>
+        reply === null ? raft.handleLost(to, request) : raft.handleReply(to, request, asCoreReply(reply)),
+      isHeartbeat,
     );
   }
 }

@@ -113,6 +113,7 @@ export interface NodeObserver {
   changed?(entry: Entry, command: Extract<Command, { readonly kind: "auth" | "clusterInfo" }>): void;
   /** An entry with a configuration was applied. */
   reconfigured?(entry: Entry, before: Configuration, after: Configuration): void;
+  /** Follows only the turns with chores (chores.ts). These include all that apply an entry, or change the term or the leader. */
   afterTurn?(): void;
   /** Returns whether clients wait for events. Then the leader reports each commit at once. Only one observer may have it. */
   readonly isWatched?: () => boolean;
@@ -125,8 +126,10 @@ export interface NodeContext extends Omit<NodeParts, "recovered" | "onFailure"> 
   readonly raft: Raft;
   /** Of this server's files. */
   readonly incarnation: number;
-  /** Requests a turn of the driver loop. Needed after every input to the core. */
+  /** Requests a turn of the driver loop, with its chores. This or `requestTurn` is needed after every input to the core. */
   readonly wake: () => void;
+  /** Requests a turn that does chores only if the core has changed the state. */
+  readonly requestTurn: () => void;
   /** Stops the node, and calls `onFailure`. */
   readonly fail: (error: unknown) => void;
 }

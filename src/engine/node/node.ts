@@ -6,7 +6,7 @@
  *   2. Write: hand entries, term and vote to the persister, which starts one fsync for everything that waits.
  *   3. Apply: take over a snapshot from the leader, or apply committed entries, and answer the callers that wait for them.
  *      Many entries wait for the next turn if steps 1 and 2 had work, so that the disk and the other servers are not kept idle.
- *   4. Answer reads, and begin a snapshot if one is due.
+ *   4. Do the chores, if the state has changed or a part has asked for them (chores.ts): answer reads, begin a snapshot.
  *
  * When the fsync is done, the persister reports it to the core. A later turn sends the votes and append replies that had
  * to wait for it.
@@ -24,6 +24,8 @@ import { DiskStall } from "./checks/disk-stall.ts";
 import { HistoryGuard } from "./checks/history-guard.ts";
 import { LeaderFitness } from "./checks/leader-fitness.ts";
 import { LeaderWatch } from "./checks/leader-watch.ts";
+import { Chores } from "./chores.ts";
+import type { Batch } from "../raft/batch.ts";
 import { LogFeed } from "./feed/log-feed.ts";
 import { LinearizableReads, type Confirmation, type Readiness } from "./linearizable-reads.ts";
 import { Messenger } from "./messenger.ts";
@@ -58,6 +60,7 @@ export class Node {
   readonly #raft: Raft;
   readonly #onFailure: (error: unknown) => void;
   readonly #ticker: Ticker;
+  readonly #chores: Chores;
   readonly #leaderWatch: LeaderWatch;
   readonly #persister: Persister;
   readonly #diskStall: DiskStall;
@@ -82,10 +85,12 @@ export class Node {
     if (recovered.snapshot === null) machine.beginAt(recovered.identity.firstVersion);
     if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
     this.#onFailure = onFailure;
+    this.#chores = new Chores(tickMs, () => this.#ticker.plan());
     const { incarnation = 0 } = recovered.identity;
     const wake = (): void => this.wake();
     const execute = (command: Command): Promise<CommandOutcome> => this.execute(command);
-    const context = { ...parts, raft: this.#raft, incarnation, wake, fail: this.#fail.bind(this) };
+    const [requestTurn, fail] = [this.requestTurn.bind(this), this.#fail.bind(this)];
+    const context = { ...parts, raft: this.#raft, incarnation, wake, requestTurn, fail };
     this.histories = new HistoryGuard(context, execute);
     this.#context = { ...context, transport: this.histories.transport };
     const admission = new DiskAdmission(this.#context, (to) => void this.transferLeadership(to));
@@ -101,12 +106,13 @@ export class Node {
     this.#readBarrier = new StartupReadBarrier(this.#context, this.#reads, recovered);
     this.#transfers = new PendingTransfers(this.#raft, clock);
     const fitness = new LeaderFitness(this.#context);
-    this.#messenger = new Messenger(this.#context, fitness, admission, time, (feed) => this.#input(feed));
+    this.#messenger = new Messenger(this.#context, fitness, admission, time, this.#input.bind(this));
     this.#diskStall = new DiskStall(tickMs, (isStalled) => {
       this.#input((raft) => raft.setDiskStalled(isStalled));
+      this.wake();
       parts.onEvent({ kind: isStalled ? "diskStalled" : "diskResponds" });
     });
-    this.#leaderWatch = new LeaderWatch(this.#context);
+    this.#leaderWatch = new LeaderWatch({ ...this.#context, catchUp: () => this.#catchUp() });
     this.#ticker = new Ticker(
       clock,
       tickMs,
@@ -114,13 +120,18 @@ export class Node {
         this.#diskStall.tick(this.#persister.isBusy && !diskSpace.isFull);
         this.#proposer.tick();
         this.health.tick();
-        if (this.#raft.tick()) this.wake();
+        this.#tickCore();
         this.#leaderWatch.tick();
         fitness.tick();
         this.maintenance.tick();
         admission.tick();
       },
-      () => this.#input((raft) => raft.stalled()),
+      () => {
+        this.#input((raft) => raft.stalled());
+        // A stall also drops the ticks that were slept through, so a starved process stays awake.
+        this.#chores.worked();
+      },
+      (lateTicks) => this.#ticksToSleep(lateTicks),
     );
     this.#persister = new Persister(
       storage,
@@ -241,10 +252,11 @@ export class Node {
 
   learnCommitted(position: SnapshotPosition): void {
     this.#input((raft) => raft.learnCommitted(position));
+    this.wake();
   }
 
   awaitedBy(follower: MemberId, index: LogIndex): void {
-    if (this.#raft.awaitedBy(follower, index)) this.wake();
+    if (this.#raft.awaitedBy(follower, index)) this.requestTurn();
   }
 
   observe(observer: NodeObserver): void {
@@ -272,6 +284,14 @@ export class Node {
   handleRequest(request: PeerRequest): Promise<PeerReply> {
     if (this.#state !== "running")
       return Promise.reject(new RaftKvError("unavailable", "the server is stopping"));
+    if (!this.#chores.isIdle) return this.#handle(request);
+    this.#ticker.catchUp();
+    const reply = this.#handle(request);
+    this.#ticker.plan();
+    return reply;
+  }
+
+  #handle(request: PeerRequest): Promise<PeerReply> {
     const refusal = this.histories.refusalOf(request);
     if (refusal !== null) return refusal;
     if (request.kind === "snapshotChunk") return this.maintenance.snapshotReceiver.handle(request);
@@ -282,14 +302,40 @@ export class Node {
     return this.#messenger.handle(request);
   }
 
-  #input(feed: (raft: Raft) => void): void {
+  #input(feed: (raft: Raft) => void, endsHeartbeat: boolean = false): void {
     if (this.#state !== "running") return;
     feed(this.#raft);
+    if (!endsHeartbeat || !this.#raft.isAtRest) this.requestTurn();
+  }
+
+  #tickCore(): void {
+    const hasEffects = this.#raft.tick();
+    // A server that may not stand for election forgets its leader without an event.
+    if (hasEffects && this.#raft.leaderId === null) this.wake();
+    if (this.#chores.tick() || hasEffects) this.requestTurn();
+  }
+
+  /** A leader wakes up for its heartbeat. A follower keeps a distance from its timeout, so that a pause starts no election (E11). */
+  #ticksToSleep(lateTicks: number): number {
+    if (!this.#chores.isIdle) return 1;
+    const leads = this.#raft.leaderId === this.#context.raftOptions.id;
+    return this.#raft.quietTicks + (leads ? 1 : -lateTicks);
+  }
+
+  #catchUp(): void {
+    this.#ticker.catchUp();
     this.wake();
   }
 
-  /** Requests a turn. */
+  /** Requests a turn with chores. */
   wake(): void {
+    this.#chores.areDue = true;
+    this.#chores.worked();
+    this.requestTurn();
+  }
+
+  /** Requests a turn for the core, and for what observers do before it. */
+  requestTurn(): void {
     if (this.#isTurnRequested) return;
     this.#isTurnRequested = true;
     this.#context.clock.defer(this.#beginTurn);
@@ -298,11 +344,13 @@ export class Node {
   readonly #beginTurn = (): void => {
     if (this.#state === "running") for (const observer of this.#observers) observer.beforeTurn?.();
     this.#isTurnRequested = false;
-    if (this.#state === "running") this.maintenance.beforeTurn();
-    if (this.#state === "running") this.#turn();
+    const { areDue, wereDone } = this.#chores;
+    this.#chores.areDue = this.#chores.wereDone = false;
+    if (this.#state === "running" && (areDue || wereDone)) this.maintenance.beforeTurn();
+    if (this.#state === "running") this.#turn(areDue);
   };
 
-  #turn(): void {
+  #turn(areChoresDue: boolean): void {
     // First, so that the batch contains the requests that the reads need.
     this.#reads.ask();
     const batch = this.#messenger.takeBatch();
@@ -321,6 +369,15 @@ export class Node {
     if (this.#state === "failed") return;
     if (this.hasher.isProvenWrong())
       return this.#fail(new CorruptStateError(status.id), "the server is corrupt");
+    const hasChanged = hasApplied || batch.install !== null || batch.events.length + batch.reads.length > 0;
+    if (hasChanged || batch.persist !== null) this.#chores.worked();
+    if (hasChanged || areChoresDue) this.#doChores(batch, status, hasApplied);
+    if (this.#raft.hasMore || (this.#applier.hasMore && !isBehind && this.#context.machine.awaited === null))
+      this.wake();
+  }
+
+  #doChores(batch: Batch, status: RaftStatus, hasApplied: boolean): void {
+    this.#chores.done();
     if (batch.install !== null || hasApplied) this.#context.onApplied?.();
     if (hasApplied) this.feed.update();
     for (const event of batch.events) this.#context.onEvent(event);
@@ -331,8 +388,6 @@ export class Node {
     this.maintenance.afterTurn(status);
     this.#versionCheck.update(status);
     for (const observer of this.#observers) observer.afterTurn?.();
-    if (this.#raft.hasMore || (this.#applier.hasMore && !isBehind && this.#context.machine.awaited === null))
-      this.wake();
   }
 
   #install(position: SnapshotPosition): void {
@@ -378,11 +433,13 @@ export class Node {
     this.#diskStall.written();
     this.maintenance.snapshotTaker.persisted();
     this.#input((raft) => raft.persisted(sequence));
+    this.#readBarrier.persisted();
   }
 
   /** Callers do not wait for disk space, which may take for ever. Reads continue (P6). */
   #diskChanged(isFull: boolean, why: string): void {
     this.#input((raft) => raft.setDiskFull(isFull));
+    this.wake();
     if (isFull) {
       this.#proposer.giveUp("the disk is full");
       this.maintenance.snapshotTaker.diskFull();

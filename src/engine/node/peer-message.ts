@@ -127,11 +127,6 @@ export type PeerReply =
   | FetchValuesReply
   | VersionsReply;
 
-export function asPeerReply(reply: Reply): PeerReply {
-  assert(reply.kind !== "installSnapshotReply", "a reply of another kind");
-  return reply;
-}
-
 export function asCoreReply(reply: PeerReply | Reply): Reply {
   assert(
     reply.kind !== "snapshotChunkReply" &&

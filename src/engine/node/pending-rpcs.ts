@@ -2,6 +2,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { remove } from "../../base/remove.ts";
 import type { RpcId } from "../raft/batch.ts";
 import type { Reply } from "../raft/message.ts";
+import type { PeerReply } from "./peer-message.ts";
 
 interface PendingRpc {
   readonly rpc: RpcId;
@@ -28,9 +29,9 @@ export class PendingRpcs {
     });
   }
 
-  /** Like `ask`, but rejects with RaftKvError "overloaded" when too many requests are pending. */
-  askBounded(feed: (rpc: RpcId) => void): Promise<Reply> {
-    if (this.#pending.length < this.#maxCount) return this.ask(feed);
+  /** Like `ask`, but not for snapshots. Rejects with RaftKvError "overloaded" when too many requests are pending. */
+  askBounded(feed: (rpc: RpcId) => void): Promise<Reply & PeerReply> {
+    if (this.#pending.length < this.#maxCount) return this.ask(feed) as Promise<Reply & PeerReply>;
     return Promise.reject(new RaftKvError("overloaded", "too many requests wait for this server's disk"));
   }
 

@@ -42,7 +42,7 @@ export class PendingTransfers {
     });
   }
 
-  /** Settles the transfers whose outcome the status shows. Called in every turn. */
+  /** Settles the transfers whose outcome the status shows. Called with the chores. */
   update(status: RaftStatus): void {
     for (const transfer of this.#pending) {
       const outcome = outcomeOf(transfer.term, status);

@@ -56,7 +56,7 @@ export class Proposer {
     const { index, term } = proposed;
     if (changesRights) this.#rightsChange = proposed;
     this.#writes.add({ index, term, bytes: command.length, settle });
-    this.#node.wake();
+    this.#node.requestTurn();
     return proposed;
   }
 

@@ -61,7 +61,7 @@ export class StartupReadBarrier {
     return this.#replayed.promise;
   }
 
-  /** Called in every turn, after entries are applied. */
+  /** Called with the chores, after entries are applied. */
   update(status: RaftStatus): void {
     const { machine } = this.#context;
     // The member that has a copy of a damaged value may itself wait for one from this member, so the ports must open.
@@ -72,6 +72,11 @@ export class StartupReadBarrier {
     if (this.#boundOfFiles === Infinity && !this.hasResumed && status.leaderId !== null)
       this.#requestReadIndex();
     this.#planHint(status);
+  }
+
+  /** Called when more of the log is durable. */
+  persisted(): void {
+    if (this.#hintTimer === null) this.#planHint(this.#context.raft.status());
   }
 
   halt(): void {

@@ -2,6 +2,8 @@ import type { Clock, Timer } from "./clock.ts";
 
 /** A timer that is this late means that the process did not run: stopped, swapped out or starved. */
 const STALL_MS = 50;
+/** What a tick checks besides the core is at most this late. */
+const MAX_SLEEP_MS = 200;
 /** Allows for rounding errors when fractions of milliseconds are added up, so that no tick comes a timer late. */
 const ROUNDING_MS = 1e-6;
 
@@ -11,19 +13,34 @@ const ROUNDING_MS = 1e-6;
  * The time of a stall says nothing about the other servers, because their messages were waiting in the sockets of this
  * one. So it does not count: the event loop reads the messages before the next tick (E11). If every timer is late, every
  * second one counts as one tick, so that a slow process still gets ticks.
+ *
+ * An idle node sleeps through ticks on which nothing happens. They are counted later, together, and none is lost.
  */
 export class Ticker {
   readonly #clock: Clock;
   readonly #tickMs: number;
   readonly #onTick: () => void;
   readonly #onStall: () => void;
+  readonly #ticksToSleep: (lateTicks: number) => number;
   #timer: Timer | null = null;
+  /** After how many ticks the timer is due. */
+  #plannedTicks = 1;
   /** The time up to which ticks were counted. */
   #countedMs = 0;
   #stalledLast = false;
 
-  /** Calls `onStall` after each stall. */
-  constructor(clock: Clock, tickMs: number, onTick: () => void, onStall: () => void) {
+  /**
+   * Calls `onStall` after each stall. `ticksToSleep` returns how many ticks may pass before the next one must be counted. A timer that is
+   * late, but not stalled, adds at most `lateTicks`.
+   */
+  constructor(
+    clock: Clock,
+    tickMs: number,
+    onTick: () => void,
+    onStall: () => void,
+    ticksToSleep: (lateTicks: number) => number = (): number => 1,
+  ) {
+    this.#ticksToSleep = ticksToSleep;
     this.#clock = clock;
     this.#tickMs = tickMs;
     this.#onTick = onTick;
@@ -40,21 +57,42 @@ export class Ticker {
     this.#timer = null;
   }
 
-  #setTimer(): void {
-    const dueMs = this.#countedMs + this.#tickMs;
-    this.#timer = this.#clock.setTimer(Math.max(0, dueMs - this.#clock.nowMs()), () => this.#fire());
+  /** Counts the ticks that were slept through. Called before an input whose effect depends on the time. */
+  catchUp(): void {
+    if (this.#timer !== null) this.#count();
   }
 
-  #fire(): void {
+  /** Called when the result of `ticksToSleep` may have changed. */
+  plan(): void {
+    if (this.#timer !== null) this.#setTimer();
+  }
+
+  #setTimer(): void {
+    const tickMs = this.#tickMs;
+    const nowMs = this.#clock.nowMs();
+    const wanted = Math.min(this.#ticksToSleep(Math.ceil(STALL_MS / tickMs)), MAX_SLEEP_MS / tickMs);
+    // Ticks that were slept through are no stall.
+    const slept = Math.min(this.#plannedTicks, (nowMs - this.#countedMs) / tickMs);
+    this.#plannedTicks = Math.floor(Math.max(1, wanted, slept));
+    const dueMs = this.#countedMs + this.#plannedTicks * tickMs;
+    this.#timer?.cancel();
+    this.#timer = this.#clock.setTimer(Math.max(0, dueMs - nowMs), this.#fire);
+  }
+
+  readonly #fire = (): void => {
+    this.#count();
+    this.plan();
+  };
+
+  #count(): void {
     const nowMs = this.#clock.nowMs();
     const elapsedMs = nowMs - this.#countedMs + ROUNDING_MS;
     const ticks = Math.floor(elapsedMs / this.#tickMs);
-    const isStall = elapsedMs >= this.#tickMs + STALL_MS;
+    const isStall = elapsedMs >= this.#plannedTicks * this.#tickMs + STALL_MS;
     const counted = isStall ? Number(this.#stalledLast) : ticks;
     this.#countedMs = isStall ? nowMs : this.#countedMs + ticks * this.#tickMs;
     this.#stalledLast = isStall && !this.#stalledLast;
-    this.#timer = null;
-    this.#setTimer();
+    this.#plannedTicks = 1;
     if (isStall) this.#onStall();
     for (let i = 0; i < counted; i += 1) this.#onTick();
   }

@@ -60,3 +60,9 @@ function payloadByteLength(payload: Payload): number {
       return unreachable(payload);
   }
 }
+
+export function entriesByteLength(entries: readonly Entry[]): number {
+  let bytes = 0;
+  for (const entry of entries) bytes += entryByteLength(entry);
+  return bytes;
+}

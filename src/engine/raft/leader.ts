@@ -47,6 +47,14 @@ export function tickLeader(state: RaftState, leader: Leader): void {
   sendHeartbeats(state, leader);
 }
 
+/** Returns whether every follower has the whole log and knows that it is committed, and nobody waits for this leader. */
+export function isAtRest({ log, commitIndex }: RaftState, leader: Leader): boolean {
+  if (leader.transfer !== null || leader.reads.awaitReplies || leader.reads.needNewRound) return false;
+  for (const { state, matchIndex, sentCommit } of leader.progress.values())
+    if (state !== "replicate" || matchIndex < log.lastIndex || sentCommit < log.lastIndex) return false;
+  return commitIndex === log.lastIndex;
+}
+
 /** Sends a heartbeat to every follower. */
 export function sendHeartbeats(state: RaftState, leader: Leader): void {
   leader.heartbeatElapsedTicks = 0;

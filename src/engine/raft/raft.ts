@@ -39,6 +39,7 @@ import {
   advanceCommitIndex,
   handleAppendEntriesLost,
   handleAppendEntriesReply,
+  isAtRest,
   mayDelayWrite,
   replicate,
   sendHeartbeats,
@@ -137,6 +138,15 @@ export class Raft {
     if (state.role.kind !== "leader") return tickElection(state);
     tickLeader(state, state.role);
     return true;
+  }
+
+  /** How many of the next ticks neither send a heartbeat nor start an election, if no input comes. */
+  get quietTicks(): number {
+    const { role, options, earlyElection, electionElapsedTicks, leaderId } = this.#state;
+    if (role.kind === "leader")
+      return role.transfer === null ? options.heartbeatTicks - role.heartbeatElapsedTicks - 1 : 0;
+    const isFollowing = leaderId !== null && earlyElection === null;
+    return isFollowing ? options.electionTimeoutMinTicks - electionElapsedTicks - 1 : 0;
   }
 
   /**
@@ -366,6 +376,17 @@ export class Raft {
     const entries = log.slice(this.#returnedIndex + 1, count, options.maxBatchBytes);
     this.#returnedIndex += entries.length;
     return entries;
+  }
+
+  /** Whether this server leads, and a reply that it has just handled needs no batch. */
+  get isAtRest(): boolean {
+    const state = this.#state;
+    return (
+      state.role.kind === "leader" &&
+      state.events.length === 0 &&
+      !this.hasMore &&
+      isAtRest(state, state.role)
+    );
   }
 
   /** Whether there are committed entries that did not fit into the last batch. */

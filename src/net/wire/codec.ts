@@ -6,7 +6,7 @@
 import { checkCommand } from "../../engine/kv/commands/command-codec.ts";
 import type { ReadIndex, ReadIndexReply } from "../../engine/node/peer-message.ts";
 import { decodeEntry, writeEntry } from "../../engine/raft/entry-codec.ts";
-import type { Entry, LogIndex } from "../../engine/raft/entry.ts";
+import type { Entry, LogIndex, MemberId } from "../../engine/raft/entry.ts";
 import type {
   AppendEntries,
   AppendEntriesReply,
@@ -53,12 +53,16 @@ export function readIndexFromWire({ askerId: id, askerTerm: term, runId }: ReadI
   return term === 0 ? { kind: "readIndex" } : { kind: "readIndex", asker: { id, term }, runId };
 }
 
-export function appendEntriesToWire(request: AppendEntries, clusterId: string): Outgoing<AppendEntriesArgs> {
+export function appendEntriesToWire(
+  request: AppendEntries,
+  clusterId: string,
+  to?: MemberId,
+): Outgoing<AppendEntriesArgs> {
   const { term, leaderId, prevLogIndex, prevLogTerm, leaderCommit, toIncarnation, history, runId } = request;
   const entries: ListWriter = (out, number) => {
-    for (const entry of request.entries.toReversed()) {
+    for (let at = request.entries.length - 1; at >= 0; at--) {
       const before = out.byteLength;
-      writeEntry(out, entry);
+      writeEntry(out, request.entries[at] as Entry);
       out.beginField(number, before);
     }
   };
@@ -70,6 +74,7 @@ export function appendEntriesToWire(request: AppendEntries, clusterId: string): 
     entries,
     leaderCommit,
     clusterId,
+    to,
     toIncarnation,
     history,
     runId,

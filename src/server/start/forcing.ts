@@ -2,7 +2,7 @@
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Authenticator } from "../../auth/identity.ts";
 import { RaftKvError, nullIfExpected } from "../../base/errors.ts";
-import { pause, type Clock } from "../../engine/node/clock.ts";
+import { nextPoll, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Member } from "../../engine/raft/entry.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
@@ -64,7 +64,7 @@ export async function untilClusterReplaced(server: OldMember, stop: AbortSignal)
       const others = configuration.filter((member) => member.id !== id);
       await Promise.all(others.map((member) => refuseSurvivor(server, member)));
     }
-    await pause(server.clock, POLL_MS);
+    await nextPoll(server.clock, POLL_MS);
   }
 }
 

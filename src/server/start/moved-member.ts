@@ -9,7 +9,7 @@ import { askAll } from "../../base/ask-all.ts";
 import { formatAddress, formatUrl, type ServerUrl } from "../../base/config/peers.ts";
 import { isLoopback } from "../../base/loopback.ts";
 import { createLogger } from "../../base/observability/logger.ts";
-import { pause, type Clock } from "../../engine/node/clock.ts";
+import { nextPoll, type Clock } from "../../engine/node/clock.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { PeerUrls } from "../../net/peer-urls.ts";
 import { probe, callOnce } from "../../net/probe.ts";
@@ -29,7 +29,7 @@ export async function reportMove(
   /** The listed address, if this member has answered there. It may be the original, and this process a copy: own-address.ts ends that. */
   let answeredAt: string | null = null;
   let hasWarned = false;
-  for (; !stop.aborted; await pause(clock, INTERVAL_MS)) {
+  for (; !stop.aborted; await nextPoll(clock, INTERVAL_MS)) {
     const members = urls.members();
     const self = members.find((member) => member.id === id);
     if (self === undefined || members.length === 1 || self.address === answeredAt) continue;

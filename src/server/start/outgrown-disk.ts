@@ -1,5 +1,5 @@
 /** Decides when a follower gives up its files, because the leader's snapshot does not fit beside them (I9). starting-over.ts does it. */
-import { pause, type Clock } from "../../engine/node/clock.ts";
+import { nextPoll, type Clock } from "../../engine/node/clock.ts";
 import { bytesToInstall } from "../../engine/node/upkeep/disk-policy.ts";
 import type { DiskSpace } from "../../engine/node/upkeep/disk-space.ts";
 import { majority } from "../../engine/raft/quorum.ts";
@@ -50,7 +50,7 @@ export async function untilOutgrown(follower: Follower, stop: AbortSignal): Prom
   const notBeforeMs = clock.nowMs() + (follower.hasBegunEmpty ? REPEAT_MS : 0);
   let stuck: { readonly index: number; readonly sinceMs: number } | null = null;
   let reason = "";
-  for (; !stop.aborted; await pause(clock, LOOK_MS)) {
+  for (; !stop.aborted; await nextPoll(clock, LOOK_MS)) {
     const index = follower.appliedIndex();
     if (!diskSpace.isFull && !diskSpace.hasRefusedSnapshot) continue;
     if (stuck === null || stuck.index !== index) stuck = { index, sinceMs: clock.nowMs() };

@@ -15,7 +15,7 @@ import { range } from "../../../src/sim/world/cluster.ts";
 import type { SimProcess } from "../../../src/sim/world/process.ts";
 import { atSite } from "../../server/recording/simulated-site.ts";
 
-export const COUNTS = ["turns", "timers", "messages", "fsyncs", "file writes"] as const;
+export const COUNTS = ["turns", "chores", "timers", "messages", "fsyncs", "file writes"] as const;
 type Counts = Record<(typeof COUNTS)[number], number>;
 
 const IDLE_SECONDS = 10;
@@ -51,7 +51,7 @@ export async function simulatedCosts(): Promise<Record<string, number[]>> {
 }
 
 function startCountedMembers({ machines, network }: Site): Counts {
-  const counts: Counts = { turns: 0, timers: 0, messages: 0, fsyncs: 0, "file writes": 0 };
+  const counts: Counts = { turns: 0, chores: 0, timers: 0, messages: 0, fsyncs: 0, "file writes": 0 };
   network.onMessage = (caller) => {
     if (machines.some(({ host }) => host === caller)) counts.messages += 1;
   };
@@ -66,7 +66,7 @@ function startCountedMembers({ machines, network }: Site): Counts {
     machine.system = {
       createEngine: (parts) => {
         const engine = createEngine(parts);
-        engine.node.observe({ afterTurn: () => (counts.turns += 1) });
+        engine.node.observe({ beforeTurn: () => (counts.turns += 1), afterTurn: () => (counts.chores += 1) });
         (parts.clock as SimProcess).onTimer = () => (counts.timers += 1);
         return engine;
       },

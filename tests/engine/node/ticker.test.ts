@@ -97,3 +97,28 @@ test("E11: a stall after regular ticks does not count either", async () => {
   await clock.advance(0);
   expect(ticks()).toBe(1);
 });
+
+test("ticks that are slept through are counted later, are no stall, and none is lost", async () => {
+  const clock = new VirtualClock();
+  let [ticks, stalls, wanted] = [0, 0, 15];
+  const ticker = new Ticker(
+    clock,
+    TICK_MS,
+    () => (ticks += 1),
+    () => (stalls += 1),
+    () => wanted,
+  );
+  ticker.start();
+  await clock.advance(149);
+  expect(ticks).toBe(0);
+  await clock.advance(1 + 95);
+  expect(ticks).toBe(15);
+  ticker.catchUp();
+  ticker.plan();
+  expect(ticks).toBe(24);
+  await clock.advance(120);
+  wanted = 1;
+  ticker.plan();
+  await clock.advance(5);
+  expect([ticks, stalls]).toEqual([37, 0]);
+});

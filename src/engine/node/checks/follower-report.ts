@@ -4,9 +4,11 @@
  * Heartbeats and their replies use the leader's connections. Forwarded writes and reads use the follower's, which a firewall
  * can block alone. So a follower calls its leader once a second, and reports when no call is answered.
  */
+import { votersOf } from "../../raft/configuration.ts";
+import { hasMajority } from "../../raft/quorum.ts";
 import type { Term } from "../../raft/entry.ts";
-import type { Reply } from "../../raft/message.ts";
 import type { RaftStatus } from "../../raft/raft.ts";
+import type { PeerRequest } from "../peer-message.ts";
 import type { Transport } from "../transport.ts";
 
 const CALL_EVERY_MS = 1000;
@@ -51,25 +53,33 @@ export class FollowerReport {
     this.#cannotCallLeader = this.#nowMs - (this.#calls?.unansweredSinceMs ?? Infinity) >= this.#unansweredMs;
   }
 
-  /** Returns the reply itself if there is nothing to report. */
-  addTo(reply: Reply): Reply {
-    if (!(this.#cannotCallLeader || this.#isWritingSlowly) || reply.kind !== "appendEntriesReply")
-      return reply;
-    const cannotCallLeader = this.#cannotCallLeader && reply.term === this.#calls?.term;
-    return { ...reply, cannotCallLeader, isWritingSlowly: this.#isWritingSlowly };
+  get isWritingSlowly(): boolean {
+    return this.#isWritingSlowly;
   }
 
-  #callLeader({ id, leaderId, currentTerm: term }: RaftStatus): void {
+  cannotCallLeaderOf(term: Term): boolean {
+    return this.#cannotCallLeader && term === this.#calls?.term;
+  }
+
+  #callLeader({ id, leaderId, currentTerm: term, configuration }: RaftStatus): void {
     if (leaderId === null || this.#calls?.term !== term) this.#calls = null;
     if (leaderId === null || leaderId === id) return;
     const calls = (this.#calls ??= { term, dueMs: this.#nowMs + CALL_EVERY_MS, unansweredSinceMs: Infinity });
     if (this.#nowMs < calls.dueMs) return;
     calls.dueMs = Infinity;
+    // A read index costs least, if the leader needs no round for it. Only the other request proves anything when it is refused: every
+    // release answers that one, names itself, and waits for neither its disk nor its state machine.
+    const voters = votersOf(configuration);
+    const isCheap =
+      calls.unansweredSinceMs === Infinity &&
+      voters.length > 0 &&
+      hasMajority(voters, new Set([id, leaderId]));
+    const request: PeerRequest = isCheap ? { kind: "readIndex", asker: { id, term } } : { kind: "versions" };
     calls.unansweredSinceMs = Math.min(calls.unansweredSinceMs, this.#nowMs);
-    // Every release answers this request, and waits for neither its disk nor its state machine.
-    this.#transport.send(leaderId, { kind: "versions" }, (reply) => {
-      calls.dueMs = this.#nowMs + (reply === null ? RETRY_MS : CALL_EVERY_MS);
-      if (reply !== null) calls.unansweredSinceMs = Infinity;
+    this.#transport.send(leaderId, request, (reply) => {
+      const isAnswered = reply?.kind === "readIndexReply" ? reply.readIndex !== null : reply !== null;
+      calls.dueMs = this.#nowMs + (isAnswered ? CALL_EVERY_MS : RETRY_MS);
+      if (isAnswered) calls.unansweredSinceMs = Infinity;
     });
   }
 }

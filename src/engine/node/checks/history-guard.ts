@@ -117,12 +117,26 @@ export class HistoryGuard {
   }
 
   #sendEntries(to: MemberId, request: AppendEntries, settle: Settle): void {
-    const { term } = request;
+    const { kind, term, leaderId, prevLogIndex, prevLogTerm, entries, leaderCommit, round } = request;
     const history =
       this.#acceptedBy.get(to) === term
         ? undefined
         : { ...this.#reader.read(), term, outvoted: this.#outvoted.get(to) };
-    this.#node.transport.send(to, { ...request, runId: this.#runId, history }, (reply) => {
+    // Spreading the request would cost several times as much.
+    const guarded: AppendEntries = {
+      kind,
+      term,
+      leaderId,
+      prevLogIndex,
+      prevLogTerm,
+      entries,
+      leaderCommit,
+      round,
+      toIncarnation: request.toIncarnation,
+      runId: this.#runId,
+      history,
+    };
+    this.#node.transport.send(to, guarded, (reply) => {
       const refusing = reply?.kind === "appendEntriesReply" ? reply.history : undefined;
       if (reply === null || refusing !== undefined) {
         this.#acceptedBy.delete(to);

@@ -11,7 +11,7 @@
  */
 import { votersOf } from "../../raft/configuration.ts";
 import type { LogIndex, MemberId, Term } from "../../raft/entry.ts";
-import type { AppendEntriesReply, Reply } from "../../raft/message.ts";
+import type { AppendEntriesReply } from "../../raft/message.ts";
 import { majority } from "../../raft/quorum.ts";
 import type { RaftStatus } from "../../raft/raft.ts";
 import type { NodeContext } from "../node-parts.ts";
@@ -35,11 +35,14 @@ interface Wait {
 type Parts = Pick<NodeContext, "raft" | "raftOptions" | "tickMs" | "transport" | "onEvent" | "wake">;
 
 export class LeaderFitness {
+  /** What this server reports as a follower. */
+  readonly report: FollowerReport;
   readonly #parts: Parts;
   readonly #patienceMs: number;
-  readonly #report: FollowerReport;
   /** The latest reply of each follower to a heartbeat. */
   readonly #replies = new Map<MemberId, AppendEntriesReply>();
+  /** Those whose latest reply says that they cannot call the leader. */
+  readonly #cutOff = new Set<MemberId>();
   #waits = new Map<MemberId, Wait>();
   #term: Term = 0;
   #uncheckedMs = 0;
@@ -52,16 +55,13 @@ export class LeaderFitness {
     const electionTimeoutMs = parts.raftOptions.electionTimeoutMaxTicks * parts.tickMs;
     this.#parts = parts;
     this.#patienceMs = Math.max(PATIENCE_MS, electionTimeoutMs);
-    this.#report = new FollowerReport(parts.transport, electionTimeoutMs);
-  }
-
-  /** Returns a reply of this server with what it has to report as a follower. */
-  withReport(reply: Reply): Reply {
-    return this.#report.addTo(reply);
+    this.report = new FollowerReport(parts.transport, electionTimeoutMs);
   }
 
   heartbeatAnswered(from: MemberId, reply: AppendEntriesReply): void {
     this.#replies.set(from, reply);
+    if (reply.cannotCallLeader === true) this.#cutOff.add(from);
+    else this.#cutOff.delete(from);
   }
 
   tick(): void {
@@ -73,7 +73,7 @@ export class LeaderFitness {
 
   #check(status: RaftStatus, elapsedMs: number): void {
     const { raft, onEvent, wake } = this.#parts;
-    this.#report.update(status, elapsedMs);
+    this.report.update(status, elapsedMs);
     if (status.currentTerm !== this.#term) {
       this.#term = status.currentTerm;
       this.#calmMs = 0;
@@ -89,7 +89,12 @@ export class LeaderFitness {
     wake();
   }
 
-  #fault({ configuration, lastLogIndex }: RaftStatus, elapsedMs: number): LeaderFault | null {
+  #fault({ configuration, lastLogIndex, commitIndex }: RaftStatus, elapsedMs: number): LeaderFault | null {
+    // A majority has the whole log, so no majority lacks entries.
+    if (commitIndex === lastLogIndex && this.#cutOff.size === 0) {
+      if (this.#waits.size > 0) this.#waits.clear();
+      return null;
+    }
     const waits = new Map<MemberId, Wait>();
     let cutOff = 0;
     let starved = 0;

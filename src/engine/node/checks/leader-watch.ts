@@ -29,6 +29,8 @@ interface Watched {
 interface Parts extends Pick<NodeContext, "raft" | "tickMs" | "wake"> {
   readonly raftOptions: Pick<RaftOptions, "heartbeatTicks">;
   readonly transport: Pick<Transport, "hold" | "send">;
+  /** Counts the ticks that an idle node has slept through, and keeps it awake. */
+  readonly catchUp: () => void;
 }
 
 export class LeaderWatch {
@@ -72,6 +74,8 @@ export class LeaderWatch {
   }
 
   #ended(watched: Watched, end: ConnectionEnd): void {
+    this.#parts.catchUp();
+    if (this.#watched !== watched) return;
     watched.close = null;
     if (end === "refused" && this.#isSuspect(watched)) this.#report(watched);
     if (end !== "closed") return;

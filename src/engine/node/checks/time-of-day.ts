@@ -4,13 +4,14 @@
  * far from the median of the voters uses that median. Of two clocks, the earlier one counts.
  */
 import type { MemberId } from "../../raft/entry.ts";
-import type { Reply } from "../../raft/message.ts";
 import type { RaftStatus } from "../../raft/raft.ts";
 import type { Clock } from "../clock.ts";
 import type { NodeContext } from "../node-parts.ts";
 
 /** A reply that was delayed makes its clock seem so much slower. */
 const TOLERANCE_MS = 2000;
+/** A smaller change of a reported clock tells nothing new. */
+const JITTER_MS = 10;
 
 type Context = Pick<NodeContext, "timeOfDay" | "onEvent"> & {
   readonly clock: Pick<Clock, "nowMs">;
@@ -24,6 +25,8 @@ export class TimeOfDay {
   /** This member's clock is the median if its offset is between these. */
   #lowest = -Infinity;
   #highest = Infinity;
+  /** That of the last median. */
+  #configuration: RaftStatus["configuration"] = [];
   #isOverruled = false;
 
   constructor(node: Context) {
@@ -46,33 +49,26 @@ export class TimeOfDay {
     return Math.max(1, Math.floor(isOverruled ? medianMs : ownMs));
   }
 
-  /** Returns what the clock of this machine shows, for a status. */
-  get own(): { readonly timeOfDayMs?: number } {
+  /** What the clock of this machine shows, for a reply or a status. */
+  get ownMs(): number | undefined {
     const { timeOfDay } = this.#node;
-    return timeOfDay === undefined ? {} : { timeOfDayMs: Math.floor(timeOfDay()) };
-  }
-
-  addTo(reply: Reply): Reply {
-    const { timeOfDay } = this.#node;
-    if (timeOfDay === undefined || (reply.kind !== "appendEntriesReply" && reply.kind !== "requestVoteReply"))
-      return reply;
-    return { ...reply, timeOfDayMs: Math.floor(timeOfDay()) };
+    return timeOfDay === undefined ? undefined : Math.floor(timeOfDay());
   }
 
   /** `timeMs` undefined: the member is of an earlier release. */
   reported(from: MemberId, timeMs: number | undefined): void {
     if (timeMs === undefined || !Number.isSafeInteger(timeMs)) return;
     const offset = timeMs - this.#node.clock.nowMs();
-    // Most replies tell nothing new.
-    if (Math.abs(offset - (this.#offsets.get(from) ?? Infinity)) < 1) return;
+    const isSame = Math.abs(offset - (this.#offsets.get(from) ?? Infinity)) < JITTER_MS;
+    if (isSame && this.#node.raft.status().configuration === this.#configuration) return;
     this.#offsets.set(from, offset);
     this.#findMedian();
   }
 
   #findMedian(): void {
-    const latestFirst = this.#node.raft
-      .status()
-      .configuration.flatMap(({ id, voter }) => (voter ? (this.#offsets.get(id) ?? []) : []))
+    this.#configuration = this.#node.raft.status().configuration;
+    const latestFirst = this.#configuration
+      .flatMap(({ id, voter }) => (voter ? (this.#offsets.get(id) ?? []) : []))
       .toSorted((a, b) => b - a);
     const middle = Math.floor((latestFirst.length + 1) / 2);
     this.#highest = latestFirst[middle - 1] ?? Infinity;

@@ -48,7 +48,7 @@ export class VersionCheck {
     return error !== null;
   }
 
-  /** Called in every turn. */
+  /** Called with the chores. */
   update(status: RaftStatus): void {
     const { machine, onEvent } = this.#node;
     const { version } = machine.clusterInfo;

@@ -57,7 +57,7 @@ export class ScrubScheduler {
     await Promise.all(this.#passes.map(({ running }) => running));
   }
 
-  /** Called in every turn. */
+  /** Called with the chores. */
   update(): void {
     if (this.#scrubber?.hasDamage !== true) return;
     for (const { what, path } of this.#scrubber.takeReplaced())

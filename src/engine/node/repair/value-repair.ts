@@ -80,7 +80,7 @@ export class ValueRepair {
     this.#segments?.damaged.abandon();
   }
 
-  /** Called in every turn. */
+  /** Called with the chores. */
   update(): void {
     const { machine, clock, wake } = this.#node;
     if (machine.store.segments.damaged.missing.size === 0 || this.#round !== null || this.#isStopped) return;

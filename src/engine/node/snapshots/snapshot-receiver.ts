@@ -82,7 +82,7 @@ export class SnapshotReceiver {
     return offered.state;
   }
 
-  /** Drops the snapshot if the log has arrived in the meantime. Called in every turn. */
+  /** Drops the snapshot if the log has arrived in the meantime. Called with the chores. */
   update(): void {
     if (this.#incoming === null || this.#waitingChunks > 0 || !this.#isNeedless(this.#incoming)) return;
     this.#enqueue(async () => {

@@ -106,7 +106,7 @@ export class SnapshotTaker {
     return this.#takesCheckpoints && this.#node.machine.store.segments.collectedBytes > this.#collectedBytes;
   }
 
-  /** Begins a snapshot if one is due or requested. Called in every turn, after its entries are applied. */
+  /** Begins a snapshot if one is due or requested. Called with the chores, after entries are applied. */
   update(status: RaftStatus): void {
     const { clock, diskSpace, machine } = this.#node;
     const nowMs = clock.nowMs();

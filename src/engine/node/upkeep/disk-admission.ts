@@ -32,6 +32,8 @@ export class DiskAdmission {
   readonly #node: Parts;
   readonly #transfer: (to: MemberId) => void;
   readonly #reports = new Map<MemberId, Report>();
+  /** Whether a follower has reported its room. */
+  #isAnyTight = false;
   /** The room that a majority of the voters has, this leader included. */
   #majorityBytes = Infinity;
   /** The follower with the most room, if a majority could go on without this leader's disk. */
@@ -48,16 +50,18 @@ export class DiskAdmission {
 
   reported(from: MemberId, availableBytes: number): void {
     let report = this.#reports.get(from);
-    if (report === undefined) this.#reports.set(from, (report = { availableBytes, atMs: 0 }));
+    if (report === undefined) this.#reports.set(from, (report = { availableBytes: Infinity, atMs: 0 }));
     const hasChanged = report.availableBytes !== availableBytes;
     report.availableBytes = availableBytes;
     report.atMs = this.#node.clock.nowMs();
-    if (hasChanged) this.#count();
+    if (!hasChanged) return;
+    this.#isAnyTight = this.#reports.values().some((each) => each.availableBytes < Infinity);
+    this.#count();
   }
 
   tick(): void {
     const { diskSpace, clock } = this.#node;
-    this.#count();
+    if (this.#isAnyTight || diskSpace.isShort) this.#count();
     if (Math.min(diskSpace.availableBytes, this.#majorityBytes) > COPIES * SMALL_UPDATE_BYTES)
       this.#updatedBytes = 0;
     if (this.#successor === null || !diskSpace.isShort || clock.nowMs() < this.#nextTransferMs) return;

@@ -69,7 +69,7 @@ export class PinLimit {
     this.#waiting = null;
   }
 
-  /** Called at the beginning of each turn, after the store's upkeep. */
+  /** Called after the store's upkeep. */
   update(): void {
     const { machine, history: limits, clock, wake, onEvent } = this.#node;
     const { reclaimer, compactedRevision, history, segments } = machine.store;

@@ -33,7 +33,7 @@ export class ReserveKeeper {
     if (this.#node.clock.nowMs() >= this.#dueMs) this.#measure();
   }
 
-  /** Called in every turn, after its entries are applied. */
+  /** Called with the chores, after entries are applied. */
   update(): void {
     const { machine, diskSpace } = this.#node;
     const takenBytes = COPIES * (machine.store.segments.size - this.#segmentBytes);

@@ -32,7 +32,7 @@ export class StoreUpkeep {
   }
 
   /**
-   * Called at the beginning of each turn: results of the last one have been read or pinned by then.
+   * Called at the beginning of a turn with chores, and of the next one: results of the last turn have been read or pinned by then.
    * `owesCheckpoint`: collected segments still take their space. On a tight disk, the next collection waits for that.
    */
   update(owesCheckpoint: boolean = false): void {

@@ -25,6 +25,24 @@ test("E13: a leader that its followers cannot call transfers its leadership with
   expect(cluster.count("becameLeader")).toBe(2);
 });
 
+test("E13: a read index that is refused, as by another member at the leader's address, is no answer of the leader", async () => {
+  const cluster = await ledByServer0(3);
+  cluster.intercept = (_from, to, request) => {
+    if (to !== 0) return request;
+    return request.kind === "readIndex" ? { ...request, runId: -1 } : null;
+  };
+  await cluster.until(() => leaderOf(cluster) > 0, 5000);
+  expect(cluster.count("transferStarted", 0)).toBe(1);
+});
+
+test("followers that the leader would need a read round for ask for no read index", async () => {
+  const cluster = await ledByServer0(5);
+  await cluster.clock.advance(500);
+  const [asked, probes] = [cluster.record("readIndex"), cluster.record("versions")];
+  await cluster.clock.advance(1000);
+  expect([asked.length, probes.length]).toEqual([0, 4]);
+});
+
 test("E13: it steps down if the transfer fails", async () => {
   const cluster = await ledByServer0(3);
   cluster.intercept = (_from, to, request) => (to === 0 || request.kind === "timeoutNow" ? null : request);

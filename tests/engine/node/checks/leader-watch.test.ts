@@ -17,6 +17,7 @@ class Follower {
     raft: this.server.turn((raft) => raft),
     raftOptions: { heartbeatTicks: 3 },
     tickMs: 50,
+    catchUp: () => {},
     wake: () => {},
     transport: {
       send: (_to, _request, settle) => void this.questions.push(settle),
