@@ -72,7 +72,7 @@ export class Ticker {
     const nowMs = this.#clock.nowMs();
     const wanted = Math.min(this.#ticksToSleep(Math.ceil(STALL_MS / tickMs)), MAX_SLEEP_MS / tickMs);
     // Ticks that were slept through are no stall.
-    const slept = Math.min(this.#plannedTicks, (nowMs - this.#countedMs) / tickMs);
+    const slept = Math.min(this.#plannedTicks, Math.ceil((nowMs - this.#countedMs) / tickMs));
     this.#plannedTicks = Math.floor(Math.max(1, wanted, slept));
     const dueMs = this.#countedMs + this.#plannedTicks * tickMs;
     this.#timer?.cancel();

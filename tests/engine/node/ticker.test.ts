@@ -121,4 +121,12 @@ test("ticks that are slept through are counted later, are no stall, and none is 
   ticker.plan();
   await clock.advance(5);
   expect([ticks, stalls]).toEqual([37, 0]);
+  wanted = 15;
+  ticker.plan();
+  await clock.advance(19);
+  wanted = 1;
+  ticker.plan();
+  clock.stall(50);
+  await clock.advance(0);
+  expect([ticks, stalls], "the timer is 49 ms late").toEqual([43, 0]);
 });

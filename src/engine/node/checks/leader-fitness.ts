@@ -41,8 +41,6 @@ export class LeaderFitness {
   readonly #patienceMs: number;
   /** The latest reply of each follower to a heartbeat. */
   readonly #replies = new Map<MemberId, AppendEntriesReply>();
-  /** Those whose latest reply says that they cannot call the leader. */
-  readonly #cutOff = new Set<MemberId>();
   #waits = new Map<MemberId, Wait>();
   #term: Term = 0;
   #uncheckedMs = 0;
@@ -60,8 +58,6 @@ export class LeaderFitness {
 
   heartbeatAnswered(from: MemberId, reply: AppendEntriesReply): void {
     this.#replies.set(from, reply);
-    if (reply.cannotCallLeader === true) this.#cutOff.add(from);
-    else this.#cutOff.delete(from);
   }
 
   tick(): void {
@@ -90,8 +86,10 @@ export class LeaderFitness {
   }
 
   #fault({ configuration, lastLogIndex, commitIndex }: RaftStatus, elapsedMs: number): LeaderFault | null {
+    let isAnyCutOff = false;
+    for (const reply of this.#replies.values()) isAnyCutOff ||= reply.cannotCallLeader === true;
     // A majority has the whole log, so no majority lacks entries.
-    if (commitIndex === lastLogIndex && this.#cutOff.size === 0) {
+    if (commitIndex === lastLogIndex && !isAnyCutOff) {
       if (this.#waits.size > 0) this.#waits.clear();
       return null;
     }
