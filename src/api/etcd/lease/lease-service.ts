@@ -98,11 +98,14 @@ function timeToLive({
 }
 
 /** Needs no quorum, as in etcd. */
-function leases({ machine, headers, access, queue }: EtcdContext): Handler {
+function leases({ machine, headers, access, queue, rights }: EtcdContext): Handler {
   return async (_, call) => {
-    await access.local(call, function* () {
+    function* needs(): Generator<RequiredPermission> {
       for (const { keys } of machine.store.leases.all()) yield* reading(keys);
-    });
+    }
+    if (rights.isEnabled) await access.resumed(call);
+    // While a long entry is applied, leases have lost a part of their keys. A linearizable read comes between two entries.
+    await (rights.isEnabled && machine.isApplying ? access.ready(call, needs) : access.local(call, needs));
     const header = headers.field(machine.revision);
     const all = machine.store.leases;
     const steps = fieldsInSteps(all.all(), all.size, (some) =>
