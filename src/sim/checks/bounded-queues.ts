@@ -18,7 +18,7 @@ export class BoundedQueues {
   readonly #settings: Pick<SimulationSettings, "maxBatchEntries" | "maxInflight" | "snapshot">;
   readonly #inFlight = new Map<string, number>();
   #peers: Configuration = [];
-  /** How often each peer was removed. Messages from before do not count against a peer that was added again. */
+  /** How often each peer was removed or has begun again. The leader then gives it a new window, so messages from before do not count. */
   readonly #removals = new Map<MemberId, number>();
 
   constructor(
@@ -30,8 +30,10 @@ export class BoundedQueues {
   }
 
   setPeers(peers: Configuration): void {
-    for (const { id } of this.#peers) {
-      if (memberOf(peers, id) === null) this.#removals.set(id, (this.#removals.get(id) ?? 0) + 1);
+    for (const { id, incarnation } of this.#peers) {
+      const peer = memberOf(peers, id);
+      if (peer === null || peer.incarnation !== incarnation)
+        this.#removals.set(id, (this.#removals.get(id) ?? 0) + 1);
     }
     this.#peers = peers;
   }
