@@ -67,6 +67,8 @@ export interface RunningServer {
 /** How long a leader that stops waits for the first entry of its successor. */
 const NEW_LEADER_MS = 300;
 const DIRECTORY_CHECK_MS = 1000;
+/** Reading more files than this takes longer than compiling the code that does it. */
+const COMPILED_START_BYTES = 8 * 1024 * 1024;
 
 /**
  * Recovers the server's state and starts to serve. Rejects with RaftKvError: "failedPrecondition" or "corruption" when
@@ -86,6 +88,8 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
       endAfter(error, server, files, engine.node, ports, ended.reject);
   };
 
+  const bytes = await system.directoryBytes(serverFiles(stateDirectory, id).directory);
+  if (bytes > COMPILED_START_BYTES) system.compileEagerly();
   const files = await openFiles(server);
   const engine = system.createEngine(
     engineParts(server, files, onFailure, (event) => recorder.happened(event)),
