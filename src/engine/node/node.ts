@@ -284,7 +284,7 @@ export class Node {
   handleRequest(request: PeerRequest): Promise<PeerReply> {
     if (this.#state !== "running")
       return Promise.reject(new RaftKvError("unavailable", "the server is stopping"));
-    if (!this.#chores.isIdle) return this.#handle(request);
+    if (!this.#chores.isIdle && !this.#ticker.isSleeping) return this.#handle(request);
     this.#ticker.catchUp();
     const reply = this.#handle(request);
     this.#ticker.plan();

@@ -57,6 +57,11 @@ export class Ticker {
     this.#timer = null;
   }
 
+  /** Whether ticks may have passed that are not counted yet. */
+  get isSleeping(): boolean {
+    return this.#plannedTicks > 1;
+  }
+
   /** Counts the ticks that were slept through. Called before an input whose effect depends on the time. */
   catchUp(): void {
     if (this.#timer !== null) this.#count();

@@ -3,23 +3,25 @@ import { ledByServer0, put, type NodeCluster } from "./node-cluster.ts";
 
 const IDLE_MS = 3000;
 
-/** Returns how long after its last heartbeat server 1 asks for votes. */
-async function timeToStand(cluster: NodeCluster, quietMs: number): Promise<number> {
+/** Returns how long after its last heartbeat server 1 asks for votes. `wakes`: it gets other work just before that heartbeat. */
+async function timeToStand(cluster: NodeCluster, quietMs: number, wakes = false): Promise<number> {
+  await cluster.clock.advance(quietMs);
   let heardMs = 0;
   cluster.intercept = (_, to, request) => {
-    if (to === 1 && request.kind === "appendEntries") heardMs = cluster.clock.nowMs();
+    if (to !== 1 || request.kind !== "appendEntries") return request;
+    if (wakes) cluster.node(1).wake();
+    heardMs = cluster.clock.nowMs();
+    cluster.isolate(0);
     return request;
   };
-  await cluster.clock.advance(quietMs);
-  cluster.isolate(0);
   await cluster.until(() => cluster.count("becamePreCandidate", 1) > 0);
   return cluster.clock.nowMs() - heardMs;
 }
 
 test("E4: an idle follower stands after the same silence as a busy one", async () => {
   const busy = await timeToStand(await ledByServer0(3), 500);
-  for (const extraMs of [0, 7, 23, 41])
-    expect(await timeToStand(await ledByServer0(3), IDLE_MS + extraMs)).toBe(busy);
+  for (const wakes of [false, true])
+    expect(await timeToStand(await ledByServer0(3), IDLE_MS, wakes)).toBe(busy);
 });
 
 test("an idle leader sends each heartbeat on time, and its members do their chores once a second", async () => {

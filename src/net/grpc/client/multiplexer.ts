@@ -7,6 +7,7 @@ import type { FixedFields } from "../http2/hpack/header-encoder.ts";
 import { PREFIX_BYTES } from "../message.ts";
 import { decodeError, ID_BYTES, MULTIPLEXED } from "../multiplexing.ts";
 import { GrpcError, STATUS } from "../status.ts";
+import { MAX_TIMER_MS } from "../timeout.ts";
 import {
   ClientCall,
   type CallEnd,
@@ -129,7 +130,8 @@ export class Multiplexer implements ResponseHandler {
   #setTimer(atMs: number): void {
     clearTimeout(this.#timer);
     this.#timerAtMs = atMs;
-    this.#timer = setTimeout(() => this.#expire(), Math.ceil(Math.max(0, atMs - performance.now())));
+    const delayMs = Math.min(MAX_TIMER_MS, Math.ceil(Math.max(0, atMs - performance.now())));
+    this.#timer = setTimeout(() => this.#expire(), delayMs);
   }
 
   #expire(): void {
