@@ -7,9 +7,10 @@ import { RPC } from "../../../src/net/methods.ts";
 import { ServedCall } from "../../../src/sim/world/rpc/served-call.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 
+const refuse = (state: string) => () => Promise.reject(new GrpcError(7, state));
+
 /** Returns the state by which the rights to LeaseLeases are checked. */
 async function checkedBy(isApplying: boolean, isEnabled: boolean): Promise<string> {
-  const refuse = (state: string) => () => Promise.reject(new GrpcError(7, state));
   const clock = new VirtualClock();
   const context = {
     clock,

@@ -1,6 +1,6 @@
 """Measures what an idle member costs, and how fast three members serve one caller at a follower. It needs h2load.
 
-    python3 tests/bench/cost/light.py dist/raftkv [OTHER-RAFTKV...] [--runs 3]
+    python3 tests/bench/cost/light.py dist/raftkv [OTHER-RAFTKV...] [--runs 3] [--wait 3]
 
 In parentheses is etcd's figure over the program's. Above 1, the program is better.
 """
@@ -20,10 +20,10 @@ def cpu_seconds(pid):
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
-def measure(program):
+def measure(program, wait_seconds):
     with Cluster(program) as cluster:
         cluster.wait_until_ready()
-        time.sleep(3)
+        time.sleep(wait_seconds)
         before = statistics.mean(map(cpu_seconds, cluster.pids))
         time.sleep(IDLE_SECONDS)
         idle = statistics.mean(map(cpu_seconds, cluster.pids)) - before
@@ -44,11 +44,12 @@ def cell(medians, name):
 def main():
     parser = new_parser(__doc__)
     parser.add_argument("--runs", type=int, default=1, help="the programs take turns, and each figure is the median")
+    parser.add_argument("--wait", type=float, default=3, help="seconds from the start to the first measurement")
     options = parser.parse_intermixed_args()
     if options.runs < 1:
         parser.error("--runs must be at least 1")
     programs = programs_of(options)
-    runs = [{name: measure(program) for name, program in programs.items()} for _ in range(options.runs)]
+    runs = [{name: measure(program, options.wait) for name, program in programs.items()} for _ in range(options.runs)]
     rows = []
     for row in runs[0][options.raftkv[0]]:
         medians = {name: statistics.median(run[name][row] for run in runs) for name in programs}
