@@ -35,6 +35,8 @@ test("every planted bug has one place in the source and a unique name", async ()
 for (const name of QUICKLY_FOUND) {
   const mutant = mutantNamed(name);
   test(`${mutant.rule}: the simulator finds the planted bug ${name}`, async () => {
-    expect(await hunt(mutant, { maxSeeds: MAX_SEEDS, focused: true })).toMatchObject({ found: true });
+    const outcome = await hunt(mutant, { maxSeeds: MAX_SEEDS, focused: true });
+    expect(outcome).toMatchObject({ found: true });
+    expect(JSON.stringify(outcome), "the bug is found, not a fault of the loader").not.toContain("TypeError");
   });
 }
