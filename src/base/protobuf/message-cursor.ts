@@ -61,20 +61,24 @@ export class MessageCursor {
 
   /** Reads a signed integer of up to 64 bits: groups of 7 bits, the lowest first. It is exact below 2^53. */
   integer(): number {
-    const first = this.#byte();
-    return first < 0x80 ? first : this.#longInteger(first);
+    const { at } = this;
+    const first = at < this.end ? (this.bytes[at] as number) : 0x80;
+    if (first >= 0x80) return this.#longInteger();
+    this.at = at + 1;
+    return first;
   }
 
   /** Apart, so that the compiler copies only the short case into its callers. */
-  #longInteger(first: number): number {
-    const start = this.at - 1;
-    let value = first & 0x7f;
-    for (let shift = 7; shift < 28; shift += 7) {
-      const byte = this.#byte();
+  #longInteger(): number {
+    const { bytes, end } = this;
+    let value = 0;
+    for (let at = this.at, shift = 0; shift < 28 && at < end; shift += 7) {
+      const byte = bytes[at++] as number;
       value |= (byte & 0x7f) << shift;
-      if (byte < 0x80) return value;
+      if (byte >= 0x80) continue;
+      this.at = at;
+      return value;
     }
-    this.at = start;
     return this.wideInteger();
   }
 

@@ -39,6 +39,7 @@ export function raisedAtAfter(
     const kept = after.filter((at) => at < first);
     after = kept.length === 0 ? undefined : kept;
   }
+  if (versionAt(after) >= SUPPORTED_VERSION) return after;
   for (const { index, payload } of entries) {
     if (payload.kind !== "command" || !mayChangeClusterInfo(payload.command)) continue;
     const command = decodeCommand(payload.command);

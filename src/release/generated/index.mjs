@@ -2633,19 +2633,24 @@ class MessageCursor {
     return false;
   }
   integer() {
-    const first = this.#byte();
-    return first < 128 ? first : this.#longInteger(first);
+    const { at } = this;
+    const first = at < this.end ? this.bytes[at] : 128;
+    if (first >= 128)
+      return this.#longInteger();
+    this.at = at + 1;
+    return first;
   }
-  #longInteger(first) {
-    const start = this.at - 1;
-    let value = first & 127;
-    for (let shift = 7;shift < 28; shift += 7) {
-      const byte = this.#byte();
+  #longInteger() {
+    const { bytes, end } = this;
+    let value = 0;
+    for (let at = this.at, shift = 0;shift < 28 && at < end; shift += 7) {
+      const byte = bytes[at++];
       value |= (byte & 127) << shift;
-      if (byte < 128)
-        return value;
+      if (byte >= 128)
+        continue;
+      this.at = at;
+      return value;
     }
-    this.at = start;
     return this.wideInteger();
   }
   wideInteger() {

@@ -29,6 +29,19 @@ const MAX_RESULT_KEYS = 32;
 const TIME = 41;
 const AUTHOR = 42;
 
+/** Constants, because `read` compares each tag with most of them, also before it is optimised. */
+const KEY_TAG = bytesTag(KEY);
+const VALUE_TAG = bytesTag(VALUE);
+const ROUTER_ID_TAG = integerTag(ROUTER_ID);
+const ROUTER_CALL_TAG = integerTag(ROUTER_CALL);
+const ROUTER_PENDING_TAG = integerTag(ROUTER_PENDING);
+const AUTHOR_TAG = bytesTag(AUTHOR);
+const KIND_TAG = integerTag(KIND);
+const OPERATION_TAG = bytesTag(OPERATION);
+const MAX_RESULT_KEYS_TAG = integerTag(MAX_RESULT_KEYS);
+const CLIENT_ID_TAG = integerTag(CLIENT_ID);
+const REQUEST_ID_TAG = integerTag(REQUEST_ID);
+
 /** The time is a double, and the first field. So a leader can fill it in without copying the command. */
 const TIME_TAG = 8 * TIME + 1;
 const TIME_TAG_BYTES = [(TIME_TAG & 0x7f) | 0x80, TIME_TAG >> 7] as const;
@@ -225,22 +238,22 @@ function read(bytes: Buffer, wanted: "strings" | "view" | "nothing"): Command {
   let author: ByteString | undefined;
   const cursor = new MessageCursor(bytes);
   for (let tag = cursor.nextTag(); tag !== null; tag = cursor.nextTag()) {
-    if (tag === bytesTag(KEY) && wanted !== "nothing") key = cursor.byteString();
-    else if (tag === bytesTag(KEY)) cursor.advance(cursor.integer());
-    else if (tag === bytesTag(VALUE)) {
+    if (tag === KEY_TAG && wanted !== "nothing") key = cursor.byteString();
+    else if (tag === KEY_TAG) cursor.advance(cursor.integer());
+    else if (tag === VALUE_TAG) {
       valueLength = cursor.integer();
       valueStart = cursor.at;
       cursor.advance(valueLength);
-    } else if (tag === integerTag(ROUTER_ID)) routerId = cursor.wideInteger();
-    else if (tag === integerTag(ROUTER_CALL)) routerCall = cursor.integer();
-    else if (tag === integerTag(ROUTER_PENDING)) routerPending = cursor.integer();
+    } else if (tag === ROUTER_ID_TAG) routerId = cursor.wideInteger();
+    else if (tag === ROUTER_CALL_TAG) routerCall = cursor.integer();
+    else if (tag === ROUTER_PENDING_TAG) routerPending = cursor.integer();
     else if (tag === TIME_TAG && cursor.at === 2) timeMs = readTime(cursor);
-    else if (tag === bytesTag(AUTHOR)) author = readAuthor(cursor);
-    else if (tag === integerTag(KIND)) kind = cursor.integer();
-    else if (tag === bytesTag(OPERATION)) operation = decodeOperation(cursor.message(), Infinity);
-    else if (tag === integerTag(MAX_RESULT_KEYS)) maxResultKeys = cursor.integer();
-    else if (tag === integerTag(CLIENT_ID)) clientId = cursor.wideInteger();
-    else if (tag === integerTag(REQUEST_ID)) requestId = cursor.wideInteger();
+    else if (tag === AUTHOR_TAG) author = readAuthor(cursor);
+    else if (tag === KIND_TAG) kind = cursor.integer();
+    else if (tag === OPERATION_TAG) operation = decodeOperation(cursor.message(), Infinity);
+    else if (tag === MAX_RESULT_KEYS_TAG) maxResultKeys = cursor.integer();
+    else if (tag === CLIENT_ID_TAG) clientId = cursor.wideInteger();
+    else if (tag === REQUEST_ID_TAG) requestId = cursor.wideInteger();
     else cursor.skip(tag & 7);
   }
   const request = parseRequestId({ clientId, requestId });
