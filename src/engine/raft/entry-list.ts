@@ -2,10 +2,13 @@ import { defined } from "../../base/assert.ts";
 import { firstWhere } from "../../base/bisect.ts";
 import type { Entry, LogIndex, Payload, Term } from "./entry.ts";
 
-/** The last entries stay as they are, because followers and the state machine read them soon. */
-const RECENT_ENTRIES = 1024;
+/**
+ * The last entries stay as they are, because followers and the state machine read them soon. They outlive a minor garbage collection,
+ * and then take memory until a full one, so there are few.
+ */
+const RECENT_ENTRIES = 256;
 /** A pack ends when it has so many entries, or so many bytes. */
-const PACK_ENTRIES = 1024;
+const PACK_ENTRIES = 256;
 const PACK_BYTES = 64 * 1024;
 /** Copying larger commands costs more than their objects do. */
 const MAX_PACKED_BYTES = 1024;

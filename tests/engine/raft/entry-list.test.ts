@@ -50,11 +50,11 @@ test("I3: old entries that were removed are not kept in memory", () => {
   expect(() => list.get(1)).toThrow();
 });
 
-test.each([1024, 1025, 1026, 2048, 2049, 2050])(
+test.each([256, 257, 258, 512, 513, 514])(
   "entries can be removed before and from index %d, near the end of a pack",
   (index) => {
     const [head, tail] = [new EntryList(), new EntryList()];
-    for (let at = 1; at <= 3072; at++) for (const list of [head, tail]) list.push(entryOf(at, 1));
+    for (let at = 1; at <= 768; at++) for (const list of [head, tail]) list.push(entryOf(at, 1));
     head.removeFrom(index);
     head.push(entryOf(index, 2));
     tail.removeBefore(index);
@@ -63,17 +63,17 @@ test.each([1024, 1025, 1026, 2048, 2049, 2050])(
       entryOf(index, 2),
       entryOf(index, 1),
     ]);
-    if (index > 1024) expect(() => tail.get(1024)).toThrow();
-    if (index > 2048) expect(() => tail.get(index - 1)).toThrow();
+    if (index > 256) expect(() => tail.get(256)).toThrow();
+    if (index > 512) expect(() => tail.get(index - 1)).toThrow();
   },
 );
 
 test.each([
-  [10, 1024],
+  [10, 256],
   [1024, 64],
-])("I3: of 2,048 entries with %d bytes, the first %d are packed", (bytes, packed) => {
+])("I3: of 512 entries with %d bytes, the first %d are packed", (bytes, packed) => {
   const payload = { kind: "command", command: Buffer.alloc(bytes) } as const;
-  const entries = Array.from({ length: 2048 }, (_, at) => ({ index: at + 1, term: 1, payload }));
+  const entries = Array.from({ length: 512 }, (_, at) => ({ index: at + 1, term: 1, payload }));
   const list = new EntryList();
   for (const entry of entries) list.push(entry);
   expect(entries.findIndex((entry) => list.get(entry.index) === entry)).toBe(packed);
