@@ -90,6 +90,25 @@ export function* positionsByNumber(
   return from;
 }
 
+/** Returns the first position of `positionsByNumber`, without sorting. Each caller of a lock asks for one key in this way. */
+export function* positionOfLowest(
+  count: number,
+  numberAt: (position: number) => number,
+  pace: Pace,
+): Steps<number> {
+  let position = 0;
+  let lowest = Infinity;
+  yield* inParts(count, pace, (start, end) => {
+    for (let at = start; at < end; at++) {
+      const number = numberAt(at);
+      if (number >= lowest) continue;
+      lowest = number;
+      position = at;
+    }
+  });
+  return position;
+}
+
 /** Does light work on the items from 0 to `count` - 1, some at a time. */
 export function* inParts(count: number, pace: Pace, work: (start: number, end: number) => void): Steps<void> {
   const atOnce = Math.min(ITEMS_AT_ONCE, 8 * pace.stepKeys);

@@ -1,7 +1,7 @@
 /** Answers a range as etcd does: count, bounds, order, limit. A page in the order of the keys costs only its own keys. */
 import { onlyKeyOf } from "../key-range.ts";
 import type { Revision } from "../key-version.ts";
-import { positionsByNumber } from "../sorting.ts";
+import { positionOfLowest, positionsByNumber } from "../sorting.ts";
 import type { Pace, Steps } from "../steps.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
 import { VersionList, type Shown } from "../store/version-list.ts";
@@ -62,7 +62,10 @@ export function* readRange(
   else if (sortBy !== "key") {
     const all = ids;
     const numberAt = (at: number): number => direction * store.numberOf(all[at] as VersionId, sortBy);
-    const positions = yield* positionsByNumber(all.length, numberAt, pace);
+    const positions =
+      shown === 1
+        ? [yield* positionOfLowest(all.length, numberAt, pace)]
+        : yield* positionsByNumber(all.length, numberAt, pace);
     ids = Array.from({ length: shown }, (_, at) => all[positions[at] as number] as VersionId);
   }
   ids.length = shown;

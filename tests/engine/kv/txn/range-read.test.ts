@@ -30,6 +30,11 @@ test.each<[Partial<RangeOperation>, string]>([
   [{ order: "ascending", sortBy: "createRevision" }, "b4 d1 a3 c2"],
   [{ order: "ascending", sortBy: "modRevision" }, "d1 a3 c2 b4"],
   [{ order: "descending", sortBy: "version" }, "b4 a3 c2 d1"],
+  [{ order: "ascending", sortBy: "createRevision", limit: 1 }, "b4 +"],
+  [{ order: "descending", sortBy: "createRevision", limit: 1 }, "c2 +"],
+  [{ order: "descending", sortBy: "createRevision", limit: 1, maxCreateRevision: 4 }, "a3 +"],
+  [{ order: "ascending", sortBy: "version", limit: 1 }, "a3 +"],
+  [{ order: "ascending", sortBy: "modRevision", limit: 1, minModRevision: 7 }, ""],
   [{ minModRevision: 4, maxModRevision: 5 }, "a3 c2"],
   [{ minCreateRevision: 3, maxCreateRevision: 4 }, "a3 d1"],
   // Without an order or a bound, etcd applies the limit before it sorts.
