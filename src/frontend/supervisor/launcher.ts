@@ -68,7 +68,7 @@ const LATE_OPTIMISING: Readonly<Record<string, string>> = {
  */
 const EARLY_OPTIMISING: Readonly<Record<string, string>> = {
   BUN_JSC_thresholdForJITAfterWarmUp: "150",
-  BUN_JSC_thresholdForOptimizeAfterWarmUp: "30",
+  BUN_JSC_thresholdForOptimizeAfterWarmUp: "150",
   BUN_JSC_maximumExecutionCountsBetweenCheckpointsForBaseline: "60",
 };
 
