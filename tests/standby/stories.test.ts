@@ -9,6 +9,7 @@ import { Agent } from "../../src/standby/agent.ts";
 import type { FollowParts } from "../../src/standby/parts.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
+import { abortTakeover } from "../../src/standby/takeover/exits.ts";
 import { fenceOf, setFence } from "../../src/standby/takeover/fence.ts";
 import { Takeover } from "../../src/standby/takeover/takeover.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
@@ -93,6 +94,32 @@ test("Y5: a takeover does not open a standby whose agent has seen other users, a
     for (const machine of source.machines) machine.kill();
     await source.sleep(5000);
     expect(await run(pair, takeOver)).toBeFalse();
+  }));
+
+test("Y5: a takeover does not open a standby after a declined plan has seen other users", () =>
+  atSite(1, async (source) => {
+    const pair = await following(source);
+    await pair.endAgents();
+    await interruptTakeover(pair);
+    await source.call(source.machines[0], request("Auth/UserAdd", [1, "late"], nested(3, [1, 1])));
+    const onlyPlan: FollowCommand = async (parts) => {
+      using takeover = new Takeover(parts, new StandbyClient(parts), []);
+      await takeover.plan();
+    };
+    expect(await run(pair, onlyPlan)).toBeTrue();
+    for (const machine of source.machines) machine.kill();
+    await source.sleep(5000);
+    expect(await run(pair, takeOver)).toBeFalse();
+  }));
+
+test("an abort does not promise writes of a source that has no space", () =>
+  atSite(1, async (source) => {
+    const pair = await following(source);
+    await interruptTakeover(pair);
+    await source.call(source.machines[0], request("Maintenance/Alarm", [1, 1], [2, 7], [3, 1]));
+    let outcome = "";
+    await run(pair, async (parts) => void (outcome = await abortTakeover(parts, new StandbyClient(parts))));
+    expect(outcome).toBe("The fence is lifted, but the source has the alarm NOSPACE, and refuses new data.");
   }));
 
 test("an agent says once that it has too many leases to ask for every TTL", () =>

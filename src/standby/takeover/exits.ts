@@ -33,6 +33,7 @@ export async function abortTakeover(parts: FollowParts, standby: StandbyClient):
   await requireNoCopy(parts, source, state);
   const fence = fenceOf(standby.clusterId);
   const alarms = await alarmsOf(source);
+  const isFull = (await source.call(STATUS_CALL, {})).errors.some((text) => text.includes("NOSPACE"));
   if (notesOf(state).isTakingOver || alarms.includes(fence)) {
     // No takeover can open the standby after this, unless it fences the source again.
     using claim = await Claim.take(parts, standby, await requireStandby(standby), { sealedMs: 0 });
@@ -43,9 +44,10 @@ export async function abortTakeover(parts: FollowParts, standby: StandbyClient):
     throw refusal(
       "the source is not fenced for this standby any more, but another alarm CORRUPT still refuses its writes",
     );
-  return alarms.length > 0
-    ? "The fence is lifted: the source takes writes again."
-    : "The source is not fenced.";
+  if (alarms.length === 0) return "The source is not fenced.";
+  return isFull
+    ? "The fence is lifted, but the source has the alarm NOSPACE, and refuses new data."
+    : "The fence is lifted: the source takes writes again.";
 }
 
 /** Rejects with RaftKvError if the source shows any life. */

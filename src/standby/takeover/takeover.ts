@@ -8,7 +8,7 @@
  */
 import { Condition } from "../../backup/agent/condition.ts";
 import { expectedError, RaftKvError, nullIfExpected } from "../../base/errors.ts";
-import type { SourceMember, StandbyState } from "../../net/wire/wire.ts";
+import type { SourceMember, StandbyNotes, StandbyState } from "../../net/wire/wire.ts";
 import { latestRevision, STATUS_CALL } from "../calls.ts";
 import { Claim, notesOf } from "../claim.ts";
 import { lookEqual } from "../comparison.ts";
@@ -75,8 +75,12 @@ export class Takeover implements Disposable {
     await requireNoCopy(parts, source, state);
     const fence = fenceOf(this.#standby.clusterId);
     const [isFenced, revision] = [(await alarmsOf(source)).includes(fence), await latestRevision(source)];
+    const notes = notesOf(state);
     // A later attempt may find the source stopped, and must know of this.
-    if (notesOf(state).sealedMs > 0 && (!isFenced || revision !== state.revision)) {
+    if (
+      notes.sealedMs > 0 &&
+      (!isFenced || revision !== state.revision || (await hasOthers(source, notes)))
+    ) {
       const seen = {
         sealedMs: 0,
         isTakingOver: isFenced,
@@ -89,7 +93,7 @@ export class Takeover implements Disposable {
       throw refusal(`the standby differs: the source has gone back to revision ${revision}`);
     // Behind its own fence, a takeover catches up by itself.
     if (!isFenced) await this.#requireRevision(revision);
-    const { members: earlier, equalMs, usersMark } = notesOf(state);
+    const { members: earlier, equalMs, usersMark } = notes;
     const members = await survey(parts, source, earlier);
     this.#stops.checkNames(members);
     const lines = [
@@ -270,7 +274,7 @@ export class Takeover implements Disposable {
     const hasLeases =
       (await correctLeases(source, claim, leases)) || (await correctLeases(source, claim, leases));
     await copyUsers(parts, source, claim, true);
-    if (await hasNewMember(session))
+    if (await hasNewMember(source, claim.notes))
       claim.note({ members: await survey(parts, source, claim.notes.members) });
     const isEqual = hasLeases && (await lookEqual(source, this.#standby, revision));
     const isStill = (await hasOnlyFence(source, fence)) && !(await hasChanged(session));
@@ -320,13 +324,16 @@ export class Takeover implements Disposable {
 async function hasChanged(session: Session): Promise<boolean> {
   const { source, claim } = session;
   if ((await session.sourceRevision()) !== claim.state.revision) return true;
-  return (await usersMarkOf(source)) !== claim.notes.usersMark || hasNewMember(session);
+  return hasOthers(source, claim.notes);
 }
 
-async function hasNewMember({ source, claim }: Session): Promise<boolean> {
-  return (await advertisedMembers(source)).some(
-    ({ id }) => !claim.notes.members.some((each) => each.id === id),
-  );
+/** Resolves to whether the source has other users than the standby, or a member that the notes lack. The fence stops neither change. */
+async function hasOthers(source: Link, notes: StandbyNotes): Promise<boolean> {
+  return (await usersMarkOf(source)) !== notes.usersMark || hasNewMember(source, notes);
+}
+
+async function hasNewMember(source: Link, { members }: StandbyNotes): Promise<boolean> {
+  return (await advertisedMembers(source)).some(({ id }) => !members.some((each) => each.id === id));
 }
 
 /** A copy of the source has its cluster id and its history. */
