@@ -50,6 +50,13 @@ const HOW_TO_ALLOW = "until it is replaced, give the refusing process --allow-we
 const MAX_PRESENTED = 8;
 const MAX_SIGNATURES = 32;
 
+/**
+ * For each list of trusted CAs, the fingerprints of presented chains in which nothing is weak. That does not change with time, and finding
+ * it out takes a tenth of a connection's CPU time. The library still verifies each handshake. A full set is emptied.
+ */
+const strongChains = new WeakMap<Chain, Set<string>>();
+const MAX_STRONG_CHAINS = 1024;
+
 /** Returns the certificate of the other side, and what the TLS library takes for its issuers. */
 export function presentedChain(certificate: DetailedPeerCertificate | undefined): Chain {
   const links = new Set<DetailedPeerCertificate>();
@@ -73,11 +80,18 @@ export function verifiedChain(
   const isAccepted = libraryError === null || libraryError === WRONG_HOST;
   if (isAccepted && allowsWeak) return presented;
   try {
+    const strong = strongChains.getOrInsertComputed(trusted, () => new Set());
+    const fingerprints = presented.map(({ fingerprint256 }) => fingerprint256).join();
+    if (isAccepted && strong.has(fingerprints)) return presented;
     const considered = isAccepted ? presented : presented.slice(0, MAX_PRESENTED);
     const { chains, deadEnd } = signedChains(considered, trusted);
     const weakness = chains.map(algorithmProblem).find((problem) => problem !== null);
     // The library does not tell which chain it has verified. If one is weak, another one must pass all checks here.
-    if (isAccepted && chains.length > 0 && weakness === undefined) return presented;
+    if (isAccepted && chains.length > 0 && weakness === undefined) {
+      if (strong.size === MAX_STRONG_CHAINS) strong.clear();
+      strong.add(fingerprints);
+      return presented;
+    }
     const problems = chains.map((chain) => chainProblem(chain, purpose));
     const valid = chains.filter((_, at) => problems[at] === null);
     if (!isAccepted && valid.length === 0) return problems[0] ?? deadEnd;
