@@ -106,6 +106,14 @@ export function verifiedChain(
   }
 }
 
+/** Returns whether a chain that was accepted has expired since. An expired issuer does not count if another one can take its place. */
+export function hasExpired(presented: Chain, { trusted }: ChainPolicy): boolean {
+  const isPast = ({ validTo }: X509Certificate): boolean => Date.parse(validTo) < Date.now();
+  return (
+    presented.some(isPast) && signedChains(presented, trusted).chains.every((chain) => chain.some(isPast))
+  );
+}
+
 /** Returns the chains of correct signatures from the first of `presented` to one of `trusted`, and the reason if there is none. */
 function signedChains(
   [leaf, ...intermediates]: Chain,
