@@ -109,7 +109,9 @@ test("Y5: a takeover does not open a standby after a declined plan has seen othe
     expect(await run(pair, onlyPlan)).toBeTrue();
     for (const machine of source.machines) machine.kill();
     await source.sleep(5000);
-    expect(await run(pair, takeOver)).toBeFalse();
+    let refusal = "";
+    await run(pair, (parts) => takeOver(parts).catch((error) => void (refusal = error.message)));
+    expect(refusal).toContain("may lack the last changes, so start the source again");
   }));
 
 test("an abort does not promise writes of a source that has no space", () =>

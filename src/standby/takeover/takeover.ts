@@ -116,13 +116,14 @@ export class Takeover implements Disposable {
   }
 
   async #planWithoutSource(state: StandbyState, error: RaftKvError): Promise<Plan> {
-    const { sealedMs, members, advertised } = notesOf(state);
+    const { sealedMs, members, advertised, isTakingOver } = notesOf(state);
     if (error.code !== "unavailable") throw error;
     if (sealedMs === 0) {
       const isListening = (await Promise.all(advertised.map(this.#parts.probePort))).includes("open");
+      const doubt = isTakingOver ? "The standby may lack the last changes, so start the source again. " : "";
       const advice = isListening
         ? `Its members are at ${advertised.join(",")}`
-        : "If it is gone for good, use --source-is-lost";
+        : `${doubt}If it is gone for good, use --source-is-lost`;
       throw new RaftKvError(error.code, `${error.message}. ${advice}`);
     }
     this.#stops.checkNames(members);
