@@ -3,6 +3,7 @@ import type { LogIndex, MemberId } from "./entry.ts";
 import type { Progress } from "./progress.ts";
 import { hasMajority, majority } from "./quorum.ts";
 import type { Leader } from "./role.ts";
+import { needsSnapshot } from "./snapshots.ts";
 import type { RaftState } from "./state.ts";
 
 type ReachableFollower = readonly [id: MemberId, progress: Progress];
@@ -82,9 +83,14 @@ export function successors(state: RaftState, leader: Leader): readonly Reachable
 
 /**
  * Returns whether a majority can commit writes without this leader. These servers must hold the leader's whole log:
- * when all disks fill up at once, a follower may report free space from before its last write.
+ * when all disks fill up at once, a follower may report free space from before its last write. But one that waits for a
+ * snapshot which this leader cannot save would never get the log, so it counts without.
  */
 export function othersHaveDiskSpace(state: RaftState, leader: Leader): boolean {
-  const able = successors(state, leader).filter(([, { matchIndex }]) => matchIndex === state.log.lastIndex);
+  const isStranded = (progress: Progress): boolean =>
+    needsSnapshot(state, progress) && !state.durability.compactionIsDurable;
+  const able = successors(state, leader).filter(
+    ([, progress]) => progress.matchIndex === state.log.lastIndex || isStranded(progress),
+  );
   return hasMajority(state.configurations.voters, new Set(able.map(([id]) => id)));
 }

@@ -130,6 +130,22 @@ describe("P6: a leader whose disk is full", () => {
     ]);
   });
 
+  test.each([
+    ["gives way", "cannot save", "follower"],
+    ["stays", "has saved", "leader"],
+  ])("P6: %s if a follower needs a snapshot that the leader %s", (_action, how, role) => {
+    const leader = new TestServer().lead();
+    leader.propose("a");
+    leader.persist();
+    leader.acceptAll(1);
+    if (how === "cannot save") leader.fillDisk();
+    leader.compact(2);
+    if (how === "has saved") leader.persist();
+    leader.fillDisk();
+    tickWith(leader, 40, { 1: true, 2: true });
+    expect<string>(leader.status.role).toBe(role);
+  });
+
   test("P6: continues to lead while the others' disks are full as well, or it is the only voter", () => {
     const leader = new TestServer().lead();
     tickWith(leader, 3, { 1: false, 2: false });
