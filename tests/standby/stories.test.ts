@@ -96,16 +96,17 @@ test("Y5: a takeover does not open a standby whose agent has seen other users, a
     expect(await run(pair, takeOver)).toBeFalse();
   }));
 
+const onlyPlan: FollowCommand = async (parts) => {
+  using takeover = new Takeover(parts, new StandbyClient(parts), []);
+  await takeover.plan();
+};
+
 test("Y5: a takeover does not open a standby after a declined plan has seen other users", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
     await pair.endAgents();
     await interruptTakeover(pair);
     await source.call(source.machines[0], request("Auth/UserAdd", [1, "late"], nested(3, [1, 1])));
-    const onlyPlan: FollowCommand = async (parts) => {
-      using takeover = new Takeover(parts, new StandbyClient(parts), []);
-      await takeover.plan();
-    };
     expect(await run(pair, onlyPlan)).toBeTrue();
     for (const machine of source.machines) machine.kill();
     await source.sleep(5000);

@@ -106,9 +106,10 @@ export function verifiedChain(
   }
 }
 
+const isPast = ({ validTo }: X509Certificate): boolean => Date.parse(validTo) < Date.now();
+
 /** Returns whether a chain that was accepted has expired since. An expired issuer does not count if another one can take its place. */
 export function hasExpired(presented: Chain, { trusted }: ChainPolicy): boolean {
-  const isPast = ({ validTo }: X509Certificate): boolean => Date.parse(validTo) < Date.now();
   return (
     presented.some(isPast) && signedChains(presented, trusted).chains.every((chain) => chain.some(isPast))
   );
