@@ -14,7 +14,7 @@
  */
 import { RaftKvError } from "../../../base/errors.ts";
 
-/** What a sync rejects with if the file has lost its name. The disk has not failed. */
+/** A file that is in use has lost its name. The disk has not failed. */
 export class VanishedFileError extends RaftKvError {
   constructor(path: string) {
     super("io", `${path} was deleted, moved or replaced while it was open`);

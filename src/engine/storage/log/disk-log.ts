@@ -18,7 +18,7 @@
 import { assert, AssertionError, defined } from "../../../base/assert.ts";
 import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
 import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
-import { orClose, type AppendFile, type FileSystem } from "../fs/file-system.ts";
+import { orClose, VanishedFileError, type AppendFile, type FileSystem } from "../fs/file-system.ts";
 import { KeptLog, type EntryLimits, type OldEntries } from "./kept-log.ts";
 import { LogRecords } from "./log-record.ts";
 import { encodeLogFileHeader, type LogOwner, type LogFile } from "./log-file.ts";
@@ -118,7 +118,7 @@ export class DiskLog {
   ): Promise<DiskLog> {
     const last = logFiles.at(-1);
     if (last === undefined) return new DiskLog(parts, base, logFiles, null, options);
-    const file = await parts.fs.openAppend(pathOf(parts, last), paddingBytes);
+    const file = await reopen(parts, last, (size) => size === end + tornBytes, paddingBytes);
     return orClose(file, async () => {
       if (tornBytes > 0) await cutFile(file, end, "uncommitted");
       await file.sync();
@@ -340,7 +340,9 @@ export class DiskLog {
     const last = kept.at(-1);
     if (last !== this.#logFiles.at(-1)) {
       await this.#file?.close();
-      this.#file = last === undefined ? null : await this.#parts.fs.openAppend(pathOf(this.#parts, last));
+      this.#file = null;
+      if (last !== undefined)
+        this.#file = await reopen(this.#parts, last, (size) => size > (last.offsets.at(-1) ?? 0));
       // Every log file but the last was synced when it was full.
       this.#dirty = false;
       this.#paddingEnd = 0;
@@ -354,6 +356,21 @@ export class DiskLog {
 /** Returns the index before its first entry if it has none. */
 export function lastIndexOf({ firstIndex, offsets }: LogFile): LogIndex {
   return firstIndex + offsets.length - 1;
+}
+
+/** Opens a log file that was read or written before. An append to whatever has taken its place would be lost (P15). */
+async function reopen(
+  parts: LogParts,
+  logFile: LogFile,
+  isItsSize: (size: number) => boolean,
+  paddingBytes: number = 0,
+): Promise<AppendFile> {
+  const path = pathOf(parts, logFile);
+  if (!parts.fs.exists(path)) throw new VanishedFileError(path);
+  const file = await parts.fs.openAppend(path, paddingBytes);
+  if (isItsSize(file.size)) return file;
+  await file.close();
+  throw new VanishedFileError(path);
 }
 
 function pathOf({ directory }: LogParts, { name }: LogFile): string {

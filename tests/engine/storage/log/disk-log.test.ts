@@ -72,3 +72,28 @@ test("a log file that has exactly its size is full", async () => {
   const { saved } = await logOf([noop(1, 1), noop(2, 1)], size);
   expect(saved.at(-1)).toEqual([1, 2].map(logFileName));
 });
+
+test.each(["deleted", "cut", "extended"])(
+  "P15: a log does not open if its last file is %s after recovery has read it",
+  async (change) => {
+    const { fs, log } = await logOf(ENTRIES.slice(0, 1));
+    await log.close();
+    const path = `/log/${logFileName(1)}`;
+    const bytes = await read(fs, path);
+    const content = { ...readLogFile(path, bytes, IDENTITY), base: ORIGIN, logFiles: log.logFiles };
+    if (change === "deleted") await fs.removeFile(path);
+    else await fs.writeFile(path, change === "cut" ? bytes.subarray(0, 100) : Buffer.concat([bytes, bytes]));
+    const parts = { fs, directory: "/log", owner: IDENTITY, saveNames: async () => {} };
+    await expect(DiskLog.open(parts, content, {})).rejects.toThrow(`${path} was deleted, moved or replaced`);
+    expect(fs.exists(path)).toBe(change !== "deleted");
+  },
+);
+
+test.each([2, 3])("P15: a truncation from entry %d does not go on in a deleted log file", async (from) => {
+  const { fs, log } = await logOf();
+  const path = `/log/${logFileName(1)}`;
+  await fs.removeFile(path);
+  await expect(log.truncate(from)).rejects.toThrow(`${path} was deleted, moved or replaced`);
+  expect(fs.exists(path)).toBeFalse();
+  await log.close();
+});
