@@ -106,15 +106,6 @@ export function verifiedChain(
   }
 }
 
-const isPast = ({ validTo }: X509Certificate): boolean => Date.parse(validTo) < Date.now();
-
-/** Returns whether a chain that was accepted has expired since. An expired issuer does not count if another one can take its place. */
-export function hasExpired(presented: Chain, { trusted }: ChainPolicy): boolean {
-  return (
-    presented.some(isPast) && signedChains(presented, trusted).chains.every((chain) => chain.some(isPast))
-  );
-}
-
 /** Returns the chains of correct signatures from the first of `presented` to one of `trusted`, and the reason if there is none. */
 function signedChains(
   [leaf, ...intermediates]: Chain,

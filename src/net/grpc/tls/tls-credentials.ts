@@ -1,4 +1,4 @@
-import { createPrivateKey, X509Certificate } from "node:crypto";
+import { constants, createPrivateKey, X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { createSecureContext, type SecureContext, type SecureContextOptions } from "node:tls";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
@@ -143,7 +143,9 @@ function contextOf(
   if (privateKey.asymmetricKeyType !== "rsa" && usable(files.cert, () => forbidsSignatures(certificate))) {
     throw new RaftKvError("failedPrecondition", `${files.cert} cannot be used: ${HOW_TO_ALLOW_SIGNATURES}`);
   }
-  return usable(files.cert, () => createSecureContext({ ...options, cert, key }));
+  // A resumed session would keep the client's certificates of its first handshake, also if they have expired or were renewed since.
+  const secureOptions = files.ca === null ? 0 : constants.SSL_OP_NO_TICKET;
+  return usable(files.cert, () => createSecureContext({ ...options, cert, key, secureOptions }));
 }
 
 function endOf({ validTo }: X509Certificate): number {

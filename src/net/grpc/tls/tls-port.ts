@@ -3,7 +3,7 @@ import type { X509Certificate } from "node:crypto";
 import type { Socket, SocketHandler, TCPSocketListener, TLSOptions, TLSUpgradeOptions } from "bun";
 import { listenTcp, raise, TcpSocket, type ByteStream } from "../tcp-socket.ts";
 import { nameRefusal, type AllowedNames, type RevocationList } from "./tls-admission.ts";
-import { hasExpired, presentedChain, verifiedChain } from "./tls-chain.ts";
+import { presentedChain, verifiedChain } from "./tls-chain.ts";
 import type { TlsCredentials } from "./tls-credentials.ts";
 import { breaksProtocol, hasLeft, libraryError, peerCertificate } from "./tls-socket.ts";
 import { TurnQueue } from "../server/turn-queue.ts";
@@ -186,7 +186,5 @@ function admittedCertificate(socket: Socket<TcpSocket>, tls: ServerTls): X509Cer
   const error = libraryError(socket.authorized, socket.getAuthorizationError());
   const verified = verifiedChain(presentedChain(peerCertificate(socket)), error, tls.credentials, "client");
   if (typeof verified === "string") return verified;
-  // A resumed session keeps the verdict of its first handshake.
-  if (hasExpired(verified, tls.credentials)) return "certificate has expired";
   return nameRefusal(certificate, tls.allowedNames) ?? tls.revoked?.refusal(verified) ?? certificate;
 }

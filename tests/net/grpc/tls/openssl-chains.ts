@@ -6,7 +6,6 @@ import type { CertificateFiles } from "../../../../src/base/config/tls.ts";
 interface Link {
   /** Arguments of `openssl genpkey -algorithm`. */
   readonly key?: string;
-  readonly days?: number;
   readonly isCompressed?: boolean;
   /** Options of `openssl req` for the signature on this certificate. */
   readonly signature?: string;
@@ -31,7 +30,7 @@ export async function issueChain(
     $`openssl ${args.split(" ").filter(Boolean)}`.cwd(directory).quiet();
   let issuer = "";
   for (const name of ["root", "branch", "leaf"] as const) {
-    const { key = curve("P-256"), signature = "", isCompressed = false, days = 30 } = profile[name] ?? {};
+    const { key = curve("P-256"), signature = "", isCompressed = false } = profile[name] ?? {};
     await openssl(
       key === "DSA"
         ? `dsaparam -genkey -noout -out ${name}.key 1024`
@@ -43,7 +42,7 @@ export async function issueChain(
         ? `subjectAltName=IP:127.0.0.1 -addext extendedKeyUsage=${usage}`
         : "basicConstraints=critical,CA:TRUE";
     await openssl(
-      `req -x509 -config /dev/null -days ${days} -subj /CN=${name} -key ${name}.key -out ${name}.crt -addext ${extensions} ${issuer} ${signature}`,
+      `req -x509 -config /dev/null -subj /CN=${name} -key ${name}.key -out ${name}.crt -addext ${extensions} ${issuer} ${signature}`,
     );
     issuer = `-CA ${name}.crt -CAkey ${name}.key`;
   }

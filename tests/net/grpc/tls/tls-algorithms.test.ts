@@ -1,7 +1,7 @@
 /** etcd 3.7.4 accepts and refuses the same chains as client certificates. */
-import { mkdtempSync, rmSync } from "node:fs";
+import { existsSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { afterAll, afterEach, describe, expect, setDefaultTimeout, setSystemTime, test } from "bun:test";
+import { afterAll, afterEach, describe, expect, setDefaultTimeout, test } from "bun:test";
 import type { CertificateFiles } from "../../../../src/base/config/tls.ts";
 import { closeAll } from "../serving.ts";
 import { curve, HAS_OPENSSL, issueChain, pss, rsa, type ChainProfile } from "./openssl-chains.ts";
@@ -99,27 +99,18 @@ async function request(
 }
 
 describe.skipIf(!HAS_OPENSSL)("a port", () => {
-  test.each(["-tls1_2", "-tls1_3"])("gives a resumed session the same verdict: %s", async (version) => {
-    for (const isWeak of [true, false]) {
-      const files = await issueChain(directory, isWeak ? { branch: SHA_1 } : {});
-      const port = serveWith(files);
-      await request(port, files, version, "-sess_out", `${directory}/session`);
-      const output = await request(port, files, version, "-sess_in", `${directory}/session`);
-      expect(output).toMatch(/Reused.*HTTP\/1.1/s);
-      expect(output.includes("needs a client certificate")).toBe(isWeak);
-    }
-  });
-
-  test.each(["root", "branch"])("refuses a resumed session whose %s has expired", async (name) => {
-    const files = await issueChain(directory, { [name]: { days: 1 } });
-    const port = serveWith(files);
-    await request(port, files, "-sess_out", `${directory}/session`);
-    setSystemTime(Date.now() + 2 * 86_400_000);
-    const output = await request(port, files, "-sess_in", `${directory}/session`).finally(() =>
-      setSystemTime(),
-    );
-    expect(output).toMatch(/Reused.*certificate has expired/s);
-  });
+  test.each(["-tls1_2", "-tls1_3"])(
+    "offers no session that would outlast a client's certificates: %s",
+    async (version) => {
+      const files = await issueChain(directory, {});
+      const [port, session] = [serveWith(files), `${directory}/session${version}`];
+      expect(await request(port, files, version, "-sess_out", session)).toContain("HTTP/1.1 ");
+      const resume = existsSync(session) ? ["-sess_in", session] : [];
+      const output = await request(port, files, version, ...resume);
+      expect(output).toMatch(/New, TLS.*HTTP\/1.1/s);
+      expect(output).not.toContain("needs a client certificate");
+    },
+  );
 
   test("refuses SHA-1 in the handshake, unless weak certificates are allowed", async () => {
     const files = await issueChain(directory, { leaf: RSA });

@@ -1,4 +1,4 @@
-import { afterAll, afterEach, beforeAll, expect, setDefaultTimeout, setSystemTime, test } from "bun:test";
+import { afterAll, afterEach, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { ConnectionLimit } from "../../../../src/net/grpc/server/connection-limit.ts";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -137,14 +137,6 @@ test("a client without a certificate of the CA learns why it is refused", async 
 
   const open = await listen({ needsClientCertificate: false });
   expect(await echo(open.port, newCredentials("ca.crt", null))).toBe("x");
-});
-
-test("an expired certificate is refused although the handshake accepts it, as in a resumed session", async () => {
-  const { port } = await listen();
-  // The TLS library has its own clock.
-  setSystemTime(Date.now() + 2 * 86_400_000);
-  const answer = await echo(port, own).finally(() => setSystemTime());
-  expect(answer).toBe("this port needs a client certificate: certificate has expired");
 });
 
 test("a client does not talk to a server whose certificate is expired, of another CA or for another host", async () => {
