@@ -84,11 +84,11 @@ export function successors(state: RaftState, leader: Leader): readonly Reachable
 /**
  * Returns whether a majority can commit writes without this leader. These servers must hold the leader's whole log:
  * when all disks fill up at once, a follower may report free space from before its last write. But one that waits for a
- * snapshot which this leader cannot save would never get the log, so it counts without.
+ * snapshot which this leader cannot save would never get the log, so it counts without, if it can vote.
  */
 export function othersHaveDiskSpace(state: RaftState, leader: Leader): boolean {
   const isStranded = (progress: Progress): boolean =>
-    needsSnapshot(state, progress) && !state.durability.compactionIsDurable;
+    needsSnapshot(state, progress) && !state.durability.compactionIsDurable && !progress.abstains;
   const able = successors(state, leader).filter(
     ([, progress]) => progress.matchIndex === state.log.lastIndex || isStranded(progress),
   );
