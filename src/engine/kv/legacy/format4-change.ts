@@ -50,7 +50,7 @@ type Former = Pick<
 
 /**
  * Release 0.1 refuses a key that is created after a deletion without a former version. A compaction has freed that of a deletion in
- * its revision, and no release serves it.
+ * its revision, so the reader drops this again.
  */
 function standInBefore(revision: Revision): Former {
   return {

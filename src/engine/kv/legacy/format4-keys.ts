@@ -43,6 +43,7 @@ interface Version extends VersionNumbers {
 /** Collects the sections, and turns them into a store. Refuses what no server would have written. */
 export class Format4Keys {
   readonly #revision: Revision;
+  readonly #compactedRevision: Revision;
   readonly #latest = new Map<ByteString, Version>();
   readonly #changes: ChangeRecord[] = [];
   /** The keys whose last change has created them. */
@@ -52,6 +53,7 @@ export class Format4Keys {
 
   constructor(revision: Revision, compactedRevision: Revision) {
     this.#revision = revision;
+    this.#compactedRevision = compactedRevision;
     this.#changedAt = Math.max(1, compactedRevision);
   }
 
@@ -101,7 +103,9 @@ export class Format4Keys {
       const version = versions.get(key) ?? { ...DELETED, modRevision: revision };
       if (version.modRevision !== revision) return false;
       made.push([key, version]);
-      if (former === null) versions.delete(key);
+      const isStandIn =
+        version.version === 0 && revision === this.#compactedRevision && former?.modRevision !== revision;
+      if (former === null || isStandIn) versions.delete(key);
       else if (former.version > 0 && former.modRevision > 0)
         versions.set(key, { ...former, value: former.value ?? version.value });
       else return false;
