@@ -116,15 +116,13 @@ export class Takeover implements Disposable {
   }
 
   async #planWithoutSource(state: StandbyState, error: RaftKvError): Promise<Plan> {
-    const { sealedMs, members, advertised, isTakingOver, sourceRevision } = notesOf(state);
+    const { sealedMs, members, advertised } = notesOf(state);
     if (error.code !== "unavailable") throw error;
     if (sealedMs === 0) {
       const isListening = (await Promise.all(advertised.map(this.#parts.probePort))).includes("open");
-      const mayLack = isTakingOver || sourceRevision > state.revision;
-      const doubt = mayLack ? "The standby may lack the last changes, so start the source again. " : "";
       const advice = isListening
         ? `Its members are at ${advertised.join(",")}`
-        : `${doubt}If it is gone for good, use --source-is-lost`;
+        : "The standby may lack the last changes, so start the source again. If it is gone for good, use --source-is-lost";
       throw new RaftKvError(error.code, `${error.message}. ${advice}`);
     }
     this.#stops.checkNames(members);
