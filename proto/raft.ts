@@ -197,7 +197,6 @@ export interface AppendEntriesReply {
   readonly roomBytes?: number;
   readonly timeOfDayMs?: number;
   readonly isWatched: boolean;
-  readonly abstains: boolean;
   readonly history: LogHistory | null;
 }
 

@@ -135,7 +135,7 @@ export class Messenger {
   #withReport(reply: Reply): Reply {
     if (reply.kind === "requestVoteReply") return { ...reply, timeOfDayMs: this.#time.ownMs };
     if (reply.kind !== "appendEntriesReply") return reply;
-    const { kind, term, success, conflict, diskFull, abstains } = reply;
+    const { kind, term, success, conflict, diskFull } = reply;
     const { isTight, availableBytes } = this.#node.diskSpace;
     const { report } = this.#fitness;
     return {
@@ -144,7 +144,6 @@ export class Messenger {
       success,
       conflict,
       diskFull,
-      abstains,
       cannotCallLeader: report.cannotCallLeaderOf(term) || undefined,
       isWritingSlowly: report.isWritingSlowly || undefined,
       isWatched: this.isWatched() || undefined,

@@ -24,8 +24,6 @@ export class Durability {
   #persistedSequence = 0;
   /** The group with the latest hard state. */
   #hardStateSequence = 0;
-  /** The group with the latest compaction. */
-  #compactionSequence = 0;
   #durableIndex: LogIndex;
   /** Ascending; one for each group that extends the log and is not durable yet. */
   #marks: Mark[] = [];
@@ -42,11 +40,6 @@ export class Durability {
 
   get hardStateIsDurable(): boolean {
     return this.isPersisted(this.#hardStateSequence);
-  }
-
-  /** Until then, the snapshot cannot be sent. */
-  get compactionIsDurable(): boolean {
-    return this.isPersisted(this.#compactionSequence);
   }
 
   saveHardState(hardState: HardState): void {
@@ -67,7 +60,6 @@ export class Durability {
 
   compact(snapshot: SnapshotPosition, through: LogIndex): void {
     this.#writes.push({ kind: "compact", snapshot, through });
-    this.#compactionSequence = this.#nextSequence;
   }
 
   /**

@@ -1,7 +1,7 @@
 /** What a server does with a leader's AppendEntries (Raft figure 2, "AppendEntries RPC", receiver implementation). */
 import type { RpcId } from "./batch.ts";
 import type { LogIndex, Term } from "./entry.ts";
-import type { AppendEntries, AppendEntriesReply, Conflict, InstallSnapshot } from "./message.ts";
+import type { AppendEntries, Conflict, InstallSnapshot } from "./message.ts";
 import type { SnapshotPosition } from "./snapshot-position.ts";
 import type { RaftState } from "./state.ts";
 
@@ -19,7 +19,12 @@ export function handleAppendEntries(state: RaftState, rpc: RpcId, request: Appen
   // Entries after the last one of this request may still differ from the leader's, so they are not committed yet (R4).
   const lastVerified = previous.index + request.entries.length;
   state.commitTo(Math.min(request.leaderCommit, lastVerified));
-  state.replyWhenDurable(rpc, replyOf(state, true, null), lastVerified);
+  const { currentTerm: term, diskFull } = state;
+  state.replyWhenDurable(
+    rpc,
+    { kind: "appendEntriesReply", term, success: true, conflict: null, diskFull },
+    lastVerified,
+  );
 }
 
 /**
@@ -101,10 +106,6 @@ function conflictAt(state: RaftState, index: LogIndex): Conflict {
 }
 
 function refuse(state: RaftState, rpc: RpcId, conflict: Conflict | null): void {
-  state.replyWhenDurable(rpc, replyOf(state, false, conflict));
-}
-
-function replyOf(state: RaftState, success: boolean, conflict: Conflict | null): AppendEntriesReply {
-  const { currentTerm: term, diskFull, abstains } = state;
-  return { kind: "appendEntriesReply", term, success, conflict, diskFull, abstains: abstains || undefined };
+  const { currentTerm: term, diskFull } = state;
+  state.replyWhenDurable(rpc, { kind: "appendEntriesReply", term, success: false, conflict, diskFull });
 }

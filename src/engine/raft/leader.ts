@@ -219,7 +219,6 @@ export function handleAppendEntriesReply(
   progress.lastContactTick = state.nowTick;
   if (state.role.kind === "leader") state.role.reads.replied(progress, request.round);
   progress.hasDiskSpace = !reply.diskFull;
-  progress.abstains = reply.abstains === true;
   progress.isWatched = reply.isWatched === true;
   // A follower that cannot store anything, or refused a snapshot, is tried again only with the next heartbeat.
   if (progress.hasDiskSpace && !needsSnapshot(state, progress)) progress.paused = false;

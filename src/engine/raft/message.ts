@@ -75,8 +75,6 @@ export interface AppendEntriesReply {
   readonly conflict: Conflict | null;
   /** The follower has no free disk space, so it cannot become leader. */
   readonly diskFull: boolean;
-  /** The follower takes no part in elections (HardState.abstainsUntil). */
-  readonly abstains?: boolean | undefined;
   readonly history?: LogHistory | undefined;
   /** Clients of the follower wait for events, so it wants to learn of each commit at once. Added by its driver. */
   readonly isWatched?: boolean | undefined;

@@ -54,8 +54,6 @@ export class Progress {
   hasDiskSpace = false;
   /** As in its last reply. */
   isWatched = false;
-  /** As in its last reply. */
-  abstains = false;
   /** See `Raft.awaitedBy`. */
   awaitedIndex: LogIndex = 0;
 

@@ -3,7 +3,6 @@ import type { LogIndex, MemberId } from "./entry.ts";
 import type { Progress } from "./progress.ts";
 import { hasMajority, majority } from "./quorum.ts";
 import type { Leader } from "./role.ts";
-import { needsSnapshot } from "./snapshots.ts";
 import type { RaftState } from "./state.ts";
 
 type ReachableFollower = readonly [id: MemberId, progress: Progress];
@@ -83,14 +82,9 @@ export function successors(state: RaftState, leader: Leader): readonly Reachable
 
 /**
  * Returns whether a majority can commit writes without this leader. These servers must hold the leader's whole log:
- * when all disks fill up at once, a follower may report free space from before its last write. But one that waits for a
- * snapshot which this leader cannot save would never get the log, so it counts without, if it can vote.
+ * when all disks fill up at once, a follower may report free space from before its last write.
  */
 export function othersHaveDiskSpace(state: RaftState, leader: Leader): boolean {
-  const isStranded = (progress: Progress): boolean =>
-    needsSnapshot(state, progress) && !state.durability.compactionIsDurable && !progress.abstains;
-  const able = successors(state, leader).filter(
-    ([, progress]) => progress.matchIndex === state.log.lastIndex || isStranded(progress),
-  );
+  const able = successors(state, leader).filter(([, { matchIndex }]) => matchIndex === state.log.lastIndex);
   return hasMajority(state.configurations.voters, new Set(able.map(([id]) => id)));
 }

@@ -101,12 +101,11 @@ export function appendEntriesFromWire(args: AppendEntriesArgs): AppendEntries {
 
 export function appendEntriesReplyToWire(reply: AppendEntriesReply): Outgoing<WireAppendEntriesReply> {
   const { term, success, conflict, diskFull, cannotCallLeader, isWritingSlowly } = reply;
-  const { abstains, isWatched, roomBytes, timeOfDayMs } = reply;
+  const { isWatched, roomBytes, timeOfDayMs } = reply;
   const wire = {
     term,
     success,
     diskFull,
-    abstains,
     cannotCallLeader,
     isWritingSlowly,
     isWatched,
@@ -125,7 +124,6 @@ export function appendEntriesReplyFromWire(reply: WireAppendEntriesReply): Appen
     success: reply.success,
     conflict: index === 0 ? null : { index, term: counter("conflictTerm", reply.conflictTerm) },
     diskFull: reply.diskFull,
-    abstains: reply.abstains || undefined,
     cannotCallLeader: reply.cannotCallLeader || undefined,
     isWritingSlowly: reply.isWritingSlowly || undefined,
     isWatched: reply.isWatched || undefined,

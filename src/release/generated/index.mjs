@@ -380,8 +380,6 @@ message AppendEntriesReply {
   optional int64 timeOfDayMs = 26;
   // Clients of the server wait for events, so it wants to learn of each commit at once.
   bool isWatched = 27;
-  // The server takes no part in elections until it has caught up.
-  bool abstains = 28;
   // Set if the server has not accepted the history of the leader. The other fields then mean nothing.
   LogHistory history = 30;
 }

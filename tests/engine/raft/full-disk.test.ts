@@ -1,6 +1,5 @@
 import { describe, expect, test } from "bun:test";
 import { TestServer } from "./harness.ts";
-import { hardStateOfIncarnation } from "../../../src/engine/raft/hard-state.ts";
 import { command } from "../../../src/sim/scenario/text-command.ts";
 import {
   accepted,
@@ -129,40 +128,6 @@ describe("P6: a leader whose disk is full", () => {
       { kind: "transferFailed", term: 1, to: 1 },
       { kind: "becameFollower", term: 1, reason: "diskFull" },
     ]);
-  });
-
-  test.each([
-    ["gives way", "cannot save", "follower"],
-    ["stays", "has saved", "leader"],
-  ])("P6: %s if a follower needs a snapshot that the leader %s", (_action, how, role) => {
-    const leader = new TestServer().lead();
-    leader.propose("a");
-    leader.persist();
-    leader.acceptAll(1);
-    if (how === "cannot save") leader.fillDisk();
-    leader.compact(2);
-    if (how === "has saved") leader.persist();
-    leader.fillDisk();
-    tickWith(leader, 40, { 1: true, 2: true });
-    expect<string>(leader.status.role).toBe(role);
-  });
-
-  test("P6: stays if the follower that needs the snapshot abstains, as nobody could be elected", () => {
-    const leader = new TestServer().lead();
-    leader.propose("a");
-    leader.persist();
-    leader.acceptAll(1);
-    leader.fillDisk();
-    leader.compact(2);
-    const rejoined = new TestServer({ id: 2, hardState: hardStateOfIncarnation({ index: 2, term: 1 }, 2) });
-    for (let tick = 0; tick < 40; tick += 1) {
-      leader.tick();
-      for (const { to, request } of leader.takeSent()) {
-        if (request.kind !== "appendEntries") continue;
-        leader.receive(to, request, to === 1 ? accepted(1) : rejoined.answerTo(request));
-      }
-    }
-    expect(leader.status).toMatchObject({ role: "leader", transferTo: null });
   });
 
   test("P6: continues to lead while the others' disks are full as well, or it is the only voter", () => {

@@ -29,14 +29,8 @@ describe("P9: a server with a replaced disk", () => {
 
   test("P9: refuses leaders of earlier terms, and follows later ones", () => {
     const server = withReplacedDisk();
-    expect(server.answerTo(appendEntries(4, [0, 0], { terms: [1] }))).toEqual({
-      ...refused(5),
-      abstains: true,
-    });
-    expect(server.answerTo(appendEntries(6, [0, 0], { terms: [1, 4] }))).toEqual({
-      ...accepted(6),
-      abstains: true,
-    });
+    expect(server.answerTo(appendEntries(4, [0, 0], { terms: [1] }))).toEqual(refused(5));
+    expect(server.answerTo(appendEntries(6, [0, 0], { terms: [1, 4] }))).toEqual(accepted(6));
   });
 
   test("P9: votes again once an entry of a later term is durable, and saves that before it votes", () => {

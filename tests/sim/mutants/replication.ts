@@ -124,8 +124,8 @@ export const replicationMutants: readonly Mutant[] = [
     rule: "R9",
     what: "A follower acknowledges entries before they are durable.",
     file: "src/engine/raft/follower.ts",
-    find: "null), lastVerified);",
-    replace: "null), 0);",
+    find: "    lastVerified,\n  );",
+    replace: "    0,\n  );",
   },
   {
     name: "back-off-one-too-few",

@@ -335,7 +335,7 @@ export const snapshotMutants: readonly Mutant[] = [
     rule: "S6",
     what: "Each transfer of a snapshot leaves a file open.",
     file: "src/engine/node/snapshots/snapshot-sender.ts",
-    find: "      await source.close();\n",
+    find: "      await source?.close();\n",
     replace: "",
   },
   {

@@ -91,12 +91,12 @@ export class SnapshotSender {
     const { to, request } = transfer;
     if (!this.#mayContinue(request)) return null;
     const source = await this.#node.storage.openSnapshot();
-    if (source === null) return null;
     try {
-      const { index, term } = source.info.position;
-      // The core switches to a new snapshot slightly before the storage does. If they disagree, the core asks again.
-      if (index !== request.snapshot.index || term !== request.snapshot.term) return null;
-      if (this.#node.storage.snapshotFile?.hasKeys === false) {
+      const { index, term } = request.snapshot;
+      const isSaved = source?.info.position.index === index && source.info.position.term === term;
+      // The core switches to a new snapshot slightly before the storage does. If they disagree, the core asks again. But a full disk
+      // stays behind, and this leader can give way only when the others have its log (P6).
+      if (isSaved ? this.#node.storage.snapshotFile?.hasKeys === false : this.#node.diskSpace.isFull) {
         const sent = await sendOldEntries(this.#node, to, request, {
           waits: this.#waits,
           maxBytes: this.#chunkBytes(),
@@ -105,10 +105,11 @@ export class SnapshotSender {
         });
         if (sent !== "unavailable") return sent === "done" ? replyOf(request.term, true) : null;
       }
+      if (!isSaved) return null;
       this.#node.onEvent({ kind: "snapshotSending", to, index });
       return await this.#sendChunks(transfer, source);
     } finally {
-      await source.close();
+      await source?.close();
     }
   }
 

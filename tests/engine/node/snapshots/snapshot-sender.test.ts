@@ -164,3 +164,24 @@ test("S7: a follower that entries bring up to a checkpoint gets no chunks", asyn
   expect(await leader.outcomeOf(leader.send())).toEqual(installReply(2, true));
   expect([kinds, leader.events, leader.storage.openSources]).toEqual([["appendEntries"], [], 0]);
 });
+
+test.each([
+  ["an older snapshot", true, installReply(2, true)],
+  ["no snapshot", true, installReply(2, true)],
+  ["an older snapshot", false, null],
+])("P6: a leader whose disk has %s sends old entries only if it is full (%p)", async (has, isFull, reply) => {
+  const kinds: string[] = [];
+  const leader = Object.assign(new Leader(), {
+    raftOptions: { maxBatchEntries: 4, maxBatchBytes: 1000 },
+    diskSpace: { isFull },
+    transport: {
+      send: (_to: number, { kind }: PeerRequest, settle: (reply: PeerReply) => void) => {
+        kinds.push(kind);
+        settle(accepted(2));
+      },
+    },
+  });
+  if (has === "no snapshot") leader.storage.snapshot = null;
+  expect(await leader.outcomeOf(leader.send(installSnapshot(2, [12, 2])))).toEqual(reply);
+  expect([kinds, leader.storage.openSources]).toEqual([isFull ? ["appendEntries"] : [], 0]);
+});
