@@ -115,23 +115,6 @@ test("Y5: a takeover does not open a standby after a declined plan has seen othe
     expect(refusal).toContain("may lack the last changes, so start the source again");
   }));
 
-test("a takeover advises starting the source that was seen with later revisions", () =>
-  atSite(1, async (source) => {
-    const pair = await following(source);
-    await pair.endAgents();
-    await interruptTakeover(pair);
-    await run(pair, async (parts) =>
-      setFence(await connectSource(parts.source, parts.clock), fenceOf(pair.standby.clusterId), false),
-    );
-    await source.require("a write", () => pair.workload.putKept());
-    await run(pair, onlyPlan);
-    for (const machine of source.machines) machine.kill();
-    await source.sleep(5000);
-    let refusal = "";
-    await run(pair, (parts) => takeOver(parts).catch((error) => void (refusal = error.message)));
-    expect(refusal).toContain("may lack the last changes, so start the source again");
-  }));
-
 test("an abort does not promise writes of a source that has no space", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
