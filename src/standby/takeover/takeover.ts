@@ -79,7 +79,7 @@ export class Takeover implements Disposable {
     // A later attempt may find the source stopped, and must know of this.
     if (
       notes.sealedMs > 0 &&
-      (!isFenced || revision !== state.revision || (await hasOthers(source, notes)))
+      (!isFenced || revision !== state.revision || (await hasOtherUsersOrMembers(source, notes)))
     ) {
       const seen = {
         sealedMs: 0,
@@ -324,11 +324,11 @@ export class Takeover implements Disposable {
 async function hasChanged(session: Session): Promise<boolean> {
   const { source, claim } = session;
   if ((await session.sourceRevision()) !== claim.state.revision) return true;
-  return hasOthers(source, claim.notes);
+  return hasOtherUsersOrMembers(source, claim.notes);
 }
 
 /** Resolves to whether the source has other users than the standby, or a member that the notes lack. The fence stops neither change. */
-async function hasOthers(source: Link, notes: StandbyNotes): Promise<boolean> {
+async function hasOtherUsersOrMembers(source: Link, notes: StandbyNotes): Promise<boolean> {
   return (await usersMarkOf(source)) !== notes.usersMark || hasNewMember(source, notes);
 }
 
