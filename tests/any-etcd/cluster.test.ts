@@ -3,7 +3,7 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import type { PeerRequest } from "../../src/engine/node/peer-message.ts";
 import { PeerTransport } from "../../src/net/peer-transport.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { bytes, failure } from "./etcd-api.ts";
 import { EtcdCluster, IS_ETCD } from "./etcd-cluster.ts";
 

@@ -1,6 +1,6 @@
 import type { ServerStatus } from "../../src/net/wire/wire.ts";
-import { bootstrapFlags, Deployment } from "../cluster/harness/deployment.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { bootstrapFlags, Deployment } from "../harness/deployment.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { EtcdApi } from "./etcd-api.ts";
 
 /** Set it to "host:port" of an etcd, and the tests that need no other server judge etcd instead of RaftKV. */

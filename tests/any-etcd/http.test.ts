@@ -5,7 +5,7 @@ import { httpService } from "../../src/api/http/http-service.ts";
 import { probes, type HealthSource } from "../../src/api/http/probes.ts";
 import { serverProblems } from "../../src/client/problems.ts";
 import { serverStatus } from "../cli/fake-server.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { bytes } from "./etcd-api.ts";
 import { EtcdCluster, IS_ETCD } from "./etcd-cluster.ts";
 

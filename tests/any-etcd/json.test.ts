@@ -8,7 +8,7 @@ import { frameMessage } from "../../src/net/grpc/message.ts";
 import { GrpcServer } from "../../src/net/grpc/server/server.ts";
 import { unary } from "../../src/net/grpc/server/unary-method.ts";
 import { jsonGateway } from "../../src/api/http/json-gateway.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { serverOptions } from "../net/grpc/serving.ts";
 import { EtcdCluster, IS_ETCD } from "./etcd-cluster.ts";
 

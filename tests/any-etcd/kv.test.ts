@@ -2,7 +2,7 @@
 import { Client, credentials } from "@grpc/grpc-js";
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { encodeText } from "../../src/base/text.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { bytes, failure, prefix, type EtcdApi, type Response } from "./etcd-api.ts";
 import { EtcdCluster, IS_ETCD } from "./etcd-cluster.ts";
 

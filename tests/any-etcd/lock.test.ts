@@ -7,7 +7,7 @@ import { frameMessage } from "../../src/net/grpc/message.ts";
 import type { Metadata } from "../../src/net/grpc/metadata.ts";
 import { CALLS_AGAIN } from "../../src/api/etcd/locks/queue.ts";
 import { LinkProxy } from "../chaos/link-proxy.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { bytes, failure, prefix, type EtcdApi, type Response } from "./etcd-api.ts";
 import { EtcdCluster, IS_ETCD } from "./etcd-cluster.ts";
 

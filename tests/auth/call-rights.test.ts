@@ -18,7 +18,7 @@ import { createClusterSecret, listensOn } from "../../src/auth/cluster-secret.ts
 import { Guard, NO_USERS, type Authority, type GuardOptions } from "../../src/auth/guard.ts";
 import { identityOf, type Identity, Authenticator } from "../../src/auth/identity.ts";
 import { CALLS, KINDS, type Caller } from "../../src/auth/call-rights.ts";
-import { freePorts } from "../cluster/harness/free-ports.ts";
+import { freePorts } from "../harness/free-ports.ts";
 import { call, closeAll, newClient, onCleanUp, serverOptions } from "../net/grpc/serving.ts";
 
 const CERTIFICATES: Readonly<Record<string, Omit<Subject, "days">>> = {

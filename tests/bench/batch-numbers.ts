@@ -1,6 +1,6 @@
 /** How fast `raftkv import` writes many keys. */
 import { join } from "node:path";
-import { EXECUTABLE, type Deployment } from "../cluster/harness/deployment.ts";
+import { EXECUTABLE, type Deployment } from "../harness/deployment.ts";
 import type { NumberTable } from "./number-table.ts";
 import { rssMegabytes } from "./process-usage.ts";
 

@@ -2,9 +2,9 @@
 import { Random } from "../../src/base/random.ts";
 import { ChaosClient, ChaosKeys } from "../chaos/client.ts";
 import { ChaosRecord } from "../chaos/record.ts";
-import type { Deployment } from "../cluster/harness/deployment.ts";
-import { frontendClient } from "../cluster/harness/kv-client.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import type { Deployment } from "../harness/deployment.ts";
+import { frontendClient } from "../harness/kv-client.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { percentile } from "./load.ts";
 import { formatMs, type NumberTable } from "./number-table.ts";
 

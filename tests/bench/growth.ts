@@ -4,7 +4,7 @@
  * servers directly. Each row has a new cluster. It takes about ten minutes.
  */
 import { cpus } from "node:os";
-import { Deployment } from "../cluster/harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
 import { raftkvBench, type BenchNumbers } from "./raftkv-bench.ts";
 
 /** One row of the table. */

@@ -3,8 +3,8 @@
  * at the end of this file). It runs real clusters of the executable in a temporary directory and takes about twenty
  * minutes. The exit code is 1 if a number misses its goal.
  */
-import { Deployment } from "../cluster/harness/deployment.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { measureImport } from "./batch-numbers.ts";
 import { measureFailoverUnderLoad } from "./failover-numbers.ts";
 import {

@@ -1,5 +1,5 @@
 /** How a cluster behaves under ten times the load that it can serve. */
-import type { Deployment } from "../cluster/harness/deployment.ts";
+import type { Deployment } from "../harness/deployment.ts";
 import { percentile, putAtServer } from "./load.ts";
 import { formatMs as ms, type NumberTable } from "./number-table.ts";
 import { rssMegabytes } from "./process-usage.ts";

@@ -1,4 +1,4 @@
-import { EXECUTABLE } from "../cluster/harness/deployment.ts";
+import { EXECUTABLE } from "../harness/deployment.ts";
 
 /** The parts of the result of `raftkv bench` that are used here. */
 export interface BenchNumbers {

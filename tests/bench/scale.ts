@@ -26,7 +26,7 @@ import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { createInterface } from "node:readline";
 import { Readable } from "node:stream";
-import { EXECUTABLE } from "../cluster/harness/deployment.ts";
+import { EXECUTABLE } from "../harness/deployment.ts";
 import { TOOLS } from "../conformance/cases.ts";
 import { NumberTable, type NumberRow } from "./number-table.ts";
 import { scaleTable, type ProgramResults, type StepResult } from "./scale-table.ts";

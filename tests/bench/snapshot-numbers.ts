@@ -1,7 +1,7 @@
 /** What snapshots save (disk space, time to restart and to catch up) and what they cost (latency of puts). */
 import { join } from "node:path";
-import type { Deployment } from "../cluster/harness/deployment.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import type { Deployment } from "../harness/deployment.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { importEntries } from "./batch-numbers.ts";
 import { percentile, putAtServer, type LoadOptions } from "./load.ts";
 import { formatMs, type NumberTable } from "./number-table.ts";

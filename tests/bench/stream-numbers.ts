@@ -3,7 +3,7 @@ import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import { ClientStream } from "../../src/net/grpc/client/client-stream.ts";
 import { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../src/net/grpc/message.ts";
-import type { Deployment } from "../cluster/harness/deployment.ts";
+import type { Deployment } from "../harness/deployment.ts";
 import { EtcdApi } from "../any-etcd/etcd-api.ts";
 import { percentile } from "./load.ts";
 import type { NumberTable } from "./number-table.ts";

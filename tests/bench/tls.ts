@@ -4,8 +4,8 @@
  */
 import { join } from "node:path";
 import { $ } from "bun";
-import { Deployment, PATIENT } from "../cluster/harness/deployment.ts";
-import { SecureCluster } from "../cluster/harness/secure-cluster.ts";
+import { Deployment, PATIENT } from "../harness/deployment.ts";
+import { SecureCluster } from "../harness/secure-cluster.ts";
 import { prepare } from "../conformance/cases.ts";
 import { percentile } from "./load.ts";
 import { formatMs, NumberTable } from "./number-table.ts";

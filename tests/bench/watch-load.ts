@@ -9,7 +9,7 @@ import { ClientStream } from "../../src/net/grpc/client/client-stream.ts";
 import { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../src/net/grpc/message.ts";
 import { callUnary } from "../../src/net/grpc/server/unary-call.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { percentile } from "./load.ts";
 import { formatMs } from "./number-table.ts";
 

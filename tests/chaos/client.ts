@@ -1,5 +1,5 @@
 import type { Random } from "../../src/base/random.ts";
-import type { KvClient, PutEnd } from "../cluster/harness/kv-client.ts";
+import type { KvClient, PutEnd } from "../harness/kv-client.ts";
 import type { ChaosRecord } from "./record.ts";
 
 const MAX_PAUSE_MS = 120;

@@ -14,10 +14,10 @@ import type { MemberId } from "../../src/engine/raft/entry.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import type { ServerStatus, WireMember } from "../../src/net/wire/wire.ts";
 import { serverFiles } from "../../src/engine/storage/server-files.ts";
-import { EXECUTABLE, FREQUENT_SNAPSHOTS, writeConfig } from "../cluster/harness/deployment.ts";
-import { freePorts } from "../cluster/harness/free-ports.ts";
-import { killAllIn, LoggedProcess, processesIn } from "../cluster/harness/processes.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { EXECUTABLE, FREQUENT_SNAPSHOTS, writeConfig } from "../harness/deployment.ts";
+import { freePorts } from "../harness/free-ports.ts";
+import { killAllIn, LoggedProcess, processesIn } from "../harness/processes.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { ChaosNetwork } from "./network.ts";
 
 const STATUS_TIMEOUT_MS = 400;

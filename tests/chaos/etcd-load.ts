@@ -2,7 +2,7 @@ import { memberIdOf, type ClusterIds } from "../../src/engine/storage/member-ids
 import type { Random } from "../../src/base/random.ts";
 import type { MemberId } from "../../src/engine/raft/entry.ts";
 import { EtcdApi } from "../any-etcd/etcd-api.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { waitFor } from "../harness/waiting.ts";
 import type { ChaosCluster } from "./cluster.ts";
 import { isRefusal, send } from "./etcd-calls.ts";
 import { judgeHistory, type Call, type Reply, type Request } from "./etcd-history.ts";

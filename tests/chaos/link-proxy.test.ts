@@ -1,7 +1,7 @@
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import { connect, createServer, type AddressInfo, type Server, type Socket } from "node:net";
 import { LinkProxy, PASS } from "./link-proxy.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 /** Usually enough for bytes to arrive that should not. A slow machine makes these tests weaker, but never fail. */
 const MOMENT_MS = 50;

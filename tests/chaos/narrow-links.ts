@@ -8,9 +8,9 @@
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
 import { $ } from "bun";
-import { EtcdMembers } from "../cluster/harness/etcd-members.ts";
-import type { LoggedProcess } from "../cluster/harness/processes.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { EtcdMembers } from "../harness/etcd-members.ts";
+import type { LoggedProcess } from "../harness/processes.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { enterNamespace, narrowQueue } from "./packet-faults.ts";
 
 const ALL = [0, 1, 2];

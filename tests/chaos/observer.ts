@@ -1,8 +1,8 @@
 import type { MemberId } from "../../src/engine/raft/entry.ts";
 import { decodeText, encodeText } from "../../src/base/text.ts";
 import type { Value } from "../../src/sim/linearizability/history.ts";
-import { readEnd, type GetEnd } from "../cluster/harness/kv-client.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { readEnd, type GetEnd } from "../harness/kv-client.ts";
+import { waitFor } from "../harness/waiting.ts";
 import type { ChaosCluster } from "./cluster.ts";
 import type { ChaosRecord } from "./record.ts";
 import type { FinalState } from "./verdict.ts";

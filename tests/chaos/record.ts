@@ -5,7 +5,7 @@ import {
   type PutObservation,
   type Value,
 } from "../../src/sim/linearizability/history.ts";
-import type { GetEnd, PutEnd } from "../cluster/harness/kv-client.ts";
+import type { GetEnd, PutEnd } from "../harness/kv-client.ts";
 
 export interface OperationCounts {
   ok: number;

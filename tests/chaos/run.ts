@@ -9,7 +9,7 @@ import { appendFileSync } from "node:fs";
 import { join } from "node:path";
 import { Random } from "../../src/base/random.ts";
 import { PLAIN_DIALER } from "../../src/net/dialer.ts";
-import { frontendClient, serversClient } from "../cluster/harness/kv-client.ts";
+import { frontendClient, serversClient } from "../harness/kv-client.ts";
 import { ChaosClient, ChaosKeys } from "./client.ts";
 import { ChaosCluster } from "./cluster.ts";
 import { EtcdLoad, type EtcdCounts } from "./etcd-load.ts";
@@ -20,7 +20,7 @@ import { chaosPlan, type Episode } from "./plan.ts";
 import { ChaosRecord, type OperationCounts } from "./record.ts";
 import { findErrors } from "./verdict.ts";
 import { askStatus } from "../../src/net/probe.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 export interface ChaosOptions {
   readonly seed: number;

@@ -1,4 +1,4 @@
-import { EXECUTABLE } from "../cluster/harness/deployment.ts";
+import { EXECUTABLE } from "../harness/deployment.ts";
 
 export interface Finished {
   readonly exitCode: number;

@@ -2,7 +2,7 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { mkdir, stat } from "node:fs/promises";
 import { join } from "node:path";
-import { PATIENT } from "../cluster/harness/deployment.ts";
+import { PATIENT } from "../harness/deployment.ts";
 import { raftkv, spawnRaftkv } from "./raftkv-process.ts";
 import { workingDirectory, type WorkingDirectory } from "./working-directory.ts";
 

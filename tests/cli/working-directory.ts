@@ -1,7 +1,7 @@
 import { mkdtemp, realpath, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { freePorts } from "../cluster/harness/free-ports.ts";
+import { freePorts } from "../harness/free-ports.ts";
 
 /** A temporary directory with a config.ini that gives the frontend and servers 0 and 1 free ports. */
 export interface WorkingDirectory {

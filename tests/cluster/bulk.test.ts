@@ -4,8 +4,8 @@ import { join } from "node:path";
 import { formatLine } from "../../src/backup/json-lines.ts";
 import type { LineContent } from "../../src/backup/records.ts";
 import { encodeText } from "../../src/base/text.ts";
-import { Deployment, EXECUTABLE, PATIENT } from "./harness/deployment.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { Deployment, EXECUTABLE, PATIENT } from "../harness/deployment.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

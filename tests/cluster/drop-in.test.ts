@@ -3,8 +3,8 @@ import { expect, setDefaultTimeout, test } from "bun:test";
 import { rename, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { snapshotBytes } from "../engine/storage/sample-snapshot.ts";
-import { EtcdMembers } from "./harness/etcd-members.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { EtcdMembers } from "../harness/etcd-members.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

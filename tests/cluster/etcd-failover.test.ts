@@ -9,8 +9,8 @@ import {
   type Stream,
   type WatchStream,
 } from "../any-etcd/etcd-api.ts";
-import { Deployment, PATIENT } from "./harness/deployment.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { Deployment, PATIENT } from "../harness/deployment.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

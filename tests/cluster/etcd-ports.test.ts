@@ -6,9 +6,9 @@ import { connect, type ConnectionOptions } from "node:tls";
 import { KeyUsageFlags } from "../../src/cli/shared/x509.ts";
 import { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { call } from "../net/grpc/serving.ts";
-import { EtcdMembers } from "./harness/etcd-members.ts";
-import { issue, revocationList, type Issued } from "./harness/issued-certificates.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { EtcdMembers } from "../harness/etcd-members.ts";
+import { issue, revocationList, type Issued } from "../harness/issued-certificates.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
 
 setDefaultTimeout(120_000);

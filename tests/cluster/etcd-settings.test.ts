@@ -1,10 +1,10 @@
 /** Settings of etcd that take several processes to show. */
 import { expect, test } from "bun:test";
 import { join } from "node:path";
-import { EtcdMembers } from "./harness/etcd-members.ts";
-import { notifySocket } from "./harness/notify-socket.ts";
-import { LoggedProcess } from "./harness/processes.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { EtcdMembers } from "../harness/etcd-members.ts";
+import { notifySocket } from "../harness/notify-socket.ts";
+import { LoggedProcess } from "../harness/processes.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 async function post(url: string, path: string, request: object) {
   const response = await fetch(`${url}/v3/${path}`, { method: "POST", body: JSON.stringify(request) });

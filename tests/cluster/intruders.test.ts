@@ -8,8 +8,8 @@ import { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../src/net/grpc/message.ts";
 import type { Metadata } from "../../src/net/grpc/metadata.ts";
 import { CALLS, KINDS, type Caller } from "../../src/auth/call-rights.ts";
-import { FRONTEND, messageOf, SecureCluster } from "./harness/secure-cluster.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { FRONTEND, messageOf, SecureCluster } from "../harness/secure-cluster.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

@@ -4,7 +4,7 @@ import { open, readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { bytes, EtcdApi, prefix } from "../any-etcd/etcd-api.ts";
 import { raftkv } from "../cli/raftkv-process.ts";
-import { EtcdMembers } from "./harness/etcd-members.ts";
+import { EtcdMembers } from "../harness/etcd-members.ts";
 import { longTest } from "../long-test.ts";
 
 setDefaultTimeout(300_000);

@@ -1,8 +1,8 @@
 /** A real cluster under heavy load. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { encodeText } from "../../src/base/text.ts";
-import { Deployment, EXECUTABLE, PATIENT } from "./harness/deployment.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { Deployment, EXECUTABLE, PATIENT } from "../harness/deployment.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

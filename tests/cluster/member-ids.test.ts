@@ -3,9 +3,9 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
 import { failureLine, runCommand } from "../cli/command-answer.ts";
-import { EtcdMembers } from "./harness/etcd-members.ts";
-import type { LoggedProcess } from "./harness/processes.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { EtcdMembers } from "../harness/etcd-members.ts";
+import type { LoggedProcess } from "../harness/processes.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

@@ -4,11 +4,11 @@ import { join } from "node:path";
 import { describe, expect, setDefaultTimeout, test } from "bun:test";
 import { PLAIN_DIALER } from "../../src/net/dialer.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
-import { zeroBlock } from "./harness/blocks.ts";
-import { CAN_INJECT, failCalls } from "./harness/failing-disk.ts";
-import { ALL_KEYS, OperatedCluster, SPARE, type FileKind } from "./harness/operated-cluster.ts";
-import { CAN_MOUNT } from "./harness/small-disk.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { zeroBlock } from "../harness/blocks.ts";
+import { CAN_INJECT, failCalls } from "../harness/failing-disk.ts";
+import { ALL_KEYS, OperatedCluster, SPARE, type FileKind } from "../harness/operated-cluster.ts";
+import { CAN_MOUNT } from "../harness/small-disk.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { RUNS_LONG_TESTS } from "../long-test.ts";
 
 setDefaultTimeout(300_000);

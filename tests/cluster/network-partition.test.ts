@@ -1,8 +1,8 @@
 /** Servers in network namespaces, each with its own IP address. Links between them are cut or slowed down. */
 import { afterAll, afterEach, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
-import { ManualCluster } from "./harness/manual-cluster.ts";
-import { NetworkNamespaces, whyUnavailable } from "./harness/network-namespaces.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { ManualCluster } from "../harness/manual-cluster.ts";
+import { NetworkNamespaces, whyUnavailable } from "../harness/network-namespaces.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

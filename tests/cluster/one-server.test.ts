@@ -5,10 +5,10 @@ import { join } from "node:path";
 import { CALLS } from "../../src/auth/call-rights.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { raftkv } from "../cli/raftkv-process.ts";
-import { EtcdMembers } from "./harness/etcd-members.ts";
-import { freePorts } from "./harness/free-ports.ts";
-import { ManualCluster } from "./harness/manual-cluster.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { EtcdMembers } from "../harness/etcd-members.ts";
+import { freePorts } from "../harness/free-ports.ts";
+import { ManualCluster } from "../harness/manual-cluster.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { snapshotBytes } from "../engine/storage/sample-snapshot.ts";
 import { longTest } from "../long-test.ts";
 

@@ -1,8 +1,8 @@
 /** Planned changes of a running cluster: no client gets an error. */
 import { afterAll, afterEach, beforeAll, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
-import { Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "./harness/deployment.ts";
-import { SteadyLoad } from "./harness/steady-load.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "../harness/deployment.ts";
+import { SteadyLoad } from "../harness/steady-load.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

@@ -4,9 +4,9 @@ import { join } from "node:path";
 import { readBackupFile } from "../../src/backup/backup-file.ts";
 import { OsFileSystem } from "../../src/engine/storage/fs/os-file-system.ts";
 import { EtcdApi } from "../any-etcd/etcd-api.ts";
-import { bootstrapFlags, Deployment, PATIENT } from "./harness/deployment.ts";
-import { SteadyLoad } from "./harness/steady-load.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { bootstrapFlags, Deployment, PATIENT } from "../harness/deployment.ts";
+import { SteadyLoad } from "../harness/steady-load.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

@@ -1,8 +1,8 @@
 /** How real server processes start and end in unusual situations. */
 import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
 import { rm } from "node:fs/promises";
-import { bootstrapFlags, Deployment, PATIENT } from "./harness/deployment.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { bootstrapFlags, Deployment, PATIENT } from "../harness/deployment.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

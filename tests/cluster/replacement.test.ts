@@ -2,9 +2,9 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readdir, readFile, rm } from "node:fs/promises";
 import { join } from "node:path";
-import { Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "./harness/deployment.ts";
-import { SteadyLoad } from "./harness/steady-load.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "../harness/deployment.ts";
+import { SteadyLoad } from "../harness/steady-load.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

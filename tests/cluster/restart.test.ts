@@ -1,8 +1,8 @@
 /** What a restarted member answers before it has heard a leader. */
 import { expect, test } from "bun:test";
 import { bytes, EtcdApi, failure } from "../any-etcd/etcd-api.ts";
-import { bootstrapFlags, Deployment } from "./harness/deployment.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { bootstrapFlags, Deployment } from "../harness/deployment.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 const RANGE = { key: bytes("a"), serializable: true };
 const LOCAL_CALLS = [

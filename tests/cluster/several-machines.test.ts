@@ -1,9 +1,9 @@
 /** Servers on several machines: each is started with flags and listens on an address of its own. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { rm } from "node:fs/promises";
-import { freePorts } from "./harness/free-ports.ts";
-import { ManualCluster } from "./harness/manual-cluster.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { freePorts } from "../harness/free-ports.ts";
+import { ManualCluster } from "../harness/manual-cluster.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

@@ -4,8 +4,8 @@ import { copyFile } from "node:fs/promises";
 import { join } from "node:path";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { EtcdApi, failure } from "../any-etcd/etcd-api.ts";
-import { EtcdMembers } from "./harness/etcd-members.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { EtcdMembers } from "../harness/etcd-members.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

@@ -1,9 +1,9 @@
 /** Snapshots of real servers: taken, sent to a follower, and read after a restart. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { encodeText } from "../../src/base/text.ts";
-import { Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "./harness/deployment.ts";
-import { SteadyLoad } from "./harness/steady-load.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "../harness/deployment.ts";
+import { SteadyLoad } from "../harness/steady-load.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

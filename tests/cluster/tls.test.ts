@@ -5,9 +5,9 @@ import { createCa, createCertificate, type Certificate } from "../../src/cli/sha
 import type { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { STATUS } from "../../src/net/grpc/status.ts";
 import { call, closeAll, newClient, onCleanUp } from "../net/grpc/serving.ts";
-import { bootstrapFlags, Deployment, PATIENT, writeConfig } from "./harness/deployment.ts";
-import { messageOf, SERVER_HOSTS, tlsClient, writeCertificate } from "./harness/secure-cluster.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { bootstrapFlags, Deployment, PATIENT, writeConfig } from "../harness/deployment.ts";
+import { messageOf, SERVER_HOSTS, tlsClient, writeCertificate } from "../harness/secure-cluster.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
 

@@ -13,9 +13,9 @@ import { AuthState } from "../../src/engine/kv/auth/auth-state.ts";
 import { OsFileSystem } from "../../src/engine/storage/fs/os-file-system.ts";
 import { savedUsers, saveUsers } from "../../src/engine/storage/users-file.ts";
 import { EtcdApi, failure } from "../any-etcd/etcd-api.ts";
-import { Deployment, PATIENT } from "./harness/deployment.ts";
-import { freePorts } from "./harness/free-ports.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { Deployment, PATIENT } from "../harness/deployment.ts";
+import { freePorts } from "../harness/free-ports.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
 
 setDefaultTimeout(300_000);

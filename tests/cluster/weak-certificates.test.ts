@@ -2,9 +2,9 @@
 import { setDefaultTimeout, test } from "bun:test";
 import { $ } from "bun";
 import { HAS_OPENSSL, issueChain } from "../net/grpc/tls/openssl-chains.ts";
-import { Deployment, EXECUTABLE } from "./harness/deployment.ts";
-import { EtcdMembers } from "./harness/etcd-members.ts";
-import { waitFor } from "./harness/waiting.ts";
+import { Deployment, EXECUTABLE } from "../harness/deployment.ts";
+import { EtcdMembers } from "../harness/etcd-members.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(120_000);
 

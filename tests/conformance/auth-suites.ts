@@ -2,8 +2,8 @@
 import { cp } from "node:fs/promises";
 import { join } from "node:path";
 import { $ } from "bun";
-import { EXECUTABLE } from "../cluster/harness/deployment.ts";
-import { EtcdMembers } from "../cluster/harness/etcd-members.ts";
+import { EXECUTABLE } from "../harness/deployment.ts";
+import { EtcdMembers } from "../harness/etcd-members.ts";
 import { prepare, report, run, TOOLS } from "./cases.ts";
 
 const GO_MODULE = "go.etcd.io/etcd/tests/v3";

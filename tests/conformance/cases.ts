@@ -1,6 +1,6 @@
 /** Prints a line for each case of `make conformance`, and runs the programs that it needs. */
 import { join } from "node:path";
-import { EXECUTABLE } from "../cluster/harness/deployment.ts";
+import { EXECUTABLE } from "../harness/deployment.ts";
 
 const ROOT = join(import.meta.dir, "../..");
 

@@ -5,8 +5,8 @@
 import { cp, rm } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { $ } from "bun";
-import { PATIENT } from "../cluster/harness/deployment.ts";
-import { FRONTEND, SecureCluster } from "../cluster/harness/secure-cluster.ts";
+import { PATIENT } from "../harness/deployment.ts";
+import { FRONTEND, SecureCluster } from "../harness/secure-cluster.ts";
 import { PYTHON, report, TOOLS } from "./cases.ts";
 
 const PAGE = join(import.meta.dir, "../../docs/clients.md");

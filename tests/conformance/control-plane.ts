@@ -5,9 +5,9 @@
 import { equal } from "node:assert/strict";
 import { join } from "node:path";
 import { $ } from "bun";
-import type { NetworkNamespaces } from "../cluster/harness/network-namespaces.ts";
-import { LoggedProcess } from "../cluster/harness/processes.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import type { NetworkNamespaces } from "../harness/network-namespaces.ts";
+import { LoggedProcess } from "../harness/processes.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { TOOLS } from "./cases.ts";
 
 export const MACHINES = [0, 1, 2] as const;

@@ -3,10 +3,10 @@ import { deepStrictEqual, match } from "node:assert";
 import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { $ } from "bun";
-import { EXECUTABLE } from "../cluster/harness/deployment.ts";
-import { EtcdMembers } from "../cluster/harness/etcd-members.ts";
-import { freePorts } from "../cluster/harness/free-ports.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { EXECUTABLE } from "../harness/deployment.ts";
+import { EtcdMembers } from "../harness/etcd-members.ts";
+import { freePorts } from "../harness/free-ports.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { prepare, PYTHON, report, reportCase, run, TOOLS, type RunOptions } from "./cases.ts";
 
 const ETCD = join(TOOLS, "etcd");

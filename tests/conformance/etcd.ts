@@ -13,8 +13,8 @@ import { cp, rm } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { $ } from "bun";
 import { splitAddress } from "../../src/net/grpc/client/client-socket.ts";
-import { Deployment, PATIENT } from "../cluster/harness/deployment.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { Deployment, PATIENT } from "../harness/deployment.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { EtcdApi } from "../any-etcd/etcd-api.ts";
 import { testGoAuth, testNodeAuth } from "./auth-suites.ts";
 import {

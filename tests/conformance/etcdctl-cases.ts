@@ -1,5 +1,5 @@
 /** What users do with etcdctl, and what it must print. */
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 /**
  * The arguments, what is printed, and the input. Names in braces stand for what groups of those names have matched before:

@@ -3,7 +3,7 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { $ } from "bun";
-import { NetworkNamespaces, whyUnavailable } from "../cluster/harness/network-namespaces.ts";
+import { NetworkNamespaces, whyUnavailable } from "../harness/network-namespaces.ts";
 import { finish, report } from "./cases.ts";
 import { ControlPlane, MACHINES } from "./control-plane.ts";
 

@@ -8,9 +8,9 @@
 import { deepEqual, equal, ok } from "node:assert/strict";
 import { join } from "node:path";
 import { $ } from "bun";
-import { EXECUTABLE } from "../cluster/harness/deployment.ts";
-import type { LoggedProcess } from "../cluster/harness/processes.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { EXECUTABLE } from "../harness/deployment.ts";
+import type { LoggedProcess } from "../harness/processes.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { buildTakeoverPrograms, report, TOOLS } from "./cases.ts";
 import { MACHINES, poll, type ControlPlane } from "./control-plane.ts";
 import { runIsolated } from "./isolated.ts";

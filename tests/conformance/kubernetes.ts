@@ -11,8 +11,8 @@
 import { deepEqual, equal, match, ok, rejects } from "node:assert/strict";
 import { join } from "node:path";
 import { $ } from "bun";
-import { EXECUTABLE } from "../cluster/harness/deployment.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { EXECUTABLE } from "../harness/deployment.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { buildGoPrograms, report, TOOLS } from "./cases.ts";
 import { MACHINES, poll, type ControlPlane } from "./control-plane.ts";
 import { runIsolated } from "./isolated.ts";

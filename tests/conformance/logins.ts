@@ -7,8 +7,8 @@
  */
 import { join } from "node:path";
 import { $ } from "bun";
-import { PATIENT } from "../cluster/harness/deployment.ts";
-import { FRONTEND, PASSWORD, SecureCluster } from "../cluster/harness/secure-cluster.ts";
+import { PATIENT } from "../harness/deployment.ts";
+import { FRONTEND, PASSWORD, SecureCluster } from "../harness/secure-cluster.ts";
 import { prepare, PYTHON, report, TOOLS } from "./cases.ts";
 
 const SOURCES = join(import.meta.dir, "login");

@@ -19,8 +19,8 @@ import { createCa, createCertificate } from "../../src/cli/shared/certificates.t
 import { checkStoreContract } from "../backup/objects/store-contract.ts";
 import { freePort } from "../cli/fake-frontend.ts";
 import { temporaryDirectory } from "../cli/temporary-directory.ts";
-import { Deployment, EXECUTABLE } from "../cluster/harness/deployment.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { Deployment, EXECUTABLE } from "../harness/deployment.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { finish, reportCase, run } from "./cases.ts";
 
 const BUCKET = "backups";

@@ -4,8 +4,8 @@ import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { connect } from "../../src/sdk/index.ts";
 import { startCluster } from "../../src/sdk/testing/index.ts";
-import { EXECUTABLE } from "../cluster/harness/deployment.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { EXECUTABLE } from "../harness/deployment.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { startProxy } from "../sdk/proxy.ts";
 import { reportCase, TOOLS } from "./cases.ts";
 

@@ -3,8 +3,8 @@ import { deepStrictEqual, match, rejects } from "node:assert";
 import { join } from "node:path";
 import { $ } from "bun";
 import { bytes, EtcdApi, prefix, type CallSettings } from "../any-etcd/etcd-api.ts";
-import { EXECUTABLE } from "../cluster/harness/deployment.ts";
-import { EtcdMembers } from "../cluster/harness/etcd-members.ts";
+import { EXECUTABLE } from "../harness/deployment.ts";
+import { EtcdMembers } from "../harness/etcd-members.ts";
 import { reportCase, TOOLS } from "./cases.ts";
 
 const PASSWORDS = { root: "secret", ann: "ä\0".repeat(24) };

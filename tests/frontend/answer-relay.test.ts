@@ -17,8 +17,8 @@ import { unary } from "../../src/net/grpc/server/unary-method.ts";
 import { OK_REPLY } from "../../src/client/frontend-reply.ts";
 import { services } from "../../src/net/wire/definition.ts";
 import { ANSWER_LOST, etcdError } from "../../src/net/wire/etcd-errors.ts";
-import { freePorts } from "../cluster/harness/free-ports.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { freePorts } from "../harness/free-ports.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { FakeCluster } from "./fake-store.ts";
 import { longTest } from "../long-test.ts";
 

@@ -16,8 +16,8 @@ import { MAX_MESSAGE_BYTES } from "../../src/net/wire/definition.ts";
 import { MAX_CALLS_PER_CONNECTION, RpcServer } from "../../src/api/rpc-server.ts";
 import { etcdError } from "../../src/net/wire/etcd-errors.ts";
 import { OldLeader } from "../../src/api/legacy/old-leader.ts";
-import { freePorts } from "../cluster/harness/free-ports.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { freePorts } from "../harness/free-ports.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { bytes, EtcdApi, failure, type Response } from "../any-etcd/etcd-api.ts";
 import { FakeCluster } from "./fake-store.ts";
 

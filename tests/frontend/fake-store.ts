@@ -10,7 +10,7 @@ import type {
   StringArg,
   TransferArgs,
 } from "../../src/net/wire/wire.ts";
-import { freePorts } from "../cluster/harness/free-ports.ts";
+import { freePorts } from "../harness/free-ports.ts";
 import type { ServedMethod } from "../../src/api/calls/pipeline.ts";
 
 /** The answer of a paused process. */

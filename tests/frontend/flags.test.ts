@@ -2,7 +2,7 @@ import { expect, setDefaultTimeout, test } from "bun:test";
 import { existsSync } from "node:fs";
 import { raftkv, spawnRaftkv } from "../cli/raftkv-process.ts";
 import { temporaryDirectory } from "../cli/temporary-directory.ts";
-import { freePorts } from "../cluster/harness/free-ports.ts";
+import { freePorts } from "../harness/free-ports.ts";
 
 setDefaultTimeout(300_000);
 

@@ -6,8 +6,8 @@ import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { parseConfig, type Config } from "../../src/base/config/config.ts";
 import { startFrontend, type Frontend } from "../../src/frontend/frontend.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
-import { freePorts } from "../cluster/harness/free-ports.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { freePorts } from "../harness/free-ports.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { FAKE_COMMAND, Supervised } from "./supervisor/supervised.ts";
 
 setDefaultTimeout(300_000);

@@ -6,7 +6,7 @@ import { parseConfig, type Config } from "../../src/base/config/config.ts";
 import { startPointedFrontend, type Frontend } from "../../src/frontend/frontend.ts";
 import type { Seed } from "../../src/frontend/seed-search.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
-import { freePorts } from "../cluster/harness/free-ports.ts";
+import { freePorts } from "../harness/free-ports.ts";
 import { FakeCluster } from "./fake-store.ts";
 
 setDefaultTimeout(300_000);

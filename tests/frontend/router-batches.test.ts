@@ -6,7 +6,7 @@ import { Router } from "../../src/frontend/router.ts";
 import { MAX_MESSAGE_BYTES } from "../../src/net/wire/definition.ts";
 import type { PutManyArgs } from "../../src/net/wire/wire.ts";
 import { encodeWrite } from "../../src/engine/kv/commands/write-codec.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { FakeCluster, never } from "./fake-store.ts";
 
 setDefaultTimeout(300_000);

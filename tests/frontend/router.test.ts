@@ -6,8 +6,8 @@ import { CurrentCluster } from "../../src/client/current-cluster.ts";
 import { MAX_CALLS, Router } from "../../src/frontend/router.ts";
 import type { FrontendReply } from "../../src/client/frontend-reply.ts";
 import type { GetKey, KeyValue } from "../../src/net/wire/wire.ts";
-import { freePorts } from "../cluster/harness/free-ports.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { freePorts } from "../harness/free-ports.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { FakeCluster, never } from "./fake-store.ts";
 
 setDefaultTimeout(300_000);

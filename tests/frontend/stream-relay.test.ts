@@ -3,7 +3,7 @@ import type { LeaderStreams } from "../../src/frontend/leader-streams.ts";
 import { RelayedRenewals } from "../../src/frontend/relayed-renewals.ts";
 import { relayStream } from "../../src/frontend/stream-relay.ts";
 import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { CallRecord } from "../../src/net/grpc/server/call-record.ts";
 
 test("I4: the frontend keeps no further requests of a client that does not read its answers", async () => {

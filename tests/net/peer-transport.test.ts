@@ -8,7 +8,7 @@ import { RpcClient } from "../../src/net/rpc-client.ts";
 import { MAX_RAISED_REQUEST_BYTES } from "../../src/net/wire/arguments.ts";
 import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
 import { LinkProxy } from "../chaos/link-proxy.ts";
-import { freePorts } from "../cluster/harness/free-ports.ts";
+import { freePorts } from "../harness/free-ports.ts";
 import { FakeMember } from "../server/start/fake-member.ts";
 
 let port: number;

@@ -1,8 +1,8 @@
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import { createConnection, createServer, type Server, type Socket } from "node:net";
 import { RpcClient } from "../../src/net/rpc-client.ts";
-import { freePorts } from "../cluster/harness/free-ports.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { freePorts } from "../harness/free-ports.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { FakeMember } from "../server/start/fake-member.ts";
 
 setDefaultTimeout(300_000);

@@ -55,7 +55,7 @@ class ReservedPorts:
     """Consecutive free ports that no other test uses before `release` is called.
 
     A UDP socket with the same number marks a TCP port as reserved. The Bun suite, which runs at the
-    same time, does the same (tests/cluster/harness/free-ports.ts). RaftKV itself does not use UDP.
+    same time, does the same (tests/harness/free-ports.ts). RaftKV itself does not use UDP.
     """
 
     def __init__(self, count: int) -> None:

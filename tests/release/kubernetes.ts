@@ -8,8 +8,8 @@ import { deepEqual, equal, ok, rejects } from "node:assert/strict";
 import { mkdtempSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { NetworkNamespaces } from "../cluster/harness/network-namespaces.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { NetworkNamespaces } from "../harness/network-namespaces.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { nameOf, PodRunner, type Pod } from "./pod-runner.ts";
 
 const ROOT = join(import.meta.dir, "../..");

@@ -5,7 +5,7 @@
 import { $ } from "bun";
 import { ok } from "node:assert/strict";
 import { dirname } from "node:path";
-import type { NetworkNamespaces } from "../cluster/harness/network-namespaces.ts";
+import type { NetworkNamespaces } from "../harness/network-namespaces.ts";
 
 interface Probe {
   readonly httpGet: { readonly path: string; readonly port: string };

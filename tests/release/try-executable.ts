@@ -3,8 +3,8 @@ import { $ } from "bun";
 import { equal } from "node:assert/strict";
 import { join } from "node:path";
 import { SERVER_ENVIRONMENT } from "../../src/frontend/supervisor/launcher.ts";
-import { freePorts } from "../cluster/harness/free-ports.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { freePorts } from "../harness/free-ports.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 const NATIVE = join(import.meta.dir, "../../dist/raftkv");
 

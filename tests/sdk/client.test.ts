@@ -3,8 +3,8 @@ import { once } from "node:events";
 import { z } from "zod";
 import { KvError, connect, type Client } from "../../src/sdk/index.ts";
 import { startCluster } from "../../src/sdk/testing/index.ts";
-import { EXECUTABLE } from "../cluster/harness/deployment.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { EXECUTABLE } from "../harness/deployment.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
 import { startProxy } from "./proxy.ts";
 

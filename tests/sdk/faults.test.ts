@@ -5,8 +5,8 @@ import { join } from "node:path";
 import { $ } from "bun";
 import { connect } from "../../src/sdk/index.ts";
 import { startCluster } from "../../src/sdk/testing/index.ts";
-import { Deployment, EXECUTABLE, PATIENT } from "../cluster/harness/deployment.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { Deployment, EXECUTABLE, PATIENT } from "../harness/deployment.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
 import { startProxy } from "./proxy.ts";
 

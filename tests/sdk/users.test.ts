@@ -4,7 +4,7 @@ import { connect } from "../../src/sdk/index.ts";
 import { startCluster } from "../../src/sdk/testing/index.ts";
 import { WriteIds } from "../../src/sdk/write-ids.ts";
 import { EtcdApi } from "../any-etcd/etcd-api.ts";
-import { Deployment, EXECUTABLE, PATIENT } from "../cluster/harness/deployment.ts";
+import { Deployment, EXECUTABLE, PATIENT } from "../harness/deployment.ts";
 import { longTest } from "../long-test.ts";
 import { startProxy } from "./proxy.ts";
 

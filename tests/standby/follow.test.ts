@@ -6,10 +6,10 @@ import { join } from "node:path";
 import { pipeline } from "node:stream";
 import { splitAddress } from "../../src/net/grpc/client/client-socket.ts";
 import { connect } from "../../src/sdk/index.ts";
-import { EXECUTABLE } from "../cluster/harness/deployment.ts";
-import { EtcdMembers } from "../cluster/harness/etcd-members.ts";
-import { LoggedProcess } from "../cluster/harness/processes.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { EXECUTABLE } from "../harness/deployment.ts";
+import { EtcdMembers } from "../harness/etcd-members.ts";
+import { LoggedProcess } from "../harness/processes.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
 
 async function post(members: EtcdMembers, path: string, body: object) {

@@ -14,9 +14,9 @@ import { EnvelopeStore } from "../../src/backup/objects/envelope.ts";
 import { Random } from "../../src/base/random.ts";
 import { EtcdClient } from "../../src/client/etcd-client.ts";
 import { OsFileSystem } from "../../src/engine/storage/fs/os-file-system.ts";
-import { bootstrapFlags, Deployment, EXECUTABLE, FREQUENT_SNAPSHOTS } from "../cluster/harness/deployment.ts";
-import { LoggedProcess } from "../cluster/harness/processes.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { bootstrapFlags, Deployment, EXECUTABLE, FREQUENT_SNAPSHOTS } from "../harness/deployment.ts";
+import { LoggedProcess } from "../harness/processes.ts";
+import { waitFor } from "../harness/waiting.ts";
 
 const IDS = [0, 1, 2] as const;
 const KEYS = 200;

@@ -1,6 +1,6 @@
-import type { Deployment } from "../cluster/harness/deployment.ts";
-import type { KvClient } from "../cluster/harness/kv-client.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import type { Deployment } from "../harness/deployment.ts";
+import type { KvClient } from "../harness/kv-client.ts";
+import { waitFor } from "../harness/waiting.ts";
 import type { Ledger, PendingWrite } from "./ledger.ts";
 
 const VALUE_BYTES = 16;

@@ -5,8 +5,8 @@
  */
 import { join } from "node:path";
 import type { Random } from "../../src/base/random.ts";
-import { bootstrapFlags, Deployment, EXECUTABLE, PATIENT } from "../cluster/harness/deployment.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { bootstrapFlags, Deployment, EXECUTABLE, PATIENT } from "../harness/deployment.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { flipBit } from "./flipper.ts";
 import { GatewayLoad } from "./gateway-load.ts";
 import { Reader } from "./reader.ts";

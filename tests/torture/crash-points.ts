@@ -6,9 +6,9 @@
 import { watch } from "node:fs";
 import { join } from "node:path";
 import type { Random } from "../../src/base/random.ts";
-import { bootstrapFlags, Deployment } from "../cluster/harness/deployment.ts";
-import { hasEnded } from "../cluster/harness/processes.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { bootstrapFlags, Deployment } from "../harness/deployment.ts";
+import { hasEnded } from "../harness/processes.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { SHORT_HISTORY, TortureRun, type TortureTest } from "./torture-run.ts";
 
 const FILE_KINDS = ["log", "snapshot", "segment", "temporary"] as const;

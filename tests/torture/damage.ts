@@ -5,8 +5,8 @@
 import { open, readdir, truncate } from "node:fs/promises";
 import { basename, join } from "node:path";
 import type { Random } from "../../src/base/random.ts";
-import { bootstrapFlags, Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "../cluster/harness/deployment.ts";
-import type { ProcessEnd } from "../cluster/harness/processes.ts";
+import { bootstrapFlags, Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "../harness/deployment.ts";
+import type { ProcessEnd } from "../harness/processes.ts";
 import { Reader } from "./reader.ts";
 import { SHORT_HISTORY, TortureRun, type TortureTest } from "./torture-run.ts";
 import { withoutPadding } from "../../src/engine/storage/log/log-file.ts";

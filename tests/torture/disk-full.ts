@@ -4,9 +4,9 @@
  */
 import { join } from "node:path";
 import { encodeText } from "../../src/base/text.ts";
-import { bootstrapFlags, Deployment, PATIENT } from "../cluster/harness/deployment.ts";
-import { SmallDisk } from "../cluster/harness/small-disk.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { bootstrapFlags, Deployment, PATIENT } from "../harness/deployment.ts";
+import { SmallDisk } from "../harness/small-disk.ts";
+import { waitFor } from "../harness/waiting.ts";
 import type { Ledger } from "./ledger.ts";
 import { TortureRun, type TortureTest } from "./torture-run.ts";
 

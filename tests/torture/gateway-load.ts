@@ -1,6 +1,6 @@
 /** Transactions, ranges, watches and compactions through etcd's JSON API. The ledger checks every value that they show. */
 import type { Random } from "../../src/base/random.ts";
-import type { Deployment } from "../cluster/harness/deployment.ts";
+import type { Deployment } from "../harness/deployment.ts";
 import type { Ledger } from "./ledger.ts";
 import type { WritingClient } from "./writers.ts";
 

@@ -3,8 +3,8 @@
  * (P1, P8). Snapshots are taken all the time, so that some kills interrupt one (S1, S2).
  */
 import type { Random } from "../../src/base/random.ts";
-import { Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "../cluster/harness/deployment.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "../harness/deployment.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { SHORT_HISTORY, TortureRun, type TortureTest } from "./torture-run.ts";
 
 const SERVERS = [0, 1, 2] as const;

@@ -5,7 +5,7 @@
  * shows which write it returns. An acknowledged write must be visible from then on, or a later one. A write of unknown
  * outcome may be visible. A failed write must never be.
  */
-import type { PutEnd } from "../cluster/harness/kv-client.ts";
+import type { PutEnd } from "../harness/kv-client.ts";
 
 interface Write {
   readonly bytes: number;

@@ -1,5 +1,5 @@
 import { decodeText, encodeText } from "../../src/base/text.ts";
-import type { Deployment } from "../cluster/harness/deployment.ts";
+import type { Deployment } from "../harness/deployment.ts";
 import type { Ledger } from "./ledger.ts";
 
 const TIMEOUT_MS = 1000;

@@ -4,9 +4,9 @@
  */
 import { $ } from "bun";
 import { join } from "node:path";
-import { bootstrapFlags, Deployment, EXECUTABLE, PATIENT } from "../cluster/harness/deployment.ts";
-import { SmallDisk } from "../cluster/harness/small-disk.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { bootstrapFlags, Deployment, EXECUTABLE, PATIENT } from "../harness/deployment.ts";
+import { SmallDisk } from "../harness/small-disk.ts";
+import { waitFor } from "../harness/waiting.ts";
 import type { TortureTest } from "./torture-run.ts";
 
 interface Shape {

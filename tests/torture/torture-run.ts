@@ -1,7 +1,7 @@
 import type { Random } from "../../src/base/random.ts";
 import type { MemberId } from "../../src/engine/raft/entry.ts";
-import type { Deployment } from "../cluster/harness/deployment.ts";
-import { frontendClient, serversClient } from "../cluster/harness/kv-client.ts";
+import type { Deployment } from "../harness/deployment.ts";
+import { frontendClient, serversClient } from "../harness/kv-client.ts";
 import { Auditor } from "./auditor.ts";
 import { Ledger } from "./ledger.ts";
 import { Writers, type WriterOptions } from "./writers.ts";

@@ -4,15 +4,15 @@ import { truncate } from "node:fs/promises";
 import { join } from "node:path";
 import { Random } from "../../src/base/random.ts";
 import { END } from "../../src/engine/storage/log/log-record.ts";
-import { Deployment, PATIENT } from "../cluster/harness/deployment.ts";
-import { frontendClient } from "../cluster/harness/kv-client.ts";
+import { Deployment, PATIENT } from "../harness/deployment.ts";
+import { frontendClient } from "../harness/kv-client.ts";
 import { Auditor } from "./auditor.ts";
 import { crashPoints } from "./crash-points.ts";
 import { damageFiles } from "./damage.ts";
 import { fillDisks } from "./disk-full.ts";
 import { killAll } from "./kill-all.ts";
 import { Ledger } from "./ledger.ts";
-import { CAN_MOUNT } from "../cluster/harness/small-disk.ts";
+import { CAN_MOUNT } from "../harness/small-disk.ts";
 import { longTest } from "../long-test.ts";
 
 setDefaultTimeout(300_000);

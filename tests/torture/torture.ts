@@ -8,7 +8,7 @@
  */
 import { parseArgs } from "node:util";
 import { Random } from "../../src/base/random.ts";
-import { CAN_MOUNT } from "../cluster/harness/small-disk.ts";
+import { CAN_MOUNT } from "../harness/small-disk.ts";
 import { flipBits } from "./bit-flips.ts";
 import { crashPoints } from "./crash-points.ts";
 import { damageFiles } from "./damage.ts";

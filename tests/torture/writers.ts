@@ -1,4 +1,4 @@
-import type { KvClient, PutEnd } from "../cluster/harness/kv-client.ts";
+import type { KvClient, PutEnd } from "../harness/kv-client.ts";
 import type { Ledger } from "./ledger.ts";
 
 export type WritingClient = Pick<KvClient, "put" | "close">;

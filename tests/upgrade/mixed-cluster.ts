@@ -6,9 +6,9 @@ import { RaftKvError } from "../../src/base/errors.ts";
 import { PLAIN_DIALER } from "../../src/net/dialer.ts";
 import { askStatus } from "../../src/net/probe.ts";
 import type { ServerStatus } from "../../src/net/wire/wire.ts";
-import type { EtcdMembers } from "../cluster/harness/etcd-members.ts";
-import type { LoggedProcess } from "../cluster/harness/processes.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import type { EtcdMembers } from "../harness/etcd-members.ts";
+import type { LoggedProcess } from "../harness/processes.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { EtcdApi, type Response } from "../any-etcd/etcd-api.ts";
 
 export const MEMBERS: readonly number[] = [0, 1, 2];

@@ -1,6 +1,6 @@
 /** A writer, a watcher and a lease at each member. All of them use one token, which the old release has issued. */
 import assert from "node:assert/strict";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { bytes, prefix, type Response } from "../any-etcd/etcd-api.ts";
 import { MEMBERS, type MixedCluster } from "./mixed-cluster.ts";
 

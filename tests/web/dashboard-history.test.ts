@@ -1,7 +1,7 @@
 import { expect } from "bun:test";
 import { bytes } from "../any-etcd/etcd-api.ts";
-import { EXECUTABLE } from "../cluster/harness/deployment.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { EXECUTABLE } from "../harness/deployment.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { browserTests } from "./browser.ts";
 import { button, deploy, forgetFailedRequests, hasValue, inspect, region, shows } from "./dashboard-page.ts";
 

@@ -1,7 +1,7 @@
 /** What the dashboard costs. The times need a machine that does nothing else. */
 import { expect } from "bun:test";
 import { cpuSeconds, rssMegabytes } from "../bench/process-usage.ts";
-import { processesIn } from "../cluster/harness/processes.ts";
+import { processesIn } from "../harness/processes.ts";
 import { browserTests, firstPaintMs } from "./browser.ts";
 import { deploy, shows } from "./dashboard-page.ts";
 

@@ -1,7 +1,7 @@
 import { expect } from "bun:test";
 import type { Locator, Page } from "playwright-core";
-import { Deployment, PATIENT } from "../cluster/harness/deployment.ts";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { Deployment, PATIENT } from "../harness/deployment.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { EtcdApi } from "../any-etcd/etcd-api.ts";
 import { saveScreenshots } from "./browser.ts";
 

@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import { waitFor } from "../cluster/harness/waiting.ts";
+import { waitFor } from "../harness/waiting.ts";
 import { bytes } from "../any-etcd/etcd-api.ts";
 import { browserTests, saveScreenshots } from "./browser.ts";
 import {

@@ -23,7 +23,7 @@ import { STATUS, type GrpcError } from "../../../src/net/grpc/status.ts";
 import { RPC } from "../../../src/net/methods.ts";
 import { DEFAULT_REQUEST_LIMITS } from "../../../src/net/requests/request-limits.ts";
 import { EtcdApi, failure, prefix } from "../../any-etcd/etcd-api.ts";
-import { freePorts } from "../../cluster/harness/free-ports.ts";
+import { freePorts } from "../../harness/free-ports.ts";
 import { machineAfter } from "../../engine/kv/machines.ts";
 import { put } from "../../engine/node/node-cluster.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";

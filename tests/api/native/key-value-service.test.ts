@@ -4,8 +4,8 @@ import { RpcServer } from "../../../src/api/rpc-server.ts";
 import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
-import { freePorts } from "../../cluster/harness/free-ports.ts";
-import { waitFor } from "../../cluster/harness/waiting.ts";
+import { freePorts } from "../../harness/free-ports.ts";
+import { waitFor } from "../../harness/waiting.ts";
 import { anonymousCall } from "../call-context.ts";
 
 test("I4: the answer to a Get does not keep the buffer of its request", async () => {

@@ -7,7 +7,7 @@ import { CurrentCluster } from "../../../src/client/current-cluster.ts";
 import type { ClusterStatus, SeriesReply } from "../../../src/net/wire/wire.ts";
 import { failureLine, runCommand } from "../../cli/command-answer.ts";
 import { freePort } from "../../cli/fake-frontend.ts";
-import { EtcdMembers } from "../../cluster/harness/etcd-members.ts";
+import { EtcdMembers } from "../../harness/etcd-members.ts";
 import { longTest } from "../../long-test.ts";
 
 async function serve(handlers: Handlers<"Load">): Promise<AsyncDisposable & { readonly address: string }> {

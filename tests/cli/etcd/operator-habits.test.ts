@@ -1,8 +1,8 @@
 import { expect, setDefaultTimeout, test } from "bun:test";
-import { EXECUTABLE } from "../../cluster/harness/deployment.ts";
-import { EtcdMembers } from "../../cluster/harness/etcd-members.ts";
-import type { LoggedProcess } from "../../cluster/harness/processes.ts";
-import { waitFor } from "../../cluster/harness/waiting.ts";
+import { EXECUTABLE } from "../../harness/deployment.ts";
+import { EtcdMembers } from "../../harness/etcd-members.ts";
+import type { LoggedProcess } from "../../harness/processes.ts";
+import { waitFor } from "../../harness/waiting.ts";
 import { longTest, RUNS_LONG_TESTS } from "../../long-test.ts";
 import { raftkv, spawnRaftkv } from "../raftkv-process.ts";
 import { temporaryDirectory } from "../temporary-directory.ts";

@@ -9,8 +9,8 @@ import { etcdDisk } from "../../etcd-files/recorded.ts";
 import { spawnRaftkv } from "../raftkv-process.ts";
 import { workingDirectory } from "../working-directory.ts";
 import { temporaryDirectory } from "../temporary-directory.ts";
-import { notifySocket } from "../../cluster/harness/notify-socket.ts";
-import { waitFor } from "../../cluster/harness/waiting.ts";
+import { notifySocket } from "../../harness/notify-socket.ts";
+import { waitFor } from "../../harness/waiting.ts";
 
 test.each(["", "@"])("READY=1 reaches the socket %sPATH", async (prefix) => {
   await using directory = await temporaryDirectory();

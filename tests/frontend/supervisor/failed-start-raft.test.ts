@@ -5,8 +5,8 @@ import { RaftKvError } from "../../../src/base/errors.ts";
 import { readClusterRecord } from "../../../src/frontend/supervisor/cluster-record.ts";
 import type { Supervisor } from "../../../src/frontend/supervisor/supervisor.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
-import { CAN_MOUNT, SmallDisk } from "../../cluster/harness/small-disk.ts";
-import { waitFor } from "../../cluster/harness/waiting.ts";
+import { CAN_MOUNT, SmallDisk } from "../../harness/small-disk.ts";
+import { waitFor } from "../../harness/waiting.ts";
 import { patiently, Supervised } from "./supervised.ts";
 
 setDefaultTimeout(300_000);

@@ -6,7 +6,7 @@ import { initialConfiguration, MAX_MEMBERS } from "../../../src/engine/raft/conf
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { readClusterRecord, writeClusterRecord } from "../../../src/frontend/supervisor/cluster-record.ts";
 import type { Supervisor } from "../../../src/frontend/supervisor/supervisor.ts";
-import { waitFor } from "../../cluster/harness/waiting.ts";
+import { waitFor } from "../../harness/waiting.ts";
 import { patiently, Supervised } from "./supervised.ts";
 
 setDefaultTimeout(300_000);

@@ -4,7 +4,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import { launchServer } from "../../../src/frontend/supervisor/launcher.ts";
-import { waitFor } from "../../cluster/harness/waiting.ts";
+import { waitFor } from "../../harness/waiting.ts";
 
 let stateDirectory = "";
 let log = "";

@@ -1,8 +1,8 @@
 import { afterEach, expect, test } from "bun:test";
 import { createServer } from "node:net";
 import { isPortTaken } from "../../../src/frontend/supervisor/port-check.ts";
-import { freePorts } from "../../cluster/harness/free-ports.ts";
-import { waitFor } from "../../cluster/harness/waiting.ts";
+import { freePorts } from "../../harness/free-ports.ts";
+import { waitFor } from "../../harness/waiting.ts";
 
 const LOOPBACK = ["127.0.0.1", "::1"];
 

@@ -1,6 +1,6 @@
 import { afterEach, expect, test } from "bun:test";
 import { parsePs, processName, ProcessTable } from "../../../src/frontend/supervisor/process-table.ts";
-import { waitFor } from "../../cluster/harness/waiting.ts";
+import { waitFor } from "../../harness/waiting.ts";
 
 const DIRECTORY = `/nowhere/raftkv-${process.pid}/raft_state`;
 const table = new ProcessTable(DIRECTORY);

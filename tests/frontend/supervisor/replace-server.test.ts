@@ -3,7 +3,7 @@ import { mkdir, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import type { Supervisor } from "../../../src/frontend/supervisor/supervisor.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
-import { waitFor } from "../../cluster/harness/waiting.ts";
+import { waitFor } from "../../harness/waiting.ts";
 import { patiently, Supervised } from "./supervised.ts";
 
 setDefaultTimeout(300_000);

@@ -3,7 +3,7 @@ import { expect, setDefaultTimeout, test } from "bun:test";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { deadlineIn } from "../../../src/base/deadline.ts";
 import type { Supervisor } from "../../../src/frontend/supervisor/supervisor.ts";
-import { waitFor } from "../../cluster/harness/waiting.ts";
+import { waitFor } from "../../harness/waiting.ts";
 import { patiently, Supervised } from "./supervised.ts";
 
 setDefaultTimeout(300_000);

@@ -15,7 +15,7 @@ import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { ProcessTable } from "../../../src/frontend/supervisor/process-table.ts";
 import { Supervisor, type SupervisorTimings } from "../../../src/frontend/supervisor/supervisor.ts";
 import { anonymousCall } from "../../api/call-context.ts";
-import { freePorts } from "../../cluster/harness/free-ports.ts";
+import { freePorts } from "../../harness/free-ports.ts";
 import type { FakePlan } from "./fake-server.ts";
 import { journalService } from "../../../src/api/journal/journal-service.ts";
 

@@ -10,7 +10,7 @@ import { initialConfiguration } from "../../../src/engine/raft/configuration.ts"
 import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { encodeStateFile } from "../../../src/engine/storage/state-file.ts";
-import { waitFor } from "../../cluster/harness/waiting.ts";
+import { waitFor } from "../../harness/waiting.ts";
 import { patiently, Supervised } from "./supervised.ts";
 
 setDefaultTimeout(300_000);

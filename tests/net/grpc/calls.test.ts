@@ -8,7 +8,7 @@ import { GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
 import { streaming } from "../../../src/net/grpc/server/streaming-method.ts";
 import { TurnQueue } from "../../../src/net/grpc/server/turn-queue.ts";
 import { unary } from "../../../src/net/grpc/server/unary-method.ts";
-import { waitFor } from "../../cluster/harness/waiting.ts";
+import { waitFor } from "../../harness/waiting.ts";
 import { call, CHAT, closeAll, ECHO, newClient, startServer } from "./serving.ts";
 
 setDefaultTimeout(300_000);

@@ -8,7 +8,7 @@ import { HeaderDecoder } from "../../../src/net/grpc/http2/hpack/header-decoder.
 import { HeaderEncoder } from "../../../src/net/grpc/http2/hpack/header-encoder.ts";
 import { HeaderField } from "../../../src/net/grpc/http2/hpack/header-table.ts";
 import { frameMessage } from "../../../src/net/grpc/message.ts";
-import { waitFor } from "../../cluster/harness/waiting.ts";
+import { waitFor } from "../../harness/waiting.ts";
 import { onCleanUp } from "./serving.ts";
 
 type Fields = Readonly<Record<string, string>>;

@@ -10,7 +10,7 @@ import { join } from "node:path";
 import type { frameMessage } from "../../../src/net/grpc/message.ts";
 import type { GrpcServer } from "../../../src/net/grpc/server/server.ts";
 import type { unary } from "../../../src/net/grpc/server/unary-method.ts";
-import { freePorts } from "../../cluster/harness/free-ports.ts";
+import { freePorts } from "../../harness/free-ports.ts";
 
 const ROOT = join(import.meta.dir, "../../..");
 const LOAD = join(ROOT, "dist/conformance/load");

@@ -1,10 +1,10 @@
 /** Real members, each with its own network address and a small disk. */
 import { describe, expect } from "bun:test";
 import { raftkv } from "../../cli/raftkv-process.ts";
-import { ManualCluster } from "../../cluster/harness/manual-cluster.ts";
-import { NetworkNamespaces, whyUnavailable } from "../../cluster/harness/network-namespaces.ts";
-import { CAN_MOUNT, SmallDisk } from "../../cluster/harness/small-disk.ts";
-import { waitFor } from "../../cluster/harness/waiting.ts";
+import { ManualCluster } from "../../harness/manual-cluster.ts";
+import { NetworkNamespaces, whyUnavailable } from "../../harness/network-namespaces.ts";
+import { CAN_MOUNT, SmallDisk } from "../../harness/small-disk.ts";
+import { waitFor } from "../../harness/waiting.ts";
 import { longTest, RUNS_LONG_TESTS } from "../../long-test.ts";
 
 const IDS = [0, 1, 2];

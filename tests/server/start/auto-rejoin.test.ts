@@ -3,7 +3,7 @@ import { RaftKvError } from "../../../src/base/errors.ts";
 import { initialConfiguration, type Configuration } from "../../../src/engine/raft/configuration.ts";
 import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
 import { startOrRejoin, type AutoRejoin, type KnownMember } from "../../../src/server/start/auto-rejoin.ts";
-import { freePorts } from "../../cluster/harness/free-ports.ts";
+import { freePorts } from "../../harness/free-ports.ts";
 import { FakeMember } from "./fake-member.ts";
 import { OS_SYSTEM } from "../../../src/server/system.ts";
 

@@ -9,8 +9,8 @@ import { createServer } from "../../../src/server/start/creation.ts";
 import type { NewServer } from "../../../src/server/start/new-server.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { openServerStorage } from "../../../src/engine/storage/server-storage.ts";
-import { freePorts } from "../../cluster/harness/free-ports.ts";
-import { waitFor } from "../../cluster/harness/waiting.ts";
+import { freePorts } from "../../harness/free-ports.ts";
+import { waitFor } from "../../harness/waiting.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
 
 setDefaultTimeout(300_000);

@@ -12,7 +12,7 @@ import type { Recovered } from "../../../src/engine/storage/storage.ts";
 import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
 import { convert } from "../../../src/server/start/conversion.ts";
 import { holdingPort, type NewServer } from "../../../src/server/start/new-server.ts";
-import { freePorts } from "../../cluster/harness/free-ports.ts";
+import { freePorts } from "../../harness/free-ports.ts";
 import { archiveOf } from "../../etcd-files/recorded.ts";
 import { etcdClusterIdOf, hexIdOf, longIdsField } from "../../../src/engine/storage/member-ids.ts";
 import { authDigest } from "../../../src/sim/checks/state-digest.ts";

@@ -6,7 +6,7 @@ import { ForceMark } from "../../../src/client/forcing.ts";
 import type { RaftStatus } from "../../../src/engine/raft/raft.ts";
 import { createOrForce, untilClusterReplaced } from "../../../src/server/start/forcing.ts";
 import type { NewServer } from "../../../src/server/start/new-server.ts";
-import { freePorts } from "../../cluster/harness/free-ports.ts";
+import { freePorts } from "../../harness/free-ports.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
 import { systemClock } from "../../../src/server/system.ts";
 

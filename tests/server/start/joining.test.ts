@@ -6,7 +6,7 @@ import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { createServer } from "../../../src/server/start/creation.ts";
 import type { NewServer } from "../../../src/server/start/new-server.ts";
 import { openServerStorage } from "../../../src/engine/storage/server-storage.ts";
-import { freePorts } from "../../cluster/harness/free-ports.ts";
+import { freePorts } from "../../harness/free-ports.ts";
 import { EtcdApi } from "../../any-etcd/etcd-api.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
 

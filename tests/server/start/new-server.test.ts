@@ -5,7 +5,7 @@ import { NO_SITES } from "../../../src/api/http/other-sites.ts";
 import { holdingPort, type NewServer } from "../../../src/server/start/new-server.ts";
 import { failureLine } from "../../cli/command-answer.ts";
 import { call, closeAll, newClient } from "../../net/grpc/serving.ts";
-import { freePorts } from "../../cluster/harness/free-ports.ts";
+import { freePorts } from "../../harness/free-ports.ts";
 import { OS_SYSTEM } from "../../../src/server/system.ts";
 import { DEFAULT_OPTIONS } from "../../../src/server/options.ts";
 

@@ -10,7 +10,7 @@ import {
   eraseServer,
   openServerStorage,
 } from "../../../src/engine/storage/server-storage.ts";
-import { freePorts } from "../../cluster/harness/free-ports.ts";
+import { freePorts } from "../../harness/free-ports.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
 
 setDefaultTimeout(300_000);

@@ -2,11 +2,11 @@
 import { existsSync, readFileSync, renameSync, rmSync, truncateSync, writeFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { $ } from "bun";
-import { BLOCK, overwrite, writtenLength, zeroBlock } from "../../cluster/harness/blocks.ts";
-import { CAN_INJECT, failCalls, type DiskError } from "../../cluster/harness/failing-disk.ts";
-import { FILES, type FileKind } from "../../cluster/harness/operated-cluster.ts";
-import { CAN_MOUNT } from "../../cluster/harness/small-disk.ts";
-import { waitFor } from "../../cluster/harness/waiting.ts";
+import { BLOCK, overwrite, writtenLength, zeroBlock } from "../../harness/blocks.ts";
+import { CAN_INJECT, failCalls, type DiskError } from "../../harness/failing-disk.ts";
+import { FILES, type FileKind } from "../../harness/operated-cluster.ts";
+import { CAN_MOUNT } from "../../harness/small-disk.ts";
+import { waitFor } from "../../harness/waiting.ts";
 import type { Fault, Round } from "./round.ts";
 
 const KINDS = Object.keys(FILES) as readonly FileKind[];

@@ -1,13 +1,13 @@
 /** A writer and a reader at each member. The ledger checks every value that they get, and every failed call is recorded. */
 import type { Random } from "../../../src/base/random.ts";
-import type { PutEnd } from "../../cluster/harness/kv-client.ts";
+import type { PutEnd } from "../../harness/kv-client.ts";
 import {
   ALL_KEYS,
   type Answer,
   type KeyValue,
   type OperatedCluster,
-} from "../../cluster/harness/operated-cluster.ts";
-import { waitFor } from "../../cluster/harness/waiting.ts";
+} from "../../harness/operated-cluster.ts";
+import { waitFor } from "../../harness/waiting.ts";
 import { Ledger } from "../ledger.ts";
 import { Writers } from "../writers.ts";
 import { kindOf, type FailedCall } from "./failed-calls.ts";

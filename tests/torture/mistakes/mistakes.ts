@@ -3,7 +3,7 @@
  * side, because a round mostly waits. FAULTS=NAME,… and MEMBERS=N,… select among the faults and the sizes.
  */
 import { Random } from "../../../src/base/random.ts";
-import { OperatedCluster } from "../../cluster/harness/operated-cluster.ts";
+import { OperatedCluster } from "../../harness/operated-cluster.ts";
 import { tally } from "../tally.ts";
 import type { TortureTest } from "../torture-run.ts";
 import { DISK_FAULTS } from "./disk-faults.ts";

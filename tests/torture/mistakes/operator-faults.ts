@@ -1,8 +1,8 @@
 /** Mistakes with volumes, addresses and flags. */
 import assert from "node:assert/strict";
 import { defined } from "../../../src/base/assert.ts";
-import { SPARE } from "../../cluster/harness/operated-cluster.ts";
-import { waitFor } from "../../cluster/harness/waiting.ts";
+import { SPARE } from "../../harness/operated-cluster.ts";
+import { waitFor } from "../../harness/waiting.ts";
 import { leaveMinorityBehind } from "./disk-faults.ts";
 import type { Fault, Round } from "./round.ts";
 

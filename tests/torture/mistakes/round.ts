@@ -1,8 +1,8 @@
 /** One fault in a healthy cluster, from its beginning until everything is served again. */
 import { defined } from "../../../src/base/assert.ts";
 import type { Random } from "../../../src/base/random.ts";
-import type { OperatedCluster } from "../../cluster/harness/operated-cluster.ts";
-import { waitFor } from "../../cluster/harness/waiting.ts";
+import type { OperatedCluster } from "../../harness/operated-cluster.ts";
+import { waitFor } from "../../harness/waiting.ts";
 import type { ErrorKind, FaultWindow } from "./failed-calls.ts";
 import type { Load } from "./load.ts";
 

@@ -9,7 +9,7 @@ import { kvService } from "../../../../src/api/etcd/kv/kv-service.ts";
 import type { EtcdContext } from "../../../../src/api/etcd/context.ts";
 import { decodeCommand, encodeCommand, ViewedPut } from "../../../../src/engine/kv/commands/command-codec.ts";
 import type { CommandContent } from "../../../../src/engine/kv/commands/command.ts";
-import { waitFor } from "../../../cluster/harness/waiting.ts";
+import { waitFor } from "../../../harness/waiting.ts";
 import { machineAfter } from "../../../engine/kv/machines.ts";
 import { put } from "../../../engine/node/node-cluster.ts";
 import { VirtualClock } from "../../../engine/node/virtual-clock.ts";

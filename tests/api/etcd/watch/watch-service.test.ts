@@ -13,7 +13,7 @@ import { ResponseHeaders } from "../../../../src/api/etcd/header.ts";
 import { watchMethod } from "../../../../src/api/etcd/watch/watch-service.ts";
 import { closeAll, newClient, startServer } from "../../../net/grpc/serving.ts";
 import { VirtualClock } from "../../../engine/node/virtual-clock.ts";
-import { waitFor } from "../../../cluster/harness/waiting.ts";
+import { waitFor } from "../../../harness/waiting.ts";
 import { EVERY_RIGHT } from "../../every-right.ts";
 import { EtcdApi, failure, prefix, type WatchStream } from "../../../any-etcd/etcd-api.ts";
 

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
-import { Deployment } from "../../../cluster/harness/deployment.ts";
-import { processesIn } from "../../../cluster/harness/processes.ts";
-import { waitFor } from "../../../cluster/harness/waiting.ts";
+import { Deployment } from "../../../harness/deployment.ts";
+import { processesIn } from "../../../harness/processes.ts";
+import { waitFor } from "../../../harness/waiting.ts";
 import { raftkv } from "../../raftkv-process.ts";
 
 test("a frontend restarts its agent, and the agent archives the last write before both end", async () => {

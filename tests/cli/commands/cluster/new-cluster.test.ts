@@ -2,7 +2,7 @@ import { $ } from "bun";
 import { expect, test } from "bun:test";
 import { encodeText } from "../../../../src/base/text.ts";
 import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
-import { Deployment, PATIENT } from "../../../cluster/harness/deployment.ts";
+import { Deployment, PATIENT } from "../../../harness/deployment.ts";
 import { failureLine, runCommand } from "../../command-answer.ts";
 import { fakeFrontend } from "../../fake-frontend.ts";
 import { raftkvAtTerminal } from "../../terminal-session.ts";

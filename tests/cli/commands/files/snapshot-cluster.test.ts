@@ -3,8 +3,8 @@ import { afterAll, expect, setDefaultTimeout } from "bun:test";
 import { rename } from "node:fs/promises";
 import { join } from "node:path";
 import { encodeText } from "../../../../src/base/text.ts";
-import { Deployment, EXECUTABLE } from "../../../cluster/harness/deployment.ts";
-import { waitFor } from "../../../cluster/harness/waiting.ts";
+import { Deployment, EXECUTABLE } from "../../../harness/deployment.ts";
+import { waitFor } from "../../../harness/waiting.ts";
 import { longTest } from "../../../long-test.ts";
 
 setDefaultTimeout(300_000);

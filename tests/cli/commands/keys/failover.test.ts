@@ -1,8 +1,8 @@
 import { expect } from "bun:test";
 import { EtcdClient } from "../../../../src/client/etcd-client.ts";
 import { startCluster } from "../../../../src/sdk/testing/index.ts";
-import { EXECUTABLE } from "../../../cluster/harness/deployment.ts";
-import { waitFor } from "../../../cluster/harness/waiting.ts";
+import { EXECUTABLE } from "../../../harness/deployment.ts";
+import { waitFor } from "../../../harness/waiting.ts";
 import { longTest } from "../../../long-test.ts";
 
 function start(...args: readonly string[]) {

@@ -1,7 +1,7 @@
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import { readdir } from "node:fs/promises";
 import { version } from "../../../../package.json";
-import { EXECUTABLE } from "../../../cluster/harness/deployment.ts";
+import { EXECUTABLE } from "../../../harness/deployment.ts";
 import { raftkv, spawnRaftkv } from "../../raftkv-process.ts";
 import { workingDirectory } from "../../working-directory.ts";
 

@@ -4,7 +4,7 @@ import { connect as connectHttp2 } from "node:http2";
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import type { HttpHandler } from "../../../../src/net/grpc/http1/http1.ts";
 import { memoryConnection } from "../../../../src/net/grpc/memory-socket.ts";
-import { waitFor } from "../../../cluster/harness/waiting.ts";
+import { waitFor } from "../../../harness/waiting.ts";
 import { ERROR } from "../../../../src/net/grpc/http2/frame.ts";
 import { expectReset, rawClient } from "../raw-peer.ts";
 import { closeAll, onCleanUp, startServer } from "../serving.ts";

@@ -14,8 +14,8 @@ import type { ServerCall } from "../../../../src/net/grpc/server/server-call.ts"
 import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
 import { streaming } from "../../../../src/net/grpc/server/streaming-method.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
-import { freePorts } from "../../../cluster/harness/free-ports.ts";
-import { waitFor } from "../../../cluster/harness/waiting.ts";
+import { freePorts } from "../../../harness/free-ports.ts";
+import { waitFor } from "../../../harness/waiting.ts";
 import { expectGoAway, rawClient, requestFields, type RawPeer } from "../raw-peer.ts";
 import { call, CHAT, closeAll, ECHO, newClient, onCleanUp, startServer, type Answer } from "../serving.ts";
 

@@ -10,7 +10,7 @@ import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
 import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { callUnary } from "../../../../src/net/grpc/server/unary-call.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
-import { waitFor } from "../../../cluster/harness/waiting.ts";
+import { waitFor } from "../../../harness/waiting.ts";
 import { rawClient, requestFields } from "../raw-peer.ts";
 import { call, CHAT, closeAll, ECHO, newClient, startServer } from "../serving.ts";
 

@@ -6,7 +6,7 @@ import { ERROR } from "../../../../src/net/grpc/http2/frame.ts";
 import { FrameWriter } from "../../../../src/net/grpc/http2/frame-writer.ts";
 import { MemoryBudget } from "../../../../src/net/grpc/http2/memory-budget.ts";
 import { SETTING } from "../../../../src/net/grpc/http2/settings.ts";
-import { waitFor } from "../../../cluster/harness/waiting.ts";
+import { waitFor } from "../../../harness/waiting.ts";
 import { closeAll, onCleanUp } from "../serving.ts";
 
 setDefaultTimeout(300_000);

@@ -7,8 +7,8 @@ import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import type { ServerCall } from "../../../../src/net/grpc/server/server-call.ts";
 import { STATUS } from "../../../../src/net/grpc/status.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
-import { freePorts } from "../../../cluster/harness/free-ports.ts";
-import { waitFor } from "../../../cluster/harness/waiting.ts";
+import { freePorts } from "../../../harness/free-ports.ts";
+import { waitFor } from "../../../harness/waiting.ts";
 import { rawClient, rawServer, type RawPeer } from "../raw-peer.ts";
 import { call, closeAll, ECHO, newClient, onCleanUp, startServer } from "../serving.ts";
 

@@ -2,7 +2,7 @@
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import { STATUS } from "../../../../src/net/grpc/status.ts";
-import { waitFor } from "../../../cluster/harness/waiting.ts";
+import { waitFor } from "../../../harness/waiting.ts";
 import { rawClient, requestFields, type RawPeer } from "../raw-peer.ts";
 import { CHAT, closeAll, ECHO, startServer } from "../serving.ts";
 

@@ -4,7 +4,7 @@ import { createServer, type Socket } from "node:net";
 import { createSecureContext } from "node:tls";
 import { holdConnection, type HoldEnd } from "../../../../src/net/grpc/server/client-hold.ts";
 import { openPlain, openTls, type ClientTls } from "../../../../src/net/grpc/client/client-socket.ts";
-import { freePorts } from "../../../cluster/harness/free-ports.ts";
+import { freePorts } from "../../../harness/free-ports.ts";
 import { closeAll, onCleanUp } from "../serving.ts";
 
 const EMPTY_SETTINGS = Buffer.from([0, 0, 0, 4, 0, 0, 0, 0, 0]);

@@ -3,10 +3,10 @@ import { sharesOf } from "../../../../src/base/descriptors.ts";
 import { ConnectionLimit } from "../../../../src/net/grpc/server/connection-limit.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
-import { waitFor } from "../../../cluster/harness/waiting.ts";
+import { waitFor } from "../../../harness/waiting.ts";
 import { rawClient } from "../raw-peer.ts";
 import { call, closeAll, ECHO, newClient, onCleanUp, startServer } from "../serving.ts";
-import { freePorts } from "../../../cluster/harness/free-ports.ts";
+import { freePorts } from "../../../harness/free-ports.ts";
 
 afterEach(closeAll);
 

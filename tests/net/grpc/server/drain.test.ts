@@ -8,7 +8,7 @@ import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import type { ServerCall } from "../../../../src/net/grpc/server/server-call.ts";
 import type { GrpcServer } from "../../../../src/net/grpc/server/server.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
-import { waitFor } from "../../../cluster/harness/waiting.ts";
+import { waitFor } from "../../../harness/waiting.ts";
 import { expectReset, rawClient, requestFields } from "../raw-peer.ts";
 import { call, CHAT, closeAll, ECHO, newClient, startServer } from "../serving.ts";
 

@@ -6,7 +6,7 @@ import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import { STATUS } from "../../../../src/net/grpc/status.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
 import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
-import { waitFor } from "../../../cluster/harness/waiting.ts";
+import { waitFor } from "../../../harness/waiting.ts";
 import { rawClient, requestFields } from "../raw-peer.ts";
 import { CHAT, closeAll, ECHO, onCleanUp, startServer } from "../serving.ts";
 

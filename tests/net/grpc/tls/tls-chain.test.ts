@@ -5,12 +5,7 @@ import { join } from "node:path";
 import { afterAll, afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import { ExtendedKeyUsageExtension, Extension, KeyUsageFlags } from "../../../../src/cli/shared/x509.ts";
 import { RevocationList } from "../../../../src/net/grpc/tls/tls-admission.ts";
-import {
-  issue,
-  revocationList,
-  type Issued,
-  type Profile,
-} from "../../../cluster/harness/issued-certificates.ts";
+import { issue, revocationList, type Issued, type Profile } from "../../../harness/issued-certificates.ts";
 import { closeAll } from "../serving.ts";
 import { verdictsOn } from "./verdicts.ts";
 

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { isForSource, type NameService } from "../../../../src/net/grpc/tls/tls-source.ts";
 import { temporaryDirectory } from "../../../cli/temporary-directory.ts";
-import { issue } from "../../../cluster/harness/issued-certificates.ts";
+import { issue } from "../../../harness/issued-certificates.ts";
 
 const NAMES: NameService = {
   async addressesOf(name) {

@@ -17,9 +17,9 @@ import { GrpcServer } from "../../../../src/net/grpc/server/server.ts";
 import { RevocationList } from "../../../../src/net/grpc/tls/tls-admission.ts";
 import { TlsCredentials } from "../../../../src/net/grpc/tls/tls-credentials.ts";
 import { listenTls, type ServerTls } from "../../../../src/net/grpc/tls/tls-port.ts";
-import { freePorts } from "../../../cluster/harness/free-ports.ts";
-import { issue, revocationList } from "../../../cluster/harness/issued-certificates.ts";
-import { waitFor } from "../../../cluster/harness/waiting.ts";
+import { freePorts } from "../../../harness/free-ports.ts";
+import { issue, revocationList } from "../../../harness/issued-certificates.ts";
+import { waitFor } from "../../../harness/waiting.ts";
 import { call, closeAll, ECHO, newClient, onCleanUp, serverOptions } from "../serving.ts";
 
 setDefaultTimeout(300_000);

@@ -1,9 +1,9 @@
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { RpcClient } from "../../../src/net/rpc-client.ts";
-import { decodeText, encodeText } from "../../../src/base/text.ts";
-import type { GenericResponse, ServerStatus, WireReply } from "../../../src/net/wire/wire.ts";
+import { RpcClient } from "../../src/net/rpc-client.ts";
+import { decodeText, encodeText } from "../../src/base/text.ts";
+import type { GenericResponse, ServerStatus, WireReply } from "../../src/net/wire/wire.ts";
 import { builtExecutable } from "./built-executable.ts";
 import { freePorts } from "./free-ports.ts";
 import { hasEnded, killAllIn, LoggedProcess, processesIn, type ProcessEnd } from "./processes.ts";

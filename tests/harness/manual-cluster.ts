@@ -1,10 +1,10 @@
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { RaftKvError } from "../../../src/base/errors.ts";
-import { RpcClient } from "../../../src/net/rpc-client.ts";
-import { decodeText, encodeText } from "../../../src/base/text.ts";
-import type { ServerStatus, WireConsistency } from "../../../src/net/wire/wire.ts";
+import { RaftKvError } from "../../src/base/errors.ts";
+import { RpcClient } from "../../src/net/rpc-client.ts";
+import { decodeText, encodeText } from "../../src/base/text.ts";
+import type { ServerStatus, WireConsistency } from "../../src/net/wire/wire.ts";
 import { EXECUTABLE, leaderAmong, PATIENT, writeConfig } from "./deployment.ts";
 import { hasEnded, LoggedProcess } from "./processes.ts";
 import { waitFor } from "./waiting.ts";

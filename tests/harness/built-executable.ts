@@ -1,6 +1,6 @@
 import { join } from "node:path";
 
-const ROOT = join(import.meta.dir, "../../..");
+const ROOT = join(import.meta.dir, "../..");
 
 /** Returns the path of dist/raftkv, after building it if a source has changed. Throws if the sources do not compile. */
 export function builtExecutable(): string {

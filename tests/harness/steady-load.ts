@@ -1,4 +1,4 @@
-import { decodeText, encodeText } from "../../../src/base/text.ts";
+import { decodeText, encodeText } from "../../src/base/text.ts";
 import type { Deployment } from "./deployment.ts";
 import { waitFor } from "./waiting.ts";
 

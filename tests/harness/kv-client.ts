@@ -2,12 +2,12 @@
  * Clients that retry a call until it succeeds or its deadline has passed, and report what is certain about it. A put
  * counts as "failed" only if every attempt was refused: otherwise it may take effect later.
  */
-import { RaftKvError } from "../../../src/base/errors.ts";
-import type { Random } from "../../../src/base/random.ts";
-import type { MemberId } from "../../../src/engine/raft/entry.ts";
-import { RpcClient } from "../../../src/net/rpc-client.ts";
-import { decodeText, encodeText } from "../../../src/base/text.ts";
-import type { WireCode } from "../../../src/net/wire/wire.ts";
+import { RaftKvError } from "../../src/base/errors.ts";
+import type { Random } from "../../src/base/random.ts";
+import type { MemberId } from "../../src/engine/raft/entry.ts";
+import { RpcClient } from "../../src/net/rpc-client.ts";
+import { decodeText, encodeText } from "../../src/base/text.ts";
+import type { WireCode } from "../../src/net/wire/wire.ts";
 
 const DEADLINE_MS = 2000;
 /** After this time the next server is tried. */

@@ -1,7 +1,7 @@
 /** Certificates and revocation lists as other tools than `raftkv cert` make them. */
 import { KeyObject, randomBytes } from "node:crypto";
 import { isIP } from "node:net";
-import * as x509 from "../../../src/cli/shared/x509.ts";
+import * as x509 from "../../src/cli/shared/x509.ts";
 
 const EC = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" };
 const RSA = {

@@ -5,7 +5,7 @@
 import { existsSync, readdirSync, readFileSync, renameSync } from "node:fs";
 import { join } from "node:path";
 import { $ } from "bun";
-import { defined } from "../../../src/base/assert.ts";
+import { defined } from "../../src/base/assert.ts";
 import { CAN_MOUNT } from "./small-disk.ts";
 
 const NOBODY = 65_534;

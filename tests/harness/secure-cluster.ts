@@ -1,20 +1,20 @@
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { encodeMessage, type Field } from "../../../src/base/protobuf/message-writer.ts";
-import { bytesTag, MessageCursor } from "../../../src/base/protobuf/message-cursor.ts";
+import { encodeMessage, type Field } from "../../src/base/protobuf/message-writer.ts";
+import { bytesTag, MessageCursor } from "../../src/base/protobuf/message-cursor.ts";
 import {
   createCa,
   createCertificate,
   type Certificate,
   type Subject,
-} from "../../../src/cli/shared/certificates.ts";
-import { clientFilesIn } from "../../../src/base/config/tls.ts";
-import { openTls } from "../../../src/net/grpc/client/client-socket.ts";
-import { GrpcClient } from "../../../src/net/grpc/client/client.ts";
-import { TlsCredentials } from "../../../src/net/grpc/tls/tls-credentials.ts";
-import { services } from "../../../src/net/wire/definition.ts";
-import type { ServerStatus } from "../../../src/net/wire/wire.ts";
-import { call } from "../../net/grpc/serving.ts";
+} from "../../src/cli/shared/certificates.ts";
+import { clientFilesIn } from "../../src/base/config/tls.ts";
+import { openTls } from "../../src/net/grpc/client/client-socket.ts";
+import { GrpcClient } from "../../src/net/grpc/client/client.ts";
+import { TlsCredentials } from "../../src/net/grpc/tls/tls-credentials.ts";
+import { services } from "../../src/net/wire/definition.ts";
+import type { ServerStatus } from "../../src/net/wire/wire.ts";
+import { call } from "../net/grpc/serving.ts";
 import { Deployment, leaderAmong } from "./deployment.ts";
 import { waitFor } from "./waiting.ts";
 
