@@ -32,7 +32,7 @@ interface Library {
 
 /** Serves the code of a checkout. Prints its port, and then, for each line of input, its CPU time in µs. */
 async function serve(root: string): Promise<void> {
-  const files = ["server", "unary-method", "message"];
+  const files = ["server/server", "server/unary-method", "message"];
   const modules = await Promise.all(files.map((file) => import(`${root}/src/net/grpc/${file}.ts`)));
   const { GrpcServer, unary, frameMessage }: Library = Object.assign({}, ...modules);
   const answer = frameMessage(Buffer.alloc(10));
