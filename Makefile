@@ -25,7 +25,7 @@ ARCHIVES := $(PLATFORMS:%=dist/release/raftkv-$(VERSION)-%.tar.gz)
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help install build release run generate verify lint fix test mutants soak torture chaos differ upgrade numbers compare scale sweep ceiling cost conformance kubernetes npm clean
+.PHONY: help install build release run generate verify lint fix test mutants soak torture chaos differ upgrade compare scale sweep ceiling cost conformance kubernetes npm clean
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -98,9 +98,6 @@ upgrade: build dist/raftkv-08cada9 dist/raftkv-c2b57a4 dist/raftkv-aa9af30c ## U
 	$(BUN) tests/upgrade/upgrade.ts dist/raftkv-08cada9
 	$(BUN) tests/upgrade/upgrade.ts dist/raftkv-c2b57a4
 	$(BUN) tests/upgrade/upgrade.ts dist/raftkv-aa9af30c
-
-numbers: build ## Measure failover, restart and other numbers, for twenty minutes
-	$(BUN) tests/bench/numbers.ts
 
 compare: build ## Measure RaftKV beside etcd, for ten minutes; needs Go, and root for a private network
 	$(PYTHON) tests/bench/compare/compare.py dist/raftkv --memory --api etcd $(ARGS)

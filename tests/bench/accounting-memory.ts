@@ -9,7 +9,7 @@ import type { Authenticator } from "../../src/auth/identity.ts";
 import type { ServerCall } from "../../src/net/grpc/server/server-call.ts";
 import { STATUS } from "../../src/net/grpc/status.ts";
 import { MAX_SECONDS } from "../../src/net/wire/arguments.ts";
-import type { NumberRow } from "./number-table.ts";
+import type { GoalResult } from "./scale-table.ts";
 import { CallRecord } from "../../src/net/grpc/server/call-record.ts";
 
 const CLIENTS = 10_000;
@@ -80,7 +80,7 @@ for (let index = 0; index < PREFIXES; index++) {
 }
 
 const counted = accounting.read(MAX_SECONDS).tables.total.calls;
-const row: NumberRow = {
+const row: GoalResult = {
   what: "heap of the accounting, with 10,000 clients and a million distinct prefixes",
   goal: `≤ ${BOUND_MB} MB`,
   measured: `${grownMb.toFixed(1)} MB, with ${counted} calls in the last ${MAX_SECONDS} s`,

@@ -1,6 +1,5 @@
-/** CPU time, memory and disk space of processes, from /proc. */
-import { readdirSync, readFileSync, statSync } from "node:fs";
-import { join } from "node:path";
+/** CPU time and memory of processes, from /proc. */
+import { readFileSync } from "node:fs";
 
 const CLOCK_TICKS_PER_SECOND = 100;
 
@@ -13,10 +12,4 @@ export function cpuSeconds(pid: number): number {
 export function rssMegabytes(pid: number): number {
   const line = /VmRSS:\s+(\d+) kB/.exec(readFileSync(`/proc/${pid}/status`, "utf8"));
   return Number(line?.[1]) / 1024;
-}
-
-/** Returns the size of the files in the directory, without subdirectories. */
-export function directoryBytes(directory: string): number {
-  const sizes = readdirSync(directory).map((name) => statSync(join(directory, name)).size);
-  return sizes.reduce((sum, size) => sum + size, 0);
 }

@@ -89,3 +89,15 @@ function aligned(rows: readonly (readonly string[])[]): string {
   const lines = rows.map((row) => row.map((cell, column) => cell.padEnd(width(column))).join("  "));
   return lines.map((line) => `${line.trimEnd()}\n`).join("");
 }
+
+/** A figure of RaftKV with its bound, as scale/goals.go prints it. */
+export interface GoalResult {
+  readonly what: string;
+  readonly goal: string;
+  readonly measured: string;
+  readonly isMet: boolean;
+}
+
+export function goalLine({ what, goal, measured, isMet }: GoalResult): string {
+  return `${isMet ? "ok  " : "MISS"}  ${what}: ${measured} (goal ${goal})\n`;
+}

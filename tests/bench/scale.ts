@@ -28,8 +28,13 @@ import { createInterface } from "node:readline";
 import { Readable } from "node:stream";
 import { EXECUTABLE } from "../harness/deployment.ts";
 import { TOOLS } from "../conformance/cases.ts";
-import { NumberTable, type NumberRow } from "./number-table.ts";
-import { scaleTable, type ProgramResults, type StepResult } from "./scale-table.ts";
+import {
+  goalLine,
+  scaleTable,
+  type GoalResult,
+  type ProgramResults,
+  type StepResult,
+} from "./scale-table.ts";
 
 const PROGRAMS = ["etcd", "raftkv"] as const;
 type Program = (typeof PROGRAMS)[number];
@@ -49,13 +54,12 @@ if (Bun.which("go") === null) fail("make scale needs Go: https://go.dev/dl/");
 const scale = await build("scale", "scale");
 if (flags.includes("-sweep")) process.exit(await sweep());
 const results: ProgramResults[] = [];
-const goals: NumberRow[] = [];
+const goals: GoalResult[] = [];
 for (let run = 0; run < runs; run++)
   for (const program of programs) results.unshift({ program, steps: await measure(program) });
 if (!isJson) {
   if (results.some(({ steps }) => steps.length > 0)) process.stdout.write(`\n${scaleTable(results)}\n`);
-  const table = new NumberTable();
-  for (const goal of goals) table.add(goal);
+  for (const goal of goals) process.stdout.write(goalLine(goal));
 }
 if (goals.some(({ isMet }) => !isMet)) process.exitCode = 1;
 
@@ -125,7 +129,7 @@ async function measure(program: Program): Promise<readonly StepResult[]> {
   const { output, exited } = await startScale([...tools, ...flags], executable);
   const steps: StepResult[] = [];
   for await (const line of createInterface({ input: Readable.from(output) })) {
-    const result = JSON.parse(line) as StepResult | NumberRow;
+    const result = JSON.parse(line) as StepResult | GoalResult;
     if ("goal" in result) goals.push(result);
     else steps.push(result);
     if (isJson) process.stdout.write(`${JSON.stringify({ Program: program, ...result })}\n`);

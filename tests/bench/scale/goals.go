@@ -15,7 +15,7 @@ import (
 	etcd "go.etcd.io/etcd/client/v3"
 )
 
-// goal is a figure of RaftKV with its bound. ../number-table.ts prints it.
+// goal is a figure of RaftKV with its bound. ../scale-table.ts prints it.
 type goal struct {
 	What     string `json:"what"`
 	Goal     string `json:"goal"`
