@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { CALLS, KINDS } from "../../src/auth/call-rights.ts";
 import { bytes, failure, prefix, type CallSettings, type EtcdApi, type Response } from "./etcd-api.ts";
-import { EtcdCluster, IS_ETCD } from "./etcd-cluster.ts";
+import { EtcdCluster, IS_ETCD, onlyRaftKv } from "./etcd-cluster.ts";
 
 setDefaultTimeout(300_000);
 
@@ -404,7 +404,7 @@ describe("while authentication is enabled", () => {
     );
   });
 
-  describe.skipIf(IS_ETCD)("unlike in etcd", () => {
+  onlyRaftKv.describe("unlike in etcd", () => {
     const reader = { name: "dan", role: "dan" };
 
     beforeAll(async () => {

@@ -5,7 +5,7 @@ import type { PeerRequest } from "../../src/engine/node/peer-message.ts";
 import { PeerTransport } from "../../src/net/peer-transport.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { bytes, failure } from "./etcd-api.ts";
-import { EtcdCluster, IS_ETCD } from "./etcd-cluster.ts";
+import { EtcdCluster, IS_ETCD, onlyRaftKv } from "./etcd-cluster.ts";
 
 setDefaultTimeout(300_000);
 
@@ -122,7 +122,7 @@ test("a member that has not started has peer URLs, which can change, but no name
   await client.call("Cluster/MemberRemove", { ID });
 });
 
-test.skipIf(IS_ETCD)("a server at the address of two members answers only for itself", async () => {
+onlyRaftKv.test("a server at the address of two members answers only for itself", async () => {
   // Requests of a past term are answered, and change nothing.
   const [term, leaderId] = [1, 2];
   await waitFor("term 1 is over", async () => {
@@ -162,14 +162,14 @@ test.skipIf(IS_ETCD)("a server at the address of two members answers only for it
   transport.close();
 });
 
-test.skipIf(IS_ETCD)("a member cannot move to another name of another member's address", async () => {
+onlyRaftKv.test("a member cannot move to another name of another member's address", async () => {
   const peerURLs = [`http://localhost:${cluster.deployment.basePort}`];
   expect(await failure(cluster.client().call("Cluster/MemberUpdate", { ID: 2, peerURLs }))).toBe(
     "9 etcdserver: Peer URLs already exists",
   );
 });
 
-test.skipIf(IS_ETCD)("any server moves the leadership, and removes a member", async () => {
+onlyRaftKv.test("any server moves the leadership, and removes a member", async () => {
   const client = cluster.client(0);
   for (const target of [1, 2, 0]) {
     expect((await client.call("Maintenance/MoveLeader", { targetID: target + 1 })).header).toBeNull();

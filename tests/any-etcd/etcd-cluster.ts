@@ -1,11 +1,13 @@
 import type { ServerStatus } from "../../src/net/wire/wire.ts";
 import { bootstrapFlags, Deployment } from "../harness/deployment.ts";
 import { waitFor } from "../harness/waiting.ts";
+import { needs } from "../needs.ts";
 import { EtcdApi } from "./etcd-api.ts";
 
 /** Set it to "host:port" of an etcd, and the tests that need no other server judge etcd instead of RaftKV. */
 const ETCD = process.env["ETCD"];
 export const IS_ETCD = ETCD !== undefined;
+export const onlyRaftKv = needs("RaftKV", !IS_ETCD);
 
 /** These tests do not repeat a call that an election has interrupted, so a busy machine must not cause one. */
 const STABLE_LEADER = `

@@ -7,7 +7,7 @@ import { serverProblems } from "../../src/client/problems.ts";
 import { serverStatus } from "../cli/fake-server.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { bytes } from "./etcd-api.ts";
-import { EtcdCluster, IS_ETCD } from "./etcd-cluster.ts";
+import { EtcdCluster, IS_ETCD, onlyRaftKv } from "./etcd-cluster.ts";
 
 setDefaultTimeout(300_000);
 
@@ -96,7 +96,7 @@ test("etcd's dashboards and alerts find their metrics", async () => {
   expect(values.get(`grpc_server_handling_seconds_count{${call}}`)).toBe(1);
 });
 
-test.skipIf(IS_ETCD)("etcd's alerts see no calls between servers, and no waits for a lock", async () => {
+onlyRaftKv.test("etcd's alerts see no calls between servers, and no waits for a lock", async () => {
   await cluster.client().call("Lock/Lock", { name: bytes("lock") });
   const series = (await Promise.all([0, 1, 2].map((id) => metrics(id)))).flatMap((all) =>
     all.keys().toArray(),
@@ -173,7 +173,7 @@ test("a learner is healthy but not ready, and a member that cannot read is neith
   ]);
 });
 
-test.skipIf(IS_ETCD)("a value counts as traffic of clients and of servers", async () => {
+onlyRaftKv.test("a value counts as traffic of clients and of servers", async () => {
   const { id } = await cluster.leader();
   const client = cluster.client(id);
   const value = Buffer.alloc(500_000);
@@ -195,7 +195,7 @@ test.skipIf(IS_ETCD)("a value counts as traffic of clients and of servers", asyn
   expect(await copies(id, "etcd_network_client_grpc_sent_bytes_total")).toBe(1);
 });
 
-test.skipIf(IS_ETCD)("a message counts once, whatever its size", async () => {
+onlyRaftKv.test("a message counts once, whatever its size", async () => {
   const call = '{grpc_type="unary",grpc_service="etcdserverpb.KV",grpc_method="Range"}';
   for (const size of [1, 20_000, 500_000]) {
     await cluster.client().call("KV/Put", { key: bytes("sized"), value: Buffer.alloc(size) });
@@ -221,7 +221,7 @@ test("a compaction is timed", async () => {
   });
 });
 
-test.skipIf(IS_ETCD)("a leader counts its own election as a change of the leader", async () => {
+onlyRaftKv.test("a leader counts its own election as a change of the leader", async () => {
   const values = await metrics((await cluster.leader()).id);
   expect(values.get("etcd_server_leader_changes_seen_total")).toBeGreaterThan(0);
 });
@@ -278,7 +278,7 @@ test("properties that every object has are not paths", async () => {
   }
 });
 
-test.skipIf(IS_ETCD)("a server without a majority is alive, but not ready", async () => {
+onlyRaftKv.test("a server without a majority is alive, but not ready", async () => {
   const { id } = await cluster.leader();
   const others = [0, 1, 2].filter((other) => other !== id);
   const peer = `etcd_network_peer_sent_failures_total{To="${await hexIdOf(others[0] ?? 0)}"}`;

@@ -10,7 +10,7 @@ import { unary } from "../../src/net/grpc/server/unary-method.ts";
 import { jsonGateway } from "../../src/api/http/json-gateway.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { serverOptions } from "../net/grpc/serving.ts";
-import { EtcdCluster, IS_ETCD } from "./etcd-cluster.ts";
+import { EtcdCluster, IS_ETCD, onlyRaftKv } from "./etcd-cluster.ts";
 
 setDefaultTimeout(300_000);
 
@@ -117,7 +117,7 @@ test("the deepest transaction is answered", async () => {
   expect((await response.text()).match(/succeeded/g)).toHaveLength(128);
 });
 
-test.skipIf(IS_ETCD)("a second request is not dropped in silence", async () => {
+onlyRaftKv.test("a second request is not dropped in silence", async () => {
   const message = "Put takes one request, but the body has 2";
   expect(await call("kv/put", '{"key":"YQ=="}{"key":"Yg=="}')).toEqual([400, { code: 3, message }]);
 });
@@ -140,7 +140,7 @@ test("errors have the code and the text of etcd", async () => {
   expect((await post("kv/unknown", "{}")).status).toBe(404);
 });
 
-test.skipIf(IS_ETCD)("JSON that takes long to decode is refused", async () => {
+onlyRaftKv.test("JSON that takes long to decode is refused", async () => {
   const compare = Array.from({ length: 10_000 }, () => ({}));
   for (const [path, request, message] of [
     ["kv/range", '{"key":{"length":1}}', "key must be a single value"],
@@ -195,7 +195,7 @@ test("Status has the fields of etcd 3.7, and RangeStream has no route", async ()
   expect(await call("kv/rangestream")).toEqual([404, { code: 5, message: "Not Found" }]);
 });
 
-test.skipIf(IS_ETCD)("WebSockets are refused by name", async () => {
+onlyRaftKv.test("WebSockets are refused by name", async () => {
   const response = await fetch(`http://${cluster.addressOf(0)}/v3/watch`, {
     headers: { upgrade: "websocket" },
   });
@@ -253,7 +253,7 @@ test("I5: a stream takes several requests, and the ids of watches are exact", as
   ]);
 });
 
-test.skipIf(IS_ETCD)("a client that gives up over HTTP/2 does not get the lock", async () => {
+onlyRaftKv.test("a client that gives up over HTTP/2 does not get the lock", async () => {
   const name = base64("json/lock");
   const waiting = async (): Promise<unknown> => {
     const range = { key: base64("json/lock/"), range_end: base64("json/lock0"), count_only: true };
@@ -299,7 +299,7 @@ test.each(["lock/lock", "election/campaign"])("%s ends when an HTTP/1 client han
   await queueHas("1");
 });
 
-test.skipIf(IS_ETCD)("a put is answered although its client has closed the sending side", async () => {
+onlyRaftKv.test("a put is answered although its client has closed the sending side", async () => {
   const { socket, answer } = sendRaw("kv/put", { key: base64("json/half") });
   socket.end();
   expect(await answer).toStartWith("HTTP/1.1 200");
@@ -316,7 +316,7 @@ test("a lease is renewed once by each request", async () => {
   });
 });
 
-test.skipIf(IS_ETCD)("a website that somebody visits cannot call this machine", async () => {
+onlyRaftKv.test("a website that somebody visits cannot call this machine", async () => {
   const host = cluster.addressOf(0);
   for (const [headers, status] of [
     [{ origin: "http://example.com" }, 403],

@@ -4,7 +4,7 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { encodeText } from "../../src/base/text.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { bytes, failure, prefix, type EtcdApi, type Response } from "./etcd-api.ts";
-import { EtcdCluster, IS_ETCD } from "./etcd-cluster.ts";
+import { EtcdCluster, IS_ETCD, onlyRaftKv } from "./etcd-cluster.ts";
 
 setDefaultTimeout(300_000);
 
@@ -190,7 +190,7 @@ test("clients learn the members, their state, and that nothing is wrong", async 
   expect((await client.call("Maintenance/Alarm")).alarms).toEqual([]);
 });
 
-test.skipIf(IS_ETCD)("I1: the original API refuses to read a value that is not text", async () => {
+onlyRaftKv.test("I1: the original API refuses to read a value that is not text", async () => {
   const value = Buffer.from([0x61, 0xff]);
   await client.call("KV/Put", { key: bytes("binary"), value });
   const server = cluster.deployment.server(0);
@@ -206,38 +206,35 @@ test.skipIf(IS_ETCD)("I1: the original API refuses to read a value that is not t
   expect(await get()).toMatchObject({ code: "OK", value: encodeText("ä") });
 });
 
-test.skipIf(IS_ETCD)(
-  "without a leader, a member answers what it can, and the rest after a while",
-  async () => {
-    const { id } = await cluster.leader();
-    const client = cluster.client((id + 1) % 3);
-    await client.put("alone", "1");
-    const local = { key: bytes("alone"), serializable: true };
-    await waitFor("the server that will be left has the value", async () => {
-      return (await client.call("KV/Range", local)).kvs.length === 1;
-    });
-    await cluster.deployment.kill([id, (id + 2) % 3]);
-    await waitFor("the last server knows that it has no leader", async () => {
-      return String((await client.call("Maintenance/Status")).leader) === "0";
-    });
-    const startedAt = performance.now();
-    const late = Promise.all([
-      failure(client.put("alone", "2")),
-      failure(client.call("KV/Txn", { success: [putOf("alone")] })),
-      failure(client.call("KV/Range", { key: bytes("alone") })),
-    ]);
-    const compare = [{ key: bytes("alone"), target: "VALUE", value: bytes("1") }];
-    expect((await client.call("KV/Txn", { compare })).succeeded).toBe(true);
-    const success = [{ request_range: local }];
-    expect((await client.call("KV/Txn", { compare, success })).succeeded).toBe(true);
-    const { kvs } = await client.call("KV/Range", local);
-    expect(kvs[0]?.value.toString()).toBe("1");
-    expect((await client.call("Maintenance/Status")).errors).toEqual(["etcdserver: no leader"]);
-    expect(await late).toEqual([
-      "4 context deadline exceeded",
-      "4 context deadline exceeded",
-      "14 etcdserver: request timed out",
-    ]);
-    expect(performance.now() - startedAt).toBeGreaterThan(6900);
-  },
-);
+onlyRaftKv.test("without a leader, a member answers what it can, and the rest after a while", async () => {
+  const { id } = await cluster.leader();
+  const client = cluster.client((id + 1) % 3);
+  await client.put("alone", "1");
+  const local = { key: bytes("alone"), serializable: true };
+  await waitFor("the server that will be left has the value", async () => {
+    return (await client.call("KV/Range", local)).kvs.length === 1;
+  });
+  await cluster.deployment.kill([id, (id + 2) % 3]);
+  await waitFor("the last server knows that it has no leader", async () => {
+    return String((await client.call("Maintenance/Status")).leader) === "0";
+  });
+  const startedAt = performance.now();
+  const late = Promise.all([
+    failure(client.put("alone", "2")),
+    failure(client.call("KV/Txn", { success: [putOf("alone")] })),
+    failure(client.call("KV/Range", { key: bytes("alone") })),
+  ]);
+  const compare = [{ key: bytes("alone"), target: "VALUE", value: bytes("1") }];
+  expect((await client.call("KV/Txn", { compare })).succeeded).toBe(true);
+  const success = [{ request_range: local }];
+  expect((await client.call("KV/Txn", { compare, success })).succeeded).toBe(true);
+  const { kvs } = await client.call("KV/Range", local);
+  expect(kvs[0]?.value.toString()).toBe("1");
+  expect((await client.call("Maintenance/Status")).errors).toEqual(["etcdserver: no leader"]);
+  expect(await late).toEqual([
+    "4 context deadline exceeded",
+    "4 context deadline exceeded",
+    "14 etcdserver: request timed out",
+  ]);
+  expect(performance.now() - startedAt).toBeGreaterThan(6900);
+});

@@ -9,7 +9,7 @@ import { CALLS_AGAIN } from "../../src/api/etcd/locks/queue.ts";
 import { LinkProxy } from "../chaos/link-proxy.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { bytes, failure, prefix, type EtcdApi, type Response } from "./etcd-api.ts";
-import { EtcdCluster, IS_ETCD } from "./etcd-cluster.ts";
+import { EtcdCluster, onlyRaftKv } from "./etcd-cluster.ts";
 
 setDefaultTimeout(300_000);
 
@@ -118,7 +118,7 @@ test("a client whose lease ends does not get the lock", async () => {
   expect(await failure(client.call("Lock/Unlock"))).toContain("2 etcdserver: key is not provided");
 });
 
-test.skipIf(IS_ETCD)("a client keeps its place while its frontend has no connection", async () => {
+onlyRaftKv.test("a client keeps its place while its frontend has no connection", async () => {
   const holder = await lock("relayed", await grant());
   const [direct, relayed] = [await grant(), await grant()];
   const link = await LinkProxy.to(cluster.deployment.basePort);

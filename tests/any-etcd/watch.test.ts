@@ -1,7 +1,7 @@
 /** The service Watch. With ETCD=host:port, the tests judge a real etcd. */
 import { afterAll, beforeAll, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
 import { bytes, failure, prefix, type EtcdApi } from "./etcd-api.ts";
-import { EtcdCluster, IS_ETCD } from "./etcd-cluster.ts";
+import { EtcdCluster, onlyRaftKv } from "./etcd-cluster.ts";
 
 setDefaultTimeout(300_000);
 
@@ -257,7 +257,7 @@ test("a large response comes in parts if the client allows it", async () => {
 });
 
 // The last test: it leaves the cluster without a leader.
-test.skipIf(IS_ETCD)("a server without the others ends the calls that require a leader", async () => {
+onlyRaftKv.test("a server without the others ends the calls that require a leader", async () => {
   const { id } = await cluster.leader();
   const left = cluster.client(id);
   const [strict, patient] = [left.watch({ hasleader: "true" }), left.watch()];

@@ -5,6 +5,7 @@ import { join } from "node:path";
 import { snapshotBytes } from "../engine/storage/sample-snapshot.ts";
 import { EtcdMembers } from "../harness/etcd-members.ts";
 import { waitFor } from "../harness/waiting.ts";
+import { needsProgram } from "../needs.ts";
 
 setDefaultTimeout(300_000);
 
@@ -144,7 +145,7 @@ test.each([
   });
 });
 
-test.if(Bun.which("openssl") !== null)(
+needsProgram("openssl").test(
   "members recognise each other by certificates without an extended key usage",
   async () => {
     await using members = await EtcdMembers.create("https");

@@ -10,6 +10,7 @@ import { EtcdMembers } from "../harness/etcd-members.ts";
 import { issue, revocationList, type Issued } from "../harness/issued-certificates.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
+import { needs } from "../needs.ts";
 
 setDefaultTimeout(120_000);
 
@@ -272,7 +273,7 @@ test("a member that restarts at a new peer URL serves, and takes the update of t
   expect(list.members).toContainEqual(expect.objectContaining({ name: "m0", peerURLs }));
 });
 
-test.if(PROGRAM === undefined)(
+needs("RaftKV", PROGRAM === undefined).test(
   "settings that cannot take effect are refused at the start, with the remedy",
   async () => {
     await using members = await EtcdMembers.create("https");

@@ -1,4 +1,4 @@
-/** Mistakes of operators and faults of disks after which release 0.3 lost data. Most run only with RAFTKV_LONG_TESTS=1. */
+/** Mistakes of operators and faults of disks after which release 0.3 lost data. */
 import { chownSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { describe, expect, setDefaultTimeout, test } from "bun:test";
@@ -9,12 +9,11 @@ import { CAN_INJECT, failCalls } from "../harness/failing-disk.ts";
 import { ALL_KEYS, OperatedCluster, SPARE, type FileKind } from "../harness/operated-cluster.ts";
 import { CAN_MOUNT } from "../harness/small-disk.ts";
 import { waitFor } from "../harness/waiting.ts";
-import { RUNS_LONG_TESTS } from "../long-test.ts";
+import { longTest } from "../long-test.ts";
+import { needs } from "../needs.ts";
 
 setDefaultTimeout(300_000);
 
-const IS_SHORT = !RUNS_LONG_TESTS;
-const long = test.skipIf(IS_SHORT);
 const SIGNALS = ["SIGTERM", "SIGKILL"] as const;
 /** Two election timeouts and more. On a slow machine, a test may miss a fault in this time, but never fails for it. */
 const WATCH_MS = 4000;
@@ -72,7 +71,7 @@ function newest(cluster: OperatedCluster, n: number, kind: FileKind): string {
 }
 
 describe("nothing is deleted before its replacement is verified", () => {
-  long("three members write their deleted logs back", async () => {
+  longTest("three members write their deleted logs back", async () => {
     await using cluster = await OperatedCluster.create(3);
     await cluster.bootstrap();
     await write(cluster, 0);
@@ -98,21 +97,24 @@ describe("nothing is deleted before its replacement is verified", () => {
     await expectRecovery(cluster);
   });
 
-  test.skipIf(!CAN_MOUNT)("values that belong to another user are back after chown", async () => {
-    await using cluster = await OperatedCluster.create(1);
-    await fill(cluster);
-    await cluster.stop([0]);
-    const path = newest(cluster, 0, "values");
-    const values = readFileSync(path);
-    chownSync(path, 0, 0);
-    cluster.launch(0);
-    expect(await refusalOf(cluster, 0)).toMatch(/\.values.*(?:EACCES|permission denied)/i);
-    expect(readFileSync(path)).toEqual(values);
-    await cluster.volumes.restoreRights(cluster.volume(0));
-    await expectRecovery(cluster);
-  });
+  needs("the right to mount", CAN_MOUNT).test(
+    "values that belong to another user are back after chown",
+    async () => {
+      await using cluster = await OperatedCluster.create(1);
+      await fill(cluster);
+      await cluster.stop([0]);
+      const path = newest(cluster, 0, "values");
+      const values = readFileSync(path);
+      chownSync(path, 0, 0);
+      cluster.launch(0);
+      expect(await refusalOf(cluster, 0)).toMatch(/\.values.*(?:EACCES|permission denied)/i);
+      expect(readFileSync(path)).toEqual(values);
+      await cluster.volumes.restoreRights(cluster.volume(0));
+      await expectRecovery(cluster);
+    },
+  );
 
-  test.skipIf(IS_SHORT || !CAN_INJECT)(
+  needs("strace and the right to mount", CAN_INJECT).longTest(
     "the values of a single member are back after seconds of EIO",
     async () => {
       await using cluster = await OperatedCluster.create(1);
@@ -128,7 +130,7 @@ describe("nothing is deleted before its replacement is verified", () => {
     },
   );
 
-  long.each(["its state file", "its state file and marks"])(
+  longTest.each(["its state file", "its state file and marks"])(
     "a member with zeros in %s supplies the last copy of values",
     async (what) => {
       await using cluster = await OperatedCluster.create(3);
@@ -153,7 +155,7 @@ describe("nothing is deleted before its replacement is verified", () => {
     },
   );
 
-  test.skipIf(IS_SHORT || !CAN_MOUNT)(
+  needs("the right to mount", CAN_MOUNT).longTest(
     "a member with a full disk rebuilds a keys file in its reserve",
     async () => {
       await using cluster = await OperatedCluster.create(3);
@@ -181,7 +183,7 @@ describe("a member knows whose files it has", () => {
     await expectRecovery(cluster);
   });
 
-  long("files from before a rejoin do not vote", async () => {
+  longTest("files from before a rejoin do not vote", async () => {
     await using cluster = await OperatedCluster.create(3);
     await cluster.bootstrap();
     await cluster.stop([1]);
@@ -197,7 +199,7 @@ describe("a member knows whose files it has", () => {
     await expectRecovery(cluster);
   });
 
-  long("a first member that lists only itself rejoins, and serves no second cluster", async () => {
+  longTest("a first member that lists only itself rejoins, and serves no second cluster", async () => {
     await using cluster = await OperatedCluster.create(3);
     await cluster.bootstrapOneByOne();
     await write(cluster, 0);
@@ -207,7 +209,7 @@ describe("a member knows whose files it has", () => {
     await expectRecovery(cluster);
   });
 
-  long("a copy that starts first at another peer URL does not displace the member", async () => {
+  longTest("a copy that starts first at another peer URL does not displace the member", async () => {
     await using cluster = await OperatedCluster.create(3);
     await fill(cluster);
     await cluster.stop([2]);
@@ -223,7 +225,7 @@ describe("a member knows whose files it has", () => {
     );
   });
 
-  long("two members that swap their addresses refuse to start, or work", async () => {
+  longTest("two members that swap their addresses refuse to start, or work", async () => {
     await using cluster = await OperatedCluster.create(3);
     await fill(cluster);
     await cluster.stop([1, 2]);
@@ -239,21 +241,24 @@ describe("a member knows whose files it has", () => {
 });
 
 describe("a member that may have forgotten does not vote", () => {
-  long.each([...SIGNALS])("it abstains until it has the end of its log again, after %s", async (signal) => {
-    await using cluster = await OperatedCluster.create(3);
-    await cluster.bootstrap();
-    await cluster.stop([2]);
-    await write(cluster, 0);
-    await cluster.stop([0, 1], signal);
-    zeroBlock(newest(cluster, 1, "log"), "last");
-    // The second start must still know of the loss.
-    for (let start = 0; start < 2; start++) {
-      for (const n of [1, 2]) cluster.launch(n);
-      await expectNoWrongAnswer(cluster, [1, 2]);
-      await cluster.stop([1, 2], "SIGKILL");
-    }
-    await expectRecovery(cluster);
-  });
+  longTest.each([...SIGNALS])(
+    "it abstains until it has the end of its log again, after %s",
+    async (signal) => {
+      await using cluster = await OperatedCluster.create(3);
+      await cluster.bootstrap();
+      await cluster.stop([2]);
+      await write(cluster, 0);
+      await cluster.stop([0, 1], signal);
+      zeroBlock(newest(cluster, 1, "log"), "last");
+      // The second start must still know of the loss.
+      for (let start = 0; start < 2; start++) {
+        for (const n of [1, 2]) cluster.launch(n);
+        await expectNoWrongAnswer(cluster, [1, 2]);
+        await cluster.stop([1, 2], "SIGKILL");
+      }
+      await expectRecovery(cluster);
+    },
+  );
 
   test.each([...SIGNALS])(
     "a single member names the flag that accepts a lost end, after %s",
@@ -273,7 +278,7 @@ describe("a member that may have forgotten does not vote", () => {
     },
   );
 
-  long("a rejoin does not make the cluster wait for an election timeout", async () => {
+  longTest("a rejoin does not make the cluster wait for an election timeout", async () => {
     await using cluster = await OperatedCluster.create(3);
     await fill(cluster);
     // With this timeout, no member would campaign by itself while the test waits.
@@ -290,7 +295,7 @@ describe("a member that may have forgotten does not vote", () => {
   });
 });
 
-long("a member that waits for its rebuild gives its files to no caller without a login", async () => {
+longTest("a member that waits for its rebuild gives its files to no caller without a login", async () => {
   await using cluster = await OperatedCluster.create(3);
   await fill(cluster);
   const clusterId = (await waitFor("m0 responds", () => cluster.status(0))).clusterId;

@@ -1,10 +1,11 @@
 /** The setting for weak certificates reaches every kind of process. */
-import { setDefaultTimeout, test } from "bun:test";
+import { setDefaultTimeout } from "bun:test";
 import { $ } from "bun";
 import { HAS_OPENSSL, issueChain } from "../net/grpc/tls/openssl-chains.ts";
 import { Deployment, EXECUTABLE } from "../harness/deployment.ts";
 import { EtcdMembers } from "../harness/etcd-members.ts";
 import { waitFor } from "../harness/waiting.ts";
+import { needs } from "../needs.ts";
 
 setDefaultTimeout(120_000);
 
@@ -16,7 +17,7 @@ function run(directory: string, address: string, ...args: readonly string[]): Pr
   return $`${EXECUTABLE} ${args} --address ${address} --tls ${directory} --timeout 60 2>&1`.nothrow().text();
 }
 
-test.skipIf(!HAS_OPENSSL)(
+needs("OpenSSL 3", HAS_OPENSSL).test(
   "members with etcd's flags and commands accept SHA-1 only with the flag",
   async () => {
     await using members = await EtcdMembers.create("https");
@@ -39,7 +40,7 @@ test.skipIf(!HAS_OPENSSL)(
   },
 );
 
-test.skipIf(!HAS_OPENSSL).each([
+needs("OpenSSL 3", HAS_OPENSSL).test.each([
   ["config.ini", "[TLS]\nallow_weak_certificates = true\n", []],
   ["the flag", "", [ALLOW]],
 ])("a frontend, its member and its backup accept SHA-1 with %s", async (_, settings, flags) => {

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { join } from "node:path";
+import { needsProgram } from "../needs.ts";
 
 const SOURCE = join(import.meta.dir, "../../src");
 const RULES = join(SOURCE, "release/alerts.yaml");
@@ -21,7 +22,7 @@ test("every metric of the alert rules is declared, and every alert has a case", 
   expect(rules.filter(({ alert }) => !cases.includes(`"${alert}"`))).toEqual([]);
 });
 
-test.skipIf(process.env["RAFTKV_LONG_TESTS"] === undefined || Bun.which("promtool") === null).each([
+needsProgram("promtool").longTest.each([
   ["check", RULES],
   ["test", CASES],
 ])("promtool %s rules succeeds", (command, path) => {

@@ -14,6 +14,7 @@ import { killAll } from "./kill-all.ts";
 import { Ledger } from "./ledger.ts";
 import { CAN_MOUNT } from "../harness/small-disk.ts";
 import { longTest } from "../long-test.ts";
+import { needs } from "../needs.ts";
 
 setDefaultTimeout(300_000);
 
@@ -34,9 +35,12 @@ longTest("P3, P4, P7: a server with a damaged file rebuilds it, and catches up",
   expect(await damageFiles(3, new Random(3))).toMatchObject({ rounds: 3, errors: [] });
 });
 
-test.skipIf(!CAN_MOUNT)("P6: servers with full disks refuse puts, serve reads, and recover", async () => {
-  expect(await fillDisks(1, new Random(4))).toMatchObject({ rounds: 1, errors: [] });
-});
+needs("the right to mount", CAN_MOUNT).test(
+  "P6: servers with full disks refuse puts, serve reads, and recover",
+  async () => {
+    expect(await fillDisks(1, new Random(4))).toMatchObject({ rounds: 1, errors: [] });
+  },
+);
 
 test("P3: a server whose log has lost its last records gets them again", async () => {
   const cluster = await Deployment.create(PATIENT);

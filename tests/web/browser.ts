@@ -1,7 +1,8 @@
 /** Drives the Chromium of this machine: the executable in CHROMIUM, or else one on PATH. */
-import { afterAll, expect, test } from "bun:test";
+import { afterAll, expect } from "bun:test";
 import { join } from "node:path";
 import type { Browser, BrowserContextOptions, Page } from "playwright-core";
+import { needs } from "../needs.ts";
 
 const CHROMIUM =
   process.env["CHROMIUM"] ??
@@ -22,19 +23,14 @@ type PageTest = (page: Page, errors: string[]) => Promise<void>;
 
 type BrowserTest = (name: string, run: PageTest, options?: BrowserContextOptions) => void;
 
-/**
- * Returns functions that declare tests with a new page each. The tests of a file share one browser. `make test` runs the quick
- * tests, and `make conformance` the long ones, too.
- */
-export function browserTests(): { readonly quickTest: BrowserTest; readonly longTest: BrowserTest } {
-  if (CHROMIUM === null) process.stderr.write("Skipping browser tests: install Chromium, or set CHROMIUM.\n");
+/** Returns a function that declares long tests with a new page each. The tests of a file share one browser. */
+export function browserTests(): BrowserTest {
   let browser: Promise<Browser> | null = null;
   afterAll(async () => (await browser)?.close(), DEADLINE_MS);
-  const quickTest: BrowserTest = (name, run, options = {}) => {
+  return (name, run, options = {}) => {
     const body = async (): Promise<void> => inNewPage(await (browser ??= launch()), run, options);
-    test.skipIf(CHROMIUM === null)(name, body, TEST_TIMEOUT_MS);
+    needs("Chromium", CHROMIUM !== null).longTest(name, body, TEST_TIMEOUT_MS);
   };
-  return { quickTest, longTest: process.env["RAFTKV_LONG_TESTS"] === "1" ? quickTest : () => {} };
 }
 
 async function launch(): Promise<Browser> {

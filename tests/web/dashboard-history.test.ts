@@ -5,7 +5,7 @@ import { waitFor } from "../harness/waiting.ts";
 import { browserTests } from "./browser.ts";
 import { button, deploy, forgetFailedRequests, hasValue, inspect, region, shows } from "./dashboard-page.ts";
 
-const { longTest } = browserTests();
+const longTest = browserTests();
 
 const config = (replicas: number): string => `{\n  "title": "<i>API</i>",\n  "replicas": ${replicas}\n}`;
 

@@ -3,7 +3,7 @@ import { bytes, prefix } from "../any-etcd/etcd-api.ts";
 import { browserTests } from "./browser.ts";
 import { button, deploy, forgetFailedRequests, inspect, region, shows } from "./dashboard-page.ts";
 
-const { longTest } = browserTests();
+const longTest = browserTests();
 
 const HOSTILE = "/<img src=x onerror=alert(1)>/";
 

@@ -5,7 +5,7 @@ import { processesIn } from "../harness/processes.ts";
 import { browserTests, firstPaintMs } from "./browser.ts";
 import { deploy, shows } from "./dashboard-page.ts";
 
-const { longTest } = browserTests();
+const longTest = browserTests();
 
 const POLLS_PER_HOUR = 1800;
 

@@ -11,7 +11,7 @@ import {
   shows,
 } from "./dashboard-page.ts";
 
-const { longTest } = browserTests();
+const longTest = browserTests();
 
 const HOSTILE = "<img src=x>";
 

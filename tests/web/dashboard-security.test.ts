@@ -9,7 +9,7 @@ import { bytes, prefix } from "../any-etcd/etcd-api.ts";
 import { browserTests } from "./browser.ts";
 import { button, deploy, forgetFailedRequests, inspect, region, shows } from "./dashboard-page.ts";
 
-const { longTest } = browserTests();
+const longTest = browserTests();
 
 async function logIn(page: Page, user: string, password = `${user}'s password`): Promise<void> {
   if (await page.getByRole("dialog").isHidden()) await button(page, "Log in").click();

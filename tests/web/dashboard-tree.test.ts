@@ -3,7 +3,7 @@ import { bytes } from "../any-etcd/etcd-api.ts";
 import { browserTests } from "./browser.ts";
 import { button, deploy, hasValue, inspect, region, shows } from "./dashboard-page.ts";
 
-const { longTest } = browserTests();
+const longTest = browserTests();
 
 longTest(
   "a link opens a key in the tree, back and forward work, and folders follow changes",

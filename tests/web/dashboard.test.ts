@@ -13,9 +13,9 @@ import {
   shows,
 } from "./dashboard-page.ts";
 
-const { quickTest, longTest } = browserTests();
+const longTest = browserTests();
 
-quickTest(
+longTest(
   "the leader is killed from the page, a new one appears, and a watching client sees an edit",
   async (page) => {
     await using site = await deploy(3);

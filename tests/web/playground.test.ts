@@ -6,7 +6,7 @@ import { Deployment, EXECUTABLE } from "../harness/deployment.ts";
 import { browserTests, firstPaintMs } from "./browser.ts";
 import { inspect } from "./dashboard-page.ts";
 
-const { quickTest, longTest } = browserTests();
+const longTest = browserTests();
 
 /** With reduced motion the page starts paused and steps take no time, so a test does not depend on the clock. */
 const STILL = { reducedMotion: "reduce" } as const;
@@ -58,7 +58,7 @@ async function tabTo(page: Page, role: "button" | "checkbox", name: RegExp): Pro
   expect(await focused.count()).toBe(1);
 }
 
-quickTest(
+longTest(
   "the playground plays a simulated run, a live cluster that loses its leader, and a scenario",
   async (page) => {
     await using child = await openSimulation(

@@ -186,23 +186,25 @@ describe.each(["member", "frontend"])("G6: at a %s", (target) => {
     );
   });
 
-  test.if(target === "frontend").each([
-    ["range", '15,"message":"'],
-    ["deleterange", '14,"message":"the write has taken effect, but '],
-  ])("a JSON %s that has begun names the key, and stays an incomplete transfer", async (path, error) => {
-    const body = JSON.stringify({
-      key: btoa("k"),
-      range_end: btoa("l"),
-      prev_kv: path === "range" ? undefined : true,
+  if (target === "frontend") {
+    test.each([
+      ["range", '15,"message":"'],
+      ["deleterange", '14,"message":"the write has taken effect, but '],
+    ])("a JSON %s that has begun names the key, and stays an incomplete transfer", async (path, error) => {
+      const body = JSON.stringify({
+        key: btoa("k"),
+        range_end: btoa("l"),
+        prev_kv: path === "range" ? undefined : true,
+      });
+      const socket = connect(Number(address.split(":")[1]), "127.0.0.1");
+      socket.write(
+        `POST /v3/kv/${path} HTTP/1.1\r\nhost: ${address}\r\nconnection: close\r\ncontent-length: ${body.length}\r\n\r\n${body}`,
+      );
+      const end = (await text(socket)).slice(-600);
+      expect(end).toContain(`\n{"error":{"code":${error}the value of key \\"k9\\"`);
+      expect(end).toEndWith("}}\n\r\n");
     });
-    const socket = connect(Number(address.split(":")[1]), "127.0.0.1");
-    socket.write(
-      `POST /v3/kv/${path} HTTP/1.1\r\nhost: ${address}\r\nconnection: close\r\ncontent-length: ${body.length}\r\n\r\n${body}`,
-    );
-    const end = (await text(socket)).slice(-600);
-    expect(end).toContain(`\n{"error":{"code":${error}the value of key \\"k9\\"`);
-    expect(end).toEndWith("}}\n\r\n");
-  });
+  }
 
   test("a Range of grpc-go ends so that etcd's client repeats it, and then names the key", async () => {
     expect(await callAsGo(RPC.KV.Range.path, ALL_KEYS)).toMatch(/^1[45] /);

@@ -16,12 +16,12 @@ import { Random } from "../../../src/base/random.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
 import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
 import { chunksOf } from "../objects/store-contract.ts";
+import { testSeeds } from "../../long-test.ts";
 
 const MINUTE = 60_000;
 const HOUR = 60 * MINUTE;
 const YEAR = 8760 * HOUR;
 const KEEP_MS = 2 * HOUR;
-const SEEDS = Bun.env["RAFTKV_LONG_TESTS"] ? 200 : 8;
 
 /** An archive in virtual time, of a cluster whose entry N has the text "N" in its command. */
 class World {
@@ -265,7 +265,8 @@ function restorable(world: World, damaged: WeakSet<object>): ReadonlySet<number>
   );
 }
 
-test.each(Array.from({ length: SEEDS }, (_, seed) => seed))(
+testSeeds(
+  { quick: 8, all: 200 },
   "seed %d: no step of two agents that fail and die loses a state of the period",
   async (seed) => {
     const [world, random, damaged] = [new World(seed), new Random(seed, 1), new WeakSet<object>()];

@@ -1,5 +1,6 @@
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { runCommandLine } from "../../../src/cli/command-line.ts";
+import { needsProgram } from "../../needs.ts";
 
 /** Programs that print the choices for the command line in LINE. Without a terminal, zsh has no completion system. */
 const SHELLS = {
@@ -11,7 +12,7 @@ const SHELLS = {
 };
 
 for (const [shell, program] of Object.entries(SHELLS)) {
-  test.skipIf(Bun.which(shell) === null)(`${shell} completes commands, and the options of each`, async () => {
+  needsProgram(shell).test(`${shell} completes commands, and the options of each`, async () => {
     const result = await runCommandLine(["completion", shell]);
     const SCRIPT = result.kind === "done" ? String(result.output.stdout) : "";
     const choices = (typed: string) => {

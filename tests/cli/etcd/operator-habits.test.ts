@@ -1,17 +1,18 @@
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, setDefaultTimeout } from "bun:test";
 import { EXECUTABLE } from "../../harness/deployment.ts";
 import { EtcdMembers } from "../../harness/etcd-members.ts";
 import type { LoggedProcess } from "../../harness/processes.ts";
 import { waitFor } from "../../harness/waiting.ts";
-import { longTest, RUNS_LONG_TESTS } from "../../long-test.ts";
+import { longTest } from "../../long-test.ts";
 import { raftkv, spawnRaftkv } from "../raftkv-process.ts";
 import { temporaryDirectory } from "../temporary-directory.ts";
+import { needs } from "../../needs.ts";
 
 setDefaultTimeout(300_000);
 
 const PEER_LINE = "established TCP streaming connection with remote peer";
 const UNSHARE = ["unshare", "--net", "--map-root-user"];
-const HAS_NAMESPACES = RUNS_LONG_TESTS && Bun.spawnSync(["env", ...UNSHARE, "ip", "link"]).success;
+const HAS_NAMESPACES = Bun.spawnSync(["env", ...UNSHARE, "ip", "link"]).success;
 
 async function logged(member: LoggedProcess, text: string): Promise<void> {
   await waitFor(text, () => member.output().includes(text));
@@ -88,9 +89,11 @@ longTest("check names a connected client whose certificate expires, but only to 
   expect(asRoot.stdout).toContain("client alice");
 });
 
-test.skipIf(!HAS_NAMESPACES)("a frontend at the default address wins over ETCDCTL_ENDPOINTS", async () => {
-  await using directory = await temporaryDirectory();
-  const script = `
+needs("network namespaces", HAS_NAMESPACES).longTest(
+  "a frontend at the default address wins over ETCDCTL_ENDPOINTS",
+  async () => {
+    await using directory = await temporaryDirectory();
+    const script = `
     ip link set lo up; mkdir own; export ETCDCTL_ENDPOINTS=http://127.0.0.1:2379
     "$0" etcd >/dev/null 2>&1 & member=$!
     until "$0" put k member >/dev/null 2>&1; do sleep 0.1; done
@@ -101,15 +104,16 @@ test.skipIf(!HAS_NAMESPACES)("a frontend at the default address wins over ETCDCT
     kill $frontend; wait $frontend
     (cd own; "$0" get k)
     kill $member; wait`;
-  const { stdout, stderr } = await raftkv([EXECUTABLE], {
-    program: ["timeout", "240", ...UNSHARE, "sh", "-c", script],
-    cwd: directory.path,
-  });
-  expect(stdout).toBe("member\nfrontend\n");
-  expect(stderr).toMatch(
-    /^using .*\nignoring .* a frontend .*\nignoring .* has raft_state.*\n.*no frontend answers/,
-  );
-});
+    const { stdout, stderr } = await raftkv([EXECUTABLE], {
+      program: ["timeout", "240", ...UNSHARE, "sh", "-c", script],
+      cwd: directory.path,
+    });
+    expect(stdout).toBe("member\nfrontend\n");
+    expect(stderr).toMatch(
+      /^using .*\nignoring .* a frontend .*\nignoring .* has raft_state.*\n.*no frontend answers/,
+    );
+  },
+);
 
 longTest("ETCDCTL_USER without a password or a terminal asks for ETCDCTL_PASSWORD", async () => {
   await using members = await EtcdMembers.create();

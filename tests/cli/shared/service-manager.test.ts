@@ -11,6 +11,7 @@ import { workingDirectory } from "../working-directory.ts";
 import { temporaryDirectory } from "../temporary-directory.ts";
 import { notifySocket } from "../../harness/notify-socket.ts";
 import { waitFor } from "../../harness/waiting.ts";
+import { needs } from "../../needs.ts";
 
 test.each(["", "@"])("READY=1 reaches the socket %sPATH", async (prefix) => {
   await using directory = await temporaryDirectory();
@@ -43,7 +44,7 @@ test("the timeout is extended while etcd's data is read, during which no timer f
 // As with MemoryDenyWriteExecute=yes.
 for (const program of ["perl", "python3", "systemd-notify"]) {
   const path = Bun.which(program, { PATH: "/usr/bin:/bin" });
-  test.skipIf(path === null)(
+  needs(program, path !== null).test(
     `without a JIT, READY=1 is sent with ${program}, and the log warns`,
     async () => {
       const { directory, remove } = await workingDirectory();

@@ -14,7 +14,7 @@ import type { MemberId } from "../../../src/engine/raft/entry.ts";
 import type { Message } from "../../../src/sim/scenario/cluster.ts";
 import type { ManualServer } from "../../../src/sim/scenario/manual-server.ts";
 import { TestCluster } from "./test-cluster.ts";
-import { RUNS_LONG_TESTS } from "../../long-test.ts";
+import { longTest } from "../../long-test.ts";
 
 const ELECTION_TIMEOUT_MAX_TICKS = 8;
 const STEPS_PER_SERVER = 400;
@@ -218,44 +218,50 @@ function runSchedule(size: number, seed: number): TestCluster {
   return cluster;
 }
 
-for (const [size, seeds] of [
-  [3, RUNS_LONG_TESTS ? 200 : 70],
-  [5, RUNS_LONG_TESTS ? 100 : 30],
+for (const [size, seeds, declare] of [
+  [3, 70, test],
+  [5, 30, test],
+  [3, 200, longTest],
+  [5, 100, longTest],
 ] as const) {
-  test(`E1-R9, S1-S4, P6, P9, M1-M5, L1-L3, Raft figure 3: ${seeds} random schedules of ${size} servers violate no safety property, and converge`, () => {
-    let [leaders, committed, reads, fullLeaders] = [0, 0, 0, 0];
-    const happened = new Map<string, number>();
-    for (let seed = 1; seed <= seeds; seed += 1) {
-      const cluster = runSchedule(size, seed);
-      const { checker, servers } = cluster;
-      fullLeaders += cluster.fullLeaders;
-      leaders += checker.leaderCount;
-      committed += checker.committed.length;
-      for (const { readIndices } of servers) {
-        for (const readIndex of readIndices.values()) if (readIndex !== null) reads += 1;
+  declare(
+    `E1-R9, S1-S4, P6, P9, M1-M5, L1-L3, Raft figure 3: ${seeds} random schedules of ${size} servers violate no safety property, and converge`,
+    () => {
+      let [leaders, committed, reads, fullLeaders] = [0, 0, 0, 0];
+      const happened = new Map<string, number>();
+      for (let seed = 1; seed <= seeds; seed += 1) {
+        const cluster = runSchedule(size, seed);
+        const { checker, servers } = cluster;
+        fullLeaders += cluster.fullLeaders;
+        leaders += checker.leaderCount;
+        committed += checker.committed.length;
+        for (const { readIndices } of servers) {
+          for (const readIndex of readIndices.values()) if (readIndex !== null) reads += 1;
+        }
+        const events = servers.flatMap((server) => server.events);
+        for (const { kind, ...event } of events) {
+          const name = "reason" in event ? event.reason : kind;
+          happened.set(name, (happened.get(name) ?? 0) + 1);
+        }
       }
-      const events = servers.flatMap((server) => server.events);
-      for (const { kind, ...event } of events) {
-        const name = "reason" in event ? event.reason : kind;
-        happened.set(name, (happened.get(name) ?? 0) + 1);
-      }
-    }
-    // The schedules prove something only if enough happens in them.
-    expect(leaders).toBeGreaterThan(2 * seeds);
-    expect(committed).toBeGreaterThan(8 * seeds);
-    const count = (name: string): number => happened.get(name) ?? 0;
-    expect(count("truncated")).toBeGreaterThan(seeds / 10);
-    expect(count("compacted")).toBeGreaterThan(2 * seeds);
-    expect(count("installed")).toBeGreaterThan(seeds / 5);
-    expect(count("votesAgain")).toBeGreaterThan(seeds / 5);
-    expect(fullLeaders).toBeGreaterThan(seeds / 10);
-    expect(count("refused")).toBe(0);
-    expect(count("configurationChanged")).toBeGreaterThan(10 * seeds);
-    expect(count("removed")).toBeGreaterThan(seeds / 10);
-    expect(count("transferStarted")).toBeGreaterThan(seeds / 2);
-    expect(count("transferFailed")).toBeGreaterThan(seeds / 10);
-    expect(reads).toBeGreaterThan(5 * seeds);
-  }, 300_000);
+      // The schedules prove something only if enough happens in them.
+      expect(leaders).toBeGreaterThan(2 * seeds);
+      expect(committed).toBeGreaterThan(8 * seeds);
+      const count = (name: string): number => happened.get(name) ?? 0;
+      expect(count("truncated")).toBeGreaterThan(seeds / 10);
+      expect(count("compacted")).toBeGreaterThan(2 * seeds);
+      expect(count("installed")).toBeGreaterThan(seeds / 5);
+      expect(count("votesAgain")).toBeGreaterThan(seeds / 5);
+      expect(fullLeaders).toBeGreaterThan(seeds / 10);
+      expect(count("refused")).toBe(0);
+      expect(count("configurationChanged")).toBeGreaterThan(10 * seeds);
+      expect(count("removed")).toBeGreaterThan(seeds / 10);
+      expect(count("transferStarted")).toBeGreaterThan(seeds / 2);
+      expect(count("transferFailed")).toBeGreaterThan(seeds / 10);
+      expect(reads).toBeGreaterThan(5 * seeds);
+    },
+    300_000,
+  );
 }
 
 function pickOrNull<T>(random: Random, items: readonly T[]): T | null {

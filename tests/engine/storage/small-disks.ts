@@ -11,6 +11,7 @@ import { join } from "node:path";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import type { Place } from "./fs/both-file-systems.ts";
+import { needs } from "../../needs.ts";
 
 /** The size of each disk: a multiple of any page size. */
 export const CAPACITY_BYTES = 256 * 1024;
@@ -26,7 +27,7 @@ export function onSmallDisks(suite: (fresh: () => Promise<Place>) => void): void
       return { fs, directory: "/work" };
     });
   });
-  describe.if(mayMount())("a small tmpfs", () => {
+  needs("the right to mount", mayMount()).describe("a small tmpfs", () => {
     const mounted: string[] = [];
     afterAll(() => {
       for (const directory of mounted) unmount(directory);

@@ -8,6 +8,7 @@ import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { CAN_MOUNT, SmallDisk } from "../../harness/small-disk.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { patiently, Supervised } from "./supervised.ts";
+import { needs } from "../../needs.ts";
 
 setDefaultTimeout(300_000);
 
@@ -112,7 +113,7 @@ test("P6: StartRaft that fails after it began to erase the old files says that t
   expect((await supervised.pids()).size).toBe(0);
 });
 
-test.skipIf(!CAN_MOUNT)("P6: a real disk that is full keeps its cluster (needs root on Linux)", async () => {
+needs("the right to mount", CAN_MOUNT).test("P6: a real disk that is full keeps its cluster", async () => {
   const supervised = await Supervised.create();
   const disk = await SmallDisk.create(supervised.stateDirectory, 1);
   try {

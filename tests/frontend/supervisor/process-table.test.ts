@@ -1,6 +1,7 @@
 import { afterEach, expect, test } from "bun:test";
 import { parsePs, processName, ProcessTable } from "../../../src/frontend/supervisor/process-table.ts";
 import { waitFor } from "../../harness/waiting.ts";
+import { needs } from "../../needs.ts";
 
 const DIRECTORY = `/nowhere/raftkv-${process.pid}/raft_state`;
 const table = new ProcessTable(DIRECTORY);
@@ -85,7 +86,7 @@ test("the process of server i is called raftserver<i + 1>", () => {
   expect([0, 4].map(processName)).toEqual(["raftserver1", "raftserver5"]);
 });
 
-test.if(process.getuid?.() === 0)(
+needs("root", process.getuid?.() === 0).test(
   "F5: a process of another user is no server, whatever its command line",
   async () => {
     const options = { argv0: "raftserver1", uid: 65_534, cwd: "/", stdin: "pipe" } as const;

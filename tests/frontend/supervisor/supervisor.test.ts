@@ -12,6 +12,7 @@ import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { encodeStateFile } from "../../../src/engine/storage/state-file.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { patiently, Supervised } from "./supervised.ts";
+import { needs } from "../../needs.ts";
 
 setDefaultTimeout(300_000);
 
@@ -39,7 +40,7 @@ describe("StartRaft", () => {
     ]);
   });
 
-  test.if(process.platform === "linux")("passes SERVER_ENVIRONMENT to the servers", async () => {
+  needs("Linux", process.platform === "linux").test("passes SERVER_ENVIRONMENT to the servers", async () => {
     await using supervised = await Supervised.create();
     await (await supervised.supervisor()).startRaft(1);
     const environment = await readFile(`/proc/${await supervised.pid(0)}/environ`, "utf8");

@@ -1,11 +1,12 @@
 /** Real members, each with its own network address and a small disk. */
-import { describe, expect } from "bun:test";
+import { expect } from "bun:test";
 import { raftkv } from "../../cli/raftkv-process.ts";
 import { ManualCluster } from "../../harness/manual-cluster.ts";
 import { NetworkNamespaces, whyUnavailable } from "../../harness/network-namespaces.ts";
 import { CAN_MOUNT, SmallDisk } from "../../harness/small-disk.ts";
 import { waitFor } from "../../harness/waiting.ts";
-import { longTest, RUNS_LONG_TESTS } from "../../long-test.ts";
+import { longTest } from "../../long-test.ts";
+import { needs } from "../../needs.ts";
 
 const IDS = [0, 1, 2];
 const TOLERANCE_MS = 2000;
@@ -116,6 +117,9 @@ async function night(): Promise<void> {
     expect(found[at]?.timeMs).toBeWithin(fromMs - TOLERANCE_MS, toMs + TOLERANCE_MS);
 }
 
-describe.skipIf(!RUNS_LONG_TESTS || !CAN_MOUNT || whyUnavailable() !== null)("raftkv events", () => {
-  longTest("has each incident of a night once, in order, with its cause and time", night, 300_000);
-});
+needs("mounts and network namespaces", CAN_MOUNT && whyUnavailable() === null).describe(
+  "raftkv events",
+  () => {
+    longTest("has each incident of a night once, in order, with its cause and time", night, 300_000);
+  },
+);

@@ -5,7 +5,7 @@ import { statusEvents } from "../../../src/api/journal/journal-service.ts";
 import { mergeJournals } from "../../../src/api/journal/merge.ts";
 import type { Machine } from "../../../src/sim/lifecycle/machine.ts";
 import type { Site } from "../../../src/sim/lifecycle/site.ts";
-import { RUNS_LONG_TESTS } from "../../long-test.ts";
+import { testSeeds } from "../../long-test.ts";
 import { trueTimeMs } from "../../../src/sim/world/rpc/system.ts";
 import { atSite } from "./simulated-site.ts";
 
@@ -39,7 +39,8 @@ const addUser = (name: string) => request("Auth/UserAdd", [1, name], nested(3, [
 const kindsOf = (events: readonly { kind: string; cause: string }[]) =>
   events.map(({ kind, cause }) => `${kind} ${cause}`.trim());
 
-test.each(Array.from({ length: RUNS_LONG_TESTS ? 12 : 1 }, (_, seed) => seed))(
+testSeeds(
+  { quick: 1, all: 12 },
   "after a night and a restart of all members, each incident is there once, in order, with its cause and time (seed %d)",
   (seed) =>
     atSite(seed, async (site) => {

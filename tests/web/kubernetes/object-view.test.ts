@@ -3,7 +3,7 @@ import { bytes } from "../../any-etcd/etcd-api.ts";
 import { browserTests } from "../browser.ts";
 import { button, deploy, inspect, region, shows } from "../dashboard-page.ts";
 
-const { longTest } = browserTests();
+const longTest = browserTests();
 
 longTest("a Pod shows its fields, and a Secret shows its data only when asked", async (page) => {
   const values: Record<"pod" | "secret", string> = await Bun.file(`${import.meta.dir}/values.json`).json();

@@ -8,6 +8,7 @@ import { fileURLToPath } from "node:url";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { append, group, IDENTITY, puts, readServer, refusal, term } from "../sample-log.ts";
+import { needs } from "../../../needs.ts";
 
 const fs = new OsFileSystem();
 let directory = "";
@@ -83,7 +84,7 @@ test("locking a file with foreign content is an io error", async () => {
   expect((await refusal(fs.lock(`${directory}/not-a-lock`))).code).toBe("io");
 });
 
-test.if(nodeFs.existsSync("/dev/full"))(
+needs("/dev/full", nodeFs.existsSync("/dev/full")).test(
   "P6: writing to a full disk fails with diskFull and the reason",
   async () => {
     const file = await fs.openAppend("/dev/full");
@@ -116,7 +117,7 @@ test("200 entries in several segments are read back", async () => {
   expect((await readServer(fs, stateDir)).log.entries).toEqual(puts(1, 200, 1, 64));
 });
 
-test.if(process.platform === "linux")(
+needs("Linux", process.platform === "linux").test(
   "P6: without free file descriptors, writes wait and only a snapshot fails",
   async () => {
     const script = fileURLToPath(import.meta.resolve("./without-descriptors.ts"));

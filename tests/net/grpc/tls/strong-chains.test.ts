@@ -1,9 +1,10 @@
 import { X509Certificate } from "node:crypto";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { afterAll, describe, expect, spyOn, test } from "bun:test";
+import { afterAll, expect, spyOn, test } from "bun:test";
 import { verifiedChain, type Chain } from "../../../../src/net/grpc/tls/tls-chain.ts";
 import { HAS_OPENSSL, issueChain, type ChainProfile } from "./openssl-chains.ts";
+import { needs } from "../../../needs.ts";
 
 const directory = mkdtempSync(`${tmpdir()}/raftkv-strong-chains-`);
 afterAll(() => rmSync(directory, { recursive: true }));
@@ -22,7 +23,7 @@ function accepts(presented: Chain, trusted: Chain, libraryError: string | null =
   return typeof verifiedChain(presented, libraryError, { trusted, allowsWeak: false }, "client") !== "string";
 }
 
-describe.skipIf(!HAS_OPENSSL)("a chain that was found strong", () => {
+needs("OpenSSL 3", HAS_OPENSSL).describe("a chain that was found strong", () => {
   test("is not verified a second time", async () => {
     const { presented, trusted } = await issue();
     using verify = spyOn(X509Certificate.prototype, "verify");

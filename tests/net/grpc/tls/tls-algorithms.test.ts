@@ -1,12 +1,13 @@
 /** etcd 3.7.4 accepts and refuses the same chains as client certificates. */
 import { existsSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { afterAll, afterEach, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import type { CertificateFiles } from "../../../../src/base/config/tls.ts";
 import { closeAll } from "../serving.ts";
 import { curve, HAS_OPENSSL, issueChain, pss, rsa, type ChainProfile } from "./openssl-chains.ts";
 import { serveWith, verdictsOn } from "./verdicts.ts";
 import { longTest } from "../../../long-test.ts";
+import { needs } from "../../../needs.ts";
 
 setDefaultTimeout(120_000);
 
@@ -19,7 +20,7 @@ const SETTING = "--allow-weak-certificates";
 afterAll(() => rmSync(directory, { recursive: true }));
 afterEach(closeAll);
 
-describe.skipIf(!HAS_OPENSSL).each([
+needs("OpenSSL 3", HAS_OPENSSL).describe.each([
   ["that the TLS library verifies", "serverAuth,clientAuth"],
   ["with anyExtendedKeyUsage", "anyExtendedKeyUsage"],
 ])("a chain %s", (_title, usage) => {
@@ -98,7 +99,7 @@ async function request(
   return stdout.text();
 }
 
-describe.skipIf(!HAS_OPENSSL)("a port", () => {
+needs("OpenSSL 3", HAS_OPENSSL).describe("a port", () => {
   test.each(["-tls1_2", "-tls1_3"])(
     "offers no session that would outlast a client's certificates: %s",
     async (version) => {
