@@ -31,7 +31,7 @@ const PARTS: Readonly<Record<string, Part>> = {
   mutants: {
     what: "planted bugs that the simulator must find",
     minutes: 20,
-    command: [BUN, "tests/sim/mutant-campaign.ts", "--focused"],
+    command: [BUN, "tests/sim/mutant-campaign.ts", "--read-only"],
   },
   "crash-points": {
     what: "crashes of a server at every operation on its disk",

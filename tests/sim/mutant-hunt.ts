@@ -1,39 +1,53 @@
 import { resolve } from "node:path";
 import { z } from "zod";
-import type { Mutant } from "./mutants/mutant.ts";
+import type { Violation } from "../../src/sim/checks/violation.ts";
+import { simulate } from "../../src/sim/simulation.ts";
+import { focusedSettingsOf, type Mutant } from "./mutants/mutant.ts";
 
-const outcomeShape = z.union([
-  z.object({ found: z.literal(true), seeds: z.int(), property: z.string(), message: z.string() }),
-  z.object({ found: z.literal(false), seeds: z.int() }),
-]);
+const findingShape = z.object({ seed: z.int(), property: z.string(), message: z.string() });
 
-/** `seeds` is how many were simulated, from seed 1 on, including the one with the violation. */
-export type HuntOutcome = z.infer<typeof outcomeShape>;
+/** A seed, and what its run violates. */
+export type Finding = z.infer<typeof findingShape>;
 
-export interface HuntOptions {
-  readonly maxSeeds: number;
-  /** Whether to use the settings of the mutant's focus. */
-  readonly focused: boolean;
-}
+export type HuntOutcome =
+  | ({ readonly kind: "found" } & Finding)
+  | { readonly kind: "missed" }
+  /** Something failed, but not because of the bug. */
+  | { readonly kind: "invalid"; readonly reason: string };
 
-/** Simulates seeds with the mutant in a new process, until one violates a property. Rejects if the process fails. */
-export async function hunt({ name }: Mutant, { maxSeeds, focused }: HuntOptions): Promise<HuntOutcome> {
+/** The errors of a patch that no longer fits the names and types around it, or that cannot be loaded. */
+const BROKEN_PATCH = /ReferenceError|SyntaxError|BuildMessage|TypeError|is not defined|is not a function/;
+
+/** The results of runs without a bug. Many bugs share a focus and a seed. */
+const controls = new Map<string, Violation | null>();
+
+/** Simulates the seeds `first` to `last` with the bug, in a new process. A seed that fails must pass without the bug. */
+export function hunt(mutant: Mutant, first: number, last: number): HuntOutcome {
   const loader = resolve(import.meta.dir, "mutant-loader.ts");
   const run = resolve(import.meta.dir, "mutant-run.ts");
-  const child = Bun.spawn(
-    [process.execPath, "--preload", loader, run, String(maxSeeds), ...(focused ? ["focused"] : [])],
-    { env: { ...Bun.env, RAFTKV_MUTANT: name }, stdout: "pipe", stderr: "pipe" },
-  );
-  const [output, errors] = await Promise.all([child.stdout.text(), child.stderr.text(), child.exited]);
-  if (child.exitCode !== 0) throw new Error(`the hunt for ${name} ended with ${child.exitCode}: ${errors}`);
-  return outcomeShape.parse(JSON.parse(output));
+  const child = Bun.spawnSync([process.execPath, "--preload", loader, run, String(first), String(last)], {
+    // The process ends before the last tier of the JIT compiler pays off.
+    env: { ...Bun.env, RAFTKV_MUTANT: mutant.name, BUN_JSC_useFTLJIT: "0" },
+  });
+  if (!child.success) return { kind: "invalid", reason: `the process failed: ${child.stderr.toString()}` };
+  const finding = findingShape.nullable().parse(JSON.parse(child.stdout.toString()));
+  return finding === null ? { kind: "missed" } : judgeFinding(mutant, finding);
 }
 
-/** Calls `each` for all items, two at a time. */
-export async function twoAtATime<T>(all: readonly T[], each: (item: T) => Promise<void>): Promise<void> {
-  const queue = all.values();
-  const worker = async (): Promise<void> => {
-    for (const item of queue) await each(item);
-  };
-  await Promise.all([worker(), worker()]);
+/** Returns "found" only if the bug is the cause of the finding. */
+export function judgeFinding(mutant: Mutant, finding: Finding): HuntOutcome {
+  const { seed, message } = finding;
+  if (mutant.caughtBy === undefined && BROKEN_PATCH.test(message)) {
+    return { kind: "invalid", reason: `seed ${seed} shows a broken patch: ${message}` };
+  }
+  const control = violationWithoutBug(mutant, seed);
+  if (control === null) return { kind: "found", ...finding };
+  return { kind: "invalid", reason: `seed ${seed} also fails without the bug: ${control.message}` };
+}
+
+function violationWithoutBug(mutant: Mutant, seed: number): Violation | null {
+  const options = { seed, settings: focusedSettingsOf(mutant, seed) };
+  const key = JSON.stringify(options);
+  if (!controls.has(key)) controls.set(key, simulate(options).violation);
+  return controls.get(key) ?? null;
 }

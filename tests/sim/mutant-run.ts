@@ -1,30 +1,23 @@
 /**
- * Simulates seeds until one violates a property, and prints a HuntOutcome.
+ * Simulates seeds until one violates a property, and prints a Finding or null.
  *
- *   RAFTKV_MUTANT=<name> bun --preload ./tests/sim/mutant-loader.ts tests/sim/mutant-run.ts <max seeds> [focused]
+ *   RAFTKV_MUTANT=<name> bun --preload ./tests/sim/mutant-loader.ts tests/sim/mutant-run.ts <first seed> <last seed>
  */
-import { engineSettingsOf, lifecycleSettingsOf, settingsOf } from "../../src/sim/settings.ts";
 import { simulate } from "../../src/sim/simulation.ts";
-import type { HuntOutcome } from "./mutant-hunt.ts";
+import type { Finding } from "./mutant-hunt.ts";
 import { mutantNamed } from "./mutants/all.ts";
+import { focusedSettingsOf } from "./mutants/mutant.ts";
 
-const [maxSeeds, focused] = process.argv.slice(2);
 const mutant = mutantNamed(Bun.env["RAFTKV_MUTANT"] ?? "");
-const focus = focused === undefined ? {} : (mutant.focus ?? {});
-const drawFocused = focus.lifecycle ? lifecycleSettingsOf : engineSettingsOf;
-const draw = focused === undefined ? settingsOf : drawFocused;
 
-function run(max: number): HuntOutcome {
-  for (let seed = 1; seed <= max; seed += 1) {
-    const { violation } = simulate({ seed, settings: { ...draw(seed), ...focus } });
-    if (violation !== null) {
-      // The mutant uses a name that no longer exists in the source. That is a bug in the mutant.
-      if (violation.message.startsWith("ReferenceError")) return { found: false, seeds: seed };
-      if (!violation.message.includes(mutant.caughtBy ?? "")) continue;
-      return { found: true, seeds: seed, property: violation.property, message: violation.message };
+function run(first: number, last: number): Finding | null {
+  for (let seed = first; seed <= last; seed += 1) {
+    const { violation } = simulate({ seed, settings: focusedSettingsOf(mutant, seed) });
+    if (violation?.message.includes(mutant.caughtBy ?? "")) {
+      return { seed, property: violation.property, message: violation.message };
     }
   }
-  return { found: false, seeds: max };
+  return null;
 }
 
-process.stdout.write(JSON.stringify(run(Number(maxSeeds))));
+process.stdout.write(JSON.stringify(run(Number(process.argv[2]), Number(process.argv[3]))));

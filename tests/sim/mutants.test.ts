@@ -34,9 +34,7 @@ test("every planted bug has one place in the source and a unique name", async ()
 
 for (const name of QUICKLY_FOUND) {
   const mutant = mutantNamed(name);
-  test(`${mutant.rule}: the simulator finds the planted bug ${name}`, async () => {
-    const outcome = await hunt(mutant, { maxSeeds: MAX_SEEDS, focused: true });
-    expect(outcome).toMatchObject({ found: true });
-    expect(JSON.stringify(outcome), "the bug is found, not a fault of the loader").not.toContain("TypeError");
+  test(`${mutant.rule}: the simulator finds the planted bug ${name}`, () => {
+    expect(hunt(mutant, 1, MAX_SEEDS)).toMatchObject({ kind: "found" });
   });
 }

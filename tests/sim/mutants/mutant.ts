@@ -2,7 +2,7 @@
  * A planted bug, or mutant: a text in the source that is replaced when the module is loaded (mutant-loader.ts). The tests
  * hunt each one in a process of its own, to show that the simulator would find such a bug.
  */
-import type { SimulationSettings } from "../../../src/sim/settings.ts";
+import { engineSettingsOf, lifecycleSettingsOf, type SimulationSettings } from "../../../src/sim/settings.ts";
 
 export interface Patch {
   /** The path from the root of the repository. */
@@ -15,6 +15,8 @@ export interface Patch {
 export interface Mutant extends Patch {
   /** A unique name, for the command line. */
   readonly name: string;
+  /** A seed that finds the bug. mutant-campaign.ts writes it, in the line after the name. */
+  readonly seed?: number;
   /** The rule that it breaks; src/RULES.md lists the rules. */
   readonly rule: string;
   /** What the mutant does, in one sentence. */
@@ -23,8 +25,14 @@ export interface Mutant extends Patch {
   readonly also?: readonly Patch[];
   /** If the mutant tests one check: a text in its message. Other violations do not count. */
   readonly caughtBy?: string;
-  /** Settings under which the mutant is found soon. A focused hunt uses them instead of those that the seed draws. */
+  /** Settings under which the mutant is found soon. They replace those that the seed draws. */
   readonly focus?: Partial<SimulationSettings>;
+}
+
+/** Returns the settings with which a seed hunts the mutant. */
+export function focusedSettingsOf({ focus }: Mutant, seed: number): SimulationSettings {
+  const drawn = focus?.lifecycle ? lifecycleSettingsOf(seed) : engineSettingsOf(seed);
+  return { ...drawn, ...focus };
 }
 
 /** Returns the files that the mutant changes. */

@@ -147,6 +147,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "one-server-commits",
+    seed: 5,
     rule: "R1",
     what: "An entry is committed when a single server holds it.",
     file: "src/engine/raft/quorum.ts",
