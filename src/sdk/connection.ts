@@ -235,14 +235,16 @@ export class Connection {
   }
 
   #isOfCluster(
-    { header }: { readonly header?: { readonly cluster_id: bigint } | null },
+    { header }: { readonly header?: { readonly cluster_id: bigint | string } | null },
     endpoint: Endpoint,
   ): boolean {
-    if (!header?.cluster_id) return true;
-    this.#clusterId ??= header.cluster_id;
+    // Commands decode the id as a signed decimal, and the calls of this class as an unsigned bigint.
+    const clusterId = BigInt.asUintN(64, BigInt(header?.cluster_id ?? 0));
+    if (clusterId === 0n) return true;
+    this.#clusterId ??= clusterId;
     if (endpoint !== this.#verified && endpoint.continues === this.#clusterId.toString(16))
-      this.#clusterId = header.cluster_id;
-    this.#verified = header.cluster_id === this.#clusterId ? endpoint : null;
+      this.#clusterId = clusterId;
+    this.#verified = clusterId === this.#clusterId ? endpoint : null;
     return this.#verified !== null;
   }
 

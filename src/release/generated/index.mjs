@@ -4542,12 +4542,13 @@ class Connection {
     return this.#clusterId !== undefined && endpoint !== this.#verified;
   }
   #isOfCluster({ header }, endpoint) {
-    if (!header?.cluster_id)
+    const clusterId = BigInt.asUintN(64, BigInt(header?.cluster_id ?? 0));
+    if (clusterId === 0n)
       return true;
-    this.#clusterId ??= header.cluster_id;
+    this.#clusterId ??= clusterId;
     if (endpoint !== this.#verified && endpoint.continues === this.#clusterId.toString(16))
-      this.#clusterId = header.cluster_id;
-    this.#verified = header.cluster_id === this.#clusterId ? endpoint : null;
+      this.#clusterId = clusterId;
+    this.#verified = clusterId === this.#clusterId ? endpoint : null;
     return this.#verified !== null;
   }
   async#awaitScope(write, endpoint, budget) {
