@@ -20,6 +20,9 @@ VENV_STAMP := .venv/install.stamp
 SOURCES := $(shell find src proto) $(wildcard tests/scenarios/*.txt) package.json bun.lock tsconfig.json Makefile
 COMPILE := src/release/compile.sh $(BUN)
 
+# The releases that can be upgraded while they run, the oldest first.
+RELEASES := 08cada9 c2b57a4 aa9af30c afa4fc6c
+
 PLATFORMS := linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl darwin-x64 darwin-arm64
 ARCHIVES := $(PLATFORMS:%=dist/release/raftkv-$(VERSION)-%.tar.gz)
 
@@ -94,10 +97,8 @@ chaos: build ## Run real clusters under faults and check what clients saw, for a
 differ: build ## Compare random calls with etcd while members are killed; ARGS="-for 10m -seed 7"; needs Go
 	$(BUN) tests/conformance/differ.ts $(ARGS)
 
-upgrade: build dist/raftkv-08cada9 dist/raftkv-c2b57a4 dist/raftkv-aa9af30c ## Upgrade clusters of the last three releases under load, for three minutes; needs the git history
-	$(BUN) tests/upgrade/upgrade.ts dist/raftkv-08cada9
-	$(BUN) tests/upgrade/upgrade.ts dist/raftkv-c2b57a4
-	$(BUN) tests/upgrade/upgrade.ts dist/raftkv-aa9af30c
+upgrade: build $(RELEASES:%=dist/raftkv-%) ## Upgrade clusters of earlier releases under load, for a minute each; needs the git history
+	for release in $(RELEASES); do $(BUN) tests/upgrade/upgrade.ts dist/raftkv-$$release || exit 1; done
 
 compare: build ## Measure RaftKV beside etcd, for ten minutes; needs Go, and root for a private network
 	$(PYTHON) tests/bench/compare/compare.py dist/raftkv --memory --api etcd $(ARGS)

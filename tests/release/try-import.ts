@@ -1,8 +1,10 @@
 /** Tries the imports of the package in a project that has installed it. */
 import { equal } from "node:assert/strict";
+import { cpSync, readdirSync } from "node:fs";
 import { join } from "node:path";
 
 const TSC = join(import.meta.dir, "../../node_modules/typescript/bin/tsc");
+const RELEASED_PROGRAMS = join(import.meta.dir, "programs");
 
 const EXAMPLE = `
 import { connect } from "raftkv";
@@ -34,12 +36,15 @@ const DEEP_IMPORTS = ["package.json", "src/base/errors.ts", "src/base/errors", "
 
 export async function tryImports(project: string): Promise<void> {
   await Bun.write(`${project}/example.mts`, EXAMPLE);
+  cpSync(RELEASED_PROGRAMS, project, { recursive: true });
+  const released = readdirSync(RELEASED_PROGRAMS);
+  const files = ["example.mts", ...released];
   for (const [module, moduleResolution] of [
     ["esnext", "bundler"],
     ["nodenext", "nodenext"],
   ]) {
     const compilerOptions = { strict: true, target: "es2022", module, moduleResolution, types: [] };
-    await Bun.write(`${project}/tsconfig.json`, JSON.stringify({ compilerOptions, files: ["example.mts"] }));
+    await Bun.write(`${project}/tsconfig.json`, JSON.stringify({ compilerOptions, files }));
     await Bun.$`node ${TSC}`.cwd(project);
   }
   // Both run at once, so they meet in the first compile.
@@ -52,6 +57,7 @@ export async function tryImports(project: string): Promise<void> {
     commands.map((command) => Bun.$`${command}`.cwd(project).env(env).text()),
   );
   for (const output of outputs) equal(output, "config/a\nfalse true\nhello 2\n");
+  for (const program of released) await Bun.$`node ${program.replace(/mts$/, "mjs")}`.cwd(project).env(env);
   await Bun.write(`${project}/deep.ts`, DEEP_IMPORTS.map((path) => `import "raftkv/${path}";`).join("\n"));
   await Bun.$`${process.execPath} deep.ts`.cwd(project);
 }

@@ -6,14 +6,17 @@ import type { OperationCommand } from "../../../src/engine/kv/commands/command.t
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import type { Operation } from "../../../src/engine/kv/txn/transaction.ts";
 import { machineAfter } from "./machines.ts";
-import { ALL_KEYS, FIXTURE, replay, type Recording } from "./released-log/replay.ts";
+import { ALL_KEYS, fixtureOf, replay, type Recording } from "./released-log/replay.ts";
 
 const IDS = { request: null, routed: null };
-const recordings: Recording[] = JSON.parse(brotliDecompressSync(await Bun.file(FIXTURE).bytes()).toString());
 
-test.each(recordings)("D1: a log of 08cada9 keeps its meaning: $name", ({ log, outcome }) => {
-  expect(replay(new KvStateMachine(), decodeCommand, log)).toEqual(outcome);
-});
+for (const commit of ["08cada9", "afa4fc6c"]) {
+  const packed = await Bun.file(fixtureOf(commit)).bytes();
+  const recordings: Recording[] = JSON.parse(brotliDecompressSync(packed).toString());
+  test.each(recordings)(`D1: a log of ${commit} keeps its meaning: $name`, ({ log, outcome }) => {
+    expect(replay(new KvStateMachine(), decodeCommand, log)).toEqual(outcome);
+  });
+}
 
 function transaction(success: readonly Operation[]): OperationCommand {
   return { kind: "operation", operation: { kind: "transaction", compare: [], success, failure: [] }, ...IDS };

@@ -1,50 +1,10 @@
 /** Commands on both sides of each limit of the release 08cada9. The numbers are spelled out: they must not follow today's code. */
-import type { AuthChange } from "../../../../src/engine/kv/auth/auth-change.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
-import type { Operation, PutOperation, Transaction } from "../../../../src/engine/kv/txn/transaction.ts";
+import type { Operation } from "../../../../src/engine/kv/txn/transaction.ts";
+import { alarm, all, auth, call, compact, grant, IDS, nested, put, run, set, times } from "./commands.ts";
 import { ALL_KEYS } from "./replay.ts";
 
-const IDS = { request: null, routed: null };
 const KEYS_ONLY: Operation = { ...ALL_KEYS, keysOnly: true };
-const REFUSED: Command = { kind: "compact", revision: 0, ...IDS };
-
-const times = <T>(length: number, make: (at: number) => T): T[] =>
-  Array.from({ length }, (_, at) => make(at));
-const put = (key: string, length: number): Command => ({
-  kind: "put",
-  key,
-  value: "é".repeat(length),
-  ...IDS,
-});
-const set = (key: string, lease = 0n): PutOperation => ({
-  kind: "put",
-  key,
-  value: "",
-  lease,
-  wantsFormer: true,
-});
-const all = (...success: Operation[]): Transaction => ({
-  kind: "transaction",
-  compare: [],
-  success,
-  failure: [],
-});
-const run = (operation: PutOperation | Transaction): Command => ({ kind: "operation", operation, ...IDS });
-const nested = (depth: number): Transaction => (depth === 0 ? all() : all(nested(depth - 1)));
-const compact = (revision: number): Command => ({ kind: "compact", revision, ...IDS });
-const grant = (lease: bigint): Command => ({ kind: "grantLease", lease, ttlSeconds: 1, ...IDS });
-const auth = (change: AuthChange): Command => ({ kind: "auth", change, ...IDS });
-const alarm = (type: number, isActive: boolean): Command => ({
-  kind: "clusterInfo",
-  change: { kind: "alarm", alarm: { member: "1", type }, isActive },
-  ...IDS,
-});
-const call = (
-  routerId: number,
-  routerCall: number,
-  pending: number,
-  command: Command = REFUSED,
-): Command => ({ ...command, routed: { routerId, routerCall, pending } });
 const REQUEST: Command = { ...put("a", 1), request: { clientId: 1, requestId: 1 } };
 
 /** 127 ranges of the long key and the former value of "b" count exactly 32 MiB, and `extra` bytes. */

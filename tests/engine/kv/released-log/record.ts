@@ -1,24 +1,40 @@
-/** `bun tests/engine/kv/released-log/record.ts` lets the code of the release 08cada9, from git history, encode and apply logs.ts. */
+/** `bun tests/engine/kv/released-log/record.ts COMMIT` lets the code of a release, from git history, encode and apply its logs. */
 import { $ } from "bun";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { brotliCompressSync } from "node:zlib";
 import { LOGS } from "./logs.ts";
-import { FIXTURE, replay, type Recording } from "./replay.ts";
+import { VERSION_4_LOGS } from "./version-4-logs.ts";
+import { fixtureOf, replay, type Recording } from "./replay.ts";
 
+const RELEASES = new Map([
+  ["08cada9", { logs: LOGS, codec: "kv/command-codec.ts", machine: "kv/state-machine.ts" }],
+  [
+    "afa4fc6c",
+    {
+      logs: VERSION_4_LOGS,
+      codec: "engine/kv/commands/command-codec.ts",
+      machine: "engine/kv/state-machine.ts",
+    },
+  ],
+]);
+
+const commit = Bun.argv[2] ?? "";
+const release = RELEASES.get(commit);
+if (release === undefined) throw new Error(`name one of the releases ${[...RELEASES.keys()].join(", ")}`);
 const directory = await mkdtemp(`${tmpdir()}/raftkv-release-`);
 try {
-  await $`git archive 08cada9 src/kv src/base | tar -x -C ${directory}`.cwd(`${import.meta.dir}/../../../..`);
-  const { encodeCommand, decodeCommand } = await import(`${directory}/src/kv/command-codec.ts`);
-  const { KvStateMachine } = await import(`${directory}/src/kv/state-machine.ts`);
-  const recordings = Object.entries(LOGS).map(([name, commands]): Recording => {
+  await $`git archive ${commit} src proto | tar -x -C ${directory}`.cwd(`${import.meta.dir}/../../../..`);
+  const { encodeCommand, decodeCommand } = await import(`${directory}/src/${release.codec}`);
+  const { KvStateMachine } = await import(`${directory}/src/${release.machine}`);
+  const recordings = Object.entries(release.logs).map(([name, commands]): Recording => {
     const log = commands.map((each) =>
       typeof each === "number" ? each : encodeCommand(each).toString("base64"),
     );
     const outcome = replay(new KvStateMachine(), decodeCommand, log);
     return { name, log, outcome };
   });
-  await Bun.write(FIXTURE, brotliCompressSync(JSON.stringify(recordings)));
+  await Bun.write(fixtureOf(commit), brotliCompressSync(JSON.stringify(recordings)));
 } finally {
   await rm(directory, { recursive: true });
 }

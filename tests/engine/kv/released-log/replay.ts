@@ -1,12 +1,15 @@
 /** Applies a log and describes what came of it. `record.ts` runs this with the code of a release, and the test with today's. */
 import { hash } from "node:crypto";
+import { LINEAGE_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import type { CommandResult, KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import type { RangeOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import { encodeResult } from "../../../../src/engine/kv/txn/result-codec.ts";
 import { scan } from "../scan.ts";
 
-export const FIXTURE = `${import.meta.dir}/08cada9.json.br`;
+export function fixtureOf(commit: string): string {
+  return `${import.meta.dir}/${commit}.json.br`;
+}
 
 /** An encoded entry in base64, or a number of entries that only push older ones out of the retry window. */
 export type Step = string | number;
@@ -46,9 +49,33 @@ export function replay(
   const results: string[] = [];
   for (const step of log) {
     if (typeof step === "number") fill(machine, step);
-    else results.push(describe(machine.apply(machine.appliedIndex + 1, decode(Buffer.from(step, "base64")))));
+    else {
+      const index = machine.appliedIndex + 1;
+      const command = Buffer.from(step, "base64");
+      results.push(describe(machine.apply(index, decode(command))));
+      if (hasLineage(machine)) machine.record({ index, term: 1, payload: { kind: "command", command } });
+    }
   }
-  return { results, state: [...stateOf(machine)] };
+  return {
+    results,
+    state: [...stateOf(machine), ...(hasLineage(machine) ? comparedByMembers(machine) : [])],
+  };
+}
+
+function hasLineage({ clusterInfo }: KvStateMachine): boolean {
+  return clusterInfo.version >= LINEAGE_VERSION;
+}
+
+/** Members of two releases raise an alarm if any of this differs. The hashes cover stamps, sessions, limits and archives. */
+function* comparedByMembers(machine: KvStateMachine): Generator<string, void> {
+  yield `lineage ${machine.lineage.checksum}`;
+  for (const hasKeys of [true, false]) {
+    const hashing = machine.hash(hasKeys);
+    let digest = hashing.step();
+    while (digest === null) digest = hashing.step();
+    hashing.release();
+    yield `hash ${digest}`;
+  }
 }
 
 function fill(machine: KvStateMachine, count: number): void {
