@@ -1,59 +1,21 @@
 /** Orders of faults that a random run hardly finds, in virtual time. */
 import { expect, test } from "bun:test";
 import { RaftKvError } from "../../src/base/errors.ts";
-import type { Site } from "../../src/sim/lifecycle/site.ts";
-import type { FollowCommand } from "../../src/sim/standby/follow-process.ts";
-import { SitePair } from "../../src/sim/standby/site-pair.ts";
 import { grant, nested, request } from "../../src/sim/world/clients/etcd-messages.ts";
-import { Agent } from "../../src/standby/agent.ts";
-import type { FollowParts } from "../../src/standby/parts.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { abortTakeover } from "../../src/standby/takeover/exits.ts";
 import { fenceOf, setFence } from "../../src/standby/takeover/fence.ts";
-import { Takeover } from "../../src/standby/takeover/takeover.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
-
-async function following(source: Site): Promise<SitePair> {
-  const pair = new SitePair(source, { done: 0, unknown: 0, failed: 0 });
-  await Promise.all([source.create(), pair.standby.create()]);
-  await source.require("a key", () => pair.workload.putKept());
-  await pair.catchUp();
-  return pair;
-}
-
-async function run(pair: SitePair, command: FollowCommand): Promise<boolean> {
-  const process = pair.start("command", command);
-  await pair.source.require("the command ends", () => process.hasEnded);
-  return process.hasSucceeded;
-}
-
-async function takeOver(parts: FollowParts, tell: (line: string) => void = () => {}): Promise<void> {
-  using takeover = new Takeover(parts, new StandbyClient(parts), []);
-  await (await takeover.plan()).run(tell);
-}
-
-/** Leaves the source fenced, and the standby with all of it. */
-async function interruptTakeover(pair: SitePair): Promise<void> {
-  let said = "";
-  const process = pair.start("takeover", (parts) => takeOver(parts, (line) => (said += line)));
-  await pair.source.require("the source may be stopped", () => said.includes("Stop every member"));
-  await pair.source.sleep(500);
-  process.kill();
-}
-
-/** Starts the only agent. Resolves to its warnings, which grow. */
-async function replaceAgent(pair: SitePair, changed: Partial<FollowParts> = {}): Promise<string[]> {
-  await pair.endAgents();
-  const warnings: string[] = [];
-  const warn = (text: string) => void warnings.push(text);
-  pair.start("agent", async (parts) => {
-    const agent = new Agent({ ...parts, log: { ...parts.log, warn }, ...changed });
-    await agent.begin();
-    await agent.run();
-  });
-  return warnings;
-}
+import {
+  following,
+  interruptTakeover,
+  onlyPlan,
+  refusalOf,
+  replaceAgent,
+  run,
+  takeOver,
+} from "./simulated-pair.ts";
 
 test.each([1, 2, 3, 4])(
   "Y5: an agent that has seen a lifted fence gets ahead of a takeover when the standby returns (seed %d)",
@@ -87,19 +49,15 @@ test("Y5: a takeover does not open a standby whose agent has seen other users, a
     await pair.endAgents();
     await interruptTakeover(pair);
     await source.call(source.machines[0], request("Auth/UserAdd", [1, "late"], nested(3, [1, 1])));
-    const warnings = await replaceAgent(pair, {
+    const warnings = await replaceAgent(pair, (parts) => ({
+      ...parts,
       createScratch: () => Promise.reject(new RaftKvError("io", "the disk is full")),
-    });
+    }));
     await source.require("the agent fails", () => warnings.length > 0);
     for (const machine of source.machines) machine.kill();
     await source.sleep(5000);
     expect(await run(pair, takeOver)).toBeFalse();
   }));
-
-const onlyPlan: FollowCommand = async (parts) => {
-  using takeover = new Takeover(parts, new StandbyClient(parts), []);
-  await takeover.plan();
-};
 
 test("Y5: a takeover does not open a standby after a declined plan has seen other users", () =>
   atSite(1, async (source) => {
@@ -110,8 +68,7 @@ test("Y5: a takeover does not open a standby after a declined plan has seen othe
     expect(await run(pair, onlyPlan)).toBeTrue();
     for (const machine of source.machines) machine.kill();
     await source.sleep(5000);
-    let refusal = "";
-    await run(pair, (parts) => takeOver(parts).catch((error) => void (refusal = error.message)));
+    const refusal = await refusalOf(pair, takeOver);
     expect(refusal).toContain("may lack the last changes, so start the source again");
   }));
 
@@ -130,7 +87,10 @@ test("an agent says once that it has too many leases to ask for every TTL", () =
     const pair = await following(source);
     const lines: string[] = [];
     const add = (text: string) => void lines.push(text);
-    await replaceAgent(pair, { log: { debug: () => {}, info: add, warn: add, error: add } });
+    await replaceAgent(pair, (parts) => ({
+      ...parts,
+      log: { debug: () => {}, info: add, warn: add, error: add },
+    }));
     const ids = Array.from({ length: 101 }, (_, at) => BigInt(at + 1));
     await Promise.all(ids.map((id) => source.call(source.machines[0], grant(id, 600))));
     await source.sleep(10_000);

@@ -1,0 +1,107 @@
+import { expect, test } from "bun:test";
+import { emptyVolume } from "../../src/sim/lifecycle/disasters.ts";
+import type { Site } from "../../src/sim/lifecycle/site.ts";
+import { SitePair } from "../../src/sim/standby/site-pair.ts";
+import { grant, nested, request } from "../../src/sim/world/clients/etcd-messages.ts";
+import { Claim } from "../../src/standby/claim.ts";
+import { correctLeases } from "../../src/standby/leases.ts";
+import { reload } from "../../src/standby/loading.ts";
+import { connectSource } from "../../src/standby/source.ts";
+import { StandbyClient } from "../../src/standby/standby-client.ts";
+import { requireStandby } from "../../src/standby/takeover/plan.ts";
+import { atSite } from "../server/recording/simulated-site.ts";
+import {
+  following,
+  lookalikeOf,
+  prepareRollback,
+  replaceAgent,
+  run,
+  standbyState,
+  withSource,
+} from "./simulated-pair.ts";
+
+async function addUser(source: Site, name: string): Promise<void> {
+  const add = request("Auth/UserAdd", [1, name], nested(3, [1, 1]));
+  await source.require("a user", async () => source.isGenuine(await source.call(source.machines[0], add)));
+}
+
+function hasUser(pair: SitePair, name: string): boolean {
+  return standbyState(pair).auth.users.has(name);
+}
+
+test("a standby gets the users of a rolled-back source before its revisions", () =>
+  atSite(1, async (source) => {
+    const pair = await following(source);
+    const rollBack = prepareRollback(source);
+    await addUser(source, "former");
+    await pair.catchUp();
+    await pair.endAgents();
+    await rollBack();
+    // Both histories now have the same number of changes of users.
+    await addUser(source, "present");
+    await source.require("a key", () => pair.workload.putKept());
+    const { revision } = standbyState(pair);
+    await replaceAgent(pair, (parts) => ({
+      ...parts,
+      createScratch: () => source.sleep(2000).then(parts.createScratch),
+    }));
+    await source.require("the next revision", () => standbyState(pair).revision > revision);
+    expect([hasUser(pair, "former"), hasUser(pair, "present")]).toEqual([false, true]);
+  }));
+
+test("Y4: a standby without keys keeps its users when the source comes back empty", () =>
+  atSite(1, async (source) => {
+    const pair = new SitePair(source, { done: 0, unknown: 0, failed: 0 });
+    await Promise.all([source.create(), pair.standby.create()]);
+    await addUser(source, "kept");
+    await pair.catchUp();
+    await pair.endAgents();
+    const initialCluster = source.machines.map(({ address }) => address);
+    for (const machine of source.machines) emptyVolume(source, machine);
+    for (const machine of source.machines) {
+      machine.flags = { initialCluster, state: "new", autoRejoin: false, forceNewCluster: false };
+      machine.start();
+    }
+    await source.adopt(source.machines[0]);
+    await replaceAgent(pair);
+    await source.sleep(8000);
+    expect(hasUser(pair, "kept")).toBeTrue();
+    expect(pair.witness.notes?.fault).toContain("the source has come back empty");
+  }));
+
+test("Y4: an older copy that SOURCE names beside the members does not replace the standby", () =>
+  atSite(1, async (source) => {
+    const pair = await following(source);
+    const rollBack = prepareRollback(source);
+    await source.require("a key", () => pair.workload.putKept());
+    await pair.endAgents();
+    const addresses = [lookalikeOf(source), source.machines[0].address];
+    // The standby notes both addresses while they still lead to its own history.
+    expect(await run(pair, (parts) => reload(withSource(parts, ...addresses)))).toBeTrue();
+    const { loads } = pair.witness;
+    await rollBack();
+    // The address must lead to the new process.
+    lookalikeOf(source);
+    await replaceAgent(pair, (parts) => withSource(parts, ...addresses));
+    await source.until(
+      () => pair.witness.loads > loads || /keeps its data/.test(pair.witness.notes?.fault ?? ""),
+    );
+    expect(pair.witness.loads).toBe(loads);
+    expect(pair.witness.notes?.fault).toContain("is no known member of its source");
+  }));
+
+test("a remembered TTL does not replace that of a lease whose id was granted again", () =>
+  atSite(1, async (source) => {
+    const pair = await following(source);
+    await source.call(source.machines[0], grant(1n, 900));
+    await pair.catchUp();
+    await pair.endAgents();
+    const remembered = new Map([[1n, 600]]);
+    const hasSucceeded = await run(pair, async (parts) => {
+      const standby = new StandbyClient(parts);
+      using claim = await Claim.take(parts, standby, await requireStandby(standby));
+      using link = await connectSource(parts.source, parts.clock);
+      await correctLeases(link, claim, remembered);
+    });
+    expect([hasSucceeded, remembered.get(1n), pair.witness.areEqual]).toEqual([true, 900, true]);
+  }));

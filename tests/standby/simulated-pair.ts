@@ -1,0 +1,95 @@
+/** The steps of stories about a source and its standby, in virtual time. */
+import { defined } from "../../src/base/assert.ts";
+import type { KvStateMachine } from "../../src/engine/kv/state-machine.ts";
+import type { Site } from "../../src/sim/lifecycle/site.ts";
+import type { FollowCommand } from "../../src/sim/standby/follow-process.ts";
+import { SitePair } from "../../src/sim/standby/site-pair.ts";
+import { Agent } from "../../src/standby/agent.ts";
+import type { FollowParts } from "../../src/standby/parts.ts";
+import { StandbyClient } from "../../src/standby/standby-client.ts";
+import { Takeover } from "../../src/standby/takeover/takeover.ts";
+
+export async function following(source: Site): Promise<SitePair> {
+  const pair = new SitePair(source, { done: 0, unknown: 0, failed: 0 });
+  await Promise.all([source.create(), pair.standby.create()]);
+  await source.require("a key", () => pair.workload.putKept());
+  await pair.catchUp();
+  return pair;
+}
+
+export async function run(pair: SitePair, command: FollowCommand): Promise<boolean> {
+  const process = pair.start("command", command);
+  await pair.source.require("the command ends", () => process.hasEnded);
+  return process.hasSucceeded;
+}
+
+export async function takeOver(parts: FollowParts, tell: (line: string) => void = () => {}): Promise<void> {
+  using takeover = new Takeover(parts, new StandbyClient(parts), []);
+  await (await takeover.plan()).run(tell);
+}
+
+/** Leaves the source fenced, and the standby with all of it. */
+export async function interruptTakeover(pair: SitePair): Promise<void> {
+  let said = "";
+  const process = pair.start("takeover", (parts) => takeOver(parts, (line) => (said += line)));
+  await pair.source.require("the source may be stopped", () => said.includes("Stop every member"));
+  await pair.source.sleep(500);
+  process.kill();
+}
+
+/** Starts the only agent. Resolves to its warnings, which grow. */
+export async function replaceAgent(
+  pair: SitePair,
+  change: (parts: FollowParts) => FollowParts = (parts) => parts,
+): Promise<string[]> {
+  await pair.endAgents();
+  const warnings: string[] = [];
+  const warn = (text: string) => void warnings.push(text);
+  pair.start("agent", async (parts) => {
+    const agent = new Agent(change({ ...parts, log: { ...parts.log, warn } }));
+    await agent.begin();
+    await agent.run();
+  });
+  return warnings;
+}
+
+export const onlyPlan: FollowCommand = async (parts) => {
+  using takeover = new Takeover(parts, new StandbyClient(parts), []);
+  await takeover.plan();
+};
+
+/** Resolves to the error of a command; to "" if it succeeds. */
+export async function refusalOf(pair: SitePair, command: FollowCommand): Promise<string> {
+  let refusal = "";
+  await run(pair, (parts) => command(parts).catch((error) => void (refusal = error.message)));
+  return refusal;
+}
+
+/** Copies the volumes of the source. Returns a function that starts the source from those copies. */
+export function prepareRollback(source: Site): () => Promise<void> {
+  const copies = new Map(source.machines.map((machine) => [machine, machine.drive.volume.copy()]));
+  return async () => {
+    for (const [machine, copy] of copies) {
+      machine.kill();
+      machine.drive.mount(copy);
+    }
+    for (const machine of source.machines) machine.start();
+    for (const machine of source.machines) await source.adopt(machine);
+  };
+}
+
+/** Returns a new address that answers with the cluster id, the history and the members of the source, as a copy of it does. */
+export function lookalikeOf({ network, machines }: Site): string {
+  const address = "copy:2380";
+  network.ports.set(address, defined(network.ports.get(machines[0].address), "the source runs"));
+  return address;
+}
+
+export function withSource(parts: FollowParts, ...addresses: readonly string[]): FollowParts {
+  return { ...parts, source: { ...parts.source, addresses } };
+}
+
+/** Returns the state of the standby's first member. */
+export function standbyState({ witness, standby }: SitePair): KvStateMachine {
+  return defined(witness.states.get(standby.machines[0]), "the standby has started");
+}
