@@ -1,6 +1,7 @@
-import { expect, test } from "bun:test";
+import { expect, test, spyOn } from "bun:test";
 import { readCatalogue } from "../../../src/backup/archive/archive-objects.ts";
 import { MissingKey } from "../../../src/backup/objects/encryption.ts";
+import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
 import { put } from "../../engine/node/node-cluster.ts";
 import { BackedCluster, IDS, type RunningAgent } from "./backed-cluster.ts";
 
@@ -204,4 +205,15 @@ test("an agent that lacks the key of the archive ends, and adds nothing", async 
   const names = [...cluster.store.objects.keys()];
   expect(await cluster.finish(cluster.startAgent(1e9, 1e9, { store }).ended)).toBe(refusal);
   expect([...cluster.store.objects.keys()]).toEqual(names);
+});
+
+test("the store is told the size of a base in advance, so that it can choose the size of its parts", async () => {
+  const cluster = new BackedCluster();
+  await cluster.create("first");
+  const store: ObjectStore = cluster.store;
+  const uploads = spyOn(store, "put");
+  cluster.startAgent(undefined, undefined, { store });
+  await cluster.untilArchived();
+  const base = (await cluster.catalogue()).spans[0]?.bases[0];
+  expect(uploads).toHaveBeenCalledWith(base?.name, expect.anything(), base?.size);
 });

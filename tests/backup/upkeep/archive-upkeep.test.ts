@@ -13,6 +13,7 @@ import { nullIfExpected } from "../../../src/base/errors.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import { Random } from "../../../src/base/random.ts";
+import { checksumAfter } from "../../../src/engine/kv/state/lineage.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
 import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
 import { chunksOf } from "../objects/store-contract.ts";
@@ -310,5 +311,34 @@ testSeeds(
       expect(entries).toEqual(entries.map(({ index }) => world.entry(index)));
     }
     expect(world.fake.calls.some((call) => call.startsWith("delete"))).toBe(true);
+  },
+);
+
+test.each([
+  ["one history", 0, ["one 3"]],
+  ["two histories", 1, ["one 1", "one 2", "one 3"]],
+])(
+  "K5: the newest base of a former cluster replaces only its own history: %s",
+  async (_, difference, kept) => {
+    const world = new World();
+    await world.base();
+    const mark = { clusterId: "one", revision: 2, timeMs: world.nowMs };
+    const entries = [world.entry(2), world.entry(3)];
+    const atTwo = { keys: 1, checksum: 7 + difference, waypoint: 1 };
+    const atThree = { keys: 1, checksum: checksumAfter(7, world.entry(3)), waypoint: 2 };
+    await writeLog(world.store, { ...mark, entries, firstTimeMs: world.nowMs, trace: atThree });
+    for (const [index, trace] of [
+      [2, atTwo],
+      [3, atThree],
+    ] as const)
+      await writeBase(
+        world.store,
+        { ...mark, index, checksum: "aa", trace },
+        chunksOf(Buffer.from("state"), 5),
+      );
+    world.clusterId = "two";
+    await world.live(270);
+    await world.agent().run("two", false);
+    expect(world.bases().filter((name) => name.startsWith("one"))).toEqual(kept);
   },
 );

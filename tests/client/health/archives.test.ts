@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import { archivesOf, archiveWarnings } from "../../../src/client/health/archives.ts";
 import type { MemberStatus } from "../../../src/net/wire/wire.ts";
+import { members } from "./fake-members.ts";
 
 test.each([
   [3, ""],
@@ -11,5 +12,17 @@ test.each([
     const member = { server: { clusterVersion, backupLagMs: 0 } } as MemberStatus;
     const warnings = archivesOf([member]).flatMap(archiveWarnings);
     expect(warnings.map(([each]) => each).join()).toBe(kind);
+  },
+);
+
+test.each([[{ proofAgeMs: 9000 }], [{}]])(
+  "K7: the proof is that of the member whose lag is shown: %j",
+  (proof) => {
+    const archive = { name: "a", mayLagMore: false, intervalMs: 400, fault: "" };
+    const latest = { ...archive, reportAgeMs: 10, lagMs: 0, proofAgeMs: 10 };
+    const lagging = { ...archive, reportAgeMs: 200, lagMs: 300, ...proof };
+    expect(archivesOf(members({ archives: [latest] }, { archives: [lagging] }))).toEqual([
+      { ...lagging, reportAgeMs: 10 },
+    ]);
   },
 );

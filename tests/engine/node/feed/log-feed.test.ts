@@ -1,0 +1,25 @@
+import { expect, test } from "bun:test";
+import { keysWithPrefix } from "../../../../src/engine/kv/key-range.ts";
+import { LogFeed } from "../../../../src/engine/node/feed/log-feed.ts";
+import { Stamped } from "../../kv/history/stamped.ts";
+import { FakeContext } from "../fake-context.ts";
+
+class Context extends FakeContext {
+  override readonly machine = new Stamped();
+  readonly raft = { status: () => ({ lastLogIndex: 0 }) };
+}
+
+test("a mark has the time of its own entry while the next entry runs in steps", () => {
+  const { machine, context } = new Context();
+  const feed = new LogFeed(context);
+  for (let index = 1; index <= 100; index++) {
+    machine.put(`k${index}`, "v", 1000 + index);
+    feed.applied({ index, term: 1, payload: { kind: "command", command: Buffer.alloc(0) } }, null);
+  }
+  const operation = { kind: "delete", range: keysWithPrefix("k"), wantsFormer: false } as const;
+  machine.begin(101, { kind: "operation", operation, request: null, routed: null, timeMs: 5000 });
+  expect(machine.isApplying).toBe(true);
+  expect(feed.present).toMatchObject({ index: 100, timeMs: 1100, keys: 100 });
+  while (machine.isApplying) machine.resume();
+  expect(feed.present).toMatchObject({ index: 101, timeMs: 5000, keys: 0 });
+});
