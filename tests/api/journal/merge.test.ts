@@ -79,3 +79,15 @@ test.each([
   const election = at(3010, 1, "elected", { cause: "transfer", formerLeader: 0, leaderlessMs: 5 });
   expect(mergeJournals([[failed, at(3000, 0, kind, expected), election]]).at(-1)).toMatchObject(expected);
 });
+
+test.each([
+  ["crashed", at(1000, 0, "unreachable", { cause: "gone" })],
+  ["stopped responding, and crashed then or later", at(1000, 0, "unreachable", { cause: "silent" })],
+  [
+    "was missing at an election, and crashed at an unknown time",
+    at(1000, 0, "unreachable", { cause: "absent" }),
+  ],
+  ["crashed, probably by this time: no member saw it", at(1000, 1, "noLeader")],
+])("only a closed port gives a crash an exact time: %s", (text, noticed) => {
+  expect(mergeJournals([[noticed], [at(90_000, 0, "crashed")]])[0]).toMatchObject({ kind: "crashed", text });
+});

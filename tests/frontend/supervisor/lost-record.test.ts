@@ -6,8 +6,11 @@ import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
 import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { encodeStateFile } from "../../../src/engine/storage/state-file.ts";
-import { findUnrecordedCluster } from "../../../src/frontend/supervisor/lost-record.ts";
+import { findUnrecordedCluster, adoptableSeeds } from "../../../src/frontend/supervisor/lost-record.ts";
 import type { Identity } from "../../../src/engine/storage/identity.ts";
+import type { LocalServers } from "../../../src/frontend/supervisor/local-servers.ts";
+import { ProcessTable } from "../../../src/frontend/supervisor/process-table.ts";
+import { fakeServer, serverStatus } from "../../cli/fake-server.ts";
 
 /** Returns the cluster that is found by the state files of these servers. */
 async function findAmong(...identities: readonly Identity[]): Promise<Cluster | null> {
@@ -46,3 +49,23 @@ test("P10: state files of different clusters are refused", async () => {
 test("an empty directory holds no cluster", async () => {
   expect(await findAmong()).toBeNull();
 });
+
+test.each([
+  [false, [0]],
+  [true, []],
+])(
+  "a server that was started by hand elsewhere is adopted, unless the machine is shared: %p",
+  async (isShared, ids) => {
+    await using server = await fakeServer({
+      Status: async () => serverStatus({ id: 0, pid: process.pid }),
+    });
+    const local = {
+      processes: new ProcessTable("/nowhere/raft_state"),
+      addressOf: () => server.address,
+      authenticator: { dialer: PLAIN_DIALER },
+    } as unknown as LocalServers;
+    expect(await adoptableSeeds(local, [0], isShared)).toEqual(
+      ids.map((id) => ({ id, address: server.address })),
+    );
+  },
+);

@@ -1,5 +1,6 @@
 import { afterEach, expect, test } from "bun:test";
 import { parsePs, processName, ProcessTable } from "../../../src/frontend/supervisor/process-table.ts";
+import { temporaryDirectory } from "../../cli/temporary-directory.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { needs } from "../../needs.ts";
 
@@ -96,3 +97,17 @@ needs("root", process.getuid?.() === 0).test(
     expect(await table.find()).toEqual([]);
   },
 );
+
+test.each([
+  ["frontend.lock", true],
+  ["cluster.json", true],
+  ["server_0.json", false],
+])("F5: a server whose directory has only %s belongs to another frontend: %p", async (name, isForeign) => {
+  await using directory = await temporaryDirectory();
+  await Bun.write(`${directory.path}/${name}`, "");
+  start("raftserver1", ...serverArguments(0, directory.path));
+  const itsTable = new ProcessTable(directory.path);
+  const server = await waitFor("the server", async () => (await itsTable.find())[0]);
+  expect(await table.isOfOtherFrontend(server)).toBe(isForeign);
+  expect(await itsTable.isOfOtherFrontend(server)).toBe(false);
+});

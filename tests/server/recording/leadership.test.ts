@@ -1,0 +1,27 @@
+import { expect, test, mock } from "bun:test";
+import { LeadershipRecorder, type RecordingParts } from "../../../src/server/recording/leadership.ts";
+import { VirtualClock } from "../../engine/node/virtual-clock.ts";
+
+test.each([
+  [0, "noMajority"],
+  [1, "silent"],
+])(
+  "member 0 is elected after a higher term has deposed leader %d, with the cause %s",
+  (formerLeader, cause) => {
+    const record = mock();
+    const recorder = new LeadershipRecorder({
+      node: { status: () => ({ id: 0 }), health: {} },
+      journal: { record },
+      clock: new VirtualClock(),
+      patienceMs: 1000,
+    } as unknown as RecordingParts);
+    recorder.happened(
+      formerLeader === 0
+        ? { kind: "becameLeader", term: 1 }
+        : { kind: "leaderKnown", leaderId: formerLeader, term: 1 },
+    );
+    recorder.happened({ kind: "becameFollower", reason: "higherTerm", term: 2 });
+    recorder.happened({ kind: "becameLeader", term: 3 });
+    expect(record.mock.lastCall).toMatchObject([{ kind: "elected", term: 3, formerLeader, cause }]);
+  },
+);
