@@ -3,6 +3,7 @@ import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
 import { inspectServer, isSound, type ServerInspection } from "../../src/backup/inspection.ts";
 import { logFileName, listServers } from "../../src/engine/storage/server-files.ts";
+import { decodeStateFile, encodeStateFile } from "../../src/engine/storage/state-file.ts";
 import { writeInspectedServer } from "../engine/storage/recovery/inspected-server.ts";
 import { contents, IDENTITY } from "../engine/storage/sample-log.ts";
 
@@ -134,4 +135,20 @@ test("P7: a server without its state file is reported as unable to start", async
 test("P10: no start is predicted for a running server", async () => {
   const inspection = await inspect(await server(), true);
   expect([inspection.start, isSound(inspection)]).toEqual([{ kind: "running" }, true]);
+});
+
+test("a server that is not known to run, and replaces its files during the inspection, is not called damaged", async () => {
+  const fs = await server();
+  const current = Buffer.from((await fs.readFile(STATE)) ?? []);
+  const state = decodeStateFile(STATE, current);
+  const snapshot = "snapshot-4.jsonl";
+  await fs.writeFile(STATE, encodeStateFile({ ...state, snapshot }));
+  expect(isSound(await inspect(fs))).toBe(false);
+
+  const openRead = fs.openRead.bind(fs);
+  fs.openRead = async (path) => {
+    if (path.endsWith(snapshot)) await fs.writeFile(STATE, current);
+    return openRead(path);
+  };
+  expect(isSound(await inspect(fs))).toBe(true);
 });

@@ -1,6 +1,7 @@
-import { expect, test } from "bun:test";
+import { expect, test, spyOn } from "bun:test";
+import { gauge, processMetrics } from "../../src/base/observability/metrics.ts";
 import { pause } from "../../src/engine/node/clock.ts";
-import { systemClock } from "../../src/server/system.ts";
+import { systemClock, OS_SYSTEM } from "../../src/server/system.ts";
 
 test("a timer with a delay of more than 25 days does not fire at once", async () => {
   let ended = false;
@@ -10,4 +11,16 @@ test("a timer with a delay of more than 25 days does not fire at once", async ()
   await pause(systemClock, 50);
   timer.cancel();
   expect(ended).toBe(false);
+});
+
+test("without a free file descriptor, a status and the metrics have the last measured memory", () => {
+  using rss = spyOn(process.memoryUsage, "rss").mockReturnValue(4711);
+  expect(OS_SYSTEM.residentBytes()).toBe(4711);
+  rss.mockImplementation(() => {
+    throw new Error("EMFILE");
+  });
+  expect(OS_SYSTEM.residentBytes()).toBe(4711);
+  expect(processMetrics()).toContainEqual(
+    gauge("process_resident_memory_bytes", "Memory of the process.", 4711),
+  );
 });

@@ -1,5 +1,7 @@
 import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
 import { createServer } from "node:net";
+import { nullIfExpected } from "../../../src/base/errors.ts";
+import { INCARNATIONS_VERSION } from "../../../src/engine/kv/cluster-version.ts";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
 import { createServer as createFiles } from "../../../src/server/start/creation.ts";
 import type { NewServer } from "../../../src/server/start/new-server.ts";
@@ -10,7 +12,9 @@ import {
   eraseServer,
   openServerStorage,
 } from "../../../src/engine/storage/server-storage.ts";
+import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { freePorts } from "../../harness/free-ports.ts";
+import { waitFor } from "../../harness/waiting.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
 
 setDefaultTimeout(300_000);
@@ -218,4 +222,20 @@ test("M2, P9: a server cannot be replaced during a membership change", async () 
   configure([0, 1, 2], [4]);
   two.status = { ...two.status, ...(members === undefined ? {} : { members }) };
   await expectRefusal(lostServer(), "failedPrecondition", /a membership change is in progress/);
+});
+
+test("G11: a server that waits to rejoin answers a request for values", async () => {
+  for (const fake of [zero, two])
+    fake.status = { ...fake.status, role: "follower", clusterVersion: INCARNATIONS_VERSION };
+  const server = lostServer();
+  const waiting = rejoin(server, CLUSTER).catch(String);
+  const client = new RpcClient("KeyValueStore", `127.0.0.1:${basePort + 1}`, server.authenticator.asServer);
+  const values = [{ key: Buffer.from("k"), modRevision: 2, valueLength: 1, valueChecksum: 1 }];
+  const reply = await waitFor("an answer", () =>
+    client.call("FetchValues", { values, clusterId: CLUSTER_ID, to: 1 }, 5000).catch(nullIfExpected),
+  );
+  client.close();
+  expect(reply.values).toEqual([Buffer.alloc(0)]);
+  await two.close();
+  expect(await waiting).toContain("a majority of the voters must be running");
 });

@@ -169,3 +169,13 @@ test("P10: a missing path and a directory without a cluster are refused in one l
   expect(await failureLine(["inspect", join(directory.path, "missing")])).toContain("no such file");
   expect(await failureLine(["inspect", directory.path])).toContain("there are no files of a cluster here");
 });
+
+test.each([
+  ["synced-end", '"bootId"'],
+  ["state-copy.json", '"cluster-a"'],
+])("the file %s is printed", async (name, text) => {
+  await using directory = await temporaryDirectory();
+  await writeInspectedServer(fs, directory.path);
+  const printed = await raftkv(["inspect", join(directory.path, "server_1", name)]);
+  expect(printed).toMatchObject({ exitCode: 0, stdout: expect.stringContaining(text) });
+});
