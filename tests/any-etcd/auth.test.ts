@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
 import { CALLS, KINDS } from "../../src/auth/call-rights.ts";
 import { bytes, failure, prefix, type CallSettings, type EtcdApi, type Response } from "./etcd-api.ts";
-import { EtcdCluster, IS_ETCD, onlyRaftKv } from "./etcd-cluster.ts";
+import { EtcdTarget, IS_ETCD, onlyRaftKv } from "./etcd-target.ts";
 
 setDefaultTimeout(300_000);
 
@@ -10,11 +10,11 @@ interface Login extends CallSettings {
   readonly metadata: Readonly<Record<string, string>>;
 }
 
-let cluster: EtcdCluster;
+let cluster: EtcdTarget;
 let client: EtcdApi;
 
 beforeAll(async () => {
-  cluster = await EtcdCluster.start();
+  cluster = await EtcdTarget.start();
   client = await cluster.follower();
 });
 

@@ -5,14 +5,14 @@ import type { PeerRequest } from "../../src/engine/node/peer-message.ts";
 import { PeerTransport } from "../../src/net/peer-transport.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { bytes, failure } from "./etcd-api.ts";
-import { EtcdCluster, IS_ETCD, onlyRaftKv } from "./etcd-cluster.ts";
+import { EtcdTarget, IS_ETCD, onlyRaftKv } from "./etcd-target.ts";
 
 setDefaultTimeout(300_000);
 
-let cluster: EtcdCluster;
+let cluster: EtcdTarget;
 
 beforeAll(async () => {
-  cluster = await EtcdCluster.start();
+  cluster = await EtcdTarget.start();
 });
 
 afterAll(() => cluster.close());
@@ -149,7 +149,7 @@ onlyRaftKv.test("a server at the address of two members answers only for itself"
   ];
   const transport = new PeerTransport(
     "",
-    () => `127.0.0.1:${cluster.deployment.basePort + 1}`,
+    () => cluster.deployment.address(1),
     60_000,
     NO_AUTHENTICATOR.asServer,
   );

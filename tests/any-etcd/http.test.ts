@@ -7,14 +7,14 @@ import { serverProblems } from "../../src/client/problems.ts";
 import { serverStatus } from "../cli/fake-server.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { bytes } from "./etcd-api.ts";
-import { EtcdCluster, IS_ETCD, onlyRaftKv } from "./etcd-cluster.ts";
+import { EtcdTarget, IS_ETCD, onlyRaftKv } from "./etcd-target.ts";
 
 setDefaultTimeout(300_000);
 
-let cluster: EtcdCluster;
+let cluster: EtcdTarget;
 
 beforeAll(async () => {
-  cluster = await EtcdCluster.start();
+  cluster = await EtcdTarget.start();
 });
 
 afterAll(() => cluster.close());

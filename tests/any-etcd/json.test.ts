@@ -10,14 +10,14 @@ import { unary } from "../../src/net/grpc/server/unary-method.ts";
 import { jsonGateway } from "../../src/api/http/json-gateway.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { serverOptions } from "../net/grpc/serving.ts";
-import { EtcdCluster, IS_ETCD, onlyRaftKv } from "./etcd-cluster.ts";
+import { EtcdTarget, IS_ETCD, onlyRaftKv } from "./etcd-target.ts";
 
 setDefaultTimeout(300_000);
 
-let cluster: EtcdCluster;
+let cluster: EtcdTarget;
 
 beforeAll(async () => {
-  cluster = await EtcdCluster.start();
+  cluster = await EtcdTarget.start();
 });
 
 afterAll(() => cluster.close());

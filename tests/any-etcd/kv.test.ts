@@ -4,17 +4,17 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { encodeText } from "../../src/base/text.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { bytes, failure, prefix, type EtcdApi, type Response } from "./etcd-api.ts";
-import { EtcdCluster, IS_ETCD, onlyRaftKv } from "./etcd-cluster.ts";
+import { EtcdTarget, IS_ETCD, onlyRaftKv } from "./etcd-target.ts";
 
 setDefaultTimeout(300_000);
 
 const MEBIBYTE = 1024 * 1024;
 
-let cluster: EtcdCluster;
+let cluster: EtcdTarget;
 let client: EtcdApi;
 
 beforeAll(async () => {
-  cluster = await EtcdCluster.start();
+  cluster = await EtcdTarget.start();
   client = await cluster.follower();
 });
 

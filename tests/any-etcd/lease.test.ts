@@ -1,15 +1,15 @@
 /** The service Lease. With ETCD=host:port, the tests judge a real etcd. */
 import { afterAll, beforeAll, expect, onTestFinished, setDefaultTimeout, test } from "bun:test";
 import { bytes, failure, prefix, type EtcdApi, type Response } from "./etcd-api.ts";
-import { EtcdCluster } from "./etcd-cluster.ts";
+import { EtcdTarget } from "./etcd-target.ts";
 
 setDefaultTimeout(300_000);
 
-let cluster: EtcdCluster;
+let cluster: EtcdTarget;
 let client: EtcdApi;
 
 beforeAll(async () => {
-  cluster = await EtcdCluster.start();
+  cluster = await EtcdTarget.start();
   client = await cluster.follower();
 });
 

@@ -9,15 +9,15 @@ import { CALLS_AGAIN } from "../../src/api/etcd/locks/queue.ts";
 import { LinkProxy } from "../chaos/link-proxy.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { bytes, failure, prefix, type EtcdApi, type Response } from "./etcd-api.ts";
-import { EtcdCluster, onlyRaftKv } from "./etcd-cluster.ts";
+import { EtcdTarget, onlyRaftKv } from "./etcd-target.ts";
 
 setDefaultTimeout(300_000);
 
-let cluster: EtcdCluster;
+let cluster: EtcdTarget;
 let client: EtcdApi;
 
 beforeAll(async () => {
-  cluster = await EtcdCluster.start();
+  cluster = await EtcdTarget.start();
   client = await cluster.follower();
 });
 

@@ -1,18 +1,18 @@
 /** The service Watch. With ETCD=host:port, the tests judge a real etcd. */
 import { afterAll, beforeAll, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
 import { bytes, failure, prefix, type EtcdApi } from "./etcd-api.ts";
-import { EtcdCluster, onlyRaftKv } from "./etcd-cluster.ts";
+import { EtcdTarget, onlyRaftKv } from "./etcd-target.ts";
 
 setDefaultTimeout(300_000);
 
-let cluster: EtcdCluster;
+let cluster: EtcdTarget;
 let client: EtcdApi;
 /** A prefix of its own for each test. */
 let name: string;
 let tests = 0;
 
 beforeAll(async () => {
-  cluster = await EtcdCluster.start();
+  cluster = await EtcdTarget.start();
   client = await cluster.follower();
 });
 

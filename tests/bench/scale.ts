@@ -26,8 +26,7 @@ import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { createInterface } from "node:readline";
 import { Readable } from "node:stream";
-import { EXECUTABLE } from "../harness/deployment.ts";
-import { TOOLS } from "../conformance/cases.ts";
+import { EXECUTABLE, realEtcd, TOOLS } from "../harness/programs.ts";
 import {
   goalLine,
   scaleTable,
@@ -79,7 +78,7 @@ async function build(name: string, folder: string): Promise<string> {
 async function etcdTools(): Promise<string> {
   const given = process.env["ETCD_TOOLS"];
   if (given !== undefined) return resolve(given);
-  await build("etcd", "compare/etcd");
+  await realEtcd();
   await $`go install -C ${join(import.meta.dir, "../conformance/go")} tool`.env({
     ...process.env,
     GOBIN: TOOLS,
@@ -89,7 +88,7 @@ async function etcdTools(): Promise<string> {
 
 async function etcdServer(): Promise<string> {
   const given = process.env["ETCD_TOOLS"];
-  return given === undefined ? build("etcd", "compare/etcd") : resolve(given, "etcd");
+  return given === undefined ? realEtcd() : resolve(given, "etcd");
 }
 
 /** Starts scale/ with a link named etcd to `executable` as its last argument. `exited` resolves when its files are removed. */

@@ -7,7 +7,7 @@ import assert from "node:assert/strict";
 import { join } from "node:path";
 import { $ } from "bun";
 import { startCluster } from "../../src/sdk/testing/index.ts";
-import { EXECUTABLE } from "../harness/deployment.ts";
+import { EXECUTABLE } from "../harness/programs.ts";
 
 const seconds = Number(process.argv[2] ?? 60);
 assert(seconds > 0, "SECONDS must be a positive number");

@@ -1,6 +1,6 @@
 /** Measures how long `startCluster` takes, and fails if a median is over its limit: `bun tests/bench/test-cluster.ts`. */
 import { startCluster } from "../../src/sdk/testing/index.ts";
-import { EXECUTABLE } from "../harness/deployment.ts";
+import { EXECUTABLE } from "../harness/programs.ts";
 
 const RUNS = 7;
 const CASES = [

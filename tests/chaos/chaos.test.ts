@@ -1,6 +1,6 @@
 /** A short run of what `make chaos` does for an hour. */
 import { expect, setDefaultTimeout } from "bun:test";
-import { PATIENT } from "../harness/deployment.ts";
+import { PATIENT } from "../harness/settings.ts";
 import { chaosRun } from "./run.ts";
 import { longTest } from "../long-test.ts";
 

@@ -1,7 +1,8 @@
 /** What clients of etcd's API did and saw, in the form that judge/ reads. */
 import { join } from "node:path";
 import type { MemberId } from "../../src/engine/raft/entry.ts";
-import { prepare, TOOLS } from "../conformance/cases.ts";
+import { prepare } from "../conformance/cases.ts";
+import { TOOLS } from "../harness/programs.ts";
 
 /** The event of a deletion has only `key` and `mod`; its other fields are empty or 0. */
 export interface KeyValue {

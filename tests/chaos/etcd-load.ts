@@ -3,7 +3,7 @@ import type { Random } from "../../src/base/random.ts";
 import type { MemberId } from "../../src/engine/raft/entry.ts";
 import { EtcdApi } from "../any-etcd/etcd-api.ts";
 import { waitFor } from "../harness/waiting.ts";
-import type { ChaosCluster } from "./cluster.ts";
+import type { ChaosTarget } from "./target.ts";
 import { isRefusal, send } from "./etcd-calls.ts";
 import { judgeHistory, type Call, type Reply, type Request } from "./etcd-history.ts";
 import { EtcdRequests, wholeGroup } from "./etcd-requests.ts";
@@ -29,7 +29,7 @@ interface Client {
 /** Clients of etcd's API that each stay with one server and never repeat a call, and a watch at each server. */
 export class EtcdLoad {
   readonly counts: EtcdCounts = { ok: 0, unknown: 0, refused: 0, failedAtSurvivors: new Map() };
-  readonly #cluster: ChaosCluster;
+  readonly #cluster: ChaosTarget;
   readonly #ids: ClusterIds;
   readonly #log: (line: string) => void;
   readonly #requests = new EtcdRequests();
@@ -42,7 +42,7 @@ export class EtcdLoad {
 
   /** Starts the clients. Client i draws from `randomOf(i)`. */
   constructor(
-    cluster: ChaosCluster,
+    cluster: ChaosTarget,
     ids: ClusterIds,
     randomOf: (client: number) => Random,
     log: (line: string) => void,
@@ -50,7 +50,9 @@ export class EtcdLoad {
     this.#cluster = cluster;
     this.#ids = ids;
     this.#log = log;
-    this.#watchers = cluster.ids.map((id) => new EtcdWatcher(id, memberIdOf(ids, id), cluster.address(id)));
+    this.#watchers = cluster.ids.map(
+      (id) => new EtcdWatcher(id, memberIdOf(ids, id), cluster.deployment.address(id)),
+    );
     const servers = cluster.ids.flatMap((id) => Array<MemberId>(CLIENTS_PER_SERVER).fill(id));
     this.#clients = servers.map((server, id) => ({ id, server, api: null }));
     this.#running = Promise.all(this.#clients.map((client) => this.#run(client, randomOf(client.id))));
@@ -86,7 +88,10 @@ export class EtcdLoad {
       ...this.#errors,
       ...this.#watchers.flatMap(({ errors }) => [...errors]),
       ...watchDifferences(longest, this.#watchers),
-      ...(await judgeHistory({ calls: this.#calls, events: longest.events }, this.#cluster.directory)),
+      ...(await judgeHistory(
+        { calls: this.#calls, events: longest.events },
+        this.#cluster.deployment.directory,
+      )),
     ];
   }
 
@@ -109,7 +114,7 @@ export class EtcdLoad {
   /** Makes a call and records it. Returns null if it fails. */
   async #call(client: Client, request: Request): Promise<Reply | null> {
     const { id, server } = client;
-    const api = (client.api ??= new EtcdApi(this.#cluster.address(server)));
+    const api = (client.api ??= new EtcdApi(this.#cluster.deployment.address(server)));
     const hasSurvived = this.#cluster.survival(server);
     const call = { ...request, client: id, server, began: Math.floor(performance.now() * 1000) };
     const answer = await send(api, request).catch((error: Error) => error.message);

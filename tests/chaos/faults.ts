@@ -1,7 +1,7 @@
 import { defined } from "../../src/base/assert.ts";
 import type { Random } from "../../src/base/random.ts";
 import type { MemberId } from "../../src/engine/raft/entry.ts";
-import type { ChaosCluster } from "./cluster.ts";
+import type { ChaosTarget } from "./target.ts";
 import { PASS, type Treatment } from "./link-proxy.ts";
 import { ChaosMembership } from "./membership.ts";
 import type { Link } from "./network.ts";
@@ -10,7 +10,7 @@ import { describeFault, type Fault, type PlannedFault, type Shape, type Victim }
 
 /** Causes the planned faults. No process is killed or paused by two faults at the same time. */
 export class ChaosFaults {
-  readonly #cluster: ChaosCluster;
+  readonly #cluster: ChaosTarget;
   readonly #random: Random;
   readonly #log: (line: string) => void;
   readonly #membership: ChaosMembership;
@@ -20,7 +20,7 @@ export class ChaosFaults {
   /** How many faults have begun. */
   count = 0;
 
-  constructor(cluster: ChaosCluster, random: Random, log: (line: string) => void, packets?: PacketFaults) {
+  constructor(cluster: ChaosTarget, random: Random, log: (line: string) => void, packets?: PacketFaults) {
     this.#packets = packets;
     this.#cluster = cluster;
     this.#random = random;

@@ -3,7 +3,7 @@ import type { Random } from "../../src/base/random.ts";
 import type { MemberId } from "../../src/engine/raft/entry.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import type { AddMemberArgs, TransferArgs, WireCode } from "../../src/net/wire/wire.ts";
-import type { ChaosCluster } from "./cluster.ts";
+import type { ChaosTarget } from "./target.ts";
 
 const TIMEOUT_MS = 6000;
 const MIN_MEMBERS = 3;
@@ -24,12 +24,12 @@ interface CallResult {
  * what happened, for the log.
  */
 export class ChaosMembership {
-  readonly #cluster: ChaosCluster;
+  readonly #cluster: ChaosTarget;
   readonly #random: Random;
   /** Servers whose removal is committed. Only their files may be deleted. */
   readonly #removed = new Set<MemberId>();
 
-  constructor(cluster: ChaosCluster, random: Random) {
+  constructor(cluster: ChaosTarget, random: Random) {
     this.#cluster = cluster;
     this.#random = random;
   }
@@ -51,7 +51,7 @@ export class ChaosMembership {
     }
     if (!(await this.#cluster.startServer(id))) return `server ${id} could not join`;
     this.#removed.delete(id);
-    const args = { id, address: this.#cluster.address(id), nonVoter: false };
+    const args = { id, address: this.#cluster.deployment.address(id), nonVoter: false };
     const { text } = await this.#call({ method: "AddMember", args });
     return `server ${id} added${isErased ? " with new files" : ""}: ${text}`;
   }
@@ -74,8 +74,8 @@ export class ChaosMembership {
     const leader = this.#random.chance(0.5) ? null : await this.#cluster.findLeader();
     const client =
       leader === null
-        ? new RpcClient("FrontEnd", this.#cluster.frontendAddress)
-        : new RpcClient("KeyValueStore", this.#cluster.address(leader.id));
+        ? new RpcClient("FrontEnd", this.#cluster.deployment.frontendAddress)
+        : new RpcClient("KeyValueStore", this.#cluster.deployment.address(leader.id));
     try {
       // Both services have these methods, with the same arguments.
       const { code, error }: { code: WireCode; error: string } = await (

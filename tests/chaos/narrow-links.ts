@@ -8,7 +8,7 @@
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
 import { $ } from "bun";
-import { EtcdMembers } from "../harness/etcd-members.ts";
+import { Deployment } from "../harness/deployment.ts";
 import type { LoggedProcess } from "../harness/processes.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { enterNamespace, narrowQueue } from "./packet-faults.ts";
@@ -38,11 +38,11 @@ interface Status {
   readonly leader: string;
 }
 
-class Cluster {
-  readonly #members: EtcdMembers;
+class UnixClients {
+  readonly #members: Deployment;
   readonly #electionMs: number;
 
-  constructor(members: EtcdMembers, electionMs: number) {
+  constructor(members: Deployment, electionMs: number) {
     this.#members = members;
     this.#electionMs = electionMs;
   }
@@ -50,7 +50,7 @@ class Cluster {
   start(n: number): Promise<LoggedProcess> {
     const clients = [`--listen-client-urls=unix://m${n}:0`, `--advertise-client-urls=unix://m${n}:0`];
     const timing = [`--election-timeout=${this.#electionMs}`, "--heartbeat-interval=50"];
-    return this.#members.start(n, ALL, ...clients, ...timing);
+    return this.#members.start(n, { peers: ALL, flags: [...clients, ...timing] });
   }
 
   async status(n: number): Promise<Status> {
@@ -74,7 +74,7 @@ class Cluster {
   }
 
   async hasLogged(n: number, text: string): Promise<boolean> {
-    const log = await Bun.file(join(this.#members.directory, `m${n}.log`)).text();
+    const log = await Bun.file(this.#members.logPath(n)).text();
     return log.includes(text);
   }
 
@@ -86,8 +86,8 @@ class Cluster {
 
 /** Returns whether the case has passed. */
 async function run({ kind, bytes, mbits, electionMs }: Case): Promise<boolean> {
-  await using members = await EtcdMembers.create();
-  const cluster = new Cluster(members, electionMs);
+  await using members = await Deployment.create({ style: "etcd" });
+  const cluster = new UnixClients(members, electionMs);
   const processes = await Promise.all(ALL.map((n) => cluster.start(n)));
   const leader = await cluster.firstLeader();
   const follower = (leader + 1) % ALL.length;
@@ -135,8 +135,8 @@ async function run({ kind, bytes, mbits, electionMs }: Case): Promise<boolean> {
 
 /** Twelve puts at once need 10 s at 2 Mbit/s, and a call may wait for 7 s. If they leave in one batch, only the first one succeeds. */
 async function crowd(): Promise<boolean> {
-  await using members = await EtcdMembers.create();
-  const cluster = new Cluster(members, 1000);
+  await using members = await Deployment.create({ style: "etcd" });
+  const cluster = new UnixClients(members, 1000);
   await Promise.all(ALL.map((n) => cluster.start(n)));
   const leader = await cluster.firstLeader();
   await $`tc qdisc add dev lo root ${narrowQueue(2)}`;
@@ -154,13 +154,12 @@ async function crowd(): Promise<boolean> {
 
 /** Kills a follower, writes `bytes`, and waits until the leader has dropped its log. */
 async function leaveBehind(
-  cluster: Cluster,
+  cluster: UnixClients,
   leader: number,
   follower: LoggedProcess | undefined,
   bytes: number,
 ): Promise<void> {
-  follower?.signal("SIGKILL");
-  await follower?.ended;
+  await follower?.stop("SIGKILL");
   for (let n = 0; n < 60; n += 1) await waitFor("a put", () => cluster.put(leader, `key${n}`, bytes / 60));
   // A quiet member takes a checkpoint, and drops its log, if that is large.
   await waitFor("the log is dropped", () => cluster.hasLogged(leader, "snapshotTaken"));

@@ -3,7 +3,7 @@ import { decodeText, encodeText } from "../../src/base/text.ts";
 import type { Value } from "../../src/sim/linearizability/history.ts";
 import { readEnd, type GetEnd } from "../harness/kv-client.ts";
 import { waitFor } from "../harness/waiting.ts";
-import type { ChaosCluster } from "./cluster.ts";
+import type { ChaosTarget } from "./target.ts";
 import type { ChaosRecord } from "./record.ts";
 import type { FinalState } from "./verdict.ts";
 
@@ -17,11 +17,11 @@ const NAME = "observer";
 
 /** Checks a repaired cluster. Its calls are in the record, too. */
 export class ChaosObserver {
-  readonly #cluster: ChaosCluster;
+  readonly #cluster: ChaosTarget;
   readonly #record: ChaosRecord;
   #writes = 0;
 
-  constructor(cluster: ChaosCluster, record: ChaosRecord) {
+  constructor(cluster: ChaosTarget, record: ChaosRecord) {
     this.#cluster = cluster;
     this.#record = record;
   }
@@ -61,7 +61,9 @@ export class ChaosObserver {
 
   #applied(ids: readonly MemberId[]): Promise<readonly number[]> {
     return Promise.all(
-      ids.map(async (id) => (await this.#cluster.client(id).call("Status", {}, ATTEMPT_MS)).lastApplied),
+      ids.map(
+        async (id) => (await this.#cluster.deployment.server(id).call("Status", {}, ATTEMPT_MS)).lastApplied,
+      ),
     );
   }
 
@@ -69,7 +71,7 @@ export class ChaosObserver {
     const values = new Map<string, Value>();
     await forEach(keys, async (key) => {
       const request = { arg: encodeText(key), consistency: "LOCAL" } as const;
-      const reply = await this.#cluster.client(id).call("Get", request, 10_000);
+      const reply = await this.#cluster.deployment.server(id).call("Get", request, 10_000);
       values.set(key, reply.found ? decodeText(reply.value) : null);
     });
     return values;
@@ -86,7 +88,7 @@ export class ChaosObserver {
       requestId: this.#writes,
     };
     const attempt = async (id: MemberId): Promise<boolean> => {
-      const reply = await this.#cluster.client(id).call("Put", request, ATTEMPT_MS);
+      const reply = await this.#cluster.deployment.server(id).call("Put", request, ATTEMPT_MS);
       if (!reply.success) throw new Error(reply.error);
       return true;
     };
@@ -106,8 +108,8 @@ export class ChaosObserver {
   async #readOn(id: MemberId, key: string): Promise<Value> {
     const request = { arg: encodeText(key), consistency: "LINEARIZABLE" } as const;
     const send = async (): Promise<GetEnd> => {
-      const reply = await this.#cluster
-        .client(id)
+      const reply = await this.#cluster.deployment
+        .server(id)
         .call("Get", request, ATTEMPT_MS)
         .catch(() => null);
       return reply === null || reply.code !== "OK" ? null : readEnd(reply);

@@ -11,7 +11,7 @@ import { Random } from "../../src/base/random.ts";
 import { PLAIN_DIALER } from "../../src/net/dialer.ts";
 import { frontendClient, serversClient } from "../harness/kv-client.ts";
 import { ChaosClient, ChaosKeys } from "./client.ts";
-import { ChaosCluster } from "./cluster.ts";
+import { ChaosTarget } from "./target.ts";
 import { EtcdLoad, type EtcdCounts } from "./etcd-load.ts";
 import { ChaosFaults } from "./faults.ts";
 import { ChaosObserver } from "./observer.ts";
@@ -68,7 +68,7 @@ const STREAM = { servers: 1, plan: 2, faults: 3, clients: 100, etcdClients: 200 
 
 /** Never rejects: whatever ends the run early is an error in its result. */
 export async function chaosRun(options: ChaosOptions): Promise<ChaosResult> {
-  const cluster = await ChaosCluster.create(
+  const cluster = await ChaosTarget.create(
     new Random(options.seed, STREAM.servers).int(3, 5),
     options.settings ?? "",
   );
@@ -81,12 +81,13 @@ export async function chaosRun(options: ChaosOptions): Promise<ChaosResult> {
     errors = [`the run ended early: ${String(error)}`, ...cluster.crashes];
   }
   await run.close();
-  await cluster.close(errors.length === 0);
+  cluster.deployment.keepsFiles = errors.length > 0;
+  await cluster.deployment.close();
   return run.result(errors);
 }
 
 class ChaosRun {
-  readonly #cluster: ChaosCluster;
+  readonly #cluster: ChaosTarget;
   readonly #options: ChaosOptions;
   readonly #record = new ChaosRecord();
   readonly #observer: ChaosObserver;
@@ -95,7 +96,7 @@ class ChaosRun {
   #etcdLoad: EtcdLoad | null = null;
   #recoveryMs = 0;
 
-  constructor(cluster: ChaosCluster, options: ChaosOptions) {
+  constructor(cluster: ChaosTarget, options: ChaosOptions) {
     this.#cluster = cluster;
     this.#options = options;
     this.#observer = new ChaosObserver(cluster, this.#record);
@@ -115,7 +116,7 @@ class ChaosRun {
     this.#clients = this.#startClients();
     if (this.#options.callsEtcdApi === true) {
       const randomOf = (client: number): Random => new Random(seed, STREAM.etcdClients + client);
-      const ids = await askStatus(PLAIN_DIALER, this.#cluster.address(0), 10_000);
+      const ids = await askStatus(PLAIN_DIALER, this.#cluster.deployment.address(0), 10_000);
       if (ids instanceof Error) throw ids;
       this.#etcdLoad = new EtcdLoad(this.#cluster, ids, randomOf, (line) => this.#log(line));
     }
@@ -176,7 +177,7 @@ class ChaosRun {
       faults: this.#faults.count,
       recoveryMs: this.#recoveryMs,
       errors,
-      directory: this.#cluster.directory,
+      directory: this.#cluster.deployment.directory,
     };
   }
 
@@ -192,13 +193,13 @@ class ChaosRun {
 
   #startClients(): readonly ChaosClient[] {
     const keys = new ChaosKeys(CONCURRENT_KEYS, USES_PER_KEY);
-    const { ids, frontendAddress } = this.#cluster;
+    const { ids, deployment } = this.#cluster;
     return Array.from({ length: FRONTEND_CLIENTS + DIRECT_CLIENTS }, (_, at) => {
       const random = new Random(this.#options.seed, STREAM.clients + at);
       const client =
         at < FRONTEND_CLIENTS
-          ? frontendClient(frontendAddress)
-          : serversClient(ids, (id) => this.#cluster.address(id), random);
+          ? frontendClient(deployment.frontendAddress)
+          : serversClient(ids, (id) => deployment.address(id), random);
       return new ChaosClient(at + 1, client, this.#record, keys, random);
     });
   }
@@ -211,6 +212,9 @@ class ChaosRun {
   }
 
   #log(line: string): void {
-    appendFileSync(join(this.#cluster.directory, "faults.log"), `${new Date().toISOString()} ${line}\n`);
+    appendFileSync(
+      join(this.#cluster.deployment.directory, "faults.log"),
+      `${new Date().toISOString()} ${line}\n`,
+    );
   }
 }

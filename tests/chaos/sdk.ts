@@ -14,7 +14,7 @@ import { parseArgs } from "node:util";
 import { Random } from "../../src/base/random.ts";
 import { connect, type Change, type Client } from "../../src/sdk/index.ts";
 import { startCluster, type TestCluster } from "../../src/sdk/testing/index.ts";
-import { EXECUTABLE } from "../harness/deployment.ts";
+import { EXECUTABLE } from "../harness/programs.ts";
 import { startProxy } from "../sdk/proxy.ts";
 
 /** Only ends a run that hangs after its last repair. */

@@ -1,4 +1,4 @@
-import { EXECUTABLE } from "../harness/deployment.ts";
+import { EXECUTABLE } from "../harness/programs.ts";
 
 export interface Finished {
   readonly exitCode: number;

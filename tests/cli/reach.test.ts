@@ -2,7 +2,7 @@
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import { join } from "node:path";
 import { raftkv, spawnRaftkv } from "./raftkv-process.ts";
-import { workingDirectory, type WorkingDirectory } from "./working-directory.ts";
+import { Deployment } from "../harness/deployment.ts";
 
 setDefaultTimeout(300_000);
 
@@ -13,9 +13,9 @@ afterEach(async () => {
 });
 
 /** Returns a directory whose config.ini lets RaftKV listen on all addresses. */
-async function openDirectory(settings = ""): Promise<WorkingDirectory> {
-  const at = await workingDirectory(settings);
-  cleanups.push(at.remove);
+async function openDirectory(settings = ""): Promise<Deployment> {
+  const at = await Deployment.create({ settings });
+  cleanups.push(() => at.close());
   const path = join(at.directory, "config.ini");
   const text = (await Bun.file(path).text()).replace("127.0.0.1", "0.0.0.0");
   await Bun.write(path, text);
@@ -23,7 +23,7 @@ async function openDirectory(settings = ""): Promise<WorkingDirectory> {
 }
 
 /** Starts a frontend with one server, and waits until it serves. */
-async function startFrontend({ directory }: WorkingDirectory, ...args: readonly string[]): Promise<void> {
+async function startFrontend({ directory }: Deployment, ...args: readonly string[]): Promise<void> {
   const frontend = spawnRaftkv(["--start", "1", ...args], { cwd: directory });
   cleanups.push(async () => {
     frontend.kill("SIGTERM");
@@ -34,8 +34,8 @@ async function startFrontend({ directory }: WorkingDirectory, ...args: readonly 
 }
 
 test("without TLS, RaftKV does not listen where other machines can connect", async () => {
-  const { directory: cwd, serverPort } = await openDirectory();
-  const flags = ["--bootstrap", "--peers", "0", "--listen", `0.0.0.0:${serverPort}`];
+  const { directory: cwd, basePort } = await openDirectory();
+  const flags = ["--bootstrap", "--peers", "0", "--listen", `0.0.0.0:${basePort}`];
   for (const args of [
     ["--start", "1"],
     ["--mode", "server", "--id", "0", ...flags],
@@ -49,7 +49,7 @@ test("without TLS, RaftKV does not listen where other machines can connect", asy
 test("with --insecure it does, and says so in the logs of all processes", async () => {
   const at = await openDirectory("[TLS]\ninsecure = false\n");
   await startFrontend(at, "--insecure");
-  const address = ["--address", `127.0.0.1:${at.frontendPort}`];
+  const address = ["--address", at.frontendAddress];
   expect((await raftkv(["put", "k", "v", ...address], { cwd: at.directory })).stdout).toBe("OK\n");
   const log = await Bun.file(join(at.directory, "raft_state/server_0.log")).text();
   expect(log).toContain("anybody who reaches this port can read and delete everything");
@@ -71,7 +71,7 @@ test("clients of other machines without a certificate get no keys before authent
     "--key=server/tls.key",
     "--ca=server/ca.crt",
   );
-  const get = ["get", "k", "--address", `127.0.0.1:${at.frontendPort}`, "--tls"];
+  const get = ["get", "k", "--address", at.frontendAddress, "--tls"];
   expect(await run(...get, "stranger", "--secret", "./none")).toContain(
     "clients without a certificate need a user, but authentication is not enabled",
   );
@@ -80,9 +80,9 @@ test("clients of other machines without a certificate get no keys before authent
 });
 
 test("--insecure is logged also when it admits clients with TLS but without a certificate", async () => {
-  const { directory, serverPort } = await openDirectory("[TLS]\nclient_auth = false\n");
+  const { directory, basePort } = await openDirectory("[TLS]\nclient_auth = false\n");
   await raftkv(["cert", "server", "127.0.0.1"], { cwd: directory });
-  const frontend = spawnRaftkv(["--servers", `127.0.0.1:${serverPort}`, "--tls", "server", "--insecure"], {
+  const frontend = spawnRaftkv(["--servers", `127.0.0.1:${basePort}`, "--tls", "server", "--insecure"], {
     cwd: directory,
   });
   await frontend.stdout.getReader().read();

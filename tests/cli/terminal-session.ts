@@ -1,4 +1,4 @@
-import { EXECUTABLE } from "../harness/deployment.ts";
+import { EXECUTABLE } from "../harness/programs.ts";
 
 interface TerminalSession {
   readonly exitCode: number;

@@ -2,19 +2,19 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { mkdir, stat } from "node:fs/promises";
 import { join } from "node:path";
-import { PATIENT } from "../harness/deployment.ts";
+import { PATIENT } from "../harness/settings.ts";
+import { Deployment } from "../harness/deployment.ts";
 import { raftkv, spawnRaftkv } from "./raftkv-process.ts";
-import { workingDirectory, type WorkingDirectory } from "./working-directory.ts";
 
 setDefaultTimeout(300_000);
 
-let at: WorkingDirectory;
+let at: Deployment;
 
 beforeAll(async () => {
-  at = await workingDirectory(PATIENT);
+  at = await Deployment.create({ settings: PATIENT });
 });
 
-afterAll(() => at.remove());
+afterAll(() => at.close());
 
 /** Runs raftkv in the directory, and returns what it prints. */
 async function run(...args: readonly string[]): Promise<string> {
@@ -57,7 +57,7 @@ test("with --tls, a cluster and its commands understand each other, and other cl
   try {
     const { value } = await frontend.stdout.getReader().read();
     expect(Buffer.from(value ?? []).toString()).toContain(" --tls server\n");
-    const address = ["--address", `127.0.0.1:${at.frontendPort}`];
+    const address = ["--address", at.frontendAddress];
     expect(await run("put", "k", "v", "--tls", "alice", ...address)).toBe("OK\n");
     const save = ["snapshot", "save", "backup.json", ...address];
     expect(await run(...save, "--tls", "alice")).toContain("TakeSnapshot needs the user root: ");

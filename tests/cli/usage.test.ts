@@ -3,7 +3,7 @@ import { rm } from "node:fs/promises";
 import { join } from "node:path";
 import { failureLine, runCommand } from "./command-answer.ts";
 import { raftkv } from "./raftkv-process.ts";
-import { workingDirectory } from "./working-directory.ts";
+import { Deployment } from "../harness/deployment.ts";
 
 setDefaultTimeout(300_000);
 
@@ -176,20 +176,17 @@ test("`raftkv help put` is `raftkv put --help`, and --version is a command, too"
 });
 
 test("a bad or missing config.ini is an error of one line with exit code 1", async () => {
-  const { directory, remove } = await workingDirectory();
-  try {
-    await Bun.write(join(directory, "bad.ini"), "[Global]\nbase_address = nowhere");
-    const bad = await raftkv(["--config", "bad.ini"], { cwd: directory });
-    expect([bad.exitCode, bad.stdout]).toEqual([1, ""]);
-    expect(bad.stderr).toMatch(/^raftkv: bad\.ini: \[Global\] base_address = "nowhere": expected [^\n]*\n$/);
-    await rm(join(directory, "config.ini"));
-    const missing = await raftkv(["--config", "config.ini"], { cwd: directory });
-    expect(missing).toEqual({
-      exitCode: 1,
-      stdout: "",
-      stderr: "raftkv: config.ini: there is no such file\n",
-    });
-  } finally {
-    await remove();
-  }
+  await using deployment = await Deployment.create();
+  const { directory } = deployment;
+  await Bun.write(join(directory, "bad.ini"), "[Global]\nbase_address = nowhere");
+  const bad = await raftkv(["--config", "bad.ini"], { cwd: directory });
+  expect([bad.exitCode, bad.stdout]).toEqual([1, ""]);
+  expect(bad.stderr).toMatch(/^raftkv: bad\.ini: \[Global\] base_address = "nowhere": expected [^\n]*\n$/);
+  await rm(join(directory, "config.ini"));
+  const missing = await raftkv(["--config", "config.ini"], { cwd: directory });
+  expect(missing).toEqual({
+    exitCode: 1,
+    stdout: "",
+    stderr: "raftkv: config.ini: there is no such file\n",
+  });
 });

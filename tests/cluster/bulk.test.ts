@@ -4,7 +4,9 @@ import { join } from "node:path";
 import { formatLine } from "../../src/backup/json-lines.ts";
 import type { LineContent } from "../../src/backup/records.ts";
 import { encodeText } from "../../src/base/text.ts";
-import { Deployment, EXECUTABLE, PATIENT } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { EXECUTABLE } from "../harness/programs.ts";
+import { PATIENT } from "../harness/settings.ts";
 import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
@@ -35,7 +37,7 @@ const ODD_BYTES: readonly LineContent[] = [
 let cluster: Deployment;
 
 beforeAll(async () => {
-  cluster = await Deployment.create(PATIENT);
+  cluster = await Deployment.create({ settings: PATIENT });
   await cluster.startFrontend();
   await cluster.startRaft(3);
 });
@@ -101,12 +103,8 @@ test("put has one limit whatever the data, and max_value_bytes raises it", async
     [0, 0, 0],
     [1, 1, 1],
   ]);
-  const raised = await Deployment.create("[Limits]\nmax_value_bytes = 3000000\n");
-  try {
-    await raised.startFrontend();
-    await raised.startRaft(1);
-    expect(await putsOf(raised, 3_000_000)).toEqual([0, 0, 0]);
-  } finally {
-    await raised.close();
-  }
+  await using raised = await Deployment.create({ settings: "[Limits]\nmax_value_bytes = 3000000\n" });
+  await raised.startFrontend();
+  await raised.startRaft(1);
+  expect(await putsOf(raised, 3_000_000)).toEqual([0, 0, 0]);
 });

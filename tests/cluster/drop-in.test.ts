@@ -3,7 +3,7 @@ import { expect, setDefaultTimeout, test } from "bun:test";
 import { rename, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { snapshotBytes } from "../engine/storage/sample-snapshot.ts";
-import { EtcdMembers } from "../harness/etcd-members.ts";
+import { Deployment } from "../harness/deployment.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { needsProgram } from "../needs.ts";
 
@@ -22,21 +22,21 @@ async function post(url: string, path: string, request: object = {}) {
 }
 
 test("a member keeps its data over a restart, and its snapshot bootstraps another cluster", async () => {
-  await using members = await EtcdMembers.create();
-  const first = await members.start(0, [0]);
+  await using members = await Deployment.create({ style: "etcd" });
+  const first = await members.start(0);
   expect(await Bun.file(`/proc/${first.pid}/cmdline`).text()).toContain("/etcd\0--name\0m0\0");
   await post(members.clientUrl(0), "kv/put", { key: KEY, value: VALUE });
   first.signal("SIGTERM");
   expect((await first.ended).code).toBe(0);
 
-  await members.start(0, [0]);
+  await members.start(0);
   const chunks = await post(members.clientUrl(0), "maintenance/snapshot");
   await Bun.write(
     join(members.directory, "backup"),
     Buffer.concat(chunks.map(({ result }) => Buffer.from(result.blob, "base64"))),
   );
   const restore = ["--restore=backup", "--bump-revision=5000000000", "--mark-compacted"];
-  const restored = await members.start(1, [1], ...restore);
+  const restored = await members.start(1, { flags: restore });
   const url = members.clientUrl(1);
   expect(await post(url, "kv/range", { key: KEY })).toMatchObject([
     { header: { revision: "5000000002" }, kvs: [{ value: VALUE, mod_revision: "2" }] },
@@ -53,19 +53,18 @@ test("a member keeps its data over a restart, and its snapshot bootstraps anothe
   expect(atob(lock.key)).toMatch(/^job\/[0-9a-f]{4,16}$/);
 
   // B4: the same flags neither restore nor bump again.
-  restored.signal("SIGTERM");
-  await restored.ended;
-  const again = await members.start(1, [1], ...restore);
+  await restored.stop("SIGTERM");
+  const again = await members.start(1, { flags: restore });
   expect(await post(url, "kv/range", { key: KEY })).toMatchObject([{ header: { revision: "5000000003" } }]);
   again.signal("SIGTERM");
   expect((await again.ended).output).toMatch(/nothing was restored: .* already has data/);
 });
 
 test("a member is wiped by moving member/ away, and has its data again when that is put back", async () => {
-  await using members = await EtcdMembers.create();
+  await using members = await Deployment.create({ style: "etcd" });
   const [url, member] = [members.clientUrl(0), join(members.directory, "m0.etcd/member")];
   const run = async (path: string) => {
-    const running = await members.start(0, [0], "--wal-dir=fast");
+    const running = await members.start(0, { flags: ["--wal-dir=fast"] });
     const [answer] = await post(url, path, { key: KEY });
     running.signal("SIGTERM");
     return { count: answer.count, output: (await running.ended).output };
@@ -84,10 +83,13 @@ test("a member is wiped by moving member/ away, and has its data again when that
 });
 
 test("B2: members with different bumps form no cluster", async () => {
-  await using members = await EtcdMembers.create();
+  await using members = await Deployment.create({ style: "etcd" });
   await Bun.write(join(members.directory, "backup"), await snapshotBytes());
   const launched = [0, 1].map((n) =>
-    members.launch(n, [0, 1], "--restore=backup", `--bump-revision=${n + 1}`, "--mark-compacted"),
+    members.launch(n, {
+      peers: [0, 1],
+      flags: ["--restore=backup", `--bump-revision=${n + 1}`, "--mark-compacted"],
+    }),
   );
   expect(await Promise.race(launched.map(({ ended }) => ended))).toEqual({
     code: 1,
@@ -96,22 +98,21 @@ test("B2: members with different bumps form no cluster", async () => {
 });
 
 test("P9: an added member joins once, and not again after it has lost its files", async () => {
-  await using members = await EtcdMembers.create();
+  await using members = await Deployment.create({ style: "etcd" });
   const url = members.clientUrl(0);
-  await members.start(0, [0]);
+  await members.start(0);
   await post(url, "cluster/member/add", { peerURLs: [members.peerUrl(1)], isLearner: true });
-  const learner = await members.start(1, [0, 1], EXISTING);
-  learner.signal("SIGKILL");
-  await learner.ended;
-  await rm(join(members.directory, "m1.etcd"), { recursive: true });
-  expect(await members.launch(1, [0, 1], EXISTING).ended).toEqual({
+  const learner = await members.start(1, { peers: [0, 1], flags: [EXISTING] });
+  await learner.stop("SIGKILL");
+  await rm(members.dataDirectory(1), { recursive: true });
+  expect(await members.launch(1, { peers: [0, 1], flags: [EXISTING] }).ended).toEqual({
     code: 1,
     output: expect.stringContaining("lost its files"),
   });
 
   await post(url, "cluster/member/remove", { ID: 2 });
   const [added] = await post(url, "cluster/member/add", { peerURLs: [members.peerUrl(1)] });
-  const voter = await members.start(1, [0, 1], EXISTING);
+  const voter = await members.start(1, { peers: [0, 1], flags: [EXISTING] });
   const [list] = await post(url, "cluster/member/list");
   expect(list.members[1]).toEqual({
     ID: added.member.ID,
@@ -137,9 +138,9 @@ test.each([
   [["--listen-peer-urls=http://192.0.2.1:1"], "ETCD_INSECURE"],
   [["--data-dir=."], "has files of etcd"],
 ])("a member refuses to start with %j", async (flags, text) => {
-  await using members = await EtcdMembers.create();
+  await using members = await Deployment.create({ style: "etcd" });
   await Bun.write(join(members.directory, "member/wal/0.wal"), "");
-  expect(await members.launch(0, [0], ...flags).ended).toEqual({
+  expect(await members.launch(0, { flags }).ended).toEqual({
     code: 1,
     output: expect.stringContaining(text),
   });
@@ -148,7 +149,7 @@ test.each([
 needsProgram("openssl").test(
   "members recognise each other by certificates without an extended key usage",
   async () => {
-    await using members = await EtcdMembers.create("https");
+    await using members = await Deployment.create({ style: "etcd", scheme: "https" });
     const request =
       "req -x509 -nodes -newkey rsa:2048 -keyout key -out cert -subj /CN=peer -addext subjectAltName=IP:127.0.0.1";
     Bun.spawnSync(["openssl", ...request.split(" ")], { cwd: members.directory });
@@ -158,6 +159,6 @@ needsProgram("openssl").test(
       "--peer-key-file=key",
       "--peer-trusted-ca-file=cert",
     ];
-    await Promise.all([0, 1].map((n) => members.start(n, [0, 1], ...flags)));
+    await members.bootstrap([0, 1], { flags });
   },
 );

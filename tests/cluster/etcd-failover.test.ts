@@ -9,7 +9,8 @@ import {
   type Stream,
   type WatchStream,
 } from "../any-etcd/etcd-api.ts";
-import { Deployment, PATIENT } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { PATIENT } from "../harness/settings.ts";
 import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
@@ -18,7 +19,7 @@ let cluster: Deployment;
 let client: EtcdApi;
 
 beforeAll(async () => {
-  cluster = await Deployment.create(PATIENT);
+  cluster = await Deployment.create({ settings: PATIENT });
   await cluster.startFrontend();
   await cluster.startRaft(3);
   client = new EtcdApi(cluster.frontendAddress);
@@ -56,14 +57,14 @@ async function loseLeaders(): Promise<void> {
   await cluster.hasCaughtUp(killed, 3);
   const cutOff = (await cluster.leader(3)).id;
   const others = [0, 1, 2].filter((id) => id !== cutOff);
-  for (const id of others) await cluster.signal(id, "SIGSTOP");
+  for (const id of others) cluster.pause(id);
   await waitFor("the leader steps down", async () => (await cluster.status(cutOff)).role !== "leader");
-  for (const id of others) await cluster.signal(id, "SIGCONT");
+  for (const id of others) cluster.resume(id);
   await allGoOn();
   const stalled = (await cluster.leader(3)).id;
-  await cluster.signal(stalled, "SIGSTOP");
+  cluster.pause(stalled);
   await allGoOn();
-  await cluster.signal(stalled, "SIGCONT");
+  cluster.resume(stalled);
   await allGoOn();
   over.abort();
   await Promise.all(callers);
@@ -173,7 +174,7 @@ test("clients that wait for a lock keep their places, with and without a lease",
 
 test("C2: a write that is sent again gets its first answer, or an error at once if that was long", async () => {
   const { id } = await cluster.leader(3);
-  const leader = new EtcdApi(`127.0.0.1:${cluster.basePort + id}`);
+  const leader = new EtcdApi(cluster.address(id));
   const put = (call: number, value: string): Promise<Response> => {
     const request = { key: bytes("again"), value: bytes(value), prev_kv: true };
     return leader.call("KV/Put", request, { metadata: { "raftkv-call": `77/${call}/1` } });

@@ -6,7 +6,7 @@ import { connect, type ConnectionOptions } from "node:tls";
 import { KeyUsageFlags } from "../../src/cli/shared/x509.ts";
 import { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { call } from "../net/grpc/serving.ts";
-import { EtcdMembers } from "../harness/etcd-members.ts";
+import { Deployment } from "../harness/deployment.ts";
 import { issue, revocationList, type Issued } from "../harness/issued-certificates.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
@@ -60,7 +60,7 @@ async function post<T>(url: string, path: string, body: object): Promise<T> {
 }
 
 test("only certificates with an allowed name that are not revoked get in, with the chosen version and cipher", async () => {
-  await using members = await EtcdMembers.create("https", PROGRAM);
+  await using members = await Deployment.create({ style: "etcd", scheme: "https", program: PROGRAM });
   const { directory } = members;
   const root = await issue(directory, "root", { isCa: true });
   const ca = await issue(directory, "ca", { issuer: root, isCa: true });
@@ -76,19 +76,19 @@ test("only certificates with an allowed name that are not revoked get in, with t
   const sibling = await named("sibling", root, "app.svc.example");
   const crl = `${directory}/crl`;
   await Bun.write(crl, await revocationList(ca, []));
-  await members.start(
-    0,
-    [0],
-    ...QUICK,
-    ...tlsFlags("", own, ca),
-    ...tlsFlags("peer-", own, ca),
-    `--client-crl-file=${crl}`,
-    `--peer-crl-file=${crl}`,
-    "--client-cert-allowed-hostname=none.test,app.svc.example",
-    "--peer-cert-allowed-cn=member,wild",
-    "--tls-max-version=TLS1.2",
-    "--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_AES_128_GCM_SHA256,TLS_RSA_WITH_RC4_128_SHA",
-  );
+  await members.start(0, {
+    flags: [
+      ...QUICK,
+      ...tlsFlags("", own, ca),
+      ...tlsFlags("peer-", own, ca),
+      `--client-crl-file=${crl}`,
+      `--peer-crl-file=${crl}`,
+      "--client-cert-allowed-hostname=none.test,app.svc.example",
+      "--peer-cert-allowed-cn=member,wild",
+      "--tls-max-version=TLS1.2",
+      "--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_AES_128_GCM_SHA256,TLS_RSA_WITH_RC4_128_SHA",
+    ],
+  });
   const [clientUrl, peerUrl] = [members.clientUrl(0), members.peerUrl(0)];
   const served = (url: string) =>
     Promise.all([app, wildcard, other, sibling].map((client) => isServed(url, client)));
@@ -116,7 +116,7 @@ test("only certificates with an allowed name that are not revoked get in, with t
 });
 
 test("serves Unix sockets, both schemes on one port, IPv6 at 0.0.0.0, and several peer ports", async () => {
-  await using members = await EtcdMembers.create("http", PROGRAM);
+  await using members = await Deployment.create({ style: "etcd", program: PROGRAM });
   const { directory } = members;
   const ca = await issue(directory, "ca", { isCa: true });
   const own = await issue(directory, "member", { issuer: ca, hosts });
@@ -133,7 +133,7 @@ test("serves Unix sockets, both schemes on one port, IPv6 at 0.0.0.0, and severa
     `--listen-peer-urls=${securePeer},${members.peerUrl(0)}`,
   ];
   const umask = process.umask(0o007);
-  const member = await members.start(0, [0], ...flags).finally(() => process.umask(umask));
+  const member = await members.start(0, { flags }).finally(() => process.umask(umask));
   const hasIpv6 = Object.values(networkInterfaces())
     .flat()
     .some((each) => each?.address === "::1");
@@ -157,17 +157,18 @@ test("serves Unix sockets, both schemes on one port, IPv6 at 0.0.0.0, and severa
   expect(await isServed("https://localhost", undefined, `${directory}/localhost:1`)).toBe(false);
   expect(await handshake(`https://${both}`, { ...filesOf(own), maxVersion: "TLSv1.2" })).toBe("refused");
 
-  member.signal("SIGKILL");
-  await member.ended;
-  members.launch(0, [0], ...flags);
+  await member.stop("SIGKILL");
+  members.launch(0, { flags });
   await waitFor("the sockets of the killed member are replaced", check);
 });
 
 test("a leader and a follower advertise Unix sockets with any characters", async () => {
-  await using members = await EtcdMembers.create("http", PROGRAM);
+  await using members = await Deployment.create({ style: "etcd", program: PROGRAM });
   const sockets = ["上海", "données"].map((name) => `unix://${members.directory}/${name}`);
   await Promise.all(
-    sockets.map((url, n) => members.start(n, [0, 1], ...QUICK, `--advertise-client-urls=${url}`)),
+    sockets.map((url, n) =>
+      members.start(n, { peers: [0, 1], flags: [...QUICK, `--advertise-client-urls=${url}`] }),
+    ),
   );
   await waitFor("both are listed", async () => {
     const list = await post<{ members: { clientURLs?: string[] }[] }>(
@@ -183,8 +184,8 @@ test("a leader and a follower advertise Unix sockets with any characters", async
 });
 
 test("--listen-client-http-urls takes HTTP away from the client URLs", async () => {
-  await using members = await EtcdMembers.create("http", PROGRAM);
-  await members.start(0, [0], ...QUICK, `--listen-client-http-urls=${members.clientUrl(1)}`);
+  await using members = await Deployment.create({ style: "etcd", program: PROGRAM });
+  await members.start(0, { flags: [...QUICK, `--listen-client-http-urls=${members.clientUrl(1)}`] });
   await waitFor("JSON is served", () => post(members.clientUrl(1), "kv/put", { key: "YQ==" }));
   expect(await isServed(members.clientUrl(0))).toBe(false);
   const answers = [0, 1].map(async (n) => {
@@ -200,7 +201,7 @@ test("--listen-client-http-urls takes HTTP away from the client URLs", async () 
 longTest(
   "members go to https on other ports and back, one at a time, and each serves after every step",
   async () => {
-    await using members = await EtcdMembers.create("http", PROGRAM);
+    await using members = await Deployment.create({ style: "etcd", program: PROGRAM });
     const ca = await issue(members.directory, "ca", { isCa: true });
     const own = await issue(members.directory, "member", { issuer: ca, hosts });
     const caller = await issue(members.directory, "caller", { issuer: ca, isOnlyForClients: true });
@@ -210,7 +211,7 @@ longTest(
       `--peer-client-key-file=${caller.path}`,
     ];
     const all = [0, 1, 2];
-    const running = await Promise.all(all.map((n) => members.start(n, all, ...QUICK)));
+    const running = await members.bootstrap(all, { flags: QUICK });
     const write = (n: number) =>
       waitFor(`m${n} serves`, () => post(members.clientUrl(n), "kv/put", { key: "YQ==" }));
     const list = async () => {
@@ -231,17 +232,12 @@ longTest(
           post(members.clientUrl(n), "cluster/member/update", { ID: ids[n], peerURLs: [url] }),
         );
         await Promise.all(all.map(write));
-        running[n]?.signal("SIGTERM");
-        await running[n]?.ended;
+        await running[n]?.stop("SIGTERM");
         await Promise.all(all.filter((other) => other !== n).map(write));
-        running[n] = members.launch(
-          n,
-          all,
-          ...QUICK,
-          ...flags,
-          `--listen-peer-urls=${url}`,
-          `--initial-advertise-peer-urls=${url}`,
-        );
+        running[n] = members.launch(n, {
+          peers: all,
+          flags: [...QUICK, ...flags, `--listen-peer-urls=${url}`, `--initial-advertise-peer-urls=${url}`],
+        });
         await Promise.all(all.map(write));
       }
       expect((await list()).flatMap(({ peerURLs }) => peerURLs)).toEqual(urls);
@@ -251,19 +247,15 @@ longTest(
 );
 
 test("a member that restarts at a new peer URL serves, and takes the update of that URL", async () => {
-  await using members = await EtcdMembers.create("http", PROGRAM);
+  await using members = await Deployment.create({ style: "etcd", program: PROGRAM });
   const all = [0, 1, 2];
-  const [moved] = await Promise.all(all.map((n) => members.start(n, all, ...QUICK)));
-  moved?.signal("SIGKILL");
-  await moved?.ended;
+  const [moved] = await members.bootstrap(all, { flags: QUICK });
+  await moved?.stop("SIGKILL");
   const [client, peerURLs] = [members.clientUrl(0), [members.peerUrl(3)]];
-  members.launch(
-    0,
-    all,
-    ...QUICK,
-    `--listen-peer-urls=${peerURLs}`,
-    `--initial-advertise-peer-urls=${peerURLs}`,
-  );
+  members.launch(0, {
+    peers: all,
+    flags: [...QUICK, `--listen-peer-urls=${peerURLs}`, `--initial-advertise-peer-urls=${peerURLs}`],
+  });
   const put = () => post<{ header: { member_id: string } }>(client, "kv/put", { key: btoa("a") });
   const { header } = await waitFor("the member serves", put);
   await waitFor("the URL is updated", () =>
@@ -276,7 +268,7 @@ test("a member that restarts at a new peer URL serves, and takes the update of t
 needs("RaftKV", PROGRAM === undefined).test(
   "settings that cannot take effect are refused at the start, with the remedy",
   async () => {
-    await using members = await EtcdMembers.create("https");
+    await using members = await Deployment.create({ style: "etcd", scheme: "https" });
     const { directory } = members;
     const ca = await issue(directory, "ca", { isCa: true });
     const own = await issue(directory, "member", { issuer: ca, hosts });
@@ -308,13 +300,10 @@ needs("RaftKV", PROGRAM === undefined).test(
       ],
     ];
     for (const [flags, error] of cases) {
-      const member = members.launch(
-        0,
-        [0, 1],
-        ...tlsFlags("", own, ca),
-        ...tlsFlags("peer-", own, ca),
-        ...flags,
-      );
+      const member = members.launch(0, {
+        peers: [0, 1],
+        flags: [...tlsFlags("", own, ca), ...tlsFlags("peer-", own, ca), ...flags],
+      });
       await member.ended;
       expect(member.output()).toContain(error);
     }
@@ -322,7 +311,7 @@ needs("RaftKV", PROGRAM === undefined).test(
 );
 
 test("a file can allow common names of clients", async () => {
-  await using members = await EtcdMembers.create("https", PROGRAM);
+  await using members = await Deployment.create({ style: "etcd", scheme: "https", program: PROGRAM });
   const { directory } = members;
   const ca = await issue(directory, "ca", { isCa: true });
   const own = await issue(directory, "member", { issuer: ca, hosts });
@@ -337,7 +326,7 @@ test("a file can allow common names of clients", async () => {
     "client-transport-security": { ...files, "allowed-cn": ["member", "app"] },
   };
   await Bun.write(`${directory}/etcd.yml`, Bun.YAML.stringify(settings));
-  await members.start(0, [0], "--config-file=etcd.yml");
+  await members.start(0, { flags: ["--config-file=etcd.yml"] });
   await waitFor("the port is open", async () => (await isServed(url, own)) || null);
   expect([await isServed(url, app), await isServed(url, other)]).toEqual([true, false]);
 });
@@ -346,7 +335,7 @@ test("a file can allow common names of clients", async () => {
 test.each(PROGRAM === undefined ? ["unix", "unixs"] : ["unix"])(
   "members with %s:// form a cluster, grow, and enable authentication",
   async (scheme) => {
-    await using members = await EtcdMembers.create("http", PROGRAM);
+    await using members = await Deployment.create({ style: "etcd", program: PROGRAM });
     const ca = await issue(members.directory, "ca", { isCa: true });
     const own = await issue(members.directory, "member", { issuer: ca, hosts: ["127.0.0.1"] });
     // The tests of etcd have such numbers, which are no ports.
@@ -359,9 +348,9 @@ test.each(PROGRAM === undefined ? ["unix", "unixs"] : ["unix"])(
       `--initial-cluster=${urls.slice(0, n + 1).map((url, at) => `m${at}=${url}`)}`,
       "--bcrypt-cost=4",
     ];
-    await members.start(0, [], ...flags(0));
+    await members.start(0, { flags: flags(0) });
     await post(members.clientUrl(0), "cluster/member/add", { peerURLs: [urls[1]] });
-    await members.start(1, [], ...flags(1), "--initial-cluster-state=existing");
+    await members.start(1, { flags: [...flags(1), "--initial-cluster-state=existing"] });
     const url = members.clientUrl(1);
     const list = await post<{ members: { peerURLs: string[] }[] }>(url, "cluster/member/list", {});
     expect(list.members.flatMap(({ peerURLs }) => peerURLs).toSorted()).toEqual(urls);
@@ -376,7 +365,7 @@ test.each(PROGRAM === undefined ? ["unix", "unixs"] : ["unix"])(
 );
 
 test("a certificate must be for the address that it calls the peer port from, if that is asked for, or etcd has made the data", async () => {
-  await using members = await EtcdMembers.create("https", PROGRAM);
+  await using members = await Deployment.create({ style: "etcd", scheme: "https", program: PROGRAM });
   const { directory } = members;
   const ca = await issue(directory, "ca", { isCa: true });
   const own = await issue(directory, "member", { issuer: ca, hosts });
@@ -384,14 +373,13 @@ test("a certificate must be for the address that it calls the peer port from, if
   const moved = await issue(directory, "moved", { issuer: ca, hosts: ["10.0.0.1"] });
   const admitsMoved = async (...flags: readonly string[]): Promise<boolean> => {
     const tls = [...tlsFlags("", own, ca), ...tlsFlags("peer-", own, ca)];
-    const member = await members.start(0, [0], ...QUICK, ...tls, ...flags);
+    const member = await members.start(0, { flags: [...QUICK, ...tls, ...flags] });
     expect([await isServed(members.peerUrl(0), named), await isServed(members.clientUrl(0), moved)]).toEqual([
       true,
       true,
     ]);
     const isAdmitted = await isServed(members.peerUrl(0), moved);
-    member.signal("SIGKILL");
-    await member.ended;
+    await member.stop("SIGKILL");
     return isAdmitted;
   };
   const skip = "--peer-skip-client-san-verification";

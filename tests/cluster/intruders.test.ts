@@ -8,8 +8,10 @@ import { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { frameMessage } from "../../src/net/grpc/message.ts";
 import type { Metadata } from "../../src/net/grpc/metadata.ts";
 import { CALLS, KINDS, type Caller } from "../../src/auth/call-rights.ts";
-import { FRONTEND, messageOf, SecureCluster } from "../harness/secure-cluster.ts";
+import { FRONTEND, messageOf, TlsClients } from "../harness/tls-clients.ts";
 import { waitFor } from "../harness/waiting.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { certificateIn } from "../harness/issued-certificates.ts";
 
 setDefaultTimeout(300_000);
 
@@ -19,15 +21,19 @@ const TXN = "/etcdserverpb.KV/Txn";
 /** During an election, a call may fail before its rights are checked. No test here needs one. */
 const STABLE_LEADER = "[Raft]\nelection_timeout_min_ms = 2500\nelection_timeout_max_ms = 5000\n";
 
-let cluster: SecureCluster;
+let cluster: Deployment;
+let clients: TlsClients;
 let follower: number;
 
 beforeAll(async () => {
-  cluster = await SecureCluster.start(STABLE_LEADER);
+  cluster = await Deployment.create({ settings: STABLE_LEADER, tls: true });
+  await cluster.startFrontend();
+  await cluster.startRaft(3);
+  clients = new TlsClients(cluster);
 });
 
 beforeEach(async () => {
-  follower = (await cluster.leader()).id === 1 ? 2 : 1;
+  follower = (await cluster.leader(3)).id === 1 ? 2 : 1;
 });
 
 afterAll(() => cluster.close());
@@ -73,13 +79,13 @@ async function wrongAnswers(condition: "authenticated" | "otherwise"): Promise<r
   const wrong: string[] = [];
   for (const [path, kind] of CALLS) {
     const least = CALLERS.findIndex(([caller]) => caller === KINDS[kind][condition]);
-    const ownPort = path.startsWith("/raft.KeyValueStore/") ? (await cluster.leader()).id : FRONTEND;
+    const ownPort = path.startsWith("/raft.KeyValueStore/") ? (await cluster.leader(3)).id : FRONTEND;
     for (const id of path.startsWith("/raft.") ? [ownPort] : [FRONTEND, follower]) {
       for (const [rank, [caller, certificate, metadata]] of CALLERS.entries()) {
-        const answer = await answerTo(cluster.client(id, certificate), path, requestFor(path), metadata);
+        const answer = await answerTo(clients.client(id, certificate), path, requestFor(path), metadata);
         const isWrong = REFUSAL.test(answer) !== rank < least || answer.includes("unknown method");
         if (isWrong) wrong.push(`${path} at ${id} by ${caller}: ${answer}`);
-        if (path.endsWith("AuthDisable") && condition === "authenticated") await cluster.auth("AuthEnable");
+        if (path.endsWith("AuthDisable") && condition === "authenticated") await clients.auth("AuthEnable");
       }
     }
   }
@@ -92,66 +98,66 @@ test("with TLS alone, every call is served or refused as the table of rights say
 
 test("a client without a certificate gets no rights when a follower passes its write on", async () => {
   const stranger: Metadata = [["raftkv-as", "stranger"]];
-  const answer = await answerTo(cluster.client(follower, "server"), PUT, messageOf("k"), stranger);
+  const answer = await answerTo(clients.client(follower, "server"), PUT, messageOf("k"), stranger);
   expect(answer).toContain("clients without a certificate need a user");
 });
 
 test("with users, every call is served or refused as the table of rights says", async () => {
-  await cluster.addUsers();
+  await clients.addUsers();
   // A linearizable read waits until the server has applied these changes.
   for (const id of [0, 1, 2])
-    await answerTo(cluster.client(id, "root"), "/etcdserverpb.KV/Range", messageOf("k"));
+    await answerTo(clients.client(id, "root"), "/etcdserverpb.KV/Range", messageOf("k"));
   expect(await wrongAnswers("authenticated")).toEqual([]);
 });
 
 test("the limit on comparisons does not reveal how many keys a forbidden range has", async () => {
   const keys = Array.from({ length: 30 }, (_, n) => messageOf(`secret/${n}`));
-  await Promise.all(keys.map((key) => answerTo(cluster.client(follower, "root"), PUT, key)));
+  await Promise.all(keys.map((key) => answerTo(clients.client(follower, "root"), PUT, key)));
   const comparison = Buffer.concat([messageOf(0, 0, "secret/"), encodeMessage([[64, "secret0"]])]);
   const inner = messageOf("", "", "", encodeMessage(Array.from({ length: 64 }, () => [1, comparison])));
   const request = encodeMessage(Array.from({ length: 64 }, () => [2, inner]));
-  expect(await answerTo(cluster.client(FRONTEND, "root"), TXN, request)).toContain("too many operations");
-  expect(await answerTo(cluster.client(FRONTEND, "guest"), TXN, request)).toContain("permission denied");
+  expect(await answerTo(clients.client(FRONTEND, "root"), TXN, request)).toContain("too many operations");
+  expect(await answerTo(clients.client(FRONTEND, "guest"), TXN, request)).toContain("permission denied");
 });
 
 test("requests that would take long to decode are refused", async () => {
   const manyFields = Buffer.alloc(1_000_000, Buffer.from([0x78, 1]));
   for (const path of [PUT, "/etcdserverpb.Auth/Authenticate", "/etcdserverpb.Watch/Watch"]) {
     for (const request of [manyFields, messageOf("k".repeat(2_000_000))]) {
-      const answer = await answerTo(cluster.client(FRONTEND, "guest"), path, request);
+      const answer = await answerTo(clients.client(FRONTEND, "guest"), path, request);
       expect(answer).toContain("request is too large");
     }
   }
 });
 
 test("a wrong password is logged with the address of its client, which cannot claim another one", async () => {
-  const from = { localAddress: "127.0.0.7", ...cluster.pemOf("guest") };
+  const from = { localAddress: "127.0.0.7", ...certificateIn(clients.pathOf("guest")) };
   const open = (address: string) => connect({ ...splitAddress(address), ...from });
-  const client = new GrpcClient(cluster.addressOf(FRONTEND), { maxMessageBytes: Infinity, open });
+  const client = new GrpcClient(clients.addressOf(FRONTEND), { maxMessageBytes: Infinity, open });
   // At most one refusal is logged each second.
   await waitFor("the address is logged", async () => {
     await answerTo(client, "/etcdserverpb.Auth/Authenticate", messageOf("root"), [
       ["raftkv-from", "10.0.0.1"],
     ]);
-    const logs = await Bun.$`cat server_*.log`.cwd(cluster.deployment.stateDirectory).text();
+    const logs = await Bun.$`cat server_*.log`.cwd(cluster.stateDirectory).text();
     return /127\.0\.0\.7.*authentication failed/.test(logs);
   });
   client.close();
 });
 
 test("an observer of an election learns nothing that was written after its role was revoked", async () => {
-  const root = cluster.client(0, "root");
+  const root = clients.client(0, "root");
   await answerTo(root, PUT, messageOf("alice/e/1", "before"));
   const observer = begin(
-    cluster.client(follower, "alice"),
+    clients.client(follower, "alice"),
     "/v3electionpb.Election/Observe",
     messageOf("alice/e"),
   );
   expect(await observer.next()).toContain("before");
   // The follower then applies both changes in one turn.
-  await cluster.deployment.signal(follower, "SIGSTOP");
-  await cluster.auth("UserRevokeRole", "alice", "alice");
+  cluster.pause(follower);
+  await clients.auth("UserRevokeRole", "alice", "alice");
   for (const value of ["after", "later"]) await answerTo(root, PUT, messageOf("alice/e/1", value));
-  await cluster.deployment.signal(follower, "SIGCONT");
+  cluster.resume(follower);
   expect(await observer.next()).toContain("permission denied");
 });

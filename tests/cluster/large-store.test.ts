@@ -4,7 +4,7 @@ import { open, readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { bytes, EtcdApi, prefix } from "../any-etcd/etcd-api.ts";
 import { raftkv } from "../cli/raftkv-process.ts";
-import { EtcdMembers } from "../harness/etcd-members.ts";
+import { Deployment } from "../harness/deployment.ts";
 import { longTest } from "../long-test.ts";
 
 setDefaultTimeout(300_000);
@@ -14,8 +14,8 @@ const VICTIM = Buffer.alloc(1_000_000, "w");
 const FLAGS = ["--heartbeat-interval=20", "--election-timeout=100"];
 
 longTest("results beyond 32 MiB, the quota and its recovery, and a damaged value", async () => {
-  await using members = await EtcdMembers.create();
-  const original = await members.start(0, [0], ...FLAGS, "--quota-backend-bytes=40500000");
+  await using members = await Deployment.create({ style: "etcd" });
+  const original = await members.start(0, { flags: [...FLAGS, "--quota-backend-bytes=40500000"] });
   const api = new EtcdApi(members.clientAddress(0));
   using cleanup = new DisposableStack();
   cleanup.defer(() => api.close());
@@ -53,14 +53,13 @@ longTest("results beyond 32 MiB, the quota and its recovery, and a damaged value
   await damageValue(join(members.directory, "m0.etcd", "server_0"), "wwww");
   const { kvs } = await api.call("KV/Range", { key: bytes("victim") });
   expect(kvs[0]?.value.equals(VICTIM)).toBe(true);
-  original.signal("SIGTERM");
-  await original.ended;
+  await original.stop("SIGTERM");
 
   // The log of a restored member has no copy.
-  const member = await members.start(1, [1], ...FLAGS, "--restore", backup);
+  const member = await members.start(1, { flags: [...FLAGS, "--restore", backup] });
   const restored = new EtcdApi(members.clientAddress(1));
   cleanup.defer(() => restored.close());
-  const stateDirectory = join(members.directory, "m1.etcd");
+  const stateDirectory = members.dataDirectory(1);
   await damageValue(join(stateDirectory, "server_0"), "wwww");
   const get = (key: string) => restored.call("KV/Range", { key: bytes(key) });
   expect(await get("victim").catch(String)).toMatch(/15 the value of key "victim" .* no member has a copy/);

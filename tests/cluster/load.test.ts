@@ -1,7 +1,9 @@
 /** A real cluster under heavy load. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { encodeText } from "../../src/base/text.ts";
-import { Deployment, EXECUTABLE, PATIENT } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { EXECUTABLE } from "../harness/programs.ts";
+import { PATIENT } from "../harness/settings.ts";
 import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
@@ -9,7 +11,7 @@ setDefaultTimeout(300_000);
 let cluster: Deployment;
 
 beforeAll(async () => {
-  cluster = await Deployment.create(PATIENT);
+  cluster = await Deployment.create({ settings: PATIENT });
   await cluster.startFrontend();
   await cluster.startRaft(3);
 });

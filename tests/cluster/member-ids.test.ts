@@ -3,8 +3,7 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
 import { failureLine, runCommand } from "../cli/command-answer.ts";
-import { EtcdMembers } from "../harness/etcd-members.ts";
-import type { LoggedProcess } from "../harness/processes.ts";
+import { Deployment } from "../harness/deployment.ts";
 import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
@@ -12,8 +11,7 @@ setDefaultTimeout(300_000);
 const FIRST = [0, 1, 2];
 const FAST = ["--election-timeout=500", "--heartbeat-interval=50"];
 
-let members: EtcdMembers;
-let processes: LoggedProcess[];
+let members: Deployment;
 /** Decimal, by server id. */
 let ids: string[];
 
@@ -33,18 +31,13 @@ async function listedAt(n: number): Promise<string[]> {
   return (await post(n, "cluster/member/list")).members.map(({ ID }: { ID: string }) => ID);
 }
 
-async function kill(n: number): Promise<void> {
-  processes[n]?.signal("SIGKILL");
-  await processes[n]?.ended;
-}
-
 beforeAll(async () => {
-  members = await EtcdMembers.create();
-  processes = await Promise.all(FIRST.map((n) => members.start(n, FIRST, ...FAST)));
+  members = await Deployment.create({ style: "etcd" });
+  await members.bootstrap(FIRST, { flags: FAST });
   ids = await Promise.all(FIRST.map(ownId));
 });
 
-afterAll(() => members[Symbol.asyncDispose]());
+afterAll(() => members.close());
 
 test("B1: all members, their headers and their metrics have the same long ids", async () => {
   for (const n of FIRST) {
@@ -81,16 +74,16 @@ test("an alarm is listed with the long id, and ends with either id", async () =>
 });
 
 test("B1: a member that rejoins has its id again, and one that is added has the id that it was given", async () => {
-  await kill(1);
-  await rm(join(members.directory, "m1.etcd"), { recursive: true });
-  processes[1] = await members.start(1, FIRST, ...FAST, "--auto-rejoin");
+  await members.kill([1]);
+  await rm(members.dataDirectory(1), { recursive: true });
+  await members.start(1, { peers: FIRST, flags: [...FAST, "--auto-rejoin"] });
   expect(await ownId(1)).toBe(ids[1] ?? "");
 
   const { member } = await waitFor("a member is added", async () => {
     const answer = await post(0, "cluster/member/add", { peerURLs: [members.peerUrl(3)], isLearner: true });
     return answer.member !== undefined && answer;
   });
-  processes[3] = await members.start(3, [...FIRST, 3], ...FAST, "--initial-cluster-state=existing");
+  await members.start(3, { peers: [...FIRST, 3], flags: [...FAST, "--initial-cluster-state=existing"] });
   ids.push(member.ID);
   expect([await ownId(3), await listedAt(3), new Set(ids).size]).toEqual([member.ID, ids, 4]);
 });
@@ -98,8 +91,7 @@ test("B1: a member that rejoins has its id again, and one that is added has the 
 test("commands take names and the ids of etcdctl, and say which member they changed", async () => {
   const at = ["--address", members.clientAddress(0)];
   const run = async (...args: string[]) => (await runCommand([...args, ...at])).output;
-  const described = (n: number): string =>
-    `(m${n} at ${new URL(members.peerUrl(n)).host}, etcd id ${hex(ids[n])})`;
+  const described = (n: number): string => `(m${n} at ${members.address(n)}, etcd id ${hex(ids[n])})`;
   await waitFor("m3 has its name", async () => String((await run("member", "list")).stdout).includes("m3"));
   expect((await run("member", "list")).stdout).toMatch(new RegExp(`^ 1 .* m1 +${hex(ids[1])}$`, "m"));
   const next = (await post(0, "maintenance/status", {})).leader === ids[0] ? 1 : 0;
@@ -109,7 +101,7 @@ test("commands take names and the ids of etcdctl, and say which member they chan
   expect(await failureLine(["member", "remove", "m9", ...at])).toStartWith(
     `no member has the name or id "m9": use one of the servers 0 ${described(0)}, 1 `,
   );
-  await kill(3);
+  await members.kill([3]);
   expect(await run("member", "remove", hex(ids[3]))).toMatchObject({
     stdout: `server 3 is no longer a member ${described(3)}`,
     json: { ok: true, id: 3, name: "m3", etcdId: hex(ids[3]) },
@@ -119,17 +111,17 @@ test("commands take names and the ids of etcdctl, and say which member they chan
 });
 
 test("B1: the survivor of --force-new-cluster keeps its id, and a restored cluster has other ones", async () => {
-  await Promise.all(FIRST.map(kill));
+  await members.kill(FIRST);
   await runCommand([
     "snapshot",
     "save",
     join(members.directory, "backup"),
     "--data-dir",
-    join(members.directory, "m0.etcd"),
+    members.dataDirectory(0),
   ]);
   await Promise.all([
-    members.start(0, FIRST, ...FAST, "--force-new-cluster"),
-    members.start(4, [4], ...FAST, "--restore=backup"),
+    members.start(0, { peers: FIRST, flags: [...FAST, "--force-new-cluster"] }),
+    members.start(4, { flags: [...FAST, "--restore=backup"] }),
   ]);
   expect(await listedAt(0)).toEqual(ids.slice(0, 1));
   const restored = await ownId(4);

@@ -5,10 +5,10 @@ import { join } from "node:path";
 import { CALLS } from "../../src/auth/call-rights.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { raftkv } from "../cli/raftkv-process.ts";
-import { EtcdMembers } from "../harness/etcd-members.ts";
+import { Deployment } from "../harness/deployment.ts";
 import { freePorts } from "../harness/free-ports.ts";
-import { ManualCluster } from "../harness/manual-cluster.ts";
 import { waitFor } from "../harness/waiting.ts";
+import { PATIENT } from "../harness/settings.ts";
 import { snapshotBytes } from "../engine/storage/sample-snapshot.ts";
 import { longTest } from "../long-test.ts";
 
@@ -26,7 +26,7 @@ async function output(cwd: string, ...args: readonly string[]): Promise<string> 
 longTest(
   "commands work at a follower's client port, with TLS and users, although the peer ports are closed to them",
   async () => {
-    await using members = await EtcdMembers.create("https");
+    await using members = await Deployment.create({ style: "etcd", scheme: "https" });
     const { directory } = members;
     await output(directory, "cert", "server", "127.0.0.1");
     await Promise.all(["root", "alice"].map((name) => output(directory, "cert", "client", name)));
@@ -37,7 +37,7 @@ longTest(
       "--key-file=server/tls.key",
       "--trusted-ca-file=server/ca.crt",
     ];
-    const started = await Promise.all(IDS.map((n) => members.start(n, IDS, ...flags)));
+    const started = await members.bootstrap(IDS, { flags });
     const at = (n: number, user: string, ...args: readonly string[]): Promise<string> =>
       output(directory, ...args, "--address", members.clientAddress(n), "--tls", user, "--timeout", "60");
     const { leaderId } = JSON.parse(await at(0, "alice", "status", "--json"));
@@ -63,10 +63,9 @@ longTest(
     await expect(as("root", "new-cluster", "3")).rejects.toThrow("only a frontend creates one");
     await as("root", "transfer-leadership", "--to", String(follower));
 
-    started[leaderId]?.signal("SIGKILL");
-    await started[leaderId]?.ended;
+    await started[leaderId]?.stop("SIGKILL");
     await rm(join(directory, `m${leaderId}.etcd`), { recursive: true });
-    await members.start(leaderId, IDS, ...flags, "--rejoin");
+    await members.start(leaderId, { peers: IDS, flags: [...flags, "--rejoin"] });
     expect(await at(leaderId, "root", "get", "key")).toBe("välue");
     await waitFor("the member is removed", () => as("root", "member", "remove", String(leaderId)));
     expect(JSON.parse(await as("alice", "member", "list", "--json")).members).toHaveLength(2);
@@ -74,25 +73,23 @@ longTest(
 );
 
 test("--mode server restores onto several machines, and serves everything but the calls between servers on a client port", async () => {
-  const base = await freePorts(4);
-  const cluster = await ManualCluster.create((id) => ({ address: `127.0.0.1:${base + id}`, prefix: [] }));
+  const base = await freePorts(2);
+  await using cluster = await Deployment.create({ settings: PATIENT });
   await using stack = new AsyncDisposableStack();
-  stack.defer(() => cluster.close());
-  const backup = `${cluster.stateDirectory(0)}.backup`;
+  const backup = `${cluster.dataDirectory(0)}.backup`;
   await Bun.write(backup, await snapshotBytes());
-  const clientAddress = (id: number): string => `127.0.0.1:${base + 2 + id}`;
-  const flags = [
-    "--bootstrap",
-    "--peers",
-    cluster.peers([0, 1]),
-    "--restore",
-    backup,
-    "--bump-revision",
-    "5000",
-    "--mark-compacted",
-  ];
-  cluster.start(0, ...flags, "--listen-client", clientAddress(0));
-  cluster.start(1, ...flags, "--client-base-port", String(base + 2));
+  const clientAddress = (id: number): string => `127.0.0.1:${base + id}`;
+  const flags = ["--restore", backup, "--bump-revision", "5000", "--mark-compacted"];
+  cluster.launch(0, {
+    peers: [0, 1],
+    dataDirectory: `${cluster.directory}/state_0`,
+    flags: [...flags, "--listen-client", clientAddress(0)],
+  });
+  cluster.launch(1, {
+    peers: [0, 1],
+    dataDirectory: `${cluster.directory}/state_1`,
+    flags: [...flags, "--client-base-port", String(base)],
+  });
   const follower = 1 - (await cluster.leader([0, 1])).id;
   const address = clientAddress(follower);
   const post = async (path: string, body: object = {}, headers = {}) => {
@@ -112,7 +109,7 @@ test("--mode server restores onto several machines, and serves everything but th
     return [0, 1].every((id) => members[id].clientURLs[0] === `http://${clientAddress(id)}`);
   });
 
-  for (const page of [address, `${address}/playground`, cluster.addressOf(follower)]) {
+  for (const page of [address, `${address}/playground`, cluster.address(follower)]) {
     expect((await fetch(`http://${page}`)).headers.get("content-type")).toContain("text/html");
   }
   expect(await post("raftkv/Status")).toMatchObject({

@@ -1,6 +1,7 @@
 /** Planned changes of a running cluster: no client gets an error. */
 import { afterAll, afterEach, beforeAll, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
-import { Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { FREQUENT_SNAPSHOTS, PATIENT } from "../harness/settings.ts";
 import { SteadyLoad } from "../harness/steady-load.ts";
 import { waitFor } from "../harness/waiting.ts";
 
@@ -10,7 +11,7 @@ let cluster: Deployment;
 let clients: SteadyLoad;
 
 beforeAll(async () => {
-  cluster = await Deployment.create(PATIENT + FREQUENT_SNAPSHOTS);
+  cluster = await Deployment.create({ settings: PATIENT + FREQUENT_SNAPSHOTS });
   await cluster.startFrontend();
   await cluster.startRaft(3);
 });
@@ -38,7 +39,7 @@ async function voters(): Promise<readonly number[]> {
 
 test("F7: every server is stopped with SIGTERM and started again", async () => {
   for (const id of [0, 1, 2]) {
-    await cluster.signal(id, "SIGTERM");
+    await cluster.stop([id]);
     await clients.waitForMore(20);
     expect((await cluster.startServer(id)).error).toBe("");
     await cluster.hasCaughtUp(id, 3);

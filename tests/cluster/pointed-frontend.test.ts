@@ -4,7 +4,8 @@ import { join } from "node:path";
 import { readBackupFile } from "../../src/backup/backup-file.ts";
 import { OsFileSystem } from "../../src/engine/storage/fs/os-file-system.ts";
 import { EtcdApi } from "../any-etcd/etcd-api.ts";
-import { bootstrapFlags, Deployment, PATIENT } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { PATIENT } from "../harness/settings.ts";
 import { SteadyLoad } from "../harness/steady-load.ts";
 import { waitFor } from "../harness/waiting.ts";
 
@@ -13,9 +14,9 @@ setDefaultTimeout(300_000);
 let cluster: Deployment;
 
 beforeAll(async () => {
-  cluster = await Deployment.create(PATIENT);
-  await Promise.all([0, 1, 2].map((id) => cluster.launchAndWait(id, bootstrapFlags(3))));
-  await cluster.startFrontend("--servers", `127.0.0.1:${cluster.basePort + 2}`);
+  cluster = await Deployment.create({ settings: PATIENT });
+  await cluster.bootstrap([0, 1, 2]);
+  await cluster.startFrontend("--servers", cluster.address(2));
 });
 
 afterAll(() => cluster.close());
@@ -24,9 +25,9 @@ test("F7: one address is enough to find all servers, and no call fails when the 
   const clients = new SteadyLoad(cluster);
   await clients.waitForMore(50);
   const { id } = await cluster.leader(3);
-  await cluster.signal(id, "SIGTERM");
+  await cluster.stop([id]);
   await clients.waitForMore(50);
-  expect(await cluster.launchAndWait(id)).toBeNull();
+  expect(await cluster.tryStart(id)).toBeNull();
   await clients.stop();
   expect(clients.failures).toEqual([]);
 });
@@ -42,7 +43,7 @@ test("L4: without a majority it serves local reads and snapshots, and no other r
   await Bun.write(join(cluster.directory, "backup"), await snapshot);
   await using backup = await readBackupFile(new OsFileSystem(), join(cluster.directory, "backup"));
   expect(backup.state.store.get("k")?.value).toBe("v");
-  for (const id of [1, 2]) expect(await cluster.launchAndWait(id)).toBeNull();
+  for (const id of [1, 2]) expect(await cluster.tryStart(id)).toBeNull();
 });
 
 test("M5, F4: it removes a member, and stops no server, not even when it ends", async () => {

@@ -1,7 +1,8 @@
 /** How real server processes start and end in unusual situations. */
 import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
 import { rm } from "node:fs/promises";
-import { bootstrapFlags, Deployment, PATIENT } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { PATIENT } from "../harness/settings.ts";
 import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
@@ -9,7 +10,7 @@ setDefaultTimeout(300_000);
 let cluster: Deployment;
 
 beforeEach(async () => {
-  cluster = await Deployment.create(PATIENT);
+  cluster = await Deployment.create({ settings: PATIENT });
   await cluster.startFrontend();
 });
 
@@ -27,7 +28,7 @@ test("F1, P10: a server started by hand replaces a killed one, and keeps other p
   await cluster.startRaft(1);
   await cluster.put("k", "v");
   await cluster.kill([0]);
-  expect(await cluster.launchAndWait(0)).toBeNull();
+  expect(await cluster.tryStart(0)).toBeNull();
   const pids = cluster.pids(0);
   expect((await cluster.startServer(0)).error).toBe("");
   expect(cluster.pids(0)).toEqual(pids);
@@ -38,7 +39,7 @@ test("F1, P10: a server started by hand replaces a killed one, and keeps other p
 });
 
 test("P5: a server whose files are deleted acknowledges no more writes, ends, and names what is gone", async () => {
-  const server = cluster.launch(0, bootstrapFlags(1));
+  const server = cluster.launch(0, { peers: [0] });
   await waitFor("a write succeeds", async () => (await cluster.putOn(0, "k", "1")).success);
   await rm(cluster.stateDirectory, { recursive: true });
   // A server may not notice for 5 ms.

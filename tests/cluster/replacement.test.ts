@@ -2,7 +2,8 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { readdir, readFile, rm } from "node:fs/promises";
 import { join } from "node:path";
-import { Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { FREQUENT_SNAPSHOTS, PATIENT } from "../harness/settings.ts";
 import { SteadyLoad } from "../harness/steady-load.ts";
 import { waitFor } from "../harness/waiting.ts";
 
@@ -11,7 +12,7 @@ setDefaultTimeout(300_000);
 let cluster: Deployment;
 
 beforeAll(async () => {
-  cluster = await Deployment.create(PATIENT + FREQUENT_SNAPSHOTS);
+  cluster = await Deployment.create({ settings: PATIENT + FREQUENT_SNAPSHOTS });
   await cluster.startFrontend();
   await cluster.startRaft(3);
 });

@@ -1,7 +1,7 @@
 /** What a restarted member answers before it has heard a leader. */
 import { expect, test } from "bun:test";
 import { bytes, EtcdApi, failure } from "../any-etcd/etcd-api.ts";
-import { bootstrapFlags, Deployment } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
 import { waitFor } from "../harness/waiting.ts";
 
 const RANGE = { key: bytes("a"), serializable: true };
@@ -16,19 +16,19 @@ const LOCAL_CALLS = [
 
 test("P12: a member without a quorum serves all it had after a clean stop, and nothing older after a crash", async () => {
   const deployment = await Deployment.create();
-  const address = `127.0.0.1:${deployment.basePort}`;
+  const address = deployment.address(0);
   const statusOf = async (path: string): Promise<number> =>
     (await fetch(`http://${address}${path}`, { keepalive: false })).status;
   let client = new EtcdApi(address);
   const restart = async (signal: "SIGTERM" | "SIGKILL"): Promise<void> => {
     client.close();
-    await deployment.signal(0, signal);
+    await deployment.stop([0], signal);
     await waitFor("the server has ended", async () => deployment.pids(0).length === 0);
-    await deployment.launchAndWait(0);
+    await deployment.start(0);
     client = new EtcdApi(address);
   };
   try {
-    await Promise.all([0, 1].map((id) => deployment.launchAndWait(id, bootstrapFlags(2))));
+    await deployment.bootstrap([0, 1]);
     await waitFor("a put", async () => (await client.put("a", "1").catch(() => 0)) > 0);
     const { kvs, header } = await client.call("KV/Range", { key: bytes("a") });
     const served = { kvs, header: { revision: header.revision } };
@@ -54,7 +54,7 @@ test("P12: a member without a quorum serves all it had after a clean stop, and n
     const probes = ["/livez", "/health?serializable=true", "/metrics", "/readyz", "/health"];
     expect(await Promise.all(probes.map(statusOf))).toEqual([200, 200, 200, 503, 503]);
 
-    await deployment.launchAndWait(1);
+    await deployment.start(1);
     await waitFor("the member is ready", async () => (await statusOf("/readyz")) === 200);
     expect(await client.call("KV/Range", RANGE)).toMatchObject(served);
   } finally {

@@ -4,7 +4,7 @@ import { copyFile } from "node:fs/promises";
 import { join } from "node:path";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { EtcdApi, failure } from "../any-etcd/etcd-api.ts";
-import { EtcdMembers } from "../harness/etcd-members.ts";
+import { Deployment } from "../harness/deployment.ts";
 import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
@@ -12,11 +12,14 @@ setDefaultTimeout(300_000);
 const ROOT = { name: "root", password: "password" };
 
 test("authentication is enabled only if all members have the secret, and then keeps impostors out", async () => {
-  await using members = await EtcdMembers.create();
+  await using members = await Deployment.create({ style: "etcd" });
   using clients = new DisposableStack();
   const api = clients.adopt(new EtcdApi(members.clientAddress(0)), (client) => client.close());
   const secretOf = (n: number): string => join(members.directory, `m${n}.etcd/secret`);
-  const [, second] = await Promise.all([members.start(0, [0, 1]), members.start(1, [0, 1])]);
+  const [, second] = await Promise.all([
+    members.start(0, { peers: [0, 1] }),
+    members.start(1, { peers: [0, 1] }),
+  ]);
   await api.call("Auth/UserAdd", ROOT);
   await api.call("Auth/UserGrantRole", { user: "root", role: "root" });
 
@@ -25,14 +28,14 @@ test("authentication is enabled only if all members have the secret, and then ke
     waitFor(`m${n} is added`, () =>
       api.call("Cluster/MemberAdd", { peerURLs: [members.peerUrl(n)] }, { metadata: { token } }),
     );
-  const start = (n: number) => members.start(n, [0, 1, n], "--initial-cluster-state=existing");
+  const start = (n: number) =>
+    members.start(n, { peers: [0, 1, n], flags: ["--initial-cluster-state=existing"] });
   const isRefused = (why: string) =>
     waitFor(why, async () => (await failure(api.call("Auth/AuthEnable"))).includes(why));
   await add(2);
   const stranger = await start(2);
   await isRefused("cannot recognise the others");
-  stranger.signal("SIGKILL");
-  await stranger.ended;
+  await stranger.stop("SIGKILL");
   await isRefused("does not respond");
   await copyFile(secretOf(0), secretOf(2));
   await start(2);
@@ -42,7 +45,7 @@ test("authentication is enabled only if all members have the secret, and then ke
   await add(3, token);
   await start(3);
   for (const n of [0, 1, 2, 3]) {
-    const impostor = new RpcClient("KeyValueStore", new URL(members.peerUrl(n)).host);
+    const impostor = new RpcClient("KeyValueStore", members.address(n));
     clients.defer(() => impostor.close());
     await waitFor(`m${n} refuses an impostor`, async () => {
       const outcome = await impostor.call("ReadIndex", {}, 60_000).then(() => "", String);

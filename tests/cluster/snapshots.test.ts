@@ -1,7 +1,8 @@
 /** Snapshots of real servers: taken, sent to a follower, and read after a restart. */
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { encodeText } from "../../src/base/text.ts";
-import { Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { FREQUENT_SNAPSHOTS, PATIENT } from "../harness/settings.ts";
 import { SteadyLoad } from "../harness/steady-load.ts";
 import { waitFor } from "../harness/waiting.ts";
 
@@ -20,7 +21,7 @@ const ODD_TEXTS = [
 let cluster: Deployment;
 
 beforeAll(async () => {
-  cluster = await Deployment.create(PATIENT + FREQUENT_SNAPSHOTS);
+  cluster = await Deployment.create({ settings: PATIENT + FREQUENT_SNAPSHOTS });
   await cluster.startFrontend();
   await cluster.startRaft(3);
 });

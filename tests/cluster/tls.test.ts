@@ -5,8 +5,10 @@ import { createCa, createCertificate, type Certificate } from "../../src/cli/sha
 import type { GrpcClient } from "../../src/net/grpc/client/client.ts";
 import { STATUS } from "../../src/net/grpc/status.ts";
 import { call, closeAll, newClient, onCleanUp } from "../net/grpc/serving.ts";
-import { bootstrapFlags, Deployment, PATIENT, writeConfig } from "../harness/deployment.ts";
-import { messageOf, SERVER_HOSTS, tlsClient, writeCertificate } from "../harness/secure-cluster.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { PATIENT } from "../harness/settings.ts";
+import { messageOf, tlsClient } from "../harness/tls-clients.ts";
+import { SERVER_HOSTS, writeCertificate } from "../harness/issued-certificates.ts";
 import { waitFor } from "../harness/waiting.ts";
 
 setDefaultTimeout(300_000);
@@ -59,9 +61,9 @@ async function health(ca: Certificate, address = cluster.frontendAddress): Promi
 }
 
 async function restartServer(id: number, ca: Certificate): Promise<void> {
-  await cluster.signal(id, "SIGTERM");
+  await cluster.stop([id]);
   await moreWrites();
-  cluster.launch(id, TLS);
+  cluster.launch(id, { flags: TLS });
   await waitFor(
     `server ${id} has a leader`,
     async () => (await health(ca, cluster.server(id).address)) === 200,
@@ -75,11 +77,11 @@ async function restartFrontend(...flags: readonly string[]): Promise<void> {
 
 beforeAll(async () => {
   [oldCa, newCa] = [await createCa(), await createCa()];
-  cluster = await Deployment.create(PATIENT);
+  cluster = await Deployment.create({ settings: PATIENT });
   await install(oldCa, oldCa.cert);
-  await Promise.all([0, 1, 2].map((id) => cluster.launchAndWait(id, bootstrapFlags(3))));
+  await cluster.bootstrap([0, 1, 2]);
   await restartFrontend();
-  client = newClient(cluster.basePort - 1);
+  client = newClient(cluster.frontendPort);
   writer = write();
   await moreWrites();
 });
@@ -92,7 +94,7 @@ afterAll(async () => {
 
 test("no call fails while a cluster without TLS is restarted to accept TLS, and then to require it", async () => {
   for (const mode of ["optional", "required"]) {
-    await writeConfig(cluster.directory, cluster.basePort - 1, `${PATIENT}\n[TLS]\nmode = ${mode}\n`);
+    await cluster.writeConfig(`${PATIENT}\n[TLS]\nmode = ${mode}\n`);
     for (const id of [0, 1, 2]) await restartServer(id, oldCa);
     await restartFrontend(...TLS);
     await moreWrites();

@@ -13,7 +13,8 @@ import { AuthState } from "../../src/engine/kv/auth/auth-state.ts";
 import { OsFileSystem } from "../../src/engine/storage/fs/os-file-system.ts";
 import { savedUsers, saveUsers } from "../../src/engine/storage/users-file.ts";
 import { EtcdApi, failure } from "../any-etcd/etcd-api.ts";
-import { Deployment, PATIENT } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { PATIENT } from "../harness/settings.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
@@ -31,7 +32,7 @@ let cluster: Deployment;
 let client: EtcdApi;
 
 beforeAll(async () => {
-  cluster = await Deployment.create(PATIENT);
+  cluster = await Deployment.create({ settings: PATIENT });
   client = new EtcdApi(cluster.frontendAddress);
   await cluster.startFrontend();
   await cluster.startRaft(3);
@@ -171,7 +172,7 @@ test("only root may start servers and clusters, also when no process runs", asyn
   await cluster.startFrontend();
   expect(await anonymousRefusals()).toEqual(REFUSED);
   // Alone, it cannot know that authentication was enabled: the others might have another log.
-  await cluster.launchAndWait(0);
+  await cluster.start(0);
   const refusal = expect.stringContaining("TakeSnapshot needs the user root");
   await expect(cluster.server(0).call("TakeSnapshot", {}, 60_000)).rejects.toMatchObject({
     message: refusal,
@@ -193,7 +194,7 @@ test("a server with another secret cannot rejoin", async () => {
   const flags = ["--rejoin", "--cluster-id", clusterId, "--peers", "0,1,2", "--listen", listen];
   // While server 2 runs, the new process is refused as a duplicate.
   await cluster.kill([2]);
-  const server = cluster.launch(2, flags, directory);
+  const server = cluster.launch(2, { flags, dataDirectory: directory });
   await waitFor("it is refused", () => server.output().includes("does not recognise this server")).finally(
     () => server.signal("SIGKILL"),
   );
@@ -208,7 +209,7 @@ test("a server is added while authentication is enabled", async () => {
 
 test("a new server with its own directory accepts no forged log, and serves no local read", async () => {
   const flags = ["--join", cluster.server(0).address];
-  await cluster.launchAndWait(4, flags, join(cluster.directory, "elsewhere"));
+  await cluster.start(4, { flags, dataDirectory: join(cluster.directory, "elsewhere") });
   await expect(cluster.server(4).call("AppendEntries", {}, 60_000)).rejects.toThrow("only for servers");
   expect((await cluster.server(0).call("CheckPeer", {}, 60_000)).users).toBe("");
   const early = new EtcdApi(cluster.server(4).address);

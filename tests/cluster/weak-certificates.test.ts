@@ -2,8 +2,8 @@
 import { setDefaultTimeout } from "bun:test";
 import { $ } from "bun";
 import { HAS_OPENSSL, issueChain } from "../net/grpc/tls/openssl-chains.ts";
-import { Deployment, EXECUTABLE } from "../harness/deployment.ts";
-import { EtcdMembers } from "../harness/etcd-members.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { EXECUTABLE } from "../harness/programs.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { needs } from "../needs.ts";
 
@@ -20,7 +20,7 @@ function run(directory: string, address: string, ...args: readonly string[]): Pr
 needs("OpenSSL 3", HAS_OPENSSL).test(
   "members with etcd's flags and commands accept SHA-1 only with the flag",
   async () => {
-    await using members = await EtcdMembers.create("https");
+    await using members = await Deployment.create({ style: "etcd", scheme: "https" });
     const { cert, key, ca } = await issueChain(members.directory, SHA_1);
     const flags = ["", "peer-"].flatMap((side) => [
       `--${side}cert-file=${cert}`,
@@ -29,13 +29,12 @@ needs("OpenSSL 3", HAS_OPENSSL).test(
     ]);
     const command = (...args: readonly string[]): Promise<string> =>
       run(members.directory, members.clientAddress(0), ...args);
-    members.launch(0, [0, 1], ...flags, ALLOW);
-    const strict = members.launch(1, [0, 1], ...flags);
+    members.launch(0, { peers: [0, 1], flags: [...flags, ALLOW] });
+    const strict = members.launch(1, { peers: [0, 1], flags });
     await waitFor("m1 logs why it refuses m0", () => REFUSAL.test(strict.output()));
     await waitFor("the command refuses m0", async () => REFUSAL.test(await command("status")));
-    strict.signal("SIGKILL");
-    await strict.ended;
-    await members.start(1, [0, 1], ...flags, ALLOW);
+    await strict.stop("SIGKILL");
+    await members.start(1, { peers: [0, 1], flags: [...flags, ALLOW] });
     await waitFor("the command puts a key", async () => (await command(ALLOW, "put", "a", "b")) === "OK\n");
   },
 );
@@ -44,19 +43,11 @@ needs("OpenSSL 3", HAS_OPENSSL).test.each([
   ["config.ini", "[TLS]\nallow_weak_certificates = true\n", []],
   ["the flag", "", [ALLOW]],
 ])("a frontend, its member and its backup accept SHA-1 with %s", async (_, settings, flags) => {
-  const cluster = await Deployment.create(settings);
-  try {
-    const { directory, frontendAddress } = cluster;
-    await issueChain(directory, SHA_1);
-    Bun.spawn([EXECUTABLE, "--start=1", "--tls=.", "--backup-to=archive", ...flags], {
-      cwd: directory,
-      stdout: "ignore",
-      stderr: "ignore",
-    });
-    await waitFor("the backup runs", async () =>
-      (await run(directory, frontendAddress, "status", ALLOW)).includes("the archive has every write"),
-    );
-  } finally {
-    await cluster.close();
-  }
+  await using cluster = await Deployment.create({ settings });
+  const { directory, frontendAddress } = cluster;
+  await issueChain(directory, SHA_1);
+  cluster.launchFrontend("--start=1", "--tls=.", "--backup-to=archive", ...flags);
+  await waitFor("the backup runs", async () =>
+    (await run(directory, frontendAddress, "status", ALLOW)).includes("the archive has every write"),
+  );
 });

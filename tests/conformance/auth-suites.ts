@@ -2,9 +2,9 @@
 import { cp } from "node:fs/promises";
 import { join } from "node:path";
 import { $ } from "bun";
-import { EXECUTABLE } from "../harness/deployment.ts";
-import { EtcdMembers } from "../harness/etcd-members.ts";
-import { prepare, report, run, TOOLS } from "./cases.ts";
+import { EXECUTABLE, TOOLS } from "../harness/programs.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { prepare, report, run } from "./cases.ts";
 
 const GO_MODULE = "go.etcd.io/etcd/tests/v3";
 const GO_VERSION = "v3.7.4";
@@ -42,8 +42,8 @@ export async function testGoAuth(): Promise<void> {
     const program = join(cwd, "tests");
     await prepare(folder, [["go", "test", "-mod=mod", "-vet=off", "-c", "-o", program]], { cwd });
     for (const name of (await $`${program} -test.list .`.text()).trim().split("\n")) {
-      await using members = await EtcdMembers.create();
-      await Promise.all(THREE.map((n) => members.start(n, THREE)));
+      await using members = await Deployment.create({ style: "etcd" });
+      await members.bootstrap(THREE);
       const env = { ENDPOINTS: THREE.map((n) => members.clientUrl(n)).join() };
       report(`Go: ${name}`, await run([program, "-test.timeout=2m", `-test.run=^${name}$`], { env }));
     }
@@ -62,7 +62,7 @@ export async function testNodeAuth(): Promise<void> {
   const util = Bun.file(join(cwd, "lib/test/util.js"));
   await util.write((await util.text()).replaceAll("Policy.noop", "noop"));
 
-  await using members = await EtcdMembers.create("https");
+  await using members = await Deployment.create({ style: "etcd", scheme: "https" });
   await $`${EXECUTABLE} cert server localhost`.cwd(members.directory).quiet();
   const files = {
     "ca.crt": "certs/ca.crt",
@@ -73,7 +73,7 @@ export async function testNodeAuth(): Promise<void> {
     await cp(join(members.directory, "server", from), join(cwd, "src/test/certs", to));
   }
   const flags = ["--cert-file=server/tls.crt", "--key-file=server/tls.key", "--peer-auto-tls"];
-  await Promise.all(THREE.map((n) => members.start(n, THREE, ...flags)));
+  await members.bootstrap(THREE, { flags });
   const env = { ETCD_ADDR: members.clientAddress(0).replace("127.0.0.1", "localhost") };
   const mocha = [
     join(directory, "node_modules/.bin/mocha"),

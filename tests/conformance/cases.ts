@@ -1,11 +1,8 @@
 /** Prints a line for each case of `make conformance`, and runs the programs that it needs. */
 import { join } from "node:path";
-import { EXECUTABLE } from "../harness/deployment.ts";
+import { EXECUTABLE, realEtcd, TOOLS } from "../harness/programs.ts";
 
 const ROOT = join(import.meta.dir, "../..");
-
-/** Programs that were fetched and built. */
-export const TOOLS = join(ROOT, "dist/conformance");
 
 /** With the packages of tests/python/requirements.txt. */
 export const PYTHON = join(ROOT, ".venv/bin/python");
@@ -78,19 +75,14 @@ export async function buildGoPrograms(): Promise<void> {
 
 /** Builds etcd, and the program that compares RaftKV with it, into TOOLS. */
 export async function buildDiffer(): Promise<void> {
-  await buildEtcd();
+  await realEtcd();
   await prepare("differ", [[...GO_INSTALL, "./differ"]], INTO_TOOLS);
 }
 
 /** Builds etcd, etcdctl, and the client that runs through a takeover, into TOOLS. */
 export async function buildTakeoverPrograms(): Promise<void> {
-  await buildEtcd();
+  await realEtcd();
   await prepare("etcdctl", [[...GO_INSTALL, "./etcdctl", "./moving"]], INTO_TOOLS);
-}
-
-async function buildEtcd(): Promise<void> {
-  const etcd = join(import.meta.dir, "../bench/compare/etcd");
-  await prepare("etcd", [["go", "build", "-C", etcd, "-o", join(TOOLS, "etcd"), "."]]);
 }
 
 export function differCommand(flags: readonly string[]): readonly string[] {

@@ -5,9 +5,10 @@
 import { cp, rm } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { $ } from "bun";
-import { PATIENT } from "../harness/deployment.ts";
-import { FRONTEND, SecureCluster } from "../harness/secure-cluster.ts";
-import { PYTHON, report, TOOLS } from "./cases.ts";
+import { PATIENT } from "../harness/settings.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { TOOLS } from "../harness/programs.ts";
+import { PYTHON, report } from "./cases.ts";
 
 const PAGE = join(import.meta.dir, "../../docs/clients.md");
 const LANGUAGES = ["Go", "Python", "Node.js", "Java"];
@@ -16,19 +17,17 @@ export async function testClients(): Promise<void> {
   const page = await Bun.file(PAGE).text();
   const [, output] = /Every program prints:\n\n```\n(.+?)```/s.exec(page) ?? [];
   if (output === undefined) throw new Error(`${PAGE} does not show what the programs print`);
-  const cluster = await SecureCluster.start(PATIENT);
-  try {
-    const sections = page.replaceAll("8001", String(cluster.deployment.basePort + FRONTEND)).split("\n## ");
-    for (const language of LANGUAGES) {
-      const section = sections.find((each) => each.startsWith(`${language}\n`)) ?? "";
-      // Otherwise a program could read the value that the one before it has written.
-      await cluster.deployment.run("delete", "greeting", "--tls", "alice");
-      const { stdout, stderr, exitCode } = await follow(section, language, cluster.pathOf("alice"));
-      const isExpected = exitCode === 0 && stdout.toString().endsWith(output);
-      report(`docs/clients.md: ${language}`, isExpected ? null : `${stdout}${stderr}`.slice(-2000));
-    }
-  } finally {
-    await cluster.close();
+  await using cluster = await Deployment.create({ settings: PATIENT, tls: true });
+  await cluster.startFrontend();
+  await cluster.startRaft(3);
+  const sections = page.replaceAll("8001", String(cluster.frontendPort)).split("\n## ");
+  for (const language of LANGUAGES) {
+    const section = sections.find((each) => each.startsWith(`${language}\n`)) ?? "";
+    // Otherwise a program could read the value that the one before it has written.
+    await cluster.run("delete", "greeting", "--tls", "alice");
+    const { stdout, stderr, exitCode } = await follow(section, language, join(cluster.directory, "alice"));
+    const isExpected = exitCode === 0 && stdout.toString().endsWith(output);
+    report(`docs/clients.md: ${language}`, isExpected ? null : `${stdout}${stderr}`.slice(-2000));
   }
 }
 

@@ -6,9 +6,10 @@ import { equal } from "node:assert/strict";
 import { join } from "node:path";
 import { $ } from "bun";
 import type { NetworkNamespaces } from "../harness/network-namespaces.ts";
-import { LoggedProcess } from "../harness/processes.ts";
+import type { LoggedProcess } from "../harness/processes.ts";
 import { waitFor } from "../harness/waiting.ts";
-import { TOOLS } from "./cases.ts";
+import type { Deployment } from "../harness/deployment.ts";
+import { EXECUTABLE, TOOLS } from "../harness/programs.ts";
 
 export const MACHINES = [0, 1, 2] as const;
 /** As long as the startup probes of the manifests allow. */
@@ -26,15 +27,17 @@ export function poll<T>(what: string, probe: () => Promise<T>): Promise<NonNulla
   return waitFor(what, () => Bun.sleep(250).then(probe), STARTUP_MS);
 }
 
-export class ControlPlane implements AsyncDisposable {
+export class ControlPlane {
   readonly directory: string;
+  /** The executable that the manifests call etcd. */
+  program: string = EXECUTABLE;
+  readonly #deployment: Deployment;
   readonly #network: NetworkNamespaces;
-  /** By the path of the manifest. */
-  readonly #running = new Map<string, LoggedProcess>();
 
-  constructor(directory: string, network: NetworkNamespaces) {
-    this.directory = directory;
-    this.#network = network;
+  constructor(deployment: Deployment) {
+    this.directory = deployment.directory;
+    this.#deployment = deployment;
+    this.#network = deployment.network;
   }
 
   /** Lets kubeadm write the certificates, the manifests and a kubeconfig. Resolves to the path of that, and kubeadm's version. */
@@ -63,11 +66,6 @@ export class ControlPlane implements AsyncDisposable {
     return { kubeconfig: join(this.directory, "super-admin.conf"), version };
   }
 
-  /** Makes `program` the executable that the manifests call etcd. */
-  async install(program: string): Promise<void> {
-    await $`ln -sf ${program} ${this.directory}/etcd`.quiet();
-  }
-
   addressOf(n: number): string {
     return this.#network.addressOf(n);
   }
@@ -77,12 +75,9 @@ export class ControlPlane implements AsyncDisposable {
     return (await this.#container(n, pod)).command.slice(1);
   }
 
-  /** Starts a process on machine `n`, which ends with this object at the latest. */
+  /** Starts a process on machine `n`, which ends with the deployment at the latest. */
   run(n: number, pod: string, command: readonly string[]): LoggedProcess {
-    const options = { directory: this.directory, logPath: this.#path(n, `${pod}.log`) };
-    const started = new LoggedProcess([...this.#network.prefixOf(n), ...command], options);
-    this.#running.set(this.#manifest(n, pod), started);
-    return started;
+    return this.#deployment.spawn(`${pod}-${n}`, command, n);
   }
 
   async startApiServer(): Promise<void> {
@@ -90,7 +85,7 @@ export class ControlPlane implements AsyncDisposable {
   }
 
   async killApiServer(): Promise<void> {
-    await this.#stop(0, "kube-apiserver", "SIGKILL");
+    await this.#deployment.process("kube-apiserver-0").stop("SIGKILL");
   }
 
   /** Resolves when the members are ready. `flags` are added to those of the manifest. */
@@ -102,14 +97,13 @@ export class ControlPlane implements AsyncDisposable {
   /** Starts a member that is expected to end by itself. Resolves to its output. */
   async startInVain(n: number): Promise<string> {
     await this.#launch(n, []);
-    const ended = this.#running.get(this.#manifest(n, "etcd"))?.ended;
-    await waitFor(`member ${n} ends`, () => Bun.peek.status(ended) === "fulfilled");
-    return (await ended)?.output ?? "";
+    await waitFor(`member ${n} ends`, () => !this.#deployment.isRunning(n));
+    return this.#deployment.process(n).output();
   }
 
   /** Stops the members one after the other. */
   async stop(machines: readonly number[], signal: NodeJS.Signals = "SIGTERM"): Promise<void> {
-    for (const n of machines) await this.#stop(n, "etcd", signal);
+    for (const n of machines) await this.#deployment.stop([n], signal);
   }
 
   /** Adds a member as `kubeadm join` does: as a learner, which is promoted when it has caught up. */
@@ -193,19 +187,9 @@ export class ControlPlane implements AsyncDisposable {
     });
   }
 
-  async [Symbol.asyncDispose](): Promise<void> {
-    for (const each of this.#running.values()) each.signal("SIGKILL");
-    await Promise.all(Array.from(this.#running.values(), ({ ended }) => ended));
-  }
-
-  async #launch(n: number, flags: readonly string[]): Promise<void> {
-    this.run(n, "etcd", [join(this.directory, "etcd"), ...(await this.flagsOf(n, "etcd")), ...flags]);
-  }
-
-  async #stop(n: number, pod: string, signal: NodeJS.Signals): Promise<void> {
-    const running = this.#running.get(this.#manifest(n, pod));
-    running?.signal(signal);
-    await running?.ended;
+  async #launch(n: number, added: readonly string[]): Promise<void> {
+    const flags = [...(await this.flagsOf(n, "etcd")), ...added];
+    this.#deployment.launch(n, { program: this.program, isBare: true, flags });
   }
 
   async #container(n: number, pod: string): Promise<Container> {

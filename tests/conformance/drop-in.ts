@@ -1,19 +1,18 @@
 /** What operators do with the programs etcd and etcdctl. The cases also run against etcd, to show that they are right. */
 import { deepStrictEqual, match } from "node:assert";
 import { existsSync } from "node:fs";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { $ } from "bun";
-import { EXECUTABLE } from "../harness/deployment.ts";
-import { EtcdMembers } from "../harness/etcd-members.ts";
+import { EXECUTABLE, TOOLS, realEtcd } from "../harness/programs.ts";
+import { Deployment } from "../harness/deployment.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";
-import { prepare, PYTHON, report, reportCase, run, TOOLS, type RunOptions } from "./cases.ts";
+import { prepare, PYTHON, report, reportCase, run, type RunOptions } from "./cases.ts";
 
-const ETCD = join(TOOLS, "etcd");
 const THREE = [0, 1, 2];
 
 /** Returns a function that runs etcdctl at member `n`, checks what it prints, and resolves to the first group of the pattern. */
-function etcdctl(members: EtcdMembers, n: number, ...flags: readonly string[]) {
+function etcdctl(members: Deployment, n: number, ...flags: readonly string[]) {
   return async (args: string, expected: RegExp): Promise<string> => {
     const command = [
       join(TOOLS, "etcdctl"),
@@ -27,18 +26,14 @@ function etcdctl(members: EtcdMembers, n: number, ...flags: readonly string[]) {
   };
 }
 
-function startThree(members: EtcdMembers, ...flags: readonly string[]) {
-  return Promise.all(THREE.map((n) => members.start(n, THREE, ...flags)));
-}
-
 /** Repeats a change of the members: etcd refuses it until all have been connected for five seconds. */
 function whenHealthy(change: () => Promise<string>): Promise<string> {
   return waitFor("the change is accepted", () => Bun.sleep(500).then(change));
 }
 
 async function changeMembers(program: string): Promise<void> {
-  await using members = await EtcdMembers.create("http", program);
-  const [first, second] = await startThree(members);
+  await using members = await Deployment.create({ style: "etcd", program });
+  const [first, second] = await members.bootstrap(THREE);
   const ctl = etcdctl(members, 2);
   const listed = (n: number, peerUrl = members.peerUrl(n)) =>
     ctl(
@@ -51,7 +46,7 @@ async function changeMembers(program: string): Promise<void> {
     ctl(`member add m3 --peer-urls=${members.peerUrl(3)}`, /ETCD_INITIAL_CLUSTER="(.*)"/),
   );
   await ctl("member list", /, unstarted, , http:\S+, , false/);
-  await members.start(3, [], `--initial-cluster=${cluster}`, "--initial-cluster-state=existing");
+  await members.start(3, { flags: [`--initial-cluster=${cluster}`, "--initial-cluster-state=existing"] });
   await listed(3);
   await etcdctl(members, 3)("get a", /^a\n1/);
 
@@ -60,16 +55,15 @@ async function changeMembers(program: string): Promise<void> {
   await waitFor("the removed member has stopped", () => Bun.peek.status(first?.ended) === "fulfilled");
 
   await ctl(`member update ${await listed(1)} --peer-urls=${members.peerUrl(4)}`, /updated in cluster/);
-  second?.signal("SIGKILL");
-  await second?.ended;
-  await members.start(1, THREE, `--listen-peer-urls=${members.peerUrl(4)}`);
+  await second?.stop("SIGKILL");
+  await members.start(1, { peers: THREE, flags: [`--listen-peer-urls=${members.peerUrl(4)}`] });
   await listed(1, members.peerUrl(4));
   await ctl("endpoint health --cluster", /^(.* is healthy.*\n){3}$/);
 }
 
 /** As kubeadm starts etcd, but with another CA for the members, and with users. */
 async function useCertificates(program: string): Promise<void> {
-  await using members = await EtcdMembers.create("https", program);
+  await using members = await Deployment.create({ style: "etcd", scheme: "https", program });
   const flags: string[] = [];
   for (const side of ["", "peer-"]) {
     const at = join(members.directory, `${side}tls`);
@@ -83,7 +77,12 @@ async function useCertificates(program: string): Promise<void> {
   }
   const metricsUrl = `http://${members.clientAddress(4)}`;
   await Promise.all(
-    THREE.map((n) => members.start(n, THREE, ...flags, `--listen-metrics-urls=${n === 0 ? metricsUrl : ""}`)),
+    THREE.map((n) =>
+      members.start(n, {
+        peers: THREE,
+        flags: [...flags, `--listen-metrics-urls=${n === 0 ? metricsUrl : ""}`],
+      }),
+    ),
   );
   deepStrictEqual(await (await fetch(`${metricsUrl}/readyz`)).text(), "ok\n");
   deepStrictEqual(
@@ -105,20 +104,20 @@ async function useCertificates(program: string): Promise<void> {
 }
 
 async function useAutoTls(program: string): Promise<void> {
-  await using members = await EtcdMembers.create("https", program);
-  await startThree(members, "--auto-tls", "--peer-auto-tls");
+  await using members = await Deployment.create({ style: "etcd", scheme: "https", program });
+  await members.bootstrap(THREE, { flags: ["--auto-tls", "--peer-auto-tls"] });
   for (const n of THREE) await etcdctl(members, n, "--insecure-skip-tls-verify")("put a 1", /^OK/);
 }
 
 async function restoreThree(): Promise<void> {
-  await using members = await EtcdMembers.create();
-  await members.start(4, [4]);
+  await using members = await Deployment.create({ style: "etcd" });
+  await members.start(4);
   await etcdctl(members, 4)("put a 1", /^OK/);
   await etcdctl(members, 4)("snapshot save backup", /Snapshot saved/);
   await $`${EXECUTABLE} inspect backup && ${EXECUTABLE} snapshot restore backup raft_state`
     .cwd(members.directory)
     .quiet();
-  await startThree(members, "--restore=backup");
+  await members.bootstrap(THREE, { flags: ["--restore=backup"] });
   for (const n of THREE) await etcdctl(members, n)("get a", /^a\n1/);
 }
 
@@ -155,8 +154,8 @@ const JSON_REQUESTS: readonly (readonly [path: string, body?: string])[] = [
 
 /** Returns the status and the first line of each response, without what differs between two clusters of etcd. */
 async function jsonAnswers(program: string): Promise<readonly unknown[]> {
-  await using members = await EtcdMembers.create("http", program);
-  await members.start(0, [0]);
+  await using members = await Deployment.create({ style: "etcd", program });
+  await members.start(0);
   const answers: unknown[] = [];
   for (const [path, body] of JSON_REQUESTS) {
     const response = await fetch(
@@ -190,8 +189,8 @@ export async function underPifpaf(
       [PYTHON, "-m", "pip", "install", "--no-compile", "--target", packages, ...needs],
     ]);
   }
-  await using link = await EtcdMembers.create();
-  const env = { PYTHONPATH: packages, PATH: `${link.directory}:${TOOLS}:${process.env["PATH"]}` };
+  await using link = await Deployment.create({ style: "etcd" });
+  const env = { PYTHONPATH: packages, PATH: `${dirname(link.etcdLink())}:${TOOLS}:${process.env["PATH"]}` };
   const port = await freePorts(6);
   const pifpaf = [
     join(packages, "bin/pifpaf"),
@@ -207,7 +206,7 @@ export async function underPifpaf(
 
 /** Compares the JSON gateway with that of etcd, and runs the tests of a client that uses it. */
 export async function testJson(): Promise<void> {
-  const [expected, found] = await Promise.all([jsonAnswers(ETCD), jsonAnswers(EXECUTABLE)]);
+  const [expected, found] = await Promise.all([realEtcd().then(jsonAnswers), jsonAnswers(EXECUTABLE)]);
   for (const [at, request] of JSON_REQUESTS.entries()) {
     await reportCase(`JSON: ${request.join(" ")}`, async () => deepStrictEqual(found[at], expected[at]));
   }
@@ -224,7 +223,7 @@ export async function testDropIn(): Promise<void> {
     "--auto-tls": useAutoTls,
   };
   for (const [name, test] of Object.entries(cases)) {
-    await reportCase(`etcd itself: ${name}`, () => test(ETCD));
+    await reportCase(`etcd itself: ${name}`, () => realEtcd().then(test));
     await reportCase(`drop-in: ${name}`, () => test(EXECUTABLE));
   }
   await reportCase("drop-in: restore three members", restoreThree);

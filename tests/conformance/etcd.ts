@@ -13,8 +13,10 @@ import { cp, rm } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import { $ } from "bun";
 import { splitAddress } from "../../src/net/grpc/client/client-socket.ts";
-import { Deployment, PATIENT } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { PATIENT } from "../harness/settings.ts";
 import { waitFor } from "../harness/waiting.ts";
+import { TOOLS } from "../harness/programs.ts";
 import { EtcdApi } from "../any-etcd/etcd-api.ts";
 import { testGoAuth, testNodeAuth } from "./auth-suites.ts";
 import {
@@ -26,7 +28,6 @@ import {
   report,
   reportCase,
   run,
-  TOOLS,
   type RunOptions,
 } from "./cases.ts";
 import { testClients } from "./clients.ts";
@@ -81,14 +82,10 @@ async function withCluster(
   then: (address: string, cluster: Deployment) => Promise<void>,
   settings = "",
 ): Promise<void> {
-  const cluster = await Deployment.create(`${PATIENT}\n${settings}`);
-  try {
-    await cluster.startFrontend();
-    await cluster.startRaft(3);
-    await then(cluster.frontendAddress, cluster);
-  } finally {
-    await cluster.close();
-  }
+  await using cluster = await Deployment.create({ settings: `${PATIENT}\n${settings}` });
+  await cluster.startFrontend();
+  await cluster.startRaft(3);
+  await then(cluster.frontendAddress, cluster);
 }
 
 async function compareWithEtcd(): Promise<void> {
@@ -212,7 +209,7 @@ async function startWhenAdded(cluster: Deployment, id: number): Promise<void> {
   const api = new EtcdApi(cluster.frontendAddress);
   await waitFor("a member is added", async () => (await api.call("Cluster/MemberList")).members.length > id);
   api.close();
-  await cluster.launchAndWait(id, ["--join", `127.0.0.1:${cluster.basePort}`]);
+  await cluster.start(id, { flags: ["--join", cluster.address(0)] });
 }
 
 async function testEtcdctl(address: string): Promise<void> {

@@ -1,9 +1,7 @@
 /** Runs a case with kubeadm's control plane, in a network namespace of its own. */
-import { mkdtemp, rm } from "node:fs/promises";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
 import { $ } from "bun";
-import { NetworkNamespaces, whyUnavailable } from "../harness/network-namespaces.ts";
+import { whyUnavailable } from "../harness/network-namespaces.ts";
+import { Deployment } from "../harness/deployment.ts";
 import { finish, report } from "./cases.ts";
 import { ControlPlane, MACHINES } from "./control-plane.ts";
 
@@ -22,11 +20,13 @@ interface IsolatedCase {
 
 export async function runIsolated({ name, programs = [], build, run }: IsolatedCase): Promise<void> {
   if (process.argv.includes(ISOLATED)) {
-    const directory = await mkdtemp(join(tmpdir(), "raftkv-kubeadm-"));
-    await withControlPlane(directory, run).then(
-      () => rm(directory, { recursive: true }),
-      (error: unknown) => report(`${name} (the logs are in ${directory})`, Bun.inspect(error)),
-    );
+    await $`ip link set lo up`;
+    const deployment = await Deployment.create({ style: "etcd", namespaces: MACHINES.length });
+    await run(new ControlPlane(deployment)).catch((error: unknown) => {
+      deployment.keepsFiles = true;
+      report(`${name} (the logs are in ${deployment.directory})`, Bun.inspect(error));
+    });
+    await deployment.close();
     finish();
   }
   const missing = [...PROGRAMS, ...programs].filter((program) => Bun.which(program) === null);
@@ -38,11 +38,4 @@ export async function runIsolated({ name, programs = [], build, run }: IsolatedC
   await build();
   const command = ["unshare", "--net", process.execPath, Bun.main, ISOLATED, ...process.argv.slice(2)];
   process.exitCode = await Bun.spawn(command, { stdout: "inherit" }).exited;
-}
-
-async function withControlPlane(directory: string, run: IsolatedCase["run"]): Promise<void> {
-  await $`ip link set lo up`;
-  await using cleanup = new AsyncDisposableStack();
-  const network = cleanup.adopt(await NetworkNamespaces.create(MACHINES), (each) => each.close());
-  await run(cleanup.use(new ControlPlane(directory, network)));
 }

@@ -8,10 +8,10 @@
 import { deepEqual, equal, ok } from "node:assert/strict";
 import { join } from "node:path";
 import { $ } from "bun";
-import { EXECUTABLE } from "../harness/deployment.ts";
+import { EXECUTABLE, realEtcd, TOOLS } from "../harness/programs.ts";
 import type { LoggedProcess } from "../harness/processes.ts";
 import { waitFor } from "../harness/waiting.ts";
-import { buildTakeoverPrograms, report, TOOLS } from "./cases.ts";
+import { buildTakeoverPrograms, report } from "./cases.ts";
 import { MACHINES, poll, type ControlPlane } from "./control-plane.ts";
 import { runIsolated } from "./isolated.ts";
 import { KubernetesApi, type KubernetesObject, type Watch } from "./kubernetes-api.ts";
@@ -69,17 +69,13 @@ async function startBalancer(plane: ControlPlane, tls: string): Promise<void> {
 }
 
 async function untilPrinted(program: LoggedProcess, text: RegExp): Promise<void> {
-  await waitFor(`${text} is printed`, () => hasEnded(program) || text.test(program.output()));
+  await waitFor(`${text} is printed`, () => !program.isRunning || text.test(program.output()));
   ok(text.test(program.output()), program.output());
-}
-
-function hasEnded({ ended }: LoggedProcess): boolean {
-  return Bun.peek.status(ended) === "fulfilled";
 }
 
 /** Resolves to its last line. */
 async function expectSuccess(name: string, program: LoggedProcess): Promise<string> {
-  await waitFor(`${name} ends`, () => hasEnded(program));
+  await waitFor(`${name} ends`, () => !program.isRunning);
   const { code, output } = await program.ended;
   equal(code, 0, `${name}: ${output.slice(-1000)}`);
   return output.slice(output.lastIndexOf("\n") + 1);
@@ -149,7 +145,7 @@ async function run(plane: ControlPlane): Promise<void> {
       return equalRevision >= revision;
     });
 
-  await plane.install(join(TOOLS, "etcd"));
+  plane.program = await realEtcd();
   await startStandby(plane);
   await plane.start([0]);
   await plane.add(1);
@@ -176,8 +172,8 @@ async function run(plane: ControlPlane): Promise<void> {
     const turns = (): number => clients.output().match(/^turn$/gm)?.length ?? 0;
     const goal = { writes: acknowledged.length + count, turns: turns() + count };
     await waitFor("writes are acknowledged", () => acknowledged.length >= goal.writes);
-    await waitFor("the lock is passed on", () => hasEnded(clients) || turns() >= goal.turns);
-    ok(!hasEnded(clients), clients.output().slice(-1000));
+    await waitFor("the lock is passed on", () => !clients.isRunning || turns() >= goal.turns);
+    ok(clients.isRunning, clients.output().slice(-1000));
   };
   {
     await using _ = startWriters(api, acknowledged);
@@ -188,7 +184,7 @@ async function run(plane: ControlPlane): Promise<void> {
     const takeover = plane.run(1, "takeover", [EXECUTABLE, "follow", "takeover", ...sides, "--yes"]);
     await untilPrinted(takeover, /Stop every member of the source/);
     await Bun.sleep(OVER_A_SESSION_MS);
-    ok(!hasEnded(takeover), `the takeover has not waited for etcd: ${takeover.output()}`);
+    ok(takeover.isRunning, `the takeover has not waited for etcd: ${takeover.output()}`);
     await Promise.all(MACHINES.map((n) => plane.stop([n])));
     const stoppedAtMs = performance.now();
     await expectSuccess("the takeover", takeover);

@@ -11,9 +11,9 @@
 import { deepEqual, equal, match, ok, rejects } from "node:assert/strict";
 import { join } from "node:path";
 import { $ } from "bun";
-import { EXECUTABLE } from "../harness/deployment.ts";
+import { EXECUTABLE, realEtcd, TOOLS } from "../harness/programs.ts";
 import { waitFor } from "../harness/waiting.ts";
-import { buildGoPrograms, report, TOOLS } from "./cases.ts";
+import { buildGoPrograms, report } from "./cases.ts";
 import { MACHINES, poll, type ControlPlane } from "./control-plane.ts";
 import { runIsolated } from "./isolated.ts";
 import { CONFIG_MAPS, KubernetesApi, type KubernetesObject, type Watch } from "./kubernetes-api.ts";
@@ -101,7 +101,7 @@ async function expectWatchedWrite(api: KubernetesApi, watch: Watch, name: string
 
 async function fillOnEtcd(setup: Setup): Promise<string> {
   const { plane, api } = setup;
-  await plane.install(join(TOOLS, "etcd"));
+  plane.program = await realEtcd();
   await plane.start([0]);
   await Promise.all([startApiServer(setup), plane.add(1).then(() => plane.add(2))]);
   await api.call("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", {
@@ -160,7 +160,7 @@ async function moveToRaftKv(setup: Setup): Promise<string> {
     async () => (await plane.etcdctl(0, "get", "/registry/masterleases/", "--prefix", "--keys-only")) === "",
   );
   await plane.stop(MACHINES);
-  await plane.install(EXECUTABLE);
+  plane.program = EXECUTABLE;
   await plane.start(MACHINES);
   await startApiServer(setup);
   const exact = `resourceVersionMatch=Exact&resourceVersion=${earlier.metadata.resourceVersion}`;
@@ -241,7 +241,7 @@ async function loseQuorum(setup: Setup): Promise<string> {
 }
 
 async function startOnRaftKv(setup: Setup): Promise<string> {
-  await setup.plane.install(EXECUTABLE);
+  setup.plane.program = EXECUTABLE;
   await setup.plane.start([0]);
   await Promise.all([startApiServer(setup), setup.plane.add(1).then(() => setup.plane.add(2))]);
   return "three members of RaftKV are started";
@@ -346,7 +346,7 @@ async function moveBack(setup: Setup): Promise<string> {
   await plane.killApiServer();
   const snapshot = await saveSnapshot(plane);
   await plane.stop(MACHINES);
-  await plane.install(join(TOOLS, "etcd"));
+  plane.program = await realEtcd();
   match(await plane.startInVain(0), /failed to open database/);
   await plane.restore(snapshot);
   await plane.start(MACHINES);

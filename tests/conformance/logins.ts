@@ -7,9 +7,12 @@
  */
 import { join } from "node:path";
 import { $ } from "bun";
-import { PATIENT } from "../harness/deployment.ts";
-import { FRONTEND, PASSWORD, SecureCluster } from "../harness/secure-cluster.ts";
-import { prepare, PYTHON, report, TOOLS } from "./cases.ts";
+import { PATIENT } from "../harness/settings.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { FRONTEND, PASSWORD, TlsClients } from "../harness/tls-clients.ts";
+import { TOOLS } from "../harness/programs.ts";
+import { splitAddress } from "../../src/net/grpc/client/client-socket.ts";
+import { prepare, PYTHON, report } from "./cases.ts";
 
 const SOURCES = join(import.meta.dir, "login");
 const VENV = join(TOOLS, "python-etcd3");
@@ -36,22 +39,21 @@ export async function testLogins(): Promise<void> {
     [join(VENV, "bin/pip"), "install", "etcd3==0.12.0", "protobuf==3.20.3"],
     ["npm", "install", "--prefix", NODE, "--no-audit", "--ignore-scripts", "etcd3@1.1.2"],
   ]);
-  const cluster = await SecureCluster.start(PATIENT);
-  try {
-    await cluster.addUsers();
-    await logInAt(cluster, FRONTEND, "the frontend");
-    await logInAt(cluster, ((await cluster.leader()).id + 1) % 3, "a follower");
-  } finally {
-    await cluster.close();
-  }
+  await using cluster = await Deployment.create({ settings: PATIENT, tls: true });
+  await cluster.startFrontend();
+  await cluster.startRaft(3);
+  const clients = new TlsClients(cluster);
+  await clients.addUsers();
+  await logInAt(clients, FRONTEND, "the frontend");
+  await logInAt(clients, ((await cluster.leader(3)).id + 1) % 3, "a follower");
 }
 
-async function logInAt(cluster: SecureCluster, id: number, where: string): Promise<void> {
+async function logInAt(clients: TlsClients, id: number, where: string): Promise<void> {
   const env = { PATH: `${TOOLS}:${process.env["PATH"]}`, NODE_PATH: join(NODE, "node_modules") };
   for (const [name, program] of Object.entries(PROGRAMS)) {
     for (const [how, { certificate, args }] of Object.entries(LOGINS)) {
-      const command = $`timeout 120 ${[...program]} ${cluster.deployment.basePort + id} ${args}`;
-      const { stdout, stderr } = await command.cwd(cluster.pathOf(certificate)).env(env).nothrow().quiet();
+      const command = $`timeout 120 ${[...program]} ${splitAddress(clients.addressOf(id)).port} ${args}`;
+      const { stdout, stderr } = await command.cwd(clients.pathOf(certificate)).env(env).nothrow().quiet();
       const isExpected = /^hello\nhello\n.*etcdserver: permission denied/.test(stdout.toString());
       report(`${name} logs in at ${where} with a ${how}`, isExpected ? null : `${stdout}${stderr}`);
     }

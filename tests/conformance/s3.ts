@@ -19,7 +19,8 @@ import { createCa, createCertificate } from "../../src/cli/shared/certificates.t
 import { checkStoreContract } from "../backup/objects/store-contract.ts";
 import { freePort } from "../cli/fake-frontend.ts";
 import { temporaryDirectory } from "../cli/temporary-directory.ts";
-import { Deployment, EXECUTABLE } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { EXECUTABLE } from "../harness/programs.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { finish, reportCase, run } from "./cases.ts";
 
@@ -114,8 +115,8 @@ async function checkRefusals({ settings }: Minio): Promise<void> {
 
 async function checkAgentAndRestore(minio: Minio): Promise<void> {
   await using cleanup = new AsyncDisposableStack();
-  const lost = cleanup.adopt(await Deployment.create(), (each) => each.close());
-  const restored = cleanup.adopt(await Deployment.create(), (each) => each.close());
+  const lost = cleanup.use(await Deployment.create());
+  const restored = cleanup.use(await Deployment.create());
   const keyFile = join(restored.directory, "backup.key");
   await Bun.write(keyFile, await generateX25519Identity());
   const { endpoint, caFile } = minio.settings;

@@ -1,27 +1,24 @@
 /** The TypeScript client with etcd and etcdctl. */
 import assert from "node:assert/strict";
-import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { connect } from "../../src/sdk/index.ts";
-import { startCluster } from "../../src/sdk/testing/index.ts";
-import { EXECUTABLE } from "../harness/deployment.ts";
+import { TOOLS, realEtcd } from "../harness/programs.ts";
 import { waitFor } from "../harness/waiting.ts";
+import { Deployment } from "../harness/deployment.ts";
 import { startProxy } from "../sdk/proxy.ts";
-import { reportCase, TOOLS } from "./cases.ts";
+import { reportCase } from "./cases.ts";
 
 const timeoutMs = 120_000;
 
 export async function testSdk(): Promise<void> {
-  // startCluster runs "EXECUTABLE etcd FLAGS".
-  const launcher = join(TOOLS, "run-tool");
-  await writeFile(launcher, '#!/bin/sh\nexec "$(dirname "$0")/$@"\n', { mode: 0o755 });
-  await using etcd = await startCluster({ executable: launcher });
-  await using raftkv = await startCluster({ executable: EXECUTABLE });
+  await using etcd = await Deployment.create({ style: "etcd", program: await realEtcd() });
+  await using raftkv = await Deployment.create({ style: "etcd" });
+  await Promise.all([etcd.start(0), raftkv.start(0)]);
   await reportCase("sdk: a write to etcd with an unknown outcome is not repeated", () =>
-    loseAnswer(etcd.endpoints.join()),
+    loseAnswer(etcd.clientAddress(0)),
   );
-  for (const [name, { endpoints }] of Object.entries({ etcd, raftkv }))
-    await reportCase(`sdk: locks exclude etcdctl lock, at ${name}`, () => contend(endpoints.join()));
+  for (const [name, cluster] of Object.entries({ etcd, raftkv }))
+    await reportCase(`sdk: locks exclude etcdctl lock, at ${name}`, () => contend(cluster.clientAddress(0)));
 }
 
 async function loseAnswer(endpoint: string): Promise<void> {

@@ -3,9 +3,9 @@ import { deepStrictEqual, match, rejects } from "node:assert";
 import { join } from "node:path";
 import { $ } from "bun";
 import { bytes, EtcdApi, prefix, type CallSettings } from "../any-etcd/etcd-api.ts";
-import { EXECUTABLE } from "../harness/deployment.ts";
-import { EtcdMembers } from "../harness/etcd-members.ts";
-import { reportCase, TOOLS } from "./cases.ts";
+import { EXECUTABLE, TOOLS } from "../harness/programs.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { reportCase } from "./cases.ts";
 
 const PASSWORDS = { root: "secret", ann: "ä\0".repeat(24) };
 const LEASES = ["7", "9007199254740993"];
@@ -79,24 +79,24 @@ async function contentOf(api: EtcdApi, compacted: number): Promise<unknown> {
 async function startRestored(
   tools: string,
   file: string,
-  members: EtcdMembers,
+  members: Deployment,
   all: readonly number[],
 ): Promise<void> {
   for (const n of all) {
     const flags = [
-      `--initial-cluster=${all.map((each) => `m${each}=${members.peerUrl(each)}`).join(",")}`,
+      `--initial-cluster=${members.peers(all)}`,
       `--initial-advertise-peer-urls=${members.peerUrl(n)}`,
     ];
     await $`${tools}/etcdutl snapshot restore ${file} --name=m${n} --data-dir=m${n}.etcd ${flags}`
       .cwd(members.directory)
       .quiet();
   }
-  await Promise.all(all.map((n) => members.start(n, all)));
+  await members.bootstrap(all);
 }
 
 /** Follows a runbook of etcd with members of RaftKV, which also keep the password that etcd cannot check. Resolves as contentOf. */
 async function restoredAsRaftKv(tools: string, file: string, compacted: number): Promise<unknown> {
-  await using members = await EtcdMembers.create();
+  await using members = await Deployment.create({ style: "etcd" });
   await startRestored(tools, file, members, [0, 1, 2]);
   const api = new EtcdApi(members.clientAddress(2));
   try {
@@ -109,9 +109,9 @@ async function restoredAsRaftKv(tools: string, file: string, compacted: number):
 
 /** `tools` is a directory with etcd and etcdutl of one release. */
 async function leaveForEtcd(tools: string): Promise<void> {
-  await using ours = await EtcdMembers.create();
-  await using theirs = await EtcdMembers.create("http", join(tools, "etcd"));
-  const member = await ours.start(0, [0]);
+  await using ours = await Deployment.create({ style: "etcd" });
+  await using theirs = await Deployment.create({ style: "etcd", program: join(tools, "etcd") });
+  const member = await ours.start(0);
   const [raftkv, etcd] = [new EtcdApi(ours.clientAddress(0)), new EtcdApi(theirs.clientAddress(0))];
   try {
     const compacted = await fill(raftkv);

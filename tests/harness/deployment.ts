@@ -1,54 +1,19 @@
-import { mkdtemp, rm } from "node:fs/promises";
-import { tmpdir } from "node:os";
+/** The launcher of clusters: it starts real processes, waits for them, calls them, and ends them. */
+import { rm } from "node:fs/promises";
 import { join } from "node:path";
-import { RpcClient } from "../../src/net/rpc-client.ts";
+import { defined } from "../../src/base/assert.ts";
 import { decodeText, encodeText } from "../../src/base/text.ts";
+import { PLAIN_DIALER, type Dialer } from "../../src/net/dialer.ts";
+import { RpcClient } from "../../src/net/rpc-client.ts";
 import type { GenericResponse, ServerStatus, WireReply } from "../../src/net/wire/wire.ts";
-import { builtExecutable } from "./built-executable.ts";
-import { freePorts } from "./free-ports.ts";
-import { hasEnded, killAllIn, LoggedProcess, processesIn, type ProcessEnd } from "./processes.ts";
+import { certificateIn, dialerWith } from "./issued-certificates.ts";
+import { allocate, CLIENT_MACHINE, Layout, type DeploymentOptions, type LaunchOptions } from "./layout.ts";
+import { hasEnded, killAllIn, LoggedProcess, processesIn, sendSignal, type ProcessEnd } from "./processes.ts";
+import { EXECUTABLE } from "./programs.ts";
 import { waitFor } from "./waiting.ts";
 
-/** The executable under test: RAFTKV_EXECUTABLE, or else dist/raftkv, built from the present sources. */
-export const EXECUTABLE = process.env["RAFTKV_EXECUTABLE"] ?? builtExecutable();
-
-const MAX_SERVERS = 9;
 const CALL_TIMEOUT_MS = 30_000;
-
-/**
- * Settings for tests. On a busy machine a server may get no processor time for longer than the default election timeout
- * of 200 ms, and the cluster would have no leader for long enough to serve a call.
- */
-export const PATIENT = `
-[Raft]
-election_timeout_min_ms = 600
-election_timeout_max_ms = 1200
-`;
-
-/** With these settings servers take snapshots all the time. Followers that were away get one, as the log is short. */
-export const FREQUENT_SNAPSHOTS = `
-[Snapshot]
-entries = 200
-bytes = 65536
-keep_entries = 20
-`;
-
-/** Writes a config.ini in which server i has the port `frontendPort` + 1 + i. */
-export async function writeConfig(directory: string, frontendPort: number, settings: string): Promise<void> {
-  const config = `
-[Global]
-base_address = 127.0.0.1
-[Servers]
-base_port = ${frontendPort + 1}
-base_source_port = 7001
-max_workers = 10
-persistent_state_path = raft_state
-active = 0,1,2,3,4
-[FrontEnd]
-port = ${frontendPort}
-${settings}`;
-  await Bun.write(join(directory, "config.ini"), config);
-}
+const PROBE_TIMEOUT_MS = 1000;
 
 /** How a command ended. */
 export interface FinishedCommand {
@@ -57,77 +22,101 @@ export interface FinishedCommand {
   readonly stderr: string;
 }
 
-/** Returns the flags for `launch` that create one of `servers` new servers. */
-export function bootstrapFlags(servers: number): readonly string[] {
-  return ["--bootstrap", "--peers", [...Array(servers).keys()].join(",")];
-}
-
-/** Waits until one of the servers leads in the highest term that any of them knows. Unreachable servers do not count. */
-export function leaderAmong(
-  ids: readonly number[],
-  statusOf: (id: number) => Promise<ServerStatus>,
-): Promise<ServerStatus> {
-  return waitFor(`a leader among servers ${ids.join(", ")}`, async () => {
-    const replies = await Promise.allSettled(ids.map(statusOf));
-    const all = replies.flatMap((reply) => (reply.status === "fulfilled" ? [reply.value] : []));
-    const term = Math.max(...all.map((status) => status.term));
-    const leaders = all.filter((status) => status.role === "leader" && status.term === term);
-    return leaders.length === 1 ? leaders[0] : null;
-  });
-}
-
-/**
- * RaftKV as users run it: the compiled executable, real processes, and a working directory with a config.ini. `close`
- * ends every process that runs in this directory, and removes it.
- */
-export class Deployment {
-  readonly directory: string;
-  readonly basePort: number;
-  readonly frontendAddress: string;
-  readonly frontend: RpcClient<"FrontEnd">;
+export class Deployment extends Layout implements AsyncDisposable {
+  /** Whether the directory outlives `close`. */
+  keepsFiles = false;
+  /** The latest process of each member and of each name. */
+  readonly #processes = new Map<number | string, LoggedProcess>();
   readonly #servers = new Map<number, RpcClient<"KeyValueStore">>();
-  #frontendProcess: LoggedProcess | null = null;
+  readonly #cleanup = new AsyncDisposableStack();
+  #frontend: RpcClient<"FrontEnd"> | null = null;
 
-  private constructor(directory: string, frontendPort: number) {
-    this.directory = directory;
-    this.basePort = frontendPort + 1;
-    this.frontendAddress = `127.0.0.1:${frontendPort}`;
-    this.frontend = new RpcClient("FrontEnd", this.frontendAddress);
+  /** Prepares a directory, ports and a network, and starts nothing. */
+  static async create(options: DeploymentOptions = {}): Promise<Deployment> {
+    const deployment = new Deployment(await allocate(options));
+    if (options.namespaces) deployment.defer(() => deployment.network.close());
+    if (options.style !== "etcd") await deployment.writeConfig(options.settings ?? "");
+    if (options.tls) await deployment.writeCertificates();
+    return deployment;
   }
 
-  /** Creates a directory and a config.ini with free ports and these settings. */
-  static async create(settings = ""): Promise<Deployment> {
-    const directory = await mkdtemp(join(tmpdir(), "raftkv-"));
-    const port = await freePorts(MAX_SERVERS + 1);
-    await writeConfig(directory, port, settings);
-    return new Deployment(directory, port);
+  // Members
+
+  /** Starts a member, and does not wait. */
+  launch(n: number, options: LaunchOptions = {}): LoggedProcess {
+    return this.spawn(n, this.memberCommand(n, options), n);
   }
 
-  get stateDirectory(): string {
-    return join(this.directory, "raft_state");
+  /**
+   * Resolves to null when the member is ready, or to how it ended. With etcd's flags, it is ready when it serves clients, which needs a
+   * majority. With native flags, it is ready when it responds.
+   */
+  async tryStart(n: number, options?: LaunchOptions): Promise<ProcessEnd | null> {
+    const member = this.launch(n, options);
+    return member.readyOrEnded(`m${n}`, async () => {
+      if (this.options.style === "etcd") return member.output().includes("ready to serve client requests");
+      return (await this.server(n).call("ping", {}, PROBE_TIMEOUT_MS)).success;
+    });
+  }
+
+  /** Like `tryStart`, but rejects if the member ends. */
+  async start(n: number, options?: LaunchOptions): Promise<LoggedProcess> {
+    const end = await this.tryStart(n, options);
+    if (end !== null) throw new Error(`m${n} has ended: ${end.output.slice(-1000)}`);
+    return this.process(n);
+  }
+
+  /** Starts all members of a new cluster. */
+  bootstrap(peers: readonly number[], options?: LaunchOptions): Promise<LoggedProcess[]> {
+    return Promise.all(peers.map((n) => this.start(n, { ...options, peers })));
+  }
+
+  /** Returns the pids of the processes that run as member `n`, also if a frontend has started them. */
+  pids(n: number): readonly number[] {
+    const named = processesIn(this.directory).filter(({ name }) => name === `raftserver${n + 1}`);
+    const launched = this.isRunning(n) ? [this.process(n)] : [];
+    return [...new Set([...named, ...launched].map(({ pid }) => pid))];
+  }
+
+  pause(n: number): void {
+    sendSignal(this.pids(n), "SIGSTOP");
+  }
+
+  resume(n: number): void {
+    sendSignal(this.pids(n), "SIGCONT");
+  }
+
+  /** Signals the members at the same time, and waits until they have ended. */
+  async stop(ids: readonly number[], signal: NodeJS.Signals = "SIGTERM"): Promise<void> {
+    const pids = ids.flatMap((n) => this.pids(n));
+    sendSignal(pids, signal);
+    sendSignal(pids, "SIGCONT"); // A paused process would not see SIGTERM.
+    await waitFor(`members ${ids.join(", ")} end on ${signal}`, () => pids.every(hasEnded));
+  }
+
+  kill(ids: readonly number[]): Promise<void> {
+    return this.stop(ids, "SIGKILL");
   }
 
   // The frontend
 
   launchFrontend(...flags: readonly string[]): LoggedProcess {
-    this.#frontendProcess = new LoggedProcess([EXECUTABLE, ...flags], {
-      directory: this.directory,
-      logPath: join(this.directory, "frontend.log"),
-    });
-    return this.#frontendProcess;
+    return this.spawn("frontend", this.frontendCommand(flags));
   }
 
-  /** Starts the frontend, waits until it responds without TLS, and returns its pid. */
+  /** Starts the frontend, waits until it responds, and returns its pid. */
   async startFrontend(...flags: readonly string[]): Promise<number> {
-    const { pid } = this.launchFrontend(...flags);
-    await waitFor("the frontend responds", () => this.frontend.call("Status", {}, 1000));
-    return pid;
+    const frontend = this.launchFrontend(...flags);
+    const end = await frontend.readyOrEnded("the frontend", () =>
+      this.frontend.call("Status", {}, PROBE_TIMEOUT_MS),
+    );
+    if (end !== null) throw new Error(`the frontend has ended: ${end.output.slice(-1000)}`);
+    return frontend.pid;
   }
 
   /** Signals the frontend, waits until it has ended, and returns its exit code. */
-  async stopFrontend(signal: "SIGTERM" | "SIGINT" | "SIGKILL"): Promise<number | null> {
-    this.#frontendProcess?.signal(signal);
-    return (await this.#frontendProcess?.ended)?.code ?? null;
+  async stopFrontend(signal: NodeJS.Signals): Promise<number | null> {
+    return (await this.#processes.get("frontend")?.stop(signal))?.code ?? null;
   }
 
   /** Repeats StartRaft if it fails: it gives up after 15 s, which may not be enough on a busy machine. */
@@ -141,6 +130,85 @@ export class Deployment {
 
   startServer(id: number): Promise<WireReply> {
     return this.frontend.call("StartServer", { arg: id }, CALL_TIMEOUT_MS);
+  }
+
+  // Any process
+
+  /** Starts a process, such as an agent, that ends with the deployment at the latest. */
+  spawn(name: number | string, command: readonly string[], machine: number = CLIENT_MACHINE): LoggedProcess {
+    const words = this.onMachine(machine, command);
+    // A native member would otherwise execute itself again to get this name, and take longer to start.
+    const title = typeof name === "number" && words[1] === "--mode" && { name: `raftserver${name + 1}` };
+    const started = new LoggedProcess(words, {
+      ...title,
+      directory: this.directory,
+      logPath: this.logPath(name),
+    });
+    this.#processes.set(name, started);
+    return started;
+  }
+
+  /** Returns the latest process of a member or of a name. It does not know the members that a frontend has started. */
+  process(name: number | string): LoggedProcess {
+    return defined(this.#processes.get(name), `process ${name} was started`);
+  }
+
+  isRunning(name: number | string): boolean {
+    return this.#processes.get(name)?.isRunning ?? false;
+  }
+
+  /** Runs a command of this build until it ends. Without --address, it calls the frontend. */
+  async run(...args: readonly string[]): Promise<FinishedCommand> {
+    const address = args.includes("--address") ? [] : ["--address", this.frontendAddress];
+    const command = this.onMachine(CLIENT_MACHINE, [EXECUTABLE, ...args, ...address]);
+    const child = Bun.spawn(command, { cwd: this.directory, stderr: "pipe" });
+    const [stdout, stderr] = await Promise.all([child.stdout.text(), child.stderr.text()]);
+    return { code: await child.exited, stdout, stderr };
+  }
+
+  /** Lets `close` call `cleanUp` when every process has ended and the directory still exists. */
+  defer(cleanUp: () => void | Promise<void>): void {
+    this.#cleanup.defer(cleanUp);
+  }
+
+  /** Kills every process that runs in the directory, and removes the network and the directory. */
+  async close(): Promise<void> {
+    await Promise.all(Array.from(this.#processes.values(), (each) => each.stop("SIGKILL")));
+    await killAllIn(this.directory);
+    for (const client of [this.#frontend, ...this.#servers.values()]) client?.close();
+    await this.#cleanup.disposeAsync();
+    if (!this.keepsFiles) await rm(this.directory, { recursive: true, force: true });
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
+  // Calls. With `tls`, they have the certificate of root. Only `call` works with etcd itself.
+
+  /** Calls etcd's JSON API, with a path such as "kv/put". Rejects with the body of an error, or as `fetch`. */
+  async call(n: number, path: string, body: object, timeoutMs: number = CALL_TIMEOUT_MS): Promise<unknown> {
+    const response = await fetch(`${this.clientUrl(n)}/v3/${path}`, {
+      method: "POST",
+      body: JSON.stringify(body),
+      signal: AbortSignal.timeout(timeoutMs),
+      ...(this.options.tls && { tls: certificateIn(join(this.directory, "root")) }),
+    });
+    const text = await response.text();
+    if (!response.ok) throw new Error(text.trim());
+    return JSON.parse(text);
+  }
+
+  get frontend(): RpcClient<"FrontEnd"> {
+    this.#frontend ??= new RpcClient("FrontEnd", this.frontendAddress, this.#dialer());
+    return this.#frontend;
+  }
+
+  /** Returns a client of the peer port of a member. */
+  server(n: number): RpcClient<"KeyValueStore"> {
+    const known = this.#servers.get(n) ?? new RpcClient("KeyValueStore", this.address(n), this.#dialer());
+    this.#servers.set(n, known);
+    return known;
   }
 
   /** Writes through the frontend, and throws if the reply has an error. */
@@ -157,48 +225,6 @@ export class Deployment {
     return reply.found ? decodeText(reply.value) : null;
   }
 
-  /** Runs a command of `raftkv` against the frontend, and waits until it has ended. */
-  async run(...args: readonly string[]): Promise<FinishedCommand> {
-    const child = Bun.spawn([EXECUTABLE, ...args, "--address", this.frontendAddress], {
-      cwd: this.directory,
-      stdin: "ignore",
-      stdout: "pipe",
-      stderr: "pipe",
-    });
-    const [stdout, stderr] = await Promise.all([child.stdout.text(), child.stderr.text()]);
-    return { code: await child.exited, stdout, stderr };
-  }
-
-  // Servers
-
-  /** Starts a server without the frontend. */
-  launch(id: number, flags: readonly string[] = [], stateDirectory = this.stateDirectory): LoggedProcess {
-    const identity = ["--mode", "server", "--id", String(id), "--state-dir", stateDirectory];
-    return new LoggedProcess([EXECUTABLE, ...identity, ...flags], {
-      name: `raftserver${id + 1}`,
-      directory: this.directory,
-      logPath: join(this.directory, `server_${id}.log`),
-    });
-  }
-
-  /** Like `launch`, and waits. Returns null when the server serves, or how it ended. */
-  async launchAndWait(...args: Parameters<Deployment["launch"]>): Promise<ProcessEnd | null> {
-    const [id] = args;
-    let end: ProcessEnd | null = null;
-    void this.launch(...args).ended.then((how) => (end = how));
-    await waitFor(`server ${id} serves or ends`, async () => {
-      return end !== null || (await this.server(id).call("ping", {}, 1000)).success;
-    });
-    return end;
-  }
-
-  /** Returns a client of server `id`. */
-  server(id: number): RpcClient<"KeyValueStore"> {
-    const known = this.#servers.get(id) ?? new RpcClient("KeyValueStore", `127.0.0.1:${this.basePort + id}`);
-    this.#servers.set(id, known);
-    return known;
-  }
-
   putOn(id: number, key: string, value: string): Promise<GenericResponse> {
     return this.server(id).call("Put", { key: encodeText(key), value: encodeText(value) }, CALL_TIMEOUT_MS);
   }
@@ -209,14 +235,25 @@ export class Deployment {
     return reply.found ? decodeText(reply.value) : null;
   }
 
-  status(id: number): Promise<ServerStatus> {
-    return this.server(id).call("Status", {}, 1000);
+  status(n: number, timeoutMs: number = PROBE_TIMEOUT_MS): Promise<ServerStatus> {
+    return this.server(n).call("Status", {}, timeoutMs);
   }
 
-  /** Waits for a leader among the first `servers` servers. */
-  leader(servers: number): Promise<ServerStatus> {
-    const ids = Array.from({ length: servers }, (_, id) => id);
-    return leaderAmong(ids, (id) => this.status(id));
+  /** Resolves to the member that leads in the highest term that any of them knows. Unreachable members do not count. */
+  async findLeader(ids: readonly number[], timeoutMs?: number): Promise<ServerStatus | null> {
+    const replies = await Promise.allSettled(ids.map((n) => this.status(n, timeoutMs)));
+    const all = replies.flatMap((reply) => (reply.status === "fulfilled" ? [reply.value] : []));
+    const term = Math.max(...all.map((status) => status.term));
+    const [leader = null, ...rivals] = all.filter(
+      (status) => status.role === "leader" && status.term === term,
+    );
+    return rivals.length === 0 ? leader : null;
+  }
+
+  /** Waits for a leader among these members, or among the first so many. */
+  leader(among: number | readonly number[]): Promise<ServerStatus> {
+    const ids = typeof among === "number" ? [...Array(among).keys()] : among;
+    return waitFor(`a leader among members ${ids.join(", ")}`, () => this.findLeader(ids));
   }
 
   /** Waits until server `id` has applied everything that the leader has committed before this call. */
@@ -227,36 +264,7 @@ export class Deployment {
     });
   }
 
-  /** Returns the pids of the processes that run as server `id`. */
-  pids(id: number): readonly number[] {
-    return processesIn(this.directory)
-      .filter(({ name }) => name === `raftserver${id + 1}`)
-      .map(({ pid }) => pid);
-  }
-
-  /** Signals server `id`. After SIGKILL and SIGTERM, waits until it has ended. */
-  async signal(id: number, signal: "SIGKILL" | "SIGTERM" | "SIGSTOP" | "SIGCONT"): Promise<void> {
-    const pids = this.pids(id);
-    for (const pid of pids) process.kill(pid, signal);
-    if (signal === "SIGKILL" || signal === "SIGTERM") {
-      await waitFor(`server ${id} has ended`, () => pids.every(hasEnded));
-    }
-  }
-
-  /** Kills the servers at the same time, and waits until they have ended. */
-  async kill(ids: readonly number[]): Promise<void> {
-    const pids = ids.flatMap((id) => this.pids(id));
-    for (const pid of pids) process.kill(pid, "SIGKILL");
-    await waitFor(`servers ${ids.join(", ")} have ended`, () => pids.every(hasEnded));
-  }
-
-  /** Calls `beforeRemoval` when every process has ended and the directory still exists. */
-  async close(beforeRemoval: () => void = () => {}): Promise<void> {
-    await this.stopFrontend("SIGKILL");
-    await killAllIn(this.directory);
-    this.frontend.close();
-    for (const server of this.#servers.values()) server.close();
-    beforeRemoval();
-    await rm(this.directory, { recursive: true, force: true });
+  #dialer(): Dialer {
+    return this.options.tls ? dialerWith(join(this.directory, "root")) : PLAIN_DIALER;
   }
 }

@@ -1,7 +1,13 @@
-/** Certificates and revocation lists as other tools than `raftkv cert` make them. */
+/** Certificates as `raftkv cert` makes them, and certificates and revocation lists as other tools do. */
+import { readFileSync } from "node:fs";
+import { join } from "node:path";
 import { KeyObject, randomBytes } from "node:crypto";
 import { isIP } from "node:net";
 import * as x509 from "../../src/cli/shared/x509.ts";
+import { createCertificate, type Certificate, type Subject } from "../../src/cli/shared/certificates.ts";
+import { clientFilesIn } from "../../src/base/config/tls.ts";
+import { Dialer } from "../../src/net/dialer.ts";
+import { TlsCredentials } from "../../src/net/grpc/tls/tls-credentials.ts";
 
 const EC = { name: "ECDSA", namedCurve: "P-256", hash: "SHA-256" };
 const RSA = {
@@ -78,4 +84,32 @@ export async function revocationList(issuer: Issued, revoked: readonly Issued[])
     entries: revoked.map(({ certificate }) => ({ serialNumber: certificate.serialNumber })),
   });
   return Buffer.from(list.rawData);
+}
+
+export const SERVER_HOSTS = ["localhost", "127.0.0.1"];
+
+/** Writes the files that --tls needs into `directory`. */
+export async function writeCertificate(
+  directory: string,
+  ca: Certificate,
+  subject: Omit<Subject, "days">,
+  trusted = ca.cert,
+): Promise<void> {
+  const { cert, key } = await createCertificate(ca, { ...subject, days: 1 });
+  const files = { "ca.crt": trusted, "tls.crt": cert, "tls.key": key };
+  for (const [name, text] of Object.entries(files)) await Bun.write(join(directory, name), text);
+}
+
+/** Returns the PEM texts in `directory`, as `fetch` takes them. */
+export function certificateIn(directory: string): Certificate & { readonly ca: string } {
+  const read = (file: string): string => readFileSync(join(directory, file), "utf8");
+  return { ca: read("ca.crt"), cert: read("tls.crt"), key: read("tls.key") };
+}
+
+/** Returns a dialer with the certificate in `directory`. */
+export function dialerWith(directory: string): Dialer {
+  return new Dialer({
+    credentials: new TlsCredentials(clientFilesIn(directory), () => {}),
+    allowsPlain: false,
+  });
 }

@@ -1,21 +1,27 @@
 /**
- * Simulates machines with a network between them. Each machine is a Linux network namespace with an IP address. A bridge
- * in another namespace connects them with each other and with the test.
+ * Simulates machines with a network between them. Each machine is a Linux network namespace with an IP address and a host name. A
+ * bridge in another namespace connects them with each other and with the test.
  *
- *   rkv<pid>-m0   10.<a>.<b>.1   --+
- *   rkv<pid>-m1   10.<a>.<b>.2   --+-- rkv<pid>-sw, the bridge
- *   the test      10.<a>.<b>.254 --+
+ *   rkv<n>-m0   m0.rkv<n>.test   10.<a>.<b>.1   --+
+ *   rkv<n>-m1   m1.rkv<n>.test   10.<a>.<b>.2   --+-- rkv<n>-sw, the bridge
+ *   the test                     10.<a>.<b>.254 --+
  *
- * Links are cut with blackhole routes, which drop packets in one direction.
+ * A machine has no route beyond this network. Its processes see the machine's own hosts, resolv.conf and nsswitch.conf in /etc. Its name
+ * server is its own loopback address, where nothing listens. Links are cut with blackhole routes, which drop packets in one direction.
  */
+import { randomInt } from "node:crypto";
+import { existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { waitFor } from "./waiting.ts";
 
-/** Contains the pid, so that several test processes can have a network. */
-const NAME = `rkv${process.pid}`;
-
-const SWITCH = `${NAME}-sw`;
-/** Linux limits the names of network interfaces to 15 characters. */
-const CABLE = `${NAME}up`.slice(-15);
+/** Takes a host name, a directory and a command. `ip netns exec` keeps the mounts private. nscd would look names up outside. */
+const ENTER_MACHINE = `
+hostname "$1"
+for file in hosts resolv.conf nsswitch.conf; do [ ! -e /etc/$file ] || mount --bind "$2/$file" /etc/$file; done
+[ ! -d /var/run/nscd ] || mount -t tmpfs none /var/run/nscd
+shift 2
+exec "$@"`;
 
 function run(...words: readonly string[]): string {
   const { exitCode, stdout, stderr } = Bun.spawnSync([...words]);
@@ -29,16 +35,17 @@ function inside(namespace: string, ...words: readonly string[]): string {
 
 /** Returns why such a network cannot be created on this machine, or null if it can. */
 export function whyUnavailable(): string | null {
+  const name = `rkvtry${process.pid}`;
   try {
-    run("ip", "netns", "add", SWITCH);
+    run("ip", "netns", "add", name);
     try {
-      run("ip", "link", "add", CABLE, "type", "veth", "peer", "name", "cable", "netns", SWITCH);
-      inside(SWITCH, "ip", "link", "add", "bridge", "type", "bridge");
-      inside(SWITCH, "tc", "qdisc", "add", "dev", "cable", "root", "tbf", ...rateOf(64));
+      run("ip", "link", "add", name, "type", "veth", "peer", "name", "cable", "netns", name);
+      inside(name, "ip", "link", "add", "bridge", "type", "bridge");
+      inside(name, "tc", "qdisc", "add", "dev", "cable", "root", "tbf", ...rateOf(64));
     } finally {
       // Linux removes interfaces only some time after their namespace.
-      Bun.spawnSync(["ip", "link", "delete", CABLE]);
-      run("ip", "netns", "delete", SWITCH);
+      Bun.spawnSync(["ip", "link", "delete", name]);
+      run("ip", "netns", "delete", name);
     }
     return null;
   } catch (error) {
@@ -52,12 +59,19 @@ function rateOf(kilobits: number): readonly string[] {
 }
 
 export class NetworkNamespaces {
+  /** Also the name of the test's network interface. */
+  readonly #name: string;
+  readonly #switch: string;
+  readonly #directory = mkdtempSync(join(tmpdir(), "raftkv-network-"));
   readonly #prefix: string;
   readonly #ids: readonly number[];
 
   private constructor(ids: readonly number[]) {
+    const number = unusedNumber();
     // 10.128.0.0 to 10.255.255.0 is rarely in use.
-    this.#prefix = `10.${128 + (process.pid % 128)}.${(process.pid >> 7) % 256}`;
+    this.#prefix = `10.${128 + (number >> 8)}.${number % 256}`;
+    this.#name = `rkv${number}`;
+    this.#switch = `rkv${number}-sw`;
     this.#ids = ids;
   }
 
@@ -78,14 +92,25 @@ export class NetworkNamespaces {
     return `${this.#prefix}.${id + 1}`;
   }
 
+  /** Returns the host name, which only the machines can resolve. */
+  nameOf(id: number): string {
+    return `m${id}.${this.#name}.test`;
+  }
+
+  /** Returns the directory of the machine's files in /etc. Running processes see a file change if it is written in place. */
+  etcOf(id: number): string {
+    return join(this.#directory, `m${id}`);
+  }
+
   /** Returns the command that runs another command on the machine. */
   prefixOf(id: number): readonly string[] {
-    return ["ip", "netns", "exec", machine(id)];
+    const enter = ["unshare", "--uts", "sh", "-ec", ENTER_MACHINE, "sh", this.nameOf(id), this.etcOf(id)];
+    return ["ip", "netns", "exec", this.#machine(id), ...enter];
   }
 
   /** Drops all packets from `from` to `to`, also replies. */
   cutOneWay(from: number, to: number): void {
-    inside(machine(from), "ip", "route", "replace", "blackhole", `${this.addressOf(to)}/32`);
+    inside(this.#machine(from), "ip", "route", "replace", "blackhole", `${this.addressOf(to)}/32`);
   }
 
   /** Drops all packets between the two machines. The test can still reach both. */
@@ -96,7 +121,7 @@ export class NetworkNamespaces {
 
   /** Limits what the machine sends and receives to `kilobits` per second each. */
   slow(id: number, kilobits: number): void {
-    for (const [namespace, device] of endsOf(id)) {
+    for (const [namespace, device] of this.#endsOf(id)) {
       inside(namespace, "tc", "qdisc", "replace", "dev", device, "root", "tbf", ...rateOf(kilobits));
     }
   }
@@ -104,12 +129,12 @@ export class NetworkNamespaces {
   /** Restores all links. */
   heal(): void {
     for (const id of this.#ids) {
-      const routes = inside(machine(id), "ip", "route", "show", "type", "blackhole");
+      const routes = inside(this.#machine(id), "ip", "route", "show", "type", "blackhole");
       for (const line of routes.split("\n")) {
         const [, address] = /^blackhole (\S+)/.exec(line) ?? [];
-        if (address !== undefined) inside(machine(id), "ip", "route", "delete", "blackhole", address);
+        if (address !== undefined) inside(this.#machine(id), "ip", "route", "delete", "blackhole", address);
       }
-      for (const [namespace, device] of endsOf(id)) {
+      for (const [namespace, device] of this.#endsOf(id)) {
         if (!inside(namespace, "tc", "qdisc", "show", "dev", device).includes("tbf")) continue;
         inside(namespace, "tc", "qdisc", "delete", "dev", device, "root");
       }
@@ -118,58 +143,57 @@ export class NetworkNamespaces {
 
   /** Removes the network, also an incomplete one. All processes in it must have ended. */
   async close(): Promise<void> {
-    Bun.spawnSync(["ip", "link", "delete", CABLE]);
-    for (const namespace of [...this.#ids.map(machine), SWITCH]) {
+    Bun.spawnSync(["ip", "link", "delete", this.#name]);
+    for (const namespace of [...this.#ids.map((id) => this.#machine(id)), this.#switch]) {
       Bun.spawnSync(["ip", "netns", "delete", namespace]);
     }
-    await waitFor("the network is removed", isRemoved);
+    rmSync(this.#directory, { recursive: true });
+    await waitFor("the network is removed", () => isRemoved(this.#name));
   }
 
   #createBridge(): void {
-    run("ip", "netns", "add", SWITCH);
-    inside(SWITCH, "ip", "link", "add", "bridge", "type", "bridge");
-    inside(SWITCH, "ip", "link", "set", "dev", "bridge", "up");
-    run("ip", "link", "add", CABLE, "type", "veth", "peer", "name", "cable", "netns", SWITCH);
-    inside(SWITCH, "ip", "link", "set", "dev", "cable", "master", "bridge", "up");
-    run("ip", "address", "add", `${this.#prefix}.254/24`, "dev", CABLE);
-    run("ip", "link", "set", "dev", CABLE, "up");
+    run("ip", "netns", "add", this.#switch);
+    inside(this.#switch, "ip", "link", "add", "bridge", "type", "bridge");
+    inside(this.#switch, "ip", "link", "set", "dev", "bridge", "up");
+    run("ip", "link", "add", this.#name, "type", "veth", "peer", "name", "cable", "netns", this.#switch);
+    inside(this.#switch, "ip", "link", "set", "dev", "cable", "master", "bridge", "up");
+    run("ip", "address", "add", `${this.#prefix}.254/24`, "dev", this.#name);
+    run("ip", "link", "set", "dev", this.#name, "up");
   }
 
   #createMachine(id: number): void {
-    run("ip", "netns", "add", machine(id));
-    inside(
-      SWITCH,
-      "ip",
-      "link",
-      "add",
-      `to${id}`,
-      "type",
-      "veth",
-      "peer",
-      "name",
-      "eth0",
-      "netns",
-      machine(id),
-    );
-    inside(SWITCH, "ip", "link", "set", "dev", `to${id}`, "master", "bridge", "up");
-    inside(machine(id), "ip", "address", "add", `${this.addressOf(id)}/24`, "dev", "eth0");
-    inside(machine(id), "ip", "link", "set", "dev", "eth0", "up");
-    inside(machine(id), "ip", "link", "set", "dev", "lo", "up");
+    run("ip", "netns", "add", this.#machine(id));
+    const cable = ["type", "veth", "peer", "name", "eth0", "netns", this.#machine(id)];
+    inside(this.#switch, "ip", "link", "add", `to${id}`, ...cable);
+    inside(this.#switch, "ip", "link", "set", "dev", `to${id}`, "master", "bridge", "up");
+    inside(this.#machine(id), "ip", "address", "add", `${this.addressOf(id)}/24`, "dev", "eth0");
+    inside(this.#machine(id), "ip", "link", "set", "dev", "eth0", "up");
+    inside(this.#machine(id), "ip", "link", "set", "dev", "lo", "up");
+    const hosts = this.#ids.map((each) => `${this.addressOf(each)} ${this.nameOf(each)}\n`);
+    mkdirSync(this.etcOf(id));
+    writeFileSync(join(this.etcOf(id), "hosts"), `127.0.0.1 localhost\n${hosts.join("")}`);
+    writeFileSync(join(this.etcOf(id), "resolv.conf"), "nameserver 127.0.0.1\n");
+    writeFileSync(join(this.etcOf(id), "nsswitch.conf"), "hosts: files dns\n");
+  }
+
+  /** Returns the two ends of a machine's cable: the one that it sends into, and the one that it receives from. */
+  #endsOf(id: number): readonly (readonly [namespace: string, device: string])[] {
+    return [
+      [this.#machine(id), "eth0"],
+      [this.#switch, `to${id}`],
+    ];
+  }
+
+  #machine(id: number): string {
+    return `${this.#name}-m${id}`;
   }
 }
 
-function isRemoved(): boolean {
-  return !run("ip", "netns", "list").includes(`${NAME}-`) && !run("ip", "-br", "link").includes(CABLE);
+function unusedNumber(): number {
+  const number = randomInt(2 ** 15);
+  return existsSync(`/var/run/netns/rkv${number}-sw`) ? unusedNumber() : number;
 }
 
-/** Returns the two ends of a machine's cable: the one that it sends into, and the one that it receives from. */
-function endsOf(id: number): readonly (readonly [namespace: string, device: string])[] {
-  return [
-    [machine(id), "eth0"],
-    [SWITCH, `to${id}`],
-  ];
-}
-
-function machine(id: number): string {
-  return `${NAME}-m${id}`;
+function isRemoved(name: string): boolean {
+  return !run("ip", "netns", "list").includes(`${name}-`) && !run("ip", "-br", "link").includes(`${name}@`);
 }

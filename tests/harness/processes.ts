@@ -31,11 +31,25 @@ export function processesIn(directory: string): readonly { readonly pid: number;
   });
 }
 
+/** Skips a process that has ended meanwhile. */
+export function sendSignal(pids: readonly number[], signal: NodeJS.Signals): void {
+  for (const pid of pids) {
+    try {
+      process.kill(pid, signal);
+    } catch (error) {
+      if (!hasEnded(pid)) throw error;
+    }
+  }
+}
+
 /** Kills every process whose working directory this is, and waits until nothing is left of them. */
 export async function killAllIn(directory: string): Promise<void> {
   // A frontend may be starting another server while we look.
   for (let left = processesIn(directory); left.length > 0; left = processesIn(directory)) {
-    for (const { pid } of left) process.kill(pid, "SIGKILL");
+    sendSignal(
+      left.map(({ pid }) => pid),
+      "SIGKILL",
+    );
     await waitFor("killed processes have ended", () => left.every(({ pid }) => hasEnded(pid)));
   }
 }
@@ -89,7 +103,26 @@ export class LoggedProcess {
     return readFileSync(this.#logPath).subarray(this.#logStart).toString().trimEnd();
   }
 
+  get isRunning(): boolean {
+    return Bun.peek.status(this.ended) === "pending" && !hasEnded(this.pid);
+  }
+
+  /** Resolves to null when `isReady` holds, as in `waitFor`, or to how the process has ended before. */
+  async readyOrEnded(name: string, isReady: () => unknown): Promise<ProcessEnd | null> {
+    await waitFor(`${name} is ready`, () => !this.isRunning || isReady()).catch((error: unknown) => {
+      throw new Error(`${String(error)}\n${this.output().slice(-1000)}`);
+    });
+    return this.isRunning ? null : this.ended;
+  }
+
   signal(signal: NodeJS.Signals): void {
     this.#child.kill(signal);
+  }
+
+  /** Signals the process, and waits until it has ended. */
+  async stop(signal: NodeJS.Signals): Promise<ProcessEnd> {
+    this.signal(signal);
+    await waitFor(`the process of ${this.#logPath} ends on ${signal}`, () => !this.isRunning);
+    return this.ended;
   }
 }

@@ -3,7 +3,7 @@ import { once } from "node:events";
 import { z } from "zod";
 import { KvError, connect, type Client } from "../../src/sdk/index.ts";
 import { startCluster } from "../../src/sdk/testing/index.ts";
-import { EXECUTABLE } from "../harness/deployment.ts";
+import { EXECUTABLE } from "../harness/programs.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
 import { startProxy } from "./proxy.ts";

@@ -5,7 +5,9 @@ import { join } from "node:path";
 import { $ } from "bun";
 import { connect } from "../../src/sdk/index.ts";
 import { startCluster } from "../../src/sdk/testing/index.ts";
-import { Deployment, EXECUTABLE, PATIENT } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { EXECUTABLE } from "../harness/programs.ts";
+import { PATIENT } from "../harness/settings.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
 import { startProxy } from "./proxy.ts";
@@ -41,7 +43,7 @@ longTest.each([
 
 longTest("through a frontend, a lost answer is given again, and a forgotten one ends the call", async () => {
   await using stack = new AsyncDisposableStack();
-  const cluster = stack.adopt(await Deployment.create(PATIENT), (each) => each.close());
+  const cluster = stack.use(await Deployment.create({ settings: PATIENT }));
   await cluster.startFrontend();
   await cluster.startRaft(1);
   using proxy = await startProxy(cluster.frontendAddress);
@@ -85,7 +87,7 @@ longTest(
   "an update and a history do not mix the data of a cluster with that of its replacement",
   async () => {
     await using stack = new AsyncDisposableStack();
-    const cluster = stack.adopt(await Deployment.create(PATIENT), (each) => each.close());
+    const cluster = stack.use(await Deployment.create({ settings: PATIENT }));
     await cluster.startFrontend();
     await cluster.startRaft(1);
     await using kv = await connect({ endpoints: cluster.frontendAddress, timeoutMs });

@@ -2,7 +2,7 @@ import { expect, setDefaultTimeout, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import { startCluster } from "../../src/sdk/testing/index.ts";
 import { temporaryDirectory } from "../cli/temporary-directory.ts";
-import { EXECUTABLE as executable } from "../harness/deployment.ts";
+import { EXECUTABLE as executable } from "../harness/programs.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
 

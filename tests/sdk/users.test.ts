@@ -4,7 +4,9 @@ import { connect } from "../../src/sdk/index.ts";
 import { startCluster } from "../../src/sdk/testing/index.ts";
 import { WriteIds } from "../../src/sdk/write-ids.ts";
 import { EtcdApi } from "../any-etcd/etcd-api.ts";
-import { Deployment, EXECUTABLE, PATIENT } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { EXECUTABLE } from "../harness/programs.ts";
+import { PATIENT } from "../harness/settings.ts";
 import { longTest } from "../long-test.ts";
 import { startProxy } from "./proxy.ts";
 
@@ -25,13 +27,10 @@ longTest.each(["member", "frontend"])(
   "another user who replays the ids of a write at a %s neither reads nor suppresses it",
   async (kind) => {
     await using stack = new AsyncDisposableStack();
-    const cluster = stack.adopt(await Deployment.create(PATIENT), (each) => each.close());
+    const cluster = stack.use(await Deployment.create({ settings: PATIENT }));
     await cluster.startFrontend();
     await cluster.startRaft(1);
-    const api = await enableUsers(
-      stack,
-      kind === "member" ? `127.0.0.1:${cluster.basePort}` : cluster.frontendAddress,
-    );
+    const api = await enableUsers(stack, kind === "member" ? cluster.address(0) : cluster.frontendAddress);
     const put = async (name: string, ids: string) => {
       const { token } = await api.call("Auth/Authenticate", { name, password });
       const request = { key: Buffer.from(name), value: Buffer.from(name), prev_kv: true };

@@ -6,42 +6,34 @@ import { join } from "node:path";
 import { pipeline } from "node:stream";
 import { splitAddress } from "../../src/net/grpc/client/client-socket.ts";
 import { connect } from "../../src/sdk/index.ts";
-import { EXECUTABLE } from "../harness/deployment.ts";
-import { EtcdMembers } from "../harness/etcd-members.ts";
-import { LoggedProcess } from "../harness/processes.ts";
+import { EXECUTABLE } from "../harness/programs.ts";
+import { Deployment } from "../harness/deployment.ts";
+import type { LoggedProcess } from "../harness/processes.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
 
-async function post(members: EtcdMembers, path: string, body: object) {
+async function post(members: Deployment, path: string, body: object) {
   return (
     await fetch(`${members.clientUrl(0)}/v3/${path}`, { method: "POST", body: JSON.stringify(body) })
   ).text();
 }
-const put = (members: EtcdMembers, key: string) =>
+const put = (members: Deployment, key: string) =>
   post(members, "kv/put", { key: btoa(key), value: btoa("v") });
-const has = async (members: EtcdMembers, key: string) =>
+const has = async (members: Deployment, key: string) =>
   (await post(members, "kv/range", { key: btoa(key), serializable: true })).includes("kvs");
 const said = (process: LoggedProcess, text: string) => waitFor(text, () => process.output().includes(text));
-const kill = (process: LoggedProcess) => {
-  process.signal("SIGKILL");
-  return process.ended;
-};
+const kill = (process: LoggedProcess) => process.stop("SIGKILL");
 
 /** A standby that has the key "a", and is proven equal. */
 async function following(stack: AsyncDisposableStack) {
-  const source = stack.use(await EtcdMembers.create("http", process.env["RAFTKV_TEST_SOURCE"]));
-  const standby = stack.use(await EtcdMembers.create());
-  const [member] = await Promise.all([source.start(0, [0]), standby.start(0, [0])]);
-  const { directory } = standby;
+  const source = stack.use(
+    await Deployment.create({ style: "etcd", program: process.env["RAFTKV_TEST_SOURCE"] }),
+  );
+  const standby = stack.use(await Deployment.create({ style: "etcd" }));
+  const [member] = await Promise.all([source.start(0), standby.start(0)]);
   let count = 0;
-  const raftkv = (...args: string[]) => {
-    const command = [EXECUTABLE, ...args, "--address", standby.clientAddress(0)];
-    const process = new LoggedProcess(command, {
-      directory,
-      logPath: join(directory, `command-${count++}.log`),
-    });
-    return stack.adopt(process, async () => void (await kill(process)));
-  };
+  const raftkv = (...args: string[]) =>
+    standby.spawn(`command-${count++}`, [EXECUTABLE, ...args, "--address", standby.clientAddress(0)]);
   const follow = (verb: string, ...flags: string[]) => raftkv("follow", verb, source.clientUrl(0), ...flags);
   await put(source, "a");
   const agent = follow("run");
@@ -93,8 +85,8 @@ longTest("Y4: a standby keeps its data when the source comes back empty, and ope
   await using stack = new AsyncDisposableStack();
   const { source, standby, member, agent, raftkv, follow } = await following(stack);
   await Promise.all([kill(agent), kill(member)]);
-  await rm(join(source.directory, "m0.etcd"), { recursive: true });
-  const empty = await source.start(0, [0]);
+  await rm(source.dataDirectory(0), { recursive: true });
+  const empty = await source.start(0);
   for (const key of "xyz") await put(source, key);
   await said(follow("run"), "keeps its data");
   expect([await has(standby, "a"), await has(standby, "z")]).toEqual([true, false]);
@@ -130,8 +122,8 @@ longTest.each(["was seen empty, and begins alike", "has compacted all evidence"]
     for (const key of "bcdefghijklmn") await put(source, key);
     await waitFor("the last key", () => has(standby, "n"));
     await Promise.all([kill(agent), kill(member)]);
-    await rm(join(source.directory, "m0.etcd"), { recursive: true });
-    await source.start(0, [0]);
+    await rm(source.dataDirectory(0), { recursive: true });
+    await source.start(0);
     expect((await follow("run", "--reload").ended).output).toContain("the source is empty");
     if (what.includes("empty")) {
       const first = follow("run");
@@ -173,14 +165,14 @@ longTest(
   async () => {
     await using stack = new AsyncDisposableStack();
     const { source, standby, member, agent, follow } = await following(stack);
-    const [data, copy] = [join(source.directory, "m0.etcd"), join(source.directory, "copy")];
+    const [data, copy] = [source.dataDirectory(0), join(source.directory, "copy")];
     await kill(member);
     await cp(data, copy, { recursive: true });
-    const later = await source.start(0, [0]);
+    const later = await source.start(0);
     await post(source, "auth/user/add", { name: "former", password: "p" });
     await said(agent, "users and roles of the source are copied");
     await Promise.all([kill(agent), kill(later)]);
-    await source.start(0, [0], `--data-dir=${copy}`);
+    await source.start(0, { flags: [`--data-dir=${copy}`] });
     await post(source, "auth/user/add", { name: "present", password: "p" });
     await said(follow("takeover", "--yes"), "Stop every member");
     expect(await post(standby, "auth/user/list", {})).toContain('["present"]');
@@ -205,8 +197,8 @@ longTest("Y5: a takeover that has seen a lifted fence does not open the standby 
 async function startCopy({ source, member, agent }: Awaited<ReturnType<typeof following>>) {
   await Promise.all([kill(agent), kill(member)]);
   const copy = join(source.directory, "copy");
-  await cp(join(source.directory, "m0.etcd"), copy, { recursive: true });
-  await Promise.all([source.start(0, [0]), source.start(1, [1], `--data-dir=${copy}`)]);
+  await cp(source.dataDirectory(0), copy, { recursive: true });
+  await Promise.all([source.start(0), source.start(1, { flags: [`--data-dir=${copy}`] })]);
 }
 
 longTest("Y3: an agent does not follow a copy that is still equal", async () => {

@@ -14,8 +14,10 @@ import { EnvelopeStore } from "../../src/backup/objects/envelope.ts";
 import { Random } from "../../src/base/random.ts";
 import { EtcdClient } from "../../src/client/etcd-client.ts";
 import { OsFileSystem } from "../../src/engine/storage/fs/os-file-system.ts";
-import { bootstrapFlags, Deployment, EXECUTABLE, FREQUENT_SNAPSHOTS } from "../harness/deployment.ts";
-import { LoggedProcess } from "../harness/processes.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { EXECUTABLE } from "../harness/programs.ts";
+import { FREQUENT_SNAPSHOTS } from "../harness/settings.ts";
+import type { LoggedProcess } from "../harness/processes.ts";
 import { waitFor } from "../harness/waiting.ts";
 
 const IDS = [0, 1, 2] as const;
@@ -28,11 +30,11 @@ const MAX_LOSS_MS = 1000;
 const rounds = Number(process.argv[2] ?? 30);
 const seed = Number(process.argv[3] ?? Math.floor(Math.random() * 2 ** 31));
 const random = new Random(seed);
-const deployment = await Deployment.create(FREQUENT_SNAPSHOTS);
+const deployment = await Deployment.create({ settings: FREQUENT_SNAPSHOTS });
 const { directory } = deployment;
 const archive = join(directory, "archive");
 const reading = { store: new EnvelopeStore(new DirectoryStore(new OsFileSystem(), archive)), directory };
-const addresses = IDS.map((id) => `127.0.0.1:${deployment.basePort + id}`);
+const addresses = IDS.map((id) => deployment.address(id));
 const clients = addresses.map((address) => new EtcdClient(address, 2000));
 const agents: LoggedProcess[] = [];
 /** When each revision was acknowledged. */
@@ -41,7 +43,7 @@ const load = { isOn: true };
 
 print(`seed ${seed}`);
 try {
-  for (const id of IDS) deployment.launch(id, bootstrapFlags(IDS.length));
+  for (const id of IDS) deployment.launch(id, { peers: IDS });
   await heal();
   const writers = Array.from({ length: WRITERS }, (_, n) => write(new Random(seed + n + 1)));
   for (let round = 1; round <= rounds; round++) {
@@ -77,7 +79,7 @@ async function injectFault(): Promise<void> {
   const id = random.pick(IDS);
   await random.pick([
     () => deployment.kill([id]),
-    () => deployment.signal(id, "SIGSTOP"),
+    () => deployment.pause(id),
     startMembers,
     startMembers,
     () => agents.shift()?.signal("SIGKILL"),
@@ -105,12 +107,12 @@ function setArchiveBroken(isBroken: boolean): void {
 
 function startAgent(): void {
   const command = [EXECUTABLE, "backup", "run", archive, "--address", addresses.join()];
-  agents.push(new LoggedProcess(command, { directory, logPath: join(directory, "agent.log") }));
+  agents.push(deployment.spawn("agent", command));
 }
 
 async function startMembers(): Promise<void> {
   for (const id of IDS) {
-    await deployment.signal(id, "SIGCONT");
+    deployment.resume(id);
     if (deployment.pids(id).length === 0) deployment.launch(id);
   }
 }

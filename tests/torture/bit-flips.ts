@@ -3,9 +3,10 @@
  * acknowledged may be lost, nothing wrong served, and no member may end. No command repairs anything: in the end all files must be
  * intact by themselves, and all members must have the same hash.
  */
-import { join } from "node:path";
 import type { Random } from "../../src/base/random.ts";
-import { bootstrapFlags, Deployment, EXECUTABLE, PATIENT } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { EXECUTABLE } from "../harness/programs.ts";
+import { PATIENT } from "../harness/settings.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { flipBit } from "./flipper.ts";
 import { GatewayLoad } from "./gateway-load.ts";
@@ -27,7 +28,7 @@ const FLIPS_PER_KILL = 70;
 const CALL_MS = 30_000;
 
 export const flipBits: TortureTest = async (flips, random, onRound) => {
-  const deployment = await Deployment.create(SETTINGS);
+  const deployment = await Deployment.create({ settings: SETTINGS });
   const run = new TortureRun(deployment, SERVERS, random);
   const { ledger } = run;
   const load = new GatewayLoad(deployment, ledger, SERVERS, random);
@@ -51,7 +52,7 @@ export const flipBits: TortureTest = async (flips, random, onRound) => {
     if (flipped.length === flips) await stopLoad();
   };
   try {
-    await Promise.all(SERVERS.map((id) => deployment.launchAndWait(id, bootstrapFlags(SERVERS.length))));
+    await deployment.bootstrap(SERVERS);
     if (!(await allRun(run))) throw new Error("the cluster does not start");
     await fill(run, load);
     readers.push(...SERVERS.map((id) => new Reader(deployment, ledger, id)));
@@ -104,7 +105,7 @@ async function allRun({ deployment, ledger }: TortureRun): Promise<boolean> {
 
 /** Starts a member as a service manager would, and waits until it has a copy of everything again. */
 async function restart({ deployment, auditor }: TortureRun, id: number): Promise<void> {
-  const end = await deployment.launchAndWait(id);
+  const end = await deployment.tryStart(id);
   if (end !== null) throw new Error(`server ${id} does not start: ${end.output.slice(-2000)}`);
   await auditor.write();
   await deployment.hasCaughtUp(id, SERVERS.length);
@@ -128,7 +129,7 @@ async function checkEnd({ deployment, ledger }: TortureRun, load: GatewayLoad): 
     const answers = await Promise.all(SERVERS.map((id) => load.call(id, "maintenance/hashkv", {})));
     return new Set(answers.map(({ header, hash }) => `${header.revision} ${hash}`)).size === 1;
   });
-  await Promise.all(SERVERS.map((id) => deployment.signal(id, "SIGTERM")));
+  await deployment.stop(SERVERS);
   await inspect(deployment).catch((error: unknown) => ledger.errors.push(`after the stop: ${String(error)}`));
 }
 
@@ -139,8 +140,8 @@ async function inspect({ stateDirectory }: Deployment): Promise<void> {
   if ((await child.exited) !== 0) throw new Error(output.join(""));
 }
 
-function logOf({ directory }: Deployment, id: number): Promise<string> {
-  return Bun.file(join(directory, `server_${id}.log`)).text();
+function logOf(deployment: Deployment, id: number): Promise<string> {
+  return Bun.file(deployment.logPath(id)).text();
 }
 
 async function endOfLog(deployment: Deployment, id: number): Promise<string> {

@@ -6,7 +6,7 @@
 import { watch } from "node:fs";
 import { join } from "node:path";
 import type { Random } from "../../src/base/random.ts";
-import { bootstrapFlags, Deployment } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
 import { hasEnded } from "../harness/processes.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { SHORT_HISTORY, TortureRun, type TortureTest } from "./torture-run.ts";
@@ -23,18 +23,18 @@ const LARGE_VALUE_BYTES = 100_000;
 const LARGE_VALUES = 0.05;
 
 export const crashPoints: TortureTest = async (rounds, random, onRound) => {
-  const deployment = await Deployment.create(SNAPSHOTS + SHORT_HISTORY);
+  const deployment = await Deployment.create({ settings: SNAPSHOTS + SHORT_HISTORY });
   const run = new TortureRun(deployment, [0], random);
   const kills = { log: 0, snapshot: 0, segment: 0, temporary: 0 };
   const valueBytes = (): number => (random.chance(LARGE_VALUES) ? LARGE_VALUE_BYTES : 100);
   const killOnce = async (): Promise<void> => {
     kills[await killAfterChange(deployment, random)] += 1;
-    const end = await deployment.launchAndWait(0);
+    const end = await deployment.tryStart(0);
     if (end === null) await run.auditor.check([0]);
     else run.ledger.errors.push(`the server does not start: ${end.output}`);
   };
   try {
-    await deployment.launchAndWait(0, bootstrapFlags(1));
+    await deployment.start(0, { peers: [0] });
     const result = await run.repeat(rounds, { ...LOAD, valueBytes }, killOnce, onRound);
     const after = FILE_KINDS.map((kind) => `${kills[kind]} after a change of a ${kind} file`).join(", ");
     return { ...result, summary: `${run.ledger.acknowledged} writes acknowledged; ${after}` };

@@ -5,7 +5,8 @@
 import { open, readdir, truncate } from "node:fs/promises";
 import { basename, join } from "node:path";
 import type { Random } from "../../src/base/random.ts";
-import { bootstrapFlags, Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { FREQUENT_SNAPSHOTS, PATIENT } from "../harness/settings.ts";
 import type { ProcessEnd } from "../harness/processes.ts";
 import { Reader } from "./reader.ts";
 import { SHORT_HISTORY, TortureRun, type TortureTest } from "./torture-run.ts";
@@ -18,19 +19,19 @@ const STOPPED_CLEANLY = 0.3;
 const MAX_ZEROED_BYTES = 4096;
 
 export const damageFiles: TortureTest = async (rounds, random, onRound) => {
-  const deployment = await Deployment.create(PATIENT + FREQUENT_SNAPSHOTS + SHORT_HISTORY);
+  const deployment = await Deployment.create({ settings: PATIENT + FREQUENT_SNAPSHOTS + SHORT_HISTORY });
   const run = new TortureRun(deployment, SERVERS, random);
   const readers: Reader[] = [];
   const damageRandomServer = async (): Promise<void> => {
     const victim = random.pick(SERVERS);
     const start = (): Promise<ProcessEnd | null> => {
       readers[victim]?.serverRestarts();
-      return deployment.launchAndWait(victim);
+      return deployment.tryStart(victim);
     };
     await damageOnce(run, random, victim, start);
   };
   try {
-    await Promise.all(SERVERS.map((id) => deployment.launchAndWait(id, bootstrapFlags(SERVERS.length))));
+    await deployment.bootstrap(SERVERS);
     readers.push(...SERVERS.map((id) => new Reader(deployment, run.ledger, id)));
     const result = await run.repeat(rounds, LOAD, damageRandomServer, onRound);
     const { acknowledged, reads } = run.ledger;
@@ -48,7 +49,7 @@ async function damageOnce(
   victim: number,
   start: () => Promise<ProcessEnd | null>,
 ): Promise<void> {
-  await deployment.signal(victim, random.chance(STOPPED_CLEANLY) ? "SIGTERM" : "SIGKILL");
+  await deployment.stop([victim], random.chance(STOPPED_CLEANLY) ? "SIGTERM" : "SIGKILL");
   // Once this write is acknowledged, the other two servers have everything that was committed before.
   await auditor.write();
   const what = `server ${victim}, ${await damageRandomFile(random, deployment.stateDirectory, victim)}`;

@@ -4,7 +4,8 @@
  */
 import { join } from "node:path";
 import { encodeText } from "../../src/base/text.ts";
-import { bootstrapFlags, Deployment, PATIENT } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { PATIENT } from "../harness/settings.ts";
 import { SmallDisk } from "../harness/small-disk.ts";
 import { waitFor } from "../harness/waiting.ts";
 import type { Ledger } from "./ledger.ts";
@@ -18,9 +19,10 @@ const TIMEOUT_MS = 2000;
 const EXPECTED_ERROR = /disk .*is full/;
 
 export const fillDisks: TortureTest = async (rounds, random, onRound) => {
-  const deployment = await Deployment.create(PATIENT);
+  const deployment = await Deployment.create({ settings: PATIENT });
   const run = new TortureRun(deployment, SERVERS, random);
   const disks: SmallDisk[] = [];
+  deployment.defer(() => disks.forEach((disk) => disk.unmount()));
   let atTheSameTime = false;
   let recoveryMs = 0;
   const fillOnce = async (): Promise<void> => {
@@ -35,16 +37,17 @@ export const fillDisks: TortureTest = async (rounds, random, onRound) => {
     for (const id of SERVERS) {
       disks.push(await SmallDisk.create(join(deployment.directory, `disk_${id}`), DISK_MEGABYTES));
     }
-    const flags = bootstrapFlags(SERVERS.length);
     await Promise.all(
-      disks.map(({ directory }, id) => deployment.launchAndWait(id, flags, join(directory, "raft_state"))),
+      disks.map(({ directory }, id) =>
+        deployment.start(id, { peers: SERVERS, dataDirectory: join(directory, "raft_state") }),
+      ),
     );
     await deployment.startFrontend("--servers", deployment.server(0).address);
     const result = await run.repeat(rounds, LOAD, fillOnce, onRound);
     const recovery = `the next one at most ${Math.round(recoveryMs)} ms after there was space again`;
     return { ...result, summary: `${run.ledger.acknowledged} writes acknowledged, ${recovery}` };
   } finally {
-    await run.close(() => disks.forEach((disk) => disk.unmount()));
+    await run.close();
   }
 };
 

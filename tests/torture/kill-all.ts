@@ -3,7 +3,8 @@
  * (P1, P8). Snapshots are taken all the time, so that some kills interrupt one (S1, S2).
  */
 import type { Random } from "../../src/base/random.ts";
-import { Deployment, FREQUENT_SNAPSHOTS, PATIENT } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { FREQUENT_SNAPSHOTS, PATIENT } from "../harness/settings.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { SHORT_HISTORY, TortureRun, type TortureTest } from "./torture-run.ts";
 
@@ -14,7 +15,7 @@ const MAX_WRITES_PER_ROUND = 1000;
 const KILLED_DURING_START = 0.15;
 
 export const killAll: TortureTest = async (rounds, random, onRound) => {
-  const deployment = await Deployment.create(PATIENT + FREQUENT_SNAPSHOTS + SHORT_HISTORY);
+  const deployment = await Deployment.create({ settings: PATIENT + FREQUENT_SNAPSHOTS + SHORT_HISTORY });
   const run = new TortureRun(deployment, SERVERS, random);
   const { ledger, auditor } = run;
   const killOnce = async (): Promise<void> => {
@@ -43,6 +44,6 @@ async function restartAll(deployment: Deployment, random: Random): Promise<reado
     await Bun.sleep(random.int(0, 300)); // A random moment of their start.
     await deployment.kill(SERVERS);
   }
-  const ends = await Promise.all(SERVERS.map((id) => deployment.launchAndWait(id)));
+  const ends = await Promise.all(SERVERS.map((id) => deployment.tryStart(id)));
   return ends.flatMap((end, id) => (end === null ? [] : [`server ${id} does not start: ${end.output}`]));
 }

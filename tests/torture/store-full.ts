@@ -4,9 +4,12 @@
  */
 import { $ } from "bun";
 import { join } from "node:path";
-import { bootstrapFlags, Deployment, EXECUTABLE, PATIENT } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { EXECUTABLE } from "../harness/programs.ts";
+import { PATIENT } from "../harness/settings.ts";
 import { SmallDisk } from "../harness/small-disk.ts";
 import { waitFor } from "../harness/waiting.ts";
+import type { LaunchOptions } from "../harness/layout.ts";
 import type { TortureTest } from "./torture-run.ts";
 
 interface Shape {
@@ -45,12 +48,15 @@ export const fillWithStore: TortureTest = async (rounds, _random, onRound) => {
 /** Resolves to the number of keys that fitted. Rejects if a step fails. */
 async function fillAndEmpty(shape: Shape): Promise<number> {
   const { megabytes, valueBytes, hasFiller, savesSnapshot, isOutgrown } = shape;
-  const deployment = await Deployment.create(PATIENT);
+  const deployment = await Deployment.create({ settings: PATIENT });
   const ids = [...megabytes.keys()];
   const disks: SmallDisk[] = [];
-  const start = (flags: readonly string[]): Promise<unknown> =>
+  deployment.defer(() => disks.forEach((disk) => disk.unmount()));
+  const start = (options?: LaunchOptions): Promise<unknown> =>
     Promise.all(
-      disks.map(({ directory }, id) => deployment.launchAndWait(id, flags, join(directory, "raft_state"))),
+      disks.map(({ directory }, id) =>
+        deployment.start(id, { ...options, dataDirectory: join(directory, "raft_state") }),
+      ),
     );
   // The last member has the largest disk.
   const { address } = deployment.server(ids.length - 1);
@@ -103,7 +109,7 @@ async function fillAndEmpty(shape: Shape): Promise<number> {
   try {
     for (const [id, size] of megabytes.entries())
       disks.push(await SmallDisk.create(join(deployment.directory, `disk_${id}`), size));
-    await start(bootstrapFlags(ids.length));
+    await start({ peers: ids });
     await waitFor("a lease", () => call("grant", { ID: 1, TTL: 3600 }, "lease").catch(() => null));
     await call("grant", { ID: 2, TTL: 8 }, "lease");
     for (const [lease, key] of ["pod", "revoked", "expired"].entries())
@@ -140,7 +146,7 @@ async function fillAndEmpty(shape: Shape): Promise<number> {
     }
     await deployment.kill(ids);
     if (hasFiller) for (const disk of disks) disk.fill();
-    await start([]);
+    await start();
     const { count } = await waitFor("a read", () =>
       call("range", { ...all, countOnly: true }).catch(() => null),
     );
@@ -165,7 +171,7 @@ async function fillAndEmpty(shape: Shape): Promise<number> {
     });
     return fitted;
   } finally {
-    await deployment.close(() => disks.forEach((disk) => disk.unmount()));
+    await deployment.close();
   }
 }
 

@@ -69,11 +69,11 @@ export class TortureRun {
     return { rounds: done, errors };
   }
 
-  /** Ends the clients and all processes. `beforeRemoval` is as for Deployment. */
-  async close(beforeRemoval?: () => void): Promise<void> {
+  /** Ends the clients and all processes. */
+  async close(): Promise<void> {
     await this.#writers?.stop();
     this.auditor.close();
-    await this.deployment.close(beforeRemoval);
+    await this.deployment.close();
   }
 
   #client() {

@@ -4,7 +4,8 @@ import { truncate } from "node:fs/promises";
 import { join } from "node:path";
 import { Random } from "../../src/base/random.ts";
 import { END } from "../../src/engine/storage/log/log-record.ts";
-import { Deployment, PATIENT } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { PATIENT } from "../harness/settings.ts";
 import { frontendClient } from "../harness/kv-client.ts";
 import { Auditor } from "./auditor.ts";
 import { crashPoints } from "./crash-points.ts";
@@ -43,25 +44,21 @@ needs("the right to mount", CAN_MOUNT).test(
 );
 
 test("P3: a server whose log has lost its last records gets them again", async () => {
-  const cluster = await Deployment.create(PATIENT);
-  try {
-    await cluster.startFrontend();
-    await cluster.startRaft(SERVERS.length);
-    const ledger = new Ledger();
-    const auditor = new Auditor(cluster, ledger, frontendClient(cluster.frontendAddress));
-    for (let write = 0; write < 20; write += 1) await auditor.write();
-    await auditor.check(SERVERS);
-    const follower = ((await cluster.leader(SERVERS.length)).id + 1) % SERVERS.length;
-    await cluster.kill([follower]);
-    const path = join(cluster.stateDirectory, `server_${follower}`, "log-0000000000000001.bin");
-    const bytes = Buffer.from(await Bun.file(path).bytes());
-    const ends = [...bytes.keys()].filter((at) => bytes[at] === END);
-    await truncate(path, (ends.at(-6) ?? 0) + 1);
-    await auditor.write();
-    expect((await cluster.startServer(follower)).error).toBe("");
-    await auditor.check(SERVERS);
-    expect(ledger.errors).toEqual([]);
-  } finally {
-    await cluster.close();
-  }
+  await using cluster = await Deployment.create({ settings: PATIENT });
+  await cluster.startFrontend();
+  await cluster.startRaft(SERVERS.length);
+  const ledger = new Ledger();
+  const auditor = new Auditor(cluster, ledger, frontendClient(cluster.frontendAddress));
+  for (let write = 0; write < 20; write += 1) await auditor.write();
+  await auditor.check(SERVERS);
+  const follower = ((await cluster.leader(SERVERS.length)).id + 1) % SERVERS.length;
+  await cluster.kill([follower]);
+  const path = join(cluster.stateDirectory, `server_${follower}`, "log-0000000000000001.bin");
+  const bytes = Buffer.from(await Bun.file(path).bytes());
+  const ends = [...bytes.keys()].filter((at) => bytes[at] === END);
+  await truncate(path, (ends.at(-6) ?? 0) + 1);
+  await auditor.write();
+  expect((await cluster.startServer(follower)).error).toBe("");
+  await auditor.check(SERVERS);
+  expect(ledger.errors).toEqual([]);
 });

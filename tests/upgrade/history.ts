@@ -1,17 +1,17 @@
 import assert from "node:assert/strict";
 import { bytes, type Response } from "../any-etcd/etcd-api.ts";
-import type { MixedCluster } from "./mixed-cluster.ts";
+import type { UpgradeOperator } from "./operator.ts";
 
 const KEY = bytes("history");
 const at = (revision: number | string): object => ({ key: KEY, revision, serializable: true });
 
 /** Versions of one key, which a member that is down can get only from a snapshot. */
 export class KeyHistory {
-  readonly #cluster: MixedCluster;
+  readonly #cluster: UpgradeOperator;
   /** null: the key was deleted. */
   readonly #versions: { readonly revision: string; readonly value: string | null }[] = [];
 
-  constructor(cluster: MixedCluster) {
+  constructor(cluster: UpgradeOperator) {
     this.#cluster = cluster;
   }
 

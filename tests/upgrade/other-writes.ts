@@ -3,10 +3,10 @@ import { encodeWrite } from "../../src/engine/kv/commands/write-codec.ts";
 import { PLAIN_DIALER } from "../../src/net/dialer.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { bytes } from "../any-etcd/etcd-api.ts";
-import type { MixedCluster } from "./mixed-cluster.ts";
+import type { UpgradeOperator } from "./operator.ts";
 
 /** Makes the kinds of writes that the workload lacks at member `n`, which must get each of them to its leader. */
-export async function writeOtherKinds(cluster: MixedCluster, n: number): Promise<void> {
+export async function writeOtherKinds(cluster: UpgradeOperator, n: number): Promise<void> {
   await cluster.call(n, "Auth/UserAdd", { name: "late", password: "first" });
   await cluster.call(n, "Auth/UserChangePassword", { name: "late", password: "second" });
   await cluster.call(0, "Auth/Authenticate", { name: "late", password: "second" });

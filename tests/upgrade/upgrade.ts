@@ -4,12 +4,12 @@ import { resolve } from "node:path";
 import { $ } from "bun";
 import { defined } from "../../src/base/assert.ts";
 import { FIRST_VERSION, reportedVersion, SUPPORTED_VERSION } from "../../src/engine/kv/cluster-version.ts";
-import { EXECUTABLE } from "../harness/deployment.ts";
-import { EtcdMembers } from "../harness/etcd-members.ts";
+import { EXECUTABLE } from "../harness/programs.ts";
+import { Deployment } from "../harness/deployment.ts";
 import { waitFor } from "../harness/waiting.ts";
+import { optionsOf, MEMBERS, UpgradeOperator, type Program } from "./operator.ts";
 import { bytes } from "../any-etcd/etcd-api.ts";
 import { KeyHistory } from "./history.ts";
-import { MEMBERS, MixedCluster, type Program } from "./mixed-cluster.ts";
 import { writeOtherKinds } from "./other-writes.ts";
 import { Workload } from "./workload.ts";
 
@@ -21,7 +21,7 @@ const NEW: Program = { path: EXECUTABLE, flags: ["--corrupt-check-time=1s"] };
 
 /** Runs an action, and then checks the service, the cluster version and the hashes of the keys at all members. */
 type Step = (what: string, action: () => Promise<unknown>, version?: number) => Promise<void>;
-type Plan = (cluster: MixedCluster, step: Step, load: Workload) => Promise<void>;
+type Plan = (cluster: UpgradeOperator, step: Step, load: Workload) => Promise<void>;
 
 const straight: Plan = async (cluster, step) => {
   await step("m0, an old leader", () => cluster.lead(0));
@@ -115,7 +115,7 @@ const withRollback: Plan = async (cluster, step, load) => {
 };
 
 async function restart(
-  cluster: MixedCluster,
+  cluster: UpgradeOperator,
   n: number,
   program: Program,
   signal?: NodeJS.Signals,
@@ -124,15 +124,15 @@ async function restart(
   await cluster.start(n, program);
 }
 
-async function expectRefusal(cluster: MixedCluster, n: number, reason: RegExp): Promise<void> {
-  const { ended } = cluster.launch(n, OLD);
+async function expectRefusal(cluster: UpgradeOperator, n: number, reason: RegExp): Promise<void> {
+  const { ended } = cluster.members.launch(n, optionsOf(n, OLD));
   await cluster.logs(n, reason);
   const { code, output } = await ended;
   assert.notEqual(code, 0);
   assert.doesNotMatch(output, /damaged/);
 }
 
-async function checkMembers(cluster: MixedCluster, version: number): Promise<void> {
+async function checkMembers(cluster: UpgradeOperator, version: number): Promise<void> {
   const { revision } = (await cluster.insist(0, "KV/Range", { key: bytes("a") })).header;
   const hashes = new Set<number>();
   for (const n of MEMBERS) {
@@ -149,8 +149,8 @@ async function checkMembers(cluster: MixedCluster, version: number): Promise<voi
 
 async function run(title: string, plan: Plan): Promise<void> {
   process.stdout.write(`${title}\n`);
-  await using members = await EtcdMembers.create();
-  using cluster = new MixedCluster(members);
+  await using members = await Deployment.create({ style: "etcd" });
+  using cluster = new UpgradeOperator(members);
   using load = new Workload(cluster);
   await Promise.all(MEMBERS.map((n) => cluster.start(n, OLD)));
   await load.start();

@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { waitFor } from "../harness/waiting.ts";
 import { bytes, prefix, type Response } from "../any-etcd/etcd-api.ts";
-import { MEMBERS, type MixedCluster } from "./mixed-cluster.ts";
+import { MEMBERS, type UpgradeOperator } from "./operator.ts";
 
 const WRITES = "app/writes/";
 const TTL_SECONDS = 15;
@@ -11,7 +11,7 @@ const PAUSE_MS = 20;
 const INTERRUPTION = /^(?:1|4|14) |the call has ended/;
 
 export class Workload {
-  readonly #cluster: MixedCluster;
+  readonly #cluster: UpgradeOperator;
   /** As `describe` shows them. */
   readonly #acknowledged: string[] = [];
   readonly #events = new Map<number, string[]>();
@@ -23,7 +23,7 @@ export class Workload {
   #isWriting = true;
   #isOver = false;
 
-  constructor(cluster: MixedCluster) {
+  constructor(cluster: UpgradeOperator) {
     this.#cluster = cluster;
   }
 

@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
 import { bytes } from "../any-etcd/etcd-api.ts";
-import { EXECUTABLE } from "../harness/deployment.ts";
+import { EXECUTABLE } from "../harness/programs.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { browserTests } from "./browser.ts";
 import { button, deploy, forgetFailedRequests, hasValue, inspect, region, shows } from "./dashboard-page.ts";

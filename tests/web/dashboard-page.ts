@@ -1,6 +1,7 @@
 import { expect } from "bun:test";
 import type { Locator, Page } from "playwright-core";
-import { Deployment, PATIENT } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { PATIENT } from "../harness/settings.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { EtcdApi } from "../any-etcd/etcd-api.ts";
 import { saveScreenshots } from "./browser.ts";
@@ -8,7 +9,7 @@ import { saveScreenshots } from "./browser.ts";
 /** Starts a frontend, and a cluster unless `servers` is 0. */
 export async function deploy(servers: number, settings = PATIENT) {
   await using stack = new AsyncDisposableStack();
-  const cluster = stack.adopt(await Deployment.create(settings), (created) => created.close());
+  const cluster = stack.use(await Deployment.create({ settings }));
   const etcd = stack.adopt(new EtcdApi(cluster.frontendAddress), (created) => created.close());
   const pid = await cluster.startFrontend();
   if (servers > 0) await cluster.startRaft(servers);

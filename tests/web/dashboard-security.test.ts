@@ -2,8 +2,7 @@ import { expect } from "bun:test";
 import { join } from "node:path";
 import type { Page } from "playwright-core";
 import { createCa, createCertificate } from "../../src/cli/shared/certificates.ts";
-import { EXECUTABLE, PATIENT, writeConfig } from "../harness/deployment.ts";
-import { LoggedProcess } from "../harness/processes.ts";
+import { PATIENT } from "../harness/settings.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { bytes, prefix } from "../any-etcd/etcd-api.ts";
 import { browserTests } from "./browser.ts";
@@ -53,11 +52,8 @@ longTest(
     for (const [name, text] of Object.entries({ "ca.crt": ca.cert, "tls.crt": cert, "tls.key": key })) {
       await Bun.write(join(cluster.directory, "tls", name), text);
     }
-    await writeConfig(cluster.directory, cluster.basePort - 1, `${PATIENT}[TLS]\nclient_auth = false\n`);
-    const frontend = new LoggedProcess([EXECUTABLE, "--tls", "tls", "--start", "1"], {
-      directory: cluster.directory,
-      logPath: join(cluster.directory, "frontend.log"),
-    });
+    await cluster.writeConfig(`${PATIENT}[TLS]\nclient_auth = false\n`);
+    const frontend = cluster.launchFrontend("--tls", "tls", "--start", "1");
     await waitFor("the frontend serves", () => frontend.output().includes("Ctrl-C"));
 
     await page.goto(`https://${cluster.frontendAddress}/#keys`);

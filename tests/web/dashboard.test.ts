@@ -85,7 +85,7 @@ longTest(
     await shows(page, "RaftKV does not answer");
     await saveScreenshots(page, "disconnected");
     expect(await page.getByRole("button").count()).toBe(0);
-    await site.cluster.startFrontend("--servers", `127.0.0.1:${site.cluster.basePort}`);
+    await site.cluster.startFrontend("--servers", site.cluster.address(0));
     await shows(page, "Make leader");
     expect(await button(page, "Kill").count()).toBe(0);
     await page.close();

@@ -2,7 +2,8 @@ import { afterAll, expect } from "bun:test";
 import type { Page } from "playwright-core";
 import { SIMULATION_PATH } from "../../src/sim/playback/recording.ts";
 import { scenarioFiles } from "../../src/web/playground/scenario-files.ts";
-import { Deployment, EXECUTABLE } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { EXECUTABLE } from "../harness/programs.ts";
 import { browserTests, firstPaintMs } from "./browser.ts";
 import { inspect } from "./dashboard-page.ts";
 

@@ -7,7 +7,7 @@ import { CurrentCluster } from "../../../src/client/current-cluster.ts";
 import type { ClusterStatus, SeriesReply } from "../../../src/net/wire/wire.ts";
 import { failureLine, runCommand } from "../../cli/command-answer.ts";
 import { freePort } from "../../cli/fake-frontend.ts";
-import { EtcdMembers } from "../../harness/etcd-members.ts";
+import { Deployment } from "../../harness/deployment.ts";
 import { longTest } from "../../long-test.ts";
 
 async function serve(handlers: Handlers<"Load">): Promise<AsyncDisposable & { readonly address: string }> {
@@ -34,8 +34,8 @@ test("the present of a release that ignores the time is not shown as the past", 
 longTest(
   "a member reports the series, the past load and the round trips of the cluster",
   async () => {
-    await using cluster = await EtcdMembers.create();
-    await Promise.all([0, 1].map((n) => cluster.start(n, [0, 1])));
+    await using cluster = await Deployment.create({ style: "etcd" });
+    await cluster.bootstrap([0, 1]);
     const call = async <Reply>(n: number, path: string, args: object = {}): Promise<Reply> =>
       (
         await fetch(`${cluster.clientUrl(n)}/v3/${path}`, { method: "POST", body: JSON.stringify(args) })

@@ -1,6 +1,6 @@
 import { expect, setDefaultTimeout } from "bun:test";
-import { EXECUTABLE } from "../../harness/deployment.ts";
-import { EtcdMembers } from "../../harness/etcd-members.ts";
+import { EXECUTABLE } from "../../harness/programs.ts";
+import { Deployment } from "../../harness/deployment.ts";
 import type { LoggedProcess } from "../../harness/processes.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { longTest } from "../../long-test.ts";
@@ -19,9 +19,9 @@ async function logged(member: LoggedProcess, text: string): Promise<void> {
 }
 
 longTest("a cluster grows and shrinks without etcdctl, and its members log etcd's lines", async () => {
-  await using members = await EtcdMembers.create();
+  await using members = await Deployment.create({ style: "etcd" });
   const run = (...args: string[]) => raftkv(["--endpoints", members.clientUrl(0), "member", ...args]);
-  const first = await members.start(0, [0]);
+  const first = await members.start(0);
   await logged(first, '"status":"SERVING"');
   expect(first.output()).not.toContain(PEER_LINE);
   expect((await run("add", "m0", "--peer-urls", members.peerUrl(1))).stderr).toContain("already named m0");
@@ -30,14 +30,14 @@ longTest("a cluster grows and shrinks without etcdctl, and its members log etcd'
   const flags = (await run("add", "m1", "--peer-urls", members.peerUrl(1), "--learner")).stdout
     .trim()
     .split(" ");
-  const second = await members.start(1, [], ...flags);
+  const second = await members.start(1, { flags });
   await logged(second, PEER_LINE);
   expect((await run("promote", unstarted.etcdId)).exitCode).toBe(1);
   expect((await run("remove", unstarted.etcdId)).exitCode).toBe(0);
   await waitFor("m1 votes", async () => (await run("promote", "m1")).exitCode === 0);
   expect((await run("remove", "m1")).exitCode).toBe(0);
   await second.ended;
-  const removed = members.launch(1, [], ...flags);
+  const removed = members.launch(1, { flags });
   await removed.ended;
   expect(removed.output()).toContain("the member has been permanently removed from the cluster");
   expect(removed.output()).not.toContain(PEER_LINE);
@@ -46,13 +46,12 @@ longTest("a cluster grows and shrinks without etcdctl, and its members log etcd'
 longTest(
   "only a member with data starts with --discovery-srv, and it logs the port that was chosen",
   async () => {
-    await using members = await EtcdMembers.create();
+    await using members = await Deployment.create({ style: "etcd" });
     const discovery = "--discovery-srv=example.invalid";
-    await logged(members.launch(0, [0], discovery), "--discovery-srv is not supported");
-    const first = await members.start(0, [0]);
-    first.signal("SIGTERM");
-    await first.ended;
-    const member = await members.start(0, [0], discovery, "--listen-client-urls=http://localhost:0");
+    await logged(members.launch(0, { flags: [discovery] }), "--discovery-srv is not supported");
+    const first = await members.start(0);
+    await first.stop("SIGTERM");
+    const member = await members.start(0, { flags: [discovery, "--listen-client-urls=http://localhost:0"] });
     expect(member.output()).toContain("discovery is not supported");
     const [, address = ""] = /serving client traffic.*"address":"(.*?)"/.exec(member.output()) ?? [];
     expect((await raftkv(["history", "/config/", "--endpoints", address])).stderr).toContain("add --prefix");
@@ -60,14 +59,14 @@ longTest(
 );
 
 longTest("check names a connected client whose certificate expires, but only to root", async () => {
-  await using members = await EtcdMembers.create();
+  await using members = await Deployment.create({ style: "etcd" });
   const at = { cwd: members.directory };
   for (const args of ["server 127.0.0.1", "client root", "client bob", "client alice --days 5"])
     await raftkv(["cert", ...args.split(" ")], at);
   const url = `https://${members.clientAddress(0)}`;
   const tls =
     "--cert-file=server/tls.crt --key-file=server/tls.key --trusted-ca-file=ca/ca.crt --client-cert-auth";
-  await members.start(0, [0], `--listen-client-urls=${url}`, ...tls.split(" "));
+  await members.start(0, { flags: [`--listen-client-urls=${url}`, ...tls.split(" ")] });
   const argsOf = (user: string, command: string): string[] =>
     `${command} --endpoints ${url} --cacert ca/ca.crt --cert ${user}/tls.crt --key ${user}/tls.key`.split(
       " ",
@@ -116,8 +115,8 @@ needs("network namespaces", HAS_NAMESPACES).longTest(
 );
 
 longTest("ETCDCTL_USER without a password or a terminal asks for ETCDCTL_PASSWORD", async () => {
-  await using members = await EtcdMembers.create();
-  await members.start(0, [0]);
+  await using members = await Deployment.create({ style: "etcd" });
+  await members.start(0);
   for (const command of ["user add root --new-password-file -", "user grant root root", "auth enable"])
     await raftkv([...command.split(" "), "--endpoints", members.clientUrl(0)], { stdin: "pw" });
   await using child = Bun.spawn([EXECUTABLE, "get", "k", "--endpoints", members.clientUrl(0)], {
@@ -130,11 +129,10 @@ longTest("ETCDCTL_USER without a password or a terminal asks for ETCDCTL_PASSWOR
 });
 
 longTest("the events tell that a member has forced a new cluster", async () => {
-  await using members = await EtcdMembers.create();
-  const first = await members.start(0, [0]);
-  first.signal("SIGTERM");
-  await first.ended;
-  await members.start(0, [0], "--force-new-cluster");
+  await using members = await Deployment.create({ style: "etcd" });
+  const first = await members.start(0);
+  await first.stop("SIGTERM");
+  await members.start(0, { flags: ["--force-new-cluster"] });
   const { stdout } = await raftkv(["events", "--endpoints", members.clientUrl(0)]);
   expect(stdout).toContain("forced a new cluster");
 });

@@ -7,10 +7,10 @@ import { openEtcdDirectory } from "../../../src/etcd-files/data-directory.ts";
 import { loggedProgress } from "../../../src/server/start/import-progress.ts";
 import { etcdDisk } from "../../etcd-files/recorded.ts";
 import { spawnRaftkv } from "../raftkv-process.ts";
-import { workingDirectory } from "../working-directory.ts";
 import { temporaryDirectory } from "../temporary-directory.ts";
 import { notifySocket } from "../../harness/notify-socket.ts";
 import { waitFor } from "../../harness/waiting.ts";
+import { Deployment } from "../../harness/deployment.ts";
 import { needs } from "../../needs.ts";
 
 test.each(["", "@"])("READY=1 reaches the socket %sPATH", async (prefix) => {
@@ -47,8 +47,8 @@ for (const program of ["perl", "python3", "systemd-notify"]) {
   needs(program, path !== null).test(
     `without a JIT, READY=1 is sent with ${program}, and the log warns`,
     async () => {
-      const { directory, remove } = await workingDirectory();
-      await using _ = { [Symbol.asyncDispose]: remove };
+      await using deployment = await Deployment.create();
+      const { directory } = deployment;
       await symlink(path ?? "", join(directory, program));
       const name = `@${directory}`;
       using systemd = notifySocket(name);

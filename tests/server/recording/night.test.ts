@@ -1,10 +1,12 @@
 /** Real members, each with its own network address and a small disk. */
 import { expect } from "bun:test";
-import { raftkv } from "../../cli/raftkv-process.ts";
-import { ManualCluster } from "../../harness/manual-cluster.ts";
-import { NetworkNamespaces, whyUnavailable } from "../../harness/network-namespaces.ts";
+import { Deployment } from "../../harness/deployment.ts";
+import { whyUnavailable } from "../../harness/network-namespaces.ts";
 import { CAN_MOUNT, SmallDisk } from "../../harness/small-disk.ts";
 import { waitFor } from "../../harness/waiting.ts";
+import { CLIENT_MACHINE } from "../../harness/layout.ts";
+import { linearizableGet, putAtLeader } from "../../harness/member-calls.ts";
+import { PATIENT } from "../../harness/settings.ts";
 import { longTest } from "../../long-test.ts";
 import { needs } from "../../needs.ts";
 
@@ -24,32 +26,21 @@ const KINDS = new Set([
 const without = (id: number) => IDS.filter((each) => each !== id);
 
 async function night(): Promise<void> {
-  await using cleanup = new AsyncDisposableStack();
-  const network = cleanup.adopt(await NetworkNamespaces.create(IDS), (each) => each.close());
-  const cluster = await ManualCluster.create((id) => ({
-    address: `${network.addressOf(id)}:9001`,
-    prefix: network.prefixOf(id),
-  }));
-  cleanup.defer(() => cluster.close());
+  await using cluster = await Deployment.create({ settings: PATIENT, namespaces: IDS.length });
+  const { network } = cluster;
   const disks: SmallDisk[] = [];
-  for (const id of IDS)
-    disks.push(
-      cleanup.adopt(await SmallDisk.create(cluster.stateDirectory(id), 64), (disk) => disk.unmount()),
-    );
-  const killAll = async () => void (await Promise.all(IDS.map((id) => cluster.kill(id))));
-  cleanup.defer(killAll);
+  cluster.defer(() => disks.forEach((disk) => disk.unmount()));
+  for (const id of IDS) disks.push(await SmallDisk.create(cluster.dataDirectory(id), 64));
 
   const run = async (...args: string[]) => {
-    const { exitCode, stdout, stderr } = await raftkv([...args, "--address", cluster.addressOf(0)]);
-    expect(exitCode, stderr).toBe(0);
+    const { code, stdout, stderr } = await cluster.run(...args, "--address", cluster.address(0));
+    expect(code, stderr).toBe(0);
     return stdout;
   };
   /** Reads the file, so that no member can tell that somebody looks. */
   const recorded = (id: number, kind: string) =>
     waitFor(`member ${id} has saved ${kind}`, async () =>
-      (await Bun.file(`${cluster.stateDirectory(id)}/server_${id}/events.jsonl`).text()).includes(
-        `"${kind}"`,
-      ),
+      (await Bun.file(`${cluster.dataDirectory(id)}/server_${id}/events.jsonl`).text()).includes(`"${kind}"`),
     );
   const expected: { event: object; fromMs: number; toMs: number }[] = [];
   const step = async (event: object, act: () => unknown) => {
@@ -61,14 +52,17 @@ async function night(): Promise<void> {
     step({ kind: "elected", cause, formerLeader }, () => cluster.leader(without(formerLeader)));
 
   await cluster.bootstrap(IDS);
-  const first = await cluster.put(IDS, "key", "evening");
+  const first = await putAtLeader(cluster, IDS, "key", "evening");
   for (const id of IDS) await recorded(id, "elected");
   await Bun.sleep(500);
   const eveningMs = Date.now() - 250;
 
-  await step({ kind: "crashed", member: first }, () => cluster.kill(first));
+  await step({ kind: "crashed", member: first }, () => cluster.kill([first]));
   await election("crashed", first);
-  await step({ kind: "started", member: first }, () => cluster.start(first) && cluster.get(first, "key"));
+  await step(
+    { kind: "started", member: first },
+    () => cluster.launch(first) && linearizableGet(cluster, first, "key"),
+  );
   // A partition has the time of the last heartbeat.
   await Bun.sleep(1000);
 
@@ -80,13 +74,13 @@ async function night(): Promise<void> {
   await recorded(second, "noLeader");
   await Bun.sleep(3000);
   network.heal();
-  await cluster.get(second, "key");
+  await linearizableGet(cluster, second, "key");
 
   const { id: third } = await cluster.leader(IDS);
   await step({ kind: "diskFull", member: third }, () =>
     waitFor("the leader gives way", async () => {
       disks[third]?.fill();
-      return (await cluster.put(IDS, "key", "x".repeat(500_000))) !== third;
+      return (await putAtLeader(cluster, IDS, "key", "x".repeat(500_000))) !== third;
     }),
   );
   await election("diskFull", third);
@@ -97,13 +91,13 @@ async function night(): Promise<void> {
     await recorded(third, "diskHasSpace");
   });
 
-  const author = { address: network.addressOf(253) };
+  const author = { address: network.addressOf(CLIENT_MACHINE) };
   await step({ cause: "addUser", author }, () => run("user", "add", "eve", "--without-password"));
   await step({ cause: "deleteUser", author }, () => run("user", "delete", "eve"));
 
   const morningMs = Date.now();
-  await killAll();
-  for (const id of IDS) cluster.start(id);
+  await cluster.kill(IDS);
+  for (const id of IDS) cluster.launch(id);
   await cluster.leader(IDS);
 
   const { events }: { events: { kind: string; timeMs: number }[] } = JSON.parse(

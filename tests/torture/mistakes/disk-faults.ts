@@ -4,7 +4,7 @@ import { dirname, join } from "node:path";
 import { $ } from "bun";
 import { BLOCK, overwrite, writtenLength, zeroBlock } from "../../harness/blocks.ts";
 import { CAN_INJECT, failCalls, type DiskError } from "../../harness/failing-disk.ts";
-import { FILES, type FileKind } from "../../harness/operated-cluster.ts";
+import { FILES, type FileKind } from "./operated-deployment.ts";
 import { CAN_MOUNT } from "../../harness/small-disk.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import type { Fault, Round } from "./round.ts";
@@ -93,7 +93,7 @@ async function damage(round: Round, how: Damage): Promise<void> {
   await round.endure(members);
   if (round.isAlone) {
     await cluster.stop(members, "SIGKILL");
-    await cluster.run("inspect", cluster.dataDirectory(victim)).catch(() => {
+    await cluster.runAsMember("inspect", cluster.dataDirectory(victim)).catch(() => {
       cluster.note(victim, "gets the damaged bytes back");
       return undo?.();
     });
@@ -207,7 +207,7 @@ function noDescriptors(round: Round): Promise<void> {
     await $`${prlimit} --nofile=3:`;
     cluster.note(n, "can open no file");
     return async () => {
-      await cluster.status(n);
+      await cluster.probe(n);
       if (!cluster.isRunning(n))
         throw new Error(`m${n} has exited: ${cluster.process(n).output().slice(-600)}`);
       await $`${prlimit} --nofile=${limit}:`;

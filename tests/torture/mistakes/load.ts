@@ -1,12 +1,7 @@
 /** A writer and a reader at each member. The ledger checks every value that they get, and every failed call is recorded. */
 import type { Random } from "../../../src/base/random.ts";
 import type { PutEnd } from "../../harness/kv-client.ts";
-import {
-  ALL_KEYS,
-  type Answer,
-  type KeyValue,
-  type OperatedCluster,
-} from "../../harness/operated-cluster.ts";
+import { ALL_KEYS, type Answer, type KeyValue, type OperatedDeployment } from "./operated-deployment.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { Ledger } from "../ledger.ts";
 import { Writers } from "../writers.ts";
@@ -25,7 +20,7 @@ export class Load {
   readonly failures: FailedCall[] = [];
   /** Members that clients do not call. */
   readonly avoided = new Set<number>();
-  readonly #cluster: OperatedCluster;
+  readonly #cluster: OperatedDeployment;
   readonly #random: Random;
   readonly #inFlight = new Set<Promise<unknown>>();
   #writers: Writers | null = null;
@@ -36,7 +31,7 @@ export class Load {
   #revision = 0;
   #compacted = 0;
 
-  constructor(cluster: OperatedCluster, random: Random) {
+  constructor(cluster: OperatedDeployment, random: Random) {
     this.#cluster = cluster;
     this.#random = random;
   }

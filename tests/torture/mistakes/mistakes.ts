@@ -3,7 +3,7 @@
  * side, because a round mostly waits. FAULTS=NAME,… and MEMBERS=N,… select among the faults and the sizes.
  */
 import { Random } from "../../../src/base/random.ts";
-import { OperatedCluster } from "../../harness/operated-cluster.ts";
+import { OperatedDeployment } from "./operated-deployment.ts";
 import { tally } from "../tally.ts";
 import type { TortureTest } from "../torture-run.ts";
 import { DISK_FAULTS } from "./disk-faults.ts";
@@ -69,7 +69,7 @@ async function runCluster(
   totals: Totals,
   onRound: () => void,
 ): Promise<void> {
-  await using cluster = await OperatedCluster.create(size);
+  await using cluster = await OperatedDeployment.onVolumes(size);
   const random = new Random(plan[0]?.seed ?? 0, 1);
   const load = new Load(cluster, random);
   const { errors } = load.ledger;
@@ -86,7 +86,7 @@ async function runCluster(
   };
   let round = plan.shift();
   try {
-    await (random.chance(0.5) ? cluster.bootstrap() : cluster.bootstrapOneByOne());
+    await (random.chance(0.5) ? cluster.bootstrapTogether() : cluster.bootstrapOneByOne());
     await load.start();
     for (; round !== undefined; round = plan.shift()) {
       cluster.note(null, `--- ${round.name}`);

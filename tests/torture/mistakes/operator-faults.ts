@@ -1,7 +1,7 @@
 /** Mistakes with volumes, addresses and flags. */
 import assert from "node:assert/strict";
 import { defined } from "../../../src/base/assert.ts";
-import { SPARE } from "../../harness/operated-cluster.ts";
+import { SPARE } from "./operated-deployment.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { leaveMinorityBehind } from "./disk-faults.ts";
 import type { Fault, Round } from "./round.ts";
@@ -94,7 +94,7 @@ async function olderCopy(round: Round): Promise<void> {
 async function rolledBackMajority(round: Round): Promise<void> {
   const { cluster, load, victim, minority } = round;
   const majority = cluster.others(...minority);
-  const check = (): Promise<void> => cluster.run("check", "--address", cluster.clientUrl(victim));
+  const check = (): Promise<void> => cluster.runAsMember("check", "--address", cluster.clientUrl(victim));
   await load.pauseWrites();
   for (const n of cluster.members) load.avoided.add(n);
   await load.drain();
@@ -120,7 +120,7 @@ async function rolledBackMajority(round: Round): Promise<void> {
   await assert.rejects(check, /has another history/);
   for (const n of minority) {
     const backup = `evidence-${round.random.int(0, 2 ** 30)}`;
-    await cluster.run("snapshot", "save", backup, "--data-dir", cluster.dataDirectory(n));
+    await cluster.runAsMember("snapshot", "save", backup, "--data-dir", cluster.dataDirectory(n));
     await replaceVolume(round, n);
     await round.start([n], "--auto-rejoin");
     await cluster.untilServing([n]);
@@ -160,7 +160,7 @@ async function swap(round: Round, flagsOf: (other: number) => readonly string[])
 
 /** Saves a backup, and resolves to the flag that restores it. */
 async function saveBackup({ cluster, victim }: Round): Promise<string> {
-  await cluster.run("snapshot", "save", "backup", "--address", cluster.clientUrl(victim));
+  await cluster.runAsMember("snapshot", "save", "backup", "--address", cluster.clientUrl(victim));
   return "--restore=backup";
 }
 
@@ -185,7 +185,7 @@ async function restoredTwice(round: Round): Promise<void> {
   const flag = await saveBackup(round);
   await round.stop(cluster.members);
   for (const n of cluster.members) await replaceVolume(round, n);
-  await cluster.bootstrap(flag);
+  await cluster.bootstrapTogether(flag);
   load.resume();
   await load.untilAcknowledged(20);
   await round.stop([victim]);

@@ -1,7 +1,7 @@
 /** One fault in a healthy cluster, from its beginning until everything is served again. */
 import { defined } from "../../../src/base/assert.ts";
 import type { Random } from "../../../src/base/random.ts";
-import type { OperatedCluster } from "../../harness/operated-cluster.ts";
+import type { OperatedDeployment } from "./operated-deployment.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import type { ErrorKind, FaultWindow } from "./failed-calls.ts";
 import type { Load } from "./load.ts";
@@ -19,7 +19,7 @@ const NO_ANSWER: readonly ErrorKind[] = ["unavailable", "timeout"];
 const MAX_STARTS = 2;
 
 export class Round {
-  readonly cluster: OperatedCluster;
+  readonly cluster: OperatedDeployment;
   readonly load: Load;
   readonly random: Random;
   /** The members in a random order. */
@@ -30,7 +30,7 @@ export class Round {
   readonly #faulty = new Set<number>();
   readonly #windows: Omit<FaultWindow, "toMs">[] = [];
 
-  constructor(cluster: OperatedCluster, load: Load, random: Random) {
+  constructor(cluster: OperatedDeployment, load: Load, random: Random) {
     this.cluster = cluster;
     this.load = load;
     this.random = random;
@@ -70,7 +70,7 @@ export class Round {
   }
 
   async start(members: readonly number[], ...flags: readonly string[]): Promise<void> {
-    for (const n of members) this.cluster.launch(n, ...flags);
+    for (const n of members) this.cluster.launch(n, { flags });
     await this.cluster.untilStarted(members);
   }
 
@@ -108,7 +108,7 @@ export class Round {
 
   async #leadership(): Promise<{ readonly leader: number; readonly term: number }> {
     return waitFor("a member leads", async () => {
-      const all = await Promise.all(this.cluster.members.map((n) => this.cluster.status(n)));
+      const all = await Promise.all(this.cluster.members.map((n) => this.cluster.probe(n)));
       const leader = all.findIndex((status) => status?.role === "leader");
       return leader >= 0 && { leader, term: all[leader]?.term ?? 0 };
     });
@@ -130,14 +130,14 @@ export class Round {
       for (const n of this.#faulty) await load.audit(n);
       for (const n of this.damaged) {
         await cluster
-          .run("inspect", cluster.dataDirectory(n))
+          .runAsMember("inspect", cluster.dataDirectory(n))
           .catch((error: unknown) => Bun.sleep(1000).then(() => Promise.reject(error)));
         this.damaged.delete(n);
       }
       for (const n of cluster.members) {
         // A new lease needs free disk space, and changes no key.
         await cluster.call(n, "lease/grant", { TTL: 1 });
-        const status = await cluster.status(n);
+        const status = await cluster.probe(n);
         if (status === null || status.diskFull || status.diskShort === true)
           throw new Error(`m${n} reports a full disk`);
       }

@@ -2,7 +2,8 @@ import { $ } from "bun";
 import { expect, test } from "bun:test";
 import { encodeText } from "../../../../src/base/text.ts";
 import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
-import { Deployment, PATIENT } from "../../../harness/deployment.ts";
+import { Deployment } from "../../../harness/deployment.ts";
+import { PATIENT } from "../../../harness/settings.ts";
 import { failureLine, runCommand } from "../../command-answer.ts";
 import { fakeFrontend } from "../../fake-frontend.ts";
 import { raftkvAtTerminal } from "../../terminal-session.ts";
@@ -70,7 +71,7 @@ test("at a terminal, start asks before it replaces a cluster", async () => {
 });
 
 test("in a script, start sets the data aside, and the commands that it prints bring the data back", async () => {
-  const cluster = await Deployment.create(PATIENT);
+  const cluster = await Deployment.create({ settings: PATIENT });
   await using _ = { [Symbol.asyncDispose]: () => cluster.close() };
   await cluster.startFrontend();
   await cluster.startRaft(1);

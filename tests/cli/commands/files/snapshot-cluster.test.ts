@@ -3,7 +3,8 @@ import { afterAll, expect, setDefaultTimeout } from "bun:test";
 import { rename } from "node:fs/promises";
 import { join } from "node:path";
 import { encodeText } from "../../../../src/base/text.ts";
-import { Deployment, EXECUTABLE } from "../../../harness/deployment.ts";
+import { Deployment } from "../../../harness/deployment.ts";
+import { EXECUTABLE } from "../../../harness/programs.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { longTest } from "../../../long-test.ts";
 

@@ -1,7 +1,7 @@
 import { expect } from "bun:test";
 import { EtcdClient } from "../../../../src/client/etcd-client.ts";
 import { startCluster } from "../../../../src/sdk/testing/index.ts";
-import { EXECUTABLE } from "../../../harness/deployment.ts";
+import { EXECUTABLE } from "../../../harness/programs.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { longTest } from "../../../long-test.ts";
 

@@ -3,7 +3,9 @@ import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { openArchiveObjects } from "../../../../src/cli/shared/archive/archive-options.ts";
 import { EtcdClient } from "../../../../src/client/etcd-client.ts";
 import { tenPuts } from "../../../backup/archive/sample-archive.ts";
-import { Deployment, EXECUTABLE, PATIENT } from "../../../harness/deployment.ts";
+import { Deployment } from "../../../harness/deployment.ts";
+import { EXECUTABLE } from "../../../harness/programs.ts";
+import { PATIENT } from "../../../harness/settings.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { failureLine, runCommand } from "../../command-answer.ts";
 import { freePort } from "../../fake-frontend.ts";
@@ -25,7 +27,7 @@ const NO_ARCHIVE_OPTIONS = {
 let cluster: Deployment;
 
 beforeAll(async () => {
-  cluster = await Deployment.create(PATIENT);
+  cluster = await Deployment.create({ settings: PATIENT });
   await cluster.startFrontend("--start", "3");
   await waitFor("the cluster serves", () => cluster.put("ready", "yes").then(() => true));
 });
@@ -228,7 +230,7 @@ test("a command takes the port from config.ini, and only without --address", asy
     const { stdout, stderr } = await raftkv(["get", "ready", ...args], { cwd: directory.path });
     return stdout + stderr;
   };
-  expect(await get(`[Other]\nno setting\n[frontend]\nport = ${cluster.basePort - 1}\n[Raft]\n?`)).toBe(
+  expect(await get(`[Other]\nno setting\n[frontend]\nport = ${cluster.frontendPort}\n[Raft]\n?`)).toBe(
     "yes\n",
   );
   expect(await get("[FrontEnd]\nport = x")).toStartWith('raftkv: config.ini: [FrontEnd] port = "x"');

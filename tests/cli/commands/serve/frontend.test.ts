@@ -1,17 +1,11 @@
-import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
+import { expect, setDefaultTimeout, test } from "bun:test";
 import { readdir } from "node:fs/promises";
 import { version } from "../../../../package.json";
-import { EXECUTABLE } from "../../../harness/deployment.ts";
+import { EXECUTABLE } from "../../../harness/programs.ts";
+import { Deployment } from "../../../harness/deployment.ts";
 import { raftkv, spawnRaftkv } from "../../raftkv-process.ts";
-import { workingDirectory } from "../../working-directory.ts";
 
 setDefaultTimeout(300_000);
-
-const cleanups: (() => Promise<unknown>)[] = [];
-
-afterEach(async () => {
-  for (const cleanup of cleanups.splice(0).toReversed()) await cleanup();
-});
 
 /** Reads until the stream has contained `text`. Returns everything until then. */
 async function readUntil(stream: ReadableStream<Uint8Array>, text: string): Promise<string> {
@@ -26,13 +20,9 @@ async function readUntil(stream: ReadableStream<Uint8Array>, text: string): Prom
 
 for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
   test(`F4: a frontend prints its address and commands to try, and ends with exit code 0 on ${signal}`, async () => {
-    const { directory, frontendPort, remove } = await workingDirectory();
-    cleanups.push(remove);
+    await using deployment = await Deployment.create();
+    const { directory, frontendPort } = deployment;
     const frontend = spawnRaftkv([], { cwd: directory });
-    cleanups.push(async () => {
-      frontend.kill("SIGKILL");
-      await frontend.exited;
-    });
     const output = await readUntil(frontend.stdout, "Ctrl-C");
     expect(output).toContain(`the frontend listens on 127.0.0.1:${frontendPort}`);
     expect(output.match(/^ {2}\S.* --address 127\.0\.0\.1:\d+$/gm)).toHaveLength(4);
@@ -49,17 +39,13 @@ for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
 }
 
 test("F4: a frontend that was started with nohup keeps running when its terminal closes", async () => {
-  const { directory, remove } = await workingDirectory();
-  cleanups.push(remove);
+  await using deployment = await Deployment.create();
+  const { directory } = deployment;
   const frontend = Bun.spawn(["sh", "-c", 'trap "" HUP; exec "$@"', "sh", EXECUTABLE], {
     cwd: directory,
     stdin: "ignore",
     stdout: "pipe",
     stderr: "ignore",
-  });
-  cleanups.push(async () => {
-    frontend.kill("SIGKILL");
-    await frontend.exited;
   });
   await readUntil(frontend.stdout, "Ctrl-C");
   frontend.kill("SIGHUP");
@@ -69,13 +55,9 @@ test("F4: a frontend that was started with nohup keeps running when its terminal
 });
 
 test("F2: a second frontend on the same port fails with an error that names the port", async () => {
-  const { directory, frontendPort, remove } = await workingDirectory();
-  cleanups.push(remove);
+  await using deployment = await Deployment.create();
+  const { directory, frontendPort } = deployment;
   const first = spawnRaftkv(["--json"], { cwd: directory });
-  cleanups.push(async () => {
-    first.kill("SIGKILL");
-    await first.exited;
-  });
   const output: unknown = JSON.parse(await readUntil(first.stdout, "\n"));
   expect(output).toEqual({ version, address: `127.0.0.1:${frontendPort}`, pid: first.pid });
 
@@ -88,13 +70,9 @@ test("F2: a second frontend on the same port fails with an error that names the 
 });
 
 test("a frontend with --servers prints the addresses of the cluster, starts no servers and creates no files", async () => {
-  const { directory, frontendPort, remove } = await workingDirectory();
-  cleanups.push(remove);
+  await using deployment = await Deployment.create();
+  const { directory, frontendPort } = deployment;
   const frontend = spawnRaftkv(["--servers", "0=127.0.0.1:1,1=127.0.0.1:2"], { cwd: directory });
-  cleanups.push(async () => {
-    frontend.kill("SIGKILL");
-    await frontend.exited;
-  });
   const output = await readUntil(frontend.stdout, "The servers keep running.");
   expect(output).toContain(
     `the frontend listens on 127.0.0.1:${frontendPort}; routes to the cluster at 127.0.0.1:1, 127.0.0.1:2`,

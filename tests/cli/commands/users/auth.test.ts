@@ -1,29 +1,23 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
 import { join } from "node:path";
-import { raftkv, spawnRaftkv, type RunOptions } from "../../raftkv-process.ts";
+import { raftkv, type RunOptions } from "../../raftkv-process.ts";
 import { raftkvAtTerminal } from "../../terminal-session.ts";
-import { workingDirectory, type WorkingDirectory } from "../../working-directory.ts";
 import { longTest } from "../../../long-test.ts";
+import { Deployment } from "../../../harness/deployment.ts";
 
 setDefaultTimeout(300_000);
 
-let at: WorkingDirectory;
-let frontend: ReturnType<typeof spawnRaftkv>;
+let at: Deployment;
 let address: readonly string[];
 
 beforeAll(async () => {
-  at = await workingDirectory();
-  frontend = spawnRaftkv(["--start", "1"], { cwd: at.directory });
-  // It prints this when the cluster is ready.
-  await frontend.stdout.getReader().read();
-  address = ["--address", `127.0.0.1:${at.frontendPort}`];
+  at = await Deployment.create();
+  await at.startFrontend();
+  await at.startRaft(1);
+  address = ["--address", at.frontendAddress];
 });
 
-afterAll(async () => {
-  frontend.kill("SIGTERM");
-  await frontend.exited;
-  await at.remove();
-});
+afterAll(() => at.close());
 
 /** Runs raftkv where it cannot read the secret of the cluster. Resolves to what it prints. */
 async function run(line: string, env: RunOptions["env"] = {}): Promise<string> {
@@ -50,7 +44,7 @@ async function passwordFile(name: string, password: string): Promise<string> {
 
 /** Resolves to the samples of limits that the member shows to a caller without a login. */
 async function limitMetrics(): Promise<readonly string[]> {
-  const response = await fetch(`http://127.0.0.1:${at.serverPort}/metrics`);
+  const response = await fetch(`http://127.0.0.1:${at.basePort}/metrics`);
   return (await response.text()).split("\n").filter((line) => line.startsWith("raftkv_limit_"));
 }
 

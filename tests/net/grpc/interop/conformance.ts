@@ -9,9 +9,10 @@
 import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { GrpcServer } from "../../../../src/net/grpc/server/server.ts";
-import { finish, prepare, PYTHON, report, run, TOOLS } from "../../../conformance/cases.ts";
+import { finish, prepare, PYTHON, report, run } from "../../../conformance/cases.ts";
 import { freePorts } from "../../../harness/free-ports.ts";
 import { waitFor } from "../../../harness/waiting.ts";
+import { TOOLS } from "../../../harness/programs.ts";
 import { CASES } from "./interop-cases.ts";
 import { callsOf } from "./interop-client.ts";
 import { interopMethods } from "./interop-service.ts";

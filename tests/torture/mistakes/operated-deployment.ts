@@ -1,26 +1,23 @@
 /** Members with etcd's flags on volumes, and what an operator can do to them. */
 import { appendFileSync, readdirSync, readFileSync, statSync } from "node:fs";
-import { copyFile, link, mkdtemp, rm } from "node:fs/promises";
-import { tmpdir } from "node:os";
+import { copyFile, link, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { $ } from "bun";
-import { defined } from "../../src/base/assert.ts";
-import { RaftKvError } from "../../src/base/errors.ts";
-import { PLAIN_DIALER } from "../../src/net/dialer.ts";
-import { askStatus } from "../../src/net/probe.ts";
-import { RpcClient } from "../../src/net/rpc-client.ts";
-import type { ServerStatus } from "../../src/net/wire/wire.ts";
-import { EXECUTABLE } from "./deployment.ts";
-import { failCalls, type DiskError } from "./failing-disk.ts";
-import { freePorts } from "./free-ports.ts";
-import { hasEnded, LoggedProcess } from "./processes.ts";
-import { Volumes } from "./volumes.ts";
-import { waitFor } from "./waiting.ts";
+import { RaftKvError } from "../../../src/base/errors.ts";
+import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
+import { askStatus } from "../../../src/net/probe.ts";
+import type { ServerStatus } from "../../../src/net/wire/wire.ts";
+import { EXECUTABLE } from "../../harness/programs.ts";
+import { failCalls, type DiskError } from "../../harness/failing-disk.ts";
+import type { LoggedProcess } from "../../harness/processes.ts";
+import { Volumes } from "../../harness/volumes.ts";
+import { waitFor } from "../../harness/waiting.ts";
+import { Deployment } from "../../harness/deployment.ts";
+import { allocate, type Allocation, type LaunchOptions } from "../../harness/layout.ts";
 
 /** A further machine, which is not a member. */
 export const SPARE = 5;
 export const ALL_KEYS = { key: "AA==", range_end: "AA==" };
-const MACHINES = SPARE + 1;
 const CALL_MS = 10_000;
 /** As in `make test`: members live for seconds, and would spend much of that time in the JIT compiler. */
 const LATE_JIT = ["BUN_JSC_thresholdForJITAfterWarmUp=3000", "BUN_JSC_thresholdForOptimizeAfterWarmUp=10000"];
@@ -51,39 +48,34 @@ export interface Answer {
   readonly members?: readonly { readonly peerURLs: readonly string[] }[];
 }
 
-export class OperatedCluster implements AsyncDisposable {
-  readonly directory: string;
+export class OperatedDeployment extends Deployment {
   readonly volumes: Volumes;
   readonly members: readonly number[];
-  readonly #basePort: number;
-  readonly #processes = new Map<number, LoggedProcess>();
   /** The order in which the members were added; null: they were bootstrapped together. */
   #order: readonly number[] | null = null;
-  /** Whether the logs outlive the cluster. */
-  keepsFiles = false;
 
-  private constructor(directory: string, volumes: Volumes, basePort: number, size: number) {
-    this.directory = directory;
+  private constructor(allocation: Allocation, volumes: Volumes, size: number) {
+    super(allocation);
     this.volumes = volumes;
-    this.#basePort = basePort;
     this.members = Array.from({ length: size }, (_, n) => n);
   }
 
   /** Mounts an empty volume for each machine, and starts nothing. */
-  static async create(size: number): Promise<OperatedCluster> {
-    const directory = await mkdtemp(join(tmpdir(), "raftkv-operated-"));
+  static async onVolumes(size: number): Promise<OperatedDeployment> {
+    const allocation = await allocate({ style: "etcd" });
+    const { directory } = allocation;
     // The user of the members may have no access to the checkout.
     await link(EXECUTABLE, `${directory}/raftkv`).catch(() => copyFile(EXECUTABLE, `${directory}/raftkv`));
     const volumes = await Volumes.create(directory);
-    const cluster = new OperatedCluster(directory, volumes, await freePorts(2 * MACHINES), size);
+    const cluster = new OperatedDeployment(allocation, volumes, size);
     for (const n of [...cluster.members, SPARE])
       await volumes.mount(cluster.dataDirectory(n), await volumes.add());
     return cluster;
   }
 
-  async bootstrap(...flags: readonly string[]): Promise<void> {
+  async bootstrapTogether(...flags: readonly string[]): Promise<void> {
     this.#order = null;
-    for (const n of this.members) this.launch(n, ...flags);
+    for (const n of this.members) this.launch(n, { flags });
     await this.untilServing();
   }
 
@@ -115,24 +107,6 @@ export class OperatedCluster implements AsyncDisposable {
     return this.members.filter((n) => !some.includes(n));
   }
 
-  clientUrl(n: number): string {
-    return `http://127.0.0.1:${this.#basePort + n}`;
-  }
-
-  peerUrl(n: number): string {
-    return this.clientUrl(MACHINES + n);
-  }
-
-  /** Returns the flags for the peer URL of machine `n`. */
-  peerFlags(n: number): readonly string[] {
-    return [`--listen-peer-urls=${this.peerUrl(n)}`, `--initial-advertise-peer-urls=${this.peerUrl(n)}`];
-  }
-
-  /** Returns the path as the member sees it. */
-  dataDirectory(n: number): string {
-    return join(this.directory, `m${n}.etcd`);
-  }
-
   volume(n: number): string {
     return this.volumes.on(this.dataDirectory(n));
   }
@@ -160,15 +134,9 @@ export class OperatedCluster implements AsyncDisposable {
     return former;
   }
 
-  /** `flags` replace the usual ones. */
-  launch(n: number, ...flags: readonly string[]): void {
-    this.#launch(n, [], flags);
-  }
-
   /** Starts a member whose disk fails from its first system call on. Resolves as `failCalls`. */
   async launchFailing(n: number, error: DiskError): Promise<() => Promise<number>> {
-    this.#launch(n, ["sh", "-c", 'kill -STOP $$; exec "$@"', "sh"], []);
-    const member = this.process(n);
+    const member = this.launch(n, { prefix: ["sh", "-c", 'kill -STOP $$; exec "$@"', "sh"] });
     await waitFor(`m${n} waits for strace`, () =>
       readFileSync(`/proc/${member.pid}/stat`, "utf8").includes(") T "),
     );
@@ -177,33 +145,19 @@ export class OperatedCluster implements AsyncDisposable {
     return end;
   }
 
-  #launch(n: number, wrapper: readonly string[], flags: readonly string[]): void {
+  /** Starts a member on its volume, with the initial cluster that it had at its first start. */
+  override launch(n: number, { prefix = [], flags = [], ...options }: LaunchOptions = {}): LoggedProcess {
     if (this.isRunning(n)) throw new Error(`m${n} is already running`);
     const rank = this.#order?.indexOf(n) ?? -1;
-    const listed = rank < 0 ? this.members : (this.#order ?? []).slice(0, rank + 1);
-    const command = [
-      ...this.volumes.asMember,
-      ...wrapper,
-      "env",
-      ...LATE_JIT,
-      `${this.directory}/raftkv`,
-      "etcd",
-      `--name=m${n}`,
-      `--data-dir=${this.dataDirectory(n)}`,
-      `--listen-client-urls=${this.clientUrl(n)}`,
-      `--advertise-client-urls=${this.clientUrl(n)}`,
-      ...this.peerFlags(n),
-      `--initial-cluster=${listed.map((each) => `m${each}=${this.peerUrl(each)}`).join(",")}`,
-      `--initial-cluster-state=${rank > 0 ? "existing" : "new"}`,
-      "--election-timeout=1000",
-      "--snapshot-count=300",
-      ...flags,
-    ];
     this.note(n, `is started ${flags.join(" ")}`);
-    this.#processes.set(
-      n,
-      new LoggedProcess(command, { directory: this.directory, logPath: `${this.directory}/m${n}.log` }),
-    );
+    return super.launch(n, {
+      program: `${this.directory}/raftkv`,
+      peers: rank < 0 ? this.members : (this.#order ?? []).slice(0, rank + 1),
+      dataDirectory: this.dataDirectory(n),
+      prefix: [...this.volumes.asMember, ...prefix, "env", ...LATE_JIT],
+      flags: [`--initial-cluster-state=${rank > 0 ? "existing" : "new"}`, "--snapshot-count=300", ...flags],
+      ...options,
+    });
   }
 
   /** Records a step in operator.log, beside the logs of the members. */
@@ -214,32 +168,13 @@ export class OperatedCluster implements AsyncDisposable {
     );
   }
 
-  process(n: number): LoggedProcess {
-    return defined(this.#processes.get(n), `m${n} was started`);
+  override stop(members: readonly number[], signal: NodeJS.Signals = "SIGTERM"): Promise<void> {
+    for (const n of members) if (this.isRunning(n)) this.note(n, `gets ${signal}`);
+    return super.stop(members, signal);
   }
 
-  isRunning(n: number): boolean {
-    return this.#processes.has(n) && !hasEnded(this.process(n).pid);
-  }
-
-  async stop(members: readonly number[], signal: "SIGTERM" | "SIGKILL" = "SIGTERM"): Promise<void> {
-    for (const n of members.filter((each) => this.isRunning(each))) {
-      this.note(n, `gets ${signal}`);
-      this.process(n).signal(signal);
-    }
-    await waitFor(
-      `members ${members.join()} end on ${signal}`,
-      () => !members.some((n) => this.isRunning(n)),
-    );
-  }
-
-  /** Calls etcd's JSON API. Rejects with the body of an error, or as `fetch`. */
-  async call(n: number, path: string, body: object, timeoutMs: number = CALL_MS): Promise<Answer> {
-    const request = { method: "POST", body: JSON.stringify(body), signal: AbortSignal.timeout(timeoutMs) };
-    const response = await fetch(`${this.clientUrl(n)}/v3/${path}`, request);
-    const text = await response.text();
-    if (!response.ok) throw new Error(text.trim());
-    return JSON.parse(text);
+  override call(n: number, path: string, body: object, timeoutMs: number = CALL_MS): Promise<Answer> {
+    return super.call(n, path, body, timeoutMs) as Promise<Answer>;
   }
 
   /** Repeats a transaction with these puts until it is acknowledged. */
@@ -248,19 +183,18 @@ export class OperatedCluster implements AsyncDisposable {
     await waitFor(`m${n} acknowledges puts`, () => this.call(n, "kv/txn", { success }));
   }
 
-  /** Resolves to null if the member does not respond. */
-  async status(n: number): Promise<ServerStatus | null> {
-    const status = await askStatus(PLAIN_DIALER, new URL(this.peerUrl(n)).host, 1000);
+  /** Asks for the status on a new connection. Resolves to null if the member does not respond. */
+  async probe(n: number): Promise<ServerStatus | null> {
+    const status = await askStatus(PLAIN_DIALER, this.address(n), 1000);
     return status instanceof RaftKvError ? null : status;
   }
 
   async checkpoint(n: number): Promise<void> {
-    const client = new RpcClient("KeyValueStore", new URL(this.peerUrl(n)).host, PLAIN_DIALER);
     await this.untilServing([n]);
     await waitFor(
       `m${n} takes a checkpoint`,
-      async () => (await client.call("TakeSnapshot", { anyServer: true }, CALL_MS)).error === "",
-    ).finally(() => client.close());
+      async () => (await this.server(n).call("TakeSnapshot", { anyServer: true }, CALL_MS)).error === "",
+    );
   }
 
   /** Waits until each member has exited or listens. */
@@ -271,7 +205,7 @@ export class OperatedCluster implements AsyncDisposable {
         async () =>
           !this.isRunning(n) ||
           fetch(`${this.clientUrl(n)}/version`, { signal: AbortSignal.timeout(1000) }).catch(() =>
-            this.status(n),
+            this.probe(n),
           ),
       );
     }
@@ -288,22 +222,23 @@ export class OperatedCluster implements AsyncDisposable {
   /** Rejects as `call`. */
   async serves(n: number): Promise<boolean> {
     await this.call(n, "kv/range", { key: ALL_KEYS.key }, 2000);
-    const status = await this.status(n);
+    const status = await this.probe(n);
     return status?.abstains === false && status.members.some(({ id, voter }) => id === status.id && voter);
   }
 
   /** Runs a command of raftkv as the user of the members. Rejects with its output if it fails. */
-  async run(...args: readonly string[]): Promise<void> {
+  async runAsMember(...args: readonly string[]): Promise<void> {
     const command = [...this.volumes.asMember, `${this.directory}/raftkv`, ...args];
     const { exitCode, stdout } = await $`${command} 2>&1`.cwd(this.directory).nothrow().quiet();
     if (exitCode !== 0) throw new Error(stdout.toString());
   }
 
-  async [Symbol.asyncDispose](): Promise<void> {
-    await this.stop([...this.#processes.keys()], "SIGKILL");
+  override async close(): Promise<void> {
+    await this.kill([...this.members, SPARE]);
     for (const n of this.keepsFiles ? this.members : [])
       await $`tar -czf ${this.directory}/m${n}.tar.gz -C ${this.path(n)} .`.nothrow().quiet();
     await this.volumes[Symbol.asyncDispose]();
-    await rm(join(this.directory, this.keepsFiles ? "raftkv" : ""), { recursive: true });
+    await rm(`${this.directory}/raftkv`);
+    await super.close();
   }
 }

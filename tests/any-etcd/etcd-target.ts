@@ -1,5 +1,5 @@
 import type { ServerStatus } from "../../src/net/wire/wire.ts";
-import { bootstrapFlags, Deployment } from "../harness/deployment.ts";
+import { Deployment } from "../harness/deployment.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { needs } from "../needs.ts";
 import { EtcdApi } from "./etcd-api.ts";
@@ -16,8 +16,8 @@ election_timeout_min_ms = 1500
 election_timeout_max_ms = 2500
 `;
 
-/** Three servers without a frontend, and clients of them. */
-export class EtcdCluster {
+/** Clients of what these tests judge: three members without a frontend, or the etcd that ETCD names. */
+export class EtcdTarget {
   readonly #deployment: Deployment | null;
   readonly #clients: EtcdApi[] = [];
 
@@ -25,16 +25,16 @@ export class EtcdCluster {
     this.#deployment = deployment;
   }
 
-  static async start(): Promise<EtcdCluster> {
-    if (ETCD !== undefined) return new EtcdCluster(null);
-    const deployment = await Deployment.create(STABLE_LEADER);
-    await Promise.all([0, 1, 2].map((id) => deployment.launchAndWait(id, bootstrapFlags(3))));
+  static async start(): Promise<EtcdTarget> {
+    if (ETCD !== undefined) return new EtcdTarget(null);
+    const deployment = await Deployment.create({ settings: STABLE_LEADER });
+    await deployment.bootstrap([0, 1, 2]);
     await waitFor("all servers know the leader", async () => {
       const leader = await deployment.leader(3);
       const all = await Promise.all([0, 1, 2].map((id) => deployment.status(id)));
       return all.every(({ leaderId }) => leaderId === leader.id);
     });
-    return new EtcdCluster(deployment);
+    return new EtcdTarget(deployment);
   }
 
   get deployment(): Deployment {
@@ -44,7 +44,7 @@ export class EtcdCluster {
 
   /** Returns "host:port" of a server. */
   addressOf(id: number): string {
-    return ETCD ?? `127.0.0.1:${this.deployment.basePort + id}`;
+    return ETCD ?? this.deployment.address(id);
   }
 
   /** Returns a new client of a server. */

@@ -5,59 +5,55 @@
  *   client ---> frontend ---> server i ---> proxy from i to j ---> server j
  */
 import { existsSync } from "node:fs";
-import { mkdtemp, rm } from "node:fs/promises";
+import { rm } from "node:fs/promises";
 import { connect } from "node:net";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
-import { formatPeers } from "../../src/base/config/peers.ts";
 import type { MemberId } from "../../src/engine/raft/entry.ts";
-import { RpcClient } from "../../src/net/rpc-client.ts";
 import type { ServerStatus, WireMember } from "../../src/net/wire/wire.ts";
 import { serverFiles } from "../../src/engine/storage/server-files.ts";
-import { EXECUTABLE, FREQUENT_SNAPSHOTS, writeConfig } from "../harness/deployment.ts";
-import { freePorts } from "../harness/free-ports.ts";
-import { killAllIn, LoggedProcess, processesIn } from "../harness/processes.ts";
-import { waitFor } from "../harness/waiting.ts";
+import { FREQUENT_SNAPSHOTS } from "../harness/settings.ts";
+import { Deployment } from "../harness/deployment.ts";
+import { type LoggedProcess, processesIn } from "../harness/processes.ts";
 import { ChaosNetwork } from "./network.ts";
 
 const STATUS_TIMEOUT_MS = 400;
 
 type ProcessName = MemberId | "frontend";
 
-export class ChaosCluster {
-  readonly directory: string;
+export class ChaosTarget {
+  readonly deployment: Deployment;
   readonly network: ChaosNetwork;
   /** All servers that may run, members or not. */
   readonly ids: readonly MemberId[];
   /** Processes that ended without being stopped, one line each. */
   readonly crashes: string[] = [];
   readonly #firstMembers: readonly MemberId[];
-  readonly #frontendPort: number;
+  /** The processes that are meant to run. */
   readonly #processes = new Map<ProcessName, LoggedProcess>();
   readonly #paused = new Set<MemberId>();
   /** Since when each server responds, without having been ended or paused. */
   readonly #upSince = new Map<ProcessName, number>();
-  readonly #clients = new Map<MemberId, RpcClient<"KeyValueStore">>();
   #members: readonly WireMember[];
   #isBootstrapped = false;
 
-  private constructor(directory: string, frontendPort: number, size: number, network: ChaosNetwork) {
-    this.directory = directory;
+  private constructor(deployment: Deployment, size: number, network: ChaosNetwork) {
+    this.deployment = deployment;
     this.network = network;
-    this.#frontendPort = frontendPort;
     this.ids = Array.from({ length: size + 1 }, (_, id) => id);
     this.#firstMembers = this.ids.slice(0, size);
-    this.#members = this.#firstMembers.map((id) => ({ id, address: this.address(id), voter: true }));
+    this.#members = this.#firstMembers.map((id) => ({
+      id,
+      address: this.deployment.address(id),
+      voter: true,
+    }));
   }
 
   /** Prepares a cluster of `size` servers. Nothing runs yet. */
-  static async create(size: number, settings: string): Promise<ChaosCluster> {
-    const directory = await mkdtemp(join(tmpdir(), "raftkv-chaos-"));
-    const port = await freePorts(size + 2);
-    await writeConfig(directory, port, FREQUENT_SNAPSHOTS + settings);
+  static async create(size: number, settings: string): Promise<ChaosTarget> {
+    const deployment = await Deployment.create({ settings: FREQUENT_SNAPSHOTS + settings });
     const ids = Array.from({ length: size + 1 }, (_, id) => id);
-    const network = await ChaosNetwork.create(ids, (id) => port + 1 + id);
-    return new ChaosCluster(directory, port, size, network);
+    const network = await ChaosNetwork.create(ids, (id) => deployment.basePort + id);
+    deployment.defer(() => network.close());
+    return new ChaosTarget(deployment, size, network);
   }
 
   /** Bootstraps the cluster and starts the frontend. */
@@ -65,14 +61,6 @@ export class ChaosCluster {
     await Promise.all(this.#firstMembers.map((id) => this.startServer(id)));
     this.#isBootstrapped = true;
     await this.startFrontend();
-  }
-
-  get frontendAddress(): string {
-    return `127.0.0.1:${this.#frontendPort}`;
-  }
-
-  address(id: MemberId): string {
-    return `127.0.0.1:${this.#frontendPort + 1 + id}`;
   }
 
   /** The members that the last known leader has reported. */
@@ -93,26 +81,10 @@ export class ChaosCluster {
       this.#members.some((member) => member.id === id);
   }
 
-  /** Returns a client that calls server `id` directly. */
-  client(id: MemberId): RpcClient<"KeyValueStore"> {
-    const known = this.#clients.get(id) ?? new RpcClient("KeyValueStore", this.address(id));
-    this.#clients.set(id, known);
-    return known;
-  }
-
   /** Asks all servers for their status. Returns the leader of the highest term, and updates `members`. */
   async findLeader(): Promise<ServerStatus | null> {
     const ids = this.ids.filter((id) => this.#processes.has(id) && !this.#paused.has(id));
-    const replies = await Promise.all(
-      ids.map((id) =>
-        this.client(id)
-          .call("Status", {}, STATUS_TIMEOUT_MS)
-          .catch(() => null),
-      ),
-    );
-    const statuses = replies.filter((status) => status !== null);
-    const term = Math.max(0, ...statuses.map((status) => status.term));
-    const leader = statuses.find((status) => status.role === "leader" && status.term === term) ?? null;
+    const leader = await this.deployment.findLeader(ids, STATUS_TIMEOUT_MS);
     if (leader !== null && leader.members.length > 0) this.#members = leader.members;
     return leader;
   }
@@ -120,56 +92,44 @@ export class ChaosCluster {
   /** Starts a server and waits until it responds. A new one gets files first; false if that was not possible. */
   async startServer(id: MemberId): Promise<boolean> {
     if (this.#processes.has(id)) return true;
-    const isNew = !this.#hasFiles(id);
-    const flags = isNew ? this.#newServerFlags(id) : [];
-    const identity = ["--mode", "server", "--id", String(id), "--state-dir", this.#stateDirectory];
-    const addresses = ["--listen", this.address(id), "--via", this.network.via(id)];
-    const process = this.#spawn(id, `raftserver${id + 1}`, [...identity, ...addresses, ...flags]);
-    await waitFor(`server ${id} responds`, async () => {
-      return !this.#runs(id, process) || (await this.client(id).call("ping", {}, 500)).success;
-    });
+    const flags = ["--via", this.network.via(id), ...(this.#hasFiles(id) ? [] : this.#newServerFlags(id))];
+    const started = this.deployment.tryStart(id, { flags });
+    const process = this.deployment.process(id);
+    void this.#watch(id, process);
+    if ((await started) !== null) return false;
     if (this.#runs(id, process)) this.#upSince.set(id, performance.now());
     return this.#runs(id, process);
   }
 
   async startFrontend(): Promise<void> {
     if (this.#processes.has("frontend")) return;
-    const process = this.#spawn("frontend", "raftkv", ["--servers", this.#peers(this.#firstMembers)]);
-    const client = new RpcClient("FrontEnd", this.frontendAddress);
-    await waitFor("the frontend responds", async () => {
-      return !this.#runs("frontend", process) || client.call("Status", {}, 1000);
-    });
-    client.close();
+    const started = this.deployment.startFrontend("--servers", this.deployment.peers(this.#firstMembers));
+    void this.#watch("frontend", this.deployment.process("frontend"));
+    await started;
   }
 
   /** Ends a server or the frontend, and waits until it has ended. */
   async end(name: ProcessName, signal: "SIGKILL" | "SIGTERM"): Promise<void> {
-    const process = this.#processes.get(name);
-    if (process === undefined) return;
-    this.#processes.delete(name);
+    if (!this.#processes.delete(name)) return;
     this.#upSince.delete(name);
-    process.signal(signal);
     if (name !== "frontend") this.#paused.delete(name);
-    process.signal("SIGCONT"); // A paused process would not see SIGTERM.
-    let ended = false;
-    void process.ended.then(() => (ended = true));
-    await waitFor(`${String(name)} ends after ${signal}`, () => ended);
+    await (name === "frontend" ? this.deployment.stopFrontend(signal) : this.deployment.stop([name], signal));
   }
 
   pause(id: MemberId): void {
-    this.#processes.get(id)?.signal("SIGSTOP");
+    this.deployment.pause(id);
     this.#paused.add(id);
     this.#upSince.delete(id);
   }
 
   resume(id: MemberId): void {
-    this.#processes.get(id)?.signal("SIGCONT");
+    this.deployment.resume(id);
     if (this.#paused.delete(id)) this.#upSince.set(id, performance.now());
   }
 
   /** Deletes the files of a server that does not run and is not a member. */
   async erase(id: MemberId): Promise<void> {
-    const { stateFile, directory } = serverFiles(this.#stateDirectory, id);
+    const { stateFile, directory } = serverFiles(this.deployment.stateDirectory, id);
     await rm(stateFile, { force: true });
     await rm(directory, { recursive: true, force: true });
   }
@@ -185,39 +145,23 @@ export class ChaosCluster {
   async shutDown(): Promise<readonly string[]> {
     await this.end("frontend", "SIGTERM");
     await Promise.all(this.ids.map((id) => this.end(id, "SIGTERM")));
-    const processes = processesIn(this.directory).map(({ pid, name }) => `process ${pid} (${name})`);
-    const ports = [this.#frontendPort, ...this.ids.map((id) => this.#frontendPort + 1 + id)];
+    const processes = processesIn(this.deployment.directory).map(
+      ({ pid, name }) => `process ${pid} (${name})`,
+    );
+    const ports = [this.deployment.frontendPort, ...this.ids.map((id) => this.deployment.basePort + id)];
     const open = await Promise.all(ports.map(isOpen));
     return [...processes, ...ports.filter((_, at) => open[at]).map((port) => `port ${port}`)];
   }
 
-  /** Kills whatever still runs. */
-  async close(removesFiles: boolean): Promise<void> {
-    await killAllIn(this.directory);
-    for (const client of this.#clients.values()) client.close();
-    await this.network.close();
-    if (removesFiles) await rm(this.directory, { recursive: true, force: true });
-  }
-
-  #spawn(name: ProcessName, title: string, flags: readonly string[]): LoggedProcess {
-    const logPath = join(this.directory, `${title}.log`);
-    const process = new LoggedProcess([EXECUTABLE, ...flags], {
-      name: title,
-      directory: this.directory,
-      logPath,
-    });
-    this.#processes.set(name, process);
-    void this.#watch(name, title, process);
-    return process;
-  }
-
   /** Records a crash: `end` removes a process from the map before it stops it. */
-  async #watch(name: ProcessName, title: string, process: LoggedProcess): Promise<void> {
+  async #watch(name: ProcessName, process: LoggedProcess): Promise<void> {
+    this.#processes.set(name, process);
     const { code, output } = await process.ended;
     if (!this.#runs(name, process)) return;
     this.#processes.delete(name);
     // A server that was to join has no files yet, and gives up when it finds no leader.
     if (name !== "frontend" && !this.#hasFiles(name)) return;
+    const title = name === "frontend" ? "the frontend" : `server ${name}`;
     const lines = output.split("\n").slice(-3).join(" | ");
     this.crashes.push(
       `${title} has ended (${code === null ? "by a signal" : `exit code ${code}`}): ${lines}`,
@@ -230,22 +174,14 @@ export class ChaosCluster {
 
   #newServerFlags(id: MemberId): readonly string[] {
     if (!this.#isBootstrapped) {
-      return ["--bootstrap", "--peers", this.#peers(this.#firstMembers)];
+      return ["--bootstrap", "--peers", this.deployment.peers(this.#firstMembers)];
     }
     const contacts = this.#members.filter((member) => member.id !== id).map(({ address }) => address);
     return ["--join", contacts.join(",")];
   }
 
-  get #stateDirectory(): string {
-    return join(this.directory, "raft_state");
-  }
-
   #hasFiles(id: MemberId): boolean {
-    return existsSync(serverFiles(this.#stateDirectory, id).stateFile);
-  }
-
-  #peers(ids: readonly MemberId[]): string {
-    return formatPeers(ids.map((id) => ({ id, address: this.address(id) })));
+    return existsSync(serverFiles(this.deployment.stateDirectory, id).stateFile);
   }
 }
 

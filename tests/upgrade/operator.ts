@@ -1,14 +1,10 @@
 import assert from "node:assert/strict";
-import { rmSync, symlinkSync } from "node:fs";
 import { join } from "node:path";
 import { defined } from "../../src/base/assert.ts";
-import { RaftKvError } from "../../src/base/errors.ts";
-import { PLAIN_DIALER } from "../../src/net/dialer.ts";
-import { askStatus } from "../../src/net/probe.ts";
 import type { ServerStatus } from "../../src/net/wire/wire.ts";
-import type { EtcdMembers } from "../harness/etcd-members.ts";
-import type { LoggedProcess } from "../harness/processes.ts";
+import type { Deployment } from "../harness/deployment.ts";
 import { waitFor } from "../harness/waiting.ts";
+import type { LaunchOptions } from "../harness/layout.ts";
 import { EtcdApi, type Response } from "../any-etcd/etcd-api.ts";
 
 export const MEMBERS: readonly number[] = [0, 1, 2];
@@ -19,38 +15,29 @@ export interface Program {
   readonly flags: readonly string[];
 }
 
-/** Members with etcd's flags, each of which runs the program that it was last started with. */
-export class MixedCluster {
-  readonly members: EtcdMembers;
-  readonly #processes = new Map<number, LoggedProcess>();
+export function optionsOf(n: number, { path, flags }: Program): LaunchOptions {
+  const state = `--initial-cluster-state=${MEMBERS.includes(n) ? "new" : "existing"}`;
+  return {
+    program: path,
+    peers: [...new Set([...MEMBERS, n])],
+    flags: [state, "--snapshot-count=500", ...flags],
+  };
+}
+
+/** Restarts members with other programs, checks how they end, and calls them as root. */
+export class UpgradeOperator {
+  readonly members: Deployment;
   readonly #apis = new Map<number, EtcdApi>();
   readonly #memberIds = new Map<number, string>();
   /** Of the user root. */
   token = "";
 
-  constructor(members: EtcdMembers) {
+  constructor(members: Deployment) {
     this.members = members;
   }
 
-  launch(n: number, { path, flags }: Program): LoggedProcess {
-    const link = join(this.members.directory, "etcd");
-    rmSync(link);
-    symlinkSync(path, link);
-    const state = `--initial-cluster-state=${MEMBERS.includes(n) ? "new" : "existing"}`;
-    const member = this.members.launch(
-      n,
-      [...new Set([...MEMBERS, n])],
-      state,
-      "--snapshot-count=500",
-      ...flags,
-    );
-    this.#processes.set(n, member);
-    return member;
-  }
-
   async start(n: number, program: Program): Promise<void> {
-    this.launch(n, program);
-    await this.logs(n, /ready to serve client requests/);
+    await this.members.start(n, optionsOf(n, program));
     // A new client does not wait out the pause between its attempts to connect.
     this.#apis.get(n)?.close();
     this.#apis.set(n, new EtcdApi(this.members.clientAddress(n)));
@@ -64,16 +51,14 @@ export class MixedCluster {
   }
 
   async stop(n: number, signal: NodeJS.Signals = "SIGTERM"): Promise<void> {
-    const member = this.#process(n);
-    member.signal(signal);
-    const { code, output } = await member.ended;
+    const { code, output } = await this.members.process(n).stop(signal);
     assert.equal(code, signal === "SIGTERM" ? 0 : null, output);
     assert.doesNotMatch(output, /CORRUPT|snapshotRefused/);
   }
 
   /** Returns what the member has logged since it was last started. */
   output(n: number): string {
-    return this.#process(n).output();
+    return this.members.process(n).output();
   }
 
   /** Waits for a line of the member's log, after the first `from` characters. */
@@ -101,17 +86,13 @@ export class MixedCluster {
   }
 
   status(n: number): Promise<ServerStatus> {
-    return waitFor(`the status of m${n}`, async () => {
-      const status = await askStatus(PLAIN_DIALER, new URL(this.members.peerUrl(n)).host, TIMEOUT_MS);
-      if (status instanceof RaftKvError) throw status;
-      return status;
-    });
+    return waitFor(`the status of m${n}`, () => this.members.status(n, TIMEOUT_MS));
   }
 
   /** Resolves to whether the member's state file names value segments. */
   async hasCheckpoint(n: number): Promise<boolean> {
     const { id } = await this.status(n);
-    const state = await Bun.file(join(this.members.directory, `m${n}.etcd`, `server_${id}.json`)).text();
+    const state = await Bun.file(join(this.members.dataDirectory(n), `server_${id}.json`)).text();
     return /"segments":\s*\[\s*\d/.test(state);
   }
 
@@ -121,10 +102,6 @@ export class MixedCluster {
       if (role !== "leader") await this.call(n, "Maintenance/MoveLeader", { targetID: this.memberId(n) });
       return role === "leader";
     });
-  }
-
-  #process(n: number): LoggedProcess {
-    return defined(this.#processes.get(n), `m${n} was launched`);
   }
 
   [Symbol.dispose](): void {
