@@ -23,6 +23,7 @@ import {
   setAsideNumber,
   STATE_COPY,
   isRecordFile,
+  PEER_HINT,
 } from "../../engine/storage/server-files.ts";
 import { readSnapshotFile } from "../../engine/storage/snapshot/snapshot-file.ts";
 import type { ServerState } from "../../engine/storage/state-file.ts";
@@ -61,6 +62,7 @@ async function oldServer(fs: FileSystem, stateDir: string, server: ServerInspect
     RETIRED_MARK,
     CLAIMED_MARK,
     OTHER_HISTORY_MARK,
+    PEER_HINT,
     FORMAT_1_RESERVE,
   ]);
   const listed = await fs.listDirectory(directory).catch(nullIfExpected);

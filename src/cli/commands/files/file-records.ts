@@ -14,6 +14,9 @@ import {
   RETIRED_MARK,
   STATE_COPY,
   stateFileServer,
+  EVENTS_FILE,
+  PEER_HINT,
+  SERIES_FILE,
 } from "../../../engine/storage/server-files.ts";
 import { chunksOf, readLines } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { decodeStateFile } from "../../../engine/storage/state-file.ts";
@@ -29,6 +32,9 @@ const TEXT_FILES = new Set([
   RETIRED_MARK,
   CLAIMED_MARK,
   OTHER_HISTORY_MARK,
+  PEER_HINT,
+  EVENTS_FILE,
+  SERIES_FILE,
   "lock",
   "frontend.lock",
 ]);

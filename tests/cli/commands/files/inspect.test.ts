@@ -3,7 +3,13 @@ import { readdir, readFile, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
-import { logFileName } from "../../../../src/engine/storage/server-files.ts";
+import {
+  logFileName,
+  EVENTS_FILE,
+  PEER_HINT,
+  SERIES_FILE,
+} from "../../../../src/engine/storage/server-files.ts";
+import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 import { writeClusterRecord } from "../../../../src/frontend/supervisor/cluster-record.ts";
 import { inspectStateDirectory } from "../../../../src/frontend/supervisor/inspection.ts";
 import { writeInspectedServer } from "../../../engine/storage/recovery/inspected-server.ts";
@@ -179,3 +185,16 @@ test.each([
   const printed = await raftkv(["inspect", join(directory.path, "server_1", name)]);
   expect(printed).toMatchObject({ exitCode: 0, stdout: expect.stringContaining(text) });
 });
+
+test.each([PEER_HINT, EVENTS_FILE, SERIES_FILE])(
+  "a member's %s is printed, and is no stranger",
+  async (name) => {
+    await using directory = await temporaryDirectory();
+    await writeInspectedServer(fs, directory.path);
+    const path = join(directory.path, "server_1", name);
+    await Bun.write(path, encodeTextRecord('{"a":1}'));
+    const { output } = await runCommand(["inspect", directory.path, "--json"]);
+    expect(output.json).toMatchObject({ servers: [{ strangers: [] }] });
+    expect(await raftkv(["inspect", path])).toEqual({ exitCode: 0, stdout: '{"a":1}\n', stderr: "" });
+  },
+);
