@@ -7,7 +7,7 @@
  *   raft_state/ or state_0/          the data with native flags, on one machine or on several
  *   server/ root/ alice/ guest/      certificates, with `tls`
  */
-import { existsSync, mkdirSync, symlinkSync } from "node:fs";
+import { chmodSync, existsSync, mkdirSync, symlinkSync } from "node:fs";
 import { mkdtemp, realpath } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { dirname, join, resolve } from "node:path";
@@ -142,6 +142,8 @@ export class Layout {
   etcdLink(program: string = this.#program): string {
     const link = join(this.directory, `bin-${Bun.hash.crc32(program)}`, "etcd");
     mkdirSync(dirname(link), { recursive: true });
+    // The member may run as another user, and a command that ran in this process may have narrowed the umask.
+    chmodSync(dirname(link), 0o755);
     if (!existsSync(link)) symlinkSync(resolve(program), link);
     return link;
   }
