@@ -100,7 +100,7 @@ differ: build ## Compare random calls with etcd while members are killed; ARGS="
 upgrade: build $(RELEASES:%=dist/raftkv-%) ## Upgrade clusters of earlier releases under load, for a minute each; needs the git history
 	for release in $(RELEASES); do $(BUN) tests/upgrade/upgrade.ts dist/raftkv-$$release || exit 1; done
 
-compare: build ## Measure RaftKV beside etcd, for ten minutes; needs Go, and root for a private network
+compare: build ## Measure RaftKV beside etcd, for ten minutes; needs Go
 	$(PYTHON) tests/bench/compare/compare.py dist/raftkv --memory --api etcd $(ARGS)
 
 scale: build ## Measure large stores beside etcd; needs Go

@@ -1,42 +1,31 @@
-"""One cluster under test: a frontend, its servers, and the directory that they run in."""
+"""One cluster under test: a deployment, and the gRPC clients that call it."""
 
 from __future__ import annotations
 
 import signal
-import subprocess
 from collections.abc import Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import grpc
 
-from clients import FrontEndClient, ServerClient, State, open_channel
-from configuration import ReservedPorts, write_configuration
-from processes import find_process, is_alive, kill_all_in, processes_in, send, server_pids
-from waiting import DEADLINE_S, wait_until
+from clients import FrontEndClient, ServerClient, State
+from launcher import Deployment
+from waiting import wait_until
 
 EXECUTABLE = Path(__file__).resolve().parents[2] / "dist" / "raftkv"
 
-_MAX_SERVERS = 9
-_TAIL_LINES = 40
 
+class Cluster(Deployment):
+    """A deployment of dist/raftkv that is driven through the contract."""
 
-class Cluster:
-    """Owns every process whose working directory is `directory`."""
+    # Ctrl-C in the terminal reaches only pytest, which then ends the processes.
+    is_detached = True
 
-    def __init__(self, directory: Path, settings: Mapping[str, str | None]) -> None:
-        self.directory = directory
-        self._ports = ReservedPorts(1 + _MAX_SERVERS)
-        self.frontend_port = int(settings.get("port") or self._ports.first)
-        self.base_port = int(settings.get("base_port") or self._ports.first + 1)
-        ports = {"port": str(self.frontend_port), "base_port": str(self.base_port)}
-        write_configuration(directory, {**ports, **settings})
-        state_path = settings.get("persistent_state_path") or "raft_state"
-        # Files written for older versions may say "memory", which means the default.
-        self.state_directory = directory / ("raft_state" if state_path == "memory" else state_path)
+    def __init__(self, settings: Mapping[str, str | None]) -> None:
+        super().__init__(EXECUTABLE, settings)
         self.size = 0
         """Servers of the last StartRaft; 0 before it."""
-        self._frontend_process: subprocess.Popen[bytes] | None = None
         self._frontend_client: FrontEndClient | None = None
         self._server_clients: dict[int, ServerClient] = {}
 
@@ -48,73 +37,13 @@ class Cluster:
         assert self._frontend_client is not None, "no frontend was started"
         return self._frontend_client
 
-    @property
-    def frontend_address(self) -> str:
-        """Where the frontend listens."""
-        return f"127.0.0.1:{self.frontend_port}"
-
-    @property
-    def frontend_pid(self) -> int:
-        """The pid of the running frontend."""
-        assert self._frontend_process is not None, "no frontend was started"
-        return self._frontend_process.pid
-
-    def frontend_runs(self) -> bool:
-        """Returns whether the frontend that was started last is alive."""
-        return self._frontend_process is not None and self._frontend_process.poll() is None
-
-    def start_frontend(self) -> None:
-        """Starts a frontend and waits until it serves."""
-        process = self.spawn_frontend()
-        self._frontend_process = process
+    def start_frontend(self, *flags: str) -> None:
+        super().start_frontend(*flags)
         self._frontend_client = FrontEndClient(self.frontend_address)
 
-        def serves() -> bool:
-            assert process.poll() is None, f"the frontend ended:\n{self.frontend_output()}"
-            with open_channel(self.frontend_address) as channel:
-                try:
-                    grpc.channel_ready_future(channel).result(timeout=0.5)
-                except grpc.FutureTimeoutError:
-                    return False
-            return True
-
-        wait_until(f"the frontend serves on port {self.frontend_port}", serves)
-
-    def spawn_frontend(self) -> subprocess.Popen[bytes]:
-        """Starts a frontend without waiting for it. Its output goes to frontend.log."""
-        with open(self._frontend_log, "ab") as log:
-            return subprocess.Popen(
-                [EXECUTABLE],
-                cwd=self.directory,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=subprocess.STDOUT,
-                # Ctrl-C in the terminal reaches only pytest, which then ends the frontend in order.
-                start_new_session=True,
-            )
-
     def stop_frontend(self, how: signal.Signals = signal.SIGTERM) -> None:
-        """Signals the frontend and waits until it has ended."""
-        if self._frontend_client is not None:
-            self._frontend_client.close()
-            self._frontend_client = None
-        process = self._frontend_process
-        if process is not None and process.poll() is None:
-            process.send_signal(how)
-            try:
-                process.wait(timeout=DEADLINE_S)
-            except subprocess.TimeoutExpired:
-                raise AssertionError(f"the frontend still runs after {how.name}") from None
-
-    def frontend_output(self) -> str:
-        """Returns everything that frontends in this directory have printed."""
-        if not self._frontend_log.exists():
-            return ""
-        return self._frontend_log.read_text(encoding="utf-8", errors="replace")
-
-    @property
-    def _frontend_log(self) -> Path:
-        return self.directory / "frontend.log"
+        self._forget_frontend()
+        super().stop_frontend(how)
 
     # The servers
 
@@ -150,57 +79,10 @@ class Cluster:
             self._server_clients[server] = client
         return client
 
-    def port(self, server: int) -> int:
-        """Returns the TCP port of the server."""
-        return self.base_port + server
-
-    def server_address(self, server: int) -> str:
-        """Returns where the server listens."""
-        return f"127.0.0.1:{self.port(server)}"
-
-    # Processes
-
-    def pids(self) -> dict[int, list[int]]:
-        """Returns the pids of the living servers, by server id."""
-        return server_pids(self.directory)
-
-    def pid(self, server: int) -> int:
-        """Returns the pid of a running server; fails unless it is exactly one process."""
-        pids = self.pids().get(server, [])
-        assert len(pids) == 1, f"server {server} runs as {len(pids)} processes: {pids}"
-        return pids[0]
-
     def kill(self, *servers: int) -> None:
-        """Sends SIGKILL to all of the servers at once, and waits until they have ended."""
-        pids = [self.pid(server) for server in servers]
-        for pid in pids:
-            send(pid, signal.SIGKILL)
-        wait_until(f"servers {servers} have ended", lambda: not any(map(is_alive, pids)))
+        super().kill(*servers)
         for server in servers:
             self._forget_connection(server)
-
-    def pause(self, *servers: int) -> None:
-        """Sends SIGSTOP: the servers keep their connections and do not respond."""
-        for server in servers:
-            pid = self.pid(server)
-            send(pid, signal.SIGSTOP)
-
-            def stopped(pid: int = pid) -> bool:
-                process = find_process(pid)
-                return process is not None and process.state == "T"
-
-            wait_until(f"server {server} is stopped", stopped)
-
-    def resume(self, *servers: int) -> None:
-        """Sends SIGCONT."""
-        for server in servers:
-            send(self.pid(server), signal.SIGCONT)
-
-    def resume_all(self) -> None:
-        """Sends SIGCONT to every stopped process."""
-        for process in processes_in(self.directory):
-            if process.state == "T":
-                send(process.pid, signal.SIGCONT)
 
     # Raft state
 
@@ -295,22 +177,15 @@ class Cluster:
 
     # Shutdown
 
-    def close(self) -> None:
-        """Ends every process of the cluster, also stopped ones, and releases its ports."""
-        self.resume_all()
-        try:
-            self.stop_frontend()
-        except AssertionError:
-            self.stop_frontend(signal.SIGKILL)
-        finally:
-            kill_all_in(self.directory)
-            self._forget_connections()
-            self._ports.release()
+    def close(self, keep_files: bool = False) -> None:
+        self._forget_frontend()
+        self._forget_connections()
+        super().close(keep_files)
 
-    def logs(self) -> str:
-        """Returns the last lines that the frontend and the servers have printed."""
-        files = [self._frontend_log, *sorted(self.state_directory.glob("server_*.log"))]
-        return "\n".join(_tail(file) for file in files if file.exists())
+    def _forget_frontend(self) -> None:
+        if self._frontend_client is not None:
+            self._frontend_client.close()
+            self._frontend_client = None
 
     def _forget_connection(self, server: int) -> None:
         client = self._server_clients.pop(server, None)
@@ -320,8 +195,3 @@ class Cluster:
     def _forget_connections(self) -> None:
         for server in list(self._server_clients):
             self._forget_connection(server)
-
-
-def _tail(file: Path) -> str:
-    lines = file.read_text(encoding="utf-8", errors="replace").splitlines()[-_TAIL_LINES:]
-    return "\n".join([f"--- {file.name}, the last {len(lines)} lines", *lines])

@@ -20,12 +20,9 @@ import os
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
-import shutil
 import signal
 import subprocess
-import tempfile
 from collections.abc import Callable, Generator, Iterator
-from pathlib import Path
 
 import pytest
 
@@ -51,15 +48,13 @@ class ClusterFactory:
 
     def create(self, **settings: str | None) -> Cluster:
         """Returns a cluster in a new directory with these settings in config.ini; nothing runs."""
-        return Cluster(Path(tempfile.mkdtemp(prefix="raftkv-contract-")).resolve(), settings)
+        return Cluster(settings)
 
     def discard(self, cluster: Cluster, keep_files: bool = False) -> None:
         """Ends every process of the cluster."""
         if cluster is self._shared:
             self._shared = None
-        cluster.close()
-        if not keep_files:
-            shutil.rmtree(cluster.directory)
+        cluster.close(keep_files)
 
     def close(self) -> None:
         """Ends the shared cluster."""

@@ -14,7 +14,9 @@ _POLL_S = 0.02
 T = TypeVar("T")
 
 
-def wait_until(what: str, condition: Callable[[], T | None], timeout_s: float = DEADLINE_S) -> T:
+def wait_until(
+    what: str, condition: Callable[[], T | None], timeout_s: float = DEADLINE_S, poll_s: float = _POLL_S
+) -> T:
     """Polls `condition` until it returns something other than None or False, and returns that.
 
     Fails the test after `timeout_s`; the message says `what` did not happen.
@@ -26,4 +28,4 @@ def wait_until(what: str, condition: Callable[[], T | None], timeout_s: float = 
             return result
         if time.monotonic() >= deadline:
             raise AssertionError(f"not within {timeout_s:g} s: {what}")
-        time.sleep(_POLL_S)
+        time.sleep(poll_s)

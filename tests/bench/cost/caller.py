@@ -4,7 +4,7 @@ import socket
 import struct
 from urllib.parse import urlsplit
 
-from common import framed
+from measuring import framed
 
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, WINDOW_UPDATE = 0, 1, 3, 4, 6, 8
 ACK, END_STREAM, END_HEADERS = 1, 1, 4

@@ -1,49 +1,42 @@
-"""What cost.py and light.py share. Members are started as in `make ceiling`."""
+"""What cost.py and light.py share."""
 
 import argparse
-import re
-import struct
-import subprocess
+import contextlib
+import os
 import sys
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).parent.parent / "ceiling"))
-
-from ceiling import etcd, field
-from members import Members, status, until
+from launcher import Members
+from measuring import etcd, field, h2load
 
 KEY = field(1, b"key")
 PUT = KEY + field(2, b"v" * 100)
 
 
-def framed(message):
-    return struct.pack(">BI", 0, len(message)) + message
+class Cluster:
+    """Running members, which are called at one follower."""
 
+    def __init__(self, members: Members, leader: int) -> None:
+        self.members = members
+        self.leader_pid = members.pids[leader]
+        self.follower = next(url for n, url in enumerate(members.urls) if n != leader)
 
-class Cluster(Members):
-    def wait_until_ready(self):
-        leader, self.leader_pid = until(self.leader)
-        self.follower = next(url for url in self.urls if url != leader)
-        self.pids = [process.pid for process in self.processes]
-
-    def revision(self):
-        return max(int(status(url)["header"]["revision"]) for url in self.urls)
-
-    def put(self, count, connections=1, streams=1):
-        """Calls a follower with h2load, and returns the puts per second."""
-        body = Path(self.folder.name, "body")
-        body.write_bytes(framed(PUT))
-        command = ["h2load", f"-n{count}", f"-c{connections}", f"-m{streams}", "-d", body]
-        command += ["-H", "content-type: application/grpc", "-H", "te: trailers"]
-        first = self.revision()
-        output = subprocess.check_output([*command, f"{self.follower}/etcdserverpb.KV/Put"], text=True, timeout=300)
-        if self.revision() - first != count:
+    def put(self, count: int, connections: int = 1, streams: int = 1) -> float:
+        """Returns the puts per second."""
+        first = self.members.revision()
+        rate = h2load(self.follower, "Put", PUT, calls=count, connections=connections, streams=streams)
+        if self.members.revision() - first != count:
             sys.exit("puts have failed")
-        return float(re.search(r"([\d.]+) req/s", output)[1])
+        return rate
 
 
-def proc_number(path, name):
-    return int(re.search(rf"^{name}:\s+(\d+)", Path(path).read_text(), re.MULTILINE)[1])
+@contextlib.contextmanager
+def running(program: str | Path, env: Mapping[str, str] | None = None, log: str = os.devnull) -> Iterator[Cluster]:
+    """Yields ready members. By default their output is dropped, because it would count as bytes to files."""
+    with Members(program) as members:
+        members.log = Path(log)
+        yield Cluster(members, members.start(env=env))
 
 
 def new_parser(description):

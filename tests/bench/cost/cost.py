@@ -4,7 +4,6 @@ make cost [ARGS="OTHER-RAFTKV --no-etcd"]
 """
 
 import contextlib
-import os
 import re
 import shutil
 import subprocess
@@ -14,8 +13,11 @@ import time
 import urllib.request
 from pathlib import Path
 
+sys.path.extend(str(Path(__file__).resolve().parents[2] / folder) for folder in ("bench", "python"))
+
 from caller import Caller
-from common import KEY, PUT, Cluster, field, figure, new_parser, print_table, proc_number, programs_of
+from common import KEY, PUT, figure, new_parser, print_table, programs_of, running
+from measuring import field, proc_number
 
 COLUMNS = ["wake-ups", "system calls", "socket writes", "fsyncs", "bytes to files", "bytes allocated"]
 EVENTS = {
@@ -55,7 +57,6 @@ def repeated(operation):
 
 def loads(cluster):
     """Prepares each load, and yields its name, its number of operations, and a function that does so many."""
-    cluster.wait_until_ready()
     time.sleep(2)
     yield "idle second", 3, time.sleep
     caller = Caller(cluster.follower)
@@ -100,13 +101,13 @@ def proc_counters(pids):
 
 def kernel_counts(program):
     rows = {}
-    with Cluster(program) as cluster:
+    with running(program) as cluster:
         for name, operations, run in loads(cluster):
             counts = {"wake-ups": 0, "bytes to files": 0}
-            with perf_counts(cluster.pids, counts):
-                before = proc_counters(cluster.pids)
+            with perf_counts(cluster.members.pids, counts):
+                before = proc_counters(cluster.members.pids)
                 run(operations)
-                for (column, source), count in proc_counters(cluster.pids).items():
+                for (column, source), count in proc_counters(cluster.members.pids).items():
                     counts[column] += count - before.get((column, source), 0)
             rows[name] = {column: count / operations for column, count in counts.items()}
     return rows
@@ -118,17 +119,17 @@ def go_allocated(urls):
 
 
 def etcd_allocations(program):
-    with Cluster(program) as cluster:
+    with running(program) as cluster:
         for name, operations, run in loads(cluster):
-            _, earlier, before = (go_allocated(cluster.urls) for _ in range(3))
+            _, earlier, before = (go_allocated(cluster.members.urls) for _ in range(3))
             run(operations)
             for_metrics = before - earlier
-            allocated = go_allocated(cluster.urls) - before - for_metrics
+            allocated = go_allocated(cluster.members.urls) - before - for_metrics
             yield name, allocated / operations if allocated > for_metrics else None
 
 
 def raftkv_allocations(program):
-    with tempfile.NamedTemporaryFile("a") as log, Cluster(program, env=os.environ | GC_LOG, stderr=log) as cluster:
+    with tempfile.NamedTemporaryFile("a") as log, running(program, GC_LOG, log.name) as cluster:
         for name, operations, run in loads(cluster):
             log.truncate(0)
             run(operations)

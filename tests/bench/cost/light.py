@@ -5,28 +5,25 @@
 In parentheses is etcd's figure over the program's. Above 1, the program is better.
 """
 
-import os
 import statistics
+import sys
 import time
 from pathlib import Path
 
-from common import Cluster, figure, new_parser, print_table, proc_number, programs_of
+sys.path.extend(str(Path(__file__).resolve().parents[2] / folder) for folder in ("bench", "python"))
+
+from common import figure, new_parser, print_table, programs_of, running
+from measuring import cpu_seconds, proc_number
 
 IDLE_SECONDS = 15
 
 
-def cpu_seconds(pid):
-    fields = Path(f"/proc/{pid}/stat").read_text().rsplit(") ", 1)[1].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
 def measure(program, wait_seconds):
-    with Cluster(program) as cluster:
-        cluster.wait_until_ready()
+    with running(program) as cluster:
         time.sleep(wait_seconds)
-        before = statistics.mean(map(cpu_seconds, cluster.pids))
+        before = statistics.mean(map(cpu_seconds, cluster.members.pids))
         time.sleep(IDLE_SECONDS)
-        idle = statistics.mean(map(cpu_seconds, cluster.pids)) - before
+        idle = statistics.mean(map(cpu_seconds, cluster.members.pids)) - before
         memory_kb = proc_number(f"/proc/{cluster.leader_pid}/status", "RssAnon")
         return {
             "CPU of an idle member, % of a core": 100 * idle / IDLE_SECONDS,
