@@ -28,14 +28,15 @@ const THREE = [0, 1, 2];
 /** Runs each test against a new cluster, because it leaves authentication enabled. */
 export async function testGoAuth(): Promise<void> {
   const directory = join(TOOLS, "go-auth");
-  await cp(join(import.meta.dir, "go"), directory, { recursive: true });
+  for (const path of ["go.mod", "go.sum", "conformance/go/integration"])
+    await cp(join(import.meta.dir, "..", path), join(directory, path), { recursive: true });
   const { Dir: source } = await $`go mod download -json ${GO_MODULE}@${GO_VERSION}`.cwd(directory).json();
   for (const [folder, files] of Object.entries(GO_FILES)) {
     const cwd = join(directory, "upstream", folder);
     for (const file of files) {
       const text = await Bun.file(join(source, folder, file)).text();
       const adapted = text
-        .replace(`${GO_MODULE}/framework/`, "conformance/")
+        .replace(`${GO_MODULE}/framework/`, "raftkv/tests/conformance/go/")
         .replaceAll("eqErrGRPC", "integration.SameError");
       await Bun.write(join(cwd, file), adapted);
     }

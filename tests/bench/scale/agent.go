@@ -2,58 +2,35 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
+
+	"raftkv/tests/harness/launcher"
 )
 
 // agent is a process of `raftkv backup run`, whose archive is a directory.
 type agent struct {
+	*launcher.Process
 	archive string
-	process *exec.Cmd
-	ended   chan struct{}
 }
 
 // startAgent returns when the archive has all that the cluster has.
 func (t *trial) startAgent() *agent {
-	a := &agent{archive: must(os.MkdirTemp(filepath.Dir(t.directory), "archive")), ended: make(chan struct{})}
-	a.process = exec.Command(must(filepath.EvalSymlinks(t.program)), "backup", "run", a.archive, "--address", t.addresses())
-	log := must(os.Create(a.archive + ".log"))
-	defer log.Close()
-	a.process.Stdout, a.process.Stderr = log, log
-	a.process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	must(0, a.process.Start())
-	go func() {
-		_ = a.process.Wait()
-		close(a.ended)
-	}()
+	archive := must(os.MkdirTemp(filepath.Dir(t.Directory), "archive"))
+	a := &agent{t.startCommand("agent", "backup", "run", archive), archive}
 	a.catchUp(t)
 	return a
-}
-
-func (a *agent) kill() {
-	_ = a.process.Process.Kill()
-	<-a.ended
 }
 
 // catchUp writes a key, and returns when the archive has it.
 func (a *agent) catchUp(t *trial) {
 	revision := must(t.client.Put(context.Background(), "archived", "")).Header.Revision
-	for end := time.Now().Add(30 * time.Minute); a.revision("base") == 0 || max(a.revision("base"), a.revision("log")) < revision; {
-		select {
-		case <-a.ended:
-			panic("the agent has ended:\n" + string(must(os.ReadFile(a.archive+".log"))))
-		case <-time.After(50 * time.Millisecond):
-		}
-		if time.Now().After(end) {
-			panic(fmt.Sprint("the archive lacks revision ", revision))
-		}
-	}
+	must(0, a.Await(30*time.Minute, 50*time.Millisecond, func() bool {
+		return a.revision("base") > 0 && max(a.revision("base"), a.revision("log")) >= revision
+	}))
 }
 
 // objects returns the paths of one kind of objects, or of all for "*". src/backup/archive/layout.ts describes their names.

@@ -5,13 +5,15 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
-	"net/url"
+	"os"
 	"path/filepath"
 	"slices"
 	"sync"
 	"time"
 
 	etcd "go.etcd.io/etcd/client/v3"
+
+	"raftkv/tests/harness/launcher"
 )
 
 // distant starts other clusters, whose members reach each other through proxies that delay every byte. 32 callers at the leader
@@ -25,20 +27,23 @@ func distant(t *trial) string {
 
 // apart measures a cluster with this round trip between its members.
 func apart(t *trial, delay time.Duration) {
-	c := &cluster{program: t.program, first: members, size: members, flags: t.flags, proxies: map[int]string{}}
-	for _, member := range c.numbers() {
+	var listeners []net.Listener
+	config := t.Config
+	config.Directory = must(os.MkdirTemp(filepath.Dir(t.Directory), "cluster"))
+	config.ProbeTimeout = 3 * time.Second
+	config.Proxy = func(address string) string {
 		listener := must(net.Listen("tcp", "127.0.0.1:0"))
-		defer listener.Close()
-		c.proxies[member] = urlOf(listener.Addr().(*net.TCPAddr).Port)
-		go proxy(listener, must(url.Parse(peerURL(member))).Host, delay/2)
+		listeners = append(listeners, listener)
+		go proxy(listener, address, delay/2)
+		return listener.Addr().String()
 	}
-	far := launch(c, filepath.Dir(t.directory))
+	far := serve(launcher.New(config))
+	for _, listener := range listeners {
+		defer listener.Close()
+	}
 	defer far.end()
-	leading := slices.IndexFunc(c.numbers(), func(member int) bool {
-		status := must(far.client.Status(context.Background(), clientURL(member)))
-		return status.Leader == status.Header.MemberId
-	})
-	clients := []*etcd.Client{connect(c.first + leading), connect(c.first + (leading+1)%members)}
+	leading, _ := far.leader()
+	clients := []*etcd.Client{far.connect(leading), far.connect((leading + 1) % members)}
 	defer clients[0].Close()
 	defer clients[1].Close()
 	lease := must(far.client.Grant(context.Background(), 100)).ID

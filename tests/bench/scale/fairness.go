@@ -43,9 +43,9 @@ func (t *trial) repeat(callers int, call func(ctx context.Context, caller, i int
 }
 
 // spread returns clients with one connection each, to the members in turn, and a function that closes them.
-func spread(count int) (clients []*etcd.Client, closeAll func()) {
+func (t *trial) spread(count int) (clients []*etcd.Client, closeAll func()) {
 	for i := range count {
-		clients = append(clients, connect(i%members))
+		clients = append(clients, t.connect(i%members))
 	}
 	return clients, func() {
 		for _, client := range clients {
@@ -56,20 +56,20 @@ func spread(count int) (clients []*etcd.Client, closeAll func()) {
 
 // pause stops the leader's process for half a second. Its result is the number of elections.
 func pause(t *trial) string {
-	member, term := leader(t.client)
-	process := t.processes[member].Process
+	member, term := t.leader()
+	process := t.Members[member]
 	must(0, process.Signal(syscall.SIGSTOP))
 	time.Sleep(500 * time.Millisecond)
 	must(0, process.Signal(syscall.SIGCONT))
 	time.Sleep(time.Second)
-	_, termAfter := leader(t.client)
+	_, termAfter := t.leader()
 	t.figures = []figure{{Unit: "elections", Value: float64(termAfter - term)}}
 	return ""
 }
 
 // crowd keeps 20 calls in flight on each of 50 connections, half of them puts. The bystander is the light client.
 func crowd(t *trial) string {
-	clients, closeAll := spread(50)
+	clients, closeAll := t.spread(50)
 	defer closeAll()
 	stop := t.repeat(20*len(clients), func(ctx context.Context, caller, i int) (err error) {
 		client, k := clients[caller%len(clients)], fmt.Sprint("/crowd/", i/2%100)
@@ -92,7 +92,7 @@ func readers(t *trial) string {
 		_, err := t.client.Put(ctx, fmt.Sprint("/large/", i), noise[i*size:][:size])
 		return err
 	})
-	clients, closeAll := spread(10)
+	clients, closeAll := t.spread(10)
 	defer closeAll()
 	t.began = time.Now()
 	stop := t.repeat(len(clients), func(ctx context.Context, caller, _ int) error {
@@ -114,8 +114,8 @@ func readers(t *trial) string {
 
 // watchDelays writes a key for loadTime. It returns the milliseconds from the start of each put to its event, sorted.
 func (t *trial) watchDelays() (delays []float64) {
-	member, _ := leader(t.client)
-	watcher := connect(member)
+	member, _ := t.leader()
+	watcher := t.connect(member)
 	defer watcher.Close()
 	events := watcher.Watch(context.Background(), "/watched", etcd.WithCreatedNotify())
 	<-events

@@ -6,43 +6,39 @@ import (
 	"encoding/json"
 	"fmt"
 	"math"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	etcd "go.etcd.io/etcd/client/v3"
+
+	"raftkv/tests/harness/launcher"
 )
 
 // following is a cluster of etcd, its standby, and the process of `raftkv follow run`.
 type following struct {
 	source, standby *trial
-	follower        *followCommand
-}
-
-type followCommand struct {
-	*exec.Cmd
-	log string
+	follower        *launcher.Process
 }
 
 func launchSource(directory string) *trial {
-	return launch(&cluster{program: filepath.Join(*tools, "etcd"), size: members}, directory)
+	return launch(directory, filepath.Join(*tools, "etcd"), members)
 }
 
 // follow returns when the follower has loaded a new standby, and has compared it with the source.
 func follow(source *trial, program, directory string) *following {
-	f := &following{source: source, standby: launch(&cluster{program: program, first: members, size: members}, directory)}
+	f := &following{source: source, standby: launch(directory, program, members)}
 	// The default rate spares the source, and would make the step wait.
 	f.follower = f.start("run", "--temp-dir", directory, "--compare-rate", "1000000000")
 	// The log comes first, because many runs of the command would slow the load down.
-	f.follower.await(100*time.Millisecond, func() bool { return strings.Contains(f.follower.output(), "the standby equals the source") })
-	f.follower.await(time.Second, func() bool {
-		output, _ := f.command("status", "--json").Output()
+	await(f.follower, 100*time.Millisecond, func() bool { return strings.Contains(f.follower.Output(), "the standby equals the source") })
+	await(f.follower, time.Second, func() bool {
+		line := f.standby.commandLine("follow", "status", "--json")
+		output, _ := exec.Command(line[0], line[1:]...).Output()
 		var status struct{ EqualRevision int64 }
 		return json.Unmarshal(output, &status) == nil && status.EqualRevision > 0
 	})
@@ -50,40 +46,18 @@ func follow(source *trial, program, directory string) *following {
 }
 
 func (f *following) end() {
-	_ = f.follower.Process.Kill()
-	_ = f.follower.Wait()
+	f.follower.Kill()
 	f.source.end()
 	f.standby.end()
 }
 
-func (f *following) command(arguments ...string) *exec.Cmd {
-	arguments = slices.Concat([]string{"follow"}, arguments, []string{"--address", f.standby.addresses()})
-	return exec.Command(must(filepath.EvalSymlinks(f.standby.program)), arguments...)
+func (f *following) start(verb string, flags ...string) *launcher.Process {
+	return f.standby.startCommand(verb, append([]string{"follow", verb, f.source.Addresses()}, flags...)...)
 }
-
-func (f *following) start(verb string, flags ...string) *followCommand {
-	log := must(os.Create(filepath.Join(f.standby.directory, verb+".log")))
-	defer log.Close()
-	c := &followCommand{f.command(append([]string{verb, f.source.addresses()}, flags...)...), log.Name()}
-	c.Stdout, c.Stderr = log, log
-	c.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	must(0, c.Start())
-	return c
-}
-
-func (c *followCommand) output() string { return string(must(os.ReadFile(c.log))) }
 
 // await panics if the command ends before the condition holds.
-func (c *followCommand) await(pause time.Duration, holds func() bool) {
-	for end := time.Now().Add(15 * time.Minute); ; time.Sleep(pause) {
-		hasEnded := strings.HasPrefix(statusField(c.Cmd, "State"), "Z")
-		if holds() {
-			return
-		}
-		if hasEnded || time.Now().After(end) {
-			panic(fmt.Sprint(c.Args, " has ended or is stuck:\n", c.output()))
-		}
-	}
+func await(command *launcher.Process, pause time.Duration, holds func() bool) {
+	must(0, command.Await(15*time.Minute, pause, holds))
 }
 
 // highestRate returns the puts per second with the best number of callers.
@@ -103,8 +77,8 @@ func followLag(program, directory string) []goal {
 	f := follow(source, program, directory)
 	defer f.end()
 	var readers []*etcd.Client
-	for _, member := range f.standby.numbers() {
-		reader := connect(member)
+	for member := range members {
+		reader := f.standby.connect(member)
 		defer reader.Close()
 		readers = append(readers, reader)
 	}
@@ -124,7 +98,7 @@ func followLag(program, directory string) []goal {
 		rate = stop()
 		last.Store(source.revision())
 	})
-	f.follower.await(20*time.Millisecond, func() bool {
+	await(f.follower, 20*time.Millisecond, func() bool {
 		for reached := lowestRevision(readers); seen < reached; seen++ {
 			arrived[seen+1] = time.Now()
 		}
@@ -192,16 +166,14 @@ func (f *following) takeOver(size string) (pause goal, peakMB int) {
 	})
 	time.Sleep(time.Second)
 	takeover := f.start("takeover", "--yes")
-	takeover.await(rest, func() bool { return strings.Contains(takeover.output(), "Stop every member of the source") })
+	await(takeover, rest, func() bool { return strings.Contains(takeover.Output(), "Stop every member of the source") })
 	stop()
-	peakMB = statusMB(f.follower.Cmd, "VmHWM")
+	peakMB = f.follower.MemoryMB("VmHWM")
 
 	before := time.Since(lastWrite)
-	for _, member := range f.source.numbers() {
-		f.source.kill(member)
-	}
+	f.source.Kill()
 	stopped := time.Now()
-	takeover.await(rest, func() bool {
+	await(takeover, rest, func() bool {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		response, err := f.standby.client.Put(ctx, "moving", "y", etcd.WithPrevKV())
@@ -212,7 +184,7 @@ func (f *following) takeOver(size string) (pause goal, peakMB int) {
 	})
 	after := time.Since(stopped)
 	if err := takeover.Wait(); err != nil {
-		panic(fmt.Sprint("the takeover has failed: ", err, "\n", takeover.output()))
+		panic(fmt.Sprint("the takeover has failed: ", err, "\n", takeover.Output()))
 	}
 	measured := fmt.Sprintf("%.2f s (%.2f s before etcd's stop, %.2f s after it)", (before + after).Seconds(), before.Seconds(), after.Seconds())
 	return goal{"pause of writes in a takeover with " + size, "≤ 3 s", measured, before+after <= 3*time.Second}, peakMB

@@ -10,9 +10,12 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	etcd "go.etcd.io/etcd/client/v3"
+
+	"raftkv/tests/harness/launcher"
 )
 
 // goal is a figure of RaftKV with its bound. ../scale-table.ts prints it.
@@ -55,7 +58,7 @@ func lostWrites(program, directory string) []goal {
 	var worst time.Duration
 	var lost, total int
 	for range rounds {
-		t := launch(&cluster{program: program, size: members}, directory)
+		t := launch(directory, program, members)
 		a := t.startAgent()
 		var acknowledged sync.Map
 		var callers sync.WaitGroup
@@ -71,17 +74,17 @@ func lostWrites(program, directory string) []goal {
 		}
 		// The random part keeps the end from meeting the agent at the same point of its rhythm.
 		time.Sleep(*loadFor + rand.N(time.Second))
-		_ = a.process.Process.Kill()
-		for _, member := range t.numbers() {
-			_ = t.processes[member].Process.Kill()
+		a.Stop(syscall.SIGKILL)
+		for _, member := range t.Members {
+			member.Stop(syscall.SIGKILL)
 		}
 		ended := time.Now()
 		cancel()
 		callers.Wait()
-		a.kill()
+		a.Kill()
 		t.end()
 
-		restored := launch(&cluster{program: program, size: 1, flags: []string{"--restore", a.archive}}, directory)
+		restored := launch(directory, program, 1, "--restore", a.archive)
 		acknowledged.Range(func(_, _ any) bool { total++; return true })
 		for _, kv := range must(restored.client.Get(context.Background(), prefix, etcd.WithPrefix(), etcd.WithKeysOnly())).Kvs {
 			acknowledged.Delete(string(kv.Key))
@@ -136,9 +139,9 @@ func (t *trial) insistOnSuccess() {
 func stampCost(program, directory string) []goal {
 	link := filepath.Join(directory, "etcd")
 	must(0, os.Symlink(must(filepath.Abs(*earlier)), link))
-	with := launch(&cluster{program: program, size: members}, directory)
+	with := launch(directory, program, members)
 	defer with.end()
-	without := launch(&cluster{program: link, first: members, size: members}, directory)
+	without := launch(directory, link, members)
 	defer without.end()
 	ratio, text := compare(with, without, func(t *trial, span time.Duration) float64 {
 		stop := t.repeat(64, func(ctx context.Context, _, i int) error { return t.putSmall(ctx, i) })
@@ -150,11 +153,11 @@ func stampCost(program, directory string) []goal {
 
 // agentCPU compares the CPU time for a put, at a fixed rate and at the highest. At the highest rate the agent also competes for the cores.
 func agentCPU(program, directory string) (goals []goal) {
-	with := launch(&cluster{program: program, size: members}, directory)
+	with := launch(directory, program, members)
 	defer with.end()
 	a := with.startAgent()
-	defer a.kill()
-	without := launch(&cluster{program: program, first: members, size: members}, directory)
+	defer a.Kill()
+	without := launch(directory, program, members)
 	defer without.end()
 	for _, load := range []struct {
 		name  string
@@ -224,25 +227,25 @@ func restoreTime(program, directory string) []goal {
 		seconds := time.Since(began).Seconds()
 		defer t.end()
 		if t.revision() != revision {
-			panic(fmt.Sprint(t.program, " has restored revision ", t.revision(), " instead of ", revision))
+			panic(fmt.Sprint(t.Command[0], " has restored revision ", t.revision(), " instead of ", revision))
 		}
 		return seconds
 	}
 
-	t := launch(&cluster{program: program, size: 1}, directory)
+	t := launch(directory, program, 1)
 	t.fillQuickly(*keys)
 	a := t.startAgent()
 	t.writeLater()
 	a.catchUp(t)
 	revision := t.revision()
 	replayed := revision - a.revision("base")
-	a.kill()
+	a.Kill()
 	t.end()
 	own := timeRestore(revision, func() *trial {
-		return launch(&cluster{program: program, size: 1, flags: []string{"--restore", a.archive}}, directory)
+		return launch(directory, program, 1, "--restore", a.archive)
 	})
 
-	t = launch(&cluster{program: filepath.Join(*tools, "etcd"), size: 1}, directory)
+	t = launch(directory, filepath.Join(*tools, "etcd"), 1)
 	t.fillQuickly(*keys)
 	t.writeLater()
 	revision = t.revision()
@@ -252,13 +255,13 @@ func restoreTime(program, directory string) []goal {
 	must(0, file.Close())
 	t.end()
 	other := timeRestore(revision, func() *trial {
-		c := &cluster{program: t.program, size: 1, directory: must(os.MkdirTemp(directory, "cluster"))}
-		restore := exec.Command(filepath.Join(*tools, "etcdutl"), "snapshot", "restore", file.Name(), "--name", "m0",
-			"--data-dir", filepath.Join(c.directory, "m0"), "--initial-cluster", "m0="+peerURL(0), "--initial-advertise-peer-urls", peerURL(0))
+		c := launcher.New(configure(directory, t.Command[0], 1))
+		restore := exec.Command(filepath.Join(*tools, "etcdutl"), "snapshot", "restore", file.Name())
+		restore.Args = append(restore.Args, c.Members[0].IdentityFlags()...)
 		if output, err := restore.CombinedOutput(); err != nil {
 			panic(fmt.Sprint("etcdutl: ", err, "\n", string(output)))
 		}
-		return c.serve()
+		return serve(c)
 	})
 	what := fmt.Sprintf("restore of %s and %d later writes until it serves, beside etcd", dataSize(), *laterWrites)
 	measured := fmt.Sprintf("%.2f (%.1f s / %.1f s; %d revisions after the last base)", own/other, own, other, replayed)
@@ -267,25 +270,25 @@ func restoreTime(program, directory string) []goal {
 
 // agentMemory is the peak of the resident memory, while the agent uploads a base and then the later writes.
 func agentMemory(program, directory string) []goal {
-	t := launch(&cluster{program: program, size: 1}, directory)
+	t := launch(directory, program, 1)
 	defer t.end()
 	t.fillQuickly(*keys)
 	a := t.startAgent()
-	defer a.kill()
-	afterBase := statusMB(a.process, "VmHWM")
+	defer a.Kill()
+	afterBase := a.MemoryMB("VmHWM")
 	t.writeLater()
 	a.catchUp(t)
-	peak := statusMB(a.process, "VmHWM")
+	peak := a.MemoryMB("VmHWM")
 	measured := fmt.Sprintf("%d MB (%d MB until the first base was written)", peak, afterBase)
 	return []goal{{"memory of the agent with " + dataSize(), "≤ 300 MB", measured, peak > 0 && peak <= 300}}
 }
 
 // quietUploads counts the objects that appear while no client writes.
 func quietUploads(program, directory string) []goal {
-	t := launch(&cluster{program: program, size: members}, directory)
+	t := launch(directory, program, members)
 	defer t.end()
 	a := t.startAgent()
-	defer a.kill()
+	defer a.Kill()
 	t.each(1000, t.putSmall)
 	a.catchUp(t)
 	time.Sleep(time.Second) // Other objects can belong to the last write.

@@ -13,8 +13,9 @@ import (
 	"time"
 
 	etcd "go.etcd.io/etcd/client/v3"
-	"go.uber.org/zap"
 	"google.golang.org/grpc"
+
+	"raftkv/tests/harness/launcher"
 )
 
 // The large list has 1 MB.
@@ -22,7 +23,8 @@ const listPrefix, listKeys, listValue = "/registry/reports/", 250, 4000
 
 // raftkv runs a command against the cluster, and returns its output.
 func (t *trial) raftkv(arguments ...string) []byte {
-	command := exec.Command(must(filepath.EvalSymlinks(t.program)), append(arguments, "--address", t.addresses())...)
+	line := t.commandLine(arguments...)
+	command := exec.Command(line[0], line[1:]...)
 	command.Stderr = os.Stderr
 	return must(command.Output())
 }
@@ -40,8 +42,8 @@ func accountingCost(program, directory string) (goals []goal) {
 	const pairs = 5
 	kinds, ratios := []string{"puts", "gets"}, map[string][]float64{}
 	for range pairs {
-		with := launch(&cluster{program: program, size: members}, directory)
-		without := launch(&cluster{program: program, first: members, size: members, flags: []string{"--no-accounting"}}, directory)
+		with := launch(directory, program, members)
+		without := launch(directory, program, members, "--no-accounting")
 		for _, kind := range kinds {
 			ratio, _ := compare(with, without, func(t *trial, span time.Duration) float64 {
 				stop := t.repeat(64, func(ctx context.Context, _, i int) error {
@@ -88,24 +90,24 @@ func (t *trial) paced(perSecond float64, callers int, call func(ctx context.Cont
 // hostOf gives each client a loopback address of its own.
 func hostOf(client int) string { return fmt.Sprint("127.0.1.", client+1) }
 
-func connectFrom(host string, member int) *etcd.Client {
+func (t *trial) connectFrom(host string, member int) *etcd.Client {
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(host)}}
 	dial := grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
 		return dialer.DialContext(ctx, "tcp", address)
 	})
-	return must(etcd.New(etcd.Config{Endpoints: []string{clientURL(member)}, Logger: zap.NewNop(), DialOptions: []grpc.DialOption{dial}}))
+	return must(launcher.Connect(t.Members[member:member+1], dial))
 }
 
 // topFinds lets 199 clients put and get values of 4 kB. Then another client adds half as much again: as many puts, or as many bytes in
 // lists or in events. Each kind has a new culprit.
 func topFinds(program, directory string) (goals []goal) {
 	const others, callsPerSecond, bound = 199, 1000.0, 5 * time.Second
-	t := launch(&cluster{program: program, size: members}, directory)
+	t := launch(directory, program, members)
 	defer t.end()
 	t.writeList()
 	var clients []*etcd.Client
 	for i := range others + 3 {
-		clients = append(clients, connectFrom(hostOf(i), i%members))
+		clients = append(clients, t.connectFrom(hostOf(i), i%members))
 		defer clients[i].Close()
 	}
 	put := func(ctx context.Context, client int, k string) error {
@@ -179,7 +181,7 @@ func (t *trial) firstInTop() string {
 // sizesOfMany runs `raftkv du` over a million keys, beside a light client.
 func sizesOfMany(program, directory string) []goal {
 	const count, batch = 1_000_000, 100
-	t := launch(&cluster{program: program, size: members}, directory)
+	t := launch(directory, program, members)
 	defer t.end()
 	t.each(count/batch, func(ctx context.Context, i int) error {
 		var puts []etcd.Op
@@ -211,12 +213,12 @@ func sizesOfMany(program, directory string) []goal {
 // that a change in the speed of the machine meets both. Each has -load in all.
 func limitedFlood(program, directory string) (goals []goal) {
 	const turns = 2
-	t := launch(&cluster{program: program, size: members}, directory)
+	t := launch(directory, program, members)
 	defer t.end()
 	t.writeList()
 	t.raftkv("limit", "set", "/registry/events/", "--writes-per-second", "200")
 	t.raftkv("limit", "set", listPrefix, "--read-bytes-per-second", "20MB")
-	clients, closeAll := spread(2 * members)
+	clients, closeAll := t.spread(2 * members)
 	defer closeAll()
 	t.lightLatencies(time.Second)
 	for _, flood := range []struct {

@@ -14,7 +14,6 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -68,7 +67,7 @@ func measure(t *trial, s step) result {
 		fill(t)
 	}
 	t.figures = nil
-	_, term := leader(t.client)
+	_, term := t.leader()
 	t.failed.Store(0)
 	t.firstError.Store("")
 	running, stop := context.WithCancel(context.Background())
@@ -80,7 +79,7 @@ func measure(t *trial, s step) result {
 		}
 	})
 	observers.Go(func() {
-		bystander := connect(0, 1, 2)
+		bystander := t.connect(0, 1, 2)
 		defer bystander.Close()
 		for last := time.Now(); running.Err() == nil && !s.isQuiet; time.Sleep(20 * time.Millisecond) {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
@@ -98,8 +97,8 @@ func measure(t *trial, s step) result {
 	time.Sleep(time.Second)
 	stop()
 	observers.Wait()
-	_, termAfter := leader(t.client)
-	r.Elections, r.Failed, r.OnDiskMB = int(termAfter-term), int(t.failed.Load()), int(t.diskBytes(0)>>20)
+	_, termAfter := t.leader()
+	r.Elections, r.Failed, r.OnDiskMB = int(termAfter-term), int(t.failed.Load()), int(t.Members[0].DiskBytes()>>20)
 	r.Figures = t.figures
 	r.Note = strings.TrimSpace(r.Note + " " + t.firstError.Load().(string))
 	return r
@@ -154,7 +153,6 @@ func refuse(format string, values ...any) {
 }
 
 func main() {
-	runtime.LockOSThread() // The members end with the thread that started them.
 	flag.Parse()
 	if *isSweep {
 		os.Exit(sweep())
@@ -163,11 +161,11 @@ func main() {
 	directory := must(os.MkdirTemp("", "scale"))
 	defer os.RemoveAll(directory)
 	if len(chosen) > 0 {
-		c := &cluster{program: flag.Arg(0), size: members}
+		var flags []string
 		if *withTLS {
-			c.flags = makeCertificates(directory)
+			flags = makeCertificates(directory)
 		}
-		t := launch(c, directory)
+		t := launch(directory, flag.Arg(0), members, flags...)
 		for _, s := range chosen {
 			fmt.Println(string(must(json.Marshal(measure(t, s)))))
 		}

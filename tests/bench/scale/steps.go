@@ -14,16 +14,6 @@ import (
 
 const prefix = "/registry/pods/"
 
-type trial struct {
-	*cluster
-	client     *etcd.Client
-	began      time.Time // A step resets it after its preparation.
-	failed     atomic.Int64
-	firstError atomic.Value
-	figures    []figure
-	isFilled   bool
-}
-
 type step struct {
 	name      string
 	run       func(*trial) (note string)
@@ -149,7 +139,7 @@ func update(t *trial) string {
 	watching, stop := context.WithCancel(context.Background())
 	defer stop()
 	for member := range members {
-		watcher := connect(member)
+		watcher := t.connect(member)
 		defer watcher.Close()
 		events := watcher.Watch(watching, prefix, etcd.WithPrefix(), etcd.WithPrevKV())
 		go func() {
@@ -181,8 +171,8 @@ func smallPuts(t *trial, client *etcd.Client, count int) string {
 
 // watches writes while 10,000 other prefixes are watched.
 func watches(t *trial) string {
-	member, _ := leader(t.client)
-	watcher := connect(member)
+	member, _ := t.leader()
+	watcher := t.connect(member)
 	defer watcher.Close()
 	for i := range 10_000 {
 		watcher.Watch(context.Background(), fmt.Sprintf("/services/%05d/", i), etcd.WithPrefix())
@@ -207,30 +197,28 @@ func backup(t *trial) string {
 
 // restart kills a follower. The time is from its start to its first linearizable read.
 func restart(t *trial) string {
-	member, _ := leader(t.client)
+	member, _ := t.leader()
 	follower := (member + 1) % members
-	t.kill(follower)
+	t.Members[follower].Kill()
 	t.began = time.Now()
-	t.start(follower)
-	t.await(follower)
+	t.revive(follower)
 	return ""
 }
 
 // failover kills the leader while clients write through the two followers.
 func failover(t *trial) string {
-	member, _ := leader(t.client)
-	client := connect((member+1)%members, (member+2)%members)
+	member, _ := t.leader()
+	client := t.connect((member+1)%members, (member+2)%members)
 	defer client.Close()
 	var killer sync.WaitGroup
 	killer.Go(func() {
 		time.Sleep(300 * time.Millisecond)
-		t.kill(member)
+		t.Members[member].Kill()
 	})
 	note := smallPuts(t, client, 20_000)
 	killer.Wait()
 	spent := time.Since(t.began)
-	t.start(member)
-	t.await(member)
+	t.revive(member)
 	t.began = time.Now().Add(-spent)
 	return note
 }

@@ -47,7 +47,7 @@ func grow(t *trial) string {
 // coldReads evicts the members' files from the page cache, and reads up to 20,000 scattered keys.
 func coldReads(t *trial) string {
 	var cached, size int64
-	_ = filepath.Walk(t.directory, func(path string, file fs.FileInfo, err error) error {
+	_ = filepath.Walk(t.Directory, func(path string, file fs.FileInfo, err error) error {
 		if err == nil && file.Mode().IsRegular() && file.Size() > 0 {
 			cached, size = cached+evict(path, file.Size()), size+file.Size()
 		}
@@ -105,9 +105,11 @@ func insist(change func(context.Context) error) {
 // join adds a learner while 64 callers replace keys. The time is from its start until it is promoted and answers a
 // linearizable read. It is removed afterwards.
 func join(t *trial) string {
+	newcomer := t.Newcomer()
+	t.newcomer.Store(newcomer)
 	var id uint64
 	insist(func(ctx context.Context) error {
-		added, err := t.client.MemberAddAsLearner(ctx, []string{peerURL(newcomer)})
+		added, err := t.client.MemberAddAsLearner(ctx, []string{newcomer.PeerURL})
 		if err == nil {
 			id = added.Member.ID
 		}
@@ -118,20 +120,20 @@ func join(t *trial) string {
 		return err
 	})
 	t.began = time.Now()
-	t.start(newcomer)
+	must(0, newcomer.Start())
 	insist(func(ctx context.Context) error {
 		_, err := t.client.MemberPromote(ctx, id)
 		return err
 	})
-	t.await(newcomer)
+	must(0, newcomer.AwaitReady(startTimeout))
 	spent := time.Since(t.began)
 	rate := stop()
 	insist(func(ctx context.Context) error {
 		_, err := t.client.MemberRemove(ctx, id)
 		return err
 	})
-	t.kill(newcomer)
-	must(0, os.RemoveAll(filepath.Join(t.directory, fmt.Sprint("m", newcomer))))
+	newcomer.Kill()
+	must(0, os.RemoveAll(newcomer.DataDir))
 	t.began = time.Now().Add(-spent)
 	return fmt.Sprintf("%.0f puts/s meanwhile", rate)
 }
@@ -159,7 +161,7 @@ func reclaim(t *trial) string {
 		}
 		return err
 	})
-	used := func() int64 { return max(t.diskBytes(0), t.diskBytes(1), t.diskBytes(2)) }
+	used := func() int64 { return max(t.Members[0].DiskBytes(), t.Members[1].DiskBytes(), t.Members[2].DiskBytes()) }
 	for end := time.Now().Add(*settle); used() >= 2*live && time.Now().Before(end); {
 		time.Sleep(200 * time.Millisecond)
 	}

@@ -41,8 +41,8 @@ func (t *trial) timed(what string, runs int, run func()) {
 
 // sorts reads ranges in other orders than that of the keys.
 func sorts(t *trial) string {
-	member, _ := leader(t.client)
-	client := connect(member)
+	member, _ := t.leader()
+	client := t.connect(member)
 	defer client.Close()
 	for n, kind := range []struct {
 		name                string
@@ -82,14 +82,14 @@ func resume(t *trial) string {
 	first := t.putAll(prefixes*prefixKeys, 100, func(i int) etcd.Op { return etcd.OpPut(fmt.Sprint(prefixOf(i), i), "x") }) + 1
 	t.putAll(300_000, 100, func(i int) etcd.Op { return etcd.OpPut(fmt.Sprint("/busy/", i%5000), noise[i:][:40]) })
 	t.putAll(prefixes, 1, func(i int) etcd.Op { return etcd.OpPut(prefixOf(i)+"last", "x") })
-	member, _ := leader(t.client)
+	member, _ := t.leader()
 	for spread, what := range []string{"one prefix and revision", "20 prefixes and 2,000 revisions"} {
 		t.timed("until 2,000 watches have caught up, "+what, 1, func() {
 			waiting, stop := context.WithTimeout(context.Background(), time.Minute)
 			defer stop()
 			var watchers sync.WaitGroup
 			for connection := range connections {
-				client := connect(member)
+				client := t.connect(member)
 				defer client.Close()
 				for i := connection * watches / connections; i < (connection+1)*watches/connections; i++ {
 					watchers.Go(func() {

@@ -245,7 +245,7 @@ func (s *subject) compilerTimes() map[string]time.Duration {
 	if *withJIT {
 		return times
 	}
-	for _, thread := range must(filepath.Glob(fmt.Sprintf("/proc/%d/task/*", s.processes[s.first].Process.Pid))) {
+	for _, thread := range must(filepath.Glob(fmt.Sprintf("/proc/%d/task/*", s.Members[0].Pid()))) {
 		if name, _ := os.ReadFile(thread + "/comm"); string(name) == "JITWorker\n" {
 			var used time.Duration
 			statistics, _ := os.ReadFile(thread + "/schedstat")

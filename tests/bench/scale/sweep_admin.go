@@ -194,7 +194,7 @@ var memberCases = []sweepCase{
 		return s.same("Maintenance/MoveLeader", &pb.MoveLeaderRequest{TargetID: s.memberID()})
 	}},
 	{"update", func(s *subject) work {
-		w := s.same("Cluster/MemberUpdate", &pb.MemberUpdateRequest{ID: s.memberID(), PeerURLs: []string{peerURL(s.first)}})
+		w := s.same("Cluster/MemberUpdate", &pb.MemberUpdateRequest{ID: s.memberID(), PeerURLs: []string{s.Members[0].PeerURL}})
 		w.isSerial = true
 		return w
 	}},

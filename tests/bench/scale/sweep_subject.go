@@ -29,8 +29,8 @@ type subject struct {
 // launchSubjects returns etcd and RaftKV.
 func launchSubjects(directory string) (subjects [2]*subject) {
 	for program := range subjects {
-		c := &cluster{program: flag.Arg(program), first: program, size: 1, flags: []string{"--max-txn-ops", "2000"}}
-		subjects[program] = &subject{trial: launch(c, directory), ctx: context.Background()}
+		t := launch(directory, flag.Arg(program), 1, "--max-txn-ops", "2000")
+		subjects[program] = &subject{trial: t, ctx: context.Background()}
 	}
 	// A member in service has compiled the code that all calls share.
 	must(0, atBoth(func(program int) {
@@ -121,7 +121,7 @@ func (s *subject) openHTTP(path, body string) io.ReadCloser {
 	if body == "" {
 		method = http.MethodGet
 	}
-	response := must(httpClient.Do(must(http.NewRequestWithContext(s.ctx, method, clientURL(s.first)+path, strings.NewReader(body)))))
+	response := must(httpClient.Do(must(http.NewRequestWithContext(s.ctx, method, s.Members[0].ClientURL+path, strings.NewReader(body)))))
 	if response.StatusCode != http.StatusOK {
 		panic(fmt.Sprintf("%s: %s %.200s", path, response.Status, must(io.ReadAll(response.Body))))
 	}

@@ -59,7 +59,7 @@ func (c caller) at(m *member) caller {
 }
 
 func (c caller) String() string {
-	return fmt.Sprintf("%s (user %q, JSON: %t)", c.name, c.user, c.json)
+	return fmt.Sprintf("%s (user %q, JSON: %t)", c.Name, c.user, c.json)
 }
 
 // A stream has the responses to a request.
@@ -70,7 +70,7 @@ func (c caller) open(ctx context.Context, request proto.Message) (stream, error)
 	known, _ := c.tokens.Load(c.user)
 	token, _ := known.(string)
 	if path := gatewayPath(method); c.json && path != "" {
-		return post(ctx, c.url+path, token, request, method.IsStreamingServer())
+		return post(ctx, c.ClientURL+path, token, request, method.IsStreamingServer())
 	}
 	if token != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, "token", token)

@@ -41,10 +41,10 @@ func (t *test) burst(meanwhile ...func(called *member)) {
 	running.Wait()
 	for i, c := range calls {
 		if c.got.err != nil {
-			fail("%s refuses %T in a burst: %v", m.name, c.request, c.got.err)
+			fail("%s refuses %T in a burst: %v", m.Name, c.request, c.got.err)
 		}
 		if c.got.revision < t.revision {
-			fail("%s answers %T with revision %d, after %d was acknowledged", m.name, c.request, c.got.revision, t.revision)
+			fail("%s answers %T with revision %d, after %d was acknowledged", m.Name, c.request, c.got.revision, t.revision)
 		}
 		calls[i].changed = slices.ContainsFunc(c.got.lines, func(line string) bool {
 			return strings.HasSuffix(line, "response_put") || strings.Contains(line, "deleted = ")
@@ -89,9 +89,9 @@ func (t *test) fault() {
 		t.burst(func(called *member) {
 			time.Sleep(delay)
 			paused = t.victim(called, leader)
-			paused.process.Signal(syscall.SIGSTOP)
+			paused.Signal(syscall.SIGSTOP)
 		})
-		paused.process.Signal(syscall.SIGCONT)
+		paused.Signal(syscall.SIGCONT)
 		// A deposed leader must not answer from its old state.
 		t.both(paused.root(), &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, CountOnly: true})
 		count("pauses during a burst", 1)

@@ -133,10 +133,10 @@ func (f *following) missCompaction() {
 func (f *following) addFollower() {
 	f.followers[1].start()
 	linger()
-	f.followers[0].process.Signal(syscall.SIGSTOP)
+	f.followers[0].Signal(syscall.SIGSTOP)
 	linger()
 	f.awaitRevision(f.standby[0], revisionOf(f.source[0]))
-	f.followers[0].process.Signal(syscall.SIGCONT)
+	f.followers[0].Signal(syscall.SIGCONT)
 	count("starts of a second follower", 1)
 }
 
@@ -162,8 +162,7 @@ func (f *following) takeOver() {
 		takeover.start()
 		eventually("the takeover does not ask to stop the source", func() bool {
 			repeatIfBehind(takeover)
-			output, _ := os.ReadFile(takeover.dir + ".log")
-			return strings.Contains(string(output), "Stop every member of the source")
+			return strings.Contains(takeover.Output(), "Stop every member of the source")
 		})
 	})
 	source := f.source[0]
@@ -181,7 +180,7 @@ func (f *following) takeOver() {
 	}
 	for _, m := range f.standby {
 		if got := revisionOf(m); got != f.revision {
-			fail("%s opens at revision %d, and etcd has stopped at %d", m.name, got, f.revision)
+			fail("%s opens at revision %d, and etcd has stopped at %d", m.Name, got, f.revision)
 		}
 		for n, v := range views {
 			v.judge(m, wanted[n], v.read(m))
@@ -194,12 +193,12 @@ func (f *following) takeOver() {
 // repeatIfBehind starts a takeover again that has refused because of a lag, which a slow machine can cause.
 func repeatIfBehind(takeover *member) {
 	select {
-	case <-takeover.exited:
-		if !strings.Contains(takeover.logTail(), "the standby is behind") {
-			fail("the takeover has ended by itself (%v):\n%s", takeover.exitError, takeover.logTail())
+	case <-takeover.Exited():
+		if !strings.Contains(takeover.LogTail(), "the standby is behind") {
+			fail("the takeover has ended by itself (%v):\n%s", takeover.Wait(), takeover.LogTail())
 		}
 		count("takeovers that were refused for a lag", 1)
-		os.Remove(takeover.dir + ".log")
+		os.Remove(takeover.Log)
 		takeover.start()
 	default:
 	}
@@ -207,37 +206,27 @@ func repeatIfBehind(takeover *member) {
 
 // awaitSuccess returns when a command no longer runs.
 func (m *member) awaitSuccess() {
-	if !m.up.Load() {
+	if !m.IsStarted() {
 		return
 	}
 	select {
-	case <-m.exited:
-		if m.exitError != nil {
-			fail("%s has failed (%v):\n%s", m.name, m.exitError, m.logTail())
+	case <-m.Exited():
+		if m.Wait() != nil {
+			fail("%s has failed (%v):\n%s", m.Name, m.Wait(), m.LogTail())
 		}
 	case <-time.After(patience):
-		fail("%s does not end:\n%s", m.name, m.logTail())
+		fail("%s does not end:\n%s", m.Name, m.LogTail())
 	}
-}
-
-func addressesOf(members []*member) string {
-	var addresses []string
-	for _, m := range members {
-		addresses = append(addresses, strings.TrimPrefix(m.url, "http://"))
-	}
-	return strings.Join(addresses, ",")
 }
 
 func (f *following) standbyFlags() []string {
-	return []string{"--address", addressesOf(f.standby), "--user", "root", "--password-file", f.passwordFile}
+	return []string{"--address", f.standby[0].cluster.Addresses(), "--user", "root", "--password-file", f.passwordFile}
 }
 
 // command prepares `raftkv follow VERB` for both sides.
 func (f *following) command(name, verb string, flags ...string) *member {
-	args := []string{f.raftkv, "follow", verb, addressesOf(f.source), "--source-user", "root", "--source-password-file", f.passwordFile}
-	m := &member{name: name, dir: filepath.Join(folder, name), args: slices.Concat(args, f.standbyFlags(), flags)}
-	everyMember = append(everyMember, m)
-	return m
+	args := []string{f.raftkv, "follow", verb, f.source[0].cluster.Addresses(), "--source-user", "root", "--source-password-file", f.passwordFile}
+	return newCommand(name, slices.Concat(args, f.standbyFlags(), flags))
 }
 
 type followStatus struct {

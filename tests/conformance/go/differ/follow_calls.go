@@ -151,7 +151,7 @@ func (w *writer) compact(revision int64) {
 
 func (w *writer) send(request proto.Message) {
 	m := pick(w.generator, w.source...)
-	if !m.up.Load() {
+	if !m.IsStarted() {
 		return
 	}
 	response, err := m.attempt(request, time.Second)
@@ -190,7 +190,7 @@ func (m *member) answer(request proto.Message) (response proto.Message, err erro
 			return response, err
 		}
 	}
-	fail("%s does not answer %T: %v", m.name, request, err)
+	fail("%s does not answer %T: %v", m.Name, request, err)
 	return nil, err
 }
 
@@ -198,7 +198,7 @@ func (m *member) answer(request proto.Message) (response proto.Message, err erro
 func insist[Response proto.Message](m *member, request proto.Message) Response {
 	response, err := m.answer(request)
 	if err != nil {
-		fail("%s refuses %T %v: %v", m.name, request, request, err)
+		fail("%s refuses %T %v: %v", m.Name, request, request, err)
 	}
 	return response.(Response)
 }

@@ -71,7 +71,7 @@ func (f *following) awaitRevision(m *member, revision int64) {
 			return
 		}
 	}
-	fail("%s does not reach revision %d:\n%s\n%s", m.name, revision, f.followers[0].logTail(), f.followers[1].logTail())
+	fail("%s does not reach revision %d:\n%s\n%s", m.Name, revision, f.followers[0].LogTail(), f.followers[1].LogTail())
 }
 
 func (m *member) hasRevision(revision int64) bool {
@@ -88,7 +88,7 @@ func (v view) judge(m *member, want, got []string) {
 		}
 		from := max(0, n-2)
 		fail("%s differs in %s %s\netcd, from line %d of %d:\n  %s\nRaftKV, of %d:\n  %s",
-			m.name, v.name, v.detail, from, len(want), excerpt(want, from, 8), len(got), excerpt(got, from, 8))
+			m.Name, v.name, v.detail, from, len(want), excerpt(want, from, 8), len(got), excerpt(got, from, 8))
 	}
 	count("comparisons of "+v.name, 1)
 }
@@ -132,12 +132,12 @@ func eventsOf(first, last int64) view {
 		defer cancel()
 		s, err := m.root().open(ctx, creation(&pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, PrevKv: true, StartRevision: first}))
 		if err != nil {
-			fail("%s refuses a watch: %v", m.name, err)
+			fail("%s refuses a watch: %v", m.Name, err)
 		}
 		for reached := first - 1; reached < last; {
 			response, err := receive(s)
 			if err != nil || response.Canceled {
-				fail("the watch of %s from %d to %d ends at %d: %v %v", m.name, first, last, reached, err, response)
+				fail("the watch of %s from %d to %d ends at %d: %v %v", m.Name, first, last, reached, err, response)
 			}
 			for _, e := range response.Events {
 				if reached = e.Kv.ModRevision; reached <= last {

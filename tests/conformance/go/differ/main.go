@@ -23,6 +23,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"raftkv/tests/harness/launcher"
 )
 
 const patience = 60 * time.Second
@@ -114,13 +116,7 @@ func fail(format string, args ...any) {
 func end(code int, format string, args ...any) {
 	ending.Lock()
 	fmt.Printf(format+"\n", args...)
-	for _, m := range everyMember {
-		if m.process != nil {
-			m.up.Store(false)
-			m.process.Kill()
-			<-m.exited
-		}
-	}
+	launcher.KillAll()
 	if code != 1 && !*keep {
 		os.RemoveAll(folder)
 	}

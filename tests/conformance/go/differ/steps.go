@@ -26,7 +26,7 @@ func newTest(etcd, raftkv string) *test {
 	t := &test{generator: newGenerator(*seed), passwords: map[string]string{}}
 	t.etcd = newCluster("etcd", 1, etcd, "--unsafe-no-fsync", "--quota-backend-bytes=8000000000", "--auth-token-ttl=86400", "--log-level=error")[0]
 	t.ours = newCluster("raftkv", 3, raftkv, "etcd")
-	t.frontend = newFrontend(raftkv, t.ours)
+	t.frontend = newFrontend(t.ours)
 	go keepJournal(t.etcd)
 	for n := range 8 {
 		t.watchers = append(t.watchers, t.startWatcher(n))

@@ -163,7 +163,7 @@ func startWatcher(g *generator, members []*member, ofAllKeys bool) *watcher {
 	random := rand.New(rand.NewPCG(g.Uint64(), 2))
 	go func() {
 		for ctx.Err() == nil {
-			if m := members[random.IntN(len(members))]; m.up.Load() {
+			if m := members[random.IntN(len(members))]; m.IsStarted() {
 				w.follow(ctx, m, random)
 			}
 			time.Sleep(10 * time.Millisecond)
@@ -177,7 +177,7 @@ func (w *watcher) follow(ctx context.Context, m *member, random *rand.Rand) {
 	defer cancel()
 	c, switches := m.root(), authSwitches.Load()
 	if w.isSlow.Load() {
-		client := dial(m.url, grpc.WithInitialWindowSize(1<<16), grpc.WithInitialConnWindowSize(1<<16))
+		client := m.dial(grpc.WithInitialWindowSize(1<<16), grpc.WithInitialConnWindowSize(1<<16))
 		defer client.Close()
 		c.conn = client.ActiveConnection()
 	}
@@ -195,7 +195,7 @@ func (w *watcher) follow(ctx context.Context, m *member, random *rand.Rand) {
 		}
 		next := w.next.Load()
 		wrong := func(format string, args ...any) {
-			fail("a watch at %s that needs revision %d: %s\n  %s", m.name, next, fmt.Sprintf(format, args...),
+			fail("a watch at %s that needs revision %d: %s\n  %s", m.Name, next, fmt.Sprintf(format, args...),
 				excerpt(linesOf(request.ProtoReflect(), "", nil), 0, 20))
 		}
 		if response.Canceled && response.CompactRevision == 0 && (switches%2 == 1 || switches != authSwitches.Load()) {
