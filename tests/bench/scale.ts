@@ -5,7 +5,7 @@
  *
  * With -runs, the programs take turns, and each figure is the median.
  *
- * RaftKV then runs the steps that have a bound, and the exit code is 1 if it misses one:
+ * RaftKV then runs the steps that have a bound, and the exit code is 1 if it misses one, except with -report-only:
  *
  *   -only lost,stamps,agent-cpu   [-load 5s]; stamps needs -earlier EXECUTABLE, such as dist/raftkv-c2b57a4, which make builds
  *   -only restore,agent-memory    [-keys 250000] [-later 100000]
@@ -60,7 +60,7 @@ if (!isJson) {
   if (results.some(({ steps }) => steps.length > 0)) process.stdout.write(`\n${scaleTable(results)}\n`);
   for (const goal of goals) process.stdout.write(goalLine(goal));
 }
-if (goals.some(({ isMet }) => !isMet)) process.exitCode = 1;
+if (!flags.includes("-report-only") && goals.some(({ isMet }) => !isMet)) process.exitCode = 1;
 
 /** Removes a flag that scale/ does not know, and returns its values. */
 function takeFlag(name: string, values: number): readonly string[] | null {

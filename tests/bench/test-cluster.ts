@@ -1,4 +1,7 @@
-/** Measures how long `startCluster` takes, and fails if a median is over its limit: `bun tests/bench/test-cluster.ts`. */
+/**
+ * Measures how long `startCluster` takes: `bun tests/bench/test-cluster.ts [--report-only]`. Without the flag, it fails if a median
+ * is over its limit.
+ */
 import { startCluster } from "../../src/sdk/testing/index.ts";
 import { EXECUTABLE } from "../harness/programs.ts";
 
@@ -19,5 +22,5 @@ for (const { members, limitMs } of CASES) {
   process.stdout.write(
     `cluster of ${members}: median ${median} ms, slowest ${Math.max(...times)} ms, limit ${limitMs} ms\n`,
   );
-  if (median > limitMs) process.exitCode = 1;
+  if (median > limitMs && !process.argv.includes("--report-only")) process.exitCode = 1;
 }

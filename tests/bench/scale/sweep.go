@@ -2,7 +2,7 @@ package main
 
 // The sweep compares the CPU time that one member of etcd and one of RaftKV need for each call of etcd's API.
 //
-//	scale -sweep [-only REGEXP] [-callers 8] [-cpu 25ms] [-jit] ETCD RAFTKV
+//	scale -sweep [-only REGEXP] [-callers 8] [-cpu 25ms] [-jit] [-report-only] ETCD RAFTKV
 //
 // Each group of cases starts a member of each program, and runs all cases with a size, and then with ten times that size. The two members are
 // measured at the same time, so that a change in the speed of the machine meets both. The exit code is 1 if RaftKV loses a case.
@@ -32,6 +32,7 @@ var (
 	sweepCallers = flag.Int("callers", 8, "concurrent callers in the sweep")
 	sweepCPU     = flag.Duration("cpu", 25*time.Millisecond, "the sweep warms a member up for at least this much of its CPU time, and measures at least four times as long")
 	withJIT      = flag.Bool("jit", false, "the sweep also counts the threads of RaftKV's JIT compiler")
+	reportOnly   = flag.Bool("report-only", false, "a lost row or a missed goal leaves the exit code at 0; a failed call of the sweep does not")
 )
 
 // Two measurements of the same growth differ by up to this factor.
@@ -103,12 +104,17 @@ func sweep() (exitCode int) {
 	defer os.RemoveAll(directory)
 	fmt.Printf("%-67s%-27s%-27s%s\n", "CPU time of a call, in µs", "at the size", "at ten times the size", "growth")
 	fmt.Printf("%-44s%18s%9s%9s%9s%9s%9s%9s%8s%8s\n", "case", "size", "etcd", "RaftKV", "ratio", "etcd", "RaftKV", "ratio", "etcd", "RaftKV")
-	rows, lost := 0, 0
+	var rows, lost, failed int
 	for _, group := range groups {
 		rows += len(group.sizes) * len(group.cases)
-		lost += group.run(directory)
+		groupLost, groupFailed := group.run(directory)
+		lost += groupLost
+		failed += groupFailed
 	}
 	fmt.Printf("\nRaftKV loses %d of %d rows. A ratio is etcd's time divided by RaftKV's. MORE: RaftKV needs more time. GROWS: its time grows faster.\n", lost, rows)
+	if *reportOnly {
+		return min(failed, 1)
+	}
 	return min(lost, 1)
 }
 
@@ -128,8 +134,8 @@ func chosenGroups(wanted *regexp.Regexp) (chosen []sweepGroup) {
 	return chosen
 }
 
-// run prints a row for each size and case, and returns how many are lost.
-func (g sweepGroup) run(directory string) (lost int) {
+// run prints a row for each size and case, and returns how many are lost, and how many of those have failed.
+func (g sweepGroup) run(directory string) (lost, failed int) {
 	subjects := launchSubjects(directory)
 	for _, s := range subjects {
 		defer s.end()
@@ -149,6 +155,7 @@ func (g sweepGroup) run(directory string) (lost int) {
 			fmt.Printf("%-44s%18s", g.name+"/"+c.name, fmt.Sprint(size, " ", g.unit))
 			if err = cmp.Or(failures[i], err); err != nil {
 				fmt.Println("  FAILED:", err)
+				failed++
 			} else {
 				fmt.Printf("%9.0f%9.0f%9.2f%9.0f%9.0f%9.2f%8.1f%8.1f  %s\n", e[0], r[0], e[0]/r[0], e[1], r[1], e[1]/r[1], e.growth(), r.growth(), verdict(e, r))
 			}
@@ -157,7 +164,7 @@ func (g sweepGroup) run(directory string) (lost int) {
 			}
 		}
 	}
-	return lost
+	return lost, failed
 }
 
 func (g sweepGroup) resize(subjects [2]*subject, size int) {
