@@ -1,25 +1,12 @@
 /** Finds out which test files and seeds execute the code of a mutation. The others cannot find it, and are not run. */
 import { hash } from "node:crypto";
 import { basename } from "node:path";
+import { testFilesOf, type TestKind } from "./areas.ts";
 import type { Mutation } from "./mutations.ts";
 import { RUN_DIRECTORY } from "./run-directory.ts";
-import { trial, type Judges } from "./trial.ts";
+import { trial, type JudgeKind, type Judges } from "./trial.ts";
 
 const PROBES = `${RUN_DIRECTORY}/probes.json`;
-
-/** Randomised or exhaustive tests that take longer than all others of their folder together. */
-const SLOW = /\/(schedule|partition|bounded-disk|crash)\.test\.ts$/;
-
-/** Returns the fast test files of a source file's folder. Throws if there are none: every mutant would seem to survive. */
-export function fastTestsOf(source: string): readonly string[] {
-  const [, , folder] = source.split("/");
-  // A scan finds nothing if its pattern has a slash within braces.
-  const files = [`engine/${folder}`, ...(folder === "raft" ? ["scenarios"] : [])]
-    .flatMap((directory) => Array.from(new Bun.Glob(`tests/${directory}/**/*.test.ts`).scanSync()))
-    .filter((file) => !SLOW.test(file));
-  if (files.length === 0) throw new Error(`no test judges ${source}`);
-  return files;
-}
 
 /** A run of one test file or seed without a mutation. */
 interface Baseline {
@@ -39,11 +26,12 @@ export class Coverage {
     this.#probes = JSON.stringify(sample);
   }
 
-  /** Returns the fast test files of the mutation's folder: first the one named after its file, then the quickest. */
-  async testsOf(mutation: Mutation): Promise<Judges> {
+  /** Returns the test files that execute the mutation's code: first the one named after its file, then the quickest. */
+  async testsOf(mutation: Mutation, kind: TestKind): Promise<Judges> {
     const own = `/${basename(mutation.file, ".ts")}.test.ts`;
     const baselines = [];
-    for (const file of fastTestsOf(mutation.file)) baselines.push(...(await this.#measure([file])));
+    for (const file of testFilesOf(mutation.file, kind))
+      baselines.push(...(await this.#measure(kind, [file])));
     return this.#executing(mutation, baselines, ({ judge, cpuSeconds }) =>
       String(judge).endsWith(own) ? 0 : cpuSeconds,
     );
@@ -54,7 +42,10 @@ export class Coverage {
     const at = this.#sample.indexOf(mutation);
     return this.#executing(
       mutation,
-      await this.#measure(Array.from({ length: count }, (_, seed) => seed + 1)),
+      await this.#measure(
+        "seeds",
+        Array.from({ length: count }, (_, seed) => seed + 1),
+      ),
       ({ executions }) => -(executions[at] ?? 0),
     );
   }
@@ -71,13 +62,13 @@ export class Coverage {
   }
 
   /** Runs one test file or all seeds, once in a run. Rejects if they fail: they would seem to find every mutant. */
-  async #measure(judges: Judges): Promise<readonly Baseline[]> {
+  async #measure(kind: JudgeKind, judges: Judges): Promise<readonly Baseline[]> {
     const path = `${RUN_DIRECTORY}/${hash("sha1", this.#probes + judges.join())}.json`;
     if (await Bun.file(path).exists()) return Bun.file(path).json();
     process.stdout.write(`measuring the coverage of ${judges.length > 1 ? "the seeds" : judges[0]}\n`);
     await Bun.write(PROBES, this.#probes);
     await Bun.write(`${PROBES}.executions`, "");
-    const { failure, cpuSeconds } = await trial(judges, { PROBES });
+    const { failure, cpuSeconds } = await trial(kind, judges, { PROBES });
     if (failure !== null) throw new Error(`without a mutation: ${failure}`);
     // A trial that was repeated has left more lines.
     const lines = (await Bun.file(`${PROBES}.executions`).text()).trimEnd().split("\n").slice(-judges.length);

@@ -1,5 +1,5 @@
 /**
- * Changes the engine while it is loaded: `bun --preload`. MUTATION is one mutation as JSON, which is applied. PROBES is a
+ * Changes the source while it is loaded: `bun --preload`. MUTATION is one mutation as JSON, which is applied. PROBES is a
  * JSON file of mutations, which are not applied: the process counts how often it executes the code of each.
  */
 import { afterAll } from "bun:test";
@@ -30,7 +30,10 @@ if (PROBES !== undefined) {
     ];
   });
   for (const [file, inFile] of Map.groupBy(insertions, (each) => each.file)) {
-    const lastFirst = inFile.toSorted((a, b) => b.at - a.at);
+    // A statement and an expression can begin at one place. The statement's probe is inserted last, so it comes first.
+    const lastFirst = inFile.toSorted(
+      (a, b) => b.at - a.at || Number(a.text.endsWith(";")) - Number(b.text.endsWith(";")),
+    );
     rewrite(file, (source) =>
       lastFirst.reduce((all, { at, text }) => all.slice(0, at) + text + all.slice(at), source),
     );

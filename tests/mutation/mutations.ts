@@ -1,6 +1,5 @@
-/** Lists the small changes that a machine can make to the engine. oxc-parser parses TypeScript; knip uses it already. */
+/** Lists the small changes that a machine can make to a source file. oxc-parser parses TypeScript; knip uses it already. */
 import { hash } from "node:crypto";
-import { readFileSync } from "node:fs";
 import { parseSync, visitorKeys, type Node, type Span } from "oxc-parser";
 
 export interface Mutation extends Span {
@@ -27,16 +26,6 @@ const OPERATORS: Readonly<Record<string, string>> = {
   "+": "-",
   "-": "+",
 };
-
-/** Returns all mutations of the engine, ordered by id. */
-export function engineMutations(): readonly Mutation[] {
-  const files = [...new Bun.Glob("src/engine/**/*.ts").scanSync()];
-  // `raftkv inspect` only reads: durability does not depend on it.
-  return files
-    .filter((file) => file !== "src/backup/inspection.ts")
-    .flatMap((file) => mutationsOf(file, readFileSync(file, "utf8")))
-    .toSorted((a, b) => (a.id < b.id ? -1 : 1));
-}
 
 export function mutationsOf(file: string, source: string): readonly Mutation[] {
   const lines = source.split("\n");

@@ -2,17 +2,15 @@
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import type { TestKind } from "./areas.ts";
 
 const POLL_MS = 100;
-/** A process that sleeps this long waits for a promise that never settles. One that waits for a core does not sleep. */
-const MAX_SLEEP_MS = 5000;
 /** A longer time between two polls means that this process was suspended. */
 const MAX_POLL_MS = 2000;
 /** 2 GiB in pages of 4 KiB. */
 const MAX_PAGES = 2 ** 19;
-/** CPU time in ticks of 10 ms, after which a single test or seed counts as an endless loop. */
-const MAX_TEST_TICKS = 400;
-const MAX_SEED_TICKS = 1500;
+/** The shortest timeouts of the product and of its tests. A test that fails sooner has not run into one. */
+const MIN_TIMEOUT_MS = 500;
 /** These save CPU time, as in the workers of `raftkv simulate` and in `make test`. */
 const SEED_TUNING = {
   MIMALLOC_ALLOW_THP: "1",
@@ -22,7 +20,23 @@ const SEED_TUNING = {
 const TEST_TUNING = { BUN_JSC_thresholdForOptimizeAfterWarmUp: "10000", BUN_JSC_useFTLJIT: "0" };
 const PRELOAD = ["--no-orphans", "--preload", "./tests/mutation/loader.ts"];
 /** A test that is killed would leave its tmpfs mounted. The same tests run on a disk in memory. */
-const TEST_FLAGS = ["--bail", "--timeout=3600000", "--test-name-pattern=^(?!.*a small tmpfs)"];
+const ALL_TESTS = "^(?!.*a small tmpfs)";
+const TEST_FLAGS = ["--bail", "--timeout=3600000"];
+
+export type JudgeKind = TestKind | "seeds";
+
+interface Limits {
+  /** CPU time in ticks of 10 ms, after which a single test or seed counts as an endless loop. */
+  readonly maxTicks: number;
+  /** A process that sleeps this long waits for a promise that never settles. One that waits for a core does not sleep. */
+  readonly maxSleepMs: number;
+}
+
+const LIMITS: Readonly<Record<JudgeKind, Limits>> = {
+  "quick tests": { maxTicks: 600, maxSleepMs: 5000 },
+  "slow tests": { maxTicks: 3000, maxSleepMs: 60_000 },
+  seeds: { maxTicks: 3000, maxSleepMs: 5000 },
+};
 
 /** Test files, or seeds. */
 export type Judges = readonly (string | number)[];
@@ -31,23 +45,55 @@ export interface Trial {
   /** The first test file or seed that failed, or the limit that was exceeded; null: all passed. */
   readonly failure: string | null;
   readonly cpuSeconds: number;
+  /** What has failed, if a busy machine may be the cause. `tests` is a pattern of names. */
+  readonly doubt?: { readonly judges: Judges; readonly tests: string };
+}
+
+/** As `trial`, but a failure that may be a timeout counts only if its test then passes without `variables`, and fails with them again. */
+export async function confirmedTrial(kind: JudgeKind, judges: Judges, variables: object): Promise<Trial> {
+  const first = await trial(kind, judges, variables);
+  const { doubt } = first;
+  if (doubt === undefined) return first;
+  const control = await trial(kind, doubt.judges, {}, doubt.tests);
+  const second = await trial(kind, doubt.judges, variables, doubt.tests);
+  const cpuSeconds = first.cpuSeconds + control.cpuSeconds + second.cpuSeconds;
+  if (control.failure === null && second.failure !== null) return { failure: first.failure, cpuSeconds };
+  const rest = await confirmedTrial(
+    kind,
+    judges.filter((each) => !doubt.judges.includes(each)),
+    variables,
+  );
+  return { failure: rest.failure, cpuSeconds: cpuSeconds + rest.cpuSeconds };
 }
 
 /**
  * `variables` are for loader.ts. The time limit counts CPU time, so that a busy machine gives the same verdicts. A trial that
  * fails after it was suspended is repeated, because a timeout may have passed meanwhile.
  */
-export async function trial(judges: Judges, variables: object): Promise<Trial> {
+export async function trial(
+  kind: JudgeKind,
+  judges: Judges,
+  variables: object,
+  tests: string = ALL_TESTS,
+): Promise<Trial> {
   if (judges.length === 0) return { failure: null, cpuSeconds: 0 };
-  const areSeeds = typeof judges[0] === "number";
+  const areSeeds = kind === "seeds";
+  const { maxTicks, maxSleepMs } = LIMITS[kind];
   const args = areSeeds
     ? [...PRELOAD, "tests/mutation/seeds.ts", ...judges.map(String)]
-    : ["test", ...PRELOAD, ...TEST_FLAGS, ...judges.map((file) => `./${file}`)];
+    : [
+        "test",
+        ...PRELOAD,
+        ...TEST_FLAGS,
+        `--test-name-pattern=${tests}`,
+        ...judges.map((file) => `./${file}`),
+      ];
   const directory = mkdtempSync(join(tmpdir(), "raftkv-mutant-"));
   const env = {
     TMPDIR: directory,
     PATH: Bun.env["PATH"],
     ...(areSeeds ? SEED_TUNING : TEST_TUNING),
+    ...(kind === "slow tests" && { RAFTKV_LONG_TESTS: "1" }),
     ...variables,
   };
   const child = Bun.spawn([process.execPath, ...args], { env, stdout: "ignore", stderr: "pipe" });
@@ -62,9 +108,9 @@ export async function trial(judges: Judges, variables: object): Promise<Trial> {
     wasSuspended ||= fields[2] === "T" || isLate();
     polledMs = Date.now();
     sleptMs = fields[2] === "S" ? sleptMs + POLL_MS : 0;
-    if (sleptMs > MAX_SLEEP_MS) limit = "hangs";
+    if (sleptMs > maxSleepMs) limit = "hangs";
     ticks = Number(fields[13]) + Number(fields[14]);
-    if (ticks - ticksAtOutput > (areSeeds ? MAX_SEED_TICKS : MAX_TEST_TICKS)) limit = "time limit";
+    if (ticks - ticksAtOutput > maxTicks) limit = "time limit";
     if (Number(fields[23]) > MAX_PAGES) limit = "memory limit";
     if (limit !== null) child.kill("SIGKILL");
   }, POLL_MS);
@@ -77,11 +123,15 @@ export async function trial(judges: Judges, variables: object): Promise<Trial> {
   clearInterval(watching);
   rmSync(directory, { recursive: true, force: true });
   if (child.signalCode === "SIGINT" || child.signalCode === "SIGTERM") throw new Error("interrupted");
-  if (exitCode !== 0 && (wasSuspended || isLate())) return trial(judges, variables);
-  if (/this test timed out/.test(output)) limit = "test timeout";
-  const judge = output.match(/^tests\/\S+\.test\.ts(?=:$)|(?<=^\(fail\) )seed \d+: .*/gm)?.at(-1);
-  return {
-    failure: exitCode === 0 ? null : (limit ?? judge ?? "crashes"),
-    cpuSeconds: Number(child.resourceUsage()?.cpuTime.total) / 1e6,
-  };
+  if (exitCode !== 0 && (wasSuspended || isLate())) return trial(kind, judges, variables, tests);
+  const cpuSeconds = Number(child.resourceUsage()?.cpuTime.total) / 1e6;
+  if (exitCode === 0) return { failure: null, cpuSeconds };
+  const judge = output.match(/^\S+\.test\.ts(?=:$)|(?<=^\(fail\) )seed \d+: .*/gm)?.at(-1);
+  const failed = { failure: limit ?? judge ?? "crashes", cpuSeconds };
+  const [, name, ms] = /^\(fail\) (?:.* > )?(.*) \[([\d.]+)ms\]$/m.exec(output) ?? [];
+  // A slow test waits for other processes, so any of its failures may come from a busy machine.
+  if (kind !== "slow tests" && Number(ms ?? 0) < MIN_TIMEOUT_MS) return failed;
+  const file = judges.find((each) => each === judge);
+  const isNamed = file !== undefined && name !== undefined && name !== "(unnamed)";
+  return { ...failed, doubt: isNamed ? { judges: [file], tests: RegExp.escape(name) } : { judges, tests } };
 }

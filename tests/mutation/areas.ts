@@ -1,0 +1,94 @@
+/** The parts of the source that can be mutated, and the test files that judge each. CI runs all of these files. */
+
+/** All are patterns of paths. A scan finds nothing if its pattern has a slash within braces. */
+interface Area {
+  readonly sources: readonly string[];
+  /** Of test files, from tests/ on and without ".test.ts". FOLDER stands for the source's folder in src/engine. */
+  readonly tests: readonly string[];
+}
+
+/** A file belongs to the first area that has it. */
+const AREAS: Readonly<Record<string, Area>> = {
+  start: {
+    sources: ["src/server/start/*.ts"],
+    tests: ["server/start/*", "cli/etcd/check"],
+  },
+  rebuild: {
+    sources: ["src/engine/storage/rebuild/*.ts", "src/engine/storage/log/end-mark.ts"],
+    tests: [
+      "engine/storage/{rebuild,recovery}/*",
+      "engine/storage/log/end-mark",
+      "engine/storage/file-scrubber",
+      "server/start/rebuilding",
+    ],
+  },
+  lineage: {
+    sources: [
+      "src/engine/kv/state/lineage.ts",
+      "src/engine/node/checks/{history-guard,log-history}.ts",
+      "src/backup/agent/continuation.ts",
+      "src/standby/continuation.ts",
+    ],
+    tests: [
+      "engine/kv/state/lineage",
+      "engine/node/checks/*history*",
+      "backup/agent/*",
+      "standby/{continuation,stories}",
+    ],
+  },
+  archive: {
+    sources: ["src/backup/{archive,upkeep,agent}/*.ts"],
+    tests: [
+      "backup/{archive,upkeep,agent}/*",
+      "cli/commands/backup/archive-commands",
+      "cli/commands/keys/undo-source",
+      "server/start/restoring",
+    ],
+  },
+  sessions: {
+    sources: [
+      "src/sdk/{client,connection,endpoint,failure,lease,locks,write-ids}.ts",
+      "src/engine/kv/retries/*.ts",
+    ],
+    tests: [
+      "sdk/sessions/*",
+      "sdk/{client,faults,users}",
+      "engine/kv/retries/*",
+      "engine/kv/state/kv-state-loader",
+    ],
+  },
+  raft: { sources: ["src/engine/raft/*.ts"], tests: ["engine/raft/*", "scenarios/*"] },
+  engine: { sources: ["src/engine/**/*.ts"], tests: ["engine/FOLDER/**/*"] },
+};
+
+export const AREA_NAMES: readonly string[] = Object.keys(AREAS);
+
+/** Tests that are exhaustive, run many seeds, or start processes. */
+const SLOW =
+  /\/(schedule|partition|bounded-disk|crash|seeded|stories)\.test\.ts$|^tests\/(cli\/|sdk\/[^/]+$)/;
+
+export type TestKind = "quick tests" | "slow tests";
+
+/** Returns the source files of an area. Throws if there is no such area. */
+export function sourcesOf(name: string): readonly string[] {
+  const area = AREAS[name];
+  if (area === undefined) throw new Error(`there is no area "${name}": choose from ${AREA_NAMES.join(", ")}`);
+  return area.sources.flatMap(filesOf).filter((source) => areaOf(source) === name);
+}
+
+export function areaOf(source: string): string | undefined {
+  return AREA_NAMES.find((name) => AREAS[name]?.sources.some((each) => new Bun.Glob(each).match(source)));
+}
+
+/** Returns the test files that judge a source file. Throws if it has none at all: every mutant would seem to survive. */
+export function testFilesOf(source: string, kind: TestKind): readonly string[] {
+  const [, , folder = ""] = source.split("/");
+  const patterns = AREAS[areaOf(source) ?? ""]?.tests ?? [];
+  const files = patterns.flatMap((each) => filesOf(`tests/${each.replace("FOLDER", folder)}.test.ts`));
+  if (files.length === 0) throw new Error(`no test judges ${source}`);
+  return files.filter((file) => SLOW.test(file) === (kind === "slow tests"));
+}
+
+function filesOf(pattern: string): readonly string[] {
+  return [...new Bun.Glob(pattern).scanSync()].toSorted();
+}
