@@ -1,0 +1,76 @@
+import { expect, test } from "bun:test";
+import { currentState, findContinuation, noteSurvival } from "../../../src/backup/agent/continuation.ts";
+import { readHistoryCatalogue } from "../../../src/backup/archive/archive-objects.ts";
+import { formatObjectName, type ObjectName } from "../../../src/backup/archive/layout.ts";
+import { waypointAt, waypointsSinceLoad } from "../../../src/engine/kv/state/lineage.ts";
+import { VirtualTime } from "../../virtual-time.ts";
+import { atWaypoint, baseName, hashName, historiesOf, logName, originName, quietName, secondMs } from "../archive/sample-names.ts";
+import { MountedStore } from "./scripted-backup.ts";
+import { ScriptedMember } from "./scripted-member.ts";
+
+/** The member has six entries, and waypoints at 1, 4 and 5. */
+function setUp() {
+  const time = new VirtualTime();
+  const member = new ScriptedMember(time.clock);
+  member.elect();
+  member.write("5", "6");
+  const find = (names: readonly ObjectName[], ...refuted: readonly string[]) =>
+    time.outcomeOf(findContinuation(historiesOf(...names), member.readLog(), { all: [member], refresh: async () => {} }, new Set(refuted)), 100);
+  return { time, member, find };
+}
+
+const { waypoints } = setUp().member.readLog();
+const ownBase = (index: number, branch = 1) => baseName(index, { ...atWaypoint(waypointAt(waypoints, index)), branch });
+
+test.each<[string, ObjectName[], number]>([
+  ["nothing", [], 1],
+  ["its own past", [ownBase(3), hashName(3)], 1],
+  ["two folders of its own past", [ownBase(3), ownBase(5, 2)], 2],
+  ["its own past, and a later history", [ownBase(3), ownBase(9, 2)], 1],
+  ["a hash beyond its log", [ownBase(3), hashName(7)], 2],
+  ["a note beyond its log", [ownBase(3), quietName(7)], 2],
+  ["only a hash", [hashName(3)], 2],
+  ["two other histories", [ownBase(8), ownBase(9, 2)], 3],
+  ["a folder that has only its origin", [ownBase(9), originName(1, 9, { clusterId: "a", branch: 2 })], 2],
+  ["a log of release 0.3 with its times", [logName(1, 3)], 1],
+  ["a log of release 0.3 of one entry", [logName(1, 1)], 1],
+  ["a log of release 0.3 that ends with an election", [logName(1, 4, { timeMs: secondMs(3) })], 1],
+  ["a log of release 0.3 with another time", [logName(1, 6, { timeMs: secondMs(5) })], 2],
+  ["a log of release 0.3 with another revision", [logName(1, 3, { timeMs: secondMs(6) })], 2],
+])("K5: the history of a cluster whose archive has %s", async (_, names, branch) => {
+  expect(await setUp().find(names)).toMatchObject({ history: { branch } });
+});
+
+test("K5: without its last entry, an archive of release 0.3 is continued only by the same state", async () => {
+  const { member, find } = setUp();
+  member.firstIndex = 7;
+  expect(await find([logName(1, 6)])).toMatchObject({ history: { branch: 1 } });
+  expect(await find([logName(1, 5)])).toMatchObject({ history: { branch: 2 } });
+  member.reply = { isCurrent: false };
+  expect(await find([logName(1, 5)])).toBe("no member answers");
+});
+
+test("K5: a new history records what it shares with each other one", async () => {
+  const { member, find } = setUp();
+  const names = [ownBase(2), { ...ownBase(3), index: 9 }, baseName(20, { clusterId: "c" })];
+  const origins = [{ branch: 2, parent: "a", index: 3, parentIndex: 9 }, { branch: 2, parent: "c", index: 0, parentIndex: 20 }];
+  expect(await find(names)).toMatchObject({ origins, followsLoad: false });
+  expect(await find([ownBase(5)], "a")).toMatchObject({ origins: [{ index: 4, parentIndex: 5 }] });
+  member.reply = { waypoints: waypointsSinceLoad(waypoints, 5) };
+  expect(await find([ownBase(3)])).toMatchObject({ origins: [{ index: 0 }], followsLoad: true });
+  expect(await find([ownBase(9)])).toMatchObject({ followsLoad: false });
+});
+
+test.each([{ isCurrent: false }, { clusterId: "b" }])("a member with %j does not speak for the cluster", async (reply) => {
+  const { time, member } = setUp();
+  member.reply = reply;
+  expect(await time.outcomeOf(currentState(member, "a"), 10)).toBe("the cluster has no leader");
+});
+
+test("K3: a cluster that runs beside a later one notes that once", async () => {
+  const store = new MountedStore();
+  for (const name of [baseName(3), originName(2, 3), originName(0, 0, { clusterId: "c" })]) await store.put(formatObjectName(name), Buffer.alloc(0));
+  for (const [at, isRunning] of [false, true, true].entries())
+    await noteSurvival({ store, wallMs: () => at }, await readHistoryCatalogue(store, "a"), async () => isRunning);
+  expect((await readHistoryCatalogue(store, "a")).notes).toMatchObject([{ parent: "b", parentIndex: 0, timeMs: 1 }]);
+});

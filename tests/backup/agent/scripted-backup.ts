@@ -1,0 +1,105 @@
+import type { AgentParts } from "../../../src/backup/agent/agent-parts.ts";
+import { Agent } from "../../../src/backup/agent/agent.ts";
+import { parseObjectName } from "../../../src/backup/archive/layout.ts";
+import { ReplacedArchive } from "../../../src/backup/objects/object-store.ts";
+import { pause } from "../../../src/engine/node/clock.ts";
+import { FaultyStore, type Objects } from "../../../src/sim/backup/faulty-store.ts";
+import { VirtualTime } from "../../virtual-time.ts";
+import { secondMs } from "../archive/sample-names.ts";
+import { ScriptedMember } from "./scripted-member.ts";
+
+/** An archive whose volume can be exchanged. */
+export class MountedStore extends FaultyStore {
+  #isAccepted = true;
+
+  /** Returns the former volume. */
+  mount(objects: Objects = new Map()): Objects {
+    const former = this.objects;
+    this.objects = objects;
+    this.#isAccepted = false;
+    return former;
+  }
+
+  acceptVolume(): void {
+    this.#isAccepted = true;
+  }
+
+  override list(prefix: string): ReturnType<FaultyStore["list"]> {
+    return this.#isAccepted || prefix === "" ? super.list(prefix) : Promise.reject(new ReplacedArchive(this));
+  }
+
+  override put(...args: Parameters<FaultyStore["put"]>): Promise<void> {
+    return this.#isAccepted ? super.put(...args) : Promise.reject(new ReplacedArchive(this));
+  }
+
+  /** Returns the objects of a folder, such as "base 3, hash 3, log 4-5". */
+  summary(prefix: string = "a/"): string {
+    const names = [...this.objects.keys()].filter((name) => name.startsWith(prefix)).toSorted();
+    return names
+      .flatMap((name) => parseObjectName(name) ?? [])
+      .map((each) => `${each.kind} ${each.kind === "log" ? `${each.firstIndex}-` : ""}${each.index}`)
+      .join(", ");
+  }
+
+  lose(pattern: RegExp): void {
+    for (const name of this.objects.keys()) if (pattern.test(name)) this.objects.delete(name);
+  }
+}
+
+/** Real agents between a scripted member and an archive in memory. A test decides what their proofs find. */
+export class ScriptedBackup extends VirtualTime {
+  readonly store = new MountedStore();
+  readonly member = new ScriptedMember(this.clock);
+  readonly members = [this.member];
+  /** The base of each proof. */
+  readonly proofs: string[] = [];
+  verdict: (base: string) => Promise<string | null> = async () => null;
+  refreshes = 0;
+
+  get report(): object | undefined {
+    return this.member.reports.at(-1);
+  }
+
+  /** Starts an agent that lists the archive every two seconds. */
+  start(parts: Partial<AgentParts> = {}): { readonly agent: Agent; readonly running: Promise<void> } {
+    const { store, clock, log } = this;
+    const agent = new Agent({
+      store,
+      clock,
+      log,
+      sources: { all: this.members, refresh: async () => void (this.refreshes += 1) },
+      name: "archive",
+      agentId: "agent",
+      wallMs: () => secondMs(1) + clock.nowMs(),
+      intervalMs: 400,
+      listEveryMs: 2000,
+      keepMs: 1e9,
+      proveEveryMs: 1e9,
+      prove: async (base) => {
+        this.proofs.push(base);
+        await pause(clock, 10);
+        return this.verdict(base);
+      },
+      ...parts,
+    });
+    const running = agent.run();
+    // A failed stop also rejects this.
+    running.catch(() => {});
+    return { agent, running };
+  }
+
+  /** Commits puts, and lets an interval pass. */
+  async write(...values: readonly string[]): Promise<void> {
+    this.member.write(...values);
+    await this.pass(600);
+  }
+}
+
+/** Resolves when an agent has stored and proven a base at entry 3, and has uploaded the entries 4 and 5. */
+export async function runningBackup(parts: Partial<AgentParts> = {}) {
+  const backup = new ScriptedBackup();
+  const started = backup.start(parts);
+  await backup.pass(300);
+  await backup.write("4", "5");
+  return { backup, store: backup.store, member: backup.member, ...started };
+}

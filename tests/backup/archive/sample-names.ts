@@ -1,0 +1,49 @@
+/** Names of objects without content, for the code that decides by a listing. Entry N has the revision N and the second N. */
+import { catalogueOf, type HistoryCatalogue } from "../../../src/backup/archive/catalogue.ts";
+import type { ArchivePoint } from "../../../src/backup/archive/choice.ts";
+import { formatObjectName, type BaseName, type HashName, type LogName, type ObjectName, type OriginName, type QuietName, type Trace } from "../../../src/backup/archive/layout.ts";
+import { defined } from "../../../src/base/assert.ts";
+
+/** Returns the time of a second of the samples. 0 stays "unknown". */
+export function secondMs(second: number): number {
+  return second && Date.UTC(2026, 2, 1, 14, 0, second);
+}
+
+export function atSecond(second: number): ArchivePoint {
+  return { kind: "time", timeMs: secondMs(second) };
+}
+
+export function atWaypoint(waypoint: number, keys: number = 1): { readonly trace: Trace } {
+  return { trace: { keys, checksum: 1, waypoint } };
+}
+
+export function baseName(index: number, rest: Partial<BaseName> = {}): BaseName {
+  return { kind: "base", clusterId: "a", index, revision: index, timeMs: secondMs(index), checksum: "0", ...rest };
+}
+
+export function logName(firstIndex: number, index: number, rest: Partial<LogName> = {}): LogName {
+  const times = { firstTimeMs: secondMs(firstIndex), timeMs: secondMs(index) };
+  return { kind: "log", clusterId: "a", firstIndex, index, revision: index, ...times, ...rest };
+}
+
+export function hashName(index: number): HashName {
+  return { kind: "hash", clusterId: "a", index };
+}
+
+export function quietName(index: number, second: number = index): QuietName {
+  return { kind: "quiet", clusterId: "a", index, timeMs: secondMs(second) };
+}
+
+/** Cluster "b" has parted from "a", and was first seen at the second 30. */
+export function originName(index: number, parentIndex: number, rest: Partial<OriginName> = {}): OriginName {
+  return { kind: "origin", clusterId: "b", index, parent: "a", parentIndex, timeMs: secondMs(30), ...rest };
+}
+
+/** All objects have 10 bytes, and were stored at the second 90. */
+export function historiesOf(...names: readonly ObjectName[]): readonly HistoryCatalogue[] {
+  return catalogueOf(names.map((each) => ({ name: formatObjectName(each), size: 10, modifiedMs: secondMs(90) })));
+}
+
+export function historyOf(...names: readonly ObjectName[]): HistoryCatalogue {
+  return defined(historiesOf(...names)[0], "there is a name");
+}
