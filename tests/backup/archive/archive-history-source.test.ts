@@ -6,7 +6,8 @@ import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
 import type { Change, ChangesQuery } from "../../../src/engine/kv/history/history-types.ts";
 import { singleKey } from "../../../src/engine/kv/key-range.ts";
 import { ALL_KEYS } from "../../../src/engine/kv/store/revision-store.ts";
-import { alter, memoryArchive, NO_IDS, put, SampleCluster, START_MS, tenPuts } from "./sample-archive.ts";
+import { alter, memoryArchive, NO_IDS, put, SampleCluster, START_MS, tenPuts, puts } from "./sample-archive.ts";
+import { countedReading } from "./counted-reading.ts";
 
 async function open(store: ObjectStore, remarks: string[] = []): Promise<ArchiveHistorySource> {
   return new ArchiveHistorySource(
@@ -116,4 +117,65 @@ test("K2: a history reports a gap, and a read within it is refused", async () =>
   );
   alter(raw, nameOf(5));
   await expect(changesOf(past, { range: ALL_KEYS })).rejects.toThrow(`${nameOf(5)} is altered`);
+});
+
+test("a question restores a state only if the last one cannot answer it, and holds one at a time", async () => {
+  const { store } = memoryArchive();
+  await tenPuts(store);
+  for (const { name } of await store.list("one/hash/")) await store.delete(name);
+  using reading = countedReading(store);
+  await using past = new ArchiveHistorySource(reading, await readHistoryCatalogue(store, "one"), () => {});
+  for (const [revision, restored] of [[1, 1], [1, 1], [3, 1], [6, 1], [6, 1], [4, 1], [10, 2], [11, 2], [4, 3]] as const) {
+    await past.moment({ revision });
+    expect([revision, reading.states]).toEqual([revision, { restored, open: 1 }]);
+  }
+});
+
+test("keys come in pages, and their state outlasts another question between two pages", async () => {
+  const { store } = memoryArchive();
+  const cluster = new SampleCluster(store);
+  await cluster.write(put("a", "first")).base();
+  await cluster.write(put("b", "x".repeat(2 ** 20 - 7)), put("c", "1"), put("d", "2")).base();
+  using reading = countedReading(store);
+  await using past = new ArchiveHistorySource(reading, await readHistoryCatalogue(store, "one"), () => {});
+  const pages: string[] = [];
+  for await (const page of past.keys({ range: ALL_KEYS, revision: null })) {
+    pages.push(page.map(({ key }) => key).join(""));
+    expect([await valuesAt(past, 2), reading.states.open]).toEqual(["first", 2]);
+  }
+  expect(pages).toEqual(["ab", "cd"]);
+  const limited = await Array.fromAsync(past.keys({ range: ALL_KEYS, revision: null, limit: 2, keysOnly: true }));
+  expect(limited).toMatchObject([[{ key: "a", value: "" }, { key: "b", value: "" }]]);
+});
+
+test("a moment after the archive names its end", async () => {
+  const { store } = memoryArchive();
+  await tenPuts(store);
+  const remarks: string[] = [];
+  await using past = await open(store, remarks);
+  const end = { outcome: "future", revision: 11, timeMs: START_MS + 10_000 } as const;
+  expect([await past.moment({ revision: 12 }), await past.moment({ timeMs: 1e15 }), remarks]).toEqual([end, end, []]);
+  expect([await past.moment({ timeMs: end.timeMs + 1 }), remarks]).toEqual([end, [expect.stringContaining("the archive ends at")]]);
+});
+
+test("K2: a damaged base and a lost end are each told once", async () => {
+  const { raw, store } = memoryArchive();
+  const { cluster, bases } = await tenPuts(store);
+  await cluster.write(...puts(11, 12)).log(12);
+  const remarks: string[] = [];
+  await using past = await open(store, remarks);
+  expect(await changesOf(past, { range: ALL_KEYS, firstRevision: 10 })).toMatchObject([{ revision: 10 }, { revision: 11 }]);
+  await valuesAt(past, 2);
+  alter(raw, bases[1]);
+  expect(await valuesAt(past, 10)).toEndWith("v9");
+  expect(await past.moment({ revision: 99 })).toEqual({ outcome: "future", revision: 13, timeMs: 0 });
+  expect(remarks).toEqual(["the end of the archive cannot be read", "revisions 12 to 13", "Other objects are used"].map((text) => expect.stringContaining(text)));
+});
+
+test("K6: a state that is advanced is confirmed like one that is restored", async () => {
+  const { store } = memoryArchive();
+  await (await tenPuts(store)).cluster.hash("wrong");
+  await using past = await open(store);
+  expect(await valuesAt(past, 2)).toBe("v1");
+  await expect(valuesAt(past, 3)).rejects.toThrow("its hash differs");
 });

@@ -2,7 +2,7 @@
 import { Readable } from "node:stream";
 import { crc32 } from "node:zlib";
 import { writeBase, writeHash, writeLog } from "../../../src/backup/archive/archive-objects.ts";
-import { formatObjectName } from "../../../src/backup/archive/layout.ts";
+import { formatObjectName, traced } from "../../../src/backup/archive/layout.ts";
 import { namedTimes } from "../../../src/backup/archive/times.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
@@ -19,6 +19,7 @@ import {
 } from "../../../src/engine/storage/snapshot/snapshot-file.ts";
 import { stateDigest } from "../../../src/sim/checks/state-digest.ts";
 import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
+import { waypointAt } from "../../../src/engine/kv/state/lineage.ts";
 
 export const START_MS = Date.UTC(2026, 2, 1, 14);
 export const NO_IDS = { request: null, routed: null } as const;
@@ -43,6 +44,9 @@ export class SampleCluster {
   readonly machine = new KvStateMachine();
   /** After each entry. */
   readonly states: SampleState[] = [];
+  /** Whether its states and names have a lineage, as from release 0.4 on. */
+  isTraced = false;
+  readonly #traces: ReturnType<typeof traced>[] = [];
   readonly #entries: Entry[] = [];
   readonly #store: ObjectStore;
   readonly #clusterId: string;
@@ -66,8 +70,11 @@ export class SampleCluster {
     for (const each of commands) {
       const [index, timeMs] = [machine.appliedIndex + 1, (this.#timeMs += 1000)];
       const command = encodeCommand({ ...each, timeMs, author: "10.0.0.7:4711 alice" });
-      this.#entries.push({ index, term: 1, payload: { kind: "command", command } });
+const entry: Entry = { index, term: 1, payload: { kind: "command", command } };
+this.#entries.push(entry);
       machine.apply(index, decodeForApplying(command));
+if (this.isTraced) machine.record(entry);
+this.#traces.push(traced(machine.size, machine.lineage.checksum, waypointAt(machine.lineage.waypoints, index)));
       while (machine.store.reclaimer.tidy(true) !== null);
       this.states.push({ index, revision: machine.revision, timeMs, digest: stateDigest(machine) });
     }
@@ -89,7 +96,7 @@ export class SampleCluster {
       this.machine.clusterInfo.version < 4
         ? { firstTimeMs: times[first - 1] ?? 0, timeMs: Math.max(...times) }
         : namedTimes(times.slice(first - 1));
-    const batch = { clusterId: this.#clusterId, entries, revision, firstTimeMs, timeMs };
+    const batch = { clusterId: this.#clusterId, entries, revision, firstTimeMs, timeMs, ...this.#traces[last - 1] };
     return formatObjectName(await writeLog(this.#store, batch));
   }
 
@@ -114,7 +121,7 @@ export class SampleCluster {
       }
     }
     frozen.release();
-    const base = { clusterId, index, revision, timeMs, checksum: crc32(Buffer.concat(chunks)).toString(16) };
+    const base = { clusterId, index, revision, timeMs, checksum: crc32(Buffer.concat(chunks)).toString(16), ...this.#traces.at(-1) };
     await writeBase(this.#store, base, Readable.from(chunks));
     return formatObjectName({ ...base, kind: "base" });
   }
@@ -128,8 +135,13 @@ export class SampleCluster {
   }
 }
 
-function puts(...numbers: readonly number[]): readonly Command[] {
+export function puts(...numbers: readonly number[]): readonly Command[] {
   return numbers.map((n) => put(`k${n}`, `v${n}`));
+}
+
+/** Returns a cluster with a lineage. Those with the same first command have the same waypoint. */
+export function tracedCluster(store: ObjectStore): SampleCluster {
+  return Object.assign(new SampleCluster(store), { isTraced: true });
 }
 
 /** Entry N puts "kN", and makes revision N + 1. Bases are at the entries 1 and 7, and log objects have 2-4, 5-7 and 8-10. */

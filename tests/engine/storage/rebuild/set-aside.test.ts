@@ -1,4 +1,4 @@
-import { expect, test } from "bun:test";
+import { expect, test, spyOn } from "bun:test";
 import { crc32 } from "node:zlib";
 import { hardStateOfIncarnation } from "../../../../src/engine/raft/hard-state.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
@@ -7,11 +7,11 @@ import {
   ReplacedDirectoryError,
 } from "../../../../src/engine/storage/fs/pinned-file-system.ts";
 import { damagedValuesOf } from "../../../../src/engine/storage/rebuild/checkpoint-proof.ts";
-import { findDamage } from "../../../../src/engine/storage/rebuild/damage.ts";
-import { localSource } from "../../../../src/engine/storage/rebuild/file-source.ts";
+import { findDamage, isMarkedRetired, markRetired } from "../../../../src/engine/storage/rebuild/damage.ts";
+import { localSource, readFrom } from "../../../../src/engine/storage/rebuild/file-source.ts";
 import { emptyFiles } from "../../../../src/engine/storage/rebuild/rebuild.ts";
 import { SpareCopies } from "../../../../src/engine/storage/rebuild/spare-copies.ts";
-import { valueFileName } from "../../../../src/engine/storage/server-files.ts";
+import { valueFileName, STATE_COPY } from "../../../../src/engine/storage/server-files.ts";
 import { eraseServer } from "../../../../src/engine/storage/server-storage.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { putMany } from "../../kv/command-arbitrary.ts";
@@ -20,6 +20,9 @@ import { expectRefused, flip, read, STATE } from "../recovery/damaged-server.ts"
 import { contents, IDENTITY, readServer, refusal } from "../sample-log.ts";
 import { FILES, Member, RAISE, STATE_DIR } from "../sample-member.ts";
 import { forceServerStorage } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
+import { keyRecordsOf } from "../../../../src/engine/storage/rebuild/key-records.ts";
+import { beginSetAside, discardSetAside, hasOnlyCollected, isSettingAside, listSetAside, setCollectedAside } from "../../../../src/engine/storage/rebuild/set-aside.ts";
+import { decodeStateFile } from "../../../../src/engine/storage/state-file.ts";
 
 const KEYS = [..."abcdefghijkl"];
 const VALUES = KEYS.map((key) => key.repeat(60));
@@ -166,4 +169,81 @@ test("P15, B5: a damaged value does not stop a forced start, which keeps the log
   expect(forced.keys).toBe(KEYS.length);
   expect(await damagedValuesOf(localSource(fs, FILES))).toMatchObject([{ key: "b" }]);
   expect(await copiesIn(new SpareCopies(fs, FILES, false), ["l"])).toEqual(["l".repeat(60)]);
+});
+
+test("P18: a rejoin durably moves the files, and removes the mark of retired ones and the copy of their state", async () => {
+  const disk = await filledDisk();
+  await markRetired(disk.mount(), FILES);
+  await rejoin(disk.mount());
+  const fs = disk.durableCopy().mount();
+  const left = [FIRST_VALUES, `${FILES.directory}/${STATE_COPY}`, `${FILES.directory}/set-aside-1/next-state`];
+  expect([isMarkedRetired(fs, FILES), left.filter((path) => fs.exists(path))]).toEqual([false, []]);
+  const { machine } = await Member.start(fs, undefined, `${FILES.directory}/set-aside-1`);
+  expect(KEYS.map((key) => machine.get(key))).toEqual(VALUES);
+});
+
+test("P15: a start finishes setting files aside only for the state that was announced", async () => {
+  const disk = await filledDisk();
+  const state = decodeStateFile(STATE, await read(disk.mount(), STATE));
+  const next = { ...state, log: [] };
+  await beginSetAside(disk.mount(), FILES, next);
+  const fs = disk.durableCopy().mount();
+  expect([await isSettingAside(fs, FILES, state), await isSettingAside(fs, FILES, next)]).toEqual([false, true]);
+});
+
+test("P15: each occasion gets a directory of its own, and a discarded one is gone", async () => {
+  const fs = (await filledDisk()).mount();
+  for (let count = 0; count < 9; count++) await rejoin(fs);
+  await setCollectedAside(fs, FILES, []);
+  const all = await listSetAside(fs, FILES);
+  expect([all.length, all.findIndex((each) => hasOnlyCollected(fs, each))]).toEqual([10, 9]);
+  expect(all[9]?.stateDir).toEndWith("set-aside-10");
+  for (const aside of all) await discardSetAside(fs, aside, "verifiedCopy");
+  expect(await listSetAside(fs, FILES)).toEqual([]);
+});
+
+test("a source gives only the files of a member, and a read ends where the source fails", async () => {
+  const source = localSource((await filledDisk()).mount(), FILES);
+  await expect(source("../secret", 0)).rejects.toThrow("is no file of a member");
+  expect(await readFrom(source, "../secret")).toBeEmpty();
+  expect(await readFrom(source, STATE_COPY)).not.toBeEmpty();
+});
+
+test("records of keys may be cut anywhere between chunks", async () => {
+  const bytes = await read((await filledDisk()).mount(), FIRST_VALUES.replace(".values", ".keys"));
+  async function* chunks(size: number): AsyncGenerator<Uint8Array> {
+    for (let at = 0; at < bytes.length; at += size) yield bytes.subarray(at, at + size);
+  }
+  const recordsIn = async (size: number) => (await Array.fromAsync(keyRecordsOf(chunks(size)))).flat();
+  expect((await recordsIn(1)).slice(0, 2)).toMatchObject([{ key: "a", offset: 0 }, { key: "b", offset: 60 }]);
+  expect(await recordsIn(1)).toEqual(await recordsIn(bytes.length));
+});
+
+test("G12: a value that is larger than a chunk is found in the log, proven and read", async () => {
+  const member = await Member.create(new MemoryDisk().mount(), { segmentBytes: 1e6, chunkBytes: 1e5, stepKeys: 3 });
+  const source = localSource(member.fs, FILES);
+  const value = "x\n".repeat(150_000);
+  await member.write(RAISE);
+  await member.write(putMany([["k", value]]));
+  expect(await damagedValuesOf(source)).toEqual([]);
+  const spares = new SpareCopies(member.fs, FILES, false);
+  const name = { key: "k", modRevision: 2, valueLength: value.length, valueChecksum: crc32(value) };
+  spares.lookUp(name);
+  await new Promise(setImmediate);
+  expect(spares.lookUp(name)).toHaveLength(value.length);
+  await member.checkpoint();
+  const proven = new Set<string>();
+  expect(await damagedValuesOf(source, proven)).toEqual([]);
+  expect((await readFrom(source, valueFileName(1, "values"))).length).toBe(value.length);
+  await member.fs.writeFile(FIRST_VALUES, Buffer.from("cut"));
+  expect([await damagedValuesOf(source, proven), await damagedValuesOf(source)]).toMatchObject([[], [{ key: "k" }]]);
+});
+
+test("G12: values that are asked for together take one search, and a damaged one is no copy", async () => {
+  const fs = (await filledDisk()).mount();
+  await fs.writeFile(FIRST_VALUES, flip(1)(await read(fs, FIRST_VALUES)));
+  const list = spyOn(fs, "listDirectory");
+  expect(await copiesIn(new SpareCopies(fs, FILES, true))).toEqual(["none", ...VALUES.slice(1)]);
+  expect(list).toHaveBeenCalledTimes(2);
+  expect(await copiesIn(new SpareCopies(fs, FILES, false), ["b"])).toEqual(["none"]);
 });

@@ -166,3 +166,23 @@ test("P17: one member cannot vouch for a log that names three voters", async () 
   const before = await contents(fs, STATE_DIR);
   expect([await cutLostEnd(fs, FILES, true), await contents(fs, STATE_DIR)]).toEqual([false, before]);
 });
+
+test("P17: a local repair changes nothing in intact files, or in files with other damage", async () => {
+  const { fs } = await ended("stop", [1]);
+  expect([await restoreStateFile(fs, FILES), await cutLostEnd(fs, FILES)]).toEqual([false, false]);
+  await fs.removeFile(FIRST);
+  await fs.removeFile(STATE);
+  expect([await restoreStateFile(fs, FILES), await cutLostEnd(fs, FILES)]).toEqual([false, false]);
+});
+
+test("P17: a crash at any step of cutting a lost end leaves a member that abstains", async () => {
+  for (let step = 0, isDone = false; !isDone; step++) {
+    const { disk, fs, loseFrom } = await ended("stop");
+    await loseFrom(7, 0xff);
+    await fs.syncFile(FIRST);
+    isDone = await cutLostEnd(disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null)), FILES).catch(() => false);
+    disk.crash();
+    await cutLostEnd(disk.mount(), FILES);
+    expect([step, (await readServer(disk.mount(), STATE_DIR)).hardState.abstainsUntil]).toEqual([step, END]);
+  }
+});

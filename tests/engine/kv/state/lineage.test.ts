@@ -1,0 +1,35 @@
+import { expect, test } from "bun:test";
+import { crc32 } from "node:zlib";
+import { BEFORE_LOAD, checksumAfter, lineageFields, lineageOf, LineageRecorder, MAX_WAYPOINTS, NO_LINEAGE, waypointAt, waypointsSinceLoad, type Lineage } from "../../../../src/engine/kv/state/lineage.ts";
+
+/** Each character is a command, and "-" is an election. */
+function lineageAfter(log: string): Lineage {
+  const recorder = new LineageRecorder();
+  for (const [at, each] of [...log].entries())
+    recorder.add({ index: at + 1, term: 1, payload: each === "-" ? { kind: "noop" } : { kind: "command", command: Buffer.from(each) } });
+  return recorder.present;
+}
+
+test("K5: the first command, each later election and the entry after it are waypoints", () => {
+  expect(lineageAfter("--")).toEqual(NO_LINEAGE);
+  const { waypoints, checksum } = lineageAfter("-ab-cd");
+  expect(waypoints.map(({ index }) => index)).toEqual([2, 4, 5]);
+  expect([1, 2, 3].map((index) => waypointAt(waypoints, index))).toEqual([0, crc32("a"), crc32("a")]);
+  expect(checksum).toBe(crc32("ab4 1 cd"));
+  expect(lineageAfter("a-".repeat(MAX_WAYPOINTS)).waypoints[0]?.index).toBe(MAX_WAYPOINTS + 1);
+});
+
+test("K5: the checksum covers the members of a configuration", () => {
+  const payload = { kind: "configuration", configuration: [{ id: 4 }, { id: 5 }] } as const;
+  expect(checksumAfter(9, { index: 2, term: 3, payload })).toBe(crc32("2 3 4,5", 9));
+});
+
+test("K8: a load hides the waypoints before it", () => {
+  const { waypoints } = lineageAfter("a-b-");
+  expect(waypointsSinceLoad(waypoints, 3)).toEqual([{ index: 1, checksum: BEFORE_LOAD }, ...waypoints.slice(2)]);
+});
+
+test("a checkpoint keeps a lineage, and impossible ones are refused", () => {
+  for (const lineage of ["a-", "a-b"].map(lineageAfter)) expect(lineageOf(lineageFields(lineage))).toEqual(lineage);
+  for (const fields of [[1, 0], [0, 0, 1, 1], [1, 0, 1], [1, 0, 1, 2 ** 32]]) expect(lineageOf(fields)).toBeNull();
+});

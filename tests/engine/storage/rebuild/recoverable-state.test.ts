@@ -1,0 +1,117 @@
+import { expect, test } from "bun:test";
+import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
+import { COMMIT_HINT } from "../../../../src/engine/storage/log/commit-files.ts";
+import { correctStateFile, findDamage, hasDamagedState, isMarkedDamaged, markDamaged, unmarkDamaged } from "../../../../src/engine/storage/rebuild/damage.ts";
+import { countRebuilds, keepDamagedFile, keepWhileRunning } from "../../../../src/engine/storage/rebuild/damaged-files.ts";
+import { hasIntactEnd, readFragment } from "../../../../src/engine/storage/rebuild/log-fragment.ts";
+import { lastIndexBeforeDamage, readRecoverableState } from "../../../../src/engine/storage/rebuild/recoverable-state.ts";
+import { CORRUPT_MARK, logFileName, STATE_COPY } from "../../../../src/engine/storage/server-files.ts";
+import { decodeStateFile, encodeStateFile, type ServerState } from "../../../../src/engine/storage/state-file.ts";
+import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
+import { DIRECTORY, FIRST, LAST, MIDDLE, read, recordStart, server, serverWith, STATE } from "../recovery/damaged-server.ts";
+import { append, configuration, group, IDENTITY, killedServer, MEMBERS, noop, SPREAD, term } from "../sample-log.ts";
+import { FILES } from "../sample-member.ts";
+
+/** Resolves to the server with another state file, and without the copy that would give that away. */
+async function withState(change: Partial<ServerState>): Promise<FileSystem> {
+  const fs = await serverWith(STATE, (bytes) => encodeStateFile({ ...decodeStateFile(STATE, bytes), ...change }));
+  await fs.removeFile(`${DIRECTORY}/${STATE_COPY}`);
+  return fs;
+}
+
+test.each<[string, Partial<ServerState>, boolean]>([
+  ["nothing changed", {}, true],
+  ["a term before that of the log", { hardState: term(1) }, false],
+  ["a log that has gone on in its term", { log: [1, 5].map(logFileName) }, false],
+  ["a log that a later leader has cut", { log: [1, 5].map(logFileName), hardState: term(3) }, true],
+  ["a snapshot that a later one has replaced", { snapshot: "snapshot-2.jsonl" }, false],
+  ["a snapshot that is lost", { snapshot: "snapshot-4.jsonl" }, true],
+])("E1: whether a state file with %s is trusted", async (_, change, isTrusted) => {
+  const recoverable = await readRecoverableState(await withState(change), FILES, 1);
+  expect(recoverable.state !== null).toBe(isTrusted);
+  if (!isTrusted) expect(lastIndexBeforeDamage(recoverable)).toBeNull();
+});
+
+test("P10: the files of another member or cluster are refused, except a log from before a forced start", async () => {
+  await expect(readRecoverableState(await server(), FILES, 2)).rejects.toThrow("belongs to server 1, not to server 2");
+  const identity = { ...IDENTITY, clusterId: "next", formerClusters: [IDENTITY.clusterId] };
+  const readWith = async (change: Partial<ServerState>) => readRecoverableState(await withState({ identity, ...change }), FILES, 1);
+  await expect(readWith({ log: [] })).rejects.toThrow("belongs to another cluster than next");
+  await expect(readWith({ snapshot: null })).rejects.toThrow(FIRST);
+  expect(await readWith({ log: [], snapshot: null })).toMatchObject({ state: { identity }, log: [] });
+});
+
+test("without a state file, the log or the snapshot names the cluster and its members", async () => {
+  const logged = await killedServer([group(term(1), append(configuration(1, 1, SPREAD), noop(2, 1)))]);
+  for (const [fs, members] of [[logged, SPREAD], [await server(), MEMBERS]] as const) {
+    for (const path of [STATE, `${DIRECTORY}/${STATE_COPY}`]) await fs.removeFile(path);
+    expect(await readRecoverableState(fs, FILES, 1)).toMatchObject({ state: null, clusterId: IDENTITY.clusterId, configuration: members, snapshotHasUsers: false });
+  }
+});
+
+test.each([
+  [12, true, false, 12],
+  [10, true, true, 10],
+  [12, false, false, null],
+  [10, false, false, 10],
+  [10, false, true, null],
+  [8, true, false, 10],
+  [8, true, true, null],
+])("P17: a log of 10 entries with a mark at %d (exact: %p, damaged end: %p) has ended at %p", async (index, isExact, hasDamagedEnd, end) => {
+  const recoverable = await readRecoverableState(await server(), FILES, 1);
+  Object.assign(recoverable.log.at(-1) ?? {}, { hasDamagedEnd });
+  expect(lastIndexBeforeDamage({ ...recoverable, synced: { index, term: 2, isExact } })).toBe(end);
+});
+
+test.each<[string, (bytes: Buffer) => Buffer, number[], boolean]>([
+  ["no damage", (bytes) => bytes, [7, 8, 9, 10], true],
+  ["a zeroed header", (bytes) => bytes.fill(0, 0, recordStart(bytes, 1)), [8, 9, 10], true],
+  ["a zeroed header and a later newline", (bytes) => bytes.fill("\n", recordStart(bytes, 2), recordStart(bytes, 2) + 1).fill(0, 0, recordStart(bytes, 1)), [8, 10], true],
+  ["a zeroed record", (bytes) => bytes.fill(0, recordStart(bytes, 2), recordStart(bytes, 3)), [7, 8, 10], true],
+  ["a cut record", (bytes) => bytes.subarray(0, recordStart(bytes, 3) + 1), [7, 8, 9], false],
+  ["a stale record", (bytes) => Buffer.concat([bytes.subarray(0, recordStart(bytes, 3)), bytes.subarray(recordStart(bytes, 2), recordStart(bytes, 3))]), [7, 8, 9], false],
+  ["no content", () => Buffer.alloc(0), [], false],
+])("P14: the terms that are readable in a log file with %s", async (_, change, indexes, isEndIntact) => {
+  const fragment = readFragment(logFileName(8), change(await read(await server(), LAST)));
+  expect([[...fragment.terms.keys()], hasIntactEnd(fragment)]).toEqual([indexes, isEndIntact]);
+});
+
+test.each([
+  [[], false],
+  [["snapshot-3.jsonl"], false],
+  [[STATE_COPY], false],
+  [["snapshot-3.jsonl", STATE_COPY], true],
+  [["snapshot-3.jsonl", COMMIT_HINT], true],
+  [[logFileName(1)], true],
+])("P7: a directory with %j has lost its state file: %p", async (names, isDamaged) => {
+  const fs = new MemoryDisk().mount();
+  await fs.makeDirectory(DIRECTORY);
+  for (const name of names) await fs.writeFile(`${DIRECTORY}/${name}`, Buffer.of(1));
+  expect([await hasDamagedState(fs, FILES), await correctStateFile(fs, FILES)]).toEqual([isDamaged, false]);
+});
+
+test("P4: a missing directory is damage, but foreign files and a corrupt member are not rebuilt", async () => {
+  const fs = await server();
+  expect(await findDamage(fs, FILES, 2)).toBeNull();
+  await fs.removeFile(MIDDLE);
+  expect(await findDamage(fs, FILES, 1)).not.toBeNull();
+  await fs.writeFile(`${DIRECTORY}/${CORRUPT_MARK}`, Buffer.of());
+  expect(await findDamage(fs, FILES, 1)).toBeNull();
+  for (const name of (await fs.listDirectory(DIRECTORY)) ?? []) await fs.removeFile(`${DIRECTORY}/${name}`);
+  await fs.removeDirectory(DIRECTORY);
+  expect(await findDamage(fs, FILES, 1)).toMatchObject({ path: STATE });
+  await fs.removeFile(STATE);
+  expect(await findDamage(fs, FILES, 1)).toBeNull();
+});
+
+test("the mark of damage is removed, and only the copies of rebuilds are counted, durably", async () => {
+  const disk = new MemoryDisk();
+  const fs = await killedServer([], {}, disk);
+  await markDamaged(fs, FILES);
+  await unmarkDamaged(fs, FILES);
+  expect(isMarkedDamaged(fs, FILES)).toBe(false);
+  await keepWhileRunning(fs, DIRECTORY, STATE);
+  expect(await read(fs, `${DIRECTORY}/damaged-running-1-server_1.json`)).toEqual(await read(fs, STATE));
+  await keepDamagedFile(fs, FILES, { name: "x", bytes: Buffer.of(1) });
+  expect(await countRebuilds(disk.durableCopy().mount(), FILES)).toBe(1);
+});
