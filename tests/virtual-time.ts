@@ -11,7 +11,12 @@ export class VirtualTime {
   readonly clock = new SimProcess(this.timeline, 1, () => {});
   /** Each is "level: message", and the fields as JSON. */
   readonly lines: string[] = [];
-  readonly log: Logger = { debug: () => {}, info: this.#logAt("info"), warn: this.#logAt("warn"), error: this.#logAt("error") };
+  readonly log: Logger = {
+    debug: () => {},
+    info: this.#logAt("info"),
+    warn: this.#logAt("warn"),
+    error: this.#logAt("error"),
+  };
 
   /** Begins at a minute: at 0, the sum of two times could not be told from their difference. */
   constructor() {

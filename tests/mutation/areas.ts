@@ -19,7 +19,7 @@ const AREAS: Readonly<Record<string, Area>> = {
       "engine/storage/{rebuild,recovery}/*",
       "engine/storage/log/end-mark",
       "engine/storage/file-scrubber",
-      "server/start/rebuilding",
+      "server/start/{rebuilding,damaged-member}",
     ],
   },
   lineage: {

@@ -7,10 +7,10 @@ longTest.each([
   ["only the first time", "!existsSync(ran)", false],
   ["also without the mutation", "true", false],
   ["only with the mutation", "Bun.env.IS_MUTATED", true],
-])("a test that times out %s is judged by its repetitions", async (_, timesOut, isFound) => {
+])("a test that times out %s is judged by its repetitions", async (_when, timesOut, isFound) => {
   await mkdir("dist", { recursive: true });
   const directory = await mkdtemp("dist/trial-");
-  await using _removal = { [Symbol.asyncDispose]: () => rm(directory, { recursive: true }) };
+  await using _ = { [Symbol.asyncDispose]: () => rm(directory, { recursive: true }) };
   const file = `${directory}/waiting.test.ts`;
   await Bun.write(
     file,

@@ -13,8 +13,18 @@ test("K7: an agent stores a base, its hash and the log, proves them once, and re
   expect(member.reports.at(0)).toMatchObject({ archivedIndex: 3, isUnsure: false });
   await backup.pass(10_000);
   expect(store.summary()).toBe("base 3, hash 3, log 4-5");
-  expect(backup.report).toMatchObject({ archivedIndex: 5, neededIndex: 6, isUnsure: false, fault: "", proofAgeMs: expect.closeTo(10_750, -3) });
-  expect(backup.lines.map((line) => line.split(" {")[0])).toEqual(["info: archiving", "info: base stored", "info: the archive is proven"]);
+  expect(backup.report).toMatchObject({
+    archivedIndex: 5,
+    neededIndex: 6,
+    isUnsure: false,
+    fault: "",
+    proofAgeMs: expect.closeTo(10_750, -3),
+  });
+  expect(backup.lines.map((line) => line.split(" {")[0])).toEqual([
+    "info: archiving",
+    "info: base stored",
+    "info: the archive is proven",
+  ]);
   expect(store.calls.filter((call) => call === "list a/").length).toBeWithin(6, 9);
   expect(backup.refreshes).toBe(3);
 });
@@ -45,13 +55,19 @@ test("K7: an archive that cannot be listed counts for nothing, until it can agai
   const { backup, store } = await runningBackup();
   store.isDown = true;
   await backup.pass(2000);
-  expect(backup.report).toMatchObject({ archivedIndex: 0, fault: expect.stringContaining("cannot be checked") });
+  expect(backup.report).toMatchObject({
+    archivedIndex: 0,
+    fault: expect.stringContaining("cannot be checked"),
+  });
   store.isDown = false;
   await backup.pass(2000);
   expect(backup.report).toMatchObject({ archivedIndex: 5, fault: "" });
 });
 
-test.each([["invalidArgument", 1], ["unavailable", 0]] as const)("a report that fails with %s is logged %d times", async (code, lines) => {
+test.each([
+  ["invalidArgument", 1],
+  ["unavailable", 0],
+] as const)("a report that fails with %s is logged %d times", async (code, lines) => {
   const { backup, member } = await runningBackup();
   member.fail("ReportArchived", code);
   await backup.pass(1000);
@@ -75,7 +91,13 @@ test("K6: a proof waits for one hash of the latest state, which follows its entr
   member.elect();
   await backup.pass(6000);
   expect(seen).toEqual(["hash 3, hash 6", "hash 3, hash 6"]);
-  expect([...store.objects.keys()].map((name) => name.split("/")[1])).toEqual(["base", "hash", "log", "log", "hash"]);
+  expect([...store.objects.keys()].map((name) => name.split("/")[1])).toEqual([
+    "base",
+    "hash",
+    "log",
+    "log",
+    "hash",
+  ]);
   expect(member.calls.filter((call) => call === "ReadHash")).toHaveLength(2);
 });
 
@@ -86,17 +108,22 @@ test("a member without a leader is not asked for a hash", async () => {
   expect(store.summary("a/hash")).toBe("hash 3");
 });
 
-test.each(["ReadHash", "TakeBase"])("K5: nothing is stored of an answer to %s from another history", async (asked) => {
-  const { backup, store, member } = await runningBackup({ proveEveryMs: 2000, minLogBytes: 1000 });
-  const other = new ScriptedMember(backup.clock, []);
-  other.write(..."uvwxyz");
-  const { call } = member;
-  spyOn(member, "call").mockImplementation((method, ...rest) => (method === asked ? other.call : call)(method, ...rest));
-  await backup.write("6".repeat(1000));
-  await backup.pass(3000);
-  expect(store.summary()).not.toContain(asked === "ReadHash" ? "hash 6" : "base 6");
-  expect(backup.linesWith("a member has another history")).toHaveLength(1);
-});
+test.each(["ReadHash", "TakeBase"])(
+  "K5: nothing is stored of an answer to %s from another history",
+  async (asked) => {
+    const { backup, store, member } = await runningBackup({ proveEveryMs: 2000, minLogBytes: 1000 });
+    const other = new ScriptedMember(backup.clock, []);
+    other.write(..."uvwxyz");
+    const { call } = member;
+    spyOn(member, "call").mockImplementation((method, ...rest) =>
+      (method === asked ? other.call : call)(method, ...rest),
+    );
+    await backup.write("6".repeat(1000));
+    await backup.pass(3000);
+    expect(store.summary()).not.toContain(asked === "ReadHash" ? "hash 6" : "base 6");
+    expect(backup.linesWith("a member has another history")).toHaveLength(1);
+  },
+);
 
 test("a base is stored as soon as the log is large enough, after the entries that lead to it", async () => {
   const { backup, store, member } = await runningBackup({ minLogBytes: 1000, listEveryMs: 1e6 });
@@ -107,21 +134,34 @@ test("a base is stored as soon as the log is large enough, after the entries tha
     await backup.write("x".repeat(550));
     expect(store.summary("a/base")).toBe(bases);
   }
-  expect([...store.objects.keys()].slice(-3).map((name) => name.split("/")[1])).toEqual(["log", "base", "hash"]);
+  expect([...store.objects.keys()].slice(-3).map((name) => name.split("/")[1])).toEqual([
+    "log",
+    "base",
+    "hash",
+  ]);
   expect(new Set(backup.proofs).size).toBe(3);
 });
 
-test.each([[/log/, 3], [/base/, 0]])("K6: after the loss of %p, the report says entry %d until a base reaches the queue", async (lost, archivedIndex) => {
-  const { backup, store, member } = await runningBackup();
-  member.baseIndex = 4;
-  store.lose(lost);
-  await backup.pass(2000);
-  expect(backup.report).toMatchObject({ archivedIndex, fault: expect.stringContaining("snapshot is older than the log") });
-  expect(backup.linesWith("error: objects are missing")).toHaveLength(1);
-  member.baseIndex = 5;
-  await backup.pass(2000);
-  expect(backup.report).toMatchObject({ archivedIndex: 5, fault: "" });
-});
+test.each([
+  [/log/, 3],
+  [/base/, 0],
+])(
+  "K6: after the loss of %p, the report says entry %d until a base reaches the queue",
+  async (lost, archivedIndex) => {
+    const { backup, store, member } = await runningBackup();
+    member.baseIndex = 4;
+    store.lose(lost);
+    await backup.pass(2000);
+    expect(backup.report).toMatchObject({
+      archivedIndex,
+      fault: expect.stringContaining("snapshot is older than the log"),
+    });
+    expect(backup.linesWith("error: objects are missing")).toHaveLength(1);
+    member.baseIndex = 5;
+    await backup.pass(2000);
+    expect(backup.report).toMatchObject({ archivedIndex: 5, fault: "" });
+  },
+);
 
 test("K6: after the loss of the newest base, an older one is proven in its place", async () => {
   const { backup, store, member } = await runningBackup({ minLogBytes: 1000 });
@@ -155,7 +195,11 @@ test("K2: before a gap everything is uploaded, and the next base is beyond it", 
   member.baseIndex = 6;
   await backup.write("7", "8");
   expect(backup.linesWith("error")).toEqual([expect.stringMatching(/has a gap.*"firstMissingIndex":7/)]);
-  expect(backup.report).toMatchObject({ archivedIndex: 6, neededIndex: 0, fault: expect.stringContaining("waits for a base") });
+  expect(backup.report).toMatchObject({
+    archivedIndex: 6,
+    neededIndex: 0,
+    fault: expect.stringContaining("waits for a base"),
+  });
   member.baseIndex = null;
   await backup.pass(1000);
   await backup.write("9");
@@ -175,10 +219,14 @@ test("an entry that a member has again while the queue is uploaded leaves no gap
   expect(store.summary()).toBe("base 3, hash 3, log 4-5, log 6-7");
 });
 
-test.each([["diskFull", ""], ["unavailable", "log 4-4"]] as const)("while the first base fails with %s, the archive gets %p", async (code, stored) => {
+test.each([
+  ["diskFull", ""],
+  ["unavailable", "log 4-4"],
+] as const)("while the first base fails with %s, the archive gets %p", async (code, stored) => {
   const backup = new ScriptedBackup();
   const { store } = backup;
-  store.before = (_, name) => (name.includes("/base/") ? Promise.reject(new RaftKvError(code, "no")) : undefined);
+  store.before = (_, name) =>
+    name.includes("/base/") ? Promise.reject(new RaftKvError(code, "no")) : undefined;
   backup.start();
   await backup.pass(300);
   await backup.write("4");
@@ -196,7 +244,10 @@ test("a base is taken from a follower", async () => {
   backup.member.reply = { isLeader: true };
   backup.start();
   await backup.pass(290);
-  expect([backup.member.calls.includes("TakeBase"), follower.calls.includes("TakeBase")]).toEqual([false, true]);
+  expect([backup.member.calls.includes("TakeBase"), follower.calls.includes("TakeBase")]).toEqual([
+    false,
+    true,
+  ]);
 });
 
 test.each([
@@ -229,17 +280,25 @@ test.each([
   expect(await backup.outcomeOf(backup.start().running, 500)).toBe(outcome);
 });
 
-test.each([true, false])("K5: other entries in the same term get a new history (the agent restarts: %p)", async (restarts) => {
-  const { backup, store, member, agent } = await runningBackup();
-  if (restarts) agent.end();
-  member.entries.splice(4, 1, writeAt(5, "other"), writeAt(6));
-  if (restarts) backup.start();
-  await backup.pass(1000);
-  expect([store.summary(), store.summary("a.2/")]).toEqual(["base 3, hash 3, log 4-5", "base 6, hash 6, origin 1"]);
-  expect(member.reports).toContainEqual(expect.objectContaining({ archivedIndex: 0, fault: "has another history than the cluster" }));
-  expect(backup.linesWith("may have different histories")).toHaveLength(1);
-  expect(backup.linesWith("error: the cluster is not proven to continue")).toHaveLength(1);
-});
+test.each([true, false])(
+  "K5: other entries in the same term get a new history (the agent restarts: %p)",
+  async (restarts) => {
+    const { backup, store, member, agent } = await runningBackup();
+    if (restarts) agent.end();
+    member.entries.splice(4, 1, writeAt(5, "other"), writeAt(6));
+    if (restarts) backup.start();
+    await backup.pass(1000);
+    expect([store.summary(), store.summary("a.2/")]).toEqual([
+      "base 3, hash 3, log 4-5",
+      "base 6, hash 6, origin 1",
+    ]);
+    expect(member.reports).toContainEqual(
+      expect.objectContaining({ archivedIndex: 0, fault: "has another history than the cluster" }),
+    );
+    expect(backup.linesWith("may have different histories")).toHaveLength(1);
+    expect(backup.linesWith("error: the cluster is not proven to continue")).toHaveLength(1);
+  },
+);
 
 test("K5: a new history begins only when the last writes of the former one are uploaded", async () => {
   const { backup, store, member } = await runningBackup();
@@ -278,5 +337,7 @@ test("K6: an empty volume that is mounted gets a base, and no log that continues
   await backup.write("6");
   await backup.pass(4000);
   expect(store.summary()).toBe("base 6, hash 6");
-  expect(member.reports).toContainEqual(expect.objectContaining({ fault: expect.stringContaining("wait for the volume") }));
+  expect(member.reports).toContainEqual(
+    expect.objectContaining({ fault: expect.stringContaining("wait for the volume") }),
+  );
 });

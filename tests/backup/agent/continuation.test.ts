@@ -4,7 +4,16 @@ import { readHistoryCatalogue } from "../../../src/backup/archive/archive-object
 import { formatObjectName, type ObjectName } from "../../../src/backup/archive/layout.ts";
 import { waypointAt, waypointsSinceLoad } from "../../../src/engine/kv/state/lineage.ts";
 import { VirtualTime } from "../../virtual-time.ts";
-import { atWaypoint, baseName, hashName, historiesOf, logName, originName, quietName, secondMs } from "../archive/sample-names.ts";
+import {
+  atWaypoint,
+  baseName,
+  hashName,
+  historiesOf,
+  logName,
+  originName,
+  quietName,
+  secondMs,
+} from "../archive/sample-names.ts";
 import { MountedStore } from "./scripted-backup.ts";
 import { ScriptedMember } from "./scripted-member.ts";
 
@@ -15,12 +24,21 @@ function setUp() {
   member.elect();
   member.write("5", "6");
   const find = (names: readonly ObjectName[], ...refuted: readonly string[]) =>
-    time.outcomeOf(findContinuation(historiesOf(...names), member.readLog(), { all: [member], refresh: async () => {} }, new Set(refuted)), 100);
+    time.outcomeOf(
+      findContinuation(
+        historiesOf(...names),
+        member.readLog(),
+        { all: [member], refresh: async () => {} },
+        new Set(refuted),
+      ),
+      100,
+    );
   return { time, member, find };
 }
 
 const { waypoints } = setUp().member.readLog();
-const ownBase = (index: number, branch = 1) => baseName(index, { ...atWaypoint(waypointAt(waypoints, index)), branch });
+const ownBase = (index: number, branch = 1) =>
+  baseName(index, { ...atWaypoint(waypointAt(waypoints, index)), branch });
 
 test.each<[string, ObjectName[], number]>([
   ["nothing", [], 1],
@@ -53,7 +71,10 @@ test("K5: without its last entry, an archive of release 0.3 is continued only by
 test("K5: a new history records what it shares with each other one", async () => {
   const { member, find } = setUp();
   const names = [ownBase(2), { ...ownBase(3), index: 9 }, baseName(20, { clusterId: "c" })];
-  const origins = [{ branch: 2, parent: "a", index: 3, parentIndex: 9 }, { branch: 2, parent: "c", index: 0, parentIndex: 20 }];
+  const origins = [
+    { branch: 2, parent: "a", index: 3, parentIndex: 9 },
+    { branch: 2, parent: "c", index: 0, parentIndex: 20 },
+  ];
   expect(await find(names)).toMatchObject({ origins, followsLoad: false });
   expect(await find([ownBase(5)], "a")).toMatchObject({ origins: [{ index: 4, parentIndex: 5 }] });
   member.reply = { waypoints: waypointsSinceLoad(waypoints, 5) };
@@ -61,16 +82,26 @@ test("K5: a new history records what it shares with each other one", async () =>
   expect(await find([ownBase(9)])).toMatchObject({ followsLoad: false });
 });
 
-test.each([{ isCurrent: false }, { clusterId: "b" }])("a member with %j does not speak for the cluster", async (reply) => {
-  const { time, member } = setUp();
-  member.reply = reply;
-  expect(await time.outcomeOf(currentState(member, "a"), 10)).toBe("the cluster has no leader");
-});
+test.each([{ isCurrent: false }, { clusterId: "b" }])(
+  "a member with %j does not speak for the cluster",
+  async (reply) => {
+    const { time, member } = setUp();
+    member.reply = reply;
+    expect(await time.outcomeOf(currentState(member, "a"), 10)).toBe("the cluster has no leader");
+  },
+);
 
 test("K3: a cluster that runs beside a later one notes that once", async () => {
   const store = new MountedStore();
-  for (const name of [baseName(3), originName(2, 3), originName(0, 0, { clusterId: "c" })]) await store.put(formatObjectName(name), Buffer.alloc(0));
+  for (const name of [baseName(3), originName(2, 3), originName(0, 0, { clusterId: "c" })])
+    await store.put(formatObjectName(name), Buffer.alloc(0));
   for (const [at, isRunning] of [false, true, true].entries())
-    await noteSurvival({ store, wallMs: () => at }, await readHistoryCatalogue(store, "a"), async () => isRunning);
-  expect((await readHistoryCatalogue(store, "a")).notes).toMatchObject([{ parent: "b", parentIndex: 0, timeMs: 1 }]);
+    await noteSurvival(
+      { store, wallMs: () => at },
+      await readHistoryCatalogue(store, "a"),
+      async () => isRunning,
+    );
+  expect((await readHistoryCatalogue(store, "a")).notes).toMatchObject([
+    { parent: "b", parentIndex: 0, timeMs: 1 },
+  ]);
 });

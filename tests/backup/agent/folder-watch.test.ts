@@ -6,16 +6,21 @@ import { MissingKey } from "../../../src/backup/objects/encryption.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { atWaypoint, baseName, hashName, logName } from "../archive/sample-names.ts";
 import { MountedStore } from "./scripted-backup.ts";
+import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
+import { memoryArchive, put, SampleCluster } from "../archive/sample-archive.ts";
 
 const BASE = formatObjectName(baseName(1, atWaypoint(7)));
 const LOG = formatObjectName(logName(2, 3));
 const LINEAGE = { appliedIndex: 9, waypoints: [{ index: 1, checksum: 7 }] };
 
 async function watching() {
-  const store = Object.assign(new MountedStore(), { uploadedSize: (name: string) => (name === LOG ? 3 : undefined) });
+  const store = Object.assign(new MountedStore(), {
+    uploadedSize: (name: string) => (name === LOG ? 3 : undefined),
+  });
   await store.put(BASE, Buffer.from("base"));
   const watch = new FolderWatch(store);
-  const findsHarm = async (): Promise<boolean> => watch.findsHarm((await readHistoryCatalogue(store, "a")).objects);
+  const findsHarm = async (): Promise<boolean> =>
+    watch.findsHarm((await readHistoryCatalogue(store, "a")).objects);
   expect(await findsHarm()).toBe(false);
   return { store, watch, findsHarm };
 }
@@ -33,10 +38,14 @@ test.each([
   expect([await findsHarm(), await findsHarm()]).toEqual([isHarm, false]);
 });
 
-test.each([["unavailable", false], ["corruption", true]] as const)("K6: a new object that fails with %s is harm: %p", async (code, isHarm) => {
+test.each([
+  ["unavailable", false],
+  ["corruption", true],
+] as const)("K6: a new object that fails with %s is harm: %p", async (code, isHarm) => {
   const { store, watch, findsHarm } = await watching();
   await store.put(LOG, Buffer.from("log"));
-  store.before = (operation) => (operation === "get" ? Promise.reject(new RaftKvError(code, "no")) : undefined);
+  store.before = (operation) =>
+    operation === "get" ? Promise.reject(new RaftKvError(code, "no")) : undefined;
   expect([await findsHarm(), watch.hasRival]).toEqual([isHarm, false]);
 });
 
@@ -61,11 +70,27 @@ test("K7: an agent with another key counts for three listings", async () => {
 
 test("K6: a mounted volume is accepted only with the agent's base and history, and must be proven again", async () => {
   const { store, watch, findsHarm } = await watching();
-  const list = (base: string, appliedIndex: number) => watch.list({ clusterId: "a" }, base, { ...LINEAGE, appliedIndex });
+  const list = (base: string, appliedIndex: number) =>
+    watch.list({ clusterId: "a" }, base, { ...LINEAGE, appliedIndex });
   store.mount(store.objects);
   expect([await list("another base", 9), await list(BASE, 0)]).toEqual([null, null]);
   expect(await list(BASE, 9)).toMatchObject({ objects: [{ name: BASE }] });
   expect([await findsHarm(), await findsHarm()]).toEqual([true, false]);
-  store.before = (_, prefix) => (prefix === "a/" ? Promise.reject(new RaftKvError("io", "unreadable")) : undefined);
+  store.before = (_, prefix) =>
+    prefix === "a/" ? Promise.reject(new RaftKvError("io", "unreadable")) : undefined;
   await expect(list(BASE, 9)).rejects.toThrow("unreadable");
+});
+
+test("K6: an empty object of another agent is harm, also among more new objects than are opened", async () => {
+  const { raw, store } = memoryArchive();
+  const cluster = new SampleCluster(store);
+  const watch = new FolderWatch(new EnvelopeStore(raw));
+  const findsHarm = async () => watch.findsHarm((await readHistoryCatalogue(store, "one")).objects);
+  const upload = (index: number) => cluster.write(put("k", "v")).log(index);
+  expect(await findsHarm()).toBe(false);
+  await upload(1);
+  expect(await findsHarm()).toBe(false);
+  await raw.put(await upload(2), Buffer.alloc(0));
+  for (let index = 3; index < 10; index++) await upload(index);
+  expect(await findsHarm()).toBe(true);
 });

@@ -19,7 +19,8 @@ function uploading() {
   const queue = new LogQueue(condition, 400);
   queue.continueAt(1);
   void queue.upload(store, { clusterId: "a" }, new FailureLog(time.clock, time.log, "write"));
-  const add = (entry: Entry, revision = entry.index): void => queue.add({ entries: [entry], revision, timeMs: secondMs(50) });
+  const add = (entry: Entry, revision = entry.index): void =>
+    queue.add({ entries: [entry], revision, timeMs: secondMs(50) });
   return { time, store, condition, queue, add };
 }
 
@@ -35,7 +36,11 @@ test("uploads begin one interval apart", async () => {
   expect(store.summary()).toBe("log 1-1");
   await time.pass(20);
   expect(store.summary()).toBe("log 1-1, log 2-3");
-  expect(queue).toMatchObject({ isUploading: false, writtenIndex: 3, uploadedBytes: 3 * entryByteLength(writeAt(1)) });
+  expect(queue).toMatchObject({
+    isUploading: false,
+    writtenIndex: 3,
+    uploadedBytes: 3 * entryByteLength(writeAt(1)),
+  });
 });
 
 test("entries that are no writes wait for a flush, or until they take 2 MiB", async () => {
@@ -102,7 +107,11 @@ test("failed uploads back off, and are logged once a minute and when they end", 
   store.isFull = false;
   await time.pass(100);
   expect(store.summary()).toBe("log 1-1, log 2-2");
-  expect(time.lines.map((line) => line.slice(0, 15))).toEqual(["warn: cannot wr", "warn: cannot wr", "info: can write"]);
+  expect(time.lines.map((line) => line.slice(0, 15))).toEqual([
+    "warn: cannot wr",
+    "warn: cannot wr",
+    "info: can write",
+  ]);
 });
 
 test("only a second failure in a row is a cause, and a bug is thrown", () => {
@@ -131,19 +140,30 @@ test("a drain uploads at once, but not for a base that never came", async () => 
   expect([store.summary(), time.lines]).toEqual(["log 1-1, log 2-2", []]);
 });
 
-test.each([["hasBase", "log 1-1"], ["isInCluster", ""]] as const)("K6: a drain without its volume says so once, and keeps the writes until %s", async (remedy, stored) => {
-  const { time, store, queue, condition, add } = uploading();
-  const checks = { log: time.log, everyMs: 1000, hasBase: async () => false, isInCluster: async () => false };
-  queue.awaitsVolume = true;
-  add(writeAt(1));
-  const drained = drainQueue(queue, condition, checks);
-  await time.pass(1500);
-  checks.hasBase = () => Promise.reject(new RaftKvError("io", "unreadable"));
-  expect(await time.outcomeOf(drained, 2000)).toBe("pending");
-  checks[remedy] = async () => true;
-  expect(await time.outcomeOf(drained, 600)).toBeUndefined();
-  expect([store.summary(), time.lines]).toEqual([stored, [expect.stringContaining("the only copy")]]);
-});
+test.each([
+  ["hasBase", "log 1-1"],
+  ["isInCluster", ""],
+] as const)(
+  "K6: a drain without its volume says so once, and keeps the writes until %s",
+  async (remedy, stored) => {
+    const { time, store, queue, condition, add } = uploading();
+    const checks = {
+      log: time.log,
+      everyMs: 1000,
+      hasBase: async () => false,
+      isInCluster: async () => false,
+    };
+    queue.awaitsVolume = true;
+    add(writeAt(1));
+    const drained = drainQueue(queue, condition, checks);
+    await time.pass(1500);
+    checks.hasBase = () => Promise.reject(new RaftKvError("io", "unreadable"));
+    expect(await time.outcomeOf(drained, 2000)).toBe("pending");
+    checks[remedy] = async () => true;
+    expect(await time.outcomeOf(drained, 600)).toBeUndefined();
+    expect([store.summary(), time.lines]).toEqual([stored, [expect.stringContaining("the only copy")]]);
+  },
+);
 
 test("a wait that has ended leaves no timer and no waiter", async () => {
   const { time, condition } = uploading();

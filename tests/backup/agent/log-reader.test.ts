@@ -14,19 +14,30 @@ function reading(prepare: (first: ScriptedMember, second: ScriptedMember) => unk
   const condition = new Condition(time.clock);
   const queue = new LogQueue(condition, 400);
   const all = [first, second];
-  const reader = new LogReader(condition, { all, refresh: async () => {} }, queue, "a", new FailureLog(time.clock, time.log, "read"));
+  const reader = new LogReader(
+    condition,
+    { all, refresh: async () => {} },
+    queue,
+    "a",
+    new FailureLog(time.clock, time.log, "read"),
+  );
   reader.continueAt(2, first.lineageAt(1).checksum);
   prepare(first, second);
   return { time, first, second, all, queue, reader, running: reader.run() };
 }
 
-test.each([true, false])("a backlog is read without a pause (the member has a leader: %p)", async (isCurrent) => {
-  const { time, queue, reader } = reading((first) => Object.assign(first, { maxEntries: 1, reply: { isCurrent } }));
-  await time.pass(1.5);
-  expect([queue.nextIndex, reader.caughtUpMs]).toEqual([3, -Infinity]);
-  await time.pass(1);
-  expect([queue.nextIndex, reader.caughtUpMs]).toEqual([4, isCurrent ? 60_001 : -Infinity]);
-});
+test.each([true, false])(
+  "a backlog is read without a pause (the member has a leader: %p)",
+  async (isCurrent) => {
+    const { time, queue, reader } = reading((first) =>
+      Object.assign(first, { maxEntries: 1, reply: { isCurrent } }),
+    );
+    await time.pass(1.5);
+    expect([queue.nextIndex, reader.caughtUpMs]).toEqual([3, -Infinity]);
+    await time.pass(1);
+    expect([queue.nextIndex, reader.caughtUpMs]).toEqual([4, isCurrent ? 60_001 : -Infinity]);
+  },
+);
 
 test("a good follower is polled every 50 ms, and every 200 ms while no entry is wanted", async () => {
   const { time, first, second, reader, queue } = reading();
@@ -120,15 +131,18 @@ test.each([
   [true, true, "b"],
   [false, true, null],
   [true, false, null],
-])("another cluster (at a given address: %p, with a leader: %p) makes the successor %p after half a second", async (isGiven, isCurrent, successor) => {
-  const { time, reader, running } = reading((first, second) => {
-    Object.assign(first, { isGiven, reply: { clusterId: "b", isCurrent } });
-    second.fail();
-  });
-  expect(await time.outcomeOf(running, 450)).toBe("pending");
-  expect(await time.outcomeOf(running, 300)).toBe(successor === null ? "pending" : undefined);
-  expect(reader.successor).toBe(successor);
-});
+])(
+  "another cluster (at a given address: %p, with a leader: %p) makes the successor %p after half a second",
+  async (isGiven, isCurrent, successor) => {
+    const { time, reader, running } = reading((first, second) => {
+      Object.assign(first, { isGiven, reply: { clusterId: "b", isCurrent } });
+      second.fail();
+    });
+    expect(await time.outcomeOf(running, 450)).toBe("pending");
+    expect(await time.outcomeOf(running, 300)).toBe(successor === null ? "pending" : undefined);
+    expect(reader.successor).toBe(successor);
+  },
+);
 
 test("another cluster is no successor before the other members were asked", async () => {
   const { time, first, reader } = reading();
@@ -166,9 +180,13 @@ test("K5: the running checksum refutes other entries between two waypoints", asy
 });
 
 test("K5: a batch has the checksum and the waypoint of its last entry, also if the member does not send that checksum", async () => {
-  const { time, first, queue } = reading((member) => Object.assign(member, { maxEntries: 1, reply: { runningChecksum: 0 } }).elect());
+  const { time, first, queue } = reading((member) =>
+    Object.assign(member, { maxEntries: 1, reply: { runningChecksum: 0 } }).elect(),
+  );
   const add = spyOn(queue, "add");
   await time.pass(200);
-  const traces = [2, 3, 4].map((index) => first.lineageAt(index)).map(({ checksum, waypoints }) => ({ checksum, waypoint: waypoints.at(-1)?.checksum }));
+  const traces = [2, 3, 4]
+    .map((index) => first.lineageAt(index))
+    .map(({ checksum, waypoints }) => ({ checksum, waypoint: waypoints.at(-1)?.checksum }));
   expect(add.mock.calls.map(([batch]) => batch.trace)).toMatchObject(traces);
 });

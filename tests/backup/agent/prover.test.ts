@@ -19,7 +19,10 @@ function proving(durationMs: number) {
     return pause(time.clock, durationMs).then(verdict);
   };
   const prover = new Prover({ prove, proveEveryMs: 60_000, log: time.log }, condition);
-  void prover.run({ prepare: async () => (condition.hasEnded() ? null : "base"), replaceBase: () => void bases.push(second()) });
+  void prover.run({
+    prepare: async () => (condition.hasEnded() ? null : "base"),
+    replaceBase: () => void bases.push(second()),
+  });
   return { time, condition, prover, verdict, proofs, bases };
 }
 
@@ -31,7 +34,10 @@ test("K6: an intact archive is proven periodically", async () => {
   expect([proofs, bases, time.linesWith("is proven").length]).toEqual([[0, 61, 122], [], 3]);
 });
 
-test.each([["request", 11], ["suspect", 2]] as const)("K6: after %s, the next proof begins at second %d", async (cause, second) => {
+test.each([
+  ["request", 11],
+  ["suspect", 2],
+] as const)("K6: after %s, the next proof begins at second %d", async (cause, second) => {
   const { time, prover, proofs } = proving(1000);
   await time.pass(2000);
   prover[cause]();
@@ -52,8 +58,14 @@ test("K6: lasting damage is logged once, and new bases become rarer", async () =
   const { time, prover, verdict, proofs, bases } = proving(1);
   verdict.mockResolvedValue("it is cut");
   await time.pass(30_000);
-  expect([proofs, bases]).toEqual([[0, 1, 3, 6, 10, 15, 21, 28], [0, 1, 6, 28]]);
-  expect([prover.provenMs, time.lines]).toEqual([null, [expect.stringContaining("cannot be restored: it is cut")]]);
+  expect([proofs, bases]).toEqual([
+    [0, 1, 3, 6, 10, 15, 21, 28],
+    [0, 1, 6, 28],
+  ]);
+  expect([prover.provenMs, time.lines]).toEqual([
+    null,
+    [expect.stringContaining("cannot be restored: it is cut")],
+  ]);
 });
 
 test("K6: a proof that cannot be made brings no base, and does not delay the one for later damage", async () => {

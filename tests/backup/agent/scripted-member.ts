@@ -15,7 +15,13 @@ const BASE = Buffer.from("a snapshot");
 /** Returns a put at the second `index`. */
 export function writeAt(index: number, value: string = "v"): Entry {
   const operation = { kind: "put", key: "k", value, lease: 0n, wantsFormer: false } as const;
-  const command = encodeCommand({ kind: "operation", operation, request: null, routed: null, timeMs: secondMs(index) });
+  const command = encodeCommand({
+    kind: "operation",
+    operation,
+    request: null,
+    routed: null,
+    timeMs: secondMs(index),
+  });
   return { index, term: 1, payload: { kind: "command", command } };
 }
 
@@ -96,7 +102,11 @@ export class ScriptedMember implements Source {
     if (method === "ReadBase") return { data: BASE };
     if (method === "ReadHash") return { ...this.#stateAt(this.entries.length), hash: "h" };
     if (method === "TakeBase")
-      return { ...this.#stateAt(this.baseIndex ?? this.entries.length), totalBytes: BASE.length, checksum: checksumText(crc32(BASE)) };
+      return {
+        ...this.#stateAt(this.baseIndex ?? this.entries.length),
+        totalBytes: BASE.length,
+        checksum: checksumText(crc32(BASE)),
+      };
     this.reports.push(request);
     return {};
   }) as Source["call"];

@@ -62,9 +62,15 @@ test("another cluster at a former address does not lead the agent away", async (
 });
 
 /** `answer` stands in for all servers. */
-function scripted(answer: (method: string, address: string) => object, logIn: (() => Promise<void>) | null = null) {
+function scripted(
+  answer: (method: string, address: string) => object,
+  logIn: (() => Promise<void>) | null = null,
+) {
   const open = new Set<RpcClient<"Backup">>();
-  const call = spyOn(RpcClient.prototype, "call").mockImplementation(async function (this: RpcClient<"Backup">, method: string) {
+  const call = spyOn(RpcClient.prototype, "call").mockImplementation(async function (
+    this: RpcClient<"Backup">,
+    method: string,
+  ) {
     open.add(this);
     return { clusterId: "ours", clientUrls: [], ...answer(method, this.address) } as never;
   });
@@ -76,7 +82,10 @@ function scripted(answer: (method: string, address: string) => object, logIn: ((
 }
 
 test("a frontend gives a source for each member, and passes a report to all of them", async () => {
-  const { sources, call, first } = scripted(() => ({ members: [{ id: 4 }, { id: 5 }], clientUrls: ["http://127.0.0.1:2"] }));
+  const { sources, call, first } = scripted(() => ({
+    members: [{ id: 4 }, { id: 5 }],
+    clientUrls: ["http://127.0.0.1:2"],
+  }));
   await sources.refresh();
   call.mockClear();
   for (const source of sources.all) await source.call("ReadLog", {}, 1);
@@ -87,7 +96,9 @@ test("a frontend gives a source for each member, and passes a report to all of t
 
 test("a member is added at once, and is dropped with its connection only on the word of one that has a leader", async () => {
   const reply = { memberId: 0, isCurrent: false, clientUrls: ["http://127.0.0.1:2", "https://127.0.0.1:3"] };
-  const { sources, first, open } = scripted((_, address) => (address.endsWith(":1") ? reply : { clusterId: "other" }));
+  const { sources, first, open } = scripted((_, address) =>
+    address.endsWith(":1") ? reply : { clusterId: "other" },
+  );
   await sources.refresh();
   reply.clientUrls = ["http://127.0.0.1:4"];
   await first().call("ReadLog", {}, 1);
@@ -101,7 +112,11 @@ test("a member is added at once, and is dropped with its connection only on the 
   expect(open).toBeEmpty();
 });
 
-test.each([[2, "failedPrecondition"], [3, "unavailable"], [null, "unavailable"]])("a member of version %p without the service gives %s", async (supportedVersion, code) => {
+test.each([
+  [2, "failedPrecondition"],
+  [3, "unavailable"],
+  [null, "unavailable"],
+])("a member of version %p without the service gives %s", async (supportedVersion, code) => {
   const { first, open } = scripted((method) => {
     if (method === "Status" && supportedVersion !== null) return { supportedVersion };
     throw new RaftKvError("internal", "unknown", { cause: new GrpcError(STATUS.unimplemented, "") });

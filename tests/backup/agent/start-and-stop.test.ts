@@ -47,15 +47,21 @@ test("K3: a stop uploads at once, adds a hash and a note, reports, and leaves no
   expect([member.calls.length, store.calls.length, backup.refreshes]).toEqual(calls);
 });
 
-test.each([[false, "base 3, hash 3, log 4-4, quiet 4"], [true, "base 3, hash 3"]])("K3: the note of a stop follows its entry, also one that is no write (uploads hang: %p)", async (hangs, stored) => {
-  const backup = new ScriptedBackup();
-  const { agent } = backup.start();
-  await backup.pass(500);
-  backup.member.elect();
-  backup.store.before = (_, name) => (hangs && name.includes("/log/") ? new Promise(() => {}) : undefined);
-  expect(await backup.outcomeOf(agent.stop(), 1200)).toBeUndefined();
-  expect(backup.store.summary()).toBe(stored);
-});
+test.each([
+  [false, "base 3, hash 3, log 4-4, quiet 4"],
+  [true, "base 3, hash 3"],
+])(
+  "K3: the note of a stop follows its entry, also one that is no write (uploads hang: %p)",
+  async (hangs, stored) => {
+    const backup = new ScriptedBackup();
+    const { agent } = backup.start();
+    await backup.pass(500);
+    backup.member.elect();
+    backup.store.before = (_, name) => (hangs && name.includes("/log/") ? new Promise(() => {}) : undefined);
+    expect(await backup.outcomeOf(agent.stop(), 1200)).toBeUndefined();
+    expect(backup.store.summary()).toBe(stored);
+  },
+);
 
 test("a stop waits for a slow member that still serves", async () => {
   const { backup, store, member, agent } = await runningBackup();
@@ -105,8 +111,12 @@ test("a stop after a change of clusters is about the new one", async () => {
   await backup.pass(2000);
   expect(await backup.outcomeOf(agent.stop(), 500)).toBeUndefined();
   expect([store.summary("a/quiet"), store.summary("b/quiet")]).toEqual(["", "quiet 5"]);
-  expect(backup.linesWith("warn")).toEqual([expect.stringContaining("another cluster has replaced this one")]);
-  expect(member.reports).not.toContainEqual(expect.objectContaining({ fault: "has another history than the cluster" }));
+  expect(backup.linesWith("warn")).toEqual([
+    expect.stringContaining("another cluster has replaced this one"),
+  ]);
+  expect(member.reports).not.toContainEqual(
+    expect.objectContaining({ fault: "has another history than the cluster" }),
+  );
 });
 
 test("an agent that ends gives up the base that it downloads", async () => {

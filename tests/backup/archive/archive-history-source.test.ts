@@ -6,7 +6,16 @@ import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
 import type { Change, ChangesQuery } from "../../../src/engine/kv/history/history-types.ts";
 import { singleKey } from "../../../src/engine/kv/key-range.ts";
 import { ALL_KEYS } from "../../../src/engine/kv/store/revision-store.ts";
-import { alter, memoryArchive, NO_IDS, put, SampleCluster, START_MS, tenPuts, puts } from "./sample-archive.ts";
+import {
+  alter,
+  memoryArchive,
+  NO_IDS,
+  put,
+  SampleCluster,
+  START_MS,
+  tenPuts,
+  puts,
+} from "./sample-archive.ts";
 import { countedReading } from "./counted-reading.ts";
 
 async function open(store: ObjectStore, remarks: string[] = []): Promise<ArchiveHistorySource> {
@@ -125,7 +134,17 @@ test("a question restores a state only if the last one cannot answer it, and hol
   for (const { name } of await store.list("one/hash/")) await store.delete(name);
   using reading = countedReading(store);
   await using past = new ArchiveHistorySource(reading, await readHistoryCatalogue(store, "one"), () => {});
-  for (const [revision, restored] of [[1, 1], [1, 1], [3, 1], [6, 1], [6, 1], [4, 1], [10, 2], [11, 2], [4, 3]] as const) {
+  for (const [revision, restored] of [
+    [1, 1],
+    [1, 1],
+    [3, 1],
+    [6, 1],
+    [6, 1],
+    [4, 1],
+    [10, 2],
+    [11, 2],
+    [4, 3],
+  ] as const) {
     await past.moment({ revision });
     expect([revision, reading.states]).toEqual([revision, { restored, open: 1 }]);
   }
@@ -144,8 +163,15 @@ test("keys come in pages, and their state outlasts another question between two 
     expect([await valuesAt(past, 2), reading.states.open]).toEqual(["first", 2]);
   }
   expect(pages).toEqual(["ab", "cd"]);
-  const limited = await Array.fromAsync(past.keys({ range: ALL_KEYS, revision: null, limit: 2, keysOnly: true }));
-  expect(limited).toMatchObject([[{ key: "a", value: "" }, { key: "b", value: "" }]]);
+  const limited = await Array.fromAsync(
+    past.keys({ range: ALL_KEYS, revision: null, limit: 2, keysOnly: true }),
+  );
+  expect(limited).toMatchObject([
+    [
+      { key: "a", value: "" },
+      { key: "b", value: "" },
+    ],
+  ]);
 });
 
 test("a moment after the archive names its end", async () => {
@@ -154,8 +180,15 @@ test("a moment after the archive names its end", async () => {
   const remarks: string[] = [];
   await using past = await open(store, remarks);
   const end = { outcome: "future", revision: 11, timeMs: START_MS + 10_000 } as const;
-  expect([await past.moment({ revision: 12 }), await past.moment({ timeMs: 1e15 }), remarks]).toEqual([end, end, []]);
-  expect([await past.moment({ timeMs: end.timeMs + 1 }), remarks]).toEqual([end, [expect.stringContaining("the archive ends at")]]);
+  expect([await past.moment({ revision: 12 }), await past.moment({ timeMs: 1e15 }), remarks]).toEqual([
+    end,
+    end,
+    [],
+  ]);
+  expect([await past.moment({ timeMs: end.timeMs + 1 }), remarks]).toEqual([
+    end,
+    [expect.stringContaining("the archive ends at")],
+  ]);
 });
 
 test("K2: a damaged base and a lost end are each told once", async () => {
@@ -164,12 +197,19 @@ test("K2: a damaged base and a lost end are each told once", async () => {
   await cluster.write(...puts(11, 12)).log(12);
   const remarks: string[] = [];
   await using past = await open(store, remarks);
-  expect(await changesOf(past, { range: ALL_KEYS, firstRevision: 10 })).toMatchObject([{ revision: 10 }, { revision: 11 }]);
+  expect(await changesOf(past, { range: ALL_KEYS, firstRevision: 10 })).toMatchObject([
+    { revision: 10 },
+    { revision: 11 },
+  ]);
   await valuesAt(past, 2);
   alter(raw, bases[1]);
   expect(await valuesAt(past, 10)).toEndWith("v9");
   expect(await past.moment({ revision: 99 })).toEqual({ outcome: "future", revision: 13, timeMs: 0 });
-  expect(remarks).toEqual(["the end of the archive cannot be read", "revisions 12 to 13", "Other objects are used"].map((text) => expect.stringContaining(text)));
+  expect(remarks).toEqual(
+    ["the end of the archive cannot be read", "revisions 12 to 13", "Other objects are used"].map((text) =>
+      expect.stringContaining(text),
+    ),
+  );
 });
 
 test("K6: a state that is advanced is confirmed like one that is restored", async () => {

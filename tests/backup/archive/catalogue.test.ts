@@ -2,21 +2,55 @@
 import { expect, test } from "bun:test";
 import { hasForeignPart, kinshipOf, sharedIndex } from "../../../src/backup/archive/ancestry.ts";
 import { catalogueOf, sizesSinceBase, type Span } from "../../../src/backup/archive/catalogue.ts";
-import { baseFor, isBeforeEntry, pointText, reaches, spanBefore, startTimeMs, type ArchivePoint } from "../../../src/backup/archive/choice.ts";
+import {
+  baseFor,
+  isBeforeEntry,
+  pointText,
+  reaches,
+  spanBefore,
+  startTimeMs,
+  type ArchivePoint,
+} from "../../../src/backup/archive/choice.ts";
 import { coverageText, markText, missingText } from "../../../src/backup/archive/coverage-text.ts";
-import { formatObjectName, parseObjectName, traced, type ObjectName } from "../../../src/backup/archive/layout.ts";
-import { hasJumps, mayInclude, namedTimes, timeSinceBase, timesOf } from "../../../src/backup/archive/times.ts";
+import {
+  formatObjectName,
+  parseObjectName,
+  traced,
+  type ObjectName,
+} from "../../../src/backup/archive/layout.ts";
+import {
+  hasJumps,
+  mayInclude,
+  namedTimes,
+  timeSinceBase,
+  timesOf,
+} from "../../../src/backup/archive/times.ts";
 import { defined } from "../../../src/base/assert.ts";
 import { BEFORE_LOAD } from "../../../src/engine/kv/state/lineage.ts";
-import { atSecond, atWaypoint, baseName, hashName, historiesOf, historyOf, logName, originName, quietName, secondMs } from "./sample-names.ts";
+import {
+  atSecond,
+  atWaypoint,
+  baseName,
+  hashName,
+  historiesOf,
+  historyOf,
+  logName,
+  originName,
+  quietName,
+  secondMs,
+} from "./sample-names.ts";
 
-const spanOf = (...names: readonly ObjectName[]): Span => defined(historyOf(...names).spans[0], "there is a base");
+const spanOf = (...names: readonly ObjectName[]): Span =>
+  defined(historyOf(...names).spans[0], "there is a base");
 const revision = (at: number): ArchivePoint => ({ kind: "revision", revision: at });
 const entry = (index: number): ArchivePoint => ({ kind: "entry", index });
 
 test.each<[string, ObjectName]>([
   ["a/base/0000000000000003-3-7-0.v1", baseName(3, { timeMs: 7 })],
-  ["a_002f.2/base/0000000000000003-3-7-0-1-1-9.v2", baseName(3, { timeMs: 7, clusterId: "a/", branch: 2, ...atWaypoint(9) })],
+  [
+    "a_002f.2/base/0000000000000003-3-7-0-1-1-9.v2",
+    baseName(3, { timeMs: 7, clusterId: "a/", branch: 2, ...atWaypoint(9) }),
+  ],
   ["a/log/0000000000000003-0000000000000003-3-6-7.v1", logName(3, 3, { firstTimeMs: 6, timeMs: 7 })],
   ["a/hash/0000000000000003.v1", hashName(3)],
   ["a/quiet/0000000000000003-0.v2", quietName(3, 0)],
@@ -26,14 +60,37 @@ test.each<[string, ObjectName]>([
 });
 
 test("names with impossible numbers are ignored, and half a lineage is none", () => {
-  expect(historiesOf(logName(4, 3), baseName(3, { trace: { keys: 1, checksum: 2 ** 32, waypoint: 1 } }))).toEqual([]);
+  expect(
+    historiesOf(logName(4, 3), baseName(3, { trace: { keys: 1, checksum: 2 ** 32, waypoint: 1 } })),
+  ).toEqual([]);
   expect([traced(1, 0, 1), traced(1, 1, 0)]).toEqual([{}, {}]);
 });
 
 test.each<[string, ObjectName[], number[][], (number[] | null)[]]>([
-  ["overlapping logs", [baseName(2), logName(1, 9), logName(4, 5), logName(10, 10), baseName(10)], [[2, 10]], []],
-  ["one missing entry", [baseName(2), logName(3, 3), logName(5, 6), baseName(8)], [[2, 3], [8, 8]], [[4, 4]]],
-  ["adjacent bases", [baseName(2), baseName(3)], [[2, 2], [3, 3]], [[3, 3]]],
+  [
+    "overlapping logs",
+    [baseName(2), logName(1, 9), logName(4, 5), logName(10, 10), baseName(10)],
+    [[2, 10]],
+    [],
+  ],
+  [
+    "one missing entry",
+    [baseName(2), logName(3, 3), logName(5, 6), baseName(8)],
+    [
+      [2, 3],
+      [8, 8],
+    ],
+    [[4, 4]],
+  ],
+  [
+    "adjacent bases",
+    [baseName(2), baseName(3)],
+    [
+      [2, 2],
+      [3, 3],
+    ],
+    [[3, 3]],
+  ],
   ["a hash beyond the log", [baseName(2), hashName(5)], [[2, 2]], [[3, 5]]],
   ["a note beyond the log", [baseName(2), quietName(5)], [[2, 2]], [[3, 5]]],
   ["no base", [logName(3, 4)], [], [null]],
@@ -46,7 +103,14 @@ test.each<[string, ObjectName[], number[][], (number[] | null)[]]>([
 });
 
 test("a span has only later logs, and ends with the last known revision and time", () => {
-  const names = [logName(1, 2), baseName(2), logName(3, 30), baseName(30), logName(31, 50), logName(51, 51, { revision: 0, timeMs: 0, firstTimeMs: 0 })];
+  const names = [
+    logName(1, 2),
+    baseName(2),
+    logName(3, 30),
+    baseName(30),
+    logName(31, 50),
+    logName(51, 51, { revision: 0, timeMs: 0, firstTimeMs: 0 }),
+  ];
   const span = spanOf(...names);
   expect([span.logs.length, span.last]).toEqual([3, { index: 51, revision: 50, timeMs: secondMs(50) }]);
   expect([sizesSinceBase(span), historyOf(...names).bytes]).toEqual([{ baseBytes: 10, logBytes: 20 }, 60]);
@@ -56,25 +120,57 @@ test("a span has only later logs, and ends with the last known revision and time
 });
 
 test("bases of one entry are ordered by their upload and name, and histories by their end", () => {
-  const listed = Object.entries({ a: 2, c: 1, b: 1 }).map(([checksum, modifiedMs]) => ({ name: formatObjectName(baseName(2, { checksum })), size: 1, modifiedMs }));
-  expect(catalogueOf(listed)[0]?.objects).toMatchObject([{ checksum: "b" }, { checksum: "c" }, { checksum: "a" }]);
-  expect(historiesOf(baseName(9), baseName(2, { clusterId: "b" }))).toMatchObject([{ clusterId: "b" }, { clusterId: "a" }]);
+  const listed = Object.entries({ a: 2, c: 1, b: 1 }).map(([checksum, modifiedMs]) => ({
+    name: formatObjectName(baseName(2, { checksum })),
+    size: 1,
+    modifiedMs,
+  }));
+  expect(catalogueOf(listed)[0]?.objects).toMatchObject([
+    { checksum: "b" },
+    { checksum: "c" },
+    { checksum: "a" },
+  ]);
+  expect(historiesOf(baseName(9), baseName(2, { clusterId: "b" }))).toMatchObject([
+    { clusterId: "b" },
+    { clusterId: "a" },
+  ]);
 });
 
 test("messages name points, spans, keys and what is missing", () => {
-  const history = historyOf(baseName(2, { timeMs: 0 }), logName(3, 4, atWaypoint(1, 7)), logName(6, 6, atWaypoint(1, 9)));
-  expect(coverageText(history)).toBe("cluster a has revision 2 to 2026-03-01T14:00:04.000Z (revision 4), with 7 keys at its end, and a gap after that");
+  const history = historyOf(
+    baseName(2, { timeMs: 0 }),
+    logName(3, 4, atWaypoint(1, 7)),
+    logName(6, 6, atWaypoint(1, 9)),
+  );
+  expect(coverageText(history)).toBe(
+    "cluster a has revision 2 to 2026-03-01T14:00:04.000Z (revision 4), with 7 keys at its end, and a gap after that",
+  );
   expect(history.gaps).toMatchObject([{ stranded: [{ index: 6 }] }]);
   expect(coverageText(historyOf(originName(1, 1, { branch: 2 })))).toBe("cluster b.2 has no base");
-  expect(historyOf(logName(3, 4)).gaps.map((gap) => missingText("a", gap))[0]).toStartWith("no base in a/base/ comes before a/log/");
+  expect(historyOf(logName(3, 4)).gaps.map((gap) => missingText("a", gap))[0]).toStartWith(
+    "no base in a/base/ comes before a/log/",
+  );
   expect(markText({ index: 3, revision: 0, timeMs: 0 })).toBe("entry 3");
-  expect([revision(3), entry(3), atSecond(3)].map(pointText)).toEqual(["revision 3", "entry 3", "2026-03-01T14:00:03.000Z"]);
+  expect([revision(3), entry(3), atSecond(3)].map(pointText)).toEqual([
+    "revision 3",
+    "entry 3",
+    "2026-03-01T14:00:03.000Z",
+  ]);
 });
 
-test.each([["an entry", entry, 5], ["a revision", revision, 2], ["a time", atSecond, 5]])("K1: %s finds its span and its base", (_, pointAt, baseOfFive) => {
+test.each([
+  ["an entry", entry, 5],
+  ["a revision", revision, 2],
+  ["a time", atSecond, 5],
+])("K1: %s finds its span and its base", (_, pointAt, baseOfFive) => {
   const history = historyOf(baseName(2), logName(3, 8), baseName(5), logName(10, 12), baseName(12));
   const span = defined(history.spans[0], "there is a base");
-  expect([1, 2, 11, 12].map((at) => spanBefore(history, pointAt(at))?.first.index)).toEqual([undefined, 2, 2, 12]);
+  expect([1, 2, 11, 12].map((at) => spanBefore(history, pointAt(at))?.first.index)).toEqual([
+    undefined,
+    2,
+    2,
+    12,
+  ]);
   expect([8, 9].map((at) => reaches(span, pointAt(at), history))).toEqual([true, false]);
   expect([2, 4, 5, 6].map((at) => baseFor(span, pointAt(at)).index)).toEqual([2, 2, baseOfFive, 5]);
   expect([8, 9].map((at) => isBeforeEntry(history, pointAt(at), 8))).toEqual([true, false]);
@@ -90,22 +186,42 @@ test("K2: a span reaches a time before the damaged object after it, and any revi
 
 test("a span whose base has no time begins with its first known time", () => {
   const untimed = baseName(2, { timeMs: 0 });
-  expect([spanOf(untimed), spanOf(untimed, logName(3, 5)), spanOf(baseName(4), logName(3, 5))].map(startTimeMs)).toEqual([Infinity, secondMs(3), secondMs(4)]);
+  expect(
+    [spanOf(untimed), spanOf(untimed, logName(3, 5)), spanOf(baseName(4), logName(3, 5))].map(startTimeMs),
+  ).toEqual([Infinity, secondMs(3), secondMs(4)]);
 });
 
 test("H7: names show a step back of the clocks", () => {
   expect(namedTimes([0, 50_000, 60_000, 59_000])).toEqual({ firstTimeMs: 50_000, timeMs: 60_000 });
   expect(namedTimes([50_000, 20_000])).toEqual({ firstTimeMs: 1, timeMs: 20_000 });
-  const steady = historyOf(baseName(30), logName(31, 40), baseName(31, { timeMs: secondMs(32) }), hashName(40));
+  const steady = historyOf(
+    baseName(30),
+    logName(31, 40),
+    baseName(31, { timeMs: secondMs(32) }),
+    hashName(40),
+  );
   expect(timesOf(steady.objects)).toEqual([30, 31, 32, 40].map(secondMs));
-  expect([29, 30, 35, 40, 41].map((at) => mayInclude(steady, secondMs(at), secondMs(99)))).toEqual([false, true, true, true, false]);
+  expect([29, 30, 35, 40, 41].map((at) => mayInclude(steady, secondMs(at), secondMs(99)))).toEqual([
+    false,
+    true,
+    true,
+    true,
+    false,
+  ]);
   expect([hasJumps(steady, secondMs(99)), hasJumps(steady, secondMs(1))]).toEqual([false, true]);
   expect(hasJumps(historyOf(logName(3, 4, { firstTimeMs: 1 })), Infinity)).toBe(true);
   const jumped = historyOf(baseName(30), baseName(31, { timeMs: secondMs(5) }));
   expect([atSecond(3), revision(3)].map((point) => isBeforeEntry(jumped, point, 31))).toEqual([false, true]);
 });
 
-const MEMBER = { appliedIndex: 20, waypoints: [{ index: 3, checksum: BEFORE_LOAD }, { index: 5, checksum: 50 }, { index: 10, checksum: 100 }] };
+const MEMBER = {
+  appliedIndex: 20,
+  waypoints: [
+    { index: 3, checksum: BEFORE_LOAD },
+    { index: 5, checksum: 50 },
+    { index: 10, checksum: 100 },
+  ],
+};
 
 test.each<[string, ObjectName, string, number]>([
   ["its last entry", baseName(20, atWaypoint(100)), "own", 20],
@@ -119,7 +235,10 @@ test.each<[string, ObjectName, string, number]>([
 ])("K5: what a member shares with an object of %s", (_, name, kinship, shared) => {
   const history = historyOf(name, quietName(20));
   expect(history.objects.map((each) => kinshipOf(each, MEMBER)).join()).toBe(kinship);
-  expect([sharedIndex(history, MEMBER), hasForeignPart(history, MEMBER)]).toEqual([shared, kinship === "foreign"]);
+  expect([sharedIndex(history, MEMBER), hasForeignPart(history, MEMBER)]).toEqual([
+    shared,
+    kinship === "foreign",
+  ]);
 });
 
 test("K5: nothing after a foreign object is shared", () => {

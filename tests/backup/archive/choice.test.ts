@@ -106,7 +106,8 @@ test("K3: an undo takes no time at which only another cluster was writing", () =
 const PARENT = [base("a", 2, 2), log("a", 3, 20, 3, 20)];
 const RESTORED = [origin("a", 5, 20), base("b", 6, 30), log("b", 7, 9, 32, 40)];
 const revision = (at: number) => ({ kind: "revision", revision: at }) as const;
-const asSecondHistory = (names: readonly ObjectName[]) => names.map((each) => Object.assign({}, each, { clusterId: "a", branch: 2 }));
+const asSecondHistory = (names: readonly ObjectName[]) =>
+  names.map((each) => Object.assign({}, each, { clusterId: "a", branch: 2 }));
 const SURVIVAL = { ...origin("b", 0, 0), clusterId: "a" };
 
 /** Returns the history that is chosen, or the refusal. */
@@ -133,21 +134,75 @@ test.each<[string, ObjectName[], string | null, ArchivePoint | null, string | Re
   ["the first time of the successor", RESTORED, null, time(30), "chose b!"],
   ["the last time of the successor", RESTORED, null, time(40), "chose b!"],
   ["a time after both", RESTORED, null, time(41), "several"],
-  ["a time at which the successor was quiet", [...RESTORED, { ...quietName(9, 50), clusterId: "b" }], null, time(45), "chose b!"],
+  [
+    "a time at which the successor was quiet",
+    [...RESTORED, { ...quietName(9, 50), clusterId: "b" }],
+    null,
+    time(45),
+    "chose b!",
+  ],
   ["a time at which the parent was quiet", [...RESTORED, quietName(20, 50)], null, time(35), "several"],
-  ["the time at which an expired successor began", [origin("a", 5, 20), base("b", 30, 60)], null, time(30), "may belong to cluster b"],
-  ["a time after a note from a wrong clock", [{ ...origin("a", 5, 20), timeMs: 5 }, base("b", 30, 60)], null, time(10), "chose a!"],
+  [
+    "the time at which an expired successor began",
+    [origin("a", 5, 20), base("b", 30, 60)],
+    null,
+    time(30),
+    "may belong to cluster b",
+  ],
+  [
+    "a time after a note from a wrong clock",
+    [{ ...origin("a", 5, 20), timeMs: 5 }, base("b", 30, 60)],
+    null,
+    time(10),
+    "chose a!",
+  ],
   ["a time beside a parent that still ran", [...RESTORED, SURVIVAL], null, time(35), "several"],
-  ["a time before the fork from a parent that went on", [...RESTORED, log("a", 21, 21, 50, 50)], null, time(2), "chose a!"],
+  [
+    "a time before the fork from a parent that went on",
+    [...RESTORED, log("a", 21, 21, 50, 50)],
+    null,
+    time(2),
+    "chose a!",
+  ],
   ["the latest state beside a parent that still ran", [...RESTORED, SURVIVAL], null, null, "several"],
-  ["the latest state by the most cautious note", [...RESTORED, { ...origin("a", 0, 20) }], null, null, "several"],
-  ["the latest state of a rollback", asSecondHistory(RESTORED), "a", null, /several.*cluster a\.1 has .*cluster a\.2 has/],
+  [
+    "the latest state by the most cautious note",
+    [...RESTORED, { ...origin("a", 0, 20) }],
+    null,
+    null,
+    "several",
+  ],
+  [
+    "the latest state of a rollback",
+    asSecondHistory(RESTORED),
+    "a",
+    null,
+    /several.*cluster a\.1 has .*cluster a\.2 has/,
+  ],
   ["the first history by its number", asSecondHistory(RESTORED), "a.1", null, "chose a!"],
   ["any time of a history by its number", asSecondHistory(RESTORED), "a.2", time(10), "chose a.2!"],
   ["a shared revision of a rollback", asSecondHistory(RESTORED), null, revision(2), "chose a!"],
-  ["a history with all entries of the first", asSecondHistory([origin("a", 20, 20), base("b", 21, 30)]), null, null, "chose a.2!"],
-  ["a time beside a cluster from the future", [base("b", 6, 30), log("b", 7, 9, 32, 500)], null, time(10), "chose a!"],
-  ["a time that no cluster has, after a jump", [base("b", 6, 30), log("b", 7, 9, 32, 500)], null, time(25), "several"],
+  [
+    "a history with all entries of the first",
+    asSecondHistory([origin("a", 20, 20), base("b", 21, 30)]),
+    null,
+    null,
+    "chose a.2!",
+  ],
+  [
+    "a time beside a cluster from the future",
+    [base("b", 6, 30), log("b", 7, 9, 32, 500)],
+    null,
+    time(10),
+    "chose a!",
+  ],
+  [
+    "a time that no cluster has, after a jump",
+    [base("b", 6, 30), log("b", 7, 9, 32, 500)],
+    null,
+    time(25),
+    "several",
+  ],
 ])("K3: the choice for %s", (_, more, id, point, outcome) => {
   expect(choice([...PARENT, ...more], id, point)).toMatch(outcome);
 });
@@ -156,7 +211,9 @@ test("K3: only a successor replaces a cluster that never had a key", () => {
   const later = [origin("a", 0, 1), base("b", 6, 30)];
   expect(choice([base("a", 1, 2), ...later], null, null)).toContain("several");
   expect(choice([base("a", 1, 2), ...asSecondHistory(later)], null, null)).toBe("chose a.2!");
-  expect(choice([{ ...base("a", 1, 2), revision: 3 }, ...asSecondHistory(later)], null, null)).toContain("several");
+  expect(choice([{ ...base("a", 1, 2), revision: 3 }, ...asSecondHistory(later)], null, null)).toContain(
+    "several",
+  );
 });
 
 test("K3: the id of a cluster does not name its second history", () => {
@@ -165,5 +222,7 @@ test("K3: the id of a cluster does not name its second history", () => {
 
 test("an empty place is no archive, and the folder of one cluster is recognised", () => {
   expect(choice([], null, null)).toBe("A is not an archive, or has no backup yet");
-  expect(() => chooseCluster("A/01234567-0000-4000-8000-000000000000", [], null, null)).toThrow("one cluster, give A");
+  expect(() => chooseCluster("A/01234567-0000-4000-8000-000000000000", [], null, null)).toThrow(
+    "one cluster, give A",
+  );
 });

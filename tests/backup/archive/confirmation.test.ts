@@ -7,11 +7,23 @@ import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
 import { describeError, RaftKvError } from "../../../src/base/errors.ts";
 import { SUPPORTED_VERSION } from "../../../src/engine/kv/cluster-version.ts";
 import { countedReading } from "./counted-reading.ts";
-import { alter, memoryArchive, NO_IDS, puts, SampleCluster, tenPuts, tracedCluster } from "./sample-archive.ts";
+import {
+  alter,
+  memoryArchive,
+  NO_IDS,
+  puts,
+  SampleCluster,
+  tenPuts,
+  tracedCluster,
+} from "./sample-archive.ts";
 import { atSecond, originName, secondMs } from "./sample-names.ts";
 
 /** Resolves to the last entry of the restored state and the warnings, or to the refusal. */
-async function restored(store: ObjectStore, point: ArchivePoint | null, clusterId: string | null = null): Promise<string> {
+async function restored(
+  store: ObjectStore,
+  point: ArchivePoint | null,
+  clusterId: string | null = null,
+): Promise<string> {
   using reading = countedReading(store);
   try {
     await using state = await openArchivedState({ ...reading, wallMs: () => secondMs(60) }, clusterId, point);
@@ -23,7 +35,11 @@ async function restored(store: ObjectStore, point: ArchivePoint | null, clusterI
 
 const atEntry = (index: number): ArchivePoint => ({ kind: "entry", index });
 const atRevisionOf = (index: number): ArchivePoint => ({ kind: "revision", revision: index + 1 });
-const KINDS = [["an entry", atEntry], ["a revision", atRevisionOf], ["a time", atSecond]] as const;
+const KINDS = [
+  ["an entry", atEntry],
+  ["a revision", atRevisionOf],
+  ["a time", atSecond],
+] as const;
 
 /** Archives a base at entry 1, and the logs 2-3, 4-5 and 6-7. Each is followed by a hash. */
 async function hashed(cluster: SampleCluster, wrongIndex: number): Promise<void> {
@@ -39,16 +55,21 @@ test.each(KINDS)("K6: a restore to %s compares the last hash before it", async (
     const { store } = memoryArchive();
     await hashed(tracedCluster(store), wrongIndex);
     for (const index of [2, 4, 6])
-      expect(await restored(store, pointAt(index))).toMatch(index === wrongIndex + 1 ? /its hash differs.*Try an earlier --at/ : `entry ${index}`);
+      expect(await restored(store, pointAt(index))).toMatch(
+        index === wrongIndex + 1 ? /its hash differs.*Try an earlier --at/ : `entry ${index}`,
+      );
   }
 });
 
-test.each(KINDS)("K6: without running checksums, a restore to %s also compares the next hash", async (_, pointAt) => {
-  const { store } = memoryArchive();
-  await hashed(new SampleCluster(store), 5);
-  for (const index of [1, 2, 3]) expect(await restored(store, pointAt(index))).toBe(`entry ${index}`);
-  for (const index of [4, 5]) expect(await restored(store, pointAt(index))).toContain("its hash differs");
-});
+test.each(KINDS)(
+  "K6: without running checksums, a restore to %s also compares the next hash",
+  async (_, pointAt) => {
+    const { store } = memoryArchive();
+    await hashed(new SampleCluster(store), 5);
+    for (const index of [1, 2, 3]) expect(await restored(store, pointAt(index))).toBe(`entry ${index}`);
+    for (const index of [4, 5]) expect(await restored(store, pointAt(index))).toContain("its hash differs");
+  },
+);
 
 test("K6: an earlier hash takes the place of a damaged one, and damage after the point does not matter", async () => {
   const { raw, store } = memoryArchive();
@@ -66,17 +87,29 @@ test("K5: a log of another history is refused, or avoided if another one has the
   const cluster = tracedCluster(store);
   await cluster.write(...puts(1)).base();
   await cluster.write(...puts(2, 3, 4)).log(2, 3);
-  await tracedCluster(store).write(...puts(1, 9, 3, 4, 5)).log(4);
+  await tracedCluster(store)
+    .write(...puts(1, 9, 3, 4, 5))
+    .log(4);
   expect(await restored(store, atEntry(4))).toContain("continues another history");
   await cluster.log(3, 4);
   expect(await restored(store, atEntry(4))).toMatch(/^entry 4; .*continues another history/);
 });
 
-test.each([[1, "entry"], [9, "different histories"]])("K5: both sides of a gap are compared (the later one began with %d)", async (first, outcome) => {
+test.each([
+  [1, "entry"],
+  [9, "different histories"],
+])("K5: both sides of a gap are compared (the later one began with %d)", async (first, outcome) => {
   const { store } = memoryArchive();
-  await tracedCluster(store).write(...puts(1, 2)).base();
-  await tracedCluster(store).write(...puts(first, 2, 3, 4)).base();
-  for (const index of [2, 4]) expect(await restored(store, atEntry(index))).toMatch(outcome === "entry" ? new RegExp(`^entry ${index}$`) : outcome);
+  await tracedCluster(store)
+    .write(...puts(1, 2))
+    .base();
+  await tracedCluster(store)
+    .write(...puts(first, 2, 3, 4))
+    .base();
+  for (const index of [2, 4])
+    expect(await restored(store, atEntry(index))).toMatch(
+      outcome === "entry" ? new RegExp(`^entry ${index}$`) : outcome,
+    );
 });
 
 test.each([
@@ -86,21 +119,31 @@ test.each([
   ["was stored earlier", 10, 40, 29, false],
   ["is from the future", 10, 61, 61, false],
   ["is of an earlier entry", 9, 40, 40, false],
-])("K3: a time after the last write, with the note of a stop that %s", async (_, index, noted, stored, isRestored) => {
-  const { raw, store } = memoryArchive();
-  await tenPuts(store);
-  raw.nowMs = () => secondMs(stored);
-  await writeNote(store, { kind: "quiet", clusterId: "one", index, timeMs: secondMs(noted) });
-  await writeNote(store, originName(10, 0, { clusterId: "one", timeMs: secondMs(40) }));
-  expect(await restored(store, atSecond(30))).toMatch(isRestored ? /^entry 10$/ : /cannot tell whether.*use --at 11/);
-});
+])(
+  "K3: a time after the last write, with the note of a stop that %s",
+  async (_, index, noted, stored, isRestored) => {
+    const { raw, store } = memoryArchive();
+    await tenPuts(store);
+    raw.nowMs = () => secondMs(stored);
+    await writeNote(store, { kind: "quiet", clusterId: "one", index, timeMs: secondMs(noted) });
+    await writeNote(store, originName(10, 0, { clusterId: "one", timeMs: secondMs(40) }));
+    expect(await restored(store, atSecond(30))).toMatch(
+      isRestored ? /^entry 10$/ : /cannot tell whether.*use --at 11/,
+    );
+  },
+);
 
-test.each([[4, true], [10, false]])("K3: the latest state of a successor with %d of 10 entries has a warning: %p", async (shared, warns) => {
+test.each([
+  [4, true],
+  [10, false],
+])("K3: the latest state of a successor with %d of 10 entries has a warning: %p", async (shared, warns) => {
   const { store } = memoryArchive();
   await tenPuts(store);
   await new SampleCluster(store, "b").write(...puts(1)).base();
   await writeNote(store, originName(shared, 10, { parent: "one" }));
-  expect(await restored(store, null)).toMatch(warns ? /^entry 1; .*without the last entries of another one: cluster one/ : /^entry 1$/);
+  expect(await restored(store, null)).toMatch(
+    warns ? /^entry 1; .*without the last entries of another one: cluster one/ : /^entry 1$/,
+  );
   expect(await restored(store, null, "b")).toBe("entry 1");
 });
 
@@ -110,16 +153,21 @@ test("K2: an object that one listing has missed is used, and an unreadable one d
   const listing = (await raw.list("")).filter(({ name }) => name !== logs[1]);
   spyOn(raw, "list").mockResolvedValueOnce(listing);
   expect(await restored(store, atEntry(6))).toBe("entry 6");
-  raw.before = (_, name) => (name === logs[1] ? Promise.reject(new RaftKvError("io", "unreadable")) : undefined);
+  raw.before = (_, name) =>
+    name === logs[1] ? Promise.reject(new RaftKvError("io", "unreadable")) : undefined;
   expect(await restored(store, atEntry(6))).toBe("unreadable");
   raw.objects.delete(logs[1]);
-  expect(await restored(store, atEntry(6))).toMatch(/^entry 6 cannot.*the entries 5 to 7.*use --at 5\. The next one is .*revision 8/);
+  expect(await restored(store, atEntry(6))).toMatch(
+    /^entry 6 cannot.*the entries 5 to 7.*use --at 5\. The next one is .*revision 8/,
+  );
 });
 
 test("V4: a log that raises the cluster version beyond this release is refused", async () => {
   const { store } = memoryArchive();
   const cluster = new SampleCluster(store);
   await cluster.write(...puts(1)).base();
-  await cluster.write({ kind: "clusterInfo", change: { kind: "version", version: SUPPORTED_VERSION + 1 }, ...NO_IDS }).log(2);
+  await cluster
+    .write({ kind: "clusterInfo", change: { kind: "version", version: SUPPORTED_VERSION + 1 }, ...NO_IDS })
+    .log(2);
   expect(await restored(store, null)).toContain("too old for its cluster");
 });

@@ -26,5 +26,11 @@ export function countedReading(store: ObjectStore): CountedReading {
       },
     });
   };
-  return { store, directory: "memory", createScratch, states, [Symbol.dispose]: () => expect(states.open).toBe(0) };
+  return {
+    store,
+    directory: "memory",
+    createScratch,
+    states,
+    [Symbol.dispose]: () => expect(states.open).toBe(0),
+  };
 }

@@ -22,7 +22,10 @@ test("a replay follows terms, members and compactions, hides those from a histor
   const { bases, logs } = defined((await readHistoryCatalogue(store, "one")).spans[0], "there is a span");
   const onProgress = mock();
   using reading = countedReading(store);
-  await using replay = defined(await Replay.open({ ...reading, onProgress }, defined(bases[0], "a base"), new Map()), "it is intact");
+  await using replay = defined(
+    await Replay.open({ ...reading, onProgress }, defined(bases[0], "a base"), new Map()),
+    "it is intact",
+  );
   await replay.advance(logs, { kind: "entry", index: 2 }, new Map());
   expect([2, 3, 4].map((revision) => replay.hasJustMade(revision))).toEqual([false, true, false]);
   await replay.advance(logs, { kind: "entry", index: 3 }, new Map());
@@ -30,13 +33,22 @@ test("a replay follows terms, members and compactions, hides those from a histor
   expect(await replay.advance(logs, { kind: "entry", index: 5 }, new Map())).toBe(false);
   expect(replay.header).toMatchObject({ position: { index: 4, term: 5 }, configuration });
   expect(replay.state.store.compactedRevision).toBe(3);
-  expect([...new Set(onProgress.mock.calls.flat())]).toEqual(["reading the base of revision 2: 0 MiB", "applying the log: revision 3"]);
+  expect([...new Set(onProgress.mock.calls.flat())]).toEqual([
+    "reading the base of revision 2: 0 MiB",
+    "applying the log: revision 3",
+  ]);
 });
 
-test.each([[1, 10, 32], [1, 2 ** 21, 4], [2 ** 13, 10, 2]])("of objects with %d entries and %d bytes, %d are read ahead", async (count, size, ahead) => {
+test.each([
+  [1, 10, 32],
+  [1, 2 ** 21, 4],
+  [2 ** 13, 10, 2],
+])("of objects with %d entries and %d bytes, %d are read ahead", async (count, size, ahead) => {
   const { raw } = memoryArchive();
   const first = 100_000;
-  const names = Array.from({ length: 40 }, (_, at) => logName(first + 1 + at * count, first + (at + 1) * count));
+  const names = Array.from({ length: 40 }, (_, at) =>
+    logName(first + 1 + at * count, first + (at + 1) * count),
+  );
   const logs = names.map((each) => Object.assign({ name: formatObjectName(each), size }, each));
   raw.isDown = true;
   await expect(entriesAfter(raw, logs, first, new Map()).next()).rejects.toThrow("injected");
@@ -46,10 +58,21 @@ test.each([[1, 10, 32], [1, 2 ** 21, 4], [2 ** 13, 10, 2]])("of objects with %d 
 test("the log is read from the fewest objects, and ends at a gap", async () => {
   const { store } = memoryArchive();
   const cluster = new SampleCluster(store).write(...puts(1, 2, 3, 4, 5, 6, 7, 8));
-  for (const [first, last] of [[1, 2], [2, 4], [3, 4], [4, 6], [6, 6], [8, 8]] as const) await cluster.log(first, last);
+  for (const [first, last] of [
+    [1, 2],
+    [2, 4],
+    [3, 4],
+    [4, 6],
+    [6, 6],
+    [8, 8],
+  ] as const)
+    await cluster.log(first, last);
   const logs = (await readHistoryCatalogue(store, "one")).objects.filter((each) => each.kind === "log");
   const batches = await Array.fromAsync(entriesAfter(store, logs, 1, new Map()));
-  expect(batches.map((batch) => batch.map(({ index }) => index))).toEqual([[2, 3, 4], [5, 6]]);
+  expect(batches.map((batch) => batch.map(({ index }) => index))).toEqual([
+    [2, 3, 4],
+    [5, 6],
+  ]);
 });
 
 test.each([true, false])("a scratch file has a name only if it may be moved: %p", async (keepsName) => {
@@ -60,11 +83,20 @@ test.each([true, false])("a scratch file has a name only if it may be moved: %p"
   expect(await readdir(directory.path)).toEqual([]);
 });
 
-test.each([["ENOSPC", "diskFull"], ["EIO", "io"]])("%s of a scratch file is %s, and a file that is not synced is not moved", async (cause, code) => {
+test.each([
+  ["ENOSPC", "diskFull"],
+  ["EIO", "io"],
+])("%s of a scratch file is %s, and a file that is not synced is not moved", async (cause, code) => {
   const fail = (): never => {
     throw Object.assign(new Error(cause), { code: cause });
   };
-  const file = new ScratchFile("d", { append: fail, readInto: fail, sync: async () => fail(), rename: async () => {}, close: async () => {} });
+  const file = new ScratchFile("d", {
+    append: fail,
+    readInto: fail,
+    sync: async () => fail(),
+    rename: async () => {},
+    close: async () => {},
+  });
   expect(() => file.append(Buffer.of(1))).toThrow("a temporary file in d");
   await expect(file.finish()("to")).rejects.toMatchObject({ code });
 });

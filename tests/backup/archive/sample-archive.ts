@@ -70,11 +70,13 @@ export class SampleCluster {
     for (const each of commands) {
       const [index, timeMs] = [machine.appliedIndex + 1, (this.#timeMs += 1000)];
       const command = encodeCommand({ ...each, timeMs, author: "10.0.0.7:4711 alice" });
-const entry: Entry = { index, term: 1, payload: { kind: "command", command } };
-this.#entries.push(entry);
+      const entry: Entry = { index, term: 1, payload: { kind: "command", command } };
+      this.#entries.push(entry);
       machine.apply(index, decodeForApplying(command));
-if (this.isTraced) machine.record(entry);
-this.#traces.push(traced(machine.size, machine.lineage.checksum, waypointAt(machine.lineage.waypoints, index)));
+      if (this.isTraced) machine.record(entry);
+      this.#traces.push(
+        traced(machine.size, machine.lineage.checksum, waypointAt(machine.lineage.waypoints, index)),
+      );
       while (machine.store.reclaimer.tidy(true) !== null);
       this.states.push({ index, revision: machine.revision, timeMs, digest: stateDigest(machine) });
     }
@@ -96,7 +98,14 @@ this.#traces.push(traced(machine.size, machine.lineage.checksum, waypointAt(mach
       this.machine.clusterInfo.version < 4
         ? { firstTimeMs: times[first - 1] ?? 0, timeMs: Math.max(...times) }
         : namedTimes(times.slice(first - 1));
-    const batch = { clusterId: this.#clusterId, entries, revision, firstTimeMs, timeMs, ...this.#traces[last - 1] };
+    const batch = {
+      clusterId: this.#clusterId,
+      entries,
+      revision,
+      firstTimeMs,
+      timeMs,
+      ...this.#traces[last - 1],
+    };
     return formatObjectName(await writeLog(this.#store, batch));
   }
 
@@ -121,7 +130,14 @@ this.#traces.push(traced(machine.size, machine.lineage.checksum, waypointAt(mach
       }
     }
     frozen.release();
-    const base = { clusterId, index, revision, timeMs, checksum: crc32(Buffer.concat(chunks)).toString(16), ...this.#traces.at(-1) };
+    const base = {
+      clusterId,
+      index,
+      revision,
+      timeMs,
+      checksum: crc32(Buffer.concat(chunks)).toString(16),
+      ...this.#traces.at(-1),
+    };
     await writeBase(this.#store, base, Readable.from(chunks));
     return formatObjectName({ ...base, kind: "base" });
   }

@@ -1,7 +1,16 @@
 /** Names of objects without content, for the code that decides by a listing. Entry N has the revision N and the second N. */
 import { catalogueOf, type HistoryCatalogue } from "../../../src/backup/archive/catalogue.ts";
 import type { ArchivePoint } from "../../../src/backup/archive/choice.ts";
-import { formatObjectName, type BaseName, type HashName, type LogName, type ObjectName, type OriginName, type QuietName, type Trace } from "../../../src/backup/archive/layout.ts";
+import {
+  formatObjectName,
+  type BaseName,
+  type HashName,
+  type LogName,
+  type ObjectName,
+  type OriginName,
+  type QuietName,
+  type Trace,
+} from "../../../src/backup/archive/layout.ts";
 import { defined } from "../../../src/base/assert.ts";
 
 /** Returns the time of a second of the samples. 0 stays "unknown". */
@@ -18,7 +27,15 @@ export function atWaypoint(waypoint: number, keys: number = 1): { readonly trace
 }
 
 export function baseName(index: number, rest: Partial<BaseName> = {}): BaseName {
-  return { kind: "base", clusterId: "a", index, revision: index, timeMs: secondMs(index), checksum: "0", ...rest };
+  return {
+    kind: "base",
+    clusterId: "a",
+    index,
+    revision: index,
+    timeMs: secondMs(index),
+    checksum: "0",
+    ...rest,
+  };
 }
 
 export function logName(firstIndex: number, index: number, rest: Partial<LogName> = {}): LogName {
@@ -41,7 +58,9 @@ export function originName(index: number, parentIndex: number, rest: Partial<Ori
 
 /** All objects have 10 bytes, and were stored at the second 90. */
 export function historiesOf(...names: readonly ObjectName[]): readonly HistoryCatalogue[] {
-  return catalogueOf(names.map((each) => ({ name: formatObjectName(each), size: 10, modifiedMs: secondMs(90) })));
+  return catalogueOf(
+    names.map((each) => ({ name: formatObjectName(each), size: 10, modifiedMs: secondMs(90) })),
+  );
 }
 
 export function historyOf(...names: readonly ObjectName[]): HistoryCatalogue {

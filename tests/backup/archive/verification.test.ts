@@ -6,7 +6,7 @@ import { verifyCluster } from "../../../src/backup/archive/verification.ts";
 import { objectBytes, type ObjectStore } from "../../../src/backup/objects/object-store.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { countedReading } from "./counted-reading.ts";
-import { alter, memoryArchive, put, puts, SampleCluster, tenPuts, tracedCluster } from "./sample-archive.ts";
+import { alter, memoryArchive, puts, SampleCluster, tenPuts, tracedCluster } from "./sample-archive.ts";
 
 const hashAt = (index: number): string => formatObjectName({ kind: "hash", clusterId: "one", index });
 
@@ -28,10 +28,15 @@ test("K6: a verification reads every object, and compares each later base and ha
   await cluster.write(...puts(11)).base();
   await cluster.hash();
   await cluster.write(...puts(12)).log(12);
-  expect(await verify(store)).toMatchObject({ problems: [], matches: 4, lastMatch: { index: 11 }, last: { index: 12, keys: 12 } });
+  expect(await verify(store)).toMatchObject({
+    problems: [],
+    matches: 4,
+    lastMatch: { index: 11 },
+    last: { index: 12, keys: 12 },
+  });
   const reads = raw.calls.filter((call) => call.startsWith("get"));
-// One log is read ahead of a base, and again after it.
-expect([new Set(reads).size, reads.length]).toEqual([raw.objects.size, raw.objects.size + 1]);
+  // One log is read ahead of a base, and again after it.
+  expect([new Set(reads).size, reads.length]).toEqual([raw.objects.size, raw.objects.size + 1]);
 });
 
 test("K6: a verification names whichever object is damaged, also one that no restore needs", async () => {
@@ -42,8 +47,11 @@ test("K6: a verification names whichever object is damaged, also one that no res
     alter(raw, name);
     raw.calls.length = 0;
     const { problems, intact } = await verify(store);
-    expect([problems, intact.objects.length]).toEqual([[expect.stringContaining(name)], raw.objects.size - 1]);
-expect(raw.calls.filter((call) => call.includes("/base/"))).toHaveLength(2);
+    expect([problems, intact.objects.length]).toEqual([
+      [expect.stringContaining(name)],
+      raw.objects.size - 1,
+    ]);
+    expect(raw.calls.filter((call) => call.includes("/base/"))).toHaveLength(2);
     alter(raw, name);
   }
 });
@@ -52,9 +60,15 @@ test("K6: a verification and a proof find a state that differs from a base or a 
   const { store } = memoryArchive();
   const { cluster, bases } = await tenPuts(store);
   await new SampleCluster(store).write(...puts(1, 9, 9, 9)).log(2);
-  expect([await prove(store, bases[0]), await prove(store, bases[1])]).toEqual([expect.stringContaining("its hash differs"), null]);
+  expect([await prove(store, bases[0]), await prove(store, bases[1])]).toEqual([
+    expect.stringContaining("its hash differs"),
+    null,
+  ]);
   await cluster.hash("wrong");
-  expect(await verify(store)).toMatchObject({ matches: 0, problems: [expect.stringContaining(bases[1]), expect.stringContaining("has wrong")] });
+  expect(await verify(store)).toMatchObject({
+    matches: 0,
+    problems: [expect.stringContaining(bases[1]), expect.stringContaining("has wrong")],
+  });
 });
 
 test("objects that are merged during a verification are no damage", async () => {
@@ -66,20 +80,29 @@ test("objects that are merged during a verification are no damage", async () => 
   expect(await verify(store)).toMatchObject({ problems: [], matches: 2 });
 });
 
-test.each(["/base/", "/log/", "/hash/"])("an outage at %s fails a verification, and is not reported as damage", async (part) => {
-  const { raw, store } = memoryArchive();
-  await tenPuts(store);
-  raw.before = (_, name) => (name.includes(part) ? Promise.reject(new RaftKvError("unavailable", "down")) : undefined);
-  await expect(verify(store)).rejects.toThrow("down");
-});
+test.each(["/base/", "/log/", "/hash/"])(
+  "an outage at %s fails a verification, and is not reported as damage",
+  async (part) => {
+    const { raw, store } = memoryArchive();
+    await tenPuts(store);
+    raw.before = (_, name) =>
+      name.includes(part) ? Promise.reject(new RaftKvError("unavailable", "down")) : undefined;
+    await expect(verify(store)).rejects.toThrow("down");
+  },
+);
 
 test("K5: a verification finds two histories in one folder", async () => {
   const { store } = memoryArchive();
   const cluster = tracedCluster(store);
   await cluster.write(...puts(1)).base();
   await cluster.write(...puts(2, 3, 4)).log(2);
-  await tracedCluster(store).write(...puts(9, 9)).log(2);
-  expect(await verify(store)).toMatchObject({ problems: [expect.stringContaining("different histories")], last: { index: 1 } });
+  await tracedCluster(store)
+    .write(...puts(9, 9))
+    .log(2);
+  expect(await verify(store)).toMatchObject({
+    problems: [expect.stringContaining("different histories")],
+    last: { index: 1 },
+  });
 });
 
 test("K6: a proof needs its base and an intact hash", async () => {
@@ -110,7 +133,11 @@ test.each<[string, (own: Buffer, other: Buffer) => Buffer, string]>([
 test("a log object with too few entries, or a cut one, is damage", async () => {
   const { store } = memoryArchive();
   const [name] = (await tenPuts(store)).logs;
-  await expect(readLog(store, { name, firstIndex: 2, index: 5 })).rejects.toThrow("is damaged: it has 3 entries");
+  await expect(readLog(store, { name, firstIndex: 2, index: 5 })).rejects.toThrow(
+    "is damaged: it has 3 entries",
+  );
   await store.put(name, (await objectBytes(store.get(name))).subarray(0, -1));
-  await expect(readLog(store, { name, firstIndex: 2, index: 4 })).rejects.toMatchObject({ code: "corruption" });
+  await expect(readLog(store, { name, firstIndex: 2, index: 4 })).rejects.toMatchObject({
+    code: "corruption",
+  });
 });

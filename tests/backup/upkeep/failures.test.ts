@@ -49,14 +49,20 @@ test("a log stays while its base cannot be removed, and the next round removes b
   expect([raw.objects.size, time.lines]).toEqual([6, []]);
   raw.before = () => {};
   expect(await upkeep.run("one", false)).toBe(10);
-  expect([raw.objects.size, time.lines]).toEqual([3, [expect.stringMatching(/removed old objects.*"objects":3/)]]);
+  expect([raw.objects.size, time.lines]).toEqual([
+    3,
+    [expect.stringMatching(/removed old objects.*"objects":3/)],
+  ]);
 });
 
 test("only the last note of a stop stays, and a round ends after 64 refused deletes", async () => {
   const { raw, store, upkeep } = await aged();
   await upkeep.run("one", false);
-  for (let timeMs = 100; timeMs < 200; timeMs++) await writeNote(store, { kind: "quiet", clusterId: "one", index: 10, timeMs });
-  const refuse = spyOn(raw, "delete").mockImplementation(() => Promise.reject(new RaftKvError("io", "locked")));
+  for (let timeMs = 100; timeMs < 200; timeMs++)
+    await writeNote(store, { kind: "quiet", clusterId: "one", index: 10, timeMs });
+  const refuse = spyOn(raw, "delete").mockImplementation(() =>
+    Promise.reject(new RaftKvError("io", "locked")),
+  );
   await expect(upkeep.run("one", false)).rejects.toThrow("locked");
   expect(refuse).toHaveBeenCalledTimes(64);
   refuse.mockRestore();
@@ -64,7 +70,10 @@ test("only the last note of a stop stays, and a round ends after 64 refused dele
   expect((await readCatalogue(store))[0]?.notes).toMatchObject([{ timeMs: 199 }]);
 });
 
-test.each([[false, 3], [true, 5]])("K5: a silent history of another agent (with a gap: %p) keeps %d objects", async (hasGap, kept) => {
+test.each([
+  [false, 3],
+  [true, 5],
+])("K5: a silent history of another agent (with a gap: %p) keeps %d objects", async (hasGap, kept) => {
   const { raw, upkeep, logs } = await aged();
   if (hasGap) raw.objects.delete(logs[1]);
   expect([await upkeep.run("one", false, 2), raw.objects.size]).toEqual([0, kept]);

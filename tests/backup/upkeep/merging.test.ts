@@ -10,7 +10,8 @@ import { VirtualTime } from "../../virtual-time.ts";
 import { memoryArchive, puts, SampleCluster, tracedCluster } from "../archive/sample-archive.ts";
 
 const rangeOf = ({ firstIndex, index }: LogObject): string => `${firstIndex}-${index}`;
-const numbers = (first: number, last: number): number[] => Array.from({ length: last - first + 1 }, (_, at) => first + at);
+const numbers = (first: number, last: number): number[] =>
+  Array.from({ length: last - first + 1 }, (_, at) => first + at);
 
 /** Three clusters write to one folder. `other` has another second entry, and `untraced` is of release 0.3. */
 function setUp() {
@@ -30,7 +31,10 @@ function setUp() {
   return { raw, store, time, checks, upload, list: () => readHistoryCatalogue(store, "one") };
 }
 
-const singles = (first: number, last: number, who = "own"): string => numbers(first, last).map((at) => `${who}:${at}-${at}`).join(" ");
+const singles = (first: number, last: number, who = "own"): string =>
+  numbers(first, last)
+    .map((at) => `${who}:${at}-${at}`)
+    .join(" ");
 
 test.each([
   ["seven objects", singles(1, 7), ""],
@@ -45,11 +49,16 @@ test.each([
   await upload(ranges);
   raw.nowMs = () => 1;
   await mergeLogs({ store, checks, full: new Set() }, await list());
-  const written = (await list()).objects.filter((each) => each.kind === "log").filter(({ modifiedMs }) => modifiedMs === 1);
+  const written = (await list()).objects
+    .filter((each) => each.kind === "log")
+    .filter(({ modifiedMs }) => modifiedMs === 1);
   expect(written.map(rangeOf).join(" ")).toBe(merged);
 });
 
-test.each([[1, 100_000, "2-10 11-20"], [9, 2 ** 21, "1-8 11-20"]])("a merge ends at a base, and leaves out object %d with %d bytes", async (large, size, merged) => {
+test.each([
+  [1, 100_000, "2-10 11-20"],
+  [9, 2 ** 21, "1-8 11-20"],
+])("a merge ends at a base, and leaves out object %d with %d bytes", async (large, size, merged) => {
   const { store, checks, upload, list } = setUp();
   await upload(singles(1, 20));
   await new SampleCluster(store).write(...puts(...numbers(1, 10))).base();
@@ -57,7 +66,12 @@ test.each([[1, 100_000, "2-10 11-20"], [9, 2 ** 21, "1-8 11-20"]])("a merge ends
   Object.assign(history.objects[large - 1] ?? {}, { size });
   await mergeLogs({ store, checks, full: new Set() }, history);
   const logs = (await list()).objects.filter((each) => each.kind === "log");
-  expect(logs.filter(({ firstIndex, index }) => firstIndex < index).map(rangeOf).join(" ")).toBe(merged);
+  expect(
+    logs
+      .filter(({ firstIndex, index }) => firstIndex < index)
+      .map(rangeOf)
+      .join(" "),
+  ).toBe(merged);
 });
 
 test.each([
@@ -86,6 +100,12 @@ test.each([
   const history = await list();
   raw.calls.length = 0;
   raw.before = () => Promise.reject(error);
-  for (let round = 0; round < 2; round++) expect(await Array.fromAsync(coveredLogs(checks, history, () => true))).toEqual([]);
-  expect({ faults: checks.faulty.size, hasFailed: checks.failure !== null, reads: raw.calls.length, lines: time.lines.length }).toEqual(expected);
+  for (let round = 0; round < 2; round++)
+    expect(await Array.fromAsync(coveredLogs(checks, history, () => true))).toEqual([]);
+  expect({
+    faults: checks.faulty.size,
+    hasFailed: checks.failure !== null,
+    reads: raw.calls.length,
+    lines: time.lines.length,
+  }).toEqual(expected);
 });

@@ -1,14 +1,19 @@
-import { expect, test } from "bun:test";
+import { expect, test, spyOn } from "bun:test";
 import { mkdir, readdir, stat, writeFile } from "node:fs/promises";
 import type { RestoreSource } from "../../../src/backup/restore-source.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { restoredBeginning } from "../../../src/engine/storage/recovery/restored-state.ts";
 import { createServerStorage, openServerStorage } from "../../../src/engine/storage/server-storage.ts";
-import { openBackup, sameStateAdvice } from "../../../src/server/start/restoring.ts";
-import { memoryArchive, put, tenPuts } from "../../backup/archive/sample-archive.ts";
+import { openBackup, sameStateAdvice, logRestored } from "../../../src/server/start/restoring.ts";
+import { memoryArchive, put, tenPuts, alter } from "../../backup/archive/sample-archive.ts";
 import { temporaryDirectory } from "../../cli/temporary-directory.ts";
 import { entriesOf } from "../../engine/kv/machines.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
+import { systemClock } from "../../../src/net/system-clock.ts";
+import { loggedProgress } from "../../../src/server/start/import-progress.ts";
+import type { NewServer } from "../../../src/server/start/new-server.ts";
+import { VirtualTime } from "../../virtual-time.ts";
+import { capturedLog } from "./captured-log.ts";
 
 const fs = new OsFileSystem();
 
@@ -62,4 +67,33 @@ test("B2: members that read a growing archive are told the --at that gives them 
   await cluster.base();
   expect(sameStateAdvice(first, (await read(null)).name)).toEndWith("start all of them with --at 11");
   expect(sameStateAdvice(firstAt, (await read(11)).name)).toBe("");
+});
+
+test("a restore logs what it has avoided and restored, its progress every two seconds, and the risk without a bump", async () => {
+  await using directory = await temporaryDirectory();
+  using logged = capturedLog();
+  using now = spyOn(systemClock, "nowMs").mockReturnValue(9000);
+  const { raw, store } = memoryArchive();
+  const { bases } = await tenPuts(store);
+  alter(raw, bases[1]);
+  raw.before = (_, name) => void (name.includes("/log/") && now.mockReturnValue(11_000));
+  await using backup = await open(store, directory.path, null);
+  for (const bump of [5, 0]) logRestored({ id: 0 } as NewServer, "archive", backup, bump);
+  const restored = /restored a backup.*"fromCluster":"one","at":"2026/;
+  expect(logged.lines).toEqual(
+    [/applying the log/, /Other objects were used/, restored, restored, /^warn.*bump/].map((each) =>
+      expect.stringMatching(each),
+    ),
+  );
+});
+
+test("the reading of etcd's data is logged every two seconds", () => {
+  using now = spyOn(systemClock, "nowMs").mockReturnValue(0);
+  const { log, lines } = new VirtualTime();
+  const progress = loggedProgress(log);
+  for (const second of [1, 2, 3, 4]) {
+    now.mockReturnValue(1000 * second);
+    progress("reading", second, 9);
+  }
+  expect(lines).toEqual([2, 4].map((bytes) => expect.stringContaining(`"bytes":${bytes}`)));
 });

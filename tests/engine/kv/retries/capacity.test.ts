@@ -2,7 +2,11 @@ import { expect, test } from "bun:test";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { FIRST_CLIENT_SESSION, SESSION_CAPACITY } from "../../../../src/engine/kv/log-rules.ts";
 import { FifoMap } from "../../../../src/engine/kv/retries/fifo-map.ts";
-import { isFingerprint, RetryWindow, textFingerprint } from "../../../../src/engine/kv/retries/retry-window.ts";
+import {
+  isFingerprint,
+  RetryWindow,
+  textFingerprint,
+} from "../../../../src/engine/kv/retries/retry-window.ts";
 import { Sessions } from "../../../../src/engine/kv/retries/sessions.ts";
 
 const call = (routerId: number, routerCall: number, pending = 1) => ({ routerId, routerCall, pending });
@@ -18,10 +22,17 @@ test("C3: a client loses its session only when a new one finds no room, and its 
     sessions.remember(id + 1, call(id, 1), null);
   }
   sessions.makeRoom(call(2, 2));
-  expect([idsOf(sessions).slice(0, 2), sessions.admission(call(client, 4), true)]).toEqual([[1, client], "new"]);
+  expect([idsOf(sessions).slice(0, 2), sessions.admission(call(client, 4), true)]).toEqual([
+    [1, client],
+    "new",
+  ]);
   sessions.makeRoom(call(9999, 1));
   expect(idsOf(sessions).slice(0, 2)).toEqual([1, 2]);
-  expect([4, 5, 6].map((number) => sessions.admission(call(client, number), true))).toEqual(["expired", "repeated", "new"]);
+  expect([4, 5, 6].map((number) => sessions.admission(call(client, number), true))).toEqual([
+    "expired",
+    "repeated",
+    "new",
+  ]);
   expect(sessions.admission(call(client, 4), false)).toBe("new");
 });
 
@@ -37,19 +48,32 @@ test("C1: from half of the capacity on, a call may be forgotten unless an earlie
 
 test("C3: a snapshot cannot have a call or a name twice, or too many", () => {
   const sessions = new Sessions(2);
-  expect([1, 1, 2, 3].map((number) => sessions.restoreCall({ ...call(1, number), index: number, answer: null }))).toEqual([true, false, true, false]);
+  expect(
+    [1, 1, 2, 3].map((number) => sessions.restoreCall({ ...call(1, number), index: number, answer: null })),
+  ).toEqual([true, false, true, false]);
   const map = new FifoMap<number>(2);
   map.delete("absent");
   expect([..."aabc"].map((name) => map.add(name, 1))).toEqual([true, false, true, false]);
 });
 
-const put = (value: string): Command => ({ kind: "put", key: "k", value, request: { clientId: 1n, requestId: 2n }, routed: null });
-
-test.each(["bytes", "text"])("C1: a request is recognised by a fingerprint of %s, and asking remembers nothing", (kind) => {
-  const window = new RetryWindow(4);
-  if (kind === "bytes") window.repeatsRequest(1, put("a"));
-  else window.restoreRequest("1/2", { fingerprint: textFingerprint(["k", "a"]), index: 1 });
-  expect([put("b"), { ...put("a"), request: null }, put("a")].map((each) => window.hasRequest(each))).toEqual([false, false, true]);
-  expect([put("a"), put("b")].map((each) => window.repeatsRequest(2, each))).toEqual([true, false]);
-  expect([textFingerprint([]), "short", 7].map(isFingerprint)).toEqual([true, false, false]);
+const put = (value: string): Command => ({
+  kind: "put",
+  key: "k",
+  value,
+  request: { clientId: 1, requestId: 2 },
+  routed: null,
 });
+
+test.each(["bytes", "text"])(
+  "C1: a request is recognised by a fingerprint of %s, and asking remembers nothing",
+  (kind) => {
+    const window = new RetryWindow(4);
+    if (kind === "bytes") window.repeatsRequest(1, put("a"));
+    else window.restoreRequest("1/2", { fingerprint: textFingerprint(["k", "a"]), index: 1 });
+    expect(
+      [put("b"), { ...put("a"), request: null }, put("a")].map((each) => window.hasRequest(each)),
+    ).toEqual([false, false, true]);
+    expect([put("a"), put("b")].map((each) => window.repeatsRequest(2, each))).toEqual([true, false]);
+    expect([textFingerprint([]), "short", 7].map(isFingerprint)).toEqual([true, false, false]);
+  },
+);

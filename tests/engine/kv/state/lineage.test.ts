@@ -1,12 +1,27 @@
 import { expect, test } from "bun:test";
 import { crc32 } from "node:zlib";
-import { BEFORE_LOAD, checksumAfter, lineageFields, lineageOf, LineageRecorder, MAX_WAYPOINTS, NO_LINEAGE, waypointAt, waypointsSinceLoad, type Lineage } from "../../../../src/engine/kv/state/lineage.ts";
+import {
+  BEFORE_LOAD,
+  checksumAfter,
+  lineageFields,
+  lineageOf,
+  LineageRecorder,
+  MAX_WAYPOINTS,
+  NO_LINEAGE,
+  waypointAt,
+  waypointsSinceLoad,
+  type Lineage,
+} from "../../../../src/engine/kv/state/lineage.ts";
 
 /** Each character is a command, and "-" is an election. */
 function lineageAfter(log: string): Lineage {
   const recorder = new LineageRecorder();
   for (const [at, each] of [...log].entries())
-    recorder.add({ index: at + 1, term: 1, payload: each === "-" ? { kind: "noop" } : { kind: "command", command: Buffer.from(each) } });
+    recorder.add({
+      index: at + 1,
+      term: 1,
+      payload: each === "-" ? { kind: "noop" } : { kind: "command", command: Buffer.from(each) },
+    });
   return recorder.present;
 }
 
@@ -26,10 +41,20 @@ test("K5: the checksum covers the members of a configuration", () => {
 
 test("K8: a load hides the waypoints before it", () => {
   const { waypoints } = lineageAfter("a-b-");
-  expect(waypointsSinceLoad(waypoints, 3)).toEqual([{ index: 1, checksum: BEFORE_LOAD }, ...waypoints.slice(2)]);
+  expect(waypointsSinceLoad(waypoints, 3)).toEqual([
+    { index: 1, checksum: BEFORE_LOAD },
+    ...waypoints.slice(2),
+  ]);
 });
 
 test("a checkpoint keeps a lineage, and impossible ones are refused", () => {
-  for (const lineage of ["a-", "a-b"].map(lineageAfter)) expect(lineageOf(lineageFields(lineage))).toEqual(lineage);
-  for (const fields of [[1, 0], [0, 0, 1, 1], [1, 0, 1], [1, 0, 1, 2 ** 32]]) expect(lineageOf(fields)).toBeNull();
+  for (const lineage of ["a-", "a-b"].map(lineageAfter))
+    expect(lineageOf(lineageFields(lineage))).toEqual(lineage);
+  for (const fields of [
+    [1, 0],
+    [0, 0, 1, 1],
+    [1, 0, 1],
+    [1, 0, 1, 2 ** 32],
+  ])
+    expect(lineageOf(fields)).toBeNull();
 });

@@ -9,6 +9,10 @@ import type { CommandOutcome } from "../../../../src/engine/node/pending-proposa
 import type { Entry } from "../../../../src/engine/raft/entry.ts";
 import type { AppendEntries, LogHistory } from "../../../../src/engine/raft/message.ts";
 import { VirtualClock } from "../virtual-clock.ts";
+import { LINEAGE_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
+import { encodeCommand } from "../../../../src/engine/kv/commands/command-codec.ts";
+import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
+import { put } from "../node-cluster.ts";
 
 /** A log is such as "1a 2- 2b": the term of each entry, and its command or "-" for an election. */
 class LoggedNode {
@@ -20,14 +24,20 @@ class LoggedNode {
   readonly raftOptions = { id: 0 };
   readonly onEvent = mock();
   readonly fail = mock();
-  readonly transport = { send: mock((_to: number, _request: PeerRequest, _settle: (reply: PeerReply | null) => void) => {}) };
+  readonly transport = {
+    send: mock((_to: number, _request: PeerRequest, _settle: (reply: PeerReply | null) => void) => {}),
+  };
   readonly raft = {
     currentTerm: 5,
     status: () => ({ ...this.status, lastLogIndex: this.log.split(" ").length }),
     termAt: (index: number) => Number(this.log.split(" ")[index - 1]?.[0] ?? 0),
     entryAt: mock((index: number): Entry => {
       const [term, text = ""] = this.log.split(" ")[index - 1] ?? "";
-      return { index, term: Number(term), payload: text === "-" ? { kind: "noop" } : { kind: "command", command: Buffer.from(text) } };
+      return {
+        index,
+        term: Number(term),
+        payload: text === "-" ? { kind: "noop" } : { kind: "command", command: Buffer.from(text) },
+      };
     }),
   };
 
@@ -49,7 +59,13 @@ test("D5: a reader sums each entry once, until the tail is replaced", () => {
   const reader = new HistoryReader(node.context);
   reader.read();
   node.log = "1a 1b 2-";
-  expect(reader.read()).toMatchObject({ coveredIndex: 3, terms: [{ term: 2, first: 3, last: 3 }, { term: 1, first: 1, last: 2 }] });
+  expect(reader.read()).toMatchObject({
+    coveredIndex: 3,
+    terms: [
+      { term: 2, first: 3, last: 3 },
+      { term: 1, first: 1, last: 2 },
+    ],
+  });
   expect(node.raft.entryAt).toHaveBeenCalledTimes(3);
   node.log = "1a 3- 3c";
   expect(reader.read()).toEqual(historyOf(node.log));
@@ -61,7 +77,10 @@ test("D5: no entry is summed before version 4, or while a snapshot has replaced 
   expect(new HistoryReader(node.context).read().coveredIndex).toBe(0);
   node.machine.clusterInfo.version = 4;
   node.status.firstLogIndex = 3;
-  expect(new HistoryReader(node.context).read()).toMatchObject({ coveredIndex: 0, terms: [{ first: 2, last: 3 }] });
+  expect(new HistoryReader(node.context).read()).toMatchObject({
+    coveredIndex: 0,
+    terms: [{ first: 2, last: 3 }],
+  });
 });
 
 test.each([
@@ -78,10 +97,22 @@ test.each([
   ["more entries of the leader's term", historyOf("1a 2- 2b 5-"), false, true],
   ["a fork, and a later term", historyOf("1x", 1, 6), true, true],
   ["no lineage", { ...historyOf("1a", 1), waypoints: [] }, true, true],
-  ["forgotten waypoints", { ...historyOf("1x", 1), waypoints: Array.from({ length: MAX_WAYPOINTS }, () => ({ index: 9, checksum: 1 })) }, false, false],
+  [
+    "forgotten waypoints",
+    {
+      ...historyOf("1x", 1),
+      waypoints: Array.from({ length: MAX_WAYPOINTS }, () => ({ index: 9, checksum: 1 })),
+    },
+    false,
+    false,
+  ],
 ])("D5: a member with %s", (_, member, isForked, refuses) => {
   const leader = historyOf("1a 2- 2b", 2);
-  expect([areForked(member, leader), areForked(leader, member), contradicts(member, leader)]).toEqual([isForked, isForked, refuses]);
+  expect([areForked(member, leader), areForked(leader, member), contradicts(member, leader)]).toEqual([
+    isForked,
+    isForked,
+    refuses,
+  ]);
 });
 
 const [SAME, OTHER] = [historyOf("1a"), historyOf("1x")];
@@ -99,18 +130,29 @@ function guarded() {
     settle?.(reply);
     return sent;
   }
-  const admits = (fields: object): boolean => guard.refusalOf({ ...HEARTBEAT, ...fields })?.catch(() => {}) === undefined;
+  const admits = (fields: object): boolean =>
+    guard.refusalOf({ ...HEARTBEAT, ...fields })?.catch(() => {}) === undefined;
   return { node, guard, execute, exchange, admits };
 }
 
 test("D5: a follower admits only the process, the term and the leader whose history it has accepted", async () => {
   const { admits, exchange } = guarded();
-  expect([admits({}), admits({ runId: 8 }), admits({ runId: 8, history: SAME })]).toEqual([true, false, true]);
+  expect([admits({}), admits({ runId: 8 }), admits({ runId: 8, history: SAME })]).toEqual([
+    true,
+    false,
+    true,
+  ]);
   expect(admits({ runId: 9, term: 4, history: SAME })).toBe(true);
   for (const kind of ["appendEntries", "snapshotChunk"])
-    expect([{}, { runId: 9 }, { term: 6 }, { leaderId: 2 }].map((each) => admits({ kind, runId: 8, ...each }))).toEqual([true, false, false, false]);
+    expect(
+      [{}, { runId: 9 }, { term: 6 }, { leaderId: 2 }].map((each) => admits({ kind, runId: 8, ...each })),
+    ).toEqual([true, false, false, false]);
   expect(admits({ kind: "snapshotChunk", runId: 9, term: 4 })).toBe(true);
-  expect([undefined, 77, 8].map((runId) => admits({ kind: "readIndex", runId }))).toEqual([true, true, false]);
+  expect([undefined, 77, 8].map((runId) => admits({ kind: "readIndex", runId }))).toEqual([
+    true,
+    true,
+    false,
+  ]);
   expect(await exchange(null, { kind: "readIndex" })).toMatchObject({ runId: 8 });
   expect(await exchange(null, { kind: "snapshotChunk" })).toMatchObject({ runId: 77 });
   expect(await exchange(null, { kind: "timeoutNow" })).toEqual({ kind: "timeoutNow" });
@@ -118,7 +160,8 @@ test("D5: a follower admits only the process, the term and the leader whose hist
 
 test("D5: a forked candidate is reported once, for ten seconds or until it agrees", () => {
   const { node, guard, admits } = guarded();
-  const mayStand = (history?: LogHistory): boolean => admits({ kind: "requestVote", candidateId: 1, history });
+  const mayStand = (history?: LogHistory): boolean =>
+    admits({ kind: "requestVote", candidateId: 1, history });
   expect([undefined, SAME, OTHER, OTHER].map(mayStand)).toEqual([true, true, false, false]);
   expect([node.onEvent.mock.calls.length, guard.isContradictedBy(1)]).toEqual([1, true]);
   node.clock.stall(10_000);
@@ -152,4 +195,26 @@ test("D5: a member is told that it is outvoted only after one committed alarm, a
   expect([execute.mock.calls.length, guard.isContradictedBy(1)]).toEqual([3, false]);
   await exchange(null);
   expect(await exchange(null)).toMatchObject({ history: { outvoted: undefined } });
+});
+
+/** Returns the history of a member that has applied nothing, and whose only entry puts the value. */
+function unapplied(value: string): LogHistory {
+  const machine = new KvStateMachine();
+  machine.beginAt(LINEAGE_VERSION);
+  const entry: Entry = {
+    index: 1,
+    term: 1,
+    payload: { kind: "command", command: encodeCommand(put("k", value)) },
+  };
+  const raft = {
+    status: () => ({ currentTerm: 1, commitIndex: 0, firstLogIndex: 1, lastLogIndex: 1 }),
+    termAt: () => entry.term,
+    entryAt: () => entry,
+  } as unknown as NodeContext["raft"];
+  return new HistoryReader({ raft, machine }).read();
+}
+
+test("D5: logs that differ in their first command are forked before it is applied", () => {
+  expect(areForked(unapplied("a"), unapplied("a"))).toBe(false);
+  expect(areForked(unapplied("a"), unapplied("b"))).toBe(true);
 });

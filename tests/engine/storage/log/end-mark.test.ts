@@ -1,9 +1,10 @@
-import { expect, test } from "bun:test";
+import { expect, test, spyOn } from "bun:test";
 import { makeDirectoryDurably } from "../../../../src/engine/storage/fs/durable-files.ts";
 import { EndMark, readEndMark } from "../../../../src/engine/storage/log/end-mark.ts";
 import { END_MARK } from "../../../../src/engine/storage/server-files.ts";
 import { MemoryDisk, type FaultPlan } from "../../../../src/sim/world/memory-file-system.ts";
 import { watchOpenFiles } from "../sample-member.ts";
+import { RaftKvError } from "../../../../src/base/errors.ts";
 
 const at = (index: number) => ({ index, term: 2 });
 
@@ -14,13 +15,23 @@ async function markAtFive(plan?: FaultPlan) {
   await makeDirectoryDurably(fs, "d");
   const mark = await EndMark.open(fs, "d", "c", at(5));
   await fs.syncDirectory("d");
-  return { disk, fs, mark, open, afterKill: () => readEndMark(fs, "d", "c"), afterPowerCut: () => readEndMark(disk.durableCopy().mount(), "d", "c") };
+  return {
+    disk,
+    fs,
+    mark,
+    open,
+    afterKill: () => readEndMark(fs, "d", "c"),
+    afterPowerCut: () => readEndMark(disk.durableCopy().mount(), "d", "c"),
+  };
 }
 
 test("P17: a mark is exact after a kill or a stop, and only a lower bound after a power cut", async () => {
   const { fs, mark, afterKill, afterPowerCut } = await markAtFive();
   mark.advance(at(7));
-  expect([await afterKill(), await afterPowerCut()]).toEqual([{ ...at(7), isExact: true }, { ...at(5), isExact: false }]);
+  expect([await afterKill(), await afterPowerCut()]).toEqual([
+    { ...at(7), isExact: true },
+    { ...at(5), isExact: false },
+  ]);
   await mark.seal();
   expect(await afterPowerCut()).toEqual({ ...at(7), isExact: true });
   await EndMark.open(fs, "d", "c", at(7));
@@ -37,7 +48,9 @@ test("P17: a retreat is durable, and never moves the mark ahead", async () => {
 
 test("P17: a mark that cannot retreat on a full disk is emptied, and other errors are thrown", async () => {
   let message = "";
-  const { mark, afterPowerCut } = await markAtFive(({ name }) => (name === "append.overwrite" && message !== "" ? { kind: "refuse", message } : null));
+  const { mark, afterPowerCut } = await markAtFive(({ name }) =>
+    name === "append.overwrite" && message !== "" ? { kind: "refuse", message } : null,
+  );
   message = "ENOSPC: no space";
   await mark.retreat(at(3));
   expect(await afterPowerCut()).toBeNull();
@@ -55,3 +68,19 @@ test("P17: a damaged or deleted mark is written again, and no file stays open", 
   await Promise.all([mark.sync(), mark.close()]);
   expect([await afterKill(), open]).toEqual([{ ...at(5), isExact: true }, []]);
 });
+
+test.each(["overwrite", "sync"] as const)(
+  "an end mark whose first %s fails closes its file",
+  async (operation) => {
+    const fs = new MemoryDisk().mount();
+    await fs.makeDirectory("state");
+    const file = await fs.openAppend(`state/${END_MARK}`);
+    spyOn(fs, "openAppend").mockResolvedValue(file);
+    spyOn(file, operation).mockImplementation(() => {
+      throw new RaftKvError("io", "EIO");
+    });
+    const close = spyOn(file, "close");
+    await expect(EndMark.open(fs, "state", "c", { index: 1, term: 1 })).rejects.toThrow("EIO");
+    expect(close).toHaveBeenCalledTimes(1);
+  },
+);

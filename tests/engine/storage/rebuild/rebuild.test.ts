@@ -36,7 +36,9 @@ import {
   noop,
   puts,
   readServer,
-  term, IDENTITY } from "../sample-log.ts";
+  term,
+  IDENTITY,
+} from "../sample-log.ts";
 import { prepareSnapshot } from "../sample-snapshot.ts";
 import { FILES, Member, RAISE, STATE_DIR } from "../sample-member.ts";
 import { readEndMark } from "../../../../src/engine/storage/log/end-mark.ts";
@@ -279,15 +281,18 @@ test.each([
   ["ends a term of the log", ENTRIES.slice(0, 7), [8, 9, 10], 10],
   ["contradicts the log", [...ENTRIES.slice(0, 7), noop(8, 3)], [], 8],
   ["is beyond the log", [...ENTRIES, noop(11, 3)], [], 11],
-])("a snapshot that %s brings its donor's term, moves the mark, and sets the files aside", async (_, entries, kept, index) => {
-  for (const fs of [await serverWith(SNAPSHOT, cutAt(0)), await serverWith(MIDDLE, garble(3))]) {
-    expect(await rebuild(fs, await withSnapshotOf(entries))).toBe(true);
-    expect(await readEndMark(fs, DIRECTORY, IDENTITY.clusterId)).toMatchObject({ index });
-    expect(await listSetAside(fs, FILES)).toHaveLength(1);
-    const { hardState, log } = await readServer(fs, STATE_DIR);
-    expect([hardState, log.entries.map((entry) => entry.index)]).toEqual([term(4), kept]);
-  }
-});
+])(
+  "a snapshot that %s brings its donor's term, moves the mark, and sets the files aside",
+  async (_, entries, kept, index) => {
+    for (const fs of [await serverWith(SNAPSHOT, cutAt(0)), await serverWith(MIDDLE, garble(3))]) {
+      expect(await rebuild(fs, await withSnapshotOf(entries))).toBe(true);
+      expect(await readEndMark(fs, DIRECTORY, IDENTITY.clusterId)).toMatchObject({ index });
+      expect(await listSetAside(fs, FILES)).toHaveLength(1);
+      const { hardState, log } = await readServer(fs, STATE_DIR);
+      expect([hardState, log.entries.map((entry) => entry.index)]).toEqual([term(4), kept]);
+    }
+  },
+);
 
 test("E1: a rebuild keeps the vote, and is durable when it ends", async () => {
   const disk = new MemoryDisk();
@@ -298,30 +303,45 @@ test("E1: a rebuild keeps the vote, and is durable when it ends", async () => {
   await expectWaits(fs, await withSnapshotOf(ENTRIES.slice(0, 7)));
   expect(await rebuild(fs, await server())).toBe(true);
   expect(await listSetAside(fs, FILES)).toEqual([]);
-  expect(await readServer(disk.durableCopy().mount(), STATE_DIR)).toMatchObject({ hardState: term(2, 0), log: { entries: ENTRIES } });
+  expect(await readServer(disk.durableCopy().mount(), STATE_DIR)).toMatchObject({
+    hardState: term(2, 0),
+    log: { entries: ENTRIES },
+  });
 });
 
 test("of a log that changes between two reads, only the common part is used", async () => {
-  for (const [changed, isRebuilt] of [[1, false], [3, true]] as const) {
+  for (const [changed, isRebuilt] of [
+    [1, false],
+    [3, true],
+  ] as const) {
     const fs = await serverWith(LAST, garble(2));
-    const versions = [await server(), await serverWith(LAST, garble(changed))].map((each) => localSource(each, FILES));
+    const versions = [await server(), await serverWith(LAST, garble(changed))].map((each) =>
+      localSource(each, FILES),
+    );
     let reads = 0;
-    const source = async (name: string, offset: number) => (await versions[LAST.endsWith(name) ? reads++ : 0]?.(name, offset)) ?? Buffer.of();
+    const source = async (name: string, offset: number) =>
+      (await versions[LAST.endsWith(name) ? reads++ : 0]?.(name, offset)) ?? Buffer.of();
     expect(await rebuildFiles(fs, FILES, await readRecoverableState(fs, FILES, 1), [source])).toBe(isRebuilt);
   }
 });
 
 test("a rebuild that lacks a segment or disk space leaves no file behind", async () => {
   const disk = await diskWith(2, `${DIRECTORY}/snapshot-3.jsonl`, flip(300));
-  await expectWaits(disk.mount(), (await diskWith(12, `${DIRECTORY}/${valueFileName(2, "values")}`, flip(1))).mount());
+  await expectWaits(
+    disk.mount(),
+    (await diskWith(12, `${DIRECTORY}/${valueFileName(2, "values")}`, flip(1))).mount(),
+  );
   const before = await contents(disk.mount(), STATE_DIR);
   disk.capacityBytes = disk.usedBytes + 10;
-  await expect(rebuild(disk.mount(), (await diskWith(12, KEYS_FILE, (bytes) => bytes)).mount())).rejects.toMatchObject({ code: "diskFull" });
+  await expect(
+    rebuild(disk.mount(), (await diskWith(12, KEYS_FILE, (bytes) => bytes)).mount()),
+  ).rejects.toMatchObject({ code: "diskFull" });
   expect(await contents(disk.mount(), STATE_DIR)).toEqual(before);
 });
 
 test("three copies of a snapshot with one intact line each give an intact one", () => {
   const lines = ["1", "2", "3"].map((text) => encodeTextRecord(text));
-  const withOnly = (kept: number): Buffer => Buffer.concat(lines.map((line, at) => (at === kept ? line : Buffer.alloc(line.length))));
+  const withOnly = (kept: number): Buffer =>
+    Buffer.concat(lines.map((line, at) => (at === kept ? line : Buffer.alloc(line.length))));
   expect([...mendedSnapshots(withOnly(0), [withOnly(1), withOnly(2)])].at(-1)).toEqual(Buffer.concat(lines));
 });

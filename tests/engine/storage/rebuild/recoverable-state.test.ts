@@ -1,20 +1,60 @@
 import { expect, test } from "bun:test";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import { COMMIT_HINT } from "../../../../src/engine/storage/log/commit-files.ts";
-import { correctStateFile, findDamage, hasDamagedState, isMarkedDamaged, markDamaged, unmarkDamaged } from "../../../../src/engine/storage/rebuild/damage.ts";
-import { countRebuilds, keepDamagedFile, keepWhileRunning } from "../../../../src/engine/storage/rebuild/damaged-files.ts";
+import {
+  correctStateFile,
+  findDamage,
+  hasDamagedState,
+  isMarkedDamaged,
+  markDamaged,
+  unmarkDamaged,
+} from "../../../../src/engine/storage/rebuild/damage.ts";
+import {
+  countRebuilds,
+  keepDamagedFile,
+  keepWhileRunning,
+} from "../../../../src/engine/storage/rebuild/damaged-files.ts";
 import { hasIntactEnd, readFragment } from "../../../../src/engine/storage/rebuild/log-fragment.ts";
-import { lastIndexBeforeDamage, readRecoverableState } from "../../../../src/engine/storage/rebuild/recoverable-state.ts";
+import {
+  lastIndexBeforeDamage,
+  readRecoverableState,
+} from "../../../../src/engine/storage/rebuild/recoverable-state.ts";
 import { CORRUPT_MARK, logFileName, STATE_COPY } from "../../../../src/engine/storage/server-files.ts";
-import { decodeStateFile, encodeStateFile, type ServerState } from "../../../../src/engine/storage/state-file.ts";
+import {
+  decodeStateFile,
+  encodeStateFile,
+  type ServerState,
+} from "../../../../src/engine/storage/state-file.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
-import { DIRECTORY, FIRST, LAST, MIDDLE, read, recordStart, server, serverWith, STATE } from "../recovery/damaged-server.ts";
-import { append, configuration, group, IDENTITY, killedServer, MEMBERS, noop, SPREAD, term } from "../sample-log.ts";
+import {
+  DIRECTORY,
+  FIRST,
+  LAST,
+  MIDDLE,
+  read,
+  recordStart,
+  server,
+  serverWith,
+  STATE,
+} from "../recovery/damaged-server.ts";
+import {
+  append,
+  configuration,
+  group,
+  IDENTITY,
+  killedServer,
+  MEMBERS,
+  noop,
+  SPREAD,
+  term,
+} from "../sample-log.ts";
 import { FILES } from "../sample-member.ts";
 
 /** Resolves to the server with another state file, and without the copy that would give that away. */
 async function withState(change: Partial<ServerState>): Promise<FileSystem> {
-  const fs = await serverWith(STATE, (bytes) => encodeStateFile({ ...decodeStateFile(STATE, bytes), ...change }));
+  const fs = await serverWith(STATE, (bytes) =>
+    encodeStateFile({ ...decodeStateFile(STATE, bytes), ...change }),
+  );
   await fs.removeFile(`${DIRECTORY}/${STATE_COPY}`);
   return fs;
 }
@@ -33,9 +73,12 @@ test.each<[string, Partial<ServerState>, boolean]>([
 });
 
 test("P10: the files of another member or cluster are refused, except a log from before a forced start", async () => {
-  await expect(readRecoverableState(await server(), FILES, 2)).rejects.toThrow("belongs to server 1, not to server 2");
+  await expect(readRecoverableState(await server(), FILES, 2)).rejects.toThrow(
+    "belongs to server 1, not to server 2",
+  );
   const identity = { ...IDENTITY, clusterId: "next", formerClusters: [IDENTITY.clusterId] };
-  const readWith = async (change: Partial<ServerState>) => readRecoverableState(await withState({ identity, ...change }), FILES, 1);
+  const readWith = async (change: Partial<ServerState>) =>
+    readRecoverableState(await withState({ identity, ...change }), FILES, 1);
   await expect(readWith({ log: [] })).rejects.toThrow("belongs to another cluster than next");
   await expect(readWith({ snapshot: null })).rejects.toThrow(FIRST);
   expect(await readWith({ log: [], snapshot: null })).toMatchObject({ state: { identity }, log: [] });
@@ -43,9 +86,17 @@ test("P10: the files of another member or cluster are refused, except a log from
 
 test("without a state file, the log or the snapshot names the cluster and its members", async () => {
   const logged = await killedServer([group(term(1), append(configuration(1, 1, SPREAD), noop(2, 1)))]);
-  for (const [fs, members] of [[logged, SPREAD], [await server(), MEMBERS]] as const) {
+  for (const [fs, members] of [
+    [logged, SPREAD],
+    [await server(), MEMBERS],
+  ] as const) {
     for (const path of [STATE, `${DIRECTORY}/${STATE_COPY}`]) await fs.removeFile(path);
-    expect(await readRecoverableState(fs, FILES, 1)).toMatchObject({ state: null, clusterId: IDENTITY.clusterId, configuration: members, snapshotHasUsers: false });
+    expect(await readRecoverableState(fs, FILES, 1)).toMatchObject({
+      state: null,
+      clusterId: IDENTITY.clusterId,
+      configuration: members,
+      snapshotHasUsers: false,
+    });
   }
 });
 
@@ -57,19 +108,42 @@ test.each([
   [10, false, true, null],
   [8, true, false, 10],
   [8, true, true, null],
-])("P17: a log of 10 entries with a mark at %d (exact: %p, damaged end: %p) has ended at %p", async (index, isExact, hasDamagedEnd, end) => {
-  const recoverable = await readRecoverableState(await server(), FILES, 1);
-  Object.assign(recoverable.log.at(-1) ?? {}, { hasDamagedEnd });
-  expect(lastIndexBeforeDamage({ ...recoverable, synced: { index, term: 2, isExact } })).toBe(end);
-});
+])(
+  "P17: a log of 10 entries with a mark at %d (exact: %p, damaged end: %p) has ended at %p",
+  async (index, isExact, hasDamagedEnd, end) => {
+    const recoverable = await readRecoverableState(await server(), FILES, 1);
+    Object.assign(recoverable.log.at(-1) ?? {}, { hasDamagedEnd });
+    expect(lastIndexBeforeDamage({ ...recoverable, synced: { index, term: 2, isExact } })).toBe(end);
+  },
+);
 
 test.each<[string, (bytes: Buffer) => Buffer, number[], boolean]>([
   ["no damage", (bytes) => bytes, [7, 8, 9, 10], true],
   ["a zeroed header", (bytes) => bytes.fill(0, 0, recordStart(bytes, 1)), [8, 9, 10], true],
-  ["a zeroed header and a later newline", (bytes) => bytes.fill("\n", recordStart(bytes, 2), recordStart(bytes, 2) + 1).fill(0, 0, recordStart(bytes, 1)), [8, 10], true],
-  ["a zeroed record", (bytes) => bytes.fill(0, recordStart(bytes, 2), recordStart(bytes, 3)), [7, 8, 10], true],
+  [
+    "a zeroed header and a later newline",
+    (bytes) =>
+      bytes.fill("\n", recordStart(bytes, 2), recordStart(bytes, 2) + 1).fill(0, 0, recordStart(bytes, 1)),
+    [8, 10],
+    true,
+  ],
+  [
+    "a zeroed record",
+    (bytes) => bytes.fill(0, recordStart(bytes, 2), recordStart(bytes, 3)),
+    [7, 8, 10],
+    true,
+  ],
   ["a cut record", (bytes) => bytes.subarray(0, recordStart(bytes, 3) + 1), [7, 8, 9], false],
-  ["a stale record", (bytes) => Buffer.concat([bytes.subarray(0, recordStart(bytes, 3)), bytes.subarray(recordStart(bytes, 2), recordStart(bytes, 3))]), [7, 8, 9], false],
+  [
+    "a stale record",
+    (bytes) =>
+      Buffer.concat([
+        bytes.subarray(0, recordStart(bytes, 3)),
+        bytes.subarray(recordStart(bytes, 2), recordStart(bytes, 3)),
+      ]),
+    [7, 8, 9],
+    false,
+  ],
   ["no content", () => Buffer.alloc(0), [], false],
 ])("P14: the terms that are readable in a log file with %s", async (_, change, indexes, isEndIntact) => {
   const fragment = readFragment(logFileName(8), change(await read(await server(), LAST)));

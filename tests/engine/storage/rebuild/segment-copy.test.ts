@@ -29,11 +29,16 @@ test("a block that no copy has is not made up", async () => {
   expect(await copyOf(zeroed(1, 2), zeroed(2, 3))).toBeNull();
 });
 
-test.each([[6, true], [7, false]])("copies that are garbled in %d places are combined: %p", async (places, isCombined) => {
+test.each([
+  [6, true],
+  [7, false],
+])("copies that are garbled in %d places are combined: %p", async (places, isCombined) => {
   const intact = Buffer.alloc(400, "a");
   const copies = [Buffer.from(intact), Buffer.from(intact)];
   // Each place is 20 bytes long, and 8 bytes lie between two.
   for (let place = 0; place < places; place++) copies[place % 2]?.fill("?", 28 * place, 28 * place + 20);
   const readers = copies.map((copy) => async () => copy);
-  expect(await intactCopy({ size: intact.length, checksum: crc32(intact) }, readers)).toEqual(isCombined ? intact : null);
+  expect(await intactCopy({ size: intact.length, checksum: crc32(intact) }, readers)).toEqual(
+    isCombined ? intact : null,
+  );
 });

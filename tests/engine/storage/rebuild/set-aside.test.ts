@@ -21,7 +21,14 @@ import { contents, IDENTITY, readServer, refusal } from "../sample-log.ts";
 import { FILES, Member, RAISE, STATE_DIR } from "../sample-member.ts";
 import { forceServerStorage } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
 import { keyRecordsOf } from "../../../../src/engine/storage/rebuild/key-records.ts";
-import { beginSetAside, discardSetAside, hasOnlyCollected, isSettingAside, listSetAside, setCollectedAside } from "../../../../src/engine/storage/rebuild/set-aside.ts";
+import {
+  beginSetAside,
+  discardSetAside,
+  hasOnlyCollected,
+  isSettingAside,
+  listSetAside,
+  setCollectedAside,
+} from "../../../../src/engine/storage/rebuild/set-aside.ts";
 import { decodeStateFile } from "../../../../src/engine/storage/state-file.ts";
 
 const KEYS = [..."abcdefghijkl"];
@@ -176,7 +183,11 @@ test("P18: a rejoin durably moves the files, and removes the mark of retired one
   await markRetired(disk.mount(), FILES);
   await rejoin(disk.mount());
   const fs = disk.durableCopy().mount();
-  const left = [FIRST_VALUES, `${FILES.directory}/${STATE_COPY}`, `${FILES.directory}/set-aside-1/next-state`];
+  const left = [
+    FIRST_VALUES,
+    `${FILES.directory}/${STATE_COPY}`,
+    `${FILES.directory}/set-aside-1/next-state`,
+  ];
   expect([isMarkedRetired(fs, FILES), left.filter((path) => fs.exists(path))]).toEqual([false, []]);
   const { machine } = await Member.start(fs, undefined, `${FILES.directory}/set-aside-1`);
   expect(KEYS.map((key) => machine.get(key))).toEqual(VALUES);
@@ -188,7 +199,10 @@ test("P15: a start finishes setting files aside only for the state that was anno
   const next = { ...state, log: [] };
   await beginSetAside(disk.mount(), FILES, next);
   const fs = disk.durableCopy().mount();
-  expect([await isSettingAside(fs, FILES, state), await isSettingAside(fs, FILES, next)]).toEqual([false, true]);
+  expect([await isSettingAside(fs, FILES, state), await isSettingAside(fs, FILES, next)]).toEqual([
+    false,
+    true,
+  ]);
 });
 
 test("P15: each occasion gets a directory of its own, and a discarded one is gone", async () => {
@@ -215,12 +229,19 @@ test("records of keys may be cut anywhere between chunks", async () => {
     for (let at = 0; at < bytes.length; at += size) yield bytes.subarray(at, at + size);
   }
   const recordsIn = async (size: number) => (await Array.fromAsync(keyRecordsOf(chunks(size)))).flat();
-  expect((await recordsIn(1)).slice(0, 2)).toMatchObject([{ key: "a", offset: 0 }, { key: "b", offset: 60 }]);
+  expect((await recordsIn(1)).slice(0, 2)).toMatchObject([
+    { key: "a", offset: 0 },
+    { key: "b", offset: 60 },
+  ]);
   expect(await recordsIn(1)).toEqual(await recordsIn(bytes.length));
 });
 
 test("G12: a value that is larger than a chunk is found in the log, proven and read", async () => {
-  const member = await Member.create(new MemoryDisk().mount(), { segmentBytes: 1e6, chunkBytes: 1e5, stepKeys: 3 });
+  const member = await Member.create(new MemoryDisk().mount(), {
+    segmentBytes: 1e6,
+    chunkBytes: 1e5,
+    stepKeys: 3,
+  });
   const source = localSource(member.fs, FILES);
   const value = "x\n".repeat(150_000);
   await member.write(RAISE);
@@ -236,7 +257,10 @@ test("G12: a value that is larger than a chunk is found in the log, proven and r
   expect(await damagedValuesOf(source, proven)).toEqual([]);
   expect((await readFrom(source, valueFileName(1, "values"))).length).toBe(value.length);
   await member.fs.writeFile(FIRST_VALUES, Buffer.from("cut"));
-  expect([await damagedValuesOf(source, proven), await damagedValuesOf(source)]).toMatchObject([[], [{ key: "k" }]]);
+  expect([await damagedValuesOf(source, proven), await damagedValuesOf(source)]).toMatchObject([
+    [],
+    [{ key: "k" }],
+  ]);
 });
 
 test("G12: values that are asked for together take one search, and a damaged one is no copy", async () => {

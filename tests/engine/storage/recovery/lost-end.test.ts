@@ -180,7 +180,10 @@ test("P17: a crash at any step of cutting a lost end leaves a member that abstai
     const { disk, fs, loseFrom } = await ended("stop");
     await loseFrom(7, 0xff);
     await fs.syncFile(FIRST);
-    isDone = await cutLostEnd(disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null)), FILES).catch(() => false);
+    isDone = await cutLostEnd(
+      disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null)),
+      FILES,
+    ).catch(() => false);
     disk.crash();
     await cutLostEnd(disk.mount(), FILES);
     expect([step, (await readServer(disk.mount(), STATE_DIR)).hardState.abstainsUntil]).toEqual([step, END]);

@@ -1,0 +1,161 @@
+/** One member of etcd is converted among scripted ones. A conversion reads real files, and waits on the real clock. */
+import { readdir } from "node:fs/promises";
+import * as clocks from "../../../src/engine/node/clock.ts";
+import * as secrets from "../../../src/server/shared-secret.ts";
+import { afterEach, expect, mock, spyOn, test } from "bun:test";
+import { defaultConfig } from "../../../src/base/config/config.ts";
+import { describeError } from "../../../src/base/errors.ts";
+import { Addresses } from "../../../src/client/addresses.ts";
+import { SUPPORTED_VERSION } from "../../../src/engine/kv/cluster-version.ts";
+import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
+import { openServerStorage } from "../../../src/engine/storage/server-storage.ts";
+import {
+  convertedCluster,
+  convertedMembers,
+  FIRST_POSITION,
+} from "../../../src/etcd-files/converted-cluster.ts";
+import { openEtcdDirectory, type EtcdDirectory } from "../../../src/etcd-files/data-directory.ts";
+import { callOnce } from "../../../src/net/probe.ts";
+import { convert, requireRecognition } from "../../../src/server/start/conversion.ts";
+import { encodeUsers } from "../../../src/server/start/first-users.ts";
+import { temporaryDirectory } from "../../cli/temporary-directory.ts";
+import { archiveOf } from "../../etcd-files/recorded.ts";
+import { capturedLog } from "./captured-log.ts";
+import { enabledUsers, ScriptedPeers, voters } from "./scripted-peers.ts";
+
+const fs = new OsFileSystem();
+
+afterEach(() => mock.restore());
+
+/** The other voters wait with the same data. They are the servers 1 and 2 of `peers`, in the order of their ids. */
+async function converting(name: "a" | "b") {
+  const directory = await temporaryDirectory();
+  await (await archiveOf("3.5.21")).extract(directory.path, { glob: `${name}/**` });
+  const stateDirectory = `${directory.path}/${name}`;
+  const etcd = await openEtcdDirectory(fs, stateDirectory);
+  const conversion = { etcd, ...convertedMembers(etcd, false) };
+  const id = conversion.serverId;
+  const { origin, identity } = convertedCluster(etcd, conversion, await etcd.readState(() => {}), () => {});
+  const peers = new ScriptedPeers();
+  const via = [id, 1 - id, 2].map((each, host) => ({ id: each, address: `m${host}:2380` }));
+  const server = {
+    ...peers.server,
+    fs,
+    id,
+    stateDirectory,
+    secretPath: `${directory.path}/secret`,
+    addresses: new Addresses(defaultConfig(), via),
+  };
+  peers.setBoth({ clusterId: "", peers: origin, supportedVersion: SUPPORTED_VERSION });
+  peers.set(1, { id: 1 - id });
+  peers.answers.CheckPeer = () => ({ users: encodeUsers(enabledUsers("first")) });
+  const { pause } = clocks;
+  spyOn(clocks, "pause").mockImplementation((_, ms) => pause(peers.clock, ms));
+  let outcome: Promise<string> | null = null;
+  /** Resolves to "converted", the error, or "pending" as soon as the others were asked so many times. */
+  async function run(polls: number = 40): Promise<string> {
+    outcome ??= convert(server, conversion, peers.stop).then(() => "converted", describeError);
+    while (Bun.peek.status(outcome) === "pending" && peers.requestsOf("Status").length < polls)
+      await peers.pass(10);
+    return peers.outcomeOf(outcome);
+  }
+  async function recovered() {
+    const opened = await openServerStorage(fs, stateDirectory, id);
+    await opened.storage.close();
+    return opened.recovered;
+  }
+  return {
+    ...directory,
+    peers,
+    server,
+    etcd,
+    clusterId: identity.clusterId,
+    run,
+    recovered,
+    lines: capturedLog().lines,
+  };
+}
+
+test.each([SUPPORTED_VERSION, 2])(
+  "a member takes the secret and the users of the first voter, and etcd's ids if version %d has them",
+  async (supportedVersion) => {
+    await using member = await converting("b");
+    const fetchSecret = spyOn(secrets, "fetchSecret");
+    member.peers.set(2, { supportedVersion });
+    expect(await member.run()).toBe("converted");
+    const { snapshot, identity } = await member.recovered();
+    expect([snapshot?.state.auth.users.has("first"), "longIds" in identity]).toEqual([
+      true,
+      supportedVersion > 2,
+    ]);
+    expect([fetchSecret.mock.calls.map((call) => call[1]), fs.exists(member.server.secretPath)]).toEqual([
+      ["m1:2380"],
+      false,
+    ]);
+    expect(member.lines.filter((line) => !/waiting until|the data of etcd/.test(line))).toEqual([
+      expect.stringContaining("converting"),
+      expect.stringContaining("converted"),
+    ]);
+  },
+);
+
+test("what a conversion drops is logged", async () => {
+  await using member = await converting("b");
+  Object.defineProperties(member.etcd, { isFenced: { value: true }, hasV2Keys: { value: true } });
+  await member.run();
+  expect(member.lines.join()).toMatch(/dropped the fence.*API v2 were not converted/);
+});
+
+test.each(["have converted", "have committed"])(
+  "the first voter offers its users only to members, until the others %s",
+  async (what) => {
+    await using member = await converting("a");
+    const { peers, clusterId, server } = member;
+    peers.set(1, { clusterId, commitIndex: FIRST_POSITION.index });
+    expect([await member.run(10), fs.exists(server.secretPath)]).toEqual(["pending", true]);
+    const asked = [server.authenticator.dialer, server.authenticator.asServer].map((dialer) =>
+      callOnce(dialer, "m0:2380", "CheckPeer", {}, 100),
+    );
+    expect(await peers.outcomeOf(Promise.all(asked), 10)).toMatchObject([
+      { users: "" },
+      { users: expect.stringContaining("root") },
+    ]);
+    peers.set(2, what === "have converted" ? { clusterId } : { commitIndex: FIRST_POSITION.index + 1 });
+    expect(await member.run()).toBe("converted");
+  },
+);
+
+test.each([
+  ["a", 1],
+  ["b", 0],
+] as const)(
+  "P9: member %s rejoins a cluster that runs without it, and has committed %d entries",
+  async (name, entries) => {
+    await using member = await converting(name);
+    member.peers.setBoth({ clusterId: member.clusterId, commitIndex: FIRST_POSITION.index + entries });
+    expect(await member.run()).toBe("converted");
+    expect(await member.recovered()).toMatchObject({ identity: { incarnation: 20 }, snapshot: null });
+  },
+);
+
+test.each<[string, (peers: ScriptedPeers, etcd: EtcdDirectory) => unknown]>([
+  ["did not begin with this member's data", (peers) => peers.set(2, { clusterId: "other" })],
+  ["has a copy of another member's files", (peers) => peers.set(2, { id: 0 })],
+  ["does not recognise this server", (peers) => delete peers.answers.CheckPeer],
+  [
+    "etcd has written",
+    (_, etcd) => (etcd.requireUnchanged = () => Promise.reject(new Error("etcd has written"))),
+  ],
+])("etcd's files stay in use after the refusal %p", async (why, prepare) => {
+  await using member = await converting("b");
+  prepare(member.peers, member.etcd);
+  expect([await member.run(), await readdir(member.server.stateDirectory)]).toEqual([
+    expect.stringContaining(why),
+    ["member"],
+  ]);
+});
+
+test("with authentication, only members on several machines need certificates", () => {
+  expect(() => requireRecognition({ path: "d" }, voters(0))).not.toThrow();
+  expect(() => requireRecognition({ path: "d" }, voters(0, 1))).toThrow("need certificates");
+});
