@@ -81,7 +81,7 @@ fix: install ## Format the code and fix lint errors where possible
 	$(BUN) fmt
 	node_modules/.bin/oxlint --fix
 
-mutants: install ## Change the engine in 200 places and count what the tests find; continues a run of the same commit
+mutants: install ## Change the source in 200 places and count what the tests find; ARGS="--areas start"; continues a run of the same commit
 	$(BUN) tests/mutation/mutants.ts $(ARGS)
 
 soak: build ## Run all long tests, for two and a half hours; do it after every change of the engine
