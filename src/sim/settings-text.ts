@@ -20,6 +20,7 @@ export function describeSettings(settings: SimulationSettings): readonly string[
     describeNetwork(settings),
     describeDisk(settings),
     describeFaults(settings),
+    ...(settings.targeted === null ? [] : [`targeted faults: ${settings.targeted.join(", ") || "none"}`]),
     clockDrift === 0 ? "clocks: exact" : `clocks: up to ${percent(clockDrift)} too fast or too slow`,
     `log: up to ${count(maxBatchEntries, "entry", "entries")} per message, ${count(maxInflight, "message")} in flight, segments of ${maxSegmentBytes} bytes`,
     `store: segments of ${store.segmentBytes} bytes, written in chunks of ${store.chunkBytes}, steps of ${count(store.stepKeys, "key")}, leaves of ${settings.leafKeys} keys${settings.hasSmallThresholds ? ", small thresholds" : ""}`,

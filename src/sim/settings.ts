@@ -20,6 +20,7 @@ import {
   RANDOM_FAULTS,
   type FaultKind,
   type RandomFault,
+  type TargetedFault,
 } from "./faults/fault-kinds.ts";
 
 /** Times are in microseconds. Probabilities are from 0 to 1; 0 disables a fault. */
@@ -50,6 +51,8 @@ export interface SimulationSettings {
   /** How many of `faults` begin almost together, each time. Many bugs need two or three faults at once. */
   readonly faultsAtOnce: number;
   readonly faults: readonly RandomFault[];
+  /** The faults that follow the random ones, one at a time and in this order. null: the run draws them. */
+  readonly targeted: readonly TargetedFault[] | null;
   /** The clock of each server runs up to this share too fast or too slow. */
   readonly clockDrift: number;
   readonly maxBatchEntries: number;
@@ -190,6 +193,7 @@ export function engineSettingsOf(seed: number): SimulationSettings {
     },
     faultEveryUs: random.pick([200_000, 600_000, 1_500_000]),
     faults,
+    targeted: null,
     clockDrift: maybe(0.1),
     maxBatchEntries: random.pick([1, 3, 100]),
     maxInflight: random.pick([1, 2, 8]),

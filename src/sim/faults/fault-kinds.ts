@@ -39,6 +39,37 @@ export const RANDOM_FAULTS = [
 
 export type RandomFault = (typeof RANDOM_FAULTS)[number];
 
+/** The faults of targeted-faults.ts, by the names of their functions. */
+export const TARGETED_FAULTS = [
+  "disturbFollowers",
+  "leaveFollowerBehind",
+  "cutFollowersLog",
+  "takeSnapshotOnFullDisk",
+  "fillLeadersDisk",
+  "makeTargetedMembershipChanges",
+  "loseFollowersDisk",
+  "loseTwoLeaders",
+  "pauseLeader",
+  "killLeader",
+  "restartOnSlowDisk",
+  "repeatForgottenCalls",
+  "serveWaitingClients",
+  "compactUnderReaders",
+  "checkIdleServers",
+  "fillQuota",
+  "disableLeader",
+  "stallDisk",
+  "narrowLinks",
+  "rotFiles",
+  "slowDownReads",
+  "damageMajority",
+  "fillWithStore",
+  "reachLimits",
+  "replaceProposals",
+] as const;
+
+export type TargetedFault = (typeof TARGETED_FAULTS)[number];
+
 /** The faults of lifecycle/disk-faults.ts. */
 export const DISK_FAULTS = [
   "zeroedBlock",

@@ -17,6 +17,7 @@
  *   the leader is killed                                        another server is elected soon (E10)
  *   or it is paused while clients write                         it reports no write as done that the next leader has replaced
  *                                                               (C2)
+ *   it is paused with a change and a put that only it has       it reports neither as done (C2)
  *
  *   the leader cannot be called, or its entries are lost        it gives way (E13)
  *   the links of the leader are narrow                          it commits a large put, and keeps its term (R12)
@@ -30,6 +31,8 @@
  *   clients reach quotas and rates                              see targeted/limits.ts
  *   nothing                                                     see idle-servers.ts
  */
+import type { Random } from "../../base/random.ts";
+import type { TargetedFault } from "./fault-kinds.ts";
 import { fillQuota } from "./full-quota.ts";
 import type { HealedCluster } from "./healed-cluster.ts";
 import { checkIdleServers } from "./idle-servers.ts";
@@ -48,7 +51,13 @@ import {
   leaveFollowerBehind,
   loseFollowersDisk,
 } from "./targeted/followers.ts";
-import { killLeader, loseTwoLeaders, pauseLeader, restartOnSlowDisk } from "./targeted/leaders.ts";
+import {
+  killLeader,
+  loseTwoLeaders,
+  pauseLeader,
+  replaceProposals,
+  restartOnSlowDisk,
+} from "./targeted/leaders.ts";
 import { reachLimits } from "./targeted/limits.ts";
 import { fillWithStore } from "./targeted/full-store.ts";
 import { fillLeadersDisk, takeSnapshotOnFullDisk } from "./targeted/full-disks.ts";
@@ -72,31 +81,66 @@ const REACHED_LIMITS = 0.4;
 const TWO_LOST_LEADERS = 0.5;
 /** The share of the runs in which the leader is paused and not killed. A pause takes longer. */
 const LEADER_PAUSES = 0.3;
+const REPLACED_PROPOSALS = 0.5;
 
-/** Runs all of them. Throws a Violation when one is not handled as promised. */
+const INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) => void>> = {
+  disturbFollowers,
+  leaveFollowerBehind,
+  cutFollowersLog,
+  takeSnapshotOnFullDisk,
+  fillLeadersDisk,
+  makeTargetedMembershipChanges,
+  loseFollowersDisk,
+  loseTwoLeaders,
+  pauseLeader,
+  killLeader,
+  restartOnSlowDisk,
+  repeatForgottenCalls,
+  serveWaitingClients,
+  compactUnderReaders,
+  checkIdleServers,
+  fillQuota,
+  disableLeader,
+  stallDisk,
+  narrowLinks,
+  rotFiles,
+  slowDownReads,
+  damageMajority,
+  fillWithStore,
+  reachLimits,
+  replaceProposals,
+};
+
+/** Runs those that the settings name, or else those that the seed draws. Throws a Violation when one is not handled as promised. */
 export function injectTargetedFaults(healed: HealedCluster): void {
-  disturbFollowers(healed);
-  leaveFollowerBehind(healed);
-  cutFollowersLog(healed);
-  takeSnapshotOnFullDisk(healed);
-  fillLeadersDisk(healed);
-  makeTargetedMembershipChanges(healed);
-  if (healed.cluster.random.chance(LOST_DISKS)) loseFollowersDisk(healed);
-  if (healed.cluster.random.chance(TWO_LOST_LEADERS)) loseTwoLeaders(healed);
-  if (healed.cluster.random.chance(LEADER_PAUSES)) pauseLeader(healed);
-  else killLeader(healed);
-  restartOnSlowDisk(healed);
-  repeatForgottenCalls(healed);
-  serveWaitingClients(healed);
-  compactUnderReaders(healed);
-  checkIdleServers(healed);
-  if (healed.cluster.random.chance(FULL_QUOTAS)) fillQuota(healed);
-  if (healed.cluster.random.chance(USELESS_LEADERS)) disableLeader(healed);
-  if (healed.cluster.random.chance(STALLED_DISKS)) stallDisk(healed);
-  if (healed.cluster.random.chance(NARROW_LINKS)) narrowLinks(healed);
-  if (healed.cluster.random.chance(ROTTING_FILES)) rotFiles(healed);
-  if (healed.cluster.random.chance(SLOW_READS)) slowDownReads(healed);
-  if (healed.cluster.random.chance(DAMAGED_MAJORITIES)) damageMajority(healed);
-  if (healed.cluster.random.chance(FULL_STORES)) fillWithStore(healed);
-  else if (healed.cluster.random.chance(REACHED_LIMITS)) reachLimits(healed);
+  const { settings, random } = healed.cluster;
+  for (const fault of settings.targeted ?? drawFaults(random)) INJECTORS[fault](healed);
+}
+
+function* drawFaults(random: Random): Generator<TargetedFault> {
+  yield "disturbFollowers";
+  yield "leaveFollowerBehind";
+  yield "cutFollowersLog";
+  yield "takeSnapshotOnFullDisk";
+  yield "fillLeadersDisk";
+  yield "makeTargetedMembershipChanges";
+  if (random.chance(LOST_DISKS)) yield "loseFollowersDisk";
+  if (random.chance(TWO_LOST_LEADERS)) yield "loseTwoLeaders";
+  if (random.chance(LEADER_PAUSES)) yield "pauseLeader";
+  else yield "killLeader";
+  yield "restartOnSlowDisk";
+  yield "repeatForgottenCalls";
+  yield "serveWaitingClients";
+  yield "compactUnderReaders";
+  yield "checkIdleServers";
+  if (random.chance(FULL_QUOTAS)) yield "fillQuota";
+  if (random.chance(USELESS_LEADERS)) yield "disableLeader";
+  if (random.chance(STALLED_DISKS)) yield "stallDisk";
+  if (random.chance(NARROW_LINKS)) yield "narrowLinks";
+  if (random.chance(ROTTING_FILES)) yield "rotFiles";
+  if (random.chance(SLOW_READS)) yield "slowDownReads";
+  if (random.chance(DAMAGED_MAJORITIES)) yield "damageMajority";
+  if (random.chance(FULL_STORES)) yield "fillWithStore";
+  else if (random.chance(REACHED_LIMITS)) yield "reachLimits";
+  else if (random.chance(REPLACED_PROPOSALS)) yield "replaceProposals";
 }

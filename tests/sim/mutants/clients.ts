@@ -1,5 +1,5 @@
+import { BATCHES, FORGETFUL, LATE_CALLS, targeting } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
-import { BATCHES, FORGETFUL, LATE_CALLS, PAUSES } from "./focus.ts";
 
 /** Rules C1 to C5: clients and retries. */
 export const clientMutants: readonly Mutant[] = [
@@ -141,21 +141,24 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "replaced-put-done",
+    seed: 3634,
     rule: "C2",
     what: "A put is reported as done when another leader's entry was committed at its index.",
     file: "src/engine/node/pending-proposals.ts",
     find: "if (proposal.term === term) {",
     replace: "if (proposal.term <= term) {",
-    focus: PAUSES,
+    caughtBy: "a replaced write as done",
+    focus: { ...targeting("replaceProposals"), maxBatchEntries: 100 },
   },
   {
     name: "forgotten-number-falls",
+    seed: 1357,
     rule: "C1",
     what: "When a call is forgotten after a later one, that later one can take effect again.",
     file: "src/engine/kv/retries/sessions.ts",
     find: "routerCall < session.pending || routerCall <= session.forgotten) return;",
     replace: "routerCall < session.pending) return;",
-    focus: { ...FORGETFUL, frontends: 1, frontendRestart: 0, retryWindow: 2 },
+    focus: { ...targeting("repeatForgottenCalls"), retryWindow: 2 },
   },
   {
     name: "given-up-puts-count",

@@ -1,10 +1,11 @@
 import type { SimulationSettings } from "../../../src/sim/settings.ts";
+import { targeting } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
 /** No value stays in memory. */
 const ON_DISK: Partial<SimulationSettings> = {
-  servers: 3,
-  faults: [],
+  ...targeting("rotFiles"),
+  upgradeAtUs: 0,
   store: { segmentBytes: 100_000, chunkBytes: 16, stepKeys: 2048 },
 };
 
@@ -12,6 +13,7 @@ const ON_DISK: Partial<SimulationSettings> = {
 export const damagedValueMutants: readonly Mutant[] = [
   {
     name: "copy-not-checked",
+    seed: 1357,
     rule: "G6",
     what: "Whatever another member answers is taken for the value.",
     file: "src/engine/kv/damaged-values.ts",
@@ -21,6 +23,7 @@ export const damagedValueMutants: readonly Mutant[] = [
   },
   {
     name: "only-leader-asked-for-copies",
+    seed: 1357,
     rule: "G6",
     what: "Only the leader is asked for a damaged value.",
     file: "src/engine/node/repair/value-repair.ts",
@@ -30,6 +33,7 @@ export const damagedValueMutants: readonly Mutant[] = [
   },
   {
     name: "damaged-segment-stays",
+    seed: 1357,
     rule: "G6",
     what: "Copies of damaged values stay in memory, and the file stays damaged.",
     file: "src/engine/kv/store/victim-choice.ts",

@@ -1,4 +1,3 @@
-import type { Mutant } from "./mutant.ts";
 import {
   BIT_FLIPS,
   CRASHES,
@@ -6,7 +5,9 @@ import {
   PARTITIONS,
   POWER_LOSSES,
   ROLLING_POWER_LOSSES,
+  targeting,
 } from "./focus.ts";
+import type { Mutant } from "./mutant.ts";
 
 /** Rules P1 to P8: disks. */
 export const diskMutants: readonly Mutant[] = [
@@ -283,6 +284,7 @@ export const diskMutants: readonly Mutant[] = [
           '  const [lastIndex, lastTerm] = state.identity.lastEntry ?? [0, 0];\n  if (lastIndex > log.base.index && log.entries[lastIndex - log.base.index - 1]?.term !== lastTerm)\n    throw corrupted(path, log.end, "the log has lost its end");\n  const isShort =',
       },
     ],
+    focus: targeting("makeTargetedMembershipChanges"),
   },
   {
     name: "escape-not-escaped",
@@ -294,12 +296,13 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "truncated-term-remembered",
+    seed: 3634,
     rule: "R3",
     what: "After a truncation, the log on disk refuses entries that are older than the removed ones.",
     file: "src/engine/storage/log/disk-log.ts",
     find: "    terms.length = kept;\n",
     replace: "",
-    focus: { servers: 3, faults: [] },
+    focus: targeting("loseTwoLeaders"),
   },
   {
     name: "first-entry-counts-as-removed",

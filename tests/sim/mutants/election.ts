@@ -1,10 +1,11 @@
+import { PARTITIONS, SLOW_NETWORK, targeting } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
-import { PARTITIONS, SLOW_NETWORK } from "./focus.ts";
 
 /** Rules E1 to E12: elections. */
 export const electionMutants: readonly Mutant[] = [
   {
     name: "votes-twice",
+    seed: 15778,
     rule: "E1",
     what: "A server grants every vote request of its term.",
     file: "src/engine/raft/election.ts",
@@ -13,6 +14,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "vote-not-saved",
+    seed: 15778,
     rule: "E1",
     what: "A vote is kept in memory only.",
     file: "src/engine/raft/state.ts",
@@ -21,6 +23,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "denied-vote-counts",
+    seed: 15778,
     rule: "E1",
     what: "A candidate counts every reply as a vote.",
     file: "src/engine/raft/election.ts",
@@ -29,6 +32,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "vote-before-durable",
+    seed: 15778,
     rule: "E2",
     what: "A server sends its vote before the vote is durable.",
     file: "src/engine/raft/election.ts",
@@ -38,6 +42,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "candidacy-before-durable",
+    seed: 15778,
     rule: "E2",
     what: "A candidate counts its own vote before the vote is durable.",
     file: "src/engine/raft/election.ts",
@@ -119,11 +124,13 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "no-pre-vote",
+    seed: 1357,
     rule: "E7",
     what: "A server starts an election without asking for pre-votes.",
     file: "src/engine/raft/election.ts",
     find: "else requestVotes(state, state.currentTerm + 1, true);",
     replace: "else becomeCandidate(state);",
+    focus: targeting("disturbFollowers"),
   },
   {
     name: "leader-without-majority-stays",
@@ -143,11 +150,13 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "pre-vote-against-leader",
+    seed: 1357,
     rule: "E9",
     what: "A server grants pre-votes although it hears from a leader.",
     file: "src/engine/raft/election.ts",
     find: "return state.leaderId !== null && state.electionElapsedTicks < state.options.electionTimeoutMinTicks;",
     replace: "return false;",
+    focus: targeting("disturbFollowers"),
   },
   {
     name: "same-timeout-for-all",
@@ -157,14 +166,17 @@ export const electionMutants: readonly Mutant[] = [
     find: "this.#electionTimeoutTicks = randomInt(electionTimeoutMinTicks, electionTimeoutMaxTicks);",
     replace:
       "this.#electionTimeoutTicks = Math.max(electionTimeoutMaxTicks, randomInt(electionTimeoutMinTicks, electionTimeoutMaxTicks));",
+    focus: targeting("killLeader"),
   },
   {
     name: "pause-counts-as-silence",
+    seed: 1357,
     rule: "E11",
     what: "A server that was paused starts an election before it has read its sockets.",
     file: "src/engine/node/ticker.ts",
     find: "const counted = isStall ? Number(this.#stalledLast) : ticks;",
     replace: "const counted = ticks;",
+    focus: targeting("disturbFollowers"),
   },
   {
     name: "evidence-skips-pre-vote",
@@ -182,6 +194,7 @@ export const electionMutants: readonly Mutant[] = [
     file: "src/engine/raft/quorum.ts",
     find: "return voters.filter((voter) => servers.has(voter)).length >= majority(voters.length);",
     replace: "return voters.filter((voter) => servers.has(voter)).length >= voters.length / 2;",
+    focus: { servers: 4 },
   },
   {
     name: "late-pre-vote-counts",
@@ -193,11 +206,12 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "unsaved-candidate-times-out",
+    seed: 1357,
     rule: "E10",
     what: "On a disk slower than the election timeout, a candidate starts anew before it has asked for votes.",
     file: "src/engine/raft/election.ts",
     find: '  if (state.role.kind === "candidate" && !state.role.announced) return false;\n',
     replace: "",
-    focus: { servers: 1, spares: 0, faults: [] },
+    focus: { ...targeting("restartOnSlowDisk"), servers: 1 },
   },
 ];

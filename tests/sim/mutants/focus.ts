@@ -1,4 +1,5 @@
 /** Settings that provoke certain situations more often than random ones; see Mutant.focus. */
+import type { TargetedFault } from "../../../src/sim/faults/fault-kinds.ts";
 import type { SimulationSettings } from "../../../src/sim/settings.ts";
 
 const OFTEN_US = 200_000;
@@ -320,6 +321,11 @@ export const LASTING_FILES: Partial<SimulationSettings> = {
   snapshot: { everyEntries: 0, keepEntries: 20, maxChunkBytes: 4000 },
   store: { segmentBytes: 10_000_000, chunkBytes: 4096, stepKeys: 2048 },
 };
+
+/** Returns the settings of a short run of three servers with only these targeted faults. */
+export function targeting(...targeted: readonly TargetedFault[]): Partial<SimulationSettings> {
+  return { servers: 3, faults: [], faultPhaseUs: 1_000_000, tenants: 0, targeted };
+}
 
 /** Returns the settings of a lifecycle or backup run with only these faults. */
 export function among(

@@ -1,5 +1,5 @@
+import { FULL_AT_CRASH_POINTS, FULL_DISKS, targeting } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
-import { FULL_AT_CRASH_POINTS, FULL_DISKS } from "./focus.ts";
 
 /** Rules P6 and I8: full disks. */
 export const fullDiskMutants: readonly Mutant[] = [
@@ -30,19 +30,23 @@ export const fullDiskMutants: readonly Mutant[] = [
   },
   {
     name: "full-server-ends",
+    seed: 1357,
     rule: "P6",
     what: "A server ends when its disk is full.",
     file: "src/engine/node/upkeep/disk-space.ts",
     find: "    if (this.#isClosed) return Promise.reject(error);",
     replace: "    if (this.#isClosed || !this.#isClosed) return Promise.reject(error);",
+    focus: targeting("fillLeadersDisk"),
   },
   {
     name: "full-forever",
+    seed: 1357,
     rule: "P6",
     what: "A server does not notice that its disk has free space again.",
     file: "src/engine/node/upkeep/disk-space.ts",
     find: '    this.#change(false, "");\n',
     replace: "",
+    focus: targeting("fillLeadersDisk"),
   },
   {
     name: "full-snapshot-ends-server",
@@ -55,19 +59,23 @@ export const fullDiskMutants: readonly Mutant[] = [
   },
   {
     name: "full-leader-stays",
+    seed: 1357,
     rule: "P6",
     what: "A leader with a full disk stays leader although others have free space.",
     file: "src/engine/raft/transfer.ts",
     find: "if (state.diskFull && othersHaveDiskSpace(state, leader)) transferLeadership(state, null);",
     replace: "if (state.diskFull && state.currentTerm < 0) transferLeadership(state, null);",
+    focus: targeting("fillLeadersDisk"),
   },
   {
     name: "full-leader-always-goes",
+    seed: 1357,
     rule: "P6",
     what: "A leader with a full disk steps down even if no other server can lead.",
     file: "src/engine/raft/transfer.ts",
     find: "if (state.diskFull && othersHaveDiskSpace(state, leader)) transferLeadership(state, null);",
     replace: 'if (state.diskFull) state.stepDown(state.currentTerm, "diskFull");',
+    focus: { ...targeting("fillLeadersDisk"), servers: 2 },
   },
   {
     name: "full-compaction-ends-server",
@@ -80,11 +88,13 @@ export const fullDiskMutants: readonly Mutant[] = [
   },
   {
     name: "puts-wait-for-space",
+    seed: 1357,
     rule: "P6",
     what: "Puts that a full disk holds up get no answer until there is space.",
     file: "src/engine/node/node.ts",
     find: '      this.#proposer.giveUp("the disk is full");\n',
     replace: "",
+    focus: { ...targeting("fillLeadersDisk"), servers: 2 },
   },
   {
     name: "full-follower-silent",
@@ -97,21 +107,23 @@ export const fullDiskMutants: readonly Mutant[] = [
   },
   {
     name: "truncation-needs-space",
+    seed: 3914,
     rule: "P6",
     what: "A server ends when it must cut its log and the disk is full.",
     file: "src/engine/storage/fs/retrying-file-system.ts",
     find: "    truncate,\n    close",
     replace: "    truncate: (size) => file.truncate(size),\n    close",
-    focus: { servers: 3, faults: [] },
+    focus: targeting("loseTwoLeaders"),
   },
   {
     name: "unfinished-snapshot-left",
+    seed: 3634,
     rule: "P6",
     what: "A snapshot for which there was no disk space stays open, and on the disk.",
     file: "src/engine/storage/snapshot/snapshot-writer.ts",
     find: "      await writer.abandon();\n",
     replace: "",
-    focus: { servers: 3, faults: [] },
+    focus: targeting("takeSnapshotOnFullDisk", "checkIdleServers"),
   },
   {
     name: "unfinished-snapshot-stays-frozen",
@@ -120,24 +132,29 @@ export const fullDiskMutants: readonly Mutant[] = [
     file: "src/engine/node/snapshots/snapshot-taker.ts",
     find: "      if (this.#frozen === frozen) this.#release();\n",
     replace: "",
-    focus: { servers: 3, faults: [], history: { revisions: 30, bytes: 1000 } },
+    focus: {
+      ...targeting("takeSnapshotOnFullDisk", "checkIdleServers"),
+      history: { revisions: 30, bytes: 1000 },
+    },
   },
   {
     name: "reserve-never-drawn",
+    seed: 1357,
     rule: "I8",
     what: "A write that finds the disk full waits, although the reserve has space.",
     file: "src/engine/storage/fs/reserve.ts",
     find: "      if (file.size === 0) return;\n",
     replace: "      if (file.size >= 0) return;\n",
-    focus: { servers: 3, faults: [], upgradeAtUs: 0 },
+    focus: { ...targeting("fillWithStore"), upgradeAtUs: 0 },
   },
   {
     name: "puts-use-up-reserve",
+    seed: 1357,
     rule: "I8",
     what: "The leader admits new data for which only the reserve has space.",
     file: "src/engine/node/upkeep/disk-admission.ts",
     find: "    if (!needsSpace(decoded)) return null;\n",
     replace: "    if (inFlightBytes >= 0) return null;\n",
-    focus: { servers: 3, faults: [], upgradeAtUs: 0 },
+    focus: { ...targeting("fillWithStore"), upgradeAtUs: 0 },
   },
 ];

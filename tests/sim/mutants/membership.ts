@@ -1,5 +1,5 @@
+import { CONTINUOUS_CHANGES, MEMBERS, targeting } from "./focus.ts";
 import type { Mutant, Patch } from "./mutant.ts";
-import { MEMBERS, CONTINUOUS_CHANGES } from "./focus.ts";
 
 /** Removes the check that a majority holds the committed entries. It would hide the mutants below. */
 const UNKNOWN_TO_MAJORITY: Patch = {
@@ -89,11 +89,13 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "removed-leader-stays",
+    seed: 1357,
     rule: "M4",
     what: "A removed leader stays leader.",
     file: "src/engine/raft/transfer.ts",
     find: "return !isVoter && configurations.latestIndex <= commitIndex;",
     replace: "return !isVoter && configurations.latestIndex <= commitIndex && commitIndex < 0;",
+    focus: targeting("makeTargetedMembershipChanges"),
   },
   {
     name: "removed-leader-counts-itself",
@@ -103,6 +105,15 @@ export const membershipMutants: readonly Mutant[] = [
     find: QUORUM,
     replace:
       "const { voters } = state.configurations;\n  const counted = voters.includes(state.id) ? voters : [state.id, ...voters.slice(1)];\n  const reached = reachedByMajority(counted, (voter) =>",
+    // A non-voter that gets only committed entries has nothing that could be counted.
+    also: [
+      {
+        file: "src/engine/raft/leader.ts",
+        find: "voters.includes(peer) ? state.log.lastIndex : state.commitIndex",
+        replace: "state.log.lastIndex",
+      },
+    ],
+    caughtBy: "durable on [",
   },
   {
     name: "non-voter-commits",
@@ -275,6 +286,7 @@ export const membershipMutants: readonly Mutant[] = [
     file: "src/engine/raft/configuration-history.ts",
     find: "this.#versions = this.#versions.slice(Math.max(0, inEffect));",
     replace: "this.#versions = this.#versions.slice(inEffect < 0 ? 0 : -1);",
+    focus: targeting("makeTargetedMembershipChanges"),
   },
   {
     name: "replaced-server-uses-old-members",

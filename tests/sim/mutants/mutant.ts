@@ -25,14 +25,19 @@ export interface Mutant extends Patch {
   readonly also?: readonly Patch[];
   /** If the mutant tests one check: a text in its message. Other violations do not count. */
   readonly caughtBy?: string;
-  /** Settings under which the mutant is found soon. They replace those that the seed draws. */
+  /**
+   * Settings under which the mutant is found soon. They replace those that the seed draws. With `faults`, a run has only the
+   * targeted faults and tenants that the focus names.
+   */
   readonly focus?: Partial<SimulationSettings>;
 }
 
 /** Returns the settings with which a seed hunts the mutant. */
 export function focusedSettingsOf({ focus }: Mutant, seed: number): SimulationSettings {
   const drawn = focus?.lifecycle ? lifecycleSettingsOf(seed) : engineSettingsOf(seed);
-  return { ...drawn, ...focus };
+  // The phases after the random faults take most of a run's time.
+  const withoutLaterPhases = (focus?.faults ?? []).length > 0 ? { targeted: [], tenants: 0 } : {};
+  return { ...drawn, ...withoutLaterPhases, ...focus };
 }
 
 /** Returns the files that the mutant changes. */

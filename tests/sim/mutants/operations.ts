@@ -13,6 +13,7 @@ const OPERATIONS: Partial<SimulationSettings> = {
   leafKeys: 3,
   stepUs: 1000,
   rangeClients: 3,
+  targeted: ["compactUnderReaders", "compactUnderReaders"],
 };
 
 const LONG_LEASES: Partial<SimulationSettings> = {
@@ -20,6 +21,7 @@ const LONG_LEASES: Partial<SimulationSettings> = {
   rangeClients: 0,
   leaseholders: 1,
   leaseSpeed: 20,
+  targeted: ["serveWaitingClients"],
 };
 
 /** Bugs that show only with an unusual option, or when a client meets other work at the server. */
@@ -47,6 +49,7 @@ export const operationMutants: readonly Mutant[] = [
   },
   {
     name: "split-leaf-miscounted",
+    seed: 1357,
     rule: "G9",
     what: "Both halves of a leaf are taken to have as many keys.",
     file: "src/engine/kv/store/index/key-index.ts",
@@ -56,6 +59,7 @@ export const operationMutants: readonly Mutant[] = [
   },
   {
     name: "old-revision-not-pinned",
+    seed: 1357,
     rule: "G4",
     what: "A read of an old revision pins the present one.",
     file: "src/api/etcd/kv/kv-service.ts",
@@ -74,6 +78,7 @@ export const operationMutants: readonly Mutant[] = [
   },
   {
     name: "renewal-waits-for-long-write",
+    seed: 1357,
     rule: "W5",
     what: "A lease ends while its renewals wait for a write to be applied.",
     file: "src/api/etcd/lease/lease-service.ts",
@@ -83,6 +88,7 @@ export const operationMutants: readonly Mutant[] = [
   },
   {
     name: "inherited-time-not-undone",
+    seed: 3634,
     rule: "W5",
     what: "A renewal leaves the time that an earlier leader has saved.",
     file: "src/engine/lease/lease-times.ts",
@@ -92,6 +98,7 @@ export const operationMutants: readonly Mutant[] = [
   },
   {
     name: "expiry-ends-next-lease",
+    seed: 1357,
     rule: "W5",
     what: "The expiry of a lease revokes a newer one with the same id.",
     file: "src/engine/lease/lease-clock.ts",

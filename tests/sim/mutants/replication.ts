@@ -1,5 +1,5 @@
+import { DISTANCE, LATE_MESSAGES, LOSSES, PARTITIONS, SLOW_DISKS, targeting } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
-import { DISTANCE, LATE_MESSAGES, LOSSES, LOST_LOG_ENDS, PARTITIONS, SLOW_DISKS } from "./focus.ts";
 
 /** Rules R1 to R10: replication. */
 export const replicationMutants: readonly Mutant[] = [
@@ -101,6 +101,7 @@ export const replicationMutants: readonly Mutant[] = [
     find: '    const wasInflight = remove(this.#inflight, request);\n    if (this.state === "snapshot") return "other";\n',
     replace:
       '    if (this.state === "snapshot") return "other";\n    const wasInflight = remove(this.#inflight, request);\n',
+    focus: targeting("leaveFollowerBehind"),
   },
   {
     name: "late-fsync-counts",
@@ -161,6 +162,7 @@ export const replicationMutants: readonly Mutant[] = [
     file: "src/engine/raft/quorum.ts",
     find: "const needed = majority(voters.length);",
     replace: "const needed = Math.ceil(voters.length / 2);",
+    focus: { servers: 4 },
   },
   {
     name: "old-term-of-same-leader-accepted",
@@ -178,6 +180,6 @@ export const replicationMutants: readonly Mutant[] = [
     file: "src/engine/raft/leader.ts",
     find: "const firstLost = reply.success ? null :",
     replace: "const firstLost = reply.success || reply.term > 0 ? null :",
-    focus: LOST_LOG_ENDS,
+    focus: targeting("cutFollowersLog"),
   },
 ];

@@ -1,4 +1,4 @@
-import { CRASHES, LASTING_FILES, POWER_LOSSES } from "./focus.ts";
+import { CRASHES, LASTING_FILES, POWER_LOSSES, targeting } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
 /** Rules P12 and P13: what a server serves after a start, and that its files are fit for one. */
@@ -32,21 +32,23 @@ export const restartMutants: readonly Mutant[] = [
   },
   {
     name: "damaged-log-kept",
+    seed: 1357,
     rule: "P13",
     what: "The checkpoint that is to replace a damaged log file keeps the log as any other does.",
     file: "src/engine/node/snapshots/snapshot-taker.ts",
     find: "this.#mendedThrough(snapshot.index) ?? 0",
     replace: "0",
-    focus: LASTING_FILES,
+    focus: { ...targeting("rotFiles"), ...LASTING_FILES },
   },
   {
     name: "state-file-not-scrubbed",
+    seed: 1357,
     rule: "P13",
     what: "Nobody reads the state file before the next start.",
     file: "src/engine/storage/file-scrubber.ts",
     find: "    await this.#checkStateFile();\n",
     replace: "",
-    focus: LASTING_FILES,
+    focus: { ...targeting("rotFiles"), ...LASTING_FILES },
   },
   {
     name: "rebuild-drops-damaged-end",
@@ -55,21 +57,26 @@ export const restartMutants: readonly Mutant[] = [
     file: "src/engine/storage/rebuild/rebuild.ts",
     find: "const lastIndex = lastIndexBeforeDamage(recoverable);",
     replace: "const lastIndex = log.at(-1)?.lastIndex ?? null;",
+    focus: targeting("damageMajority"),
   },
   {
     name: "rebuild-drops-log",
+    seed: 1357,
     rule: "P14",
     what: "A rebuild uses a snapshot that does not reach the log, and drops the entries.",
     file: "src/engine/storage/rebuild/rebuild.ts",
     find: "if (index < baseIndex) return null;",
     replace: "if (index < baseIndex) return [];",
+    focus: targeting("damageMajority"),
   },
   {
     name: "rebuild-ignores-other-logs",
+    seed: 1357,
     rule: "P14",
     what: "A rebuild ignores the logs of the other members, so a damaged majority waits for ever.",
     file: "src/engine/storage/rebuild/rebuild.ts",
     find: "donors.slice(1).map(fragmentsOf)",
     replace: "donors.slice(0, 0).map(fragmentsOf)",
+    focus: targeting("damageMajority"),
   },
 ];

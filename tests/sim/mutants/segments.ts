@@ -1,5 +1,5 @@
 import type { SimulationSettings } from "../../../src/sim/settings.ts";
-import { FULL_DISKS, SNAPSHOT_CRASHES } from "./focus.ts";
+import { FULL_DISKS, SNAPSHOT_CRASHES, targeting } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
 /** Segments that are soon collected, and work that takes many steps. */
@@ -179,11 +179,13 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "space-waits-for-writes",
+    seed: 1357,
     rule: "G5",
     what: "No checkpoint is taken to delete collected segments.",
     file: "src/engine/node/snapshots/snapshot-taker.ts",
     find: "this.owesCheckpoint ||",
     replace: "",
+    focus: targeting("checkIdleServers"),
   },
   {
     name: "replaced-store-keeps-segments",

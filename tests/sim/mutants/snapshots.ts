@@ -1,6 +1,6 @@
 import { NEVER_US } from "../../../src/sim/settings.ts";
+import { FAILING_FSYNCS, LEFT_BEHIND, SNAPSHOT_CRASHES, SNAPSHOTS_UNDER_LOAD, targeting } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
-import { FAILING_FSYNCS, LEFT_BEHIND, SNAPSHOT_CRASHES, SNAPSHOTS_UNDER_LOAD } from "./focus.ts";
 
 /** Rules S1 to S6: snapshots, and what they add to the rules for disks and replication. */
 export const snapshotMutants: readonly Mutant[] = [
@@ -67,6 +67,7 @@ export const snapshotMutants: readonly Mutant[] = [
     file: "src/engine/node/snapshots/old-entries.ts",
     find: "reply.success && lastIndex === through",
     replace: "reply.success",
+    focus: targeting("leaveFollowerBehind"),
   },
   {
     name: "compact-removes-one-more",
@@ -290,19 +291,23 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "log-never-compacted",
+    seed: 1357,
     rule: "S2",
     what: "Snapshots are taken, but the log grows forever.",
     file: "src/engine/node/snapshots/snapshot-taker.ts",
     find: "raft.compact(snapshot, through,",
     replace: "raft.compact(snapshot, 0,",
+    focus: targeting("checkIdleServers"),
   },
   {
     name: "replaced-snapshot-stays",
+    seed: 1357,
     rule: "S1",
     what: "Replaced snapshots stay on the disk until the next start.",
     file: "src/engine/storage/running-storage.ts",
     find: "if (previous !== null) await removeFile(",
     replace: "if (false) await removeFile(",
+    focus: targeting("checkIdleServers"),
   },
   {
     name: "requested-snapshot-too-old",
@@ -332,20 +337,23 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "sent-snapshot-stays-open",
+    seed: 1357,
     rule: "S6",
     what: "Each transfer of a snapshot leaves a file open.",
     file: "src/engine/node/snapshots/snapshot-sender.ts",
     find: "      await source?.close();\n",
     replace: "",
+    focus: targeting("leaveFollowerBehind", "checkIdleServers"),
   },
   {
     name: "refused-chunks-count",
+    seed: 3634,
     rule: "S6",
     what: "A follower that has refused some chunks of snapshots refuses all others.",
     file: "src/engine/node/snapshots/snapshot-receiver.ts",
     find: ".finally(() => (this.#waitingChunks -= 1))",
     replace: ".then((reply) => {\n      this.#waitingChunks -= 1;\n      return reply;\n    })",
-    focus: { servers: 3, faults: [] },
+    focus: targeting("leaveFollowerBehind", "checkIdleServers"),
   },
   {
     name: "second-backup-never-ends",
@@ -354,6 +362,6 @@ export const snapshotMutants: readonly Mutant[] = [
     file: "src/engine/node/snapshots/snapshot-taker.ts",
     find: "latest.position.index >= index",
     replace: "latest.position.index > index",
-    focus: { servers: 3, faults: [] },
+    focus: targeting("checkIdleServers"),
   },
 ];

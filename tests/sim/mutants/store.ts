@@ -1,4 +1,4 @@
-import { FORWARDS, LEASES, TRANSFERS, WATCHES } from "./focus.ts";
+import { FORWARDS, LEASES, targeting, TRANSFERS, WATCHES } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
 /** Rules W1 to W6 and I3: watches, leases and history; and the transactions of C1. */
@@ -86,11 +86,13 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "history-compacted-once",
+    seed: 1357,
     rule: "I3",
     what: "After the first compaction, the leader never compacts the history again.",
     file: "src/engine/kv/store/writing/reclaimer.ts",
     find: "return this.#hasUnfreed(this.#store.compactedRevision);",
     replace: "return this.#store.compactedRevision > 0;",
+    focus: targeting("checkIdleServers"),
   },
   {
     name: "key-stays-with-old-lease",
@@ -191,10 +193,12 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "steps-ignore-time",
+    seed: 1357,
     rule: "E14",
     what: "A step ends only after its number of keys, however slowly their values are read.",
     file: "src/engine/kv/steps.ts",
     find: "return nowMs >= this.#endsAtMs;",
     replace: "return false;",
+    focus: targeting("slowDownReads"),
   },
 ];

@@ -1,11 +1,20 @@
+import { targeting } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
-const TENANTS = { tenants: 3, historians: 1, upgradeAtUs: 0, clockDrift: 0, hasSmallThresholds: true };
+const TENANTS = {
+  ...targeting("reachLimits"),
+  tenants: 3,
+  historians: 1,
+  upgradeAtUs: 0,
+  clockDrift: 0,
+  hasSmallThresholds: true,
+};
 
 /** Rights, limits, and reads of the past. */
 export const tenantMutants: readonly Mutant[] = [
   {
     name: "local-read-unchecked",
+    seed: 1357,
     rule: "C10",
     what: "A serializable read needs no rights.",
     file: "src/api/etcd/store-access.ts",
@@ -42,6 +51,7 @@ export const tenantMutants: readonly Mutant[] = [
   },
   {
     name: "quota-ignores-txn-failure",
+    seed: 1357,
     rule: "Q2",
     what: "The second branch of a transaction passes every quota.",
     file: "src/api/limits/write-effect.ts",

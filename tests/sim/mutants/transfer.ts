@@ -1,5 +1,5 @@
+import { SLOW_NETWORK, targeting, TRANSFERS } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
-import { SLOW_NETWORK, TRANSFERS } from "./focus.ts";
 
 /** Leadership transfers (dissertation §3.10). */
 export const transferMutants: readonly Mutant[] = [
@@ -28,6 +28,7 @@ export const transferMutants: readonly Mutant[] = [
     file: "src/engine/raft/transfer.ts",
     find: "state.nowTick - transfer.startTick >= state.options.electionTimeoutMaxTicks",
     replace: "state.nowTick - transfer.startTick >= Infinity",
+    focus: targeting("makeTargetedMembershipChanges"),
   },
   {
     name: "old-timeout-now-accepted",
@@ -40,11 +41,13 @@ export const transferMutants: readonly Mutant[] = [
   },
   {
     name: "pre-vote-during-transfer",
+    seed: 1357,
     rule: "E9",
     what: "A server that must take over asks for pre-votes, which are denied because there is a leader.",
     file: "src/engine/raft/election.ts",
     find: "if (success) becomeCandidate(state);",
     replace: "if (success) becomePreCandidate(state);",
+    focus: targeting("makeTargetedMembershipChanges"),
   },
   {
     name: "timeout-now-never-resent",
@@ -69,11 +72,13 @@ export const transferMutants: readonly Mutant[] = [
   },
   {
     name: "unreachable-leader-stays",
+    seed: 1357,
     rule: "E13",
     what: "A leader ignores that its followers cannot call it.",
     file: "src/engine/node/checks/leader-fitness.ts",
     find: "      if (reply.cannotCallLeader === true) cutOff += 1;\n",
     replace: "",
+    focus: targeting("disableLeader"),
   },
   {
     name: "leader-without-commits-stays",
@@ -82,21 +87,26 @@ export const transferMutants: readonly Mutant[] = [
     file: "src/engine/node/checks/leader-fitness.ts",
     find: "      if (ms >= this.#patienceMs) starved += 1;\n",
     replace: "",
+    focus: targeting("disableLeader"),
   },
   {
     name: "slow-transfer-deposes",
+    seed: 1357,
     rule: "R12",
     what: "A leader gives way although its entries move, because they take long.",
     file: "src/engine/node/checks/leader-fitness.ts",
     find: "this.#parts.transport.sinceProgressMs?.(id) ?? Infinity",
     replace: "Infinity",
+    focus: targeting("narrowLinks"),
   },
   {
     name: "stops-without-transfer",
+    seed: 3634,
     rule: "F4",
     what: "A leader stops without transferring leadership.",
     file: "src/engine/node/node.ts",
     find: "      await (drain === undefined ? transferred : transferred.then(drain));\n",
     replace: "      void transferred;\n",
+    focus: targeting("makeTargetedMembershipChanges"),
   },
 ];

@@ -5,6 +5,7 @@ import {
   LIFECYCLE_FAULTS,
   RANDOM_FAULTS,
   STANDBY_FAULTS,
+  TARGETED_FAULTS,
 } from "../../../sim/faults/fault-kinds.ts";
 import { settingsOf, type SimulationSettings } from "../../../sim/settings.ts";
 import { UsageError } from "../../shared/result.ts";
@@ -42,6 +43,7 @@ const settingsShape = lazyShape((z) => {
     faultEveryUs: microseconds,
     faultsAtOnce: positive(100),
     faults: z.array(z.enum(RANDOM_FAULTS)),
+    targeted: z.array(z.enum(TARGETED_FAULTS)).nullable(),
     clockDrift: z.number().min(0).max(0.5),
     maxBatchEntries: positive(10_000),
     maxInflight: positive(1000),

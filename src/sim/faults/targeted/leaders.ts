@@ -71,6 +71,37 @@ export function pauseLeader(healed: HealedCluster): void {
 }
 
 /**
+ * C2: the leader is paused with a membership change and a put that no other server has. When it resumes, one message deposes it
+ * and commits other entries at their indexes. A caller is only ever answered by an entry of its own kind, so the change must
+ * come first: the next leader begins with an entry without a command.
+ */
+export function replaceProposals(healed: HealedCluster): void {
+  const picked = healed.pickFollower();
+  if (picked === null) return;
+  const { network, settings } = healed.cluster;
+  const { server, node } = picked.leader;
+  const put = { kind: "put", key: "end", request: null, routed: null } as const;
+  healed.beginPhase(`server ${server.id}, the leader, is paused with entries that the next leader replaces`);
+  healed.isolate(server);
+  const change = node.changeConfiguration({ kind: "remove", id: picked.follower.server.id });
+  const write = node.execute({ ...put, value: "replaced" });
+  healed.run(settings.network.latencyMaxUs);
+  server.pause();
+  healed.outcomeOf(leaderAfter(healed, server).node?.execute({ ...put, value: "replacing" }));
+  network.heal();
+  healed.run(LEADER_PAUSE_US);
+  server.resume();
+  for (const [what, proposal] of Object.entries({ write, change })) {
+    const kind = healed.outcomeOf(proposal.then((outcome) => outcome.kind));
+    check("Pending requests are answered", kind !== null, () => `a replaced ${what} gets no answer`);
+    check("Committed before acknowledged", kind !== "done", () => {
+      return `server ${server.id} reports a replaced ${what} as done`;
+    });
+  }
+  healed.converge(`after the entries of server ${server.id} were replaced`);
+}
+
+/**
  * Kills the leader. All messages and disks get the same latency first, so that only randomised timeouts can separate two
  * candidates (E10).
  */
