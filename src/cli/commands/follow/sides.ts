@@ -56,7 +56,7 @@ export const COPY_OPTIONS = {
   "compare-rate": option(
     "SIZE",
     limitSize,
-    "How much a comparison reads from the source in a second",
+    "How much a comparison reads from the source in a second. 0 is no limit",
     "8MiB",
   ),
   "temp-dir": option(
@@ -153,7 +153,7 @@ export async function followParts(
     log: createLogger("follow"),
     patienceMs: values.timeout,
     compareEveryMs,
-    compareBytesPerSecond: values["compare-rate"],
+    compareBytesPerSecond: values["compare-rate"] || Infinity,
     stepBytes: STEP_BYTES,
     createScratch,
     probePort,
