@@ -1,0 +1,90 @@
+import { expect, test } from "bun:test";
+import { frameMessage } from "../../../../src/net/grpc/message.ts";
+import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
+import { etcdError } from "../../../../src/net/wire/etcd-errors.ts";
+import { fenceOf } from "../../../../src/standby/takeover/fence.ts";
+import { Deployment } from "../../../harness/deployment.ts";
+import { longTest } from "../../../long-test.ts";
+import { closeAll, startServer } from "../../../net/grpc/serving.ts";
+import { failureLine } from "../../command-answer.ts";
+import { raftkv } from "../../raftkv-process.ts";
+
+const put = (source: Deployment) => source.call(0, "kv/put", { key: btoa("k") });
+const fence = (source: Deployment, ...flags: readonly string[]) =>
+  raftkv(["follow", "fence", source.clientUrl(0), ...flags]);
+const raiseAlarm = (source: Deployment, id: bigint) =>
+  source.call(0, "maintenance/alarm", { action: "ACTIVATE", alarm: "CORRUPT", memberID: String(id) });
+const refused = (text: string) => ({ exitCode: 1, stdout: "", stderr: expect.stringContaining(text) });
+
+longTest("follow fence asks first, and stops writes until --abort, also across a restart", async () => {
+  await using source = await Deployment.create({ style: "etcd" });
+  expect(await fence(source, "--yes")).toEqual(refused("Check that it runs"));
+  await source.start(0);
+  expect(await fence(source, "--abort")).toMatchObject({
+    exitCode: 0,
+    stdout: "The source is not fenced.\n",
+  });
+  expect(await fence(source)).toEqual(refused("nothing was changed: go on with --yes"));
+  await put(source);
+
+  const plan = expect.stringContaining(`The cluster at ${source.clientAddress(0)} will refuse all writes`);
+  expect(await fence(source, "--yes")).toEqual({
+    exitCode: 0,
+    stdout: "The source is fenced.\n",
+    stderr: plan,
+  });
+  await source.kill([0]);
+  await source.start(0);
+  await expect(put(source)).rejects.toThrow("corrupt cluster");
+  expect(await source.call(0, "kv/range", { key: btoa("k") })).toMatchObject({ count: "1" });
+  expect(JSON.parse((await fence(source, "--yes", "--json")).stdout)).toEqual({
+    plan: [plan],
+    outcome: "The source is fenced.",
+  });
+
+  expect(await fence(source, "--abort")).toMatchObject({ exitCode: 0, stdout: "The fence is lifted.\n" });
+  expect(await put(source)).toMatchObject({ header: { revision: "3" } });
+});
+
+longTest(
+  "follow fence lifts the fence of a standby only with --yes, and never another alarm CORRUPT",
+  async () => {
+    await using source = await Deployment.create({ style: "etcd" });
+    await source.start(0);
+    await raiseAlarm(source, fenceOf("a standby"));
+    expect(await fence(source, "--yes")).toEqual(refused("is fenced for another standby"));
+    expect(await fence(source, "--abort")).toEqual(refused("both clusters take writes"));
+    await expect(put(source)).rejects.toThrow("corrupt cluster");
+    expect((await fence(source, "--abort", "--yes")).exitCode).toBe(0);
+    await put(source);
+
+    await raiseAlarm(source, 4711n);
+    expect(await fence(source, "--yes")).toEqual(refused("its data may be wrong"));
+    expect(await fence(source, "--abort", "--yes")).toEqual(refused("still has an alarm CORRUPT"));
+    await expect(put(source)).rejects.toThrow("corrupt cluster");
+  },
+);
+
+test("follow fence fails if the source accepts the alarm and still takes writes, as etcd 3.5 can", async () => {
+  await using _ = { [Symbol.asyncDispose]: closeAll };
+  const succeed = unary((_request, call) => {
+    call.send(frameMessage(Buffer.alloc(0)));
+    call.end();
+  });
+  const { port } = await startServer({
+    "/etcdserverpb.KV/Range": succeed,
+    "/etcdserverpb.Auth/UserList": succeed,
+    "/etcdserverpb.Maintenance/Status": succeed,
+    "/etcdserverpb.Maintenance/Alarm": succeed,
+    "/etcdserverpb.Lease/LeaseRevoke": unary((_request, call) =>
+      call.fail(etcdError("requested lease not found")),
+    ),
+  });
+  expect(await raftkv(["follow", "fence", `127.0.0.1:${port}`, "--yes"])).toEqual(
+    refused("the fence has no effect"),
+  );
+});
+
+test.each([[[]], [["127.0.0.1:port"]]])("follow fence refuses the source %j", async (args) => {
+  expect(await failureLine(["follow", "fence", ...args, "--yes"])).toContain("SOURCE");
+});
