@@ -1,0 +1,25 @@
+import { expect, test } from "bun:test";
+import { grant } from "../../src/sim/world/clients/etcd-messages.ts";
+import { Claim } from "../../src/standby/claim.ts";
+import { correctLeases } from "../../src/standby/leases.ts";
+import { connectSource } from "../../src/standby/source.ts";
+import { StandbyClient } from "../../src/standby/standby-client.ts";
+import { requireStandby } from "../../src/standby/takeover/plan.ts";
+import { atSite } from "../server/recording/simulated-site.ts";
+import { following, run } from "./simulated-pair.ts";
+
+test("a remembered TTL does not replace that of a lease whose id was granted again", () =>
+  atSite(1, async (source) => {
+    const pair = await following(source);
+    await source.call(source.machines[0], grant(1n, 900));
+    await pair.catchUp();
+    await pair.endAgents();
+    const remembered = new Map([[1n, 600]]);
+    const hasSucceeded = await run(pair, async (parts) => {
+      const standby = new StandbyClient(parts);
+      using claim = await Claim.take(parts, standby, await requireStandby(standby));
+      using link = await connectSource(parts.source, parts.clock);
+      await correctLeases(link, claim, remembered);
+    });
+    expect([hasSucceeded, remembered.get(1n), pair.witness.areEqual]).toEqual([true, 900, true]);
+  }));
