@@ -28,7 +28,7 @@ ARCHIVES := $(PLATFORMS:%=dist/release/raftkv-$(VERSION)-%.tar.gz)
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help install build release run generate verify lint fix test mutants soak torture chaos differ upgrade compare scale sweep ceiling cost conformance kubernetes npm clean
+.PHONY: help install build release run generate verify lint fix tools test test-long mutants soak torture chaos differ upgrade compare scale sweep ceiling cost conformance kubernetes npm clean
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -53,13 +53,19 @@ test: export BUN_JSC_thresholdForOptimizeAfterWarmUp := 10000
 test: export BUN_JSC_thresholdForFTLOptimizeAfterWarmUp := 1000000
 
 # The two suites run side by side. The trap passes Ctrl-C on, which the shell hides from background processes.
-test: build $(VENV_STAMP) ## Run all tests, in less than five minutes; the last line counts them
+test: build $(VENV_STAMP) ## Run the quick tests; the last line counts them
 	@rm -rf $(REPORTS) && mkdir -p $(REPORTS)
 	@.venv/bin/python -m pytest tests/python --junitxml=$(REPORTS)/python.xml >$(REPORTS)/python.txt 2>&1 & \
 	pytest=$$!; trap 'kill $$pytest' INT TERM; \
 	$(BUN) test --parallel=$(WORKERS) --no-isolate --timeout 300000 --reporter=junit --reporter-outfile=$(REPORTS)/bun.xml; bun=$$?; \
 	wait $$pytest; python=$$?; trap - INT TERM; cat $(REPORTS)/python.txt; \
-	$(BUN) tests/summary.ts $(REPORTS)/bun.xml=$$bun $(REPORTS)/python.xml=$$python
+	$(BUN) tests/tiers/quick.ts $$bun $$python
+
+test-long: build ## Run the long tests of CI, and install what they need; ARGS names parts; needs root
+	$(BUN) tests/tiers/long.ts $(ARGS)
+
+tools: install ## Install the programs that make lint and make test use, with apt
+	$(BUN) tests/tiers/tools.ts
 
 generate: install ## Generate the TypeScript types in proto/, and the libraries of the npm package
 	$(BUN) proto/generate.ts
@@ -84,8 +90,8 @@ fix: install ## Format the code and fix lint errors where possible
 mutants: install ## Change the source in 200 places and count what the tests find; ARGS="--areas start"; continues a run of the same commit
 	$(BUN) tests/mutation/mutants.ts $(ARGS)
 
-soak: build ## Run all long tests, for two and a half hours; do it after every change of the engine
-	$(BUN) tests/soak.ts
+soak: build $(VENV_STAMP) ## Run or continue all tests that CI leaves out, for hours; ARGS names parts, or is --status; needs root
+	$(BUN) tests/tiers/soak.ts $(ARGS)
 
 torture: build ## Kill real servers, let their disks fail and make the mistakes of operators, for forty minutes
 	$(BUN) tests/torture/torture.ts
@@ -116,11 +122,8 @@ cost: build ## Count the work for an operation, beside etcd; ARGS names further 
 	$(BUN) tests/bench/cost/print-simulated.ts
 	$(PYTHON) tests/bench/cost/cost.py dist/raftkv $(ARGS)
 
-conformance: build $(VENV_STAMP) ## Test gRPC, the API of etcd, Kubernetes, S3, the alerts and the web pages; needs Go, Rust, Maven, promtool and Chromium
-	RAFTKV_LONG_TESTS=1 $(BUN) test tests/web tests/backup/upkeep tests/release/alerts.test.ts; web=$$?; \
-	$(BUN) tests/net/grpc/interop/conformance.ts; grpc=$$?; $(BUN) tests/conformance/kubernetes.ts; kubernetes=$$?; \
-	$(BUN) tests/conformance/kubernetes-takeover.ts; takeover=$$?; \
-	$(BUN) tests/conformance/s3.ts; s3=$$?; $(BUN) tests/conformance/etcd.ts && exit $$((web || grpc || kubernetes || takeover || s3))
+conformance: build $(VENV_STAMP) ## Run the parts of make soak that test gRPC, the API of etcd, Kubernetes and S3
+	$(BUN) tests/tiers/soak.ts conformance
 
 kubernetes: build ## Check the manifests, and run their pods; needs root, and the programs of Kubernetes
 	unshare --net sh -c 'ip link set lo up && $(BUN) tests/release/kubernetes.ts'

@@ -1,0 +1,116 @@
+/** What `make test-long` and `make soak` run. tiers.test.ts fails for a test or a driver that no tier reaches. */
+import { LONG_LABEL } from "./labels.ts";
+import type { Part } from "./part.ts";
+import { REPORTS } from "./summary.ts";
+import type { Tool } from "./tools.ts";
+
+export const LONG_REPORT = `${REPORTS}/long.xml`;
+
+const BUN_TEST = "bun test --timeout 1800000";
+const NETWORKS: readonly Tool[] = ["root", "ip", "nft"];
+const KUBERNETES: readonly Tool[] = [...NETWORKS, "go", "curl", "kube-apiserver", "kubectl"];
+
+const testsWith = (pattern: string): string => `$(grep -rlE --include='*.test.ts' '${pattern}' tests)`;
+
+export const LONG_TESTS: Part = {
+  name: "tests",
+  minutes: 6,
+  command: [
+    "RAFTKV_LONG_TESTS=1 bun test --parallel=3 --timeout 600000",
+    `--reporter=junit --reporter-outfile=${LONG_REPORT}`,
+    `--test-name-pattern '${RegExp.escape(LONG_LABEL)}'`,
+    testsWith("longTest|testSeeds"),
+  ].join(" "),
+  tools: [...NETWORKS, "chromium", "go", "openssl", "promtool", "strace"],
+};
+
+/** All seeds are fixed here, so that a failure is caused by the commit. */
+export const LONG_PARTS: readonly Part[] = [
+  LONG_TESTS,
+  {
+    name: "chaos",
+    minutes: 2,
+    command: "make chaos ARGS='--seconds 30 --seed 1'",
+    tools: [...NETWORKS, "go"],
+  },
+  { name: "upgrade", minutes: 1, command: "make upgrade RELEASES=afa4fc6c" },
+  { name: "package", minutes: 3, command: "make npm" },
+  { name: "simulation", minutes: 2, command: "dist/raftkv simulate --seeds 100 --from 1" },
+  { name: "planted-bugs", minutes: 5, command: "bun tests/sim/mutant-campaign.ts --read-only" },
+];
+
+const COMPATIBILITY: readonly Part[] = [
+  { name: "release", minutes: 3, command: "make release" },
+  { name: "upgrade", minutes: 4, command: "make upgrade" },
+  { name: "kubernetes", minutes: 5, command: "make kubernetes", tools: KUBERNETES },
+  {
+    name: "conformance/grpc",
+    minutes: 3,
+    command: "bun tests/net/grpc/interop/conformance.ts",
+    tools: ["go"],
+  },
+  {
+    name: "conformance/etcd",
+    minutes: 20,
+    command: "bun tests/conformance/etcd.ts",
+    tools: ["go", "cargo", "mvn"],
+  },
+  { name: "conformance/s3", minutes: 2, command: "bun tests/conformance/s3.ts", tools: ["minio"] },
+  {
+    name: "conformance/kubeadm",
+    minutes: 10,
+    command: "bun tests/conformance/kubernetes.ts",
+    tools: KUBERNETES,
+  },
+  {
+    name: "conformance/takeover",
+    minutes: 5,
+    command: "bun tests/conformance/kubernetes-takeover.ts",
+    tools: [...KUBERNETES, "haproxy"],
+  },
+  { name: "differ/calls", minutes: 20, command: "make differ ARGS='-for 20m'", tools: ["go"] },
+  { name: "differ/standby", minutes: 10, command: "make differ ARGS='-follow -for 10m'", tools: ["go"] },
+];
+
+const REAL_FAULTS: readonly Part[] = [
+  { name: "torture", minutes: 40, command: "make torture", tools: ["root", "strace"] },
+  { name: "archive", minutes: 4, command: "bun tests/torture/archive.ts" },
+  { name: "chaos/client", minutes: 5, command: "bun tests/chaos/sdk.ts" },
+  {
+    name: "chaos/cluster",
+    minutes: 30,
+    command: "bun tests/chaos/chaos.ts --runs 3",
+    tools: [...NETWORKS, "go"],
+  },
+  { name: "narrow-links", minutes: 2, command: "bun tests/chaos/narrow-links.ts", tools: NETWORKS },
+];
+
+/** These runs show that the programs work. They are too short for figures. */
+const BENCHMARKS: readonly Part[] = [];
+
+const RANDOM_INPUTS: readonly Part[] = [
+  { name: "properties", minutes: 2, command: `TEST_SEED=random ${BUN_TEST} ${testsWith('"fast-check"')}` },
+  { name: "storage", minutes: 10, command: `SOAK=1 ${BUN_TEST} ${testsWith('"SOAK"')}` },
+  {
+    name: "archive-seeds",
+    minutes: 2,
+    command: `ARCHIVE_SEEDS=100 ${BUN_TEST} tests/backup/agent/seeded.test.ts`,
+  },
+  { name: "http2-frames", minutes: 5, command: "bun tests/net/grpc/http2/fuzz.ts" },
+  { name: "mutants", minutes: 60, command: "make mutants" },
+  { name: "executed-lines", minutes: 10, command: "bun tests/sim/executed-lines.ts" },
+  { name: "determinism", minutes: 17, command: "dist/raftkv simulate --seeds 500 --from random --replay" },
+  // In ten parts, so that an interruption loses little.
+  ...Array.from({ length: 10 }, (_, at) => ({
+    name: `simulation/${at + 1}`,
+    minutes: 17,
+    command: "dist/raftkv simulate --seeds 1000 --from random",
+  })),
+];
+
+export const SOAK_PARTS: readonly Part[] = [
+  ...COMPATIBILITY,
+  ...REAL_FAULTS,
+  ...BENCHMARKS,
+  ...RANDOM_INPUTS,
+];
