@@ -38,6 +38,8 @@ export interface DeploymentOptions {
   readonly namespaces?: number;
   /** Gives member n the loopback address 127.0.0.(n + 1). */
   readonly ownAddresses?: boolean;
+  /** For recorded files that contain addresses. Choose one below those of free-ports.ts. Default: free ports. */
+  readonly firstPort?: number;
 }
 
 /** Applies to one start of a member. */
@@ -64,7 +66,7 @@ export interface Allocation {
 
 export async function allocate(options: DeploymentOptions): Promise<Allocation> {
   const { namespaces = 0 } = options;
-  const firstPort = await freePorts(1 + 2 * MAX_MEMBERS);
+  const firstPort = options.firstPort ?? (await freePorts(1 + 2 * MAX_MEMBERS));
   const machines = [...Array(namespaces).keys(), CLIENT_MACHINE];
   const network = namespaces === 0 ? null : await NetworkNamespaces.create(machines);
   const directory = await realpath(await mkdtemp(join(tmpdir(), "raftkv-")));

@@ -4,7 +4,7 @@ import type { InfoChange } from "../../../../src/engine/kv/cluster-info.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { leaseItem, versionItem } from "../../../../src/engine/kv/standby/items.ts";
 import { EMPTY_STEP, type StandbyStep } from "../../../../src/engine/kv/standby/standby-step.ts";
-import { all, call, compact, grant, IDS, put, run, set, times } from "./commands.ts";
+import { all, call, compact, grant, IDS, put, set, times } from "./commands.ts";
 import { LOGS } from "./logs.ts";
 import { ALL_KEYS } from "./replay.ts";
 

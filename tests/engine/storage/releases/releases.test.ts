@@ -28,6 +28,7 @@ const DISKS = {
   "08cada9": await recordedDisk("08cada9"),
   c2b57a4: await recordedDisk("c2b57a4"),
   aa9af30c: await recordedDisk("aa9af30c"),
+  afa4fc6c: await recordedDisk("afa4fc6c"),
 };
 const bytes = (text: string): string => Buffer.from(text).toString("latin1");
 const FIRST_KEYS = {
@@ -66,86 +67,89 @@ function expectRetryIds(machine: KvStateMachine): void {
   expect(put(machine, "schlüssel", "another", 2)).toBe("applied");
 }
 
-describe.each(["d319305", "08cada9", "c2b57a4", "aa9af30c"] as const)("the files of %s", (commit) => {
-  const disk = DISKS[commit];
-  const allKeys = { ...FIRST_KEYS, counter: "12", ...(commit === "d319305" ? {} : { leased: "yes" }) };
-  const segments = { d319305: 0, "08cada9": 0, c2b57a4: 1, aa9af30c: 2 }[commit];
-  // From format 5 on, each server lays out its segments in its own way.
-  const stateOf = ({ machine }: { machine: KvStateMachine }): unknown =>
-    segments > 0 ? stateDigest(machine) : [...machine.freeze().sections()].join();
+describe.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c"] as const)(
+  "the files of %s",
+  (commit) => {
+    const disk = DISKS[commit];
+    const allKeys = { ...FIRST_KEYS, counter: "12", ...(commit === "d319305" ? {} : { leased: "yes" }) };
+    const segments = { d319305: 0, "08cada9": 0, c2b57a4: 1, aa9af30c: 2, afa4fc6c: 2 }[commit];
+    // From format 5 on, each server lays out its segments in its own way.
+    const stateOf = ({ machine }: { machine: KvStateMachine }): unknown =>
+      segments > 0 ? stateDigest(machine) : [...machine.freeze().sections()].join();
 
-  test.each([
-    ["/log-only", [0, 1, 2], FIRST_KEYS, 1],
-    ["/snapshots", [0, 1, 2, 3], allKeys, 3],
-  ])(
-    "O1, O2: %s opens with keys, members and retry ids, alike on all servers",
-    async (path, ids, keys, kinds) => {
+    test.each([
+      ["/log-only", [0, 1, 2], FIRST_KEYS, 1],
+      ["/snapshots", [0, 1, 2, 3], allKeys, 3],
+    ])(
+      "O1, O2: %s opens with keys, members and retry ids, alike on all servers",
+      async (path, ids, keys, kinds) => {
+        const fs = disk.durableCopy().mount();
+        expect((await readIdentities(fs, path)).map(({ serverId }) => serverId)).toEqual([...ids]);
+        const servers = await Promise.all(ids.map((id) => replay(fs, path, id)));
+        expect(new Set(servers.map(({ snapshot }) => snapshot?.info.position.index)).size).toBe(kinds);
+        for (const { machine, log, snapshot, identity } of servers) {
+          expect(keysOf(machine)).toEqual(keys);
+          expectRetryIds(machine);
+          const logged = log.entries.flatMap(({ payload }) =>
+            payload.kind === "configuration" ? [payload.configuration] : [],
+          );
+          const members = logged.at(-1) ?? snapshot?.configuration ?? identity.members;
+          expect(members).toMatchObject(ids.map((id) => ({ id, voter: true })));
+          expect<unknown>(log.entries).toEqual(servers[0]?.log.entries.slice(log.base.index));
+        }
+        expect(new Set(servers.map(stateOf)).size).toBe(1);
+      },
+    );
+
+    test("O2: an uncommitted entry stays in the log, where a leader can replace it", async () => {
       const fs = disk.durableCopy().mount();
-      expect((await readIdentities(fs, path)).map(({ serverId }) => serverId)).toEqual([...ids]);
-      const servers = await Promise.all(ids.map((id) => replay(fs, path, id)));
-      expect(new Set(servers.map(({ snapshot }) => snapshot?.info.position.index)).size).toBe(kinds);
-      for (const { machine, log, snapshot, identity } of servers) {
-        expect(keysOf(machine)).toEqual(keys);
+      const [leader, follower] = [await replay(fs, "/uncommitted", 0), await replay(fs, "/uncommitted", 1)];
+      expect(leader.machine.get("greeting")).toBe("never committed");
+      expect(leader.log.entries.at(-1)?.index).toBe(follower.machine.appliedIndex + 1);
+      expect(leader.snapshot?.info.position.index).toBe(follower.machine.appliedIndex);
+    });
+
+    test("O1: backups and exports open", async () => {
+      const fs = disk.durableCopy().mount();
+      for (const path of commit === "d319305" ? ["/backup"] : ["/backup", "/etcdctl-backup"]) {
+        const machine = new KvStateMachine();
+        await using backup = await readBackupFile(fs, path);
+        machine.restore(backup.state);
+        expect(stateDigest(machine)).toBe(stateDigest((await replay(fs, "/snapshots", 0)).machine));
         expectRetryIds(machine);
-        const logged = log.entries.flatMap(({ payload }) =>
-          payload.kind === "configuration" ? [payload.configuration] : [],
-        );
-        const members = logged.at(-1) ?? snapshot?.configuration ?? identity.members;
-        expect(members).toMatchObject(ids.map((id) => ({ id, voter: true })));
-        expect<unknown>(log.entries).toEqual(servers[0]?.log.entries.slice(log.base.index));
       }
-      expect(new Set(servers.map(stateOf)).size).toBe(1);
-    },
-  );
+      const lines = (await Array.fromAsync(readLines(chunksOf(fs, "/export")))).flat();
+      expect(Object.fromEntries(lines.map(({ key, value }) => [key, value]))).toEqual(allKeys);
+    });
 
-  test("O2: an uncommitted entry stays in the log, where a leader can replace it", async () => {
-    const fs = disk.durableCopy().mount();
-    const [leader, follower] = [await replay(fs, "/uncommitted", 0), await replay(fs, "/uncommitted", 1)];
-    expect(leader.machine.get("greeting")).toBe("never committed");
-    expect(leader.log.entries.at(-1)?.index).toBe(follower.machine.appliedIndex + 1);
-    expect(leader.snapshot?.info.position.index).toBe(follower.machine.appliedIndex);
-  });
+    test("an inspection finds no damage, and only reads", async () => {
+      const fs = disk
+        .durableCopy()
+        .mount(({ name }) => (/read|list/i.test(name) ? null : { kind: "die", when: "before" }));
+      const { sound, cluster, servers } = await inspectStateDirectory(fs, "/snapshots", new Set());
+      expect([sound, cluster?.members]).toEqual([true, initialConfiguration([0, 1, 2, 3])]);
+      expect<unknown>(servers[1]?.files.map(({ content }) => content?.kind)).toEqual([
+        "state",
+        "snapshot",
+        "log",
+        ...Array.from({ length: segments }, () => ["keys", "values"]).flat(),
+      ]);
+      const { entries, damage } = await inspectLog(fs, servers[1]?.files[2]?.path ?? "");
+      expect([entries.length, damage]).toEqual([
+        { d319305: 27, "08cada9": 32, c2b57a4: 33, aa9af30c: 32, afa4fc6c: 33 }[commit],
+        null,
+      ]);
+    });
 
-  test("O1: backups and exports open", async () => {
-    const fs = disk.durableCopy().mount();
-    for (const path of commit === "d319305" ? ["/backup"] : ["/backup", "/etcdctl-backup"]) {
-      const machine = new KvStateMachine();
-      await using backup = await readBackupFile(fs, path);
-      machine.restore(backup.state);
-      expect(stateDigest(machine)).toBe(stateDigest((await replay(fs, "/snapshots", 0)).machine));
-      expectRetryIds(machine);
-    }
-    const lines = (await Array.fromAsync(readLines(chunksOf(fs, "/export")))).flat();
-    expect(Object.fromEntries(lines.map(({ key, value }) => [key, value]))).toEqual(allKeys);
-  });
+    test("a new cluster erases them", async () => {
+      const fs = disk.durableCopy().mount();
+      await eraseServer(fs, "/snapshots", 1);
+      expect(await fs.listDirectory("/snapshots/server_1")).toBeNull();
+    });
+  },
+);
 
-  test("an inspection finds no damage, and only reads", async () => {
-    const fs = disk
-      .durableCopy()
-      .mount(({ name }) => (/read|list/i.test(name) ? null : { kind: "die", when: "before" }));
-    const { sound, cluster, servers } = await inspectStateDirectory(fs, "/snapshots", new Set());
-    expect([sound, cluster?.members]).toEqual([true, initialConfiguration([0, 1, 2, 3])]);
-    expect<unknown>(servers[1]?.files.map(({ content }) => content?.kind)).toEqual([
-      "state",
-      "snapshot",
-      "log",
-      ...Array.from({ length: segments }, () => ["keys", "values"]).flat(),
-    ]);
-    const { entries, damage } = await inspectLog(fs, servers[1]?.files[2]?.path ?? "");
-    expect([entries.length, damage]).toEqual([
-      { d319305: 27, "08cada9": 32, c2b57a4: 33, aa9af30c: 32 }[commit],
-      null,
-    ]);
-  });
-
-  test("a new cluster erases them", async () => {
-    const fs = disk.durableCopy().mount();
-    await eraseServer(fs, "/snapshots", 1);
-    expect(await fs.listDirectory("/snapshots/server_1")).toBeNull();
-  });
-});
-
-test.each(["08cada9", "c2b57a4", "aa9af30c"] as const)(
+test.each(["08cada9", "c2b57a4", "aa9af30c", "afa4fc6c"] as const)(
   "O1: %s keeps its history, leases and users",
   async (commit) => {
     const { store, auth } = (await replay(DISKS[commit].durableCopy().mount(), "/snapshots", 1)).machine;
@@ -156,17 +160,23 @@ test.each(["08cada9", "c2b57a4", "aa9af30c"] as const)(
   },
 );
 
-test("O1: the archive of aa9af30c gives the hashes and the state that its cluster had", async () => {
-  const fs = DISKS.aa9af30c.durableCopy().mount();
-  await using files = await mkdtempDisposable(`${tmpdir()}/raftkv-release-`);
-  await new Bun.Archive(await Bun.file(`${import.meta.dir}/aa9af30c.tar.gz`).bytes()).extract(files.path);
-  const store = new EnvelopeStore(new DirectoryStore(new OsFileSystem(), `${files.path}/archive`));
-  const reading = { store, directory: tmpdir() };
-  const cluster = chooseCluster(store.location, await readCatalogue(store), null, null);
-  expect(await verifyCluster(reading, cluster)).toMatchObject({ problems: [], lastMatch: { index: 32 } });
-  await using state = await openArchivedState(reading, null, { kind: "time", timeMs: 1_798_371_795_572 });
-  expect(stateDigest(state.replay.machine)).toBe(stateDigest((await replay(fs, "/snapshots", 1)).machine));
-});
+test.each([
+  ["aa9af30c", 32, 1_798_371_795_572],
+  ["afa4fc6c", 33, 1_798_533_865_328],
+] as const)(
+  "O1: the archive of %s gives the hashes and the state that its cluster had",
+  async (commit, index, timeMs) => {
+    const fs = DISKS[commit].durableCopy().mount();
+    await using files = await mkdtempDisposable(`${tmpdir()}/raftkv-release-`);
+    await new Bun.Archive(await Bun.file(`${import.meta.dir}/${commit}.tar.gz`).bytes()).extract(files.path);
+    const store = new EnvelopeStore(new DirectoryStore(new OsFileSystem(), `${files.path}/archive`));
+    const reading = { store, directory: tmpdir() };
+    const cluster = chooseCluster(store.location, await readCatalogue(store), null, null);
+    expect(await verifyCluster(reading, cluster)).toMatchObject({ problems: [], lastMatch: { index } });
+    await using state = await openArchivedState(reading, null, { kind: "time", timeMs });
+    expect(stateDigest(state.replay.machine)).toBe(stateDigest((await replay(fs, "/snapshots", 1)).machine));
+  },
+);
 
 test("the keys of d319305 have revision 1, which stays readable after writes and a snapshot", async () => {
   const { machine } = await replay(DISKS.d319305.durableCopy().mount(), "/snapshots", 0);
