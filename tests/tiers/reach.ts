@@ -1,5 +1,5 @@
 /** Finds the files that a command runs: it follows targets of the Makefile, imports, and paths in strings. Comments do not count. */
-import { dirname, join } from "node:path";
+import { dirname, join, normalize } from "node:path";
 
 /** The text of each file by its path from the top of the checkout. */
 export type Sources = ReadonlyMap<string, string>;
@@ -21,7 +21,12 @@ export function withRecipes(command: string, makefile: string): string {
 /** Returns the paths of the sources that `commands` do not reach. */
 export function unreached(sources: Sources, commands: string): readonly string[] {
   const byEnding = indexByEnding([...sources.keys()]);
-  const reached = new Set(commands.match(PATH)?.filter((word) => sources.has(word)));
+  const reached = new Set(
+    commands
+      .match(PATH)
+      ?.map(normalize)
+      .filter((word) => sources.has(word)),
+  );
   for (const path of reached) {
     const code = (sources.get(path) ?? "").replaceAll(COMMENTS, "");
     for (const name of namesIn(path, code)) {

@@ -159,7 +159,8 @@ longTest(
     await agent.exited;
     await cluster.put("key", "not archived");
     await shows(page, /^Backup: \d+\.\d s behind/);
-    await shows(page, "Backup behind");
+    await shows(page, "No backup agent");
+    await shows(page, /lacks the writes of the last \d+ s/);
     await inspect(page, "backup");
     await page.close();
   },
