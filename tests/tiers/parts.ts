@@ -85,8 +85,51 @@ const REAL_FAULTS: readonly Part[] = [
   { name: "narrow-links", minutes: 2, command: "bun tests/chaos/narrow-links.ts", tools: NETWORKS },
 ];
 
-/** These runs show that the programs work. They are too short for figures. */
-const BENCHMARKS: readonly Part[] = [];
+/** These runs show that the programs work. Most are too short for figures. */
+const BENCHMARKS: readonly Part[] = [
+  {
+    name: "benchmark/compare",
+    minutes: 1,
+    command:
+      "python3 tests/bench/compare/compare.py dist/raftkv --api etcd --frontend --rounds 1 --seconds 1 --warm-up 2 --only put/1",
+    tools: ["go"],
+  },
+  {
+    name: "benchmark/ceiling",
+    minutes: 1,
+    command: "make ceiling ARGS='--no-etcd --only put-4k'",
+    tools: ["h2load"],
+  },
+  { name: "benchmark/cost", minutes: 3, command: "make cost", tools: ["go", "h2load", "perf"] },
+  {
+    name: "benchmark/light",
+    minutes: 1,
+    command: "python3 tests/bench/cost/light.py dist/raftkv --no-etcd --wait 0",
+    tools: ["h2load"],
+  },
+  {
+    name: "benchmark/scale",
+    minutes: 3,
+    command:
+      "make scale ARGS='-report-only -keys 1000 -later 100 -only fill,restart,restore,follow-small,accounting-memory'",
+    tools: ["go"],
+  },
+  {
+    name: "benchmark/sweep",
+    minutes: 1,
+    command: "make sweep ARGS='-report-only -cpu 1ms -only txn/puts'",
+    tools: ["go"],
+  },
+  { name: "benchmark/client", minutes: 1, command: "bun tests/bench/sdk.ts 2" },
+  { name: "benchmark/test-cluster", minutes: 1, command: "bun tests/bench/test-cluster.ts --report-only" },
+  { name: "benchmark/grpc", minutes: 2, command: "bun tests/net/grpc/speed.ts", tools: ["go"] },
+  {
+    name: "benchmark/dashboard",
+    minutes: 4,
+    command: "RAFTKV_LONG_TESTS=1 bun test ./tests/web/dashboard.bench.ts",
+    tools: ["chromium"],
+  },
+];
 
 const RANDOM_INPUTS: readonly Part[] = [
   { name: "properties", minutes: 2, command: `TEST_SEED=random ${BUN_TEST} ${testsWith('"fast-check"')}` },

@@ -6,6 +6,8 @@ export type Sources = ReadonlyMap<string, string>;
 
 const COMMENTS = /^\s*(?:\/\*[\s\S]*?\*\/|"""[\s\S]*?"""|(?:\/\/|# ).*)/gm;
 const PATH = /[\w./-]+/g;
+/** That of a relative path, or of an import from the Go module. */
+const PATH_START = /^([./]+|raftkv\/)/;
 const PYTHON_IMPORT = /^(?:from|import) (\w+)/gm;
 
 /** Returns `command` with the recipes of the targets that it makes. */
@@ -30,7 +32,7 @@ export function unreached(sources: Sources, commands: string): readonly string[]
   for (const path of reached) {
     const code = (sources.get(path) ?? "").replaceAll(COMMENTS, "");
     for (const name of namesIn(path, code)) {
-      const files = byEnding.get(join(dirname(path), name)) ?? byEnding.get(name.replace(/^[./]+/, ""));
+      const files = byEnding.get(join(dirname(path), name)) ?? byEnding.get(name.replace(PATH_START, ""));
       for (const file of files ?? []) reached.add(file);
     }
   }
