@@ -11,7 +11,7 @@ const ISOLATED = "--isolated";
 
 interface IsolatedCase {
   readonly name: string;
-  /** The case is skipped unless these and PROGRAMS are on the PATH. */
+  /** The case fails unless these and PROGRAMS are on the PATH. */
   readonly programs?: readonly string[];
   /** Runs outside the namespace, where it can download. */
   build(): Promise<void>;
@@ -30,11 +30,8 @@ export async function runIsolated({ name, programs = [], build, run }: IsolatedC
     finish();
   }
   const missing = [...PROGRAMS, ...programs].filter((program) => Bun.which(program) === null);
-  const whySkipped = missing.length > 0 ? `not on the PATH: ${missing.join(", ")}` : whyUnavailable();
-  if (whySkipped !== null) {
-    process.stdout.write(`skipped ${name} (see docs/kubernetes.md): ${whySkipped}\n`);
-    return;
-  }
+  const obstacle = missing.length > 0 ? `not on the PATH: ${missing.join(", ")}` : whyUnavailable();
+  if (obstacle !== null) throw new Error(`${name} cannot run (see docs/kubernetes.md): ${obstacle}`);
   await build();
   const command = ["unshare", "--net", process.execPath, Bun.main, ISOLATED, ...process.argv.slice(2)];
   process.exitCode = await Bun.spawn(command, { stdout: "inherit" }).exited;

@@ -4,7 +4,7 @@
  *   bun tests/conformance/kubernetes.ts
  *   bun tests/conformance/kubernetes.ts undo      only deletes a namespace, and brings it back from an archive
  *
- * It needs root, Go, and on the PATH kubeadm, kube-apiserver and kubectl; without those it is skipped. conda-forge has them:
+ * It needs root, Go, and on the PATH kubeadm, kube-apiserver and kubectl. conda-forge has them:
  *
  *   micromamba create --prefix ~/kubernetes --channel conda-forge kubernetes-server kubernetes-client
  */

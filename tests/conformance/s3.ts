@@ -3,7 +3,7 @@
  *
  *   make build && bun tests/conformance/s3.ts
  *
- * It needs minio on the PATH; without it, it is skipped. conda-forge has it:
+ * It needs minio on the PATH. conda-forge has it:
  *
  *   micromamba create --prefix ~/minio --channel conda-forge minio-server
  */
@@ -187,8 +187,6 @@ async function runCases(): Promise<void> {
   );
 }
 
-if (Bun.which("minio") === null) process.stdout.write("skipped S3: minio is not on the PATH\n");
-else {
-  await runCases();
-  finish();
-}
+if (Bun.which("minio") === null) throw new Error("minio is not on the PATH");
+await runCases();
+finish();
