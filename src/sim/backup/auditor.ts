@@ -1,31 +1,34 @@
-/** Runs `check` and restores, and compares what they report with the true past. */
+/** Runs restores, and compares what they give with the true past. */
 import { sharedIndex } from "../../backup/archive/ancestry.ts";
 import { readCatalogue } from "../../backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../backup/archive/archived-state.ts";
 import { pointText, type ArchivePoint } from "../../backup/archive/choice.ts";
 import type { ArchiveReading } from "../../backup/archive/replay.ts";
 import { nullIfExpected } from "../../base/errors.ts";
-import { archivesOf } from "../../client/health/archives.ts";
-import { compareAt } from "../../client/health/member-calls.ts";
-import { clusterProblems } from "../../client/problems.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { check } from "../checks/violation.ts";
 import type { Machine } from "../lifecycle/machine.ts";
 import type { Site } from "../lifecycle/site.ts";
 import { headerOf, keyValueOf, request } from "../world/clients/etcd-messages.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
+import type { Objects } from "./faulty-store.ts";
 import type { SimArchive } from "./sim-archive.ts";
 import { statesBetween, TruePast, type TrueState } from "./true-past.ts";
 
-/** For the ways of reports and statuses. */
-const SLACK_MS = 500;
-const SILENT_MS = 6000;
 const MESSAGE_MS = 50;
+/** About what is written after a rollback. */
+const RECENT_REVISIONS = 12;
+const HARMED_OBJECTS = 4;
+
+interface Moment {
+  readonly timeMs: number;
+  readonly state: TrueState;
+}
 
 export class Auditor {
   readonly past: TruePast = new TruePast();
   readonly #site: Site;
-  readonly #moments: { readonly timeMs: number; readonly state: TrueState }[] = [];
+  readonly #moments: Moment[] = [];
 
   constructor(site: Site) {
     this.#site = site;
@@ -33,7 +36,7 @@ export class Auditor {
 
   /** Remembers the present time with its state. No write may be in flight. */
   async noteMoment(): Promise<void> {
-    const state = await this.#read(this.#site.machines[0]);
+    const state = await this.read(this.#site.machines[0]);
     if (state !== null) this.#moments.push({ timeMs: trueTimeMs(this.#site.environment.timeline), state });
     // A leader with a wrong clock stamps with that of a follower, which is behind by the time of a message.
     await this.#site.sleep(MESSAGE_MS);
@@ -43,93 +46,80 @@ export class Auditor {
   async checkRestores(archive: SimArchive): Promise<void> {
     const { random } = this.#site.environment;
     const reading = archive.frozen();
-    const present = await this.#read(this.#site.machines[0]);
+    const present = await this.read(this.#site.machines[0]);
     await this.#restore(reading, null, null);
     await this.#checkLineage(reading);
-    for (const id of [null, ...(await historiesIn(reading)).slice(-2)])
-      await this.#restore(reading, id, {
-        kind: "revision",
-        revision: random.int(2, 5 + (present?.revision ?? 50)),
+    const last = present?.revision ?? 50;
+    for (const revision of [
+      random.int(2, last + 5),
+      random.int(Math.max(2, last - RECENT_REVISIONS), last + 1),
+    ])
+      await this.#checkRevision(reading, revision);
+    await this.#checkTimes(reading, present, [
+      ...random.shuffle(this.#moments).slice(0, 3),
+      ...this.#moments.slice(-2),
+    ]);
+  }
+
+  /** Harms each of the newest objects in a copy of the archive, which no agent repairs before it is restored (K2). */
+  async checkHarmedCopies(archive: SimArchive): Promise<void> {
+    const present = await this.read(this.#site.machines[0]);
+    const latest = await this.#restore(archive.frozen(), null, null);
+    const names = [...archive.store.objects.keys()].filter((name) => /\/(?:base|log)\//.test(name));
+    for (const name of names.slice(-HARMED_OBJECTS)) {
+      this.#site.record(`harms ${name} in a copy`);
+      const damaged = archive.frozen((copy) => copy.damage(name));
+      const restored = await this.#restore(damaged, null, null);
+      check("Restores are true", restored === null || restored === latest, () => {
+        return `damage to ${name} changes the latest state from revision ${latest?.revision} to ${restored?.revision}`;
       });
-    for (const { timeMs, state } of random.shuffle(this.#moments).slice(0, 3)) {
+      const incomplete = archive.frozen((copy) => copy.objects.delete(name));
+      for (const reading of [damaged, incomplete])
+        await this.#checkTimes(reading, present, this.#moments.slice(-4));
+    }
+  }
+
+  /** Copies parts of an archive with another history over copies of this one. No restore may join the two histories (K6). */
+  async checkMixedCopies(archive: SimArchive, other: Objects): Promise<void> {
+    const logs = [...other].filter(([name]) => name.includes("/log/") && !archive.store.objects.has(name));
+    const present = await this.read(this.#site.machines[0]);
+    for (const [name, object] of logs.slice(0, HARMED_OBJECTS)) {
+      this.#site.record(`adds ${name} to a copy`);
+      const mixed = archive.frozen((copy) => copy.objects.set(name, object));
+      await this.#restore(mixed, null, null);
+      await this.#restore(mixed, null, {
+        kind: "revision",
+        revision: Math.max(2, (present?.revision ?? 0) - 2),
+      });
+    }
+  }
+
+  /** A revision that has other keys in another history needs the operator's choice (K3). */
+  async #checkRevision(reading: ArchiveReading, revision: number): Promise<void> {
+    const point: ArchivePoint = { kind: "revision", revision };
+    const chosen = await this.#restore(reading, null, point);
+    for (const id of (await historiesIn(reading)).slice(-2)) {
+      const named = await this.#restore(reading, id, point);
+      check("Histories stay apart", chosen === null || named === null || named === chosen, () => {
+        return `revision ${revision} is restored without a choice, but has other keys in ${id}`;
+      });
+    }
+  }
+
+  async #checkTimes(
+    reading: ArchiveReading,
+    present: TrueState | null,
+    moments: readonly Moment[],
+  ): Promise<void> {
+    for (const { timeMs, state } of moments) {
       const restored = await this.#restore(reading, null, { kind: "time", timeMs });
       // An archive cannot know of writes that were rolled back before an agent read them.
       const mayBeUnseen = present === null || statesBetween(state, present) === null;
       if (restored === null || (mayBeUnseen && statesBetween(restored, state) !== null)) continue;
-      check(
-        "Restores are true",
-        restored === state,
-        () =>
-          `${archive.name} gives revision ${restored.revision} for the time ${timeMs}, when the cluster had revision ${state.revision}`,
-      );
+      check("Restores are true", restored === state, () => {
+        return `${reading.store.location} gives revision ${restored.revision} for the time ${timeMs}, when the cluster had revision ${state.revision}`;
+      });
     }
-  }
-
-  /** Resolves to the problems of `check`, or else to the archives that are not proven since their last harm. Tests what it calls good. */
-  async runCheck(archives: readonly SimArchive[]): Promise<readonly string[]> {
-    const site = this.#site;
-    const served = await Promise.all(site.machines.map((machine) => this.#read(machine)));
-    const askedMs = site.clock.nowMs();
-    const members = await Promise.all(
-      site.machines.map(async (machine, at) => {
-        const server = await site.statusOf(machine);
-        return {
-          id: server?.id ?? 1000 + at,
-          address: machine.address,
-          server,
-          reachable: server !== null,
-          voter: true,
-          supervised: false,
-          name: "",
-          etcdId: "",
-        };
-      }),
-    );
-    const readings = new Map(archives.map((archive) => [archive, archive.frozen()]));
-    const problems = clusterProblems(
-      members,
-      trueTimeMs(site.environment.timeline),
-      await compareAt(members, site.authenticator.asServer, site.clock),
-    );
-    site.record(`check reports ${problems.map(({ kind }) => kind).join(", ") || "nothing"}`);
-    if (problems.length > 0) return problems.map(({ text }) => text);
-    for (const [at, machine] of site.machines.entries()) {
-      // A member may have begun to serve during the check.
-      served[at] ??= await this.#read(machine);
-      check(
-        "Green means proven",
-        served[at] !== null,
-        () => `check passes, but ${machine.host} serves no keys`,
-      );
-    }
-    const [present, ...older] = served
-      .filter((each) => each !== null)
-      .toSorted((a, b) => b.revision - a.revision);
-    if (present === undefined) return ["no member serves"];
-    check(
-      "Green means proven",
-      older.every((state) => statesBetween(state, present) !== null),
-      () => "check passes, but members serve different keys",
-    );
-    const unproven: string[] = [];
-    for (const [{ name, harmedMs, unattendedMs }, reading] of readings) {
-      const status = archivesOf(members).find((each) => each.name === name);
-      check(
-        "Green means proven",
-        status === undefined || askedMs < unattendedMs + SILENT_MS,
-        () => `check passes, but ${name} has no agent`,
-      );
-      if (status === undefined || askedMs - (status.proofAgeMs ?? 0) < harmedMs + SLACK_MS)
-        unproven.push(`${name} has no new proof`);
-      else
-        check(
-          "Green means proven",
-          await this.#hasWrites(reading, present, askedMs - status.lagMs - SLACK_MS),
-          () =>
-            `check passes with ${JSON.stringify(status)}, but a restore lacks older writes of revision ${present.revision}`,
-        );
-    }
-    return unproven;
   }
 
   /** `undo --from` relies on the entries that an archive shares with the running cluster. */
@@ -138,7 +128,7 @@ export class Auditor {
     const machine = environment.random.pick(machines);
     const client = new RpcClient("Backup", machine.address, authenticator.asServer);
     const running = await client.call("ReadLineage", {}, 2000).catch(nullIfExpected);
-    const present = await this.#read(machine);
+    const present = await this.read(machine);
     if (running === null || present === null) return;
     for (const history of (await readCatalogue(reading.store)).slice(-2)) {
       const [id, index] = [`${history.clusterId}.${history.branch}`, sharedIndex(history, running)];
@@ -152,8 +142,11 @@ export class Auditor {
     }
   }
 
-  /** Where a restore refuses to choose between histories, the operator names the right one. */
-  async #hasWrites(reading: ArchiveReading, present: TrueState, untilMs: number): Promise<boolean> {
+  /**
+   * Resolves to whether a restore has the writes of `present` from before `untilMs`. Where it refuses to choose between histories, the
+   * operator names the right one.
+   */
+  async hasWrites(reading: ArchiveReading, present: TrueState, untilMs: number): Promise<boolean> {
     for (const id of [null, ...(await historiesIn(reading)).toReversed()]) {
       const restored = await this.#restore(reading, id, null);
       if (restored === null) continue;
@@ -186,7 +179,8 @@ export class Auditor {
     return state;
   }
 
-  async #read(machine: Machine): Promise<TrueState | null> {
+  /** Resolves to the state that a member serves; to null if it serves none. */
+  async read(machine: Machine): Promise<TrueState | null> {
     const answer = await this.#site.call(machine, request("KV/Range", [1, "\0"], [2, "\0"]));
     if (typeof answer === "string") return null;
     const state = this.past.find(headerOf(answer).revision, answer.messages(2).map(keyValueOf)) ?? null;

@@ -7,17 +7,20 @@ import type { BackupFault } from "../faults/fault-kinds.ts";
 import { Clients, type Outcomes } from "../lifecycle/clients.ts";
 import { emptyVolume, forceCluster, restoreCluster } from "../lifecycle/disasters.ts";
 import type { Undo } from "../lifecycle/fault.ts";
-import { rollBackMajority } from "../lifecycle/rollback.ts";
+import { copyVolumes, putBack, rollBackMajority } from "../lifecycle/rollback.ts";
 import type { Site } from "../lifecycle/site.ts";
 import { request } from "../world/clients/etcd-messages.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
 import { Auditor } from "./auditor.ts";
+import { runCheck } from "./check-command.ts";
 import { SimArchive } from "./sim-archive.ts";
 
 /** These keys are overwritten, so their names differ from those of Clients, whose values must stay. */
 const KEYS = 24;
 const FOREIGN_KEY = -1;
 const FIVE_YEARS_MS = 5 * 365 * 86_400_000;
+/** Most guards of an archive are against these, so they are three times as likely. */
+const FREQUENT = ["allRolledBack", "archivesMixed", "clockJump"] as const;
 
 export class BackupRounds {
   readonly #site: Site;
@@ -46,34 +49,66 @@ export class BackupRounds {
   async run(kinds: readonly BackupFault[], rounds: number): Promise<void> {
     const site = this.#site;
     const { random, faults } = site.environment;
+    const frequent = FREQUENT.filter((kind) => kinds.includes(kind));
+    const weighted = [...kinds, ...frequent, ...frequent];
     await site.create();
     this.#archives[0].startAgent();
     await this.#write();
     for (let round = 0; round < rounds; round++) {
       const remedies: Undo[] = [];
-      for (const kind of random.shuffle(kinds).slice(0, random.int(1, 3))) {
+      for (const kind of new Set(random.shuffle(weighted).slice(0, random.int(1, 3)))) {
         site.record(kind);
         faults.count(kind);
         remedies.push((await this.#faults[kind](this.#archives[0])) ?? (() => {}));
         if (random.chance(0.7)) await this.#write();
         await site.sleep(random.pick([0, 1000, 7000]));
-        await this.#auditor.runCheck(this.#archives);
+        await this.#runCheck();
       }
       await this.#auditor.checkRestores(random.pick(this.#archives));
       site.record("applies the remedies");
       for (const remedy of random.shuffle(remedies)) await remedy();
       if (random.chance(0.7)) await this.#write();
-      let problems: readonly string[] = [];
-      await site.until(async () => {
-        await site.sleep(750);
-        problems = await this.#auditor.runCheck(this.#archives);
-        return problems.length === 0;
-      });
-      check("Check passes again", problems.length === 0, () => problems.join("\n"));
+      await this.#requireGreen();
       await this.#auditor.checkRestores(this.#archives[0]);
       faults.count("recovered");
     }
-    await this.#archives[0].endAgents("SIGKILL");
+    await this.#outliveAgent(this.#archives[0]);
+  }
+
+  /** The agent ends for good, perhaps while it cannot upload or read, and the cluster writes on. */
+  async #outliveAgent(archive: SimArchive): Promise<void> {
+    const [site, auditor] = [this.#site, this.#auditor];
+    const { random } = site.environment;
+    await this.#write();
+    const obstacle = random.pick(["none", "none", "full", "cutOff"]);
+    site.record(`ends the agent for good, with the obstacle ${obstacle}`);
+    archive.store.isFull = obstacle === "full";
+    if (obstacle === "cutOff") site.cutOff.add("agent");
+    await this.#write();
+    await this.#clients.put(site.machines[0]);
+    const present = await auditor.read(site.machines[0]);
+    if ((await archive.endAgents("SIGTERM")) && present !== null)
+      check("Green means proven", await auditor.hasWrites(archive.frozen(), present, Infinity), () => {
+        return `the agent stops without an error, but the archive lacks revision ${present.revision}`;
+      });
+    await this.#write();
+    await auditor.checkRestores(archive);
+    await auditor.checkHarmedCopies(archive);
+  }
+
+  #runCheck(): Promise<readonly string[]> {
+    return runCheck(this.#site, this.#auditor, this.#archives);
+  }
+
+  async #requireGreen(): Promise<void> {
+    const site = this.#site;
+    let problems: readonly string[] = [];
+    await site.until(async () => {
+      await site.sleep(750);
+      problems = await this.#runCheck();
+      return problems.length === 0;
+    });
+    check("Check passes again", problems.length === 0, () => problems.join("\n"));
   }
 
   /** Each returns its remedy, if it needs one. */
@@ -134,10 +169,11 @@ export class BackupRounds {
       await this.#site.adopt(machine);
     },
     allRolledBack: (archive) => this.#rollBack(archive),
+    archivesMixed: (archive) => this.#rollBackWithArchive(archive),
     twoHistories: () =>
       rollBackMajority(this.#site, this.#clients, async () => {
         await this.#write();
-        await this.#auditor.runCheck(this.#archives);
+        await this.#runCheck();
       }),
     emptyReturn: async () => {
       const [machine, other] = this.#site.machines;
@@ -150,7 +186,7 @@ export class BackupRounds {
       const { cutOff, machines, environment } = this.#site;
       cutOff.add(environment.random.pick(["agent", ...machines.map(({ host }) => host)]));
       await this.#write();
-      await this.#auditor.runCheck(this.#archives);
+      await this.#runCheck();
       cutOff.clear();
       for (const machine of machines) await this.#site.adopt(machine);
     },
@@ -164,20 +200,29 @@ export class BackupRounds {
   /** Puts older copies back at all members. The agent may return only when they have written more than they lost. */
   async #rollBack(archive: SimArchive): Promise<void> {
     const site = this.#site;
-    const copies = new Map(site.machines.map((machine) => [machine, machine.drive.volume.copy()]));
+    const copies = await copyVolumes(site, site.machines);
     await this.#write();
     const isAway = site.environment.random.chance(0.5);
     if (isAway) await archive.endAgents("SIGTERM");
-    for (const machine of site.machines) machine.kill();
-    await site.sleep(1000);
-    for (const [machine, copy] of copies) {
-      machine.drive.mount(copy);
-      machine.start();
-    }
-    for (const machine of site.machines) await site.adopt(machine);
+    await putBack(site, copies);
     await this.#write();
     await this.#write();
     if (isAway) archive.startAgent();
+  }
+
+  /** The archive goes back together with the members, so two archives have different histories in the same folder. */
+  async #rollBackWithArchive(archive: SimArchive): Promise<void> {
+    const site = this.#site;
+    const objects = archive.copyObjects();
+    const copies = await copyVolumes(site, site.machines);
+    await this.#write();
+    await archive.endAgents("SIGTERM");
+    const other = archive.mount(objects);
+    await putBack(site, copies);
+    archive.startAgent();
+    await this.#write();
+    await this.#write();
+    await this.#auditor.checkMixedCopies(archive, other);
   }
 
   async #restartAgent(archive: SimArchive, newKeys: number): Promise<void> {
@@ -218,7 +263,7 @@ export class BackupRounds {
       const put = request("KV/Put", [1, `hot${random.int(1, KEYS)}`], [2, `value${(this.#serial += 1)}`]);
       const isDone = site.isGenuine(await site.call(random.pick(site.machines), put));
       this.#outcomes[isDone ? "done" : "unknown"] += 1;
-      if (isDone && random.chance(0.2)) await this.#auditor.noteMoment();
+      if (isDone && (left === 1 || random.chance(0.2))) await this.#auditor.noteMoment();
       await site.sleep(random.skewed(5, 400));
     }
   }

@@ -79,13 +79,16 @@ export class SimArchive {
     agent.run().catch(nullIfExpected).catch(fail);
   }
 
-  async endAgents(signal: "SIGTERM" | "SIGKILL"): Promise<void> {
+  /** Resolves to whether an agent has reported that the archive has every write. */
+  async endAgents(signal: "SIGTERM" | "SIGKILL"): Promise<boolean> {
+    let isComplete = false;
     for (const [agent, clock] of this.#agents) {
-      if (signal === "SIGTERM") await agent.stop().catch(nullIfExpected);
+      if (signal === "SIGTERM" && (await agent.stop().catch(nullIfExpected)) !== null) isComplete = true;
       clock.kill();
       this.unattendedMs = clock.nowMs();
     }
     this.#agents.clear();
+    return isComplete;
   }
 
   noteHarm(unseenMs: number = 0): void {
@@ -105,10 +108,11 @@ export class SimArchive {
     return former;
   }
 
-  /** Returns the objects as they are now, without outages. Reading them takes no time. */
-  frozen(): ArchiveReading {
+  /** Returns a copy of the objects after `change`, without outages. Reading them takes no time. */
+  frozen(change?: (copy: FaultyStore) => void): ArchiveReading {
     const copy = new FaultyStore();
     copy.objects = this.copyObjects();
+    change?.(copy);
     copy.before = this.store.before;
     return readingOf(
       this.#open(copy, this.key, async () => {}),

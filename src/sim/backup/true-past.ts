@@ -1,7 +1,9 @@
 /** Every state that a member has had, as a tree: a rollback or a restore begins a branch. It uses no code of the archive. */
 import { KvStateMachine } from "../../engine/kv/state-machine.ts";
+import { waypointAt } from "../../engine/kv/state/lineage.ts";
 import { ALL_KEYS } from "../../engine/kv/store/revision-store.ts";
 import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
+import { Violation } from "../checks/violation.ts";
 import type { Environment } from "../environment.ts";
 
 export interface TrueState {
@@ -13,9 +15,11 @@ export interface TrueState {
 
 export class TruePast {
   readonly #states = new Map<string, TrueState>([["1 ", { revision: 1, parent: undefined, appliedMs: 0 }]]);
+  /** By index and waypoint, which must identify a state (K5). */
+  readonly #traced = new Map<string, TrueState>();
 
   /** Returns a state machine whose states are recorded. */
-  observedMachine({ settings, timeline }: Environment): KvStateMachine {
+  observedMachine({ settings, timeline, fail }: Environment): KvStateMachine {
     const machine = new KvStateMachine(undefined, settings.store);
     const record = machine.record.bind(machine);
     let seen = 1;
@@ -32,6 +36,9 @@ export class TruePast {
       };
       state.appliedMs = timeline.nowUs / 1000;
       this.#states.set(text, state);
+      const trace = `entry ${entry.index} after waypoint ${waypointAt(machine.lineage.waypoints, entry.index)}`;
+      if (this.#traced.getOrInsert(trace, state) !== state)
+        fail(new Violation("Histories stay apart", `two different states have ${trace}`));
     };
     return machine;
   }

@@ -79,6 +79,8 @@ export const DISK_FAULTS = [
   "missingFile",
   "lastCopy",
   "lostWrites",
+  "lostCache",
+  "olderStateFile",
   "EIO",
   "EACCES",
   "EROFS",
@@ -100,6 +102,9 @@ export const LIFECYCLE_FAULTS = [
   "forcedCluster",
   "repeatedRestore",
   "rolledBackMajority",
+  "forcedBesideLeader",
+  "majorityUnmounted",
+  "startInterrupted",
 ] as const;
 /** The faults of backup/backup-rounds.ts. Any of them makes a lifecycle run a backup run, which has no others. */
 export const BACKUP_FAULTS = [
@@ -120,6 +125,7 @@ export const BACKUP_FAULTS = [
   "clockJump",
   "memberRestart",
   "allRolledBack",
+  "archivesMixed",
   "twoHistories",
   "emptyReturn",
   "partitioned",
@@ -145,6 +151,9 @@ export const TAKEOVER_FAULTS = [
   "takeoverKilled",
   "takeoverAborted",
   "fenceLifted",
+  "stoppedTooEarly",
+  "changedBehindFence",
+  "sourceReturned",
   "stopOnlySeeming",
   "sourceLost",
 ] as const;

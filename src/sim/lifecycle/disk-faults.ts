@@ -5,19 +5,20 @@ import type { DiskFault } from "../faults/fault-kinds.ts";
 import { MemoryFile } from "../world/memory-disk.ts";
 import type { DriveError } from "./drive.ts";
 import type { Harm } from "./exposure.ts";
-import { halt, type Fault, type FaultContext } from "./fault.ts";
+import { halt, type Fault, type FaultContext, type Undo } from "./fault.ts";
 import type { Machine } from "./machine.ts";
 import type { Site } from "./site.ts";
 import type { VolumeFile } from "./volume.ts";
 
 const VALUES = /\.values$/;
 const LOG = /log-\d+\.bin$/;
-const OWN_LOG = /^server_\d+\/log-/;
+const STATE_FILE = /^server_\d+\.json$/;
 const SECTOR_BYTES = 512;
+const ELECTION_MS = 1500;
 const CATCH_UP_MS = 10_000;
 const ANY = /./;
 /** Each is as likely as it is frequent here. */
-const FILE_KINDS = [VALUES, VALUES, LOG, LOG, LOG, /\.keys$/, /snapshot-/, /server_\d+\.json$/, ANY] as const;
+const FILE_KINDS = [VALUES, VALUES, LOG, LOG, LOG, /\.keys$/, /snapshot-/, STATE_FILE, ANY] as const;
 
 interface Block extends VolumeFile {
   readonly offset: number;
@@ -42,16 +43,41 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, Fault>> = {
     parent.remove(name);
     parent.sync();
   }),
-  /** The last sectors of the log were synced, but never reached the disk. */
-  lostWrites: runningOrStopped(async (context, machine) => {
-    const found = machine.drive.volume.dataFiles().findLast(({ path }) => OWN_LOG.test(path));
-    if (found === undefined || context.displaced.has(machine)) return null;
-    const sector = Math.floor(lastWrittenByte(found) / SECTOR_BYTES) - context.random.int(0, 7);
-    const offset = Math.min(found.file.size, Math.max(1, sector) * SECTOR_BYTES);
-    const block = { ...found, offset, length: found.file.size - offset };
-    apply(context, machine, "zeroes", block, () => fill(block, undefined));
+  lostWrites: runningOrStopped(loseLastSectors),
+  /** A power cut under load also takes synced writes, which the disk had only in its cache. The mark of the log's end then lags. */
+  async lostCache(context, machine) {
+    await context.clients.put(machine);
+    await context.clients.put(machine);
+    context.exposure.add(machine, "markBehind");
+    machine.losePower();
+    const undo = await loseLastSectors(context, machine);
+    machine.start();
+    return undo;
+  },
+  /** The state file alone goes back to before an election. */
+  async olderStateFile(context, machine) {
+    const { site, exposure, displaced } = context;
+    const find = (): VolumeFile | undefined =>
+      machine.drive.volume.files().find(({ path }) => STATE_FILE.test(path));
+    const former = find()?.file.read();
+    if (former === undefined || displaced.has(machine)) return null;
+    for (const each of site.machines) {
+      if ((await site.statusOf(each))?.role !== "leader") continue;
+      exposure.add(each);
+      await halt(context, each);
+      each.start();
+    }
+    await site.sleep(ELECTION_MS);
+    const found = find();
+    if (found === undefined) return null;
+    machine.kill();
+    apply(context, machine, "loses the writes to", { ...found, offset: 0, length: former.length }, () => {
+      found.file.truncate(0);
+      found.file.append(former);
+    });
+    machine.start();
     return () => {};
-  }),
+  },
   /** Zeroes the oldest values at all other members. */
   async lastCopy(context, spared) {
     for (const machine of context.site.machines.filter((each) => each !== spared)) {
@@ -101,6 +127,17 @@ export async function giveUpMissingValues(site: Site): Promise<void> {
 async function haveCaughtUp(site: Site): Promise<boolean> {
   const statuses = await Promise.all(site.machines.map((machine) => site.statusOf(machine)));
   return statuses.every((status) => status !== null && status.lastApplied === statuses[0]?.lastApplied);
+}
+
+/** The last sectors of the log were synced, but never reached the disk. */
+async function loseLastSectors(context: FaultContext, machine: Machine): Promise<Undo | null> {
+  const found = machine.drive.volume.logFiles().at(-1);
+  if (found === undefined || context.displaced.has(machine)) return null;
+  const sector = Math.floor(lastWrittenByte(found) / SECTOR_BYTES) - context.random.int(0, 7);
+  const offset = Math.min(found.file.size, Math.max(1, sector) * SECTOR_BYTES);
+  const block = { ...found, offset, length: found.file.size - offset };
+  apply(context, machine, "zeroes", block, () => fill(block, undefined));
+  return () => {};
 }
 
 function runningOrStopped(fault: Fault): Fault {

@@ -1,4 +1,5 @@
 import type { Random } from "../../base/random.ts";
+import type { Clients } from "./clients.ts";
 import type { Exposure } from "./exposure.ts";
 import type { Machine } from "./machine.ts";
 import type { Site } from "./site.ts";
@@ -6,6 +7,7 @@ import type { Volume } from "./volume.ts";
 
 export interface FaultContext {
   readonly site: Site;
+  readonly clients: Clients;
   readonly random: Random;
   readonly exposure: Exposure;
   /** Copies of the volumes from the beginning of the round. */

@@ -41,6 +41,7 @@ export class Ledger {
     if (values instanceof MemoryFile && !this.#intactKeys.has(values))
       this.#intactKeys.set(values, textOf(file));
     change();
+    volume.noteDamage(damaged);
     // A copy that has moved is of no use: records name their values by offset.
     const after = parent.get(name) === null ? null : copiesIn(file);
     const hit = [...before]
@@ -77,6 +78,7 @@ export class Ledger {
 
   /** Notes that all members have intact copies again. */
   repaired(): void {
+    for (const volume of this.volumes) volume.noteRepair();
     this.#hit.clear();
     this.#removed.clear();
     this.#intactKeys.clear();

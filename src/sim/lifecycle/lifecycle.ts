@@ -1,7 +1,8 @@
 /**
  * A run in which members live their whole life: `startServer` itself runs on simulated machines, with an operator who makes mistakes
  * and disks that fail. These faults break the assumptions of the checks in checks/, so the run is judged from outside: by the answers
- * (clients.ts) and by the bytes on the volumes (ledger.ts). exposure.ts knows which combinations may lose writes.
+ * (clients.ts), by the bytes on the volumes (ledger.ts), and by what each start finds (obligations.ts).
+ * exposure.ts knows which combinations may lose writes.
  */
 import { drainMicrotasks } from "bun:jsc";
 import { defined } from "../../base/assert.ts";
@@ -9,7 +10,7 @@ import { Random } from "../../base/random.ts";
 import { BackupRounds } from "../backup/backup-rounds.ts";
 import { check, type Violation, violationOf, type Property } from "../checks/violation.ts";
 import type { Environment } from "../environment.ts";
-import { BACKUP_FAULTS, FaultCounter, STANDBY_FAULTS } from "../faults/fault-kinds.ts";
+import { BACKUP_FAULTS, FaultCounter, STANDBY_FAULTS, type LifecycleFault } from "../faults/fault-kinds.ts";
 import { enabledFaults, type SimulationSettings } from "../settings.ts";
 import type { SimulationResult } from "../result.ts";
 import { StandbyRounds } from "../standby/standby-rounds.ts";
@@ -17,6 +18,7 @@ import { PHASE, Trace, type TraceEvent } from "../trace.ts";
 import { Timeline } from "../world/timeline.ts";
 import { Clients, type Outcomes } from "./clients.ts";
 import { forceCluster, restoreCluster } from "./disasters.ts";
+import { forceBesideLeader, startWithoutVolumes } from "./false-starts.ts";
 import { Round } from "./round.ts";
 import { Site } from "./site.ts";
 import { rollBackMajority } from "./rollback.ts";
@@ -106,6 +108,7 @@ export class LifecycleRun {
     this.#roundsLeft = rounds;
     while (this.#roundsLeft > 0 && this.#failure === null) {
       const site = new Site(this.#environment, members);
+      for (const machine of [...site.machines, site.spare]) machine.checksObligations = true;
       await this.#runRounds(site).catch(this.#environment.fail);
       site.close();
       this.#round = null;
@@ -126,6 +129,8 @@ export class LifecycleRun {
       this.#roundsLeft = 0;
       return;
     }
+    const happens = (kind: LifecycleFault, probability: number): boolean =>
+      settings.lifecycle?.includes(kind) === true && random.chance(probability);
     await site.create();
     const clients = new Clients(site, this.#operations);
     clients.run().catch(fail);
@@ -133,11 +138,11 @@ export class LifecycleRun {
     while (this.#roundsLeft > 0) {
       this.#roundsLeft -= 1;
       record({ subject: PHASE, what: "disks fail, and the operator makes mistakes" });
-      if (settings.lifecycle?.includes("forcedCluster") && random.chance(0.1))
-        await forceCluster(site, (survivor) => clients.readAll(survivor));
-      if (settings.lifecycle?.includes("repeatedRestore") && random.chance(0.1)) await restoreCluster(site);
-      if (settings.lifecycle?.includes("rolledBackMajority") && random.chance(0.15))
-        await rollBackMajority(site, clients);
+      if (happens("forcedBesideLeader", 0.15)) await forceBesideLeader(site);
+      if (happens("majorityUnmounted", 0.15)) await startWithoutVolumes(site);
+      if (happens("forcedCluster", 0.1)) await forceCluster(site, (survivor) => clients.readAll(survivor));
+      if (happens("repeatedRestore", 0.1)) await restoreCluster(site);
+      if (happens("rolledBackMajority", 0.2)) await rollBackMajority(site, clients);
       this.#round = new Round(site, clients);
       const isHealthy = await this.#round.run();
       faults.count(isHealthy ? "recovered" : "beyondRepair");

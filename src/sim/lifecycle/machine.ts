@@ -53,6 +53,8 @@ export class Machine {
   /** Whether `start` has no effect. */
   isMasked = false;
   hasStartedWithFiles = false;
+  /** Whether each start is compared with the obligations of its volume. All damage must then go through the ledger. */
+  checksObligations = false;
   /** Replaces parts of the simulated system. */
   system: Partial<ServerOptions["system"]> = {};
   /** Replaces the configuration that follows from the settings. */
@@ -121,6 +123,7 @@ export class Machine {
     this.kill();
     this.#record("loses power");
     this.drive.disk.crash(() => random.chance(share));
+    this.drive.volume.notePowerCut();
   }
 
   #exit(member: MemberProcess, error: unknown): void {
@@ -131,6 +134,7 @@ export class Machine {
       this.#record(`exits: ${error.message}`);
     } else if (error !== null) fail(error);
     this.#process = null;
+    if (member.server !== null && this.checksObligations) this.#checkMark();
     member.clock.kill();
     this.drive.disk.killAll();
     this.#network.processEnded(member.clock);
@@ -138,6 +142,14 @@ export class Machine {
     timeline.schedule(error instanceof NeedsRebuildError ? REBUILD_US : RESTART_US, () => {
       if (this.#isEnabled) this.start();
     });
+  }
+
+  /** Judges the mark that a power cut would leave now. */
+  #checkMark(): void {
+    const { volume, disk } = this.drive;
+    volume.obligations
+      .checkMark(this.host, disk.durableCopy().mount(), DATA_DIRECTORY)
+      .catch(this.#network.environment.fail);
   }
 
   #options({ clock, stopping }: MemberProcess): Options {
@@ -148,9 +160,14 @@ export class Machine {
       freeBytes: () => drive.disk.freeBytes,
     };
     const simulated = simulatedOptions(this.#network, { host, clock }, storage, urls);
+    const system = { ...simulated.system, ...this.system };
+    const createEngine: typeof system.createEngine = (parts) => {
+      if (this.checksObligations) drive.volume.obligations.resume(host, parts.recovered, parts.storage);
+      return system.createEngine(parts);
+    };
     return {
       ...simulated,
-      system: { ...simulated.system, ...this.system },
+      system: { ...system, createEngine },
       config: this.config ?? configOf(this.#network.environment.settings),
       stateDirectory: DATA_DIRECTORY,
       contacts: flags.initialCluster.filter((address) => address !== this.address),

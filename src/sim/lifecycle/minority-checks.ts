@@ -1,6 +1,5 @@
 /** What must hold while faults last, as long as they have hit only a minority of the members. */
 import { check } from "../checks/violation.ts";
-import type { Clients } from "./clients.ts";
 import type { FaultContext } from "./fault.ts";
 import type { Machine } from "./machine.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
@@ -11,8 +10,8 @@ const STARTING_MS = 1000;
 const NOTICE_MS = 20_000;
 
 /** Rejects with Violation. */
-export async function checkDuringFaults(context: FaultContext, clients: Clients): Promise<void> {
-  const { site, exposure } = context;
+export async function checkDuringFaults(context: FaultContext): Promise<void> {
+  const { site, exposure, clients } = context;
   if (exposure.isMajorityDisturbed) return;
   for (const machine of site.machines) {
     if (!exposure.has(machine, "disturbed")) {

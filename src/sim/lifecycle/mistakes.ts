@@ -1,12 +1,15 @@
 /** What an operator does wrong, and the outages during which it happens. */
 import type { Mistake, Outage } from "../faults/fault-kinds.ts";
-import { halt, type Fault, type FaultContext } from "./fault.ts";
+import { halt, type Fault, type FaultContext, type Undo } from "./fault.ts";
 import type { Machine } from "./machine.ts";
 import { Volume } from "./volume.ts";
 
 /** The other members elect a leader and replicate their logs meanwhile. */
 const COPYING_MS = 2000;
 const STARTING_MS = 1000;
+/** A rebuild or a rejoin has up to about so many steps. */
+const MAX_STEPS = 20;
+const STEP = /^(?:rename|removeFile|syncDirectory|append\.truncate)$/;
 
 export const OUTAGE_ACTIONS: Readonly<Record<Outage, Fault>> = {
   async memberDown(context, machine) {
@@ -103,6 +106,27 @@ export const MISTAKE_ACTIONS: Readonly<Record<Mistake, Fault>> = {
     return () => swap().then(() => void displaced.delete(other));
   }),
 };
+
+/** Kills the member, or cuts its power, after a random step of a start. It starts again at once. */
+export function interruptStart({ site, random, exposure }: FaultContext, machine: Machine): Undo {
+  const { timeline, faults } = site.environment;
+  const interrupt = (): void => {
+    faults.count("startInterrupted");
+    if (random.chance(0.5)) machine.kill();
+    else {
+      exposure.add(machine, "markBehind");
+      machine.losePower();
+    }
+    machine.start();
+  };
+  let stepsLeft = random.skewed(1, MAX_STEPS);
+  machine.drive.onOperation = (name) => {
+    if (machine.isServing || !machine.hasStartedWithFiles || !STEP.test(name)) return;
+    stepsLeft -= 1;
+    if (stepsLeft === 0) timeline.schedule(0, interrupt);
+  };
+  return () => void (machine.drive.onOperation = () => {});
+}
 
 function displacing(fault: Fault): Fault {
   return async (context, machine) => {

@@ -7,6 +7,7 @@ import { abandon, emptyVolume } from "./disasters.ts";
 import { writesOn } from "./ledger.ts";
 import type { Machine } from "./machine.ts";
 import type { Site } from "./site.ts";
+import type { Volume } from "./volume.ts";
 
 /** After so long, the files of a member show that a write is committed. */
 const HINT_MS = 2500;
@@ -24,7 +25,7 @@ export async function rollBackMajority(
   const rolledBack = [...random.shuffle(machines)];
   const witnesses = rolledBack.splice(majority(machines.length));
   const kept = [...ledger.acknowledged];
-  const copies = new Map(rolledBack.map((machine) => [machine, machine.drive.volume.copy()]));
+  const copies = await copyVolumes(site, rolledBack);
   await makeHistory(site, clients, machines);
   site.record(`rolls back ${rolledBack.map(({ host }) => host).join(", ")}`);
   environment.faults.count("rolledBackMajority");
@@ -68,6 +69,31 @@ export async function rollBackMajority(
   }
   await requireReported(site, machines, 0);
   await site.require("the members have the same keys", () => areEqual(site));
+}
+
+/** Copies the volumes at once. Often all members restart then, so that both histories go on with the same index and term. */
+export async function copyVolumes(
+  site: Site,
+  machines: readonly Machine[],
+): Promise<ReadonlyMap<Machine, Volume>> {
+  const copies = new Map(machines.map((machine) => [machine, machine.drive.volume.copy()]));
+  if (site.environment.random.chance(0.5)) {
+    for (const machine of site.machines) machine.kill();
+    for (const machine of site.machines) machine.start();
+    for (const machine of site.machines) await site.adopt(machine);
+  }
+  return copies;
+}
+
+/** Restarts all members with these volumes, and resolves when they serve. */
+export async function putBack(site: Site, copies: ReadonlyMap<Machine, Volume>): Promise<void> {
+  for (const machine of site.machines) machine.kill();
+  await site.sleep(1000);
+  for (const [machine, copy] of copies) {
+    machine.drive.mount(copy);
+    machine.start();
+  }
+  for (const machine of site.machines) await site.adopt(machine);
 }
 
 /** Adds a random number of terms and writes, so that either history may be ahead in either. */

@@ -5,13 +5,13 @@ import { DISK_FAULT_ACTIONS, giveUpMissingValues } from "./disk-faults.ts";
 import { Exposure } from "./exposure.ts";
 import { halt, type FaultContext, type Undo } from "./fault.ts";
 import type { Machine } from "./machine.ts";
-import { MISTAKE_ACTIONS, OUTAGE_ACTIONS } from "./mistakes.ts";
+import { interruptStart, MISTAKE_ACTIONS, OUTAGE_ACTIONS } from "./mistakes.ts";
 import type { Site } from "./site.ts";
 import { checkDuringFaults, checkReserveIsUsed, checkStableLeader } from "./minority-checks.ts";
 
 const ACTIONS = { ...DISK_FAULT_ACTIONS, ...MISTAKE_ACTIONS, ...OUTAGE_ACTIONS };
 /** These do harm mostly together with other faults, so they are three times as likely. */
-const FREQUENT = ["lostWrites", "lastCopy", "missingVolume", "ENOSPC", "EIO", "EACCES"] as const;
+const FREQUENT = ["lostWrites", "lostCache", "lastCopy", "missingVolume", "ENOSPC", "EIO", "EACCES"] as const;
 const KINDS = [...DISK_FAULTS, ...MISTAKES, ...FREQUENT, ...FREQUENT];
 /** The longest lets the scrubbers find damage, and members act on it. */
 const PAUSES_MS = [0, 0, 0, 300, 1500, 1500, 4000, 12_000] as const;
@@ -36,6 +36,7 @@ export class Round {
     this.#victim = site.environment.random.pick([site.machines[0], ...site.machines]);
     this.#context = {
       site,
+      clients,
       random: site.environment.random,
       exposure: this.exposure,
       backups: new Map(site.machines.map((machine) => [machine, machine.drive.volume.copy()])),
@@ -55,7 +56,7 @@ export class Round {
       await this.#pause();
       if (random.chance(0.15)) await this.#undoOne();
     }
-    await checkDuringFaults(this.#context, this.#clients);
+    await checkDuringFaults(this.#context);
     // After a rollback, a restart of all members may lose writes, and little could be checked.
     if (random.chance(this.exposure.has(this.#victim, "rolledBack") ? 0.1 : 0.65)) {
       const order = await this.#stopInTurn();
@@ -82,6 +83,9 @@ export class Round {
     this.exposure.add(machine);
     const undo = await ACTIONS[kind](this.#context, machine);
     if (undo === null) return;
+    const { random, settings } = site.environment;
+    if (settings.lifecycle?.includes("startInterrupted") && random.chance(0.3))
+      this.#undos.push(interruptStart(this.#context, machine));
     site.environment.faults.count(kind);
     this.#undos.push(() => {
       site.record(`ends ${kind} at ${machine.host}`);

@@ -1,4 +1,10 @@
+import { readFragment } from "../../engine/storage/rebuild/log-fragment.ts";
+import { END_MARK } from "../../engine/storage/server-files.ts";
+import { firstRecordOf } from "../../engine/storage/text-record.ts";
 import { MemoryDirectory, MemoryFile } from "../world/memory-disk.ts";
+import { Obligations } from "./obligations.ts";
+
+const OWN_LOG = /^server_\d+\/log-/;
 
 export interface VolumeFile {
   /** From the top of the volume. */
@@ -11,8 +17,10 @@ export interface VolumeFile {
 /** What can be mounted at the data directory of a machine. */
 export class Volume {
   readonly root: MemoryDirectory;
+  readonly obligations: Obligations;
 
-  constructor(root: MemoryDirectory = new MemoryDirectory()) {
+  constructor(root: MemoryDirectory = new MemoryDirectory(), obligations: Obligations = new Obligations()) {
+    this.obligations = obligations;
     this.root = root;
   }
 
@@ -29,6 +37,38 @@ export class Volume {
     return this.files().filter(({ name, file }) => name !== "reserve" && file.size > 0);
   }
 
+  /** Returns the files of the log that are not set aside, in order. */
+  logFiles(): readonly VolumeFile[] {
+    return this.dataFiles().filter(({ path }) => OWN_LOG.test(path));
+  }
+
+  notePowerCut(): void {
+    this.obligations.hasLostPower = true;
+    this.#waiveHiddenLoss();
+  }
+
+  /** Must be called after a fault has changed the file. */
+  noteDamage({ name, path }: VolumeFile): void {
+    this.obligations.isLogDamaged ||= OWN_LOG.test(path);
+    this.obligations.isMarkDamaged ||= name === END_MARK;
+    this.#waiveHiddenLoss();
+  }
+
+  /** Notes that the member has started since the last damage. */
+  noteRepair(): void {
+    this.obligations.isLogDamaged = false;
+    this.obligations.isMarkDamaged = false;
+  }
+
+  /** After a power cut, damage that leaves the marked entry readable looks like a torn write. */
+  #waiveHiddenLoss(): void {
+    if (!this.obligations.isLogDamaged || !this.obligations.hasLostPower) return;
+    const mark = this.files().find(({ name }) => name === END_MARK);
+    const { index = 0 }: { index?: number } = JSON.parse(firstRecordOf(mark?.file.read() ?? null) ?? "{}");
+    const fragments = this.logFiles().map(({ name, file }) => readFragment(name, Buffer.from(file.read())));
+    if (fragments.some(({ lastIndex }) => lastIndex >= index)) this.obligations.waiveLog();
+  }
+
   /** Writes back the page cache, as an unmount does. */
   sync(): void {
     syncAll(this.root);
@@ -36,7 +76,7 @@ export class Volume {
 
   copy(): Volume {
     this.sync();
-    const copy = new Volume(this.root.durableCopy());
+    const copy = new Volume(this.root.durableCopy(), this.obligations.copy());
     copy.sync();
     return copy;
   }

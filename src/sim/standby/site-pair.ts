@@ -22,7 +22,7 @@ export class SitePair {
     this.source = source;
     this.standby = new Site(source.environment, source.machines.length, source);
     this.witness = new Witness(source, this.standby);
-    this.workload = new Workload(source, this.standby, outcomes);
+    this.workload = new Workload(source, this.standby, this.witness, outcomes);
   }
 
   start(name: string, command: FollowCommand): FollowProcess {

@@ -24,14 +24,14 @@ export class StandbyRounds {
   /** Rejects with Violation. */
   async run(rounds: number): Promise<void> {
     const pair = this.#pair;
-    const { source, standby, workload, witness } = pair;
+    const { source, standby, workload } = pair;
     const { random, settings, faults, fail } = source.environment;
     const kinds = FOLLOW_FAULTS.filter((kind) => settings.lifecycle?.includes(kind));
     await Promise.all([source.create(), standby.create()]);
     await workload.write();
-    workload.probe(witness).catch(fail);
+    workload.probe().catch(fail);
     for (let round = 0; round < rounds; round++) {
-      for (const kind of random.shuffle(kinds).slice(0, random.int(1, 2))) {
+      for (const kind of random.shuffle(kinds).slice(0, random.int(2, 3))) {
         pair.keepAgent();
         source.record(kind);
         faults.count(kind);
@@ -147,6 +147,7 @@ export class StandbyRounds {
     const pair = this.#pair;
     const { source, workload } = pair;
     if (this.#random.chance(0.5)) await pair.endAgents();
+    pair.witness.acknowledged = [];
     await replace();
     [pair.hasParted, workload.kept] = [true, []];
     for (const machine of source.machines) machine.start();

@@ -1,4 +1,5 @@
 /** Judges Y1 to Y5 by the states of all members after each entry. It uses no code of the agent. */
+import { CORRUPT } from "../../engine/kv/cluster-info.ts";
 import type { KeyVersion } from "../../engine/kv/key-version.ts";
 import { KvStateMachine } from "../../engine/kv/state-machine.ts";
 import { ALL_KEYS } from "../../engine/kv/store/revision-store.ts";
@@ -25,17 +26,23 @@ export class Witness {
   isOpen = false;
   /** Whether the operator has agreed to lose the last writes. */
   acceptsLoss = false;
+  /** The changes that the present history of the source has acknowledged, with their times of day. */
+  acknowledged: { readonly timeMs: number; readonly revision: number }[] = [];
   readonly #source: Site;
   readonly #standby: Site;
   /** The keys at every revision of every history of the source. */
   readonly #past = new Set([textOf(1, [])]);
+  /** The keys, leases and users that the source has had behind a fence. */
+  readonly #fenced = new Set<string>();
+  /** Of any history of the source. */
+  #highestRevision = 0;
   /** By index. */
   readonly #hashes = new Map<number, string>();
   #last = { index: 0, step: "", content: "" };
 
   constructor(source: Site, standby: Site) {
     [this.#source, this.#standby] = [source, standby];
-    this.#observe(source, (state) => this.#past.add(keysOf(state)));
+    this.#observe(source, (state) => this.#remember(state));
     this.#observe(standby, (state, host) => this.#judge(state, host));
   }
 
@@ -74,6 +81,12 @@ export class Witness {
     }
   }
 
+  #remember(state: KvStateMachine): void {
+    this.#past.add(keysOf(state));
+    this.#highestRevision = Math.max(this.#highestRevision, state.revision);
+    if (state.clusterInfo.alarms.some(({ type }) => type === CORRUPT)) this.#fenced.add(contentOf(state));
+  }
+
   #judge(state: KvStateMachine, host: string): void {
     const [index, { standby }] = [state.appliedIndex, state.clusterInfo];
     if (standby === null) return;
@@ -92,12 +105,33 @@ export class Witness {
     check("Standby is passive", isPassive, () => `entry ${index} is no new step, but changes ${host}`);
     this.#last = { index, step, content };
     [this.loads, this.isOpen] = [standby.loads, standby.isOpen];
-    this.notes = codecOf("raft.StandbyNotes").decode(Buffer.from(standby.notes, "base64"));
-    check("Standby is true", this.notes.differentRevision === 0, () => "a false difference is reported");
-    if (standby.isOpen) this.#judgeOpening(content);
+    const notes = codecOf("raft.StandbyNotes").decode(Buffer.from(standby.notes, "base64"));
+    this.#judgeNotes(notes, state.revision, content);
+    this.notes = notes;
+    if (standby.isOpen) this.#judgeOpening(state.revision, content);
   }
 
-  #judgeOpening(content: string): void {
+  /** An operator and a later takeover rely on the notes when the source cannot be asked any more. */
+  #judgeNotes(
+    { differentRevision, currentMs, sealedMs }: StandbyNotes,
+    revision: number,
+    content: string,
+  ): void {
+    check("Standby is true", differentRevision === 0, () => "a false difference is reported");
+    const missing = this.acknowledged.find((each) => each.timeMs < currentMs && each.revision > revision);
+    check("Standby is true", missing === undefined, () => {
+      return `the standby reports every write up to ${currentMs}, but lacks ${JSON.stringify(missing)}`;
+    });
+    const isNewSeal = sealedMs > (this.notes?.sealedMs ?? 0);
+    check("Takeover is safe", !isNewSeal || this.#fenced.has(content), () => {
+      return `the standby is sealed with what the source never had behind its fence:\n${content}`;
+    });
+  }
+
+  #judgeOpening(revision: number, content: string): void {
+    check("Takeover is safe", !this.acceptsLoss || revision > this.#highestRevision, () => {
+      return `the standby opens at revision ${revision}, which the lost source has used`;
+    });
     const { machines, network } = this.#source;
     for (const { address, host } of machines)
       check("Takeover is safe", !network.ports.has(address), () => `the standby opens while ${host} runs`);

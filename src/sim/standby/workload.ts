@@ -15,6 +15,7 @@ import {
   revoke,
   type EtcdRequest,
 } from "../world/clients/etcd-messages.ts";
+import { trueTimeMs } from "../world/rpc/system.ts";
 import type { Witness } from "./witness.ts";
 
 const EVERY_KEY: readonly Field[] = [
@@ -30,12 +31,14 @@ export class Workload {
   changesUsers = true;
   readonly #source: Site;
   readonly #standby: Site;
+  readonly #witness: Witness;
   readonly #outcomes: Outcomes;
   #serial = 0;
   /** Of the last acknowledged change. */
   #revision = 1;
 
-  constructor(source: Site, standby: Site, outcomes: Outcomes) {
+  constructor(source: Site, standby: Site, witness: Witness, outcomes: Outcomes) {
+    this.#witness = witness;
     [this.#source, this.#standby, this.#outcomes] = [source, standby, outcomes];
   }
 
@@ -56,13 +59,23 @@ export class Workload {
     return isDone;
   }
 
+  /** Adds a user, which makes no revision. A fence does not prevent it. */
+  addUser(): Promise<boolean> {
+    return this.#send(request("Auth/UserAdd", [1, `late${(this.#serial += 1)}`], nested(3, [1, 1])));
+  }
+
+  /** Grants a lease without keys, which no watch shows. */
+  addLease(): Promise<boolean> {
+    return this.#send(grant(BigInt(100 + (this.#serial += 1)), 600));
+  }
+
   compact(): Promise<boolean> {
     return this.#send(compact(this.#revision));
   }
 
   /** Calls the standby until it opens. Rejects with Violation. */
-  async probe(witness: Witness): Promise<void> {
-    const site = this.#standby;
+  async probe(): Promise<void> {
+    const [site, witness] = [this.#standby, this.#witness];
     const { random } = site.environment;
     for (;;) {
       await site.sleep(random.int(50, 800));
@@ -110,8 +123,13 @@ export class Workload {
     const answer = await site.call(site.environment.random.pick(site.machines), change);
     const isDone = site.isGenuine(answer);
     this.#outcomes[isDone ? "done" : "unknown"] += 1;
-    if (isDone) this.#revision = headerOf(answer).revision;
-    return isDone;
+    if (!isDone) return false;
+    this.#revision = headerOf(answer).revision;
+    this.#witness.acknowledged.push({
+      timeMs: trueTimeMs(site.environment.timeline),
+      revision: this.#revision,
+    });
+    return true;
   }
 
   /** Each value is unique, so two histories have no put in common after they part. */

@@ -83,7 +83,7 @@ export async function readLog(
 export async function readSyncedEnd(
   fs: FileSystem,
   directory: string,
-  { identity: { clusterId } }: ServerState,
+  { identity: { clusterId } }: Pick<ServerState, "identity">,
 ): Promise<SyncedEnd | null> {
   const hint = await readCommitHint(fs, directory, clusterId);
   const mark = await readEndMark(fs, directory, clusterId);

@@ -1,0 +1,84 @@
+/** Runs `raftkv check`, and compares its verdict with the true past. */
+import { archivesOf } from "../../client/health/archives.ts";
+import { compareAt } from "../../client/health/member-calls.ts";
+import { clusterProblems } from "../../client/problems.ts";
+import { check } from "../checks/violation.ts";
+import type { Site } from "../lifecycle/site.ts";
+import { trueTimeMs } from "../world/rpc/system.ts";
+import type { Auditor } from "./auditor.ts";
+import type { SimArchive } from "./sim-archive.ts";
+import { statesBetween } from "./true-past.ts";
+
+/** For the ways of reports and statuses. */
+const SLACK_MS = 500;
+const SILENT_MS = 6000;
+
+/** Resolves to the problems of `check`, or else to the archives that are not proven since their last harm. Tests what it calls good. */
+export async function runCheck(
+  site: Site,
+  auditor: Auditor,
+  archives: readonly SimArchive[],
+): Promise<readonly string[]> {
+  const served = await Promise.all(site.machines.map((machine) => auditor.read(machine)));
+  const askedMs = site.clock.nowMs();
+  const members = await Promise.all(
+    site.machines.map(async (machine, at) => {
+      const server = await site.statusOf(machine);
+      return {
+        id: server?.id ?? 1000 + at,
+        address: machine.address,
+        server,
+        reachable: server !== null,
+        voter: true,
+        supervised: false,
+        name: "",
+        etcdId: "",
+      };
+    }),
+  );
+  const readings = new Map(archives.map((archive) => [archive, archive.frozen()]));
+  const problems = clusterProblems(
+    members,
+    trueTimeMs(site.environment.timeline),
+    await compareAt(members, site.authenticator.asServer, site.clock),
+  );
+  site.record(`check reports ${problems.map(({ kind }) => kind).join(", ") || "nothing"}`);
+  if (problems.length > 0) return problems.map(({ text }) => text);
+  for (const [at, machine] of site.machines.entries()) {
+    // A member may have begun to serve during the check.
+    served[at] ??= await auditor.read(machine);
+    check(
+      "Green means proven",
+      served[at] !== null,
+      () => `check passes, but ${machine.host} serves no keys`,
+    );
+  }
+  const [present, ...older] = served
+    .filter((each) => each !== null)
+    .toSorted((a, b) => b.revision - a.revision);
+  if (present === undefined) return ["no member serves"];
+  check(
+    "Green means proven",
+    older.every((state) => statesBetween(state, present) !== null),
+    () => "check passes, but members serve different keys",
+  );
+  const unproven: string[] = [];
+  for (const [{ name, harmedMs, unattendedMs }, reading] of readings) {
+    const status = archivesOf(members).find((each) => each.name === name);
+    check(
+      "Green means proven",
+      status === undefined || askedMs < unattendedMs + SILENT_MS,
+      () => `check passes, but ${name} has no agent`,
+    );
+    if (status === undefined || askedMs - (status.proofAgeMs ?? 0) < harmedMs + SLACK_MS)
+      unproven.push(`${name} has no new proof`);
+    else
+      check(
+        "Green means proven",
+        await auditor.hasWrites(reading, present, askedMs - status.lagMs - SLACK_MS),
+        () =>
+          `check passes with ${JSON.stringify(status)}, but a restore lacks older writes of revision ${present.revision}`,
+      );
+  }
+  return unproven;
+}

@@ -1,0 +1,139 @@
+/**
+ * What a member owes its cluster for the files on one volume: the term, the vote and the entries that its storage has reported as durable.
+ * Each start is compared with that (P9, P14, P17). So a member that forgets fails the run at once, also if the others hide the loss.
+ *
+ * A copy of a volume owes what the original owed at that time, and a new incarnation owes only its abstention.
+ */
+import { nullIfExpected } from "../../base/errors.ts";
+import type { LogWrite, Persist } from "../../engine/raft/batch.ts";
+import { INITIAL_HARD_STATE, type HardState } from "../../engine/raft/hard-state.ts";
+import { endsBefore, ORIGIN, type SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
+import type { Identity } from "../../engine/storage/identity.ts";
+import { readSyncedEnd } from "../../engine/storage/recovery/log-recovery.ts";
+import { serverFiles } from "../../engine/storage/server-files.ts";
+import type { Recovered, Storage } from "../../engine/storage/storage.ts";
+import { check } from "../checks/violation.ts";
+
+export class Obligations {
+  /** Whether a fault has hit the log in this round. */
+  isLogDamaged = false;
+  /** Whether a fault has hit the mark of the log's end in this round. */
+  isMarkDamaged = false;
+  /** Whether the power was cut since the last start, so that the mark may lag. */
+  hasLostPower = false;
+  #identity: Identity | null = null;
+  #hardState: HardState = INITIAL_HARD_STATE;
+  /** The end of the snapshot, and the entries after it. */
+  #log: readonly SnapshotPosition[] = [];
+
+  copy(): Obligations {
+    const copy: Obligations = Object.assign(new Obligations(), this);
+    copy.#identity = this.#identity;
+    copy.#hardState = this.#hardState;
+    copy.#log = this.#log;
+    return copy;
+  }
+
+  /** Gives up the entries, because faults may have removed them without a trace. */
+  waiveLog(): void {
+    this.#log = [];
+  }
+
+  /** Checks what a start has found, and records what the member persists from now on. Throws Violation. */
+  resume(host: string, recovered: Recovered, storage: Storage): void {
+    const { identity, hardState, log } = recovered;
+    const { incarnation = 0 } = identity;
+    const end = endOf(recovered);
+    check(
+      "No vote before catching up",
+      Math.max(end.index, hardState.abstainsUntil?.index ?? 0) >= incarnation,
+      () => `${host} has incarnation ${incarnation}, but may vote with a log that ends at ${textOf(end)}`,
+    );
+    if (
+      this.#identity?.clusterId === identity.clusterId &&
+      (this.#identity.incarnation ?? 0) === incarnation
+    ) {
+      this.#checkHardState(host, recovered);
+      if (!this.isLogDamaged || !this.isMarkDamaged) this.#checkLog(host, recovered);
+    }
+    this.hasLostPower = false;
+    this.#identity = identity;
+    this.#hardState = hardState;
+    this.#log = [log.base, ...log.entries];
+    const persist = storage.persist.bind(storage);
+    storage.persist = (changes) => this.#record(changes, persist);
+  }
+
+  /** Checks that a mark which counts as exact names the last durable entry. Rejects with Violation. */
+  async checkMark(host: string, fs: FileSystem, stateDirectory: string): Promise<void> {
+    const [identity, end] = [this.#identity, this.#log.at(-1)];
+    if (identity === null || end === undefined || this.isMarkDamaged) return;
+    const { directory } = serverFiles(stateDirectory, identity.serverId);
+    const mark = await readSyncedEnd(fs, directory, { identity }).catch(nullIfExpected);
+    if (mark?.isExact !== true) return;
+    check("Nothing is forgotten", !endsBefore(mark, end), () => {
+      return `${host} takes ${textOf(mark)} for the exact end of its log, but has acknowledged ${textOf(end)}`;
+    });
+  }
+
+  /** An entry may be gone as soon as its removal begins, and is owed only when its write has ended. */
+  async #record(changes: Persist, persist: Storage["persist"]): Promise<void> {
+    const log = changes.writes.reduce(logAfter, this.#log);
+    this.#log = this.#log.filter((position) => log.includes(position));
+    await persist(changes);
+    this.#log = log;
+    this.#hardState = changes.hardState ?? this.#hardState;
+  }
+
+  #checkHardState(host: string, recovered: Recovered): void {
+    const { currentTerm, votedFor, abstainsUntil } = this.#hardState;
+    const found = recovered.hardState;
+    const hasVote = found.currentTerm === currentTerm && (votedFor === null || found.votedFor === votedFor);
+    const hasAbstention =
+      abstainsUntil === null || found.abstainsUntil !== null || !endsBefore(endOf(recovered), abstainsUntil);
+    check("Nothing is forgotten", (found.currentTerm > currentTerm || hasVote) && hasAbstention, () => {
+      return `${host} starts with ${JSON.stringify(found)}, but has saved ${JSON.stringify(this.#hardState)}`;
+    });
+  }
+
+  #checkLog(host: string, { hardState, snapshot, log }: Recovered): void {
+    const covered = snapshot?.info.position ?? ORIGIN;
+    // A snapshot has only committed entries, so it may replace a log that contradicts it.
+    if (this.#log.some(({ index, term }) => index === covered.index && term !== covered.term)) return;
+    const lost = this.#log.findLast(
+      ({ index, term }) => index > covered.index && log.entries[index - log.base.index - 1]?.term !== term,
+    );
+    if (lost === undefined) return;
+    check("Nothing is forgotten", abstainsFor(hardState, lost), () => {
+      return `${host} has acknowledged ${textOf(lost)}, but starts without it and with ${JSON.stringify(hardState)}`;
+    });
+  }
+}
+
+function logAfter(log: readonly SnapshotPosition[], write: LogWrite): readonly SnapshotPosition[] {
+  switch (write.kind) {
+    case "append":
+      return [...log, ...write.entries];
+    case "truncate":
+      return log.filter(({ index }) => index < write.from);
+    case "compact":
+      return log.filter(({ index }) => index >= write.snapshot.index);
+    case "install":
+      return [write.snapshot];
+  }
+}
+
+/** Returns whether the member helps to elect no leader that may lack the entry. */
+function abstainsFor({ abstainsUntil, hasLostEnd }: HardState, entry: SnapshotPosition): boolean {
+  if (abstainsUntil === null) return false;
+  return hasLostEnd === true ? !endsBefore(abstainsUntil, entry) : abstainsUntil.index >= entry.index;
+}
+
+function endOf({ log }: Recovered): SnapshotPosition {
+  return log.entries.at(-1) ?? log.base;
+}
+
+function textOf({ index, term }: SnapshotPosition): string {
+  return `entry ${index} of term ${term}`;
+}
