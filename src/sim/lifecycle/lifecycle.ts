@@ -25,6 +25,8 @@ import { rollBackMajority } from "./rollback.ts";
 
 /** For each such part of its `faultPhaseUs`, a run has one round with a single member, and one with its `servers`. */
 const ROUND_US = 4_000_000;
+/** Before each full round. */
+const SHORT_ROUNDS = 2;
 /** No run needs nearly as many. */
 const MAX_EVENTS = 1_000_000;
 /** What follows when a majority forgets writes. Members that notice it stop at an assertion. */
@@ -143,10 +145,19 @@ export class LifecycleRun {
       if (happens("forcedCluster", 0.1)) await forceCluster(site, (survivor) => clients.readAll(survivor));
       if (happens("repeatedRestore", 0.1)) await restoreCluster(site);
       if (happens("rolledBackMajority", 0.2)) await rollBackMajority(site, clients);
-      this.#round = new Round(site, clients);
-      const isHealthy = await this.#round.run();
+      const isHealthy = await this.#runRound(site, clients);
       faults.count(isHealthy ? "recovered" : "beyondRepair");
       if (!isHealthy) return;
     }
+  }
+
+  /** Resolves to whether the cluster is healthy again. */
+  async #runRound(site: Site, clients: Clients): Promise<boolean> {
+    for (let left = site.machines.length > 1 ? SHORT_ROUNDS : 0; left > 0; left--) {
+      this.#round = new Round(site, clients);
+      if (!(await this.#round.runShort())) return false;
+    }
+    this.#round = new Round(site, clients);
+    return this.#round.run();
   }
 }

@@ -11,6 +11,7 @@ import type { Volume } from "./volume.ts";
 
 /** After so long, the files of a member show that a write is committed. */
 const HINT_MS = 2500;
+const ELECTION_MS = 2000;
 
 /** Resolves when the cluster is healthy again. `whileForked` runs when all members are started. Rejects with Violation. */
 export async function rollBackMajority(
@@ -42,8 +43,8 @@ export async function rollBackMajority(
   for (const machine of rolledBack) await site.adopt(machine);
   await makeHistory(site, clients, rolledBack);
 
-  // Without a leader, a witness may have the best log for an election.
-  if (random.chance(0.5)) for (const machine of rolledBack) machine.kill();
+  if (random.chance(0.5))
+    await checkNoElection(site, [...witnesses, ...rolledBack].slice(0, rolledBack.length));
   for (const machine of witnesses) machine.lastError = "";
   for (const machine of random.shuffle(machines)) {
     machine.start();
@@ -107,6 +108,21 @@ async function makeHistory(site: Site, clients: Clients, machines: readonly Mach
     for (const machine of machines) machine.kill();
     for (const machine of machines) machine.start();
   }
+}
+
+/** Runs only a majority that has members of both histories. They must not vote for each other. */
+async function checkNoElection(site: Site, mixed: readonly Machine[]): Promise<void> {
+  for (const machine of site.machines) machine.kill();
+  for (const machine of mixed) machine.start();
+  const hasLeader = async (): Promise<boolean> => {
+    const statuses = await Promise.all(mixed.map((machine) => site.statusOf(machine)));
+    return statuses.some((status) => status?.role === "leader");
+  };
+  check(
+    "Histories stay apart",
+    !(await site.until(hasLeader, ELECTION_MS)),
+    () => "members with different histories elect a leader",
+  );
 }
 
 async function requireReported(site: Site, machines: readonly Machine[], count: number): Promise<void> {

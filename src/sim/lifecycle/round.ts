@@ -13,6 +13,8 @@ const ACTIONS = { ...DISK_FAULT_ACTIONS, ...MISTAKE_ACTIONS, ...OUTAGE_ACTIONS }
 /** These do harm mostly together with other faults, so they are three times as likely. */
 const FREQUENT = ["lostWrites", "lostCache", "lastCopy", "missingVolume", "ENOSPC", "EIO", "EACCES"] as const;
 const KINDS = [...DISK_FAULTS, ...MISTAKES, ...FREQUENT, ...FREQUENT];
+/** What a member mends by a rebuild or a rejoin. */
+const DAMAGE = ["zeroedBlock", "misdirectedBlock", "shortFile", "missingFile", "lostCache"] as const;
 /** The longest lets the scrubbers find damage, and members act on it. */
 const PAUSES_MS = [0, 0, 0, 300, 1500, 1500, 4000, 12_000] as const;
 /** How long a cluster that may stay down is watched. */
@@ -68,6 +70,16 @@ export class Round {
     const isHealthy = await this.#recover();
     await checkStableLeader(this.#context, before);
     return isHealthy;
+  }
+
+  /** As `run`, with one damaged file and no other fault. That costs little time, and excuses nothing in a cluster of several members. */
+  async runShort(): Promise<boolean> {
+    const { random, settings } = this.#site.environment;
+    const kind = random.pick(DAMAGE);
+    if (!settings.lifecycle?.includes(kind)) return true;
+    await this.#inject(kind, this.#victim);
+    while (this.#undos.length > 0) await this.#undoOne();
+    return this.#recover();
   }
 
   #injectAny(): Promise<void> {
