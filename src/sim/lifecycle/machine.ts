@@ -1,4 +1,5 @@
 /** A machine whose service manager runs one member with etcd's flags, and starts it again whenever it exits. */
+import { crc32 } from "node:zlib";
 import { defaultConfig, type Config } from "../../base/config/config.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
@@ -67,6 +68,8 @@ export class Machine {
     this.host = host;
     this.address = `${host}:${PORT}`;
     this.drive = new Drive(network.environment, ledger);
+    // A volume that moves must not meet its boot id at another machine.
+    this.drive.disk.boots = crc32(host);
     this.#network = network;
   }
 

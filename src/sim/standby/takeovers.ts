@@ -58,12 +58,18 @@ export class Takeovers {
   async #abort(): Promise<void> {
     const { source, workload, witness } = this.#pair;
     await this.#begin();
+    if (source.environment.random.chance(0.6)) {
+      await this.#insist("the source may be stopped", () => this.#mayStop);
+      // An agent would notice the lifted fence, and hide what the abort has left undone.
+      await this.#pair.endAgents();
+    }
     await this.#repeat("abort", abort);
     // A takeover that had only made its plan goes on after an abort.
     this.#running?.kill();
     await source.sleep(500);
     await this.#repeat("abort", abort);
     check("Takeover is safe", witness.notes?.sealedMs === 0, () => "the standby is sealed after an abort");
+    this.#pair.keepAgent();
     await source.require("the source takes writes after an abort", () => workload.putKept());
   }
 
