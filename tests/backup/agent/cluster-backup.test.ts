@@ -7,6 +7,7 @@ import { pause } from "../../../src/engine/node/clock.ts";
 import { atWaypoint, hashName, logName } from "../archive/sample-names.ts";
 import { runningBackup, ScriptedBackup } from "./scripted-backup.ts";
 import { ScriptedMember, writeAt } from "./scripted-member.ts";
+import { waypointsSinceLoad } from "../../../src/engine/kv/state/lineage.ts";
 
 test("K7: an agent stores a base, its hash and the log, proves them once, and reports that", async () => {
   const { backup, store, member } = await runningBackup();
@@ -340,4 +341,88 @@ test("K6: an empty volume that is mounted gets a base, and no log that continues
   expect(member.reports).toContainEqual(
     expect.objectContaining({ fault: expect.stringContaining("wait for the volume") }),
   );
+});
+
+test("K2: a base from before the beginning of the queue is not stored", async () => {
+  const backup = new ScriptedBackup();
+  const { member } = backup;
+  member.fail("ReadBase");
+  backup.start();
+  await backup.pass(50);
+  member.baseIndex = 2;
+  member.recover();
+  await backup.pass(1000);
+  expect(backup.store.summary()).toBe("");
+});
+
+test("K2: a base whose upload was overtaken by a gap does not count for the entries after it", async () => {
+  const backup = new ScriptedBackup();
+  const { store, member } = backup;
+  const upload = store.put.bind(store);
+  store.put = (...args) => upload(...args).then(() => pause(backup.clock, 300));
+  backup.start();
+  await backup.pass(20);
+  member.firstIndex = 5;
+  await backup.write("4");
+  await backup.pass(1000);
+  expect([store.summary(), backup.report]).toMatchObject(["base 3, base 4, hash 4", { archivedIndex: 4 }]);
+});
+
+test.each([
+  [false, "log 4-4"],
+  [true, ""],
+])(
+  "K6: the last writes of a lost cluster without a base stay with their volume (another one is mounted: %p)",
+  async (isMounted, stored) => {
+    const backup = new ScriptedBackup();
+    const { store, member } = backup;
+    store.before = (operation) =>
+      operation === "put" ? Promise.reject(new RaftKvError("io", "no")) : undefined;
+    backup.start();
+    await backup.pass(300);
+    await backup.write("4");
+    member.reply = { clusterId: "b" };
+    if (isMounted) store.mount();
+    await backup.pass(1500);
+    store.before = () => {};
+    await backup.pass(6000);
+    expect(store.summary()).toBe(stored);
+  },
+);
+
+test("K6: damage brings a base also while no hash can be read", async () => {
+  const { backup, store, member } = await runningBackup({ proveEveryMs: 2000 });
+  backup.verdict = async () => {
+    member.fail("");
+    return "it is cut";
+  };
+  await backup.pass(1500);
+  member.fail("TakeBase");
+  await backup.write("6");
+  member.before = (method) =>
+    /TakeBase|ReadHash/.test(method) && Promise.reject(new RaftKvError("unavailable", "no"));
+  await backup.pass(1000);
+  member.fail("ReadHash");
+  await backup.pass(4000);
+  expect(store.summary("a/base")).toBe("base 3, base 6");
+});
+
+test("a long hash postpones the next one", async () => {
+  const backup = new ScriptedBackup();
+  backup.member.before = (method) => method === "ReadHash" && pause(backup.clock, 1000);
+  backup.start();
+  await backup.pass(65_000);
+  await backup.write("4");
+  await backup.pass(2000);
+  expect(backup.store.summary("a/hash")).toBe("hash 3");
+});
+
+test("K8: a new history after the load of a standby is no error", async () => {
+  const { backup, store, member, agent } = await runningBackup();
+  agent.end();
+  member.write("6");
+  member.reply = { waypoints: waypointsSinceLoad(member.readLog().waypoints, 6) };
+  backup.start();
+  await backup.pass(500);
+  expect([store.summary("a.2/base"), backup.linesWith("error")]).toEqual(["base 6", []]);
 });

@@ -139,3 +139,11 @@ test("refused calls share one login, and are repeated on a new connection", asyn
   await Promise.all([first().call("ReadLog", {}, 1), first().call("ReadHash", {}, 1)]);
   expect([logIn.mock.calls.length, open.size, open.isDisjointFrom(refused)]).toEqual([1, 1, true]);
 });
+
+test("without a login, a refused call fails at once", async () => {
+  const { first, call } = scripted(() => {
+    throw new RaftKvError("permissionDenied", "denied");
+  });
+  await expect(first().call("ReadLog", {}, 1)).rejects.toThrow("denied");
+  expect(call).toHaveBeenCalledTimes(1);
+});

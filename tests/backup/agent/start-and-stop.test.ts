@@ -134,3 +134,57 @@ test("a bug ends the agent with all its tasks", async () => {
   await backup.write("4");
   expect(backup.store.summary("a/log")).toBe("");
 });
+
+test.each(["list", "put", "get"])("a bug in a %s of the archive is not retried", async (failing) => {
+  const { backup, store, member, running } = await runningBackup();
+  store.before = (operation) => (operation === failing ? Promise.reject(new TypeError("a bug")) : undefined);
+  member.write("6");
+  expect(await backup.outcomeOf(running, 2000)).toContain("a bug");
+});
+
+test.each(["ReadHash", "TakeBase", "ReportArchived"])(
+  "a bug in a call of %s is not retried",
+  async (failing) => {
+    const backup = new ScriptedBackup();
+    backup.member.before = (method) => method === failing && Promise.reject(new TypeError("a bug"));
+    expect(await backup.outcomeOf(backup.start().running, 1000)).toContain("a bug");
+  },
+);
+
+test("K6: a stop waits for the first proof, and for one of a suspect archive", async () => {
+  const backup = new ScriptedBackup();
+  backup.verdict = () => pause(backup.clock, 1500).then(() => null);
+  const first = backup.start().agent.stop();
+  expect([await backup.outcomeOf(first, 1400), await backup.outcomeOf(first, 300)]).toEqual([
+    "pending",
+    undefined,
+  ]);
+  const { agent } = backup.start();
+  await backup.pass(1900);
+  backup.store.damage(backup.proofs[0] ?? "", "truncate");
+  const second = agent.stop();
+  expect([await backup.outcomeOf(second, 1400), await backup.outcomeOf(second, 300)]).toEqual([
+    "pending",
+    undefined,
+  ]);
+});
+
+test("an agent that ends stores no hash whose entry is not uploaded", async () => {
+  const { backup, store, member, agent } = await runningBackup({ proveEveryMs: 2000 });
+  member.before = (method) => {
+    if (method !== "ReadHash") return;
+    member.write("6");
+    agent.end();
+  };
+  await backup.pass(3000);
+  expect([store.summary("a/hash"), backup.proofs.length]).toEqual(["hash 3", 1]);
+});
+
+test("a stop fails while writes of the former cluster are not uploaded", async () => {
+  const { backup, store, member, agent } = await runningBackup();
+  store.before = (_, name) => (name.startsWith("a/log") ? new Promise(() => {}) : undefined);
+  await backup.write("6");
+  member.reply = { clusterId: "b" };
+  await backup.pass(2000);
+  expect(await backup.outcomeOf(agent.stop(), 10_100)).toContain("has another history");
+});

@@ -15,6 +15,7 @@ import {
   START_MS,
   tenPuts,
   puts,
+  tracedCluster,
 } from "./sample-archive.ts";
 import { countedReading } from "./counted-reading.ts";
 
@@ -218,4 +219,35 @@ test("K6: a state that is advanced is confirmed like one that is restored", asyn
   await using past = await open(store);
   expect(await valuesAt(past, 2)).toBe("v1");
   await expect(valuesAt(past, 3)).rejects.toThrow("its hash differs");
+});
+
+test("changes from before the history of the first base are none", async () => {
+  const { store } = memoryArchive();
+  await compacting(store);
+  await using past = await open(store);
+  expect(await Array.fromAsync(past.changes({ range: ALL_KEYS, lastRevision: 1 }))).toEqual([]);
+  await expect(valuesAt(past, 1)).rejects.toThrow("cannot be restored");
+  await expect(valuesAt(past, 11)).rejects.toThrow("cannot be restored");
+});
+
+test("the changes of a long archive hold the log of one base at a time, and come in as many pages as they need", async () => {
+  const { store } = memoryArchive();
+  const cluster = tracedCluster(store);
+  await cluster.write(put("k", "")).base();
+  await cluster.write(...[..."abc"].map((key) => put(key, "x".repeat(700_000)))).base();
+  await cluster.write(put("k", "")).log(2);
+  using reading = countedReading(store);
+  await using past = new ArchiveHistorySource(reading, await readHistoryCatalogue(store, "one"), () => {});
+  const changes = await changesOf(past, { range: ALL_KEYS, withValues: true });
+  expect([changes.map(({ revision }) => revision), reading.states]).toEqual([
+    [2, 3, 4, 5, 6],
+    { restored: 2, open: 1 },
+  ]);
+});
+
+test("a revision before a damaged first base is read from the history of the next one", async () => {
+  const { raw, store } = memoryArchive();
+  alter(raw, (await tenPuts(store)).bases[0]);
+  await using past = await open(store);
+  expect([await valuesAt(past, 1), await valuesAt(past, 3)]).toEqual(["", "v1 v2"]);
 });

@@ -226,3 +226,40 @@ test("an empty place is no archive, and the folder of one cluster is recognised"
     "one cluster, give A",
   );
 });
+
+test("K3: an object without a revision covers none", () => {
+  const unknown = { ...log("b", 10, 10, 41, 41), revision: 0 };
+  expect(choice([...PARENT, ...RESTORED, unknown], null, revision(1))).toContain("does not cover");
+});
+
+test.each([
+  [21, "may belong to cluster a"],
+  [22, "chose b!"],
+  [30, "chose b!"],
+])(
+  "K3: a history answers from its first write on, also before an agent saw it: second %d",
+  (second, outcome) => {
+    const names = [
+      origin("a", 5, 20),
+      base("b", 6, 5),
+      log("b", 7, 7, 0, 5),
+      log("b", 8, 9, second === 30 ? 35 : 22, 40),
+    ];
+    expect(choice(names, null, time(second))).toContain(outcome);
+  },
+);
+
+test.each<[string, ObjectName[], string]>([
+  ["has ended before", [log("b", 1, 2, 1, 2)], "chose a!"],
+  ["writes before and after", [log("b", 1, 2, 1, 30)], "several"],
+  ["has only an inherited time before", [base("b", 1, 1), log("b", 2, 2, 30, 30)], "chose a!"],
+  ["has inherited the same time", [base("b", 1, 3), log("b", 2, 2, 15, 15)], "chose a!"],
+  ["has written last, and ended", [log("b", 1, 2, 4, 5)], "several"],
+])("K3: a time of one cluster, beside an unrelated one that %s", (_, more, outcome) => {
+  expect(choice([...PARENT, ...more], null, time(10))).toContain(outcome);
+});
+
+test("K3: a note that a cluster has survived does not make it a successor, or say when it began", () => {
+  const names = [base("a", 2, 2), SURVIVAL];
+  expect(choice(names, null, time(10))).toBe("chose a!");
+});

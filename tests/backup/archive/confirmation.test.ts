@@ -171,3 +171,44 @@ test("V4: a log that raises the cluster version beyond this release is refused",
     .log(2);
   expect(await restored(store, null)).toContain("too old for its cluster");
 });
+
+test("K5: a state that the later side of a gap shares is restored, and so is one before a damaged base", async () => {
+  const { raw, store } = memoryArchive();
+  const cluster = tracedCluster(store);
+  await cluster.write(...puts(1)).base();
+  await tracedCluster(store)
+    .write(...puts(9, 9, 9))
+    .log(3);
+  const last = await cluster.write(...puts(2, 3, 4, 5)).base();
+  expect([await restored(store, atEntry(1)), await restored(store, atEntry(5))]).toEqual([
+    "entry 1",
+    expect.stringContaining("different histories"),
+  ]);
+  alter(raw, last);
+  expect(await restored(store, atEntry(1))).toBe("entry 1");
+});
+
+test.each([
+  [1, 1],
+  [2, 2],
+  [3, 1],
+  [7, 1],
+])("K6: without running checksums, entry %d takes %d replays", async (index, replays) => {
+  const { store } = memoryArchive();
+  await hashed(new SampleCluster(store), 0);
+  using reading = countedReading(store);
+  await using state = await openArchivedState(reading, null, atEntry(index));
+  expect([reading.states.restored, state.replay.confirmedIndex]).toEqual([replays, index === 2 ? 3 : index]);
+});
+
+test("K1: a hash at the end of the object with a revision does not carry the restore beyond it", async () => {
+  for (const knowsRevision of [true, false]) {
+    const { store } = memoryArchive();
+    const cluster = tracedCluster(store);
+    await cluster.write(...puts(1)).base();
+    await cluster.write(...puts(2), { kind: "compact", revision: 2, ...NO_IDS }).log(2, 3, knowsRevision);
+    await cluster.hash();
+    expect(await restored(store, atRevisionOf(2))).toBe("entry 2");
+    expect(await restored(store, atRevisionOf(3))).toContain("revision 4 cannot be restored");
+  }
+});

@@ -4,6 +4,8 @@ import { catalogueOf } from "../../../src/backup/archive/catalogue.ts";
 import { defined } from "../../../src/base/assert.ts";
 import { formatObjectName } from "../../../src/backup/archive/layout.ts";
 import { noteForks } from "../../../src/backup/archive/forks.ts";
+import { readHistoryCatalogue } from "../../../src/backup/archive/archive-objects.ts";
+import { memoryArchive, puts, tracedCluster } from "./sample-archive.ts";
 
 function log(index: number, waypoint: number) {
   const trace = { keys: 1, checksum: 1, waypoint };
@@ -32,3 +34,37 @@ test.each([
     expect(await noteForks(new FaultyStore(), defined(history, "a history"), new Map())).toBe(isProven);
   },
 );
+
+test.each([
+  [3, []],
+  [4, [4, 6, 8]],
+  [6, [6, 6, 8]],
+])("K5: a base of another history at entry %d voids the objects that end at %j", async (index, voided) => {
+  const { raw, store } = memoryArchive();
+  const cluster = tracedCluster(store);
+  await cluster.write(...puts(1)).base();
+  await tracedCluster(store)
+    .write(...puts(...Array(index).fill(9)))
+    .base();
+  await cluster.write(...puts(2, 3, 4, 5, 6)).log(4);
+  await cluster.write(...puts(7, 8)).log(4);
+  const history = await readHistoryCatalogue(store, "one");
+  const damaged = new Map<string, string>();
+  raw.calls.length = 0;
+  expect(await noteForks(store, history, damaged)).toBe(voided.length === 0);
+  expect(history.objects.filter(({ name }) => damaged.has(name))).toMatchObject(
+    voided.map((end) => ({ index: end })),
+  );
+  expect(raw.calls).toHaveLength(Math.min(1, voided.length));
+});
+
+test("K5: a base before a later waypoint of the same log is no fork", async () => {
+  const { store } = memoryArchive();
+  const cluster = tracedCluster(store);
+  await cluster.write(...puts(1, 2)).base();
+  await cluster.write(...puts(3)).log(1);
+  const history = await readHistoryCatalogue(store, "one");
+  for (const each of history.objects)
+    if (each.kind === "log") Object.assign(each.trace ?? {}, { waypoint: 7 });
+  expect(await noteForks(store, history, new Map())).toBe(true);
+});

@@ -1,10 +1,11 @@
 import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
-import { readHistoryCatalogue } from "../../../src/backup/archive/archive-objects.ts";
+import { readHistoryCatalogue, writeNote } from "../../../src/backup/archive/archive-objects.ts";
 import { ArchiveHistorySource } from "../../../src/backup/archive/archive-history-source.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
 import type { ArchiveReading } from "../../../src/backup/archive/replay.ts";
-import { alter, memoryArchive, put, SampleCluster, START_MS } from "./sample-archive.ts";
+import { alter, memoryArchive, put, SampleCluster, START_MS, tenPuts } from "./sample-archive.ts";
+import { entriesAt } from "../../../src/backup/archive/times.ts";
 
 const YEARS_MS = 1.6e11;
 
@@ -77,4 +78,43 @@ test("a cluster with a jump does not answer for its successor", async () => {
   await next.write(put("k", "")).base();
   await next.write(put("k", ""), put("k", "")).log(2);
   expect([await restored(reading, 8), await restored(reading, 32)]).toEqual(["gives 9.", "gives 3."]);
+});
+
+async function entriesAtSecond({ store }: Pick<ArchiveReading, "store">, second: number) {
+  return entriesAt(
+    store,
+    await readHistoryCatalogue(store, "one"),
+    START_MS + 1000 * second,
+    START_MS + 60_000,
+    new Map(),
+  );
+}
+
+test("without a jump, a time is found by the names and one object", async () => {
+  const { raw, store } = memoryArchive();
+  const { logs } = await tenPuts(store);
+  expect([await entriesAtSecond({ store }, 1), await entriesAtSecond({ store }, 5)]).toEqual([null, null]);
+  expect(raw.calls.filter((call) => call.startsWith("get"))).toEqual([`get ${logs[1]}`]);
+});
+
+test("after a jump, the archive ends with its last entry, and is in doubt at a gap or a lost end", async () => {
+  const reading = await jumped(4, YEARS_MS, 1);
+  expect(await entriesAtSecond(reading, 13)).toEqual({
+    first: 13,
+    last: 13,
+    isCertain: true,
+    endMs: START_MS + 13_000,
+  });
+  expect(await entriesAtSecond(reading, 0)).toMatchObject({ first: 0, isCertain: true });
+  await using past = new ArchiveHistorySource(
+    reading,
+    await readHistoryCatalogue(reading.store, "one"),
+    () => {},
+  );
+  expect(await past.moment({ timeMs: START_MS })).toMatchObject({ outcome: "unknown", revision: 2 });
+  await writeNote(reading.store, { kind: "quiet", clusterId: "one", index: 14, timeMs: START_MS });
+  expect(await entriesAtSecond(reading, 13)).toMatchObject({ isCertain: false });
+  await reading.store.delete(reading.logs[7] ?? "");
+  expect(await entriesAtSecond(reading, 8)).toMatchObject({ first: 8, last: 10, isCertain: false });
+  expect(await entriesAtSecond(reading, 10)).toMatchObject({ first: 10, last: 10, isCertain: true });
 });

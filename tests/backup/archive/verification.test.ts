@@ -1,4 +1,4 @@
-import { expect, test } from "bun:test";
+import { expect, test, mock, spyOn } from "bun:test";
 import { readHistoryCatalogue, readLog } from "../../../src/backup/archive/archive-objects.ts";
 import { formatObjectName } from "../../../src/backup/archive/layout.ts";
 import { proveArchive } from "../../../src/backup/archive/proof.ts";
@@ -140,4 +140,40 @@ test("a log object with too few entries, or a cut one, is damage", async () => {
   await expect(readLog(store, { name, firstIndex: 2, index: 4 })).rejects.toMatchObject({
     code: "corruption",
   });
+});
+
+test("a verification uses a merged object in place of a missing one, and tells what else it reads", async () => {
+  const { store } = memoryArchive();
+  const { cluster, logs } = await tenPuts(store);
+  await cluster.log(2, 10);
+  await store.delete(logs[0]);
+  const onProgress = mock();
+  using reading = countedReading(store);
+  expect(
+    await verifyCluster({ ...reading, onProgress }, await readHistoryCatalogue(store, "one")),
+  ).toMatchObject({ problems: [], matches: 2 });
+  expect(onProgress).toHaveBeenCalledWith(`reading ${logs[1]}`);
+});
+
+test("an intact archive is listed once, and one whose objects keep vanishing three times", async () => {
+  const { raw, store } = memoryArchive();
+  const { cluster } = await tenPuts(store);
+  const list = spyOn(raw, "list");
+  await verify(store);
+  expect(list).toHaveBeenCalledTimes(1);
+  raw.before = async (operation, name) => {
+    if (operation === "get" && name.includes("/hash/") && raw.objects.delete(name))
+      await cluster.write(...puts(0)).hash();
+  };
+  expect([(await verify(store)).problems.length, list.mock.calls.length]).toEqual([1, 4]);
+});
+
+test("the download of a damaged base is ended", async () => {
+  const { raw } = memoryArchive();
+  const [, base] = (await tenPuts(raw)).bases;
+  const chunks = (async function* () {
+    yield* Array.from({ length: 9 }, () => Buffer.from("garbage\n"));
+  })();
+  raw.get = () => chunks;
+  expect([await prove(raw, base), (await chunks.next()).done]).toEqual([expect.stringContaining(base), true]);
 });

@@ -78,3 +78,12 @@ test.each([
   if (hasGap) raw.objects.delete(logs[1]);
   expect([await upkeep.run("one", false, 2), raw.objects.size]).toEqual([0, kept]);
 });
+
+test.each(["get", "delete"])("a bug in a %s ends the round at once", async (failing) => {
+  const { raw, store, upkeep } = await aged();
+  for (const timeMs of [1, 2]) await writeNote(store, { kind: "quiet", clusterId: "one", index: 10, timeMs });
+  raw.before = (operation, name) =>
+    operation === failing && name.includes("/base/") ? Promise.reject(new TypeError("a bug")) : undefined;
+  await expect(upkeep.run("one", false)).rejects.toThrow("a bug");
+  expect(raw.objects.size).toBe(8);
+});

@@ -1,5 +1,5 @@
-/** One member of etcd is converted among scripted ones. A conversion reads real files, and waits on the real clock. */
-import { readdir } from "node:fs/promises";
+/** One member of etcd is converted among scripted ones. Its files are real, and its clock is virtual. */
+import * as files from "node:fs/promises";
 import * as clocks from "../../../src/engine/node/clock.ts";
 import * as secrets from "../../../src/server/shared-secret.ts";
 import { afterEach, expect, mock, spyOn, test } from "bun:test";
@@ -22,19 +22,23 @@ import { temporaryDirectory } from "../../cli/temporary-directory.ts";
 import { archiveOf } from "../../etcd-files/recorded.ts";
 import { capturedLog } from "./captured-log.ts";
 import { enabledUsers, ScriptedPeers, voters } from "./scripted-peers.ts";
+import type { Member } from "../../../src/engine/raft/entry.ts";
+import { savedUsers } from "../../../src/engine/storage/users-file.ts";
+import { systemClock } from "../../../src/net/system-clock.ts";
 
 const fs = new OsFileSystem();
 
 afterEach(() => mock.restore());
 
 /** The other voters wait with the same data. They are the servers 1 and 2 of `peers`, in the order of their ids. */
-async function converting(name: "a" | "b") {
+async function converting(name: "a" | "b", own: Partial<Member> = {}) {
   const directory = await temporaryDirectory();
   await (await archiveOf("3.5.21")).extract(directory.path, { glob: `${name}/**` });
   const stateDirectory = `${directory.path}/${name}`;
   const etcd = await openEtcdDirectory(fs, stateDirectory);
   const conversion = { etcd, ...convertedMembers(etcd, false) };
   const id = conversion.serverId;
+  Object.assign(conversion.members[id] ?? {}, own);
   const { origin, identity } = convertedCluster(etcd, conversion, await etcd.readState(() => {}), () => {});
   const peers = new ScriptedPeers();
   const via = [id, 1 - id, 2].map((each, host) => ({ id: each, address: `m${host}:2380` }));
@@ -50,6 +54,7 @@ async function converting(name: "a" | "b") {
   peers.set(1, { id: 1 - id });
   peers.answers.CheckPeer = () => ({ users: encodeUsers(enabledUsers("first")) });
   const { pause } = clocks;
+  spyOn(systemClock, "nowMs").mockImplementation(() => peers.clock.nowMs());
   spyOn(clocks, "pause").mockImplementation((_, ms) => pause(peers.clock, ms));
   let outcome: Promise<string> | null = null;
   /** Resolves to "converted", the error, or "pending" as soon as the others were asked so many times. */
@@ -149,7 +154,7 @@ test.each<[string, (peers: ScriptedPeers, etcd: EtcdDirectory) => unknown]>([
 ])("etcd's files stay in use after the refusal %p", async (why, prepare) => {
   await using member = await converting("b");
   prepare(member.peers, member.etcd);
-  expect([await member.run(), await readdir(member.server.stateDirectory)]).toEqual([
+  expect([await member.run(), await files.readdir(member.server.stateDirectory)]).toEqual([
     expect.stringContaining(why),
     ["member"],
   ]);
@@ -158,4 +163,43 @@ test.each<[string, (peers: ScriptedPeers, etcd: EtcdDirectory) => unknown]>([
 test("with authentication, only members on several machines need certificates", () => {
   expect(() => requireRecognition({ path: "d" }, voters(0))).not.toThrow();
   expect(() => requireRecognition({ path: "d" }, voters(0, 1))).toThrow("need certificates");
+});
+
+test("a member with users and a peer on another machine is not converted without certificates", async () => {
+  await using member = await converting("b", { address: "m0:2380" });
+  expect(await member.run()).toContain("need certificates");
+});
+
+test("a learner that is late begins empty, with the users of the cluster", async () => {
+  await using member = await converting("b", { voter: false });
+  member.peers.setBoth({ clusterId: member.clusterId });
+  expect([await member.run(), member.peers.requestsOf("Reincarnate")]).toEqual(["converted", []]);
+  const { identity, snapshot } = await member.recovered();
+  expect([snapshot, (await savedUsers(fs, member.server.stateDirectory, identity)).isEnabled]).toEqual([
+    null,
+    true,
+  ]);
+});
+
+test("a member names the missing voters after a second, and then every five", async () => {
+  await using member = await converting("b");
+  member.peers.down(2);
+  await member.run(1);
+  for (const [ms, lines] of [
+    [900, 0],
+    [200, 1],
+    [5000, 2],
+  ] as const) {
+    await member.peers.pass(ms);
+    expect(member.lines.filter((line) => line.includes("waiting until all voters"))).toHaveLength(lines);
+  }
+  member.peers.stopping.abort();
+  expect(await member.run()).toContain("stopped before");
+});
+
+test("a database that etcd has locked is not converted", async () => {
+  await using member = await converting("b");
+  spyOn(files, "stat").mockResolvedValue({ dev: 0x801n, ino: 77n } as never);
+  spyOn(files, "readFile").mockResolvedValue("1: FLOCK ADVISORY WRITE 9 08:01:77 0 EOF" as never);
+  expect(await member.run()).toContain("etcd is running");
 });

@@ -11,7 +11,13 @@ import { createServer } from "../../../src/server/start/creation.ts";
 import { encodeUsers } from "../../../src/server/start/first-users.ts";
 import { capturedLog } from "./captured-log.ts";
 import { enabledUsers, ScriptedPeers, voters } from "./scripted-peers.ts";
+import * as restoring from "../../../src/server/start/restoring.ts";
 import * as secrets from "../../../src/server/shared-secret.ts";
+import { openArchiveSource } from "../../../src/backup/restore-source.ts";
+import { callOnce } from "../../../src/net/probe.ts";
+import { checkDisk } from "../../../src/server/start/new-server.ts";
+import { countedReading } from "../../backup/archive/counted-reading.ts";
+import { memoryArchive, tenPuts } from "../../backup/archive/sample-archive.ts";
 
 const REJOIN: Creation = { kind: "rejoin", clusterId: "c", members: voters(0, 1, 2) };
 const JOIN: Creation = { kind: "join", contacts: ["m1:2380", "m2:2380"] };
@@ -206,4 +212,56 @@ test("B4: --restore and --rejoin that are left in a command are logged", async (
     expect.stringContaining("nothing was restored"),
     expect.stringContaining("--rejoin has no effect"),
   ]);
+});
+
+test("B2: first members must agree on their token, backup and bump, and then begin with that backup", async () => {
+  using logged = capturedLog();
+  const { store } = memoryArchive();
+  await tenPuts(store);
+  const source = { open: async () => store, clusterId: null, point: null };
+  const backup = await openArchiveSource(source, 100, countedReading(store));
+  using _ = spyOn(restoring, "openBackup").mockResolvedValue(backup);
+  const peers = new ScriptedPeers();
+  peers.setBoth({ ...WAITING, peers: `${WAITING.peers}, token t, ${backup.name}, --bump-revision 100` });
+  expect(
+    await create(peers, { ...BOOTSTRAP, origin: { token: "t", backupPath: "archive", bump: 100 } }, 1000),
+  ).toBeUndefined();
+  const { snapshot } = (await openServerStorage(peers.server.fs, "/state", 0)).recovered;
+  expect([snapshot?.state.store.revision, logged.lines]).toEqual([
+    111,
+    [expect.stringContaining("restored a backup")],
+  ]);
+});
+
+test("P6: the check of a disk writes and syncs a new file, and leaves none", async () => {
+  const { server, disk } = new ScriptedPeers();
+  const operations: string[] = [];
+  const fs = disk.mount(({ name, path }) => {
+    if (path === server.files.stateFileTemporary) operations.push(name);
+    return null;
+  });
+  await checkDisk({ ...server, fs });
+  expect(operations).toEqual(["removeFile", "writeFile", "syncFile", "removeFile"]);
+});
+
+test("P9: a waiting member takes one id, and ignores a claim that overtakes it", async () => {
+  const peers = new ScriptedPeers({ id: 1, autoRejoins: true });
+  const members = [
+    { id: 0, address: "m1:2380", voter: true },
+    { id: 1, address: "m0:2380", voter: true },
+  ];
+  const request = { clusterId: "new", peers: formatPeers(members), id: 1, members };
+  const call = (method: "Claim" | "Bootstrap") =>
+    callOnce(peers.server.authenticator.asServer, "m0:2380", method, request, 100);
+  peers.down(1);
+  const created = createServer(peers.server, { ...BOOTSTRAP, members }, peers.stop);
+  await peers.pass(10);
+  await peers.outcomeOf(call("Claim"), 10);
+  expect(await peers.outcomeOf(created, 100)).toBe("pending");
+  expect(await peers.outcomeOf(call("Bootstrap"), 10)).toMatchObject({ success: true });
+  expect(await peers.outcomeOf(call("Bootstrap"), 10)).toContain("has received an id already");
+  expect(await peers.outcomeOf(created, 100)).toBeUndefined();
+  expect((await openServerStorage(peers.server.fs, "/state", 1)).recovered.identity).not.toHaveProperty(
+    "yieldsToClaims",
+  );
 });

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import type { Member } from "../../../src/engine/raft/entry.ts";
 import { localSource } from "../../../src/engine/storage/rebuild/file-source.ts";
 import { listSetAside } from "../../../src/engine/storage/rebuild/set-aside.ts";
-import { logFileName } from "../../../src/engine/storage/server-files.ts";
+import { logFileName, valueFileName } from "../../../src/engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import { callOnce } from "../../../src/net/probe.ts";
 import type { ServerStatus } from "../../../src/net/wire/wire.ts";
@@ -197,3 +197,38 @@ test.each([true, false])(
     ]);
   },
 );
+
+test.each([
+  [100_000, "it has given them up"],
+  [1, "it could not give them up"],
+])(
+  "I9: a follower on a full disk deletes a segment of %d bytes to start over: %s",
+  async (bytes, outcome) => {
+    const { peers, server, fs, identity, supply } = await stopped();
+    supply();
+    peers.own.leaderId = 1;
+    await fs.writeFile(`${server.files.directory}/${valueFileName(1, "values")}`, Buffer.alloc(bytes));
+    peers.disk.capacityBytes = peers.disk.usedBytes;
+    peers.setBoth({ snapshotIndex: 9, snapshotBytes: 1e6, firstLogIndex: 5, lastApplied: 9 });
+    const member = { fs, identity, diskSpace: { isFull: true } } as unknown as MemberFiles;
+    expect(
+      await peers.outcomeOf(
+        startOverIfOutgrown(server.process, member, peers.node, peers.stop, async () => {}),
+        15_000,
+      ),
+    ).toStartWith(outcome);
+  },
+);
+
+test("P14: a waiting member uses a state file that is put back", async () => {
+  const { peers, server, fs, garble, supply } = await stopped();
+  const state = await read(fs, server.files.stateFile);
+  await fs.removeFile(server.files.stateFile);
+  await garble();
+  supply();
+  peers.down(2);
+  const rebuilt = rebuild(server);
+  expect(await peers.outcomeOf(rebuilt, 100)).toBe("pending");
+  await fs.writeFile(server.files.stateFile, state);
+  expect(await peers.outcomeOf(rebuilt, 300)).toBe(true);
+});

@@ -8,6 +8,7 @@ import {
   textFingerprint,
 } from "../../../../src/engine/kv/retries/retry-window.ts";
 import { Sessions } from "../../../../src/engine/kv/retries/sessions.ts";
+import { putMany } from "../command-arbitrary.ts";
 
 const call = (routerId: number, routerCall: number, pending = 1) => ({ routerId, routerCall, pending });
 const idsOf = (sessions: Sessions): number[] => Array.from(sessions.freeze().sessions, ([id]) => Number(id));
@@ -77,3 +78,17 @@ test.each(["bytes", "text"])(
     expect([textFingerprint([]), "short", 7].map(isFingerprint)).toEqual([true, false, false]);
   },
 );
+
+test("D1: the fingerprints of a put, a batch and converted writes never change", () => {
+  const { request } = put("a");
+  const converted = { kind: "baseWrites", fingerprint: "given", request } as Command;
+  const fingerprints = [put("a"), { ...putMany([["k", "a"]]), request }, converted].map((write) => {
+    const window = new RetryWindow(1);
+    window.repeatsRequest(1, write);
+    return [...window.freeze().requests][0]?.[1].fingerprint;
+  });
+  expect(fingerprints).toEqual([
+    ...['["k","a"]', '[["k","a"]]'].map((text) => Bun.SHA256.hash(text, "base64url")),
+    "given",
+  ]);
+});

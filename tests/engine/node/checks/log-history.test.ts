@@ -115,6 +115,11 @@ test.each([
   ]);
 });
 
+test("D5: without a lineage, the terms of committed entries tell a fork", () => {
+  const [first, second] = [historyOf("1a 2-", 2), historyOf("1a 3-", 2)];
+  expect(areForked({ ...first, coveredIndex: 0 }, second)).toBe(true);
+});
+
 const [SAME, OTHER] = [historyOf("1a"), historyOf("1x")];
 const HEARTBEAT = { kind: "appendEntries", term: 5, leaderId: 1 } as AppendEntries;
 const replyWith = (history?: LogHistory) => ({ kind: "appendEntriesReply", history }) as PeerReply;

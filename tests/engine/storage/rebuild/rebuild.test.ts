@@ -345,3 +345,25 @@ test("three copies of a snapshot with one intact line each give an intact one", 
     Buffer.concat(lines.map((line, at) => (at === kept ? line : Buffer.alloc(line.length))));
   expect([...mendedSnapshots(withOnly(0), [withOnly(1), withOnly(2)])].at(-1)).toEqual(Buffer.concat(lines));
 });
+
+test("P17: a member that is killed in a rebuild keeps its mark as long as its log", async () => {
+  const donor = await withSnapshotOf([...ENTRIES.slice(0, 7), noop(8, 3)]);
+  const disk = new MemoryDisk();
+  const fs = await killedServer([group(term(2), append(...ENTRIES))], {}, disk);
+  await fs.writeFile(FIRST, garble(3)(await read(fs, FIRST)));
+  const dying = disk.mount(({ target }) => (target === STATE ? { kind: "die", when: "before" } : null));
+  await expect(rebuild(dying, donor)).rejects.toThrow();
+  expect(await readEndMark(fs, DIRECTORY, IDENTITY.clusterId)).toMatchObject({ index: 10 });
+});
+
+test("a member with a damaged state file supplies another one by the copy of it, but is not rebuilt itself", async () => {
+  const donor = await serverWith(STATE, cutAt(9));
+  await expectWaits(donor, await server());
+  expect(await rebuild(await serverWith(MIDDLE, garble(3)), donor)).toBe(true);
+});
+
+test("a member without a snapshot replaces a damaged one by its log", async () => {
+  const fs = await serverWith(SNAPSHOT, cutAt(9));
+  expect(await rebuild(fs, await withLog(ENTRIES))).toBe(true);
+  await expectWhole(fs);
+});

@@ -36,6 +36,7 @@ import {
   server,
   serverWith,
   STATE,
+  flip,
 } from "../recovery/damaged-server.ts";
 import {
   append,
@@ -188,4 +189,15 @@ test("the mark of damage is removed, and only the copies of rebuilds are counted
   expect(await read(fs, `${DIRECTORY}/damaged-running-1-server_1.json`)).toEqual(await read(fs, STATE));
   await keepDamagedFile(fs, FILES, { name: "x", bytes: Buffer.of(1) });
   expect(await countRebuilds(disk.durableCopy().mount(), FILES)).toBe(1);
+});
+
+test("a flipped bit in the number of the format is damage, and not a later release", async () => {
+  const fs = await serverWith(STATE, (bytes) =>
+    flip(bytes.toString().search(/(?<="format": ?)\d/), 2)(bytes),
+  );
+  expect([
+    await hasDamagedState(fs, FILES),
+    await correctStateFile(fs, FILES),
+    await hasDamagedState(fs, FILES),
+  ]).toEqual([true, true, false]);
 });

@@ -189,6 +189,7 @@ test("P18: a rejoin durably moves the files, and removes the mark of retired one
     `${FILES.directory}/set-aside-1/next-state`,
   ];
   expect([isMarkedRetired(fs, FILES), left.filter((path) => fs.exists(path))]).toEqual([false, []]);
+  expect(fs.exists(`${FILES.directory}/set-aside-1/server_1/${STATE_COPY}`)).toBe(true);
   const { machine } = await Member.start(fs, undefined, `${FILES.directory}/set-aside-1`);
   expect(KEYS.map((key) => machine.get(key))).toEqual(VALUES);
 });
