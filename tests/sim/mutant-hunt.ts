@@ -18,6 +18,17 @@ export type HuntOutcome =
 /** The errors of a patch that no longer fits the names and types around it, or that cannot be loaded. */
 const BROKEN_PATCH = /ReferenceError|SyntaxError|BuildMessage|TypeError|is not defined|is not a function/;
 
+/** Most hunts end before eager optimisation and background threads pay off. */
+const SHORT_PROCESS = {
+  BUN_JSC_useFTLJIT: "0",
+  BUN_JSC_thresholdForOptimizeAfterWarmUp: "10000",
+  BUN_JSC_thresholdForOptimizeAfterLongWarmUp: "10000",
+  BUN_JSC_thresholdForOptimizeSoon: "10000",
+  BUN_JSC_useConcurrentJIT: "0",
+  BUN_JSC_useConcurrentGC: "0",
+  BUN_JSC_numberOfGCMarkers: "1",
+} as const;
+
 /** The results of runs without a bug. Many bugs share a focus and a seed. */
 const controls = new Map<string, Violation | null>();
 
@@ -26,8 +37,7 @@ export function hunt(mutant: Mutant, first: number, last: number): HuntOutcome {
   const loader = resolve(import.meta.dir, "mutant-loader.ts");
   const run = resolve(import.meta.dir, "mutant-run.ts");
   const child = Bun.spawnSync([process.execPath, "--preload", loader, run, String(first), String(last)], {
-    // The process ends before the last tier of the JIT compiler pays off.
-    env: { ...Bun.env, RAFTKV_MUTANT: mutant.name, BUN_JSC_useFTLJIT: "0" },
+    env: { ...Bun.env, ...SHORT_PROCESS, RAFTKV_MUTANT: mutant.name },
   });
   if (!child.success) return { kind: "invalid", reason: `the process failed: ${child.stderr.toString()}` };
   const finding = findingShape.nullable().parse(JSON.parse(child.stdout.toString()));

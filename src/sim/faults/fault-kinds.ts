@@ -66,6 +66,7 @@ export const TARGETED_FAULTS = [
   "fillWithStore",
   "reachLimits",
   "replaceProposals",
+  "damageEndAfterPowerLoss",
 ] as const;
 
 export type TargetedFault = (typeof TARGETED_FAULTS)[number];

@@ -11,7 +11,7 @@
  *                                                               leader still serves reads (P6)
  *   the store fills all disks                                   deleting and compacting make room again (I8)
  *   a follower loses its disk, or its latest state file,        it is rebuilt or rejoins, and votes again (P9)
- *     or the end of its log is damaged
+ *     or the end of its log is damaged, also after a power loss
  *   two leaders are cut off, one after the other, each with     the first one's entry replaces the later one (Raft figure 8)
  *     an entry that no other server has
  *   the leader is killed                                        another server is elected soon (E10)
@@ -47,6 +47,7 @@ import { disableLeader } from "./useless-leader.ts";
 import { serveWaitingClients } from "./waiting-clients.ts";
 import {
   cutFollowersLog,
+  damageEndAfterPowerLoss,
   disturbFollowers,
   leaveFollowerBehind,
   loseFollowersDisk,
@@ -82,6 +83,7 @@ const TWO_LOST_LEADERS = 0.5;
 /** The share of the runs in which the leader is paused and not killed. A pause takes longer. */
 const LEADER_PAUSES = 0.3;
 const REPLACED_PROPOSALS = 0.5;
+const DAMAGED_ENDS = 0.5;
 
 const INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) => void>> = {
   disturbFollowers,
@@ -109,6 +111,7 @@ const INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) => void>
   fillWithStore,
   reachLimits,
   replaceProposals,
+  damageEndAfterPowerLoss,
 };
 
 /** Runs those that the settings name, or else those that the seed draws. Throws a Violation when one is not handled as promised. */
@@ -143,4 +146,5 @@ function* drawFaults(random: Random): Generator<TargetedFault> {
   if (random.chance(FULL_STORES)) yield "fillWithStore";
   else if (random.chance(REACHED_LIMITS)) yield "reachLimits";
   else if (random.chance(REPLACED_PROPOSALS)) yield "replaceProposals";
+  else if (random.chance(DAMAGED_ENDS)) yield "damageEndAfterPowerLoss";
 }

@@ -1,10 +1,11 @@
-import { BATCHES, FORGETFUL, LATE_CALLS, targeting } from "./focus.ts";
+import { BATCHES, FORGETFUL, LATE_CALLS, LONG_DELAYS, PARTITIONS, PLAIN, targeting } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
 /** Rules C1 to C5: clients and retries. */
 export const clientMutants: readonly Mutant[] = [
   {
     name: "routed-retry-applied-twice",
+    seed: 41436,
     rule: "C1",
     what: "A call that a frontend repeats takes effect again.",
     file: "src/engine/kv/retries/sessions.ts",
@@ -13,14 +14,17 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "request-retry-applied-twice",
+    seed: 5141,
     rule: "C1",
     what: "A request that a client repeats takes effect again.",
     file: "src/engine/kv/retries/retry-window.ts",
     find: "if (this.#requests.get(name)?.fingerprint === fingerprint) return true;",
     replace: "",
+    focus: { ...LONG_DELAYS, clients: 20, retryWindow: 65_536 },
   },
   {
     name: "fingerprint-ignored",
+    seed: 33050,
     rule: "C1",
     what: "A different write with a request id that was used before is treated as a retry.",
     file: "src/engine/kv/retries/retry-window.ts",
@@ -29,6 +33,7 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "repeat-writes-again",
+    seed: 41436,
     rule: "C1",
     what: "A retry is answered as one, but its value is written again.",
     file: "src/engine/kv/state-machine.ts",
@@ -38,6 +43,7 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "acknowledged-when-logged",
+    seed: 41436,
     rule: "C2",
     what: "A put is acknowledged when it is in the leader's log.",
     file: "src/engine/node/proposer.ts",
@@ -46,23 +52,28 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "unknown-reported-as-refused",
+    seed: 6073,
     rule: "C2",
     what: "When a leader steps down, it reports puts in its log as not done.",
     file: "src/engine/node/pending-proposals.ts",
     find: 'proposal.settle({ kind: "unknown", why });',
     replace: 'proposal.settle({ kind: why === "" ? "overloaded" : "notLeader", leaderId: null });',
+    focus: PARTITIONS,
   },
   {
     name: "unknown-proposed-again",
+    seed: 5529,
     rule: "C2",
     what: "A server proposes a put again by itself when its outcome is unknown.",
     file: "src/engine/node/proposer.ts",
     find: "    const { index, term } = proposed;\n",
     replace:
-      '    const { index, term } = proposed;\n    const { currentTerm } = this.#raft.status();\n    if (currentTerm > 2 && index % 5 === 0) this.#raft.propose({ kind: "command", command });\n',
+      '    const { index, term } = proposed;\n    const { currentTerm } = this.#raft.status();\n    if (currentTerm > 2 && index % 5 === 0) this.#raft.propose({ kind: "command", command: stamped });\n',
+    focus: PARTITIONS,
   },
   {
     name: "followers-forget-requests",
+    seed: 41436,
     rule: "C3",
     what: "Only the leader remembers which writes were done.",
     file: "src/engine/node/applier.ts",
@@ -72,6 +83,7 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "missing-is-empty",
+    seed: 41436,
     rule: "C4",
     what: "A missing key reads as the empty string.",
     file: "src/engine/kv/state-machine.ts",
@@ -80,23 +92,27 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "puts-not-answered-on-step-down",
+    seed: 3914,
     rule: "C5",
     what: "Pending puts get no answer when the leader steps down.",
     file: "src/engine/node/node.ts",
     find: '    if (this.#proposer.mustGiveUp) this.#proposer.giveUp("leadership was lost before it was committed");\n',
     replace: "",
+    focus: PARTITIONS,
   },
   {
     name: "pending-moved-too-far",
+    seed: 5141,
     rule: "C1",
     what: "A frontend states too early that it will not repeat a call.",
     file: "src/routing/call-ids.ts",
     find: "while (this.#pending <= this.#newest && this.#unanswered.get(this.#pending) !== true) this.#pending += 1;",
     replace: "this.#pending = Math.max(this.#pending, routerCall + 1);",
-    focus: { ...FORGETFUL, frontends: 1, retryWindow: 65_536 },
+    focus: { ...LATE_CALLS, ...PLAIN },
   },
   {
     name: "pending-moved-back",
+    seed: 5905,
     rule: "C1",
     what: "A late call makes the servers forget which earlier calls were answered.",
     file: "src/engine/kv/retries/sessions.ts",
@@ -106,6 +122,7 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "forgotten-call-applied",
+    seed: 3914,
     rule: "C1",
     what: "A call that no longer fits in the retry window takes effect again.",
     file: "src/engine/kv/retries/sessions.ts",
@@ -115,6 +132,7 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "expired-reported-as-done",
+    seed: 5905,
     rule: "C2",
     what: "An expired write is reported as done.",
     file: "src/engine/kv/state-machine.ts",
@@ -124,6 +142,7 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "sessions-not-in-snapshot",
+    seed: 41436,
     rule: "S5",
     what: "A snapshot does not contain the sessions of frontends.",
     file: "src/engine/kv/state/kv-state.ts",
@@ -132,6 +151,7 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "first-write-of-batch-wins",
+    seed: 3914,
     rule: "P8",
     what: "When a batch writes a key twice, the first value remains.",
     file: "src/engine/kv/state-machine.ts",
@@ -162,10 +182,12 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "given-up-puts-count",
+    seed: 5905,
     rule: "I3",
     what: "Puts that a deposed leader gave up take capacity until the next start.",
     file: "src/engine/node/pending-proposals.ts",
     find: "    this.#tickIndexes.length = 0;\n    this.#bytes = 0;\n",
     replace: "    this.#tickIndexes.length = 0;\n",
+    focus: { ...PARTITIONS, targeted: ["checkIdleServers"] },
   },
 ];

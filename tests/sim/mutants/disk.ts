@@ -1,11 +1,16 @@
 import {
   BIT_FLIPS,
   CRASHES,
+  diskOf,
+  FAILING_FSYNCS,
   LOST_LOG_ENDS,
   PARTITIONS,
+  PLAIN,
   POWER_LOSSES,
   ROLLING_POWER_LOSSES,
+  SLOW_DISKS,
   targeting,
+  TORN_WRITES,
 } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
@@ -13,6 +18,7 @@ import type { Mutant } from "./mutant.ts";
 export const diskMutants: readonly Mutant[] = [
   {
     name: "log-not-synced",
+    seed: 3634,
     rule: "P1",
     what: "Entries are reported as durable while they are in the page cache only.",
     file: "src/engine/storage/running-storage.ts",
@@ -21,6 +27,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "recovered-tail-not-synced",
+    seed: 4681,
     rule: "P1",
     what: "Entries that a killed process left in the page cache count as durable.",
     file: "src/engine/storage/log/disk-log.ts",
@@ -35,10 +42,11 @@ export const diskMutants: readonly Mutant[] = [
     file: "src/engine/storage/recovery/left-overs.ts",
     find: "  await fs.syncDirectory(files.stateDir);\n",
     replace: "",
-    focus: CRASHES,
+    focus: { ...PLAIN, faults: ["kill"], maxSegmentBytes: 300, disk: diskOf(5000, 10_000) },
   },
   {
     name: "group-commit-acknowledges-next",
+    seed: 3634,
     rule: "P1",
     what: "An fsync also acknowledges writes that came while it ran.",
     file: "src/engine/node/persister.ts",
@@ -55,14 +63,17 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "group-commit-keeps-first-vote",
+    seed: 3914,
     rule: "P1",
     what: "Of several terms and votes that share an fsync, the first one is written, not the last.",
     file: "src/engine/node/persister.ts",
     find: "groups.findLast(",
     replace: "groups.find(",
+    focus: SLOW_DISKS,
   },
   {
     name: "rename-not-synced",
+    seed: 3634,
     rule: "P2",
     what: "The directory is not synced after the state file was renamed.",
     file: "src/engine/storage/fs/durable-files.ts",
@@ -71,6 +82,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "temporary-not-synced",
+    seed: 3634,
     rule: "P2",
     what: "The new state file is renamed before its bytes are durable.",
     file: "src/engine/storage/fs/durable-files.ts",
@@ -79,6 +91,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "segment-name-not-synced",
+    seed: 3634,
     rule: "P2",
     what: "The directory is not synced before the state file names a new segment.",
     file: "src/engine/storage/log/disk-log.ts",
@@ -87,6 +100,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "log-file-named-before-synced",
+    seed: 3634,
     rule: "P2",
     what: "The state file names a new segment before the header of the segment is durable.",
     file: "src/engine/storage/log/disk-log.ts",
@@ -97,6 +111,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "directory-not-synced",
+    seed: 3914,
     rule: "P2",
     what: "The name of a new directory is not synced.",
     file: "src/engine/storage/fs/durable-files.ts",
@@ -113,6 +128,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "roll-not-synced",
+    seed: 3914,
     rule: "P2",
     what: "A new segment begins before the full one is durable.",
     file: "src/engine/storage/log/disk-log.ts",
@@ -122,6 +138,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "truncation-not-synced",
+    seed: 6073,
     rule: "P3",
     what: "New entries overwrite truncated ones that may still be on the disk.",
     file: "src/engine/storage/log/disk-log.ts",
@@ -131,16 +148,18 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "torn-tail-refused",
+    seed: 7923,
     rule: "P3",
     what: "A torn write is treated as corruption.",
     file: "src/engine/storage/log/log-file.ts",
     find: "    throw corrupted(path, offset, `the end of entry ${index} is damaged`);\n  }\n",
     replace:
       '    throw corrupted(path, offset, `the end of entry ${index} is damaged`);\n  }\n  throw corrupted(path, offset, "the file ends within this entry");\n',
-    focus: POWER_LOSSES,
+    focus: TORN_WRITES,
   },
   {
     name: "lost-shared-sector-refused",
+    seed: 8792,
     rule: "P3",
     what: "A torn write is treated as corruption if only its first sector is lost, which also holds durable entries.",
     file: "src/engine/storage/log/log-file.ts",
@@ -150,6 +169,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "unfinished-segment-left",
+    seed: 3634,
     rule: "P3",
     what: "A start does not delete a segment whose creation a crash interrupted.",
     file: "src/engine/storage/server-storage.ts",
@@ -159,6 +179,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "torn-tail-left",
+    seed: 8792,
     rule: "P3",
     what: "A torn write is not cut off, and the next entries are appended after it.",
     file: "src/engine/storage/log/disk-log.ts",
@@ -168,15 +189,17 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "synced-claims-too-much",
+    seed: 5905,
     rule: "P4",
     what: "Every record states that the previous one is durable.",
     file: "src/engine/storage/log/disk-log.ts",
     find: "followsSync: !this.#dirty",
     replace: "followsSync: true",
-    focus: POWER_LOSSES,
+    focus: TORN_WRITES,
   },
   {
     name: "record-checksum-ignored",
+    seed: 3634,
     rule: "P4",
     what: "The checksums of log records are not verified.",
     file: "src/engine/storage/log/log-record.ts",
@@ -191,6 +214,7 @@ export const diskMutants: readonly Mutant[] = [
     file: "src/engine/storage/log/log-file.ts",
     find: "      requireTorn(path, bytes, offset, index);\n",
     replace: "",
+    focus: { ...PLAIN, ...targeting("damageEndAfterPowerLoss") },
   },
   {
     name: "damaged-last-record-dropped",
@@ -199,27 +223,38 @@ export const diskMutants: readonly Mutant[] = [
     file: "src/engine/storage/log/log-file.ts",
     find: "  if (end !== -1) throw corrupted(path, offset, `entry ${index} is complete, but its checksum is wrong`);\n",
     replace: "",
-    focus: BIT_FLIPS,
+    focus: { ...PLAIN, ...targeting("damageEndAfterPowerLoss") },
   },
   {
     name: "state-checksum-ignored",
+    seed: 6309,
     rule: "P4",
     what: "The checksum of the state file is not verified.",
     file: "src/engine/storage/state-file.ts",
     find: "if (checksum !== checksumOf(fields))",
     replace: "if (checksum === checksumOf(fields).slice(1))",
-    focus: BIT_FLIPS,
+    focus: {
+      ...PLAIN,
+      servers: 7,
+      clients: 1,
+      thinkTimeUs: 100_000,
+      faults: ["bitFlip"],
+      faultPhaseUs: 1_500_000,
+    },
   },
   {
     name: "fsync-retried",
+    seed: 3914,
     rule: "P5",
     what: "A failed fsync is repeated, and its success is trusted.",
     file: "src/engine/storage/log/disk-log.ts",
     find: "    await this.#file?.sync();\n",
     replace: "    await this.#file?.sync().catch(() => this.#file?.sync());\n",
+    focus: FAILING_FSYNCS,
   },
   {
     name: "temporary-preferred",
+    seed: 6309,
     rule: "P7",
     what: "A leftover temporary file is taken for the newer state file.",
     file: "src/engine/storage/recovery/server-recovery.ts",
@@ -230,6 +265,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "empty-log-file-loses-one",
+    seed: 41436,
     rule: "P8",
     what: "A log with an empty last segment is recovered without its last entry.",
     file: "src/engine/storage/recovery/log-recovery.ts",
@@ -238,6 +274,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "recovered-entry-not-applied",
+    seed: 41436,
     rule: "P8",
     what: "After a restart the last recovered entry counts as applied but is not.",
     file: "src/engine/node/applier.ts",
@@ -254,6 +291,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "log-ends-before-snapshot",
+    seed: 6583,
     rule: "P4",
     what: "A server starts although its log ends before its snapshot, so that it has lost its end.",
     file: "src/engine/storage/recovery/log-recovery.ts",
@@ -270,6 +308,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "last-entry-at-stop-outdated",
+    seed: 6583,
     rule: "P4",
     what: "A server that stops notes its last entry, and later refuses to start without it, although it was truncated.",
     file: "src/engine/storage/running-storage.ts",
@@ -288,6 +327,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "escape-not-escaped",
+    seed: 41436,
     rule: "P1",
     what: "The escape byte itself is not escaped in a log record.",
     file: "src/engine/storage/log/log-record.ts",
@@ -306,14 +346,17 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "first-entry-counts-as-removed",
+    seed: 6073,
     rule: "S2",
     what: "After a compaction, the log on disk cannot truncate its first entry.",
     file: "src/engine/storage/log/disk-log.ts",
     find: "{ index: first.firstIndex - 1, term: first.previousTerm }",
     replace: "{ index: first.firstIndex, term: first.previousTerm }",
+    focus: { ...targeting("loseTwoLeaders", "makeTargetedMembershipChanges"), maxSegmentBytes: 100 },
   },
   {
     name: "older-state-accepted",
+    seed: 3914,
     rule: "P4",
     what: "A server starts with an older copy of its state file, and deletes the log that it does not name.",
     file: "src/engine/storage/recovery/left-overs.ts",

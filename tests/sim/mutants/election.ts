@@ -1,4 +1,4 @@
-import { PARTITIONS, SLOW_NETWORK, targeting } from "./focus.ts";
+import { diskOf, LONG_DELAYS, networkOf, PARTITIONS, PLAIN, SLOW_NETWORK, targeting } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
 /** Rules E1 to E12: elections. */
@@ -59,18 +59,21 @@ export const electionMutants: readonly Mutant[] = [
     file: "src/engine/raft/log.ts",
     find: "return lastTerm > this.lastTerm || (lastTerm === this.lastTerm && lastIndex >= this.lastIndex);",
     replace: "return lastIndex >= this.lastIndex;",
-    focus: PARTITIONS,
+    focus: { ...LONG_DELAYS, clients: 20, faultPhaseUs: 30_000_000 },
   },
   {
     name: "shorter-log-wins",
+    seed: 4681,
     rule: "E3",
     what: "A server votes for any log with the same last term, however short.",
     file: "src/engine/raft/log.ts",
     find: "return lastTerm > this.lastTerm || (lastTerm === this.lastTerm && lastIndex >= this.lastIndex);",
     replace: "return lastTerm >= this.lastTerm;",
+    focus: PARTITIONS,
   },
   {
     name: "denied-vote-resets-timer",
+    seed: 3634,
     rule: "E4",
     what: "A denied vote or pre-vote resets the election timer.",
     file: "src/engine/raft/election.ts",
@@ -79,15 +82,17 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "stale-append-resets-timer",
+    seed: 6236,
     rule: "E4",
     what: "An AppendEntries of an old term resets the election timer.",
     file: "src/engine/raft/follower.ts",
     find: 'if (term < state.currentTerm) return "stale";',
     replace: 'state.resetElectionTimer();\n  if (term < state.currentTerm) return "stale";',
-    focus: SLOW_NETWORK,
+    focus: LONG_DELAYS,
   },
   {
     name: "term-not-saved",
+    seed: 3634,
     rule: "E5",
     what: "A higher term is kept in memory only.",
     file: "src/engine/raft/state.ts",
@@ -96,15 +101,17 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "higher-term-in-reply-ignored",
+    seed: 5529,
     rule: "E5",
     what: "A leader does not step down when a reply has a higher term.",
     file: "src/engine/raft/state.ts",
     find: '    this.stepDown(replyTerm, "higherTerm");\n',
     replace: "",
-    focus: PARTITIONS,
+    focus: LONG_DELAYS,
   },
   {
     name: "higher-term-in-append-ignored",
+    seed: 3634,
     rule: "E5",
     what: "A server follows a leader of a higher term without entering that term.",
     file: "src/engine/raft/follower.ts",
@@ -115,6 +122,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "late-vote-counts",
+    seed: 3634,
     rule: "E6",
     what: "A vote from an earlier election counts in this one.",
     file: "src/engine/raft/election.ts",
@@ -134,19 +142,23 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "leader-without-majority-stays",
+    seed: 4681,
     rule: "E8",
     what: "A leader that reaches no other server stays leader.",
     file: "src/engine/raft/leader.ts",
     find: "if (!reachesMajority(state, leader)) {",
     replace: "if (!reachesMajority(state, leader) && state.commitIndex < 0) {",
+    focus: PARTITIONS,
   },
   {
     name: "lost-append-is-contact",
+    seed: 5905,
     rule: "E8",
     what: "A leader takes an AppendEntries without a reply as a sign of life.",
     file: "src/engine/raft/leader.ts",
     find: "  progress.paused = true;",
     replace: "  progress.paused = true;\n  progress.lastContactTick = state.nowTick;",
+    focus: { ...PLAIN, servers: 2, clients: 6, thinkTimeUs: 20_000, faults: ["kill"], faultEveryUs: 600_000 },
   },
   {
     name: "pre-vote-against-leader",
@@ -160,13 +172,22 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "same-timeout-for-all",
+    seed: 5141,
     rule: "E10",
     what: "Every election timeout is the longest one.",
     file: "src/engine/raft/state.ts",
     find: "this.#electionTimeoutTicks = randomInt(electionTimeoutMinTicks, electionTimeoutMaxTicks);",
     replace:
       "this.#electionTimeoutTicks = Math.max(electionTimeoutMaxTicks, randomInt(electionTimeoutMinTicks, electionTimeoutMaxTicks));",
-    focus: targeting("killLeader"),
+    focus: {
+      ...PLAIN,
+      servers: 2,
+      clients: 1,
+      faults: [],
+      clockDrift: 0,
+      network: networkOf(30_000, 30_000),
+      disk: diskOf(100, 100),
+    },
   },
   {
     name: "pause-counts-as-silence",
@@ -180,6 +201,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "evidence-skips-pre-vote",
+    seed: 3634,
     rule: "E12",
     what: "A follower that takes its leader for dead raises its term without asking for pre-votes.",
     file: "src/engine/raft/election.ts",
@@ -189,15 +211,17 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "half-is-a-majority",
+    seed: 6236,
     rule: "E1",
     what: "Half of an even number of votes wins an election.",
     file: "src/engine/raft/quorum.ts",
     find: "return voters.filter((voter) => servers.has(voter)).length >= majority(voters.length);",
     replace: "return voters.filter((voter) => servers.has(voter)).length >= voters.length / 2;",
-    focus: { servers: 4 },
+    focus: { ...PARTITIONS, servers: 4 },
   },
   {
     name: "late-pre-vote-counts",
+    seed: 3634,
     rule: "E6",
     what: "A pre-vote that arrives late counts as a vote.",
     file: "src/engine/raft/election.ts",

@@ -1,8 +1,75 @@
 /** Settings that provoke certain situations more often than random ones; see Mutant.focus. */
 import type { TargetedFault } from "../../../src/sim/faults/fault-kinds.ts";
-import type { SimulationSettings } from "../../../src/sim/settings.ts";
+import {
+  NEVER_US,
+  type DiskSettings,
+  type NetworkSettings,
+  type SimulationSettings,
+} from "../../../src/sim/settings.ts";
 
 const OFTEN_US = 200_000;
+
+/** Returns a network without faults. */
+export function networkOf(latencyMinUs: number, latencyMaxUs: number): NetworkSettings {
+  const noFaults = { loss: 0, duplication: 0, delay: 0, holdBack: 0, lateCalls: 0 };
+  return { latencyMinUs, latencyMaxUs, delayMaxUs: 50_000, ...noFaults };
+}
+
+/** Returns a disk without faults. */
+export function diskOf(latencyMinUs: number, latencyMaxUs: number): DiskSettings {
+  return { latencyMinUs, latencyMaxUs, fsyncError: 0, slow: 0, slowMaxUs: 50_000 };
+}
+
+/** Only clients that put and get, and no snapshots. Such runs are cheap. */
+export const PLAIN: Partial<SimulationSettings> = {
+  servers: 3,
+  spares: 0,
+  watchers: 0,
+  leaseholders: 0,
+  historians: 0,
+  administrators: 0,
+  rangeClients: 0,
+  contenders: 0,
+  tenants: 0,
+  faultEveryUs: OFTEN_US,
+  targeted: [],
+  maxSegmentBytes: 100_000,
+  snapshot: { everyEntries: 0, keepEntries: 20, maxChunkBytes: 4000 },
+  store: { segmentBytes: 100_000, chunkBytes: 4096, stepKeys: 2048 },
+};
+
+/** Power losses during writes of several records and sectors. */
+export const TORN_WRITES: Partial<SimulationSettings> = {
+  ...PLAIN,
+  servers: 1,
+  clients: 12,
+  thinkTimeUs: 1000,
+  rangeClients: 3,
+  maxValueBytes: 3000,
+  faultEveryUs: 600_000,
+  faults: ["powerLoss"],
+  disk: diskOf(10_000, 20_000),
+};
+
+/** Messages that take longer than an election, so that terms change all the time. */
+export const LONG_DELAYS: Partial<SimulationSettings> = {
+  ...PLAIN,
+  clients: 6,
+  faults: ["transfer", "partition"],
+  network: { ...networkOf(1000, 30_000), delay: 0.4, delayMaxUs: 900_000, duplication: 0.3 },
+};
+
+/** Followers that get a snapshot as soon as they lack an entry: at cluster version 1, a leader sends none from its disk. */
+export const INSTALLS: Partial<SimulationSettings> = {
+  ...PLAIN,
+  clients: 6,
+  keys: 2,
+  thinkTimeUs: 20_000,
+  retryWindow: 2,
+  upgradeAtUs: NEVER_US,
+  history: { revisions: 1, bytes: 1000 },
+  snapshot: { everyEntries: 2, keepEntries: 0, maxChunkBytes: 4000 },
+};
 
 /** Elections interrupted by crashes. */
 export const CRASHES: Partial<SimulationSettings> = {
@@ -78,7 +145,7 @@ export const POWER_LOSSES: Partial<SimulationSettings> = {
   faults: ["crashPoint", "powerLoss", "totalPowerLoss"],
   maxBatchEntries: 100,
   maxSegmentBytes: 100_000,
-  disk: { latencyMinUs: 50, latencyMaxUs: 20_000, fsyncError: 0, slow: 0, slowMaxUs: 50_000 },
+  disk: diskOf(50, 20_000),
 };
 
 /** Servers that fall far behind, on a network with a high latency. */
@@ -88,16 +155,7 @@ export const DISTANCE: Partial<SimulationSettings> = {
   thinkTimeUs: 1000,
   faultEveryUs: OFTEN_US,
   faults: ["kill"],
-  network: {
-    latencyMinUs: 20_000,
-    latencyMaxUs: 30_000,
-    loss: 0,
-    duplication: 0,
-    delay: 0,
-    delayMaxUs: 50_000,
-    holdBack: 0,
-    lateCalls: 0,
-  },
+  network: networkOf(20_000, 30_000),
 };
 
 /** Damaged files of servers whose terms and votes change. */
@@ -115,7 +173,7 @@ export const SNAPSHOT_CRASHES: Partial<SimulationSettings> = {
   faultEveryUs: OFTEN_US,
   faults: ["crashPoint", "powerLoss", "kill", "partition"],
   maxSegmentBytes: 300,
-  disk: { latencyMinUs: 50, latencyMaxUs: 20_000, fsyncError: 0, slow: 0, slowMaxUs: 50_000 },
+  disk: diskOf(50, 20_000),
   snapshot: { everyEntries: 5, keepEntries: 0, maxChunkBytes: 4000 },
 };
 
@@ -191,16 +249,7 @@ export const LOSSES: Partial<SimulationSettings> = {
   thinkTimeUs: 100_000,
   faultPhaseUs: 2_000_000,
   faults: [],
-  network: {
-    latencyMinUs: 1000,
-    latencyMaxUs: 30_000,
-    loss: 0.3,
-    duplication: 0,
-    delay: 0,
-    delayMaxUs: 50_000,
-    holdBack: 0,
-    lateCalls: 0,
-  },
+  network: { ...networkOf(1000, 30_000), loss: 0.3 },
 };
 
 /** Membership changes while leaders change. */
@@ -282,17 +331,8 @@ export const FORWARDS: Partial<SimulationSettings> = {
   thinkTimeUs: 50_000,
   faultPhaseUs: 6_000_000,
   faults: [],
-  disk: { latencyMinUs: 50, latencyMaxUs: 1000, fsyncError: 0, slow: 0, slowMaxUs: 50_000 },
-  network: {
-    latencyMinUs: 100,
-    latencyMaxUs: 2000,
-    loss: 0.03,
-    duplication: 0,
-    delay: 0,
-    delayMaxUs: 50_000,
-    holdBack: 0,
-    lateCalls: 0,
-  },
+  disk: diskOf(50, 1000),
+  network: { ...networkOf(100, 2000), loss: 0.03 },
 };
 
 /** One frontend whose calls overtake each other, and arrive once more after their answer. */

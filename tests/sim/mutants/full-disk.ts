@@ -5,6 +5,7 @@ import type { Mutant } from "./mutant.ts";
 export const fullDiskMutants: readonly Mutant[] = [
   {
     name: "vote-acknowledged-while-full",
+    seed: 3914,
     rule: "P6",
     what: "A write that a full disk refused is reported as done.",
     file: "src/engine/storage/fs/retrying-file-system.ts",
@@ -14,6 +15,7 @@ export const fullDiskMutants: readonly Mutant[] = [
   },
   {
     name: "refused-append-left",
+    seed: 4681,
     rule: "P6",
     what: "The part of an append that was written before the disk was full stays in front of the repeated append.",
     file: "src/engine/storage/fs/retrying-file-system.ts",
@@ -50,6 +52,7 @@ export const fullDiskMutants: readonly Mutant[] = [
   },
   {
     name: "full-snapshot-ends-server",
+    seed: 4681,
     rule: "P6",
     what: "A server ends when there is no space for a snapshot.",
     file: "src/engine/node/snapshots/snapshot-taker.ts",
@@ -79,6 +82,7 @@ export const fullDiskMutants: readonly Mutant[] = [
   },
   {
     name: "full-compaction-ends-server",
+    seed: 5529,
     rule: "P6",
     what: "A server ends when its disk fills up after it has written a snapshot and before it uses it.",
     file: "src/engine/storage/running-storage.ts",
@@ -98,6 +102,7 @@ export const fullDiskMutants: readonly Mutant[] = [
   },
   {
     name: "full-follower-silent",
+    seed: 3914,
     rule: "P6",
     what: "A server whose disk is full does not answer the requests that wait for it.",
     file: "src/engine/raft/state.ts",
@@ -127,6 +132,7 @@ export const fullDiskMutants: readonly Mutant[] = [
   },
   {
     name: "unfinished-snapshot-stays-frozen",
+    seed: 5529,
     rule: "P6",
     what: "After a snapshot for which there was no disk space, the history is never freed again.",
     file: "src/engine/node/snapshots/snapshot-taker.ts",

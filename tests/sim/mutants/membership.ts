@@ -1,4 +1,4 @@
-import { CONTINUOUS_CHANGES, MEMBERS, targeting } from "./focus.ts";
+import { CONTINUOUS_CHANGES, MEMBERS, PLAIN, targeting } from "./focus.ts";
 import type { Mutant, Patch } from "./mutant.ts";
 
 /** Removes the check that a majority holds the committed entries. It would hide the mutants below. */
@@ -14,6 +14,7 @@ const QUORUM = "const reached = reachedByMajority(state.configurations.voters, (
 export const membershipMutants: readonly Mutant[] = [
   {
     name: "change-before-noop",
+    seed: 6073,
     rule: "M1",
     what: "A leader changes the members before it has committed an entry of its term.",
     file: "src/engine/raft/membership.ts",
@@ -24,6 +25,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "two-changes-at-once",
+    seed: 3914,
     rule: "M2",
     what: "A change begins while the previous one is not committed.",
     file: "src/engine/raft/membership.ts",
@@ -34,15 +36,17 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "truncated-change-stays",
+    seed: 5529,
     rule: "M3",
     what: "A change stays in effect when its entry is truncated.",
     file: "src/engine/raft/state.ts",
     find: "    this.configurations.truncate(from);\n",
     replace: "",
-    focus: MEMBERS,
+    focus: targeting("makeTargetedMembershipChanges"),
   },
   {
     name: "change-used-when-committed",
+    seed: 41436,
     rule: "M3",
     what: "A server uses a new configuration only when it is committed.",
     file: "src/engine/raft/state.ts",
@@ -64,6 +68,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "snapshot-names-latest-members",
+    seed: 3914,
     rule: "S5",
     what: "A snapshot names the latest members, even if that change is not applied yet.",
     file: "src/engine/node/snapshots/snapshot-taker.ts",
@@ -73,6 +78,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "snapshot-without-members",
+    seed: 41436,
     rule: "S5",
     what: "A server does not load the members from its snapshot when it starts.",
     file: "src/engine/node/startup-read-barrier.ts",
@@ -81,6 +87,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "installed-members-ignored",
+    seed: 41436,
     rule: "S5",
     what: "An installed snapshot does not change the members.",
     file: "src/engine/raft/state.ts",
@@ -99,12 +106,24 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "removed-leader-counts-itself",
+    seed: 8258,
     rule: "M4",
     what: "A leader that is being removed counts itself as a voter.",
     file: "src/engine/raft/leader.ts",
     find: QUORUM,
     replace:
       "const { voters } = state.configurations;\n  const counted = voters.includes(state.id) ? voters : [state.id, ...voters.slice(1)];\n  const reached = reachedByMajority(counted, (voter) =>",
+    focus: targeting("makeTargetedMembershipChanges"),
+  },
+  {
+    name: "non-voter-commits",
+    seed: 5141,
+    rule: "M5",
+    what: "Entries on non-voters count as those on voters do.",
+    file: "src/engine/raft/leader.ts",
+    find: QUORUM,
+    replace:
+      "const { voters, latest } = state.configurations;\n  const matches = (id: number) => (id === state.id ? state.durability.durableIndex : (progress.get(id)?.matchIndex ?? 0));\n  const counted = latest.map(({ id }) => id).toSorted((a, b) => matches(b) - matches(a)).slice(0, voters.length);\n  const reached = reachedByMajority(counted, (voter) =>",
     // A non-voter that gets only committed entries has nothing that could be counted.
     also: [
       {
@@ -114,19 +133,11 @@ export const membershipMutants: readonly Mutant[] = [
       },
     ],
     caughtBy: "durable on [",
-  },
-  {
-    name: "non-voter-commits",
-    rule: "M5",
-    what: "Entries on non-voters count as those on voters do.",
-    file: "src/engine/raft/leader.ts",
-    find: QUORUM,
-    replace:
-      "const { voters, latest } = state.configurations;\n  const matches = (id: number) => (id === state.id ? state.durability.durableIndex : (progress.get(id)?.matchIndex ?? 0));\n  const counted = latest.map(({ id }) => id).toSorted((a, b) => matches(b) - matches(a)).slice(0, voters.length);\n  const reached = reachedByMajority(counted, (voter) =>",
     focus: MEMBERS,
   },
   {
     name: "non-voter-elects",
+    seed: 6583,
     rule: "M5",
     what: "Candidates ask non-voters for votes and count them.",
     file: "src/engine/raft/election.ts",
@@ -144,6 +155,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "non-voter-is-candidate",
+    seed: 5141,
     rule: "M5",
     what: "A non-voter starts an election.",
     file: "src/engine/raft/election.ts",
@@ -154,6 +166,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "removed-server-is-candidate",
+    seed: 4681,
     rule: "M4",
     what: "A server starts an election although it knows that its removal is committed.",
     file: "src/engine/raft/election.ts",
@@ -163,6 +176,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "removed-server-never-candidate",
+    seed: 8808,
     rule: "M4",
     what: "A server that is being removed starts no election, even if no other server can win.",
     file: "src/engine/raft/election.ts",
@@ -179,6 +193,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "promoted-without-catching-up",
+    seed: 6073,
     rule: "M5",
     what: "A server becomes a voter however far it is behind.",
     file: "src/engine/raft/membership.ts",
@@ -188,6 +203,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "added-as-voter",
+    seed: 41436,
     rule: "M5",
     what: "A new server votes from the start.",
     file: "src/engine/raft/membership.ts",
@@ -196,6 +212,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "new-member-gets-nothing",
+    seed: 41436,
     rule: "M5",
     what: "A leader sends nothing to a server that was added.",
     file: "src/engine/raft/membership.ts",
@@ -204,6 +221,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "address-of-new-member-missing",
+    seed: 41436,
     rule: "M5",
     what: "The transport does not get the address of a new member.",
     file: "src/engine/node/messenger.ts",
@@ -218,7 +236,7 @@ export const membershipMutants: readonly Mutant[] = [
     find: "return { currentTerm: term, votedFor: id, abstainsUntil: { index, term: 1 } };",
     replace:
       "return { currentTerm: term, votedFor: id, abstainsUntil: { index: index - index + 1, term: 1 } };",
-    focus: MEMBERS,
+    focus: { ...PLAIN, ...targeting("makeTargetedMembershipChanges"), maxBatchEntries: 1 },
   },
   {
     name: "change-without-quorum",
@@ -228,9 +246,11 @@ export const membershipMutants: readonly Mutant[] = [
     find: "if (!reachesMajority(state, leader, voters))",
     replace: "if (!reachesMajority(state, leader))",
     also: [UNKNOWN_TO_MAJORITY],
+    focus: { ...PLAIN, clients: 1, thinkTimeUs: 100_000, servers: 4, faults: ["membership", "bitFlip"] },
   },
   {
     name: "change-answered-early",
+    seed: 41436,
     rule: "M3",
     what: "A change is reported as done when it is in the leader's log.",
     file: "src/engine/node/proposer.ts",
@@ -240,36 +260,44 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "unfinished-change-denied",
+    seed: 6073,
     rule: "C2",
     what: "A leader that steps down reports a change as not made, although it may still be committed.",
     file: "src/engine/node/proposer.ts",
     find: 'settle(outcome.kind === "done" ? { kind: "done" } : outcome)',
     replace: 'settle(outcome.kind === "done" ? { kind: "done" } : { kind: "notLeader", leaderId: null })',
+    focus: MEMBERS,
   },
   {
     name: "refused-change-made",
+    seed: 4681,
     rule: "M2",
     what: "A change that is refused because too few voters respond is in the log already.",
     file: "src/engine/raft/membership.ts",
     find: '  if (!reachesMajority(state, leader, voters)) return { kind: "refused", why: "noQuorum" };\n',
     replace:
       '  if (!reachesMajority(state, leader, voters)) {\n    state.append({ kind: "configuration", configuration });\n    trackMembers(state, leader);\n    return { kind: "refused", why: "noQuorum" };\n  }\n',
+    focus: MEMBERS,
   },
   {
     name: "voter-before-committed",
+    seed: 4681,
     rule: "M5",
     what: "A leader says that a server is a voter already while its promotion is not committed.",
     file: "src/engine/raft/membership.ts",
     find: "refusalOfAny(state, leader) ?? refusalOf(state, leader, change)",
     replace: "refusalOf(state, leader, change) ?? refusalOfAny(state, leader)",
+    focus: MEMBERS,
   },
   {
     name: "change-never-answered",
+    seed: 6073,
     rule: "C5",
     what: "A leader that steps down leaves operators waiting for their changes.",
     file: "src/engine/node/proposer.ts",
     find: "    this.#changes.giveUp(why);\n",
     replace: "",
+    focus: MEMBERS,
   },
   {
     name: "progress-outlives-removal",
@@ -278,9 +306,11 @@ export const membershipMutants: readonly Mutant[] = [
     file: "src/engine/raft/membership.ts",
     find: "  for (const peer of progress.keys()) if (!peers.includes(peer)) progress.delete(peer);\n",
     replace: "",
+    focus: { ...PLAIN, ...targeting("makeTargetedMembershipChanges"), maxBatchEntries: 1 },
   },
   {
     name: "compacted-history-starts-with-latest",
+    seed: 3914,
     rule: "M3",
     what: "A server that compacts its log forgets the members before a change that is not committed yet.",
     file: "src/engine/raft/configuration-history.ts",
@@ -290,14 +320,21 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "replaced-server-uses-old-members",
+    seed: 5141,
     rule: "P9",
     what: "A replaced server goes back to earlier members while it reads the log again.",
     file: "src/engine/raft/configuration-history.ts",
     find: "snapshot.index === 0 ? configurationFrom : log.base.index",
     replace: "snapshot.index === 0 ? configurationFrom - configurationFrom : log.base.index",
+    focus: {
+      ...PLAIN,
+      ...targeting("makeTargetedMembershipChanges", "loseFollowersDisk"),
+      maxBatchEntries: 1,
+    },
   },
   {
     name: "new-leader-ignores-non-voters",
+    seed: 33050,
     rule: "M5",
     what: "A new leader sends nothing to servers that are no voters yet.",
     file: "src/engine/raft/leader.ts",
@@ -306,6 +343,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "first-change-twice",
+    seed: 41436,
     rule: "P9",
     what: "A replaced server ends when it gets the change after which it was created.",
     file: "src/engine/raft/configuration-history.ts",

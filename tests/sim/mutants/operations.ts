@@ -28,6 +28,7 @@ const LONG_LEASES: Partial<SimulationSettings> = {
 export const operationMutants: readonly Mutant[] = [
   {
     name: "place-of-value-kept",
+    seed: 5529,
     rule: "G4",
     what: "A comparison of many values keeps their places, while their segment is collected.",
     file: "src/engine/kv/store/stored-version.ts",
@@ -74,6 +75,8 @@ export const operationMutants: readonly Mutant[] = [
     file: "src/engine/watch/watch-hub.ts",
     find: "unpin = store.pin(revision);",
     replace: "unpin = store.pin(Infinity);",
+    // The hub reads a freed change.
+    caughtBy: "undefined is not an object",
     focus: OPERATIONS,
   },
   {

@@ -1,10 +1,11 @@
+import { LONG_DELAYS, PARTITIONS, PLAIN, SLOW_NETWORK } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
-import { PARTITIONS, SLOW_NETWORK } from "./focus.ts";
 
 /** Rules L1 to L6: linearizable reads. */
 export const readMutants: readonly Mutant[] = [
   {
     name: "read-without-round",
+    seed: 3914,
     rule: "L1",
     what: "A leader answers a read without confirming that it still leads.",
     file: "src/engine/raft/reads.ts",
@@ -14,6 +15,7 @@ export const readMutants: readonly Mutant[] = [
   },
   {
     name: "reads-before-noop",
+    seed: 3914,
     rule: "L2",
     what: "A read at a new leader does not wait for the leader's no-op.",
     file: "src/engine/raft/reads.ts",
@@ -23,15 +25,17 @@ export const readMutants: readonly Mutant[] = [
   },
   {
     name: "asker-is-majority",
+    seed: 5141,
     rule: "L6",
     what: "One follower's request confirms the leader, however many voters there are.",
     file: "src/engine/raft/reads.ts",
     find: "return isConfirmed ? readIndexOf(state, role) : null;",
     replace: "return readIndexOf(state, role);",
-    focus: PARTITIONS,
+    focus: { ...LONG_DELAYS, servers: 5 },
   },
   {
     name: "read-joins-round",
+    seed: 3914,
     rule: "L3",
     what: "A read is confirmed by a round that began before it.",
     file: "src/engine/raft/read-rounds.ts",
@@ -41,6 +45,7 @@ export const readMutants: readonly Mutant[] = [
   },
   {
     name: "another-terms-answer-confirms",
+    seed: 5141,
     rule: "L1",
     what: "A reply from a later term confirms the leader.",
     file: "src/engine/raft/state.ts",
@@ -54,9 +59,11 @@ export const readMutants: readonly Mutant[] = [
           "  if (reply.term !== state.currentTerm) {\n    progress.confirmedRound = request.round;\n    return;\n  }\n  progress.lastContactTick",
       },
     ],
+    focus: PARTITIONS,
   },
   {
     name: "read-index-of-noop",
+    seed: 41436,
     rule: "L4",
     what: "A read sees only what was committed when the leader was elected.",
     file: "src/engine/raft/reads.ts",
@@ -65,6 +72,7 @@ export const readMutants: readonly Mutant[] = [
   },
   {
     name: "leaderless-read-served",
+    seed: 41436,
     rule: "L4",
     what: "A server that knows no leader answers a read with its own state.",
     file: "src/engine/node/linearizable-reads.ts",
@@ -73,6 +81,7 @@ export const readMutants: readonly Mutant[] = [
   },
   {
     name: "reader-joins-request",
+    seed: 3914,
     rule: "L3",
     what: "A read uses the answer to a read index request that was sent before the read arrived.",
     file: "src/engine/node/linearizable-reads.ts",
@@ -82,23 +91,27 @@ export const readMutants: readonly Mutant[] = [
   },
   {
     name: "reads-not-answered-on-step-down",
+    seed: 3914,
     rule: "C5",
     what: "Pending reads get no answer when the leader steps down.",
     file: "src/engine/raft/state.ts",
     find: "      this.reads.push(...this.role.reads.abandon());\n",
     replace: "",
+    focus: PARTITIONS,
   },
   {
     name: "confirmed-reads-never-answered",
+    seed: 6073,
     rule: "C5",
     what: "A confirmed read at a deposed leader waits for an entry that may never arrive.",
     file: "src/engine/node/linearizable-reads.ts",
     find: "    this.#failWithoutLeader(status);\n",
     replace: "",
-    focus: PARTITIONS,
+    focus: LONG_DELAYS,
   },
   {
     name: "follower-answers-read-index",
+    seed: 4681,
     rule: "L1",
     what: "A server that does not lead answers ReadIndex requests with its own commit index.",
     file: "src/engine/node/linearizable-reads.ts",
@@ -108,26 +121,32 @@ export const readMutants: readonly Mutant[] = [
   },
   {
     name: "read-when-committed",
+    seed: 5141,
     rule: "L4",
     what: "A read is answered when its index is committed, not when it is applied.",
     file: "src/engine/node/linearizable-reads.ts",
     find: "const appliedIndex = this.#parts.appliedIndex();",
     replace: "const appliedIndex = this.#parts.raft.status().commitIndex;",
+    focus: { ...PLAIN, clients: 12, thinkTimeUs: 1000, faults: ["pause"], maxBatchEntries: 1 },
   },
   {
     name: "late-reply-confirms",
+    seed: 3914,
     rule: "L3",
     what: "A reply confirms the latest read round, not the one that its request carried.",
     file: "src/engine/raft/leader.ts",
     find: "state.role.reads.replied(progress, request.round);",
     replace: "state.role.reads.replied(progress, state.role.reads.latest);",
+    focus: SLOW_NETWORK,
   },
   {
     name: "failed-reads-leave-twice",
+    seed: 3914,
     rule: "I3",
     what: "Reads whose leader was lost are counted down twice, so that a server accepts more reads than its limit.",
     file: "src/engine/node/linearizable-reads.ts",
     find: "      this.#inFlight = this.#inFlight.filter((group) => !hasLostLeader(group));\n",
     replace: "",
+    focus: { ...PARTITIONS, targeted: ["checkIdleServers"] },
   },
 ];

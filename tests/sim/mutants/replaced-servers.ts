@@ -6,6 +6,7 @@ import { NEVER_US } from "../../../src/sim/settings.ts";
 export const rejoinMutants: readonly Mutant[] = [
   {
     name: "abstaining-votes",
+    seed: 5141,
     rule: "P9",
     what: "A server that lost its votes with its disk votes.",
     file: "src/engine/raft/election.ts",
@@ -15,6 +16,7 @@ export const rejoinMutants: readonly Mutant[] = [
   },
   {
     name: "abstaining-is-candidate",
+    seed: 5141,
     rule: "P9",
     what: "A server that lost entries with its disk starts an election.",
     file: "src/engine/raft/election.ts",
@@ -24,6 +26,7 @@ export const rejoinMutants: readonly Mutant[] = [
   },
   {
     name: "abstention-forgotten-at-start",
+    seed: 3914,
     rule: "P9",
     what: "A server that must abstain votes again after a restart.",
     file: "src/engine/raft/state.ts",
@@ -33,6 +36,7 @@ export const rejoinMutants: readonly Mutant[] = [
   },
   {
     name: "abstains-too-briefly",
+    seed: 3914,
     rule: "P9",
     what: "A server that lost its disk votes again when it has any entry.",
     file: "src/engine/raft/state.ts",
@@ -42,6 +46,7 @@ export const rejoinMutants: readonly Mutant[] = [
   },
   {
     name: "abstains-forever",
+    seed: 3914,
     rule: "P9",
     what: "A server that has caught up does not vote again.",
     file: "src/engine/raft/state.ts",
@@ -51,6 +56,7 @@ export const rejoinMutants: readonly Mutant[] = [
   },
   {
     name: "replaced-in-old-term",
+    seed: 6073,
     rule: "P9",
     what: "A replaced server starts in a term that is not above those of all others.",
     file: "src/server/legacy/rejoin-by-term.ts",
@@ -60,6 +66,7 @@ export const rejoinMutants: readonly Mutant[] = [
   },
   {
     name: "wiped-disk-starts-fresh",
+    seed: 4681,
     rule: "P9",
     what: "A server that finds none of its files starts as a new one.",
     file: "src/engine/storage/server-storage.ts",

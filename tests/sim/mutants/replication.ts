@@ -1,18 +1,31 @@
-import { DISTANCE, LATE_MESSAGES, LOSSES, PARTITIONS, SLOW_DISKS, targeting } from "./focus.ts";
+import {
+  DISTANCE,
+  LATE_MESSAGES,
+  LOSSES,
+  networkOf,
+  PARTITIONS,
+  PLAIN,
+  SLOW_DISKS,
+  SLOW_NETWORK,
+  targeting,
+} from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
 /** Rules R1 to R10: replication. */
 export const replicationMutants: readonly Mutant[] = [
   {
     name: "commits-earlier-term-by-counting",
+    seed: 3914,
     rule: "R1",
     what: "A leader commits an entry of an earlier term once a majority holds it.",
     file: "src/engine/raft/leader.ts",
     find: "if (reached > state.commitIndex && state.log.termAt(reached) === state.currentTerm) state.commitTo(reached);",
     replace: "if (reached > state.commitIndex) state.commitTo(reached);",
+    focus: { ...PARTITIONS, maxBatchEntries: 1, maxInflight: 2 },
   },
   {
     name: "no-noop",
+    seed: 3634,
     rule: "R2",
     what: "A new leader appends no entry of its own term.",
     file: "src/engine/raft/leader.ts",
@@ -21,6 +34,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "truncates-matching-entries",
+    seed: 3634,
     rule: "R3",
     what: "A follower replaces matching entries, and so drops those after an old, reordered request.",
     file: "src/engine/raft/follower.ts",
@@ -29,6 +43,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "commit-index-unbounded",
+    seed: 3634,
     rule: "R4",
     what: "A follower commits up to the end of its own log if the leader has committed that far.",
     file: "src/engine/raft/follower.ts",
@@ -37,14 +52,17 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "match-index-falls",
+    seed: 3914,
     rule: "R5",
     what: "A late success lowers the matchIndex of a follower.",
     file: "src/engine/raft/progress.ts",
     find: "this.matchIndex = Math.max(this.matchIndex, index);",
     replace: "this.matchIndex = index;",
+    focus: SLOW_NETWORK,
   },
   {
     name: "match-index-runs-ahead",
+    seed: 3634,
     rule: "R5",
     what: "A success counts for everything that is in the leader's log by now.",
     file: "src/engine/raft/leader.ts",
@@ -53,6 +71,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "log-not-matched",
+    seed: 5141,
     rule: "R6",
     what: "A follower accepts entries whatever the term of the previous one.",
     file: "src/engine/raft/follower.ts",
@@ -62,6 +81,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "lost-append-never-resent",
+    seed: 3914,
     rule: "R7",
     what: "The entries of a lost AppendEntries are not sent again.",
     file: "src/engine/raft/leader.ts",
@@ -71,6 +91,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "refused-append-never-resent",
+    seed: 3634,
     rule: "R7",
     what: "After a refusal the leader continues behind the entries that were in flight.",
     file: "src/engine/raft/leader.ts",
@@ -79,22 +100,35 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "batch-unbounded",
+    seed: 3914,
     rule: "R7",
     what: "An AppendEntries contains everything that the follower lacks.",
     file: "src/engine/raft/leader.ts",
     find: "state.log.slice(prevLogIndex + 1, maxEntries, maxBytes)",
     replace: "state.log.slice(prevLogIndex + 1, Infinity, maxBytes)",
+    focus: { ...PARTITIONS, maxBatchEntries: 1, maxInflight: 2 },
   },
   {
     name: "window-unbounded",
+    seed: 5141,
     rule: "R7",
     what: "Any number of AppendEntries is in flight to one follower.",
     file: "src/engine/raft/progress.ts",
     find: "this.inflight < maxInflight",
     replace: "this.inflight < maxInflight * 1000",
+    focus: {
+      ...PLAIN,
+      clients: 30,
+      faults: [],
+      faultPhaseUs: 2_000_000,
+      maxBatchEntries: 1,
+      maxInflight: 1,
+      network: networkOf(20_000, 30_000),
+    },
   },
   {
     name: "window-shrinks",
+    seed: 3634,
     rule: "R7",
     what: "Messages that are answered or lost during a snapshot count as in flight for ever.",
     file: "src/engine/raft/progress.ts",
@@ -105,6 +139,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "late-fsync-counts",
+    seed: 3914,
     rule: "R8",
     what: "The fsync of truncated entries acknowledges the entries that replaced them.",
     file: "src/engine/raft/durability.ts",
@@ -114,6 +149,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "leader-counts-itself-early",
+    seed: 3634,
     rule: "R9",
     what: "A leader counts its own log before it is durable.",
     file: "src/engine/raft/leader.ts",
@@ -122,6 +158,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "follower-acknowledges-early",
+    seed: 3634,
     rule: "R9",
     what: "A follower acknowledges entries before they are durable.",
     file: "src/engine/raft/follower.ts",
@@ -130,6 +167,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "back-off-one-too-few",
+    seed: 3634,
     rule: "R10",
     what: "After a conflict the leader continues one entry too late.",
     file: "src/engine/raft/leader.ts",
@@ -144,7 +182,15 @@ export const replicationMutants: readonly Mutant[] = [
     find: "if (reply.conflict === null) return request.prevLogIndex + (reply.diskFull ? 1 : 0);",
     replace:
       "if (reply.conflict === null || reply.conflict.index > 0) return Math.max(1, request.prevLogIndex + (reply.diskFull ? 1 : 0));",
-    focus: DISTANCE,
+    focus: {
+      ...PLAIN,
+      ...DISTANCE,
+      clients: 12,
+      faults: [],
+      maxBatchEntries: 100,
+      targeted: ["makeTargetedMembershipChanges"],
+      spares: 1,
+    },
   },
   {
     name: "one-server-commits",
@@ -157,6 +203,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "half-commits",
+    seed: 3634,
     rule: "R1",
     what: "An entry is committed when half of an even number of servers hold it.",
     file: "src/engine/raft/quorum.ts",
@@ -166,6 +213,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "old-term-of-same-leader-accepted",
+    seed: 3914,
     rule: "R3",
     what: "A follower accepts entries that its leader sent in an earlier term, before it was deposed and elected again.",
     file: "src/engine/raft/follower.ts",
@@ -175,6 +223,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "lost-entries-never-resent",
+    seed: 3914,
     rule: "R5",
     what: "A leader does not send entries again that a follower had acknowledged and has lost.",
     file: "src/engine/raft/leader.ts",

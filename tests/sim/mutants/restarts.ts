@@ -1,10 +1,11 @@
-import { CRASHES, LASTING_FILES, POWER_LOSSES, targeting } from "./focus.ts";
+import { CRASHES, LASTING_FILES, PLAIN, POWER_LOSSES, targeting } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
 /** Rules P12 and P13: what a server serves after a start, and that its files are fit for one. */
 export const restartMutants: readonly Mutant[] = [
   {
     name: "hint-taken-for-stop-mark",
+    seed: 3914,
     rule: "P12",
     what: "After a crash, a server serves as soon as it has applied its commit hint.",
     file: "src/engine/storage/log/commit-files.ts",
@@ -14,6 +15,7 @@ export const restartMutants: readonly Mutant[] = [
   },
   {
     name: "resumes-at-log-end",
+    seed: 3914,
     rule: "P12",
     what: "After a crash, a server serves as soon as it has applied its own log.",
     file: "src/engine/node/startup-read-barrier.ts",
@@ -23,6 +25,7 @@ export const restartMutants: readonly Mutant[] = [
   },
   {
     name: "read-index-taken-for-committed",
+    seed: 3914,
     rule: "R11",
     what: "A follower commits the read index that it gets after a start, although it is that of an uncommitted no-op.",
     file: "src/engine/node/linearizable-reads.ts",
@@ -57,7 +60,7 @@ export const restartMutants: readonly Mutant[] = [
     file: "src/engine/storage/rebuild/rebuild.ts",
     find: "const lastIndex = lastIndexBeforeDamage(recoverable);",
     replace: "const lastIndex = log.at(-1)?.lastIndex ?? null;",
-    focus: targeting("damageMajority"),
+    focus: { ...PLAIN, ...targeting("damageEndAfterPowerLoss") },
   },
   {
     name: "rebuild-drops-log",

@@ -1,4 +1,4 @@
-import { FORWARDS, LEASES, PARTITIONS, TRANSFERS } from "./focus.ts";
+import { FORWARDS, INSTALLS, LEASES, LONG_DELAYS, networkOf, PARTITIONS, PLAIN, TRANSFERS } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
 const WRITES = "src/routing/write-routing.ts";
@@ -7,6 +7,7 @@ const WRITES = "src/routing/write-routing.ts";
 export const routingMutants: readonly Mutant[] = [
   {
     name: "no-resend-in-new-term",
+    seed: 4681,
     rule: "F7",
     what: "A write that waits for the former leader is not sent to the next one.",
     file: WRITES,
@@ -16,6 +17,7 @@ export const routingMutants: readonly Mutant[] = [
   },
   {
     name: "lost-forward-not-resent",
+    seed: 6073,
     rule: "F7",
     what: "A write whose message is lost is not sent again.",
     file: WRITES,
@@ -30,17 +32,11 @@ export const routingMutants: readonly Mutant[] = [
     file: WRITES,
     find: "if (index <= appliedIndex) this.#requeue(batch);",
     replace: ";",
-    focus: {
-      ...FORWARDS,
-      // Snapshots of a small state are frequent.
-      keys: 3,
-      retryWindow: 8,
-      history: { revisions: 1, bytes: 1000 },
-      snapshot: { everyEntries: 1, keepEntries: 0, maxChunkBytes: 4000 },
-    },
+    focus: { ...INSTALLS, clients: 20, thinkTimeUs: 100_000, faults: ["kill"], faultEveryUs: 1_500_000 },
   },
   {
     name: "refusal-after-doubt",
+    seed: 7923,
     rule: "C8",
     what: "A write that may have taken effect is reported as refused.",
     file: "src/routing/pending-writes.ts",
@@ -55,19 +51,28 @@ export const routingMutants: readonly Mutant[] = [
     file: WRITES,
     find: 'Number(reply === "lost") * batch.length',
     replace: "0",
-    focus: PARTITIONS,
+    focus: {
+      ...PLAIN,
+      servers: 2,
+      clients: 20,
+      faults: ["diskFull"],
+      faultEveryUs: 600_000,
+      network: { ...networkOf(100, 2000), loss: 0.15 },
+    },
   },
   {
     name: "unknown-outcome-says-leader-changed",
+    seed: 5905,
     rule: "C7",
     what: "A write that may still commit gets an error on which clients send it again.",
     file: "src/api/etcd/store-access.ts",
     find: 'same ids again.\n      return etcdError("request timed out");',
     replace: '\n      return etcdError("leader changed");',
-    focus: PARTITIONS,
+    focus: { ...LONG_DELAYS, clients: 20 },
   },
   {
     name: "new-ids-on-resend",
+    seed: 6236,
     rule: "C1",
     what: "A write that waits for the former leader goes to the next one with other ids.",
     file: WRITES,
@@ -79,6 +84,7 @@ export const routingMutants: readonly Mutant[] = [
   },
   {
     name: "frontend-ids-dropped",
+    seed: 3914,
     rule: "C1",
     what: "A member gives its own ids to a call that a frontend may send again.",
     file: "src/api/etcd/store-access.ts",
@@ -88,6 +94,7 @@ export const routingMutants: readonly Mutant[] = [
   },
   {
     name: "learned-commit-ignores-term",
+    seed: 6073,
     rule: "R4",
     what: "A member commits its own entry at the index that the leader has replied.",
     file: "src/engine/raft/raft.ts",
@@ -97,6 +104,7 @@ export const routingMutants: readonly Mutant[] = [
   },
   {
     name: "abandoned-write-reported-committed",
+    seed: 3914,
     rule: "R4",
     what: "A leader that gives up on forwarded writes replies that they are committed.",
     file: "src/routing/forward-handler.ts",
@@ -106,6 +114,7 @@ export const routingMutants: readonly Mutant[] = [
   },
   {
     name: "renewal-stays-at-member",
+    seed: 4681,
     rule: "W5",
     what: "A member renews a lease itself, and the leader does not learn of it.",
     file: "src/api/etcd/store-access.ts",

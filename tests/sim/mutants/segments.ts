@@ -54,6 +54,7 @@ const DAMAGE: Partial<SimulationSettings> = {
 export const segmentMutants: readonly Mutant[] = [
   {
     name: "segments-not-synced",
+    seed: 3914,
     rule: "G1",
     what: "A checkpoint names segments that were not synced.",
     file: "src/engine/storage/values/value-files.ts",
@@ -63,6 +64,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "segment-names-not-synced",
+    seed: 3914,
     rule: "G1",
     what: "The directory is not synced before the state file names a checkpoint and its segments.",
     file: "src/engine/storage/values/value-files.ts",
@@ -79,6 +81,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "received-segment-not-synced",
+    seed: 3914,
     rule: "G1",
     what: "A follower installs a checkpoint whose segments it has not synced.",
     file: "src/engine/storage/snapshot/incoming-snapshot.ts",
@@ -88,6 +91,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "short-write-repeated",
+    seed: 3914,
     rule: "G1",
     what: "What a full disk has taken of a chunk is written once more.",
     file: "src/engine/storage/values/value-files.ts",
@@ -98,6 +102,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "dead-bits-not-saved",
+    seed: 3914,
     rule: "G2",
     what: "A checkpoint does not say which records are dead.",
     file: "src/engine/kv/state/kv-state.ts",
@@ -107,6 +112,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "dead-bits-not-frozen",
+    seed: 3914,
     rule: "G2",
     what: "A checkpoint calls records dead that have died while it was written.",
     file: "src/engine/kv/store/value-segment.ts",
@@ -116,6 +122,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "segment-with-history-collected",
+    seed: 3914,
     rule: "G2",
     what: "Changes of the history are collected into a base segment.",
     file: "src/engine/kv/store/segment-set.ts",
@@ -125,6 +132,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "named-segment-deleted",
+    seed: 3914,
     rule: "G3",
     what: "A collected segment is deleted before the next checkpoint.",
     file: "src/engine/storage/values/value-files.ts",
@@ -134,6 +142,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "held-segment-deleted",
+    seed: 8258,
     rule: "G3",
     what: "A segment is deleted while a checkpoint or a transfer holds it.",
     file: "src/engine/storage/values/value-files.ts",
@@ -143,6 +152,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "repeated-checkpoint-deletes-itself",
+    seed: 4681,
     rule: "G3",
     what: "A checkpoint at the index of the last one gets its name, and is deleted in its place.",
     file: "src/engine/storage/running-storage.ts",
@@ -152,6 +162,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "pinned-revision-freed",
+    seed: 3914,
     rule: "G4",
     what: "A compaction frees versions that a reader has pinned.",
     file: "src/engine/kv/store/writing/reclaimer.ts",
@@ -161,6 +172,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "deletion-freed-too-early",
+    seed: 3914,
     rule: "G4",
     what: "A deletion is freed with its key, although a later version has replaced it.",
     file: "src/engine/kv/store/writing/reclaimer.ts",
@@ -170,6 +182,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "compacted-revision-freed",
+    seed: 5905,
     rule: "G4",
     what: "A compaction frees what the revision after it has replaced.",
     file: "src/engine/kv/store/writing/reclaimer.ts",
@@ -189,24 +202,27 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "replaced-store-keeps-segments",
+    seed: 6073,
     rule: "G5",
     what: "The segments of a store that a leader's snapshot has replaced stay until the next start.",
     file: "src/engine/node/node.ts",
     find: "    this.maintenance.upkeep.retire();\n",
     replace: "",
-    focus: CHECKPOINTS,
+    focus: { ...CHECKPOINTS, ...targeting("leaveFollowerBehind", "checkIdleServers") },
   },
   {
     name: "segment-stays-open",
+    seed: 5141,
     rule: "G5",
     what: "The values of a deleted segment stay open.",
     file: "src/engine/storage/values/value-files.ts",
     find: "[filed?.values?.file, ...Object",
     replace: "[...Object",
-    focus: CHECKPOINTS,
+    focus: { ...CHECKPOINTS, ...targeting("leaveFollowerBehind", "checkIdleServers") },
   },
   {
     name: "value-checksum-not-checked",
+    seed: 3914,
     rule: "G6",
     what: "A damaged value is served.",
     file: "src/engine/kv/store/value-segment.ts",
@@ -216,15 +232,17 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "segment-checksum-not-checked",
+    seed: 8258,
     rule: "G6",
     what: "The files of a segment are loaded, sent and scrubbed without their checksums.",
     file: "src/engine/storage/values/segment-reading.ts",
     find: "this.#checksum !== this.#sum.checksum",
     replace: "false",
-    focus: DAMAGE,
+    focus: { ...DAMAGE, servers: 3, faultPhaseUs: 1_500_000, faultEveryUs: 600_000 },
   },
   {
     name: "never-scrubbed",
+    seed: 5905,
     rule: "G7",
     what: "Damage in data that nobody reads is not found.",
     file: "src/engine/node/repair/scrub-scheduler.ts",
@@ -234,6 +252,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "half-a-delete-visible",
+    seed: 3914,
     rule: "G8",
     what: "Readers see the keys that a delete has removed so far.",
     file: "src/engine/kv/store/writing/store-writer.ts",
@@ -244,6 +263,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "running-delete-counted",
+    seed: 5905,
     rule: "G8",
     what: "A count lacks the keys that a running delete has removed.",
     file: "src/engine/kv/store/store-queries.ts",
@@ -253,6 +273,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "count-not-corrected",
+    seed: 3914,
     rule: "G9",
     what: "A page at an old revision has the count of the present one.",
     file: "src/engine/kv/store/store-queries.ts",
@@ -262,6 +283,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "page-hides-more",
+    seed: 3914,
     rule: "G9",
     what: "A page does not say that there are more keys.",
     file: "src/engine/kv/txn/range-read.ts",
@@ -271,6 +293,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "wrong-segment-reused",
+    seed: 6309,
     rule: "G10",
     what: "A follower takes a segment of its own for any that has as many bytes of keys.",
     file: "src/engine/storage/values/value-files.ts",

@@ -1,11 +1,22 @@
 import { NEVER_US } from "../../../src/sim/settings.ts";
-import { FAILING_FSYNCS, LEFT_BEHIND, SNAPSHOT_CRASHES, SNAPSHOTS_UNDER_LOAD, targeting } from "./focus.ts";
+import {
+  diskOf,
+  FAILING_FSYNCS,
+  INSTALLS,
+  LEFT_BEHIND,
+  LONG_DELAYS,
+  PLAIN,
+  SNAPSHOT_CRASHES,
+  SNAPSHOTS_UNDER_LOAD,
+  targeting,
+} from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
 /** Rules S1 to S6: snapshots, and what they add to the rules for disks and replication. */
 export const snapshotMutants: readonly Mutant[] = [
   {
     name: "log-removed-before-snapshot",
+    seed: 3914,
     rule: "S2",
     what: "Log files are deleted before the snapshot that replaces them is in use.",
     file: "src/engine/storage/running-storage.ts",
@@ -16,6 +27,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "old-snapshot-removed-first",
+    seed: 4681,
     rule: "S1",
     what: "The old snapshot is deleted before the new one is in use.",
     file: "src/engine/storage/running-storage.ts",
@@ -26,6 +38,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "snapshot-not-synced",
+    seed: 3914,
     rule: "P2",
     what: "A snapshot is used before its content is durable.",
     file: "src/engine/storage/fs/draft-file.ts",
@@ -35,6 +48,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "snapshot-before-log",
+    seed: 5905,
     rule: "P1",
     what: "A snapshot is used before the last entries that it covers are durable in the log.",
     file: "src/engine/storage/running-storage.ts",
@@ -44,6 +58,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "snapshot-name-not-synced",
+    seed: 3914,
     rule: "P2",
     what: "The directory is not synced before the state file names a new snapshot.",
     file: "src/engine/storage/running-storage.ts",
@@ -53,6 +68,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "snapshot-fsync-error-ignored",
+    seed: 4681,
     rule: "P5",
     what: "A failed fsync of a snapshot is ignored.",
     file: "src/engine/storage/fs/draft-file.ts",
@@ -62,6 +78,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "old-entries-end-early",
+    seed: 8331,
     rule: "S7",
     what: "A follower counts as having a checkpoint after the first message with old entries.",
     file: "src/engine/node/snapshots/old-entries.ts",
@@ -71,6 +88,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "compact-removes-one-more",
+    seed: 3914,
     rule: "S2",
     what: "A compaction also deletes the segment whose last entry must stay.",
     file: "src/engine/storage/log/disk-log.ts",
@@ -85,7 +103,7 @@ export const snapshotMutants: readonly Mutant[] = [
     file: "src/engine/storage/recovery/server-recovery.ts",
     find: "  if (!fs.exists(path)) throw missing(path);",
     replace: "  if (!fs.exists(path)) return null;",
-    focus: { ...SNAPSHOT_CRASHES, faults: ["diskLost", "kill"] },
+    focus: { ...INSTALLS, servers: 5, faults: ["diskLost"], faultEveryUs: 600_000, faultPhaseUs: 3_000_000 },
   },
   {
     name: "log-removed-before-install",
@@ -94,10 +112,11 @@ export const snapshotMutants: readonly Mutant[] = [
     file: "src/engine/storage/log/disk-log.ts",
     find: "    await save([]);\n    await this.#drop([]);",
     replace: "    await this.#drop([]);\n    await save([]);",
-    focus: SNAPSHOT_CRASHES,
+    focus: { ...INSTALLS, faults: ["partition", "powerLoss"], disk: diskOf(3000, 10_000) },
   },
   {
     name: "snapshot-index-off-by-one",
+    seed: 41436,
     rule: "S5",
     what: "A snapshot states a position one entry too early.",
     file: "src/engine/node/snapshots/snapshot-taker.ts",
@@ -106,6 +125,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "requests-not-in-snapshot",
+    seed: 41436,
     rule: "S5",
     what: "A snapshot does not contain the requests that were done.",
     file: "src/engine/kv/state/kv-state.ts",
@@ -114,6 +134,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "routed-calls-not-in-snapshot",
+    seed: 41436,
     rule: "S5",
     what: "A snapshot does not contain the calls of frontends that were done.",
     file: "src/engine/kv/state/kv-state.ts",
@@ -122,6 +143,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "frozen-data-changes",
+    seed: 4681,
     rule: "S4",
     what: "A snapshot contains values that were written while it was taken.",
     file: "src/engine/kv/store/frozen-store.ts",
@@ -131,14 +153,17 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "frozen-requests-change",
+    seed: 5141,
     rule: "S4",
     what: "A snapshot contains requests that were done while it was taken.",
     file: "src/engine/kv/retries/retry-window.ts",
     find: "requests: this.#requests.entries(),",
     replace: "requests: { [Symbol.iterator]: () => this.#requests.entries().values() },",
+    focus: { ...INSTALLS, faults: ["backup"], disk: diskOf(1000, 10_000), retryWindow: 65_536 },
   },
   {
     name: "machine-not-restored",
+    seed: 41436,
     rule: "S4",
     what: "An installed snapshot replaces the log but not the state.",
     file: "src/engine/node/node.ts",
@@ -147,6 +172,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "machine-not-restored-at-start",
+    seed: 41436,
     rule: "P8",
     what: "A server does not load the state of its snapshot when it starts.",
     file: "src/engine/node/node.ts",
@@ -155,6 +181,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "applied-again-after-start",
+    seed: 41436,
     rule: "P8",
     what: "A server applies the entries after its snapshot twice when it starts.",
     file: "src/engine/raft/raft.ts",
@@ -163,6 +190,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "commit-index-forgotten",
+    seed: 41436,
     rule: "S3",
     what: "After a start a server does not treat the entries of its snapshot as committed.",
     file: "src/engine/raft/state.ts",
@@ -171,15 +199,17 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "conflicting-log-kept",
+    seed: 5529,
     rule: "S3",
     what: "A follower takes its own log for the entries of the snapshot, because it is as long.",
     file: "src/engine/raft/snapshots.ts",
     find: "if (state.log.matches(snapshot)) state.commitTo(snapshot.index);",
     replace: "if (state.log.lastIndex >= snapshot.index) state.commitTo(snapshot.index);",
-    focus: { ...LEFT_BEHIND, servers: 3, faults: ["partition", "pause", "oneWayPartition"] },
+    focus: { ...INSTALLS, clients: 30, faults: ["partition"] },
   },
   {
     name: "install-acknowledged-early",
+    seed: 3914,
     rule: "S2",
     what: "A follower reports a snapshot as installed before it is durable.",
     file: "src/engine/raft/snapshots.ts",
@@ -189,6 +219,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "late-fsync-counts-after-install",
+    seed: 3914,
     rule: "R8",
     what: "The fsync of entries that a snapshot replaced acknowledges the entries after the snapshot.",
     file: "src/engine/raft/durability.ts",
@@ -206,10 +237,18 @@ export const snapshotMutants: readonly Mutant[] = [
     file: "src/engine/raft/log.ts",
     find: "return knownTerm === term || (knownTerm === null && index < this.#base.index);",
     replace: "return knownTerm === term;",
-    focus: LEFT_BEHIND,
+    focus: {
+      ...PLAIN,
+      clients: 6,
+      thinkTimeUs: 20_000,
+      faults: ["backup", "oneWayPartition"],
+      maxInflight: 8,
+      snapshot: { everyEntries: 0, keepEntries: 0, maxChunkBytes: 4000 },
+    },
   },
   {
     name: "heartbeat-below-base",
+    seed: 41436,
     rule: "R7",
     what: "A heartbeat refers to an entry that is no longer in the leader's log.",
     file: "src/engine/raft/leader.ts",
@@ -218,6 +257,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "heartbeats-starve",
+    seed: 4681,
     rule: "S6",
     what: "A leader sends no heartbeats to a follower that gets a snapshot.",
     file: "src/engine/raft/leader.ts",
@@ -240,6 +280,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "snapshot-never-resent",
+    seed: 3914,
     rule: "S6",
     what: "A leader waits forever for the reply to a lost snapshot.",
     file: "src/engine/raft/snapshots.ts",
@@ -249,6 +290,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "snapshot-sent-forever",
+    seed: 41436,
     rule: "S6",
     what: "A leader does not notice that a follower has installed the snapshot.",
     file: "src/engine/raft/snapshots.ts",
@@ -257,6 +299,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "chunk-from-wrong-place",
+    seed: 41436,
     rule: "S6",
     what: "A resumed transfer sends bytes from another offset than it states.",
     file: "src/engine/node/snapshots/snapshot-sender.ts",
@@ -265,6 +308,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "chunk-unbounded",
+    seed: 41436,
     rule: "R7",
     what: "A chunk contains the whole snapshot.",
     file: "src/engine/node/snapshots/snapshot-sender.ts",
@@ -273,21 +317,23 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "two-transfers-at-once",
+    seed: 6735,
     rule: "S6",
     what: "A transfer begins while a chunk of the previous one to the same follower is in flight.",
     file: "src/engine/node/snapshots/snapshot-sender.ts",
     find: "    await previous;\n    try {",
     replace: "    try {",
-    focus: { ...LEFT_BEHIND, servers: 3, faults: ["partition", "oneWayPartition", "pause"] },
+    focus: { ...LONG_DELAYS, ...INSTALLS },
   },
   {
     name: "log-of-followers-removed",
+    seed: 5141,
     rule: "S6",
     what: "A leader discards entries that a follower needs after the snapshot that it gets.",
     file: "src/engine/node/snapshots/snapshot-taker.ts",
     find: "const isLacking = index > replicatedIndex;",
     replace: "const isLacking = false;",
-    focus: SNAPSHOTS_UNDER_LOAD,
+    focus: { ...SNAPSHOTS_UNDER_LOAD, upgradeAtUs: NEVER_US, targeted: ["leaveFollowerBehind"] },
   },
   {
     name: "log-never-compacted",
@@ -311,14 +357,17 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "requested-snapshot-too-old",
+    seed: 5141,
     rule: "S5",
     what: "A backup can come from a snapshot that was begun before the call, and lack acknowledged writes.",
     file: "src/engine/node/snapshots/snapshot-taker.ts",
     find: "if (caller.index <= index) caller.resolve(info);",
     replace: "caller.resolve(info);",
+    focus: { ...INSTALLS, faults: ["backup"], disk: diskOf(1000, 10_000), retryWindow: 65_536 },
   },
   {
     name: "installed-in-two-steps",
+    seed: 3914,
     rule: "S1",
     what: "The state file names a received snapshot before it gives up the log, which ends before that snapshot.",
     file: "src/engine/storage/running-storage.ts",
@@ -328,6 +377,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "section-repeated",
+    seed: 3914,
     rule: "S5",
     what: "Each section of a long snapshot repeats the one before it.",
     file: "src/engine/kv/state/sections.ts",
@@ -362,6 +412,6 @@ export const snapshotMutants: readonly Mutant[] = [
     file: "src/engine/node/snapshots/snapshot-taker.ts",
     find: "latest.position.index >= index",
     replace: "latest.position.index > index",
-    focus: targeting("checkIdleServers"),
+    focus: { ...targeting("checkIdleServers"), upgradeAtUs: NEVER_US },
   },
 ];

@@ -7,6 +7,7 @@ const DRIFTING = { ...PARTITIONS, clockDrift: 0.1 };
 export const stampMutants: readonly Mutant[] = [
   {
     name: "time-goes-backwards",
+    seed: 3914,
     rule: "H2",
     what: "A revision gets the time of its leader, although an earlier one has a later time.",
     file: "src/engine/kv/store/stamps.ts",
@@ -16,6 +17,7 @@ export const stampMutants: readonly Mutant[] = [
   },
   {
     name: "leader-applies-no-time",
+    seed: 3914,
     rule: "H1",
     what: "The leader applies a forwarded operation as it was before it got its time.",
     file: "src/engine/kv/commands/command-codec.ts",
@@ -25,6 +27,7 @@ export const stampMutants: readonly Mutant[] = [
   },
   {
     name: "stamps-not-in-checkpoint",
+    seed: 3914,
     rule: "H3",
     what: "A checkpoint lacks the newest stamps.",
     file: "src/engine/kv/store/stamps.ts",
@@ -34,6 +37,7 @@ export const stampMutants: readonly Mutant[] = [
   },
   {
     name: "stamps-freed-early",
+    seed: 4681,
     rule: "H3",
     what: "A block of stamps goes with the first of its versions.",
     file: "src/engine/kv/store/stamps.ts",
@@ -43,6 +47,7 @@ export const stampMutants: readonly Mutant[] = [
   },
   {
     name: "wrong-clock-trusted",
+    seed: 3914,
     rule: "H5",
     what: "A leader uses its own clock, although the other voters contradict it.",
     file: "src/engine/node/checks/time-of-day.ts",

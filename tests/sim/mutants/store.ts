@@ -5,6 +5,7 @@ import type { Mutant } from "./mutant.ts";
 export const storeMutants: readonly Mutant[] = [
   {
     name: "watch-in-step-too-early",
+    seed: 3914,
     rule: "W1",
     what: "A watch that catches up misses the last revision.",
     file: "src/engine/watch/range-watch.ts",
@@ -14,6 +15,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "watch-out-of-order",
+    seed: 3914,
     rule: "W1",
     what: "A watch that is in step gets the latest change first.",
     file: "src/api/etcd/watch/event-responses.ts",
@@ -23,6 +25,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "slow-watch-gets-change-twice",
+    seed: 6236,
     rule: "W1",
     what: "A watch whose client reads slowly gets a change again.",
     file: "src/engine/watch/range-watch.ts",
@@ -32,6 +35,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "watch-misses-installed-changes",
+    seed: 6073,
     rule: "W1",
     what: "A watch does not notice that a snapshot has taken the place of changes.",
     file: "src/engine/watch/watch-hub.ts",
@@ -41,6 +45,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "watch-splits-revision",
+    seed: 3914,
     rule: "W2",
     what: "A watch that catches up gets a part of a revision.",
     file: "src/engine/watch/range-watch.ts",
@@ -50,6 +55,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "watch-from-compacted-revision-refused",
+    seed: 3914,
     rule: "W3",
     what: "A watch cannot begin at the compacted revision, which is still there.",
     file: "src/engine/watch/range-watch.ts",
@@ -59,6 +65,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "compacted-before-watches-know",
+    seed: 6236,
     rule: "W3",
     what: "A compaction ends watches that were in step.",
     file: "src/engine/node/applier.ts",
@@ -68,6 +75,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "compaction-frees-too-much",
+    seed: 3914,
     rule: "W3",
     what: "A watch from the compacted revision on misses the changes of that revision.",
     file: "src/engine/kv/store/writing/reclaimer.ts",
@@ -77,6 +85,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "old-revision-read-too-early",
+    seed: 3914,
     rule: "W3",
     what: "A read at an old revision gets the state before it.",
     file: "src/engine/kv/store/revision-store.ts",
@@ -96,6 +105,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "key-stays-with-old-lease",
+    seed: 3914,
     rule: "W4",
     what: "A key that was written again without its lease is deleted when that lease ends.",
     file: "src/engine/kv/leases.ts",
@@ -105,6 +115,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "put-keeps-lease",
+    seed: 6073,
     rule: "W4",
     what: "A transaction that puts a key without a lease leaves it the one that it had.",
     file: "src/engine/kv/txn/transaction-run.ts",
@@ -114,6 +125,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "lease-leaves-a-key",
+    seed: 3914,
     rule: "W4",
     what: "One key outlives its lease.",
     file: "src/engine/kv/commands/change.ts",
@@ -123,6 +135,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "lease-shortened-by-next-leader",
+    seed: 3914,
     rule: "W5",
     what: "A server that leads again uses the times of its earlier term.",
     file: "src/engine/lease/lease-clock.ts",
@@ -132,6 +145,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "ended-lease-renewed",
+    seed: 5905,
     rule: "W6",
     what: "A lease can be renewed while it is revoked.",
     file: "src/engine/lease/lease-clock.ts",
@@ -141,6 +155,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "revocation-proposed-once",
+    seed: 8258,
     rule: "W6",
     what: "A lease stays for ever if the command that revokes it is lost.",
     file: "src/engine/lease/lease-clock.ts",
@@ -150,6 +165,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "comparison-ignored",
+    seed: 41436,
     rule: "C1",
     what: "A transaction does not look at the value that it compares.",
     file: "src/engine/kv/txn/transaction-run.ts",
@@ -158,6 +174,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "empty-value-not-put",
+    seed: 41436,
     rule: "C4",
     what: "A transaction that puts an empty value leaves the key the one that it had.",
     file: "src/engine/kv/txn/transaction-run.ts",
@@ -166,6 +183,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "refused-call-forgotten",
+    seed: 5905,
     rule: "C1",
     what: "A refused call is not remembered, so a late copy of it may take effect.",
     file: "src/engine/kv/state-machine.ts",
@@ -175,6 +193,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "delete-without-effect",
+    seed: 41436,
     rule: "C1",
     what: "A delete is acknowledged, and the key stays.",
     file: "src/engine/kv/txn/transaction-run.ts",
@@ -183,6 +202,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "failed-transaction-runs-again",
+    seed: 3914,
     rule: "C1",
     what: "A transaction that has changed nothing runs again when it is repeated, also after its client had the answer.",
     file: "src/engine/kv/state-machine.ts",

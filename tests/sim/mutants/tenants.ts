@@ -1,4 +1,4 @@
-import { targeting } from "./focus.ts";
+import { PLAIN, targeting } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
 const TENANTS = {
@@ -24,6 +24,7 @@ export const tenantMutants: readonly Mutant[] = [
   },
   {
     name: "write-only-sees-history",
+    seed: 3914,
     rule: "H4",
     what: "A right to write shows the history of the keys.",
     file: "src/auth/rights.ts",
@@ -33,6 +34,7 @@ export const tenantMutants: readonly Mutant[] = [
   },
   {
     name: "watch-outlives-rights",
+    seed: 3914,
     rule: "C10",
     what: "A watch goes on after its right was revoked.",
     file: "src/api/etcd/watch/watch-service.ts",
@@ -42,6 +44,7 @@ export const tenantMutants: readonly Mutant[] = [
   },
   {
     name: "deletion-frees-no-quota",
+    seed: 3914,
     rule: "Q1",
     what: "A deleted value still counts for its quota.",
     file: "src/engine/kv/store/writing/deletions.ts",
@@ -61,21 +64,34 @@ export const tenantMutants: readonly Mutant[] = [
   },
   {
     name: "write-bytes-without-value",
+    seed: 5529,
     rule: "Q3",
     what: "A rate of written bytes counts only keys.",
     file: "src/api/limits/request-cost.ts",
     find: ": key.length + value.length;",
     replace: ": key.length;",
-    focus: TENANTS,
+    focus: { ...TENANTS, servers: 1, targeted: [] },
   },
   {
     name: "landmark-too-old",
+    seed: 5141,
     rule: "W3",
     what: "A read of an old revision starts at a landmark before it.",
     file: "src/engine/kv/store/index/skip-pointers.ts",
     find: "known?.[at + 1]",
     replace: "known?.[at - 1]",
-    focus: TENANTS,
+    focus: {
+      ...PLAIN,
+      servers: 1,
+      faults: [],
+      keys: 1,
+      clients: 6,
+      thinkTimeUs: 1000,
+      rangeClients: 3,
+      historians: 1,
+      hasSmallThresholds: true,
+      history: { revisions: 200, bytes: 1_000_000 },
+    },
   },
   {
     name: "feed-mark-of-later-entry",
@@ -84,6 +100,14 @@ export const tenantMutants: readonly Mutant[] = [
     file: "src/engine/node/feed/log-feed.ts",
     find: "entries.at(-1)?.index === mark.index ? mark : null",
     replace: "mark",
-    focus: TENANTS,
+    focus: {
+      ...PLAIN,
+      faults: ["kill"],
+      faultEveryUs: 600_000,
+      historians: 3,
+      upgradeAtUs: 0,
+      hasSmallThresholds: true,
+      snapshot: { everyEntries: 10, keepEntries: 20, maxChunkBytes: 4000 },
+    },
   },
 ];

@@ -5,6 +5,7 @@ import type { Mutant } from "./mutant.ts";
 export const transferMutants: readonly Mutant[] = [
   {
     name: "transfer-to-incomplete-log",
+    seed: 3914,
     rule: "M4",
     what: "A leader transfers leadership to a server that lacks entries.",
     file: "src/engine/raft/transfer.ts",
@@ -14,6 +15,7 @@ export const transferMutants: readonly Mutant[] = [
   },
   {
     name: "writes-during-transfer",
+    seed: 3914,
     rule: "M4",
     what: "A leader accepts writes during a leadership transfer.",
     file: "src/engine/raft/raft.ts",
@@ -23,6 +25,7 @@ export const transferMutants: readonly Mutant[] = [
   },
   {
     name: "transfer-never-given-up",
+    seed: 4681,
     rule: "M4",
     what: "A leader waits forever for the end of a leadership transfer.",
     file: "src/engine/raft/transfer.ts",
@@ -32,6 +35,7 @@ export const transferMutants: readonly Mutant[] = [
   },
   {
     name: "old-timeout-now-accepted",
+    seed: 4681,
     rule: "E5",
     what: "A server starts an election because a leader of an earlier term asked for it.",
     file: "src/engine/raft/election.ts",
@@ -51,6 +55,7 @@ export const transferMutants: readonly Mutant[] = [
   },
   {
     name: "timeout-now-never-resent",
+    seed: 4681,
     rule: "M4",
     what: "A lost TimeoutNow is not repeated, and the transfer never ends.",
     file: "src/engine/raft/leader.ts",
@@ -82,6 +87,7 @@ export const transferMutants: readonly Mutant[] = [
   },
   {
     name: "leader-without-commits-stays",
+    seed: 5141,
     rule: "E13",
     what: "A leader goes on although its entries reach no follower.",
     file: "src/engine/node/checks/leader-fitness.ts",

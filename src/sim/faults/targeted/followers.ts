@@ -234,3 +234,19 @@ export function loseFollowersDisk(healed: HealedCluster): void {
   healed.converge(`after server ${server.id} lost its disk`);
   healed.replaceRefused();
 }
+
+/** A power loss can set back the mark of the log's end. Only the damaged record then shows that entries were durable. */
+export function damageEndAfterPowerLoss(healed: HealedCluster): void {
+  const picked = healed.pickFollower();
+  if (picked === null) return;
+  const { server } = picked.follower;
+  healed.beginPhase(`server ${server.id} loses power, and the end of its log is damaged: it must notice`);
+  void picked.leader.node.execute({ kind: "put", key: "end", value: "last", request: null, routed: null });
+  healed.converge("before a power loss");
+  server.losePower();
+  const damage = flipBitAtLogEnd({ disk: server.disk, serverId: server.id, random: healed.cluster.random });
+  if (damage !== null) server.isDamaged = true;
+  server.start();
+  healed.converge(`after the log of server ${server.id} was damaged`);
+  healed.replaceRefused();
+}
