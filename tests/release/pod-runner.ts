@@ -59,9 +59,12 @@ export class PodRunner implements AsyncDisposable {
     const { runAsUser, runAsGroup, fsGroup } = pod.spec.securityContext;
     const variables = variablesOf(pod);
     const script = [`mount --bind ${this.#directory}/hosts /etc/hosts`];
+    // Parents come first: a later mount on /var would hide a volume in /var/lib.
+    for (const parent of volumeMounts.map(({ mountPath }) => dirname(mountPath)).toSorted())
+      script.push(`mount --mkdir -t tmpfs none ${parent}`);
     for (const { name, mountPath } of volumeMounts) {
       const volume = await this.#volume(pod, name);
-      script.push(`mount -t tmpfs none ${dirname(mountPath)}`, `mount --mkdir --bind ${volume} ${mountPath}`);
+      script.push(`mount --mkdir --bind ${volume} ${mountPath}`);
     }
     const user = `--reuid=${runAsUser} --regid=${runAsGroup} --groups=${fsGroup}`;
     script.push("mount -o remount,bind,ro /", `exec setpriv ${user} --no-new-privs "$@"`);
