@@ -14,7 +14,7 @@ const VALUES = /\.values$/;
 const LOG = /log-\d+\.bin$/;
 const STATE_FILE = /^server_\d+\.json$/;
 const SECTOR_BYTES = 512;
-const ELECTION_MS = 1500;
+const ELECTION_MS = 2000;
 const CATCH_UP_MS = 10_000;
 const ANY = /./;
 /** Each is as likely as it is frequent here. */
@@ -51,6 +51,8 @@ export const DISK_FAULT_ACTIONS: Readonly<Record<DiskFault, Fault>> = {
     context.exposure.add(machine, "markBehind");
     machine.losePower();
     const undo = await loseLastSectors(context, machine);
+    // The loss may leave no trace. The member could then elect a follower that lags, so the others replicate their logs first.
+    await context.site.sleep(ELECTION_MS);
     machine.start();
     return undo;
   },

@@ -51,6 +51,8 @@ export class Machine {
   flags: Flags = { initialCluster: [], state: "new", autoRejoin: false, forceNewCluster: false };
   /** Why the last process that ended by itself did. */
   lastError = "";
+  /** The errors of the starts that have given up on damaged files. */
+  readonly damagedStarts: string[] = [];
   /** Whether `start` has no effect. */
   isMasked = false;
   hasStartedWithFiles = false;
@@ -134,6 +136,13 @@ export class Machine {
     const { timeline, fail } = this.#network.environment;
     if (error instanceof RaftKvError) {
       this.lastError = error.message;
+      if (
+        member.server === null &&
+        error.code === "corruption" &&
+        !(error instanceof NeedsRebuildError) &&
+        !member.stopping.signal.aborted
+      )
+        this.damagedStarts.push(error.message);
       this.#record(`exits: ${error.message}`);
     } else if (error !== null) fail(error);
     this.#process = null;

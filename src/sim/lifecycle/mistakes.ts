@@ -1,4 +1,5 @@
 /** What an operator does wrong, and the outages during which it happens. */
+import { END_MARK } from "../../engine/storage/server-files.ts";
 import type { Mistake, Outage } from "../faults/fault-kinds.ts";
 import { halt, type Fault, type FaultContext, type Undo } from "./fault.ts";
 import type { Machine } from "./machine.ts";
@@ -108,13 +109,14 @@ export const MISTAKE_ACTIONS: Readonly<Record<Mistake, Fault>> = {
 };
 
 /** Kills the member, or cuts its power, after a random step of a start. It starts again at once. */
-export function interruptStart({ site, random, exposure }: FaultContext, machine: Machine): Undo {
+export function interruptStart({ site, random }: FaultContext, machine: Machine): Undo {
   const { timeline, faults } = site.environment;
   const interrupt = (): void => {
     faults.count("startInterrupted");
     if (random.chance(0.5)) machine.kill();
     else {
-      exposure.add(machine, "markBehind");
+      // A mark that lags would excuse the loss of entries.
+      for (const { name, file } of machine.drive.volume.files()) if (name === END_MARK) file.sync();
       machine.losePower();
     }
     machine.start();

@@ -1,4 +1,5 @@
 /** One round: random faults hit a healthy cluster, the operator takes back what can be taken back, and everything must be served again. */
+import { check } from "../checks/violation.ts";
 import { DISK_FAULTS, MISTAKES, OUTAGES } from "../faults/fault-kinds.ts";
 import type { Clients } from "./clients.ts";
 import { DISK_FAULT_ACTIONS, giveUpMissingValues } from "./disk-faults.ts";
@@ -77,9 +78,16 @@ export class Round {
     const { random, settings } = this.#site.environment;
     const kind = random.pick(DAMAGE);
     if (!settings.lifecycle?.includes(kind)) return true;
+    const { host, damagedStarts } = this.#victim;
+    const before = damagedStarts.length;
     await this.#inject(kind, this.#victim);
     while (this.#undos.length > 0) await this.#undoOne();
-    return this.#recover();
+    const isHealthy = await this.#recover();
+    // The next start would rejoin, and so hide a rebuild that leaves unusable files.
+    check("Damage is repaired", damagedStarts.length === before, () => {
+      return `${host} exits beside intact members: ${damagedStarts.at(-1)}`;
+    });
+    return isHealthy;
   }
 
   #injectAny(): Promise<void> {

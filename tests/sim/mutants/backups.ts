@@ -24,6 +24,7 @@ const NO_HISTORY_GUARD: readonly Patch[] = [
 export const backupMutants: readonly Mutant[] = [
   {
     name: "continuation-unproven",
+    seed: 1,
     rule: "K5",
     what: "An agent joins the log to its archive by the indexes alone.",
     ...ALL_ARE_OWN,
@@ -32,6 +33,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "failed-proof-keeps-base",
+    seed: 1,
     rule: "K6",
     what: "An agent stores no new base after a proof has failed.",
     file: "src/backup/agent/prover.ts",
@@ -41,6 +43,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "failed-proof-ignored",
+    seed: 1,
     rule: "K6",
     what: "A proof that finds damage counts as passed.",
     file: "src/backup/agent/prover.ts",
@@ -50,6 +53,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "silent-agent-accepted",
+    seed: 1,
     rule: "K7",
     what: "An archive whose agent is dead is no problem.",
     file: "src/client/health/archives.ts",
@@ -59,6 +63,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "joined-histories-restored",
+    seed: 1,
     rule: "K6",
     what: "An agent joins two histories, and a restore checks neither checksums nor hashes.",
     ...ALL_ARE_OWN,
@@ -76,6 +81,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "restore-stops-early",
+    seed: 1,
     rule: "K1",
     what: "A restore stops one revision before the one that was asked for.",
     file: "src/backup/archive/replay.ts",
@@ -86,6 +92,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "time-after-end-restored",
+    seed: 1,
     rule: "K3",
     what: "A time after the end of an archive gives its last state.",
     file: "src/backup/archive/archived-state.ts",
@@ -96,6 +103,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "restore-ignores-jumps",
+    seed: 1,
     rule: "H7",
     what: "A restore looks for a time as if no clock had jumped.",
     file: "src/backup/archive/times.ts",
@@ -106,6 +114,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "lost-writes-count-as-shared",
+    seed: 1,
     rule: "K5",
     what: "Entries that were rolled back count as the past of the running cluster.",
     file: "src/backup/archive/ancestry.ts",
@@ -116,6 +125,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "forked-members-pass-check",
+    seed: 1,
     rule: "D6",
     what: "A member follows a leader with another history, and `check` ignores the comparison.",
     file: "src/client/problems.ts",
@@ -145,6 +155,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "stuck-member-passes-check",
+    seed: 2,
     rule: "D6",
     what: "A member with another history refuses entries for ever, and `check` ignores its failed read.",
     file: "src/client/problems.ts",
@@ -156,6 +167,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "swapped-volume-ignored",
+    seed: 1,
     rule: "K5",
     what: "An agent does not begin again when another volume is mounted at its archive.",
     file: "src/backup/agent/folder-watch.ts",
@@ -165,6 +177,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "time-after-agent-restored",
+    seed: 1,
     rule: "K3",
     what: "The note of an agent that has stopped vouches for all later times.",
     file: "src/backup/archive/archived-state.ts",
@@ -174,6 +187,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "time-in-gap-restored",
+    seed: 1,
     rule: "K2",
     what: "A time in a gap of the archive gives the state before the gap.",
     file: "src/backup/archive/choice.ts",
@@ -192,6 +206,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "first-history-chosen",
+    seed: 1,
     rule: "K3",
     what: "A point that several histories have is restored from the first of them.",
     file: "src/backup/archive/choice.ts",
@@ -201,6 +216,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "foreign-log-replayed",
+    seed: 3,
     rule: "K6",
     what: "A restore ignores the running checksums of log objects.",
     file: "src/backup/archive/log-reading.ts",
@@ -210,6 +226,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "only-noops-are-waypoints",
+    seed: 1,
     rule: "K5",
     what: "Two histories that begin the same term at the same index have the same waypoints.",
     file: "src/engine/kv/state/lineage.ts",

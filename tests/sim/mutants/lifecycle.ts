@@ -5,6 +5,7 @@ import type { Mutant } from "./mutant.ts";
 export const lifecycleMutants: readonly Mutant[] = [
   {
     name: "unreadable-values-collected",
+    seed: 3,
     rule: "P15",
     what: "A values file that cannot be read is replaced with zeros.",
     file: "src/engine/kv/store/segment-set.ts",
@@ -21,6 +22,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "unopened-values-empty",
+    seed: 1,
     rule: "P15",
     what: "A start takes a values file that it may not open for an empty one.",
     file: "src/engine/storage/snapshot/checkpoint-loading.ts",
@@ -55,6 +57,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "rebuild-without-reserve",
+    seed: 8,
     rule: "I8",
     what: "A rebuild on a full disk does not draw on the reserve.",
     file: "src/server/files.ts",
@@ -64,6 +67,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "directory-not-pinned",
+    seed: 1,
     rule: "P16",
     what: "A member goes on after a volume was mounted over its directory.",
     file: "src/engine/storage/fs/pinned-file-system.ts",
@@ -73,6 +77,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "retired-files-vote",
+    seed: 5,
     rule: "P18",
     what: "Files from before a rejoin vote.",
     file: "src/engine/node/messenger.ts",
@@ -82,6 +87,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "second-cluster-served",
+    seed: 3,
     rule: "P19",
     what: "A first member without files ignores the cluster that calls it.",
     file: "src/server/start/bootstrap.ts",
@@ -91,6 +97,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "duplicate-stays",
+    seed: 3,
     rule: "P19",
     what: "A copy of a member runs on beside the original.",
     file: "src/server/start/own-address.ts",
@@ -100,6 +107,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "swapped-members-stay",
+    seed: 2,
     rule: "P19",
     what: "Members at swapped addresses neither work nor exit.",
     file: "src/server/start/own-address.ts",
@@ -109,6 +117,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "lost-end-taken-for-torn",
+    seed: 1,
     rule: "P17",
     what: "A start ignores that the log ends before its mark.",
     file: "src/engine/storage/recovery/log-recovery.ts",
@@ -118,6 +127,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "mark-only-at-stop",
+    seed: 5,
     rule: "P17",
     what: "The mark of the log's end does not follow the syncs of a running member.",
     file: "src/engine/storage/log/end-mark.ts",
@@ -127,6 +137,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "lost-end-votes",
+    seed: 5,
     rule: "P17",
     what: "A member that has lost the end of its log votes for a shorter one.",
     file: "src/engine/raft/state.ts",
@@ -136,6 +147,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "rejoin-deposes-leader",
+    seed: 1,
     rule: "P9",
     what: "A member rejoins with a later term, which costs an election.",
     file: "src/engine/raft/hard-state.ts",
@@ -154,6 +166,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "first-member-feels-alone",
+    seed: 3,
     rule: "P14",
     what: "A damaged member that began alone asks no other member.",
     file: "src/server/start/rebuilding.ts",
@@ -163,6 +176,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "mark-trusted-after-power-cut",
+    seed: 1,
     rule: "P17",
     what: "The mark of the log's end counts as exact after a power cut.",
     file: "src/engine/storage/log/end-mark.ts",
@@ -181,6 +195,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "rebuild-ends-before-mark",
+    seed: 1,
     rule: "P14",
     what: "A rebuild takes the last readable entry for the end, although the mark is later.",
     file: "src/engine/storage/rebuild/recoverable-state.ts",
@@ -190,6 +205,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "cut-log-without-abstention",
+    seed: 2,
     rule: "P17",
     what: "A member cuts off the lost end of its log, and saves no abstention.",
     file: "src/engine/storage/rebuild/local-repair.ts",
@@ -199,6 +215,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "rebuild-keeps-older-state",
+    seed: 1,
     rule: "P14",
     what: "A rebuild takes the term and the vote from an outdated state file.",
     file: "src/engine/storage/rebuild/recoverable-state.ts",
@@ -217,6 +234,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "force-beside-leader",
+    seed: 2,
     rule: "B6",
     what: "--force-new-cluster succeeds while another member leads.",
     file: "src/client/forcing.ts",
@@ -226,6 +244,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "claimed-cluster-stays",
+    seed: 3,
     rule: "P19",
     what: "A member keeps its second cluster when the first one returns.",
     file: "src/server/start/bootstrap.ts",
@@ -235,6 +254,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "majority-bootstraps",
+    seed: 9,
     rule: "P9",
     what: "A cluster is created although one of its first members is silent.",
     file: "src/server/start/bootstrap.ts",
@@ -244,6 +264,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "forked-candidate-elected",
+    seed: 3,
     rule: "D5",
     what: "A candidate with another history gets votes.",
     file: "src/engine/node/checks/history-guard.ts",

@@ -5,6 +5,7 @@ import type { Mutant } from "./mutant.ts";
 export const standbyMutants: readonly Mutant[] = [
   {
     name: "standby-drops-lease",
+    seed: 1,
     rule: "Y1",
     what: "A standby puts a key without its lease.",
     file: "src/engine/kv/standby/take-step.ts",
@@ -14,6 +15,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "claim-keeps-staged-parts",
+    seed: 3,
     rule: "Y2",
     what: "The parts of an interrupted load stay for the next agent.",
     file: "src/engine/kv/standby/take-step.ts",
@@ -23,6 +25,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "standby-joins-histories",
+    seed: 1,
     rule: "Y3",
     what: "An agent continues with any source that has reached the standby's revision.",
     file: "src/standby/continuation.ts",
@@ -32,6 +35,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "every-source-is-kin",
+    seed: 1,
     rule: "Y4",
     what: "An agent loads the snapshot of a source that has lost its data.",
     file: "src/standby/kinship.ts",
@@ -41,6 +45,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "silent-member-is-stopped",
+    seed: 1,
     rule: "Y5",
     what: "A takeover counts a member that it cannot reach as stopped.",
     file: "src/standby/takeover/source-members.ts",
@@ -50,6 +55,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "late-users-not-copied",
+    seed: 1,
     rule: "Y5",
     what: "A takeover misses a change of users behind the fence.",
     file: "src/standby/takeover/takeover.ts",
@@ -59,6 +65,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "last-leases-not-copied",
+    seed: 1,
     rule: "Y5",
     what: "A takeover seals the standby without the last leases.",
     file: "src/standby/takeover/takeover.ts",
@@ -68,6 +75,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "abort-keeps-seal",
+    seed: 1,
     rule: "Y5",
     what: "The standby stays sealed when an abort lifts the fence.",
     file: "src/standby/takeover/exits.ts",
@@ -77,6 +85,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "running-source-is-lost",
+    seed: 1,
     rule: "Y5",
     what: "--source-is-lost opens the standby beside a source that answers.",
     file: "src/standby/takeover/exits.ts",
@@ -86,6 +95,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "lost-revisions-reused",
+    seed: 1,
     rule: "Y5",
     what: "A standby whose source is lost opens without a bump of its revision.",
     file: "src/standby/takeover/exits.ts",
@@ -95,6 +105,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "lagging-standby-is-current",
+    seed: 2,
     rule: "Y3",
     what: "A standby reports writes as copied that it has only seen at the source.",
     file: "src/standby/session.ts",
