@@ -67,6 +67,8 @@ export const TARGETED_FAULTS = [
   "reachLimits",
   "replaceProposals",
   "damageEndAfterPowerLoss",
+  "removeNeededVoter",
+  "skipForwardedWrite",
 ] as const;
 
 export type TargetedFault = (typeof TARGETED_FAULTS)[number];

@@ -6,6 +6,7 @@
  *                                                               (S6), and catches up although clients write. Then the leader
  *                                                               sends it as many messages at once as before (R7)
  *   a follower loses the end of its log                         the leader sends it again (R5)
+ *   a snapshot skips a put that a follower has forwarded        the follower answers its client (F7)
  *   there is no disk space for a snapshot                       nothing of it is left (see idle-servers.ts)
  *   the leader's disk fills up                                  a server with free space takes over; if none can, the
  *                                                               leader still serves reads (P6)
@@ -42,7 +43,7 @@ import { compactUnderReaders } from "./slow-readers.ts";
 import { damageMajority } from "./damage/rebuilds.ts";
 import { rotFiles } from "./damage/rotting-files.ts";
 import { stallDisk } from "./stalled-disk.ts";
-import { makeTargetedMembershipChanges } from "./targeted-membership-changes.ts";
+import { makeTargetedMembershipChanges, removeNeededVoter } from "./targeted-membership-changes.ts";
 import { disableLeader } from "./useless-leader.ts";
 import { serveWaitingClients } from "./waiting-clients.ts";
 import {
@@ -63,6 +64,7 @@ import { reachLimits } from "./targeted/limits.ts";
 import { fillWithStore } from "./targeted/full-store.ts";
 import { fillLeadersDisk, takeSnapshotOnFullDisk } from "./targeted/full-disks.ts";
 import { repeatForgottenCalls } from "./targeted/forgotten-calls.ts";
+import { skipForwardedWrite } from "./targeted/skipped-write.ts";
 
 /** The share of the runs in which a follower loses its disk or files. It may take long to send it everything. */
 const LOST_DISKS = 0.2;
@@ -82,8 +84,6 @@ const REACHED_LIMITS = 0.4;
 const TWO_LOST_LEADERS = 0.5;
 /** The share of the runs in which the leader is paused and not killed. A pause takes longer. */
 const LEADER_PAUSES = 0.3;
-const REPLACED_PROPOSALS = 0.5;
-const DAMAGED_ENDS = 0.5;
 
 const INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) => void>> = {
   disturbFollowers,
@@ -112,6 +112,8 @@ const INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) => void>
   reachLimits,
   replaceProposals,
   damageEndAfterPowerLoss,
+  removeNeededVoter,
+  skipForwardedWrite,
 };
 
 /** Runs those that the settings name, or else those that the seed draws. Throws a Violation when one is not handled as promised. */
@@ -145,6 +147,11 @@ function* drawFaults(random: Random): Generator<TargetedFault> {
   if (random.chance(DAMAGED_MAJORITIES)) yield "damageMajority";
   if (random.chance(FULL_STORES)) yield "fillWithStore";
   else if (random.chance(REACHED_LIMITS)) yield "reachLimits";
-  else if (random.chance(REPLACED_PROPOSALS)) yield "replaceProposals";
-  else if (random.chance(DAMAGED_ENDS)) yield "damageEndAfterPowerLoss";
+  else
+    yield random.pick<TargetedFault>([
+      "replaceProposals",
+      "damageEndAfterPowerLoss",
+      "removeNeededVoter",
+      "skipForwardedWrite",
+    ]);
 }

@@ -8,6 +8,7 @@
  *   the leader is cut off with a removal   the removal is undone everywhere (M3), also after a restart
  *     that no other server has
  *   the leader is removed                  another server leads (M4), and the removed one can be added again
+ *   a removal would leave no quorum        it is refused
  *   a new server is added                  it soon votes (M5)
  */
 import type { ChangeOutcome } from "../../engine/node/pending-proposals.ts";
@@ -163,6 +164,23 @@ function undoRemoval(healed: HealedCluster): void {
   server.kill();
   server.start();
   healed.converge(`after server ${server.id} was killed`);
+}
+
+/** One of three voters is dead. Without the leader, the third one could commit nothing. */
+export function removeNeededVoter(healed: HealedCluster): void {
+  const picked = healed.pickFollower();
+  if (picked === null || votersOf(healed.configuration).length !== 3) return;
+  const { leader, follower } = picked;
+  const { id } = leader.server;
+  healed.beginPhase(`server ${follower.server.id} is dead: server ${id} must refuse to remove itself`);
+  follower.server.kill();
+  healed.run(WAIT_US);
+  const outcome = healed.change(leader, { kind: "remove", id });
+  check("Membership", outcome?.kind === "refused", () => {
+    return `a removal that leaves no quorum ends as ${JSON.stringify(outcome)}: ${healed.describe()}`;
+  });
+  follower.server.start();
+  healed.converge("after a removal was refused");
 }
 
 function removeLeader(healed: HealedCluster): void {

@@ -293,6 +293,11 @@ export class SimServer implements Endpoint {
     this.#record(event.kind, event);
     countEvent(this, event, this.#parts);
     if (event.kind === "valueMissing") this.#parts.checks.stateMachine.stamps.mayBeLost = true;
+    // A follower reports this only of a leader that breaks Raft's rules.
+    if (event.kind === "refused") {
+      const what = `server ${this.id} refuses the leader of term ${event.term}: ${event.why}`;
+      this.#parts.fail(new Violation("Server invariants", what));
+    }
     this.#atCrashPoint(crashPointOfEvent(event.kind));
   }
 

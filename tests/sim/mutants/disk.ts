@@ -37,6 +37,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "recovered-state-not-synced",
+    seed: 13080,
     rule: "P1",
     what: "A renamed state file counts as durable although the process died before it synced the directory.",
     file: "src/engine/storage/recovery/left-overs.ts",
@@ -209,6 +210,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "corrupt-record-dropped",
+    seed: 8335,
     rule: "P4",
     what: "A damaged record is cut off with everything after it, although it was durable.",
     file: "src/engine/storage/log/log-file.ts",
@@ -218,6 +220,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "damaged-last-record-dropped",
+    seed: 8335,
     rule: "P4",
     what: "A complete last record with a wrong checksum is taken for a torn write, although it was durable.",
     file: "src/engine/storage/log/log-file.ts",

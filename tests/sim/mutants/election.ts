@@ -54,6 +54,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "longer-log-wins",
+    seed: 8944,
     rule: "E3",
     what: "A server votes for the longer log, whatever its last term.",
     file: "src/engine/raft/log.ts",

@@ -87,16 +87,6 @@ export const PARTITIONS: Partial<SimulationSettings> = {
   faults: ["crashPoint", "partition", "oneWayPartition", "pause"],
 };
 
-/** Leaders that are paused while clients write. */
-export const PAUSES: Partial<SimulationSettings> = {
-  servers: 5,
-  clients: 6,
-  thinkTimeUs: 20_000,
-  faultEveryUs: 600_000,
-  faults: ["pause"],
-  maxBatchEntries: 3,
-};
-
 /** Partitions that hold messages back. Nothing else delays messages for longer than an election. */
 export const LATE_MESSAGES: Partial<SimulationSettings> = {
   ...PARTITIONS,

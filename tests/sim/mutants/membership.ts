@@ -230,6 +230,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "joiner-votes-at-once",
+    seed: 8331,
     rule: "P9",
     what: "A server that joins under the id of a removed one votes before it has caught up.",
     file: "src/engine/raft/hard-state.ts",
@@ -240,13 +241,14 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "change-without-quorum",
+    seed: 8331,
     rule: "M2",
     what: "A change is accepted although too few of the new voters respond, so that nothing can be committed any more.",
     file: "src/engine/raft/membership.ts",
     find: "if (!reachesMajority(state, leader, voters))",
     replace: "if (!reachesMajority(state, leader))",
     also: [UNKNOWN_TO_MAJORITY],
-    focus: { ...PLAIN, clients: 1, thinkTimeUs: 100_000, servers: 4, faults: ["membership", "bitFlip"] },
+    focus: { ...PLAIN, clients: 1, thinkTimeUs: 100_000, ...targeting("removeNeededVoter") },
   },
   {
     name: "change-answered-early",
@@ -301,11 +303,20 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "progress-outlives-removal",
+    seed: 9821,
     rule: "M5",
     what: "A leader remembers which entries a removed server had, and expects them on the server that is added in its place.",
     file: "src/engine/raft/membership.ts",
     find: "  for (const peer of progress.keys()) if (!peers.includes(peer)) progress.delete(peer);\n",
     replace: "",
+    // Otherwise the leader takes the new server for one that has lost entries, and sends them again (R5).
+    also: [
+      {
+        file: "src/engine/raft/progress.ts",
+        find: "conflict.index <= this.matchIndex ? conflict.index : null",
+        replace: "null",
+      },
+    ],
     focus: { ...PLAIN, ...targeting("makeTargetedMembershipChanges"), maxBatchEntries: 1 },
   },
   {

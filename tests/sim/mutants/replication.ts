@@ -176,6 +176,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "back-off-by-entry",
+    seed: 8352,
     rule: "R10",
     what: "After a conflict the leader goes back by one entry, not by one term.",
     file: "src/engine/raft/leader.ts",

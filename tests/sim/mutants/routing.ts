@@ -1,4 +1,14 @@
-import { FORWARDS, INSTALLS, LEASES, LONG_DELAYS, networkOf, PARTITIONS, PLAIN, TRANSFERS } from "./focus.ts";
+import {
+  FORWARDS,
+  INSTALLS,
+  LEASES,
+  LONG_DELAYS,
+  networkOf,
+  PARTITIONS,
+  PLAIN,
+  targeting,
+  TRANSFERS,
+} from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
 const WRITES = "src/routing/write-routing.ts";
@@ -27,12 +37,13 @@ export const routingMutants: readonly Mutant[] = [
   },
   {
     name: "skipped-write-not-resent",
+    seed: 8331,
     rule: "C1",
     what: "A write whose entry a snapshot has replaced is not sent again.",
     file: WRITES,
     find: "if (index <= appliedIndex) this.#requeue(batch);",
     replace: ";",
-    focus: { ...INSTALLS, clients: 20, thinkTimeUs: 100_000, faults: ["kill"], faultEveryUs: 1_500_000 },
+    focus: { ...INSTALLS, ...targeting("skipForwardedWrite") },
   },
   {
     name: "refusal-after-doubt",
@@ -46,6 +57,7 @@ export const routingMutants: readonly Mutant[] = [
   },
   {
     name: "lost-forward-counts-as-unseen",
+    seed: 8352,
     rule: "C2",
     what: "A write whose message got no reply counts as not sent.",
     file: WRITES,

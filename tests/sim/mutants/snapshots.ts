@@ -5,7 +5,7 @@ import {
   INSTALLS,
   LEFT_BEHIND,
   LONG_DELAYS,
-  PLAIN,
+  networkOf,
   SNAPSHOT_CRASHES,
   SNAPSHOTS_UNDER_LOAD,
   targeting,
@@ -98,21 +98,48 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "missing-snapshot-accepted",
+    seed: 8792,
     rule: "S2",
     what: "A server that has lost its snapshot starts without it.",
     file: "src/engine/storage/recovery/server-recovery.ts",
     find: "  if (!fs.exists(path)) throw missing(path);",
     replace: "  if (!fs.exists(path)) return null;",
-    focus: { ...INSTALLS, servers: 5, faults: ["diskLost"], faultEveryUs: 600_000, faultPhaseUs: 3_000_000 },
+    // Otherwise the server refuses a log that does not begin with entry 1.
+    also: [
+      {
+        file: "src/engine/storage/recovery/log-recovery.ts",
+        find: "if (found === term) return",
+        replace: "if (index === 0 || found === term) return",
+      },
+    ],
+    focus: {
+      ...INSTALLS,
+      servers: 5,
+      faults: ["diskLost"],
+      faultEveryUs: 600_000,
+      faultPhaseUs: 3_000_000,
+      maxSegmentBytes: 300,
+      clients: 1,
+    },
   },
   {
     name: "log-removed-before-install",
+    seed: 8331,
     rule: "S1",
     what: "The log is deleted before the state file names the snapshot that replaces it.",
     file: "src/engine/storage/log/disk-log.ts",
     find: "    await save([]);\n    await this.#drop([]);",
     replace: "    await this.#drop([]);\n    await save([]);",
-    focus: { ...INSTALLS, faults: ["partition", "powerLoss"], disk: diskOf(3000, 10_000) },
+    focus: {
+      ...INSTALLS,
+      servers: 5,
+      clients: 3,
+      faults: ["kill"],
+      maxSegmentBytes: 300,
+      network: networkOf(100, 2000),
+      disk: diskOf(2000, 5000),
+      faultPhaseUs: 30_000_000,
+    },
   },
   {
     name: "snapshot-index-off-by-one",
@@ -232,19 +259,13 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "append-below-base-refused",
+    seed: 8335,
     rule: "R3",
     what: "A follower refuses entries that its snapshot contains.",
     file: "src/engine/raft/log.ts",
     find: "return knownTerm === term || (knownTerm === null && index < this.#base.index);",
     replace: "return knownTerm === term;",
-    focus: {
-      ...PLAIN,
-      clients: 6,
-      thinkTimeUs: 20_000,
-      faults: ["backup", "oneWayPartition"],
-      maxInflight: 8,
-      snapshot: { everyEntries: 0, keepEntries: 0, maxChunkBytes: 4000 },
-    },
+    focus: { ...LONG_DELAYS, ...INSTALLS },
   },
   {
     name: "heartbeat-below-base",
@@ -407,11 +428,20 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "second-backup-never-ends",
+    seed: 8331,
     rule: "S6",
     what: "A backup never ends if nothing was written since the last snapshot.",
     file: "src/engine/node/snapshots/snapshot-taker.ts",
     find: "latest.position.index >= index",
     replace: "latest.position.index > index",
+    // Otherwise the server writes the same snapshot again.
+    also: [
+      {
+        file: "src/engine/node/snapshots/snapshot-taker.ts",
+        find: "dropsLog || this.#callers.length > 0",
+        replace: "dropsLog || (this.#callers.length > 0 && machine.appliedIndex > status.snapshotIndex)",
+      },
+    ],
     focus: { ...targeting("checkIdleServers"), upgradeAtUs: NEVER_US },
   },
 ];

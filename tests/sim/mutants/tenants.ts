@@ -95,6 +95,7 @@ export const tenantMutants: readonly Mutant[] = [
   },
   {
     name: "feed-mark-of-later-entry",
+    seed: 8331,
     rule: "K1",
     what: "A batch of the log feed has the revision of a later entry.",
     file: "src/engine/node/feed/log-feed.ts",

@@ -91,6 +91,7 @@ export class ElectionSafety {
     check("No vote before catching up", hasCaughtUp, () => {
       return `server ${id} abstains until ${index}(${term}) and votes again at ${lastIndex}(${lastTerm})`;
     });
+    this.#checkHasJoined(id);
   }
 
   /** Server `id` sends its vote for `candidate`, or asks for votes as the candidate itself. */
@@ -109,11 +110,15 @@ export class ElectionSafety {
     check("No vote before catching up", mayVote, () => {
       return `server ${id} takes part in an election and has not caught up since it lost its disk`;
     });
+    this.#checkHasJoined(id);
+  }
+
+  #checkHasJoined(id: MemberId): void {
     // It may have lost the entry since it caught up, with the end of its log.
     const needed = this.#committedAtJoin.get(id) ?? 0;
     const term = this.#committed.termAt(needed) ?? 0;
     check("No vote before catching up", needed === 0 || this.#diskOf(id).everHeld(needed, term), () => {
-      return `server ${id} takes part in an election without entry ${needed}, which was committed when it joined`;
+      return `server ${id} takes part in elections without entry ${needed}, which was committed when it joined`;
     });
   }
 

@@ -1,0 +1,40 @@
+import { LOG_PATIENCE } from "../../../engine/raft/reachability.ts";
+import { ELECTION_TIMEOUT_US } from "../../checks/raft/timeouts.ts";
+import { check } from "../../checks/violation.ts";
+import { plainPut } from "../../model/store-model.ts";
+import { callOnce } from "../../world/clients/etcd-call.ts";
+import { operationRequest } from "../../world/clients/operation-messages.ts";
+import { CONVERGENCE_US, type HealedCluster } from "../healed-cluster.ts";
+import { FAULT_US } from "./durations.ts";
+
+/** Until the leader keeps no entries for a silent follower. */
+const SILENCE_US = (LOG_PATIENCE + 2) * ELECTION_TIMEOUT_US;
+
+/** F7: a follower forwards a put, and gets a snapshot in place of its entry. It must still answer its client. */
+export function skipForwardedWrite(healed: HealedCluster): void {
+  const picked = healed.pickFollower();
+  if (picked === null) return;
+  const { cluster } = healed;
+  const { server } = picked.follower;
+  healed.beginPhase(`server ${server.id} forwards a put and accepts no connections: it must answer later`);
+  cluster.network.blockPort(server.id);
+  const request = operationRequest(plainPut({ key: "end", value: "skipped" }));
+  const timeoutUs = SILENCE_US + 2 * CONVERGENCE_US + healed.catchUpUs;
+  let isAnswered = false;
+  callOnce(cluster, server, request, { timeoutUs, routed: null }, (answer) => {
+    isAnswered = answer !== null;
+  });
+  healed.run(SILENCE_US);
+  healed.outcomeOf(Promise.allSettled([picked.leader.node.maintenance.takeSnapshot()]));
+  cluster.network.heal();
+  healed.converge(`after server ${server.id} accepted connections again`);
+  // An error counts too: the member's own timeout can pass while a large snapshot is sent.
+  check(
+    "Pending requests are answered",
+    healed.runUntil(FAULT_US, () => isAnswered),
+    () => {
+      return `server ${server.id} has caught up, and does not answer a put that it has forwarded`;
+    },
+  );
+  healed.converge("after a forwarded put was answered");
+}
