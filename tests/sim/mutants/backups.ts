@@ -197,6 +197,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "blind-agent-stops-content",
+    seed: 15,
     rule: "K7",
     what: "An agent that cannot reach its cluster stops without an error.",
     file: "src/backup/agent/cluster-backup.ts",

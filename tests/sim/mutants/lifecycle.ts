@@ -40,6 +40,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "rejoin-deletes-files",
+    seed: 1,
     rule: "P15",
     what: "A member with damaged files supplies no values from them, and deletes them when it rejoins.",
     file: "src/engine/storage/rebuild/rebuild.ts",
@@ -53,7 +54,7 @@ export const lifecycleMutants: readonly Mutant[] = [
         replace: "",
       },
     ],
-    focus: among(3, "zeroedBlock"),
+    focus: among(3, "lastCopy", "olderStateFile"),
   },
   {
     name: "rebuild-without-reserve",
@@ -157,12 +158,13 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "waiting-member-unguarded",
+    seed: 4,
     rule: "P4",
     what: "A member that waits for its rebuild answers without a login.",
     file: "src/server/start/new-server.ts",
     find: "newServer.authority ?? NO_USERS",
     replace: "NO_USERS",
-    focus: among(3, "zeroedBlock"),
+    focus: among(3, "olderStateFile"),
   },
   {
     name: "first-member-feels-alone",
@@ -186,6 +188,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "lagging-mark-ends-abstention",
+    seed: 2,
     rule: "P17",
     what: "A member that has lost its end abstains only up to a mark that lags.",
     file: "src/engine/storage/recovery/log-recovery.ts",
@@ -225,6 +228,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "rebuild-clears-vote",
+    seed: 4,
     rule: "P14",
     what: "A rebuild forgets the vote of the present term.",
     file: "src/engine/storage/rebuild/rebuild.ts",
