@@ -218,7 +218,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "rebuild-keeps-older-state",
-    seed: 1,
+    seed: 2,
     rule: "P14",
     what: "A rebuild takes the term and the vote from an outdated state file.",
     file: "src/engine/storage/rebuild/recoverable-state.ts",
