@@ -39,6 +39,7 @@ test.each<[string, Partial<typeof SIDE>, string]>([
   ["a later compaction", { compacted: 101, keys: COMPACTED }, "compacted"],
   ["a later compaction, and a shorter log", { compacted: 101, keys: COMPACTED, raftIndex: 109 }, "parted"],
   ["changes that need fragments", { error: failure(STATUS.resourceExhausted, "too large") }, "continued"],
+  ["watches that report no later compaction", { error: new changes.Compacted(1) }, "continued"],
   ["a failing watch", { error: failure(STATUS.unavailable, "down") }, "failed"],
   ["failing reads", { keys: failure(STATUS.unavailable, "down") }, "failed"],
 ])("Y3: a source with %s", async (_, fields, verdict) => {

@@ -114,6 +114,7 @@ test("a span has only later logs, and ends with the last known revision and time
   const span = spanOf(...names);
   expect([span.logs.length, span.last]).toEqual([3, { index: 51, revision: 50, timeMs: secondMs(50) }]);
   expect([sizesSinceBase(span), historyOf(...names).bytes]).toEqual([{ baseBytes: 10, logBytes: 20 }, 60]);
+  expect(timeSinceBase(spanOf(baseName(5), logName(5, 9, { firstTimeMs: 1 })))).toBe(4000);
   expect(timeSinceBase(span)).toBe(19_000);
   expect(timeSinceBase(spanOf(baseName(5), logName(2, 9), logName(10, 12)))).toBe(7000);
   expect(timeSinceBase(spanOf(baseName(5), logName(6, 9, { firstTimeMs: 1 }), logName(10, 12)))).toBe(3000);

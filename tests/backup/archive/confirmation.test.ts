@@ -212,3 +212,18 @@ test("K1: a hash at the end of the object with a revision does not carry the res
     expect(await restored(store, atRevisionOf(3))).toContain("revision 4 cannot be restored");
   }
 });
+
+test("a restore that has listed the archive again asks for no object that is gone", async () => {
+  const { raw, store } = memoryArchive();
+  const { cluster, bases, logs } = await tenPuts(store);
+  await store.delete(bases[1]);
+  raw.before = async (_, name) => {
+    if (name !== bases[0] || !raw.objects.delete(name)) return;
+    for (const log of logs) raw.objects.delete(log);
+    await new SampleCluster(store).write(...puts(1, 2)).base();
+    for (let index = 3; index <= 10; index++) await cluster.log(index, index);
+  };
+  expect(await restored(store, null)).toBe(
+    `entry 10; fake/${bases[0]} is missing. Other objects were used instead`,
+  );
+});

@@ -1,4 +1,4 @@
-import { expect, mock, test } from "bun:test";
+import { expect, mock, test, spyOn } from "bun:test";
 import { readHistoryCatalogue, writeLog } from "../../../src/backup/archive/archive-objects.ts";
 import { formatObjectName } from "../../../src/backup/archive/layout.ts";
 import { entriesAfter } from "../../../src/backup/archive/log-reading.ts";
@@ -9,7 +9,7 @@ import { temporaryDirectory } from "../../cli/temporary-directory.ts";
 import { countedReading } from "./counted-reading.ts";
 import { memoryArchive, NO_IDS, puts, SampleCluster } from "./sample-archive.ts";
 import { logName } from "./sample-names.ts";
-import { readdir } from "node:fs/promises";
+import * as files from "node:fs/promises";
 
 test("a replay follows terms, members and compactions, hides those from a history, and reports its progress", async () => {
   const { store } = memoryArchive();
@@ -26,6 +26,7 @@ test("a replay follows terms, members and compactions, hides those from a histor
     await Replay.open({ ...reading, onProgress }, defined(bases[0], "a base"), new Map()),
     "it is intact",
   );
+  expect(replay.header).toMatchObject({ position: { index: 1, term: 1 }, configuration: [{ id: 0 }] });
   await replay.advance(logs, { kind: "entry", index: 2 }, new Map());
   expect([2, 3, 4].map((revision) => replay.hasJustMade(revision))).toEqual([false, true, false]);
   await replay.advance(logs, { kind: "entry", index: 3 }, new Map());
@@ -75,13 +76,18 @@ test("the log is read from the fewest objects, and ends at a gap", async () => {
   ]);
 });
 
-test.each([true, false])("a scratch file has a name only if it may be moved: %p", async (keepsName) => {
-  await using directory = await temporaryDirectory();
-  const file = await ScratchFile.create(directory.path, keepsName);
-  expect(await readdir(directory.path)).toHaveLength(Number(keepsName));
-  await file.close();
-  expect(await readdir(directory.path)).toEqual([]);
-});
+test.each([true, false])(
+  "a scratch file is private and has no name, unless it may be moved: %p",
+  async (keepsName) => {
+    await using directory = await temporaryDirectory();
+    using open = spyOn(files, "open");
+    const file = await ScratchFile.create(directory.path, keepsName);
+    expect(open.mock.lastCall?.[2]).toBe(keepsName ? undefined : 0o600);
+    expect(await files.readdir(directory.path)).toHaveLength(Number(keepsName));
+    await file.close();
+    expect(await files.readdir(directory.path)).toEqual([]);
+  },
+);
 
 test.each([
   ["ENOSPC", "diskFull"],

@@ -87,3 +87,13 @@ test.each(["get", "delete"])("a bug in a %s ends the round at once", async (fail
   await expect(upkeep.run("one", false)).rejects.toThrow("a bug");
   expect(raw.objects.size).toBe(8);
 });
+
+test("a merged object that cannot be removed does not keep later ones", async () => {
+  const { raw, cluster, upkeep } = await aged();
+  const locked = await cluster.log(9, 9);
+  await cluster.write(put("k", "11"), put("k", "12")).log(11);
+  const later = await cluster.log(12, 12);
+  raw.before = (_, name) => (name === locked ? Promise.reject(new RaftKvError("io", "locked")) : undefined);
+  await expect(upkeep.run("one", false)).rejects.toThrow("locked");
+  expect(raw.objects.has(later)).toBe(false);
+});

@@ -89,6 +89,8 @@ test.each([
       new Endpoint(servers.settings, "a", 1000).connect({ deadline: performance.now() + 100 }),
     ),
   ).toBe(outcome);
+  // It waits for a change of the state, and does not poll.
+  expect(setTimeout).toHaveBeenCalledTimes(outcome === "silent" ? 1 : 0);
 });
 
 test.each([

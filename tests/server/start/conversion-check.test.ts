@@ -93,3 +93,7 @@ test("a directory that this user cannot write to is refused", async () => {
   spyOn(files, "access").mockImplementation(async () => refuse());
   expect((await check()).refusals.join()).toContain("this user cannot write");
 });
+
+test("a bug is not reported as a refusal", async () => {
+  await expect(check({ readState: () => Promise.reject(new TypeError("a bug")) })).rejects.toThrow("a bug");
+});

@@ -18,6 +18,7 @@ import { callOnce } from "../../../src/net/probe.ts";
 import { checkDisk } from "../../../src/server/start/new-server.ts";
 import { countedReading } from "../../backup/archive/counted-reading.ts";
 import { memoryArchive, tenPuts } from "../../backup/archive/sample-archive.ts";
+import { createOrForce } from "../../../src/server/start/forcing.ts";
 
 const REJOIN: Creation = { kind: "rejoin", clusterId: "c", members: voters(0, 1, 2) };
 const JOIN: Creation = { kind: "join", contacts: ["m1:2380", "m2:2380"] };
@@ -264,4 +265,18 @@ test("P9: a waiting member takes one id, and ignores a claim that overtakes it",
   expect((await openServerStorage(peers.server.fs, "/state", 1)).recovered.identity).not.toHaveProperty(
     "yieldsToClaims",
   );
+});
+
+test("B6: --force-new-cluster is ignored with a warning in an empty directory, and does not skip the checks of other flags", async () => {
+  const peers = new ScriptedPeers();
+  const force = (creation: Creation) =>
+    peers.outcomeOf(
+      createOrForce({ ...peers.server, log: peers.log }, creation, { bump: 0 }, peers.stop),
+      100,
+    );
+  expect([await force({ ...BOOTSTRAP, members: voters(0) }), peers.linesWith("is ignored").length]).toEqual([
+    undefined,
+    1,
+  ]);
+  expect(await force(REJOIN)).toContain("not to c");
 });

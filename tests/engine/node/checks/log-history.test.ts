@@ -167,7 +167,7 @@ test("D5: a forked candidate is reported once, for ten seconds or until it agree
   const { node, guard, admits } = guarded();
   const mayStand = (history?: LogHistory): boolean =>
     admits({ kind: "requestVote", candidateId: 1, history });
-  expect([undefined, SAME, OTHER, OTHER].map(mayStand)).toEqual([true, true, false, false]);
+  expect([undefined, SAME, OTHER, OTHER, OTHER].map(mayStand)).toEqual([true, true, false, false, false]);
   expect([node.onEvent.mock.calls.length, guard.isContradictedBy(1)]).toEqual([1, true]);
   node.clock.stall(10_000);
   expect(guard.isContradictedBy(1)).toBe(false);
