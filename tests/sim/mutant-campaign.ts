@@ -32,7 +32,8 @@ function selectedBy(argument: string): readonly Mutant[] {
 }
 
 function print({ name, rule }: Mutant, text: string): void {
-  process.stdout.write(`${name.padEnd(36)} ${rule.padEnd(4)} ${text}\n`);
+  // Some keys contain NUL, for which grep would take the output as binary.
+  process.stdout.write(`${name.padEnd(36)} ${rule.padEnd(4)} ${text.replaceAll("\0", "\\0")}\n`);
 }
 
 /** Hunts the bug in these seeds and reports the outcome. Returns whether more seeds are needed. */

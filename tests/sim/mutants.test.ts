@@ -27,7 +27,7 @@ test("the campaign can write the seed of every planted bug", async () => {
 });
 
 test("R1: the simulator finds a planted bug", () => {
-  expect(hunt(mutantNamed("one-server-commits"), 5, 25)).toMatchObject({
+  expect(hunt(mutantNamed("one-server-commits"), 1, 20)).toMatchObject({
     kind: "found",
     property: "Durable on a majority before committed",
   });

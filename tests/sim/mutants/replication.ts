@@ -195,12 +195,13 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "one-server-commits",
-    seed: 5,
+    seed: 1,
     rule: "R1",
     what: "An entry is committed when a single server holds it.",
     file: "src/engine/raft/quorum.ts",
     find: "const needed = majority(voters.length);",
     replace: "const needed = 1;",
+    focus: targeting(),
   },
   {
     name: "half-commits",
