@@ -114,6 +114,8 @@ class Outages {
       case "alarmEnded":
         return true;
       default:
+        // After a closed port, the event is of the next start, which records the crash only when it serves.
+        if (open?.cause === "gone") return true;
         if (open?.kind === "unreachable" && event.timeMs - open.timeMs > SAME_INCIDENT_MS)
           this.#outlived.add(open);
         return true;

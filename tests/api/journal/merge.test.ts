@@ -91,3 +91,12 @@ test.each([
 ])("only a closed port gives a crash an exact time: %s", (text, noticed) => {
   expect(mergeJournals([[noticed], [at(90_000, 0, "crashed")]])[0]).toMatchObject({ kind: "crashed", text });
 });
+
+test("a crash that closed the port is one incident, also if the next start logs a warning first", () => {
+  const gone = at(1000, 0, "unreachable", { cause: "gone" });
+  const [warning, crashed] = [at(7500, 0, "warning"), at(7700, 0, "crashed")];
+  expect(mergeJournals([[gone], [warning, crashed]])).toMatchObject([
+    { kind: "crashed", timeMs: 1000 },
+    warning,
+  ]);
+});
