@@ -93,7 +93,9 @@ longTest("Y4: a standby keeps its data when the source comes back empty, and ope
   expect((await raftkv("check").ended).output).toContain("keeps its data");
   expect((await follow("takeover", "--yes").ended).code).toBe(1);
   await kill(empty);
-  expect((await follow("takeover", "--source-is-lost", "--yes").ended).output).toContain("may be missing");
+  expect((await follow("takeover", "--source-is-lost", "--yes").ended).output).toMatch(
+    /may be missing.*has taken over/s,
+  );
   expect(await put(standby, "b")).toContain('"revision":"1000000003"');
 });
 

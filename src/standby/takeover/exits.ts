@@ -12,6 +12,8 @@ import { answering, rejecting } from "./source-members.ts";
 import { timeText } from "../../backup/archive/coverage-text.ts";
 import { expectedError, RaftKvError } from "../../base/errors.ts";
 
+const CLAIM_ATTEMPTS = 10;
+
 /** More revisions than a source makes in a day. */
 const BUMP = 1_000_000_000;
 /** Within this time, an agent that reaches the source says so. */
@@ -92,10 +94,22 @@ export async function planWithLostSource(parts: FollowParts, standby: StandbyCli
   ];
   const run = async (): Promise<string> => {
     await requireSilence();
-    using claim = await Claim.take(parts, standby, await requireStandby(standby));
+    using claim = await claimBesideAgent(parts, standby);
     if (claim.notes.currentMs > before.timeMs || claim.state.loads !== state.loads) throw reached;
     await claim.step({ action: "open", revision }, { isTakingOver: false, isSourceLost: true, fault: "" });
     return `The standby has taken over at revision ${revision}. Never start the source again.`;
   };
   return { lines: lines.filter((line) => line !== false), run };
+}
+
+/** An agent without its source takes a new claim for each attempt to connect, which can come between this read and this claim. */
+async function claimBesideAgent(parts: FollowParts, standby: StandbyClient): Promise<Claim> {
+  for (let attempts = 1; ; attempts++) {
+    const former = await requireStandby(standby);
+    try {
+      return await Claim.take(parts, standby, former);
+    } catch (error) {
+      if (attempts === CLAIM_ATTEMPTS || (await requireStandby(standby)).agent === former.agent) throw error;
+    }
+  }
 }

@@ -1,9 +1,10 @@
 import { expect, test } from "bun:test";
+import { Claim } from "../../../src/standby/claim.ts";
 import { reload } from "../../../src/standby/loading.ts";
 import { StandbyClient } from "../../../src/standby/standby-client.ts";
 import { planWithLostSource } from "../../../src/standby/takeover/exits.ts";
 import { atSite } from "../../server/recording/simulated-site.ts";
-import { following, prepareRollback, run, standbyState } from "../simulated-pair.ts";
+import { following, prepareRollback, refusalOf, run, standbyState } from "../simulated-pair.ts";
 
 test("a takeover without the source bumps past the revisions of every history that the standby has replaced", () =>
   atSite(1, async (source) => {
@@ -26,4 +27,27 @@ test("a takeover without the source bumps past the revisions of every history th
     );
     await pair.standby.adopt(pair.standby.machines[0]);
     expect(standbyState(pair).revision).toBe(highest + 1_000_000_000);
+  }));
+
+test("a takeover without the source succeeds although the agent renews its claim at that moment", () =>
+  atSite(1, async (source) => {
+    const pair = await following(source);
+    await pair.endAgents();
+    for (const machine of source.machines) machine.kill();
+    pair.witness.acceptsLoss = true;
+    const refusal = await refusalOf(pair, async (parts) => {
+      const standby = new StandbyClient(parts);
+      const plan = await planWithLostSource(parts, standby);
+      const read = standby.read.bind(standby);
+      standby.read = async () => {
+        standby.read = read;
+        const reply = await read();
+        await (await Claim.take(parts, standby, reply.state)).release();
+        return reply;
+      };
+      await plan.run(() => {});
+    });
+    expect(refusal).toBe("");
+    await pair.standby.adopt(pair.standby.machines[0]);
+    expect(standbyState(pair).clusterInfo.standby?.isOpen).toBeTrue();
   }));
