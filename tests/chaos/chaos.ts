@@ -4,6 +4,7 @@
  *   bun tests/chaos/chaos.ts [--runs N] [--minutes N | --seconds N] [--seed N]       or `make chaos ARGS="…"`
  *
  * It needs Go for the judge. The default is six runs of ten minutes, or one run if a length is given.
+ * --patient is for a busy machine: members get longer election timeouts, and a recovery may take more than 5 s.
  *
  * Where it may, it runs in a network namespace of its own, and adds narrow and one-way links (packet-faults.ts).
  *
@@ -11,6 +12,7 @@
  * failure may not appear again.
  */
 import { parseArgs } from "node:util";
+import { PATIENT } from "../harness/settings.ts";
 import { buildJudge } from "./etcd-history.ts";
 import type { EtcdCounts } from "./etcd-load.ts";
 import { PacketFaults } from "./packet-faults.ts";
@@ -25,6 +27,7 @@ const { values } = parseArgs({
     minutes: { type: "string" },
     seconds: { type: "string" },
     seed: { type: "string" },
+    patient: { type: "boolean" },
   },
 });
 const hasLength = values.minutes !== undefined || values.seconds !== undefined;
@@ -58,7 +61,7 @@ for (let seed = firstSeed; seed < firstSeed + runs && !stop.signal.aborted; seed
     seed,
     minFaults: 0,
     minMs: seconds * 1000,
-    maxRecoveryMs: MAX_RECOVERY_MS,
+    ...(values.patient ? { settings: PATIENT } : { maxRecoveryMs: MAX_RECOVERY_MS }),
     callsEtcdApi: true,
     packets: typeof packets === "string" ? undefined : packets,
     report,

@@ -44,15 +44,15 @@ longTest("results beyond 32 MiB, the quota and its recovery, and a damaged value
   for (const key of ["intact", "last"]) await put(key);
   await api.call("KV/Put", { key: bytes("victim"), value: VICTIM });
   await put("later");
+
+  // The log still has a copy of the value: a member drops it only after five quiet seconds.
+  await damageValue(join(members.directory, "m0.etcd", "server_0"), "wwww");
+  const { kvs } = await api.call("KV/Range", { key: bytes("victim") });
+  expect(kvs[0]?.value.equals(VICTIM)).toBe(true);
   const backup = join(members.directory, "backup");
   expect((await raftkv(["snapshot", "save", backup, "--address", members.clientAddress(0)])).exitCode).toBe(
     0,
   );
-
-  // The log still has a copy of the value.
-  await damageValue(join(members.directory, "m0.etcd", "server_0"), "wwww");
-  const { kvs } = await api.call("KV/Range", { key: bytes("victim") });
-  expect(kvs[0]?.value.equals(VICTIM)).toBe(true);
   await original.stop("SIGTERM");
 
   // The log of a restored member has no copy.

@@ -30,13 +30,14 @@ export const LONG_PARTS: readonly Part[] = [
   {
     name: "chaos",
     minutes: 2,
-    command: "make chaos ARGS='--seconds 30 --seed 1'",
+    command:
+      "bun tests/chaos/sdk.ts --seconds 30 --seed 1 && bun tests/chaos/chaos.ts --seconds 30 --seed 1 --patient",
     tools: [...NETWORKS, "go"],
   },
   { name: "upgrade", minutes: 1, command: "make upgrade RELEASES=afa4fc6c" },
   { name: "package", minutes: 3, command: "make npm" },
   { name: "simulation", minutes: 2, command: "dist/raftkv simulate --seeds 100 --from 1" },
-  { name: "planted-bugs", minutes: 5, command: "bun tests/sim/mutant-campaign.ts --read-only" },
+  { name: "planted-bugs", minutes: 10, command: "bun tests/sim/mutant-campaign.ts --read-only" },
 ];
 
 const COMPATIBILITY: readonly Part[] = [

@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import { bytes } from "../any-etcd/etcd-api.ts";
+import { bytes, EtcdApi } from "../any-etcd/etcd-api.ts";
 import { browserTests } from "./browser.ts";
 import {
   button,
@@ -84,10 +84,10 @@ longTest(
     await button(region(page, killed), "Kill").click();
     await shows(region(page, killed), "Unreachable");
     await shows(page, "No majority");
-    const writing = setInterval(
-      () => void site.etcd.call("KV/Put", { key: bytes("a") }).catch(() => {}),
-      200,
-    );
+    // The chart has the errors of members, and a frontend without a leader sends them no writes.
+    const survivor = Number(leader.replace("Server ", ""));
+    const etcd = site.adopt(new EtcdApi(site.cluster.address(survivor)), (api) => api.close());
+    const writing = setInterval(() => void etcd.call("KV/Put", { key: bytes("a") }).catch(() => {}), 200);
     site.defer(() => clearInterval(writing));
     await shows(region(page, "Errors"), /^[1-9].*\/s$/);
     expect(await region(page, "Throughput").locator("dd").first().innerText()).toBe("0/s");

@@ -32,6 +32,12 @@ longTest("the first paint takes less than 500 ms", async (page) => {
   );
 });
 
+longTest("the first paint of the playground takes less than 500 ms", async (page) => {
+  await using site = await deploy(0);
+  await page.goto(`${site.url}playground#live`);
+  expectBelow(500, await firstPaintMs(page), "first paint of the playground in ms");
+});
+
 longTest("an open dashboard costs an idle cluster less than 1 % of a core", async (page) => {
   await using site = await deploy(3);
   const processes = processesIn(site.cluster.directory);

@@ -4,7 +4,7 @@ import { SIMULATION_PATH } from "../../src/sim/playback/recording.ts";
 import { scenarioFiles } from "../../src/web/playground/scenario-files.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { EXECUTABLE } from "../harness/programs.ts";
-import { browserTests, firstPaintMs } from "./browser.ts";
+import { browserTests } from "./browser.ts";
 import { inspect } from "./dashboard-page.ts";
 
 const longTest = browserTests();
@@ -89,15 +89,11 @@ longTest(
   STILL,
 );
 
-longTest("the playground is painted within 500 ms, and elects a leader by itself", async (page) => {
+longTest("the playground elects a leader by itself", async (page) => {
   await open(page);
-  await page.getByRole("status").waitFor();
-  const paintMs = await firstPaintMs(page);
-  process.stdout.write(`playground: first paint after ${Math.round(paintMs)} ms\n`);
   await page.getByRole("status").getByText("S0 leads term 1.").waitFor();
   await page.keyboard.press("Space");
   await page.getByRole("button", { name: "Play" }).waitFor();
-  expect(paintMs).toBeLessThan(500);
 });
 
 longTest(
