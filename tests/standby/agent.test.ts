@@ -27,7 +27,7 @@ function hasUser(pair: SitePair, name: string): boolean {
 test("a standby gets the users of a rolled-back source before its revisions", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
-    const rollBack = prepareRollback(source);
+    const rollBack = prepareRollback(pair);
     await addUser(source, "former");
     await pair.catchUp();
     await pair.endAgents();
@@ -67,7 +67,7 @@ test("Y4: a standby without keys keeps its users when the source comes back empt
 test("Y4: an older copy that SOURCE names beside the members does not replace the standby", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
-    const rollBack = prepareRollback(source);
+    const rollBack = prepareRollback(pair);
     await source.require("a key", () => pair.workload.putKept());
     await pair.endAgents();
     const addresses = [lookalikeOf(source), source.machines[0].address];

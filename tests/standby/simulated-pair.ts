@@ -66,9 +66,11 @@ export async function refusalOf(pair: SitePair, command: FollowCommand): Promise
 }
 
 /** Copies the volumes of the source. Returns a function that starts the source from those copies. */
-export function prepareRollback(source: Site): () => Promise<void> {
+export function prepareRollback({ source, witness }: SitePair): () => Promise<void> {
   const copies = new Map(source.machines.map((machine) => [machine, machine.drive.volume.copy()]));
+  const acknowledged = [...witness.acknowledged];
   return async () => {
+    witness.acknowledged = acknowledged;
     for (const [machine, copy] of copies) {
       machine.kill();
       machine.drive.mount(copy);

@@ -10,7 +10,7 @@ test("a takeover without the source bumps past the revisions of every history th
   atSite(1, async (source) => {
     const pair = await following(source);
     await pair.endAgents();
-    const rollBack = prepareRollback(source);
+    const rollBack = prepareRollback(pair);
     for (let count = 0; count < 5; count++) await source.require("a key", () => pair.workload.putKept());
     await pair.catchUp();
     const highest = standbyState(pair).revision;
