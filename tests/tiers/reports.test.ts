@@ -62,7 +62,7 @@ test("a skipped test is a failure in CI, unless the other tier has run it", asyn
   const long = (await run("1")).filter(({ name }) => name.includes("slow 1"));
   expect(summaryLines(withoutSkips([...quick, ...long]))).toEqual([
     "failed: a.test.ts: slow 2 [long] (skipped: runs in make test-long)",
-    "failed: a.test.ts: tides [needs a moon]: high (skipped: needs a moon)",
+    "failed: a.test.ts: tides: high (skipped: needs a moon)",
     "2 passed, 2 failed, 0 skipped",
   ]);
 }, 60_000);

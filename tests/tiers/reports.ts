@@ -1,6 +1,6 @@
 /** Reads the JUnit reports of Bun and pytest. */
 import { existsSync, readFileSync } from "node:fs";
-import { LONG_LABEL, needIn } from "./labels.ts";
+import { LONG_LABEL, needIn, withoutNeed } from "./labels.ts";
 
 export type TestResult = { readonly name: string } & (
   { readonly outcome: "passed" | "failed" } | { readonly outcome: "skipped"; readonly reason: string }
@@ -33,7 +33,7 @@ function resultOf(attributes: string, children: string): TestResult {
   if (!/<skipped\b/.test(children)) return { name, outcome: "passed" };
   const labelled = needIn(name) ?? (name.includes(LONG_LABEL) ? IS_LONG : null);
   return {
-    name,
+    name: withoutNeed(name),
     outcome: "skipped",
     reason: labelled ?? attribute(children, "message") ?? "no reason is given",
   };
