@@ -122,7 +122,7 @@ cost: build ## Count the work for an operation, beside etcd; ARGS names further 
 	$(BUN) tests/bench/cost/print-simulated.ts
 	$(PYTHON) tests/bench/cost/cost.py dist/raftkv $(ARGS)
 
-conformance: build $(VENV_STAMP) ## Run the parts of make soak that test gRPC, the API of etcd, Kubernetes and S3
+conformance: build $(VENV_STAMP) ## Run the parts of make soak that test gRPC, the API of etcd, Kubernetes and S3; needs root
 	$(BUN) tests/tiers/soak.ts conformance
 
 kubernetes: build ## Check the manifests, and run their pods; needs root, and the programs of Kubernetes

@@ -45,6 +45,8 @@ if (Bun.which("go") === null) {
 // Before the namespace, in which Go could not download its modules.
 await buildJudge();
 const packets = await PacketFaults.inNamespace();
+if (typeof packets === "string" && process.env["CI"])
+  throw new Error(`CI must not skip narrow and one-way links: ${packets}`);
 if (typeof packets === "string")
   print(
     `skipping narrow and one-way links, which need unshare, ip, tc, nft and the right to create namespaces: ${packets}`,

@@ -19,7 +19,7 @@ export const LONG_TESTS: Part = {
     "RAFTKV_LONG_TESTS=1 bun test --parallel=3 --timeout 600000",
     `--reporter=junit --reporter-outfile=${LONG_REPORT}`,
     `--test-name-pattern '${RegExp.escape(LONG_LABEL)}'`,
-    testsWith("longTest|testSeeds"),
+    testsWith("longTest|testSeeds|browserTests"),
   ].join(" "),
   tools: [...NETWORKS, "chromium", "go", "openssl", "promtool", "strace"],
 };
@@ -140,7 +140,7 @@ const RANDOM_INPUTS: readonly Part[] = [
     minutes: 2,
     command: `ARCHIVE_SEEDS=100 ${BUN_TEST} tests/backup/agent/seeded.test.ts`,
   },
-  { name: "http2-frames", minutes: 5, command: "bun tests/net/grpc/http2/fuzz.ts" },
+  { name: "http2-frames", minutes: 5, command: "bun tests/net/grpc/http2/fuzz.ts 10000000 $(date +%s)" },
   { name: "mutants", minutes: 60, command: "make mutants" },
   { name: "executed-lines", minutes: 10, command: "bun tests/sim/executed-lines.ts" },
   { name: "determinism", minutes: 17, command: "dist/raftkv simulate --seeds 500 --from random --replay" },

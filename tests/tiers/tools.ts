@@ -37,7 +37,16 @@ const QUICK_TOOLS: readonly Tool[] = ["go", "fish", "ip", "openssl", "systemd-no
 
 const PACKAGES = join(import.meta.dir, "../../dist/packages");
 const AS_ROOT = process.getuid?.() === 0 ? [] : ["sudo", "-n"];
-const APT = ["env", "DEBIAN_FRONTEND=noninteractive", "timeout", "900", "apt-get", "-qq"];
+const APT = [
+  "env",
+  "DEBIAN_FRONTEND=noninteractive",
+  "timeout",
+  "900",
+  "apt-get",
+  "-qq",
+  "-o",
+  "DPkg::Lock::Timeout=300",
+];
 
 /** Has the installed tools, and the Bun of the Makefile. */
 export const TOOLS_PATH = [
