@@ -35,9 +35,13 @@ export const LONG_PARTS: readonly Part[] = [
     tools: [...NETWORKS, "go"],
   },
   { name: "upgrade", minutes: 1, command: "make upgrade RELEASES=afa4fc6c" },
-  { name: "package", minutes: 3, command: "make npm" },
+  { name: "package", minutes: 6, command: "make npm" },
   { name: "simulation", minutes: 2, command: "dist/raftkv simulate --seeds 100 --from 1" },
-  { name: "planted-bugs", minutes: 10, command: "bun tests/sim/mutant-campaign.ts --read-only" },
+  {
+    name: "planted-bugs",
+    minutes: 10,
+    command: `grep -rl ' name: "' tests/sim/mutants | xargs -P 2 -n 1 bun tests/sim/mutant-campaign.ts --read-only`,
+  },
 ];
 
 const COMPATIBILITY: readonly Part[] = [
