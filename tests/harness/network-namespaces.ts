@@ -7,12 +7,15 @@
  *   the test                     10.<a>.<b>.254 --+
  *
  * A machine has no route beyond this network. Its processes see the machine's own hosts, resolv.conf and nsswitch.conf in /etc. Its name
- * server is its own loopback address, where nothing listens. Links are cut with blackhole routes, which drop packets in one direction.
+ * server is its own loopback address, where nothing listens, until `serveNames`. Links are cut with blackhole routes, which drop packets in
+ * one direction.
  */
 import { randomInt } from "node:crypto";
 import { existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { $ } from "bun";
+import { NameServer, type Records } from "./name-server.ts";
 import { waitFor } from "./waiting.ts";
 
 /** Takes a host name, a directory and a command. `ip netns exec` keeps the mounts private. nscd would look names up outside. */
@@ -59,12 +62,17 @@ function rateOf(kilobits: number): readonly string[] {
 }
 
 export class NetworkNamespaces {
+  readonly ids: readonly number[];
+  /** What the name servers answer. It has the present address of each machine. */
+  readonly records: Records = new Map();
   /** Also the name of the test's network interface. */
   readonly #name: string;
   readonly #switch: string;
   readonly #directory = mkdtempSync(join(tmpdir(), "raftkv-network-"));
   readonly #prefix: string;
-  readonly #ids: readonly number[];
+  /** The addresses of the machines that have moved. */
+  readonly #moved = new Map<number, string>();
+  readonly #nameServers: NameServer[] = [];
 
   private constructor(ids: readonly number[]) {
     const number = unusedNumber();
@@ -72,7 +80,7 @@ export class NetworkNamespaces {
     this.#prefix = `10.${128 + (number >> 8)}.${number % 256}`;
     this.#name = `rkv${number}`;
     this.#switch = `rkv${number}-sw`;
-    this.#ids = ids;
+    this.ids = ids;
   }
 
   /** Creates a machine for each id from 0 to 99. */
@@ -81,6 +89,7 @@ export class NetworkNamespaces {
     try {
       network.#createBridge();
       for (const id of ids) network.#createMachine(id);
+      network.#writeHosts();
       return network;
     } catch (error) {
       await network.close();
@@ -89,12 +98,21 @@ export class NetworkNamespaces {
   }
 
   addressOf(id: number): string {
+    return this.#moved.get(id) ?? this.firstAddressOf(id);
+  }
+
+  /** Returns the address before any move. An id without a machine gives a free address. The certificates of `tls` have those of 0 to 8. */
+  firstAddressOf(id: number): string {
     return `${this.#prefix}.${id + 1}`;
+  }
+
+  get domain(): string {
+    return `${this.#name}.test`;
   }
 
   /** Returns the host name, which only the machines can resolve. */
   nameOf(id: number): string {
-    return `m${id}.${this.#name}.test`;
+    return `m${id}.${this.domain}`;
   }
 
   /** Returns the directory of the machine's files in /etc. Running processes see a file change if it is written in place. */
@@ -106,6 +124,45 @@ export class NetworkNamespaces {
   prefixOf(id: number): readonly string[] {
     const enter = ["unshare", "--uts", "sh", "-ec", ENTER_MACHINE, "sh", this.nameOf(id), this.etcOf(id)];
     return ["ip", "netns", "exec", this.#machine(id), ...enter];
+  }
+
+  /** Runs a tool in the machine's network namespace, but with the test's files in /etc. Resolves to its output. */
+  async runOn(id: number, ...command: readonly string[]): Promise<string> {
+    const namespace = `--net=/var/run/netns/${this.#machine(id)}`;
+    const { exitCode, stdout, stderr } = await $`nsenter ${namespace} ${command}`.quiet().nothrow();
+    if (exitCode !== 0) throw new Error(`${command.join(" ")}: ${stderr.toString().trim()}`);
+    return stdout.toString();
+  }
+
+  /**
+   * Starts a name server in this process, and takes the machines' names out of their hosts files. Each call adds a server to the end of
+   * resolv.conf. `settings` are the other lines of that file. By default, they let the short name "m0" resolve.
+   */
+  async serveNames(settings: string = `search ${this.domain}`): Promise<NameServer> {
+    const ip = `${this.#prefix}.${253 - this.#nameServers.length}`;
+    await $`ip address add ${ip}/24 dev ${this.#name}`;
+    const server = await NameServer.start({ ip, port: 53, records: this.records });
+    this.#nameServers.push(server);
+    const servers = this.#nameServers.map((each) => `nameserver ${each.ip}\n`).join("");
+    for (const id of this.ids) writeFileSync(join(this.etcOf(id), "resolv.conf"), `${servers}${settings}\n`);
+    this.#writeHosts();
+    return server;
+  }
+
+  /** Gives machines other IP addresses, also each other's. Their names follow at once, unless a name server is frozen. */
+  async move(addresses: ReadonlyMap<number, string>): Promise<void> {
+    for (const id of addresses.keys()) await this.runOn(id, "ip", "-4", "address", "flush", "dev", "eth0");
+    for (const [id, ip] of addresses) {
+      await this.runOn(id, "ip", "address", "add", `${ip}/24`, "dev", "eth0");
+      this.#moved.set(id, ip);
+      this.records.set(this.nameOf(id), [ip]);
+    }
+    this.#writeHosts();
+    // This stands in for the gratuitous ARP with which a machine announces its address.
+    for (const ip of addresses.values()) {
+      await Promise.all(this.ids.map((id) => this.runOn(id, "ip", "neighbour", "flush", "to", ip)));
+      await $`ip neighbour flush to ${ip} dev ${this.#name}`;
+    }
   }
 
   /** Drops all packets from `from` to `to`, also replies. */
@@ -128,7 +185,7 @@ export class NetworkNamespaces {
 
   /** Restores all links. */
   heal(): void {
-    for (const id of this.#ids) {
+    for (const id of this.ids) {
       const routes = inside(this.#machine(id), "ip", "route", "show", "type", "blackhole");
       for (const line of routes.split("\n")) {
         const [, address] = /^blackhole (\S+)/.exec(line) ?? [];
@@ -143,8 +200,9 @@ export class NetworkNamespaces {
 
   /** Removes the network, also an incomplete one. All processes in it must have ended. */
   async close(): Promise<void> {
+    for (const server of this.#nameServers) server.close();
     Bun.spawnSync(["ip", "link", "delete", this.#name]);
-    for (const namespace of [...this.#ids.map((id) => this.#machine(id)), this.#switch]) {
+    for (const namespace of [...this.ids.map((id) => this.#machine(id)), this.#switch]) {
       Bun.spawnSync(["ip", "netns", "delete", namespace]);
     }
     rmSync(this.#directory, { recursive: true });
@@ -169,11 +227,17 @@ export class NetworkNamespaces {
     inside(this.#machine(id), "ip", "address", "add", `${this.addressOf(id)}/24`, "dev", "eth0");
     inside(this.#machine(id), "ip", "link", "set", "dev", "eth0", "up");
     inside(this.#machine(id), "ip", "link", "set", "dev", "lo", "up");
-    const hosts = this.#ids.map((each) => `${this.addressOf(each)} ${this.nameOf(each)}\n`);
+    this.records.set(this.nameOf(id), [this.addressOf(id)]);
     mkdirSync(this.etcOf(id));
-    writeFileSync(join(this.etcOf(id), "hosts"), `127.0.0.1 localhost\n${hosts.join("")}`);
     writeFileSync(join(this.etcOf(id), "resolv.conf"), "nameserver 127.0.0.1\n");
     writeFileSync(join(this.etcOf(id), "nsswitch.conf"), "hosts: files dns\n");
+  }
+
+  #writeHosts(): void {
+    const listed = this.#nameServers.length === 0 ? this.ids : [];
+    const hosts = listed.map((id) => `${this.addressOf(id)} ${this.nameOf(id)}\n`);
+    for (const id of this.ids)
+      writeFileSync(join(this.etcOf(id), "hosts"), `127.0.0.1 localhost\n${hosts.join("")}`);
   }
 
   /** Returns the two ends of a machine's cable: the one that it sends into, and the one that it receives from. */
