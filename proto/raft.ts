@@ -434,6 +434,7 @@ export interface ServerStatus {
   readonly commitIndex: number;
   readonly lastApplied: number;
   readonly lastLogIndex: number;
+  readonly lastLogTerm?: number;
   readonly keys: number;
   readonly pid: number;
   readonly version: string;

@@ -125,6 +125,7 @@ export function serverStatus({
     commitIndex,
     lastApplied: node.appliedIndex,
     lastLogIndex,
+    lastLogTerm: node.termAt(lastLogIndex) ?? 0,
     keys: node.health.keyCount,
     pid: process.pid,
     processId,

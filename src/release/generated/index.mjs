@@ -675,6 +675,8 @@ message ServerStatus {
   int64 commitIndex = 6;
   int64 lastApplied = 7;
   int64 lastLogIndex = 8;
+  // The term of that entry. Absent before release 0.5.
+  optional int64 lastLogTerm = 141;
   // The number of keys.
   int64 keys = 9;
   int64 pid = 10;
