@@ -494,6 +494,14 @@ export interface Vitals {
   readonly hasRecentRepair: boolean;
   readonly hasRefusingQuota: boolean;
   readonly hasDelayingRate: boolean;
+  readonly crashes?: number;
+  readonly ignoresRestore?: boolean;
+  readonly hadRetiredFiles?: boolean;
+  readonly claimedBy?: string;
+  readonly claimedAt?: string;
+  readonly hasEtcdFlags?: boolean;
+  readonly hasPeerTls?: boolean;
+  readonly revision?: number;
 }
 
 export interface LongIds {
@@ -550,6 +558,8 @@ export interface MemberStatus {
   readonly supervised: boolean;
   readonly name: string;
   readonly etcdId: string;
+  readonly waitsFor?: string;
+  readonly otherServer?: string;
 }
 
 export interface ClusterEvent {
@@ -934,6 +944,7 @@ export interface JournalEvent {
   readonly repeats: number;
   readonly lastMs: number;
   readonly droppedMs: number;
+  readonly seenDuring?: string;
 }
 
 export interface EventsArgs {

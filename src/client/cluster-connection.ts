@@ -123,9 +123,13 @@ export class ClusterConnection {
 
   /** Asks a server for its status. Resolves to null if it does not answer in time or is not the expected server. */
   async status(id: MemberId, timeoutMs: number): Promise<ServerStatus | null> {
-    const status = await this.#clients.status(id, timeoutMs);
-    if (status !== null) this.#update(id, status);
-    return status;
+    return (await this.#answer(id, timeoutMs)).status;
+  }
+
+  async #answer(id: MemberId, timeoutMs: number): Promise<StatusAnswer> {
+    const answer = await this.#clients.answer(id, timeoutMs);
+    if (answer.status !== null) this.#update(id, answer.status);
+    return answer;
   }
 
   /** Asks all members for their status. */
@@ -133,9 +137,7 @@ export class ClusterConnection {
     // Other addresses of a member are asked, too: the answer may tell that it has moved.
     const alternatives = this.#clients.connections.filter(({ id, client }) => this.client(id) !== client);
     for (const connection of alternatives) this.#ask(connection);
-    return Promise.all(
-      this.#clients.ids.map(async (id) => ({ id, status: await this.status(id, timeoutMs) })),
-    );
+    return Promise.all(this.#clients.ids.map((id) => this.#answer(id, timeoutMs)));
   }
 
   /** Returns the members with their status. */
@@ -144,8 +146,8 @@ export class ClusterConnection {
     const silent = answers.filter(({ status }) => status === null);
     this.silentSince = new Map(silent.map(({ id }) => [id, this.silentSince.get(id) ?? Date.now()]));
     return this.cluster.members.map(({ id, address, voter }) => {
-      const server = answers.find((answer) => answer.id === id)?.status ?? null;
-      return { id, address, voter, reachable: server !== null, server };
+      const { status: server = null, instead } = answers.find((answer) => answer.id === id) ?? {};
+      return { id, address, voter, reachable: server !== null, server, ...instead };
     });
   }
 

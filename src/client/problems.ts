@@ -2,13 +2,23 @@
  * What is wrong with a cluster, in plain words. `raftkv check`, `raftkv status`, the dashboard and the probes of members and frontends
  * all take their verdict from here. It runs in the browser, too.
  */
-import { majority } from "../engine/raft/quorum.ts";
 import { leaderOf } from "../net/wire/leader-of.ts";
-import type { MemberStatus, ServerStatus, MemberVerdict } from "../net/wire/wire.ts";
+import type { ClusterStatus, MemberStatus, ServerStatus, MemberVerdict } from "../net/wire/wire.ts";
 import { clockWarnings } from "./health/clocks.ts";
 import { vitalWarnings } from "./health/vital-warnings.ts";
 import { archivesOf, archiveWarnings } from "./health/archives.ts";
 import { standbyNotes, standbyProblems } from "./health/standby.ts";
+import {
+  absenceText,
+  discardAdvice,
+  latestOf,
+  majorityAdvice,
+  nameSuffix,
+  spareVoters,
+  type Situation,
+} from "./health/advice.ts";
+import { etcdctl, NO_FLAGS, raftkv, spaceAdvice, type CallFlags } from "./health/command-text.ts";
+import { incidentNotes, incidentWarnings } from "./health/incidents.ts";
 
 /** The most severe first. An error means that writes fail, at one server or at all. */
 const KINDS = {
@@ -27,6 +37,8 @@ const KINDS = {
   standbyDiffers: { severity: "warning", title: "Standby differs" },
   standbyBehind: { severity: "warning", title: "Standby behind" },
   standbyUnproven: { severity: "warning", title: "Standby unproven" },
+  otherCluster: { severity: "warning", title: "Two clusters" },
+  restoreUndone: { severity: "warning", title: "Not restored" },
   otherHistory: { severity: "warning", title: "Disks rolled back" },
   keysDiffer: { severity: "warning", title: "Members differ" },
   diverged: { severity: "warning", title: "Alarm CORRUPT" },
@@ -45,6 +57,7 @@ const KINDS = {
   cutOff: { severity: "warning", title: "Degraded" },
   catchingUp: { severity: "warning", title: "Degraded" },
   behind: { severity: "warning", title: "Degraded" },
+  crashing: { severity: "warning", title: "Crashes" },
   clockWrong: { severity: "warning", title: "Wrong clock" },
   notCompared: { severity: "warning", title: "Not compared" },
   diskSlow: { severity: "warning", title: "Slow disk" },
@@ -85,6 +98,16 @@ export type ServerHealth = Pick<
   | "standby"
 >;
 
+/** Deleting keys helps against these. The most severe one says how. */
+const NEED_SPACE: ReadonlySet<ProblemKind> = new Set([
+  "noSpace",
+  "diskFull",
+  "diskShort",
+  "indexFull",
+  "quotaLow",
+  "indexLow",
+]);
+
 /** The members report at different moments, so under load they differ by fewer entries than this. */
 const BEHIND_ENTRIES = 10_000;
 
@@ -105,7 +128,7 @@ export function serverProblems(server: ServerHealth): readonly Problem[] {
   return sorted([
     ...leader,
     ...(server.standby ? [problem("standby", null, "A standby takes no writes.")] : []),
-    ...alarmProblems(server, byId),
+    ...alarmProblems(server, byId, { members: [], flags: NO_FLAGS }),
     ...historyProblems(server, byId),
     ...ownProblems(server, byId),
   ]);
@@ -117,17 +140,22 @@ export function clusterProblems(
   callerMs: number | null = null,
   /** Of `compareMembers`, if it has run. */
   verdicts?: readonly MemberVerdict[],
+  flags: CallFlags = NO_FLAGS,
 ): readonly Problem[] {
   const named: Naming = (id) => `${byId(id)}${nameSuffix(members, id)}`;
   const leaderId = leaderOf({ members });
   const servers = members.flatMap(({ server }) => server ?? []);
   // A server that is behind may still have an alarm that has ended.
-  const [latest] = servers.toSorted((a, b) => b.lastApplied - a.lastApplied);
-  const memberProblems = ({ id, address, server }: MemberStatus): readonly Problem[] => {
-    if (server === null)
-      return [
-        problem("unreachable", id, `${named(id)} does not respond at ${address}. Start it, or read its log.`),
-      ];
+  const latest = latestOf(members);
+  const situation = { members, flags };
+  const memberProblems = (member: MemberStatus): readonly Problem[] => {
+    const { id, address, server } = member;
+    if (server === null) {
+      // Such a member refuses to start, and the problem of its alarm has the advice.
+      const hasAlarm = latest?.diverged?.some((each) => each.id === id) === true;
+      const text = hasAlarm ? `does not serve at ${address}.` : absenceText(situation, member);
+      return [problem("unreachable", id, `${named(id)} ${text}`)];
+    }
     const isCutOff = leaderId !== null && leaderId !== id && leaderId !== server.leaderId;
     const cutOff = `${named(id)} has no contact with the leader. If that lasts, check the network between them.`;
     const lag = (latest?.lastApplied ?? 0) - server.lastApplied;
@@ -137,6 +165,7 @@ export function clusterProblems(
       ...(isCutOff ? [problem("cutOff", id, cutOff)] : []),
       ...(isBehind ? [problem("behind", id, behind)] : []),
       ...vitalWarnings(server).map(([kind, text]) => problem(kind, id, `${named(id)} ${text}`)),
+      ...incidentWarnings(server, flags).map(([kind, text]) => problem(kind, id, `${named(id)} ${text}`)),
       ...clockWarnings(server, servers, callerMs).map((text) =>
         problem("clockWrong", id, `${named(id)} ${text}`),
       ),
@@ -145,32 +174,43 @@ export function clusterProblems(
       ...(verdicts === undefined ? [] : verdictProblems(id, verdicts, named)),
     ];
   };
-  return sorted([
-    ...(leaderId === null ? [withoutLeader(spareVoters(members))] : []),
-    ...(latest === undefined ? [] : alarmProblems(latest, named)),
-    ...(servers.some(({ vitals }) => vitals?.hasRefusingQuota)
-      ? [problem("limitRefuses", null, LIMIT_REFUSES)]
-      : []),
+  const problems = sorted([
+    ...(leaderId === null ? [withoutLeader(situation)] : []),
+    ...(latest === undefined ? [] : alarmProblems(latest, named, situation)),
+    ...(servers.some(({ vitals }) => vitals?.hasRefusingQuota) ? [limitProblem(flags)] : []),
     ...archivesOf(members)
-      .flatMap(archiveWarnings)
+      .flatMap((archive) => archiveWarnings(archive, flags))
       .map(([kind, text]) => problem(kind, null, text)),
-    ...(latest?.standby ? standbyProblems(latest.standby) : []).map(({ kind, text }) =>
+    ...(latest?.standby ? standbyProblems(latest.standby, flags) : []).map(({ kind, text }) =>
       problem(kind, null, text),
     ),
     ...versionProblems(servers),
     ...members.flatMap(memberProblems),
   ]);
+  const first = problems.find(({ kind }) => NEED_SPACE.has(kind));
+  if (first === undefined) return problems;
+  const text = `${first.text} ${spaceAdvice(flags, latest?.vitals?.revision)}`;
+  return problems.with(problems.indexOf(first), { ...first, text });
 }
 
-const LIMIT_REFUSES =
-  'The quota of a limit has refused writes within the last minute. "raftkv limit list" shows which. Delete keys under its prefix, or raise it with "raftkv limit set".';
-const RATE_DELAYS =
-  'The rate of a limit has delayed calls within the last minute. "raftkv limit list" shows which, and "raftkv top" shows the clients. If they need more, raise it with "raftkv limit set".';
+function limitProblem(flags: CallFlags): Problem {
+  const text = `The quota of a limit has refused writes within the last minute. ${raftkv(flags, "limit", "list")} shows which. Delete keys under its prefix, or raise that limit.`;
+  return problem("limitRefuses", null, text);
+}
 
 /** Returns what explains slow or refused calls, but is no problem: a rate is set to delay calls, and may do so all day. */
-export function clusterNotes(members: readonly MemberStatus[]): readonly string[] {
+export function clusterNotes(
+  members: readonly MemberStatus[],
+  flags: CallFlags = NO_FLAGS,
+): readonly string[] {
   const isDelaying = members.some(({ server }) => server?.vitals?.hasDelayingRate);
-  return [...standbyNotes(members), ...(isDelaying ? [RATE_DELAYS] : [])];
+  const delays = `The rate of a limit has delayed calls within the last minute. ${raftkv(flags, "limit", "list")} shows which, and ${raftkv(flags, "top")} shows the clients. If they need more, raise that limit.`;
+  const incidents = members.flatMap(({ id, server }) =>
+    server === null
+      ? []
+      : incidentNotes(server, flags).map((text) => `${byId(id)}${nameSuffix(members, id)} ${text}`),
+  );
+  return [...standbyNotes(members), ...(isDelaying ? [delays] : []), ...incidents];
 }
 
 /** Returns the age of the oldest write that an archive lacks: 0 if each has all, and null if there is no archive. */
@@ -203,54 +243,60 @@ export function turnsClientsAway(problems: readonly Problem[]): boolean {
   return problems.some(({ kind }) => kind === "diskHangs" || kind === "commitHangs" || kind === "standby");
 }
 
-export function canVote({ voter, server }: MemberStatus): boolean {
-  return voter && server !== null && !server.abstains;
-}
-
-/** Returns how many more voters the cluster can lose. Negative: it has no majority. */
-export function spareVoters(members: readonly MemberStatus[]): number {
-  const voters = members.filter(({ voter }) => voter);
-  return voters.filter(canVote).length - majority(voters.length);
-}
-
-/** Returns what follows "Server 2". A default name would only repeat that. */
-export function nameSuffix(members: readonly Pick<MemberStatus, "id" | "name">[], id: number): string {
-  const name = members.find((member) => member.id === id)?.name;
-  return name && name !== `server-${id}` ? ` (${name})` : "";
-}
-
-function withoutLeader(spare: number): Problem {
+function withoutLeader(situation: Situation): Problem {
+  const spare = spareVoters(situation.members);
   if (spare >= 0) return NO_LEADER;
   const missing = `${-spare} more ${spare === -1 ? "server" : "servers"}`;
-  return problem("noMajority", null, `There is no majority. Writes need ${missing}.`);
+  return problem(
+    "noMajority",
+    null,
+    `There is no majority. Writes need ${missing}. ${majorityAdvice(situation)}`,
+  );
 }
 
-const CORRUPT =
-  'The alarm CORRUPT refuses all writes: the data of the members differs, or a client has raised it. See "The alarm CORRUPT" in the manual.';
-const NO_SPACE =
-  'The alarm NOSPACE refuses puts and new leases. Delete keys and compact, or raise the quota. Then run "etcdctl alarm disarm".';
+/** What one address of a command has answered. */
+export interface ServedCluster extends Pick<ClusterStatus, "clusterId" | "members"> {
+  readonly address: string;
+}
+
+/** Returns the problem that two addresses serve different clusters. `flags` reach the stranger. */
+export function strangerProblem(main: ServedCluster, stranger: ServedCluster, flags: CallFlags): Problem {
+  const serves = ({ address, clusterId, members }: ServedCluster): string =>
+    `${address} serves cluster ${clusterId} (members: ${members.length}, keys: ${latestOf(members)?.keys ?? "unknown"})`;
+  const save = raftkv(flags, "snapshot", "save", `${stranger.clusterId}.backup`);
+  return problem(
+    "otherCluster",
+    null,
+    `${serves(stranger)}, but ${serves(main)}, so clients of both see different data. Only the latter is checked. ` +
+      `Correct the addresses, or run ${save} and stop the former: its writes are not in the other cluster.`,
+  );
+}
 
 function alarmProblems(
   { alarms = [], diverged = [], forked = [] }: ServerHealth,
   named: Naming,
+  situation: Situation,
 ): readonly Problem[] {
+  const disarm = etcdctl(situation.flags, "alarm", "disarm");
+  const corrupt = `The alarm CORRUPT refuses all writes: the data of the members differs, or a client has raised it. If no member differs, run ${disarm}. Otherwise see "The alarm CORRUPT" in the manual.`;
+  const noSpace = `The alarm NOSPACE refuses puts and new leases. Delete keys and compact, or raise the quota. Then run ${disarm}.`;
   return [
-    ...(alarms.includes("CORRUPT") ? [problem("corrupt", null, CORRUPT)] : []),
-    ...(alarms.includes("NOSPACE") ? [problem("noSpace", null, NO_SPACE)] : []),
+    ...(alarms.includes("CORRUPT") ? [problem("corrupt", null, corrupt)] : []),
+    ...(alarms.includes("NOSPACE") ? [problem("noSpace", null, noSpace)] : []),
     ...diverged
       .filter(({ id }) => !forked.some((each) => each.id === id))
       .map(({ id }) =>
         problem(
           "diverged",
           id,
-          `${named(id)} has the alarm CORRUPT: its data differs from that of the majority. Replace it.`,
+          `${named(id)} has the alarm CORRUPT: its data differs from that of the majority. ${discardAdvice(situation, id)}`,
         ),
       ),
   ];
 }
 
 const ROLLED_BACK =
-  'Disks were rolled back, and it may have the only copy of acknowledged writes. Save its data before you replace it: see "Disks that were rolled back" in the manual.';
+  'Disks were rolled back, and it may have the only copy of acknowledged writes. Save its data before you replace it: see its log, and "Disks that were rolled back" in the manual.';
 
 function historyProblems({ id: own, forked = [] }: ServerHealth, named: Naming): readonly Problem[] {
   return forked.map(({ id }) =>

@@ -1,8 +1,13 @@
 import type { Member, MemberId } from "../engine/raft/entry.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { RpcClient } from "../net/rpc-client.ts";
-import type { ServerStatus } from "../net/wire/wire.ts";
+import type { MemberStatus, ServerStatus } from "../net/wire/wire.ts";
 import type { Cluster } from "./cluster.ts";
+import { expectedError, RaftKvError } from "../base/errors.ts";
+import { GrpcError } from "../net/grpc/status.ts";
+
+/** The reason with which a member refuses Status until it serves. The message is MemberStatus.waitsFor. */
+export const STARTING_REASON = "starting";
 
 export type ServerClient = RpcClient<"KeyValueStore">;
 
@@ -10,6 +15,7 @@ export type ServerClient = RpcClient<"KeyValueStore">;
 export interface StatusAnswer {
   readonly id: MemberId;
   readonly status: ServerStatus | null;
+  readonly instead?: Pick<MemberStatus, "waitsFor" | "otherServer">;
 }
 
 /** A client for one address of a server. */
@@ -60,10 +66,24 @@ export class ServerClients {
 
   /** Asks a server for its status. Resolves to null if it does not answer in time or is not the expected server. */
   async status(id: MemberId, timeoutMs: number): Promise<ServerStatus | null> {
-    const status = await this.client(id)
-      ?.call("Status", {}, timeoutMs)
-      .catch(() => null);
-    return status !== null && status !== undefined && this.isExpected(id, status) ? status : null;
+    return (await this.answer(id, timeoutMs)).status;
+  }
+
+  /** As `status`, with what runs at the address if there is no status. */
+  async answer(id: MemberId, timeoutMs: number): Promise<StatusAnswer> {
+    const answer = await this.client(id)?.call("Status", {}, timeoutMs).catch(expectedError);
+    if (answer === undefined) return { id, status: null };
+    if (answer instanceof RaftKvError) {
+      const { cause } = answer;
+      const isStarting = cause instanceof GrpcError && cause.reason === STARTING_REASON;
+      return { id, status: null, ...(isStarting && { instead: { waitsFor: cause.message } }) };
+    }
+    if (this.isExpected(id, answer)) return { id, status: answer };
+    const instead =
+      answer.clusterId === ""
+        ? { waitsFor: "has no files, and waits to create a new cluster. Its log says how to bring it back" }
+        : { otherServer: `server ${answer.id} of cluster ${answer.clusterId}` };
+    return { id, status: null, instead };
   }
 
   /** Asks all servers for their status. */

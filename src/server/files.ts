@@ -66,13 +66,17 @@ export async function openFiles(server: ServerProcess): Promise<MemberFiles> {
     server.log.warn(
       "forcing a cluster from retired files: the files with which this member has rejoined have later writes",
     );
+  if (step === "rejoin") server.incidents.restoreUndone("retired");
   await unmarkDamaged(fs, files);
-  return createAndOpen(server, fs, reserve).catch(async (error: unknown) => {
+  const opened = await createAndOpen(server, fs, reserve).catch(async (error: unknown) => {
     const mayRebuild =
       error instanceof RaftKvError && chooseStart({ ...facts, isDamaged: true }) === "rebuild";
     if (!mayRebuild || !(await rebuild(damaged))) throw error;
     return createAndOpen(server, fs, reserve);
   });
+  if (step === "create" && options.asksForRestore && options.creation?.kind === "rejoin")
+    server.incidents.restoreUndone("flag");
+  return opened;
 }
 
 /** Does the steps "force", "create" and "resume". Flags that have no effect on existing files are logged. */

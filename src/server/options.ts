@@ -29,6 +29,7 @@ import type { ConvertedMembers } from "../etcd-files/converted-cluster.ts";
 import type { EtcdDirectory } from "../etcd-files/data-directory.ts";
 import type { Audit } from "../api/journal/audit.ts";
 import type { Journal } from "../api/journal/journal.ts";
+import type { Incidents } from "./recording/incidents.ts";
 
 export interface Conversion extends ConvertedMembers {
   /** `convert` disposes of it. */
@@ -94,6 +95,10 @@ interface RequiredOptions {
 interface FurtherOptions extends PortPolicy {
   /** Whether the server runs with --auto-rejoin, and so gives way to a cluster that lists its address (start/claims.ts). */
   readonly autoRejoins: boolean;
+  /** Whether the server runs with --restore, even if `creation` does not use it. */
+  readonly asksForRestore: boolean;
+  /** Decides only which flags its messages advise. */
+  readonly hasEtcdFlags: boolean;
   readonly system: System;
   /** Makes this server a cluster of one first (client/forcing.ts); null: it stays in its cluster. */
   readonly forced: ForcedStart | null;
@@ -142,6 +147,7 @@ export interface ServerProcess {
   readonly metrics: ServerMetrics;
   readonly journal: Journal;
   readonly audit: Audit;
+  readonly incidents: Incidents;
   readonly syncs: SyncWatch;
   readonly certificates: CertificateWatch;
   readonly addresses: Addresses;
@@ -153,6 +159,8 @@ export interface ServerProcess {
 export const DEFAULT_OPTIONS: FurtherOptions = {
   system: OS_SYSTEM,
   autoRejoins: false,
+  asksForRestore: false,
+  hasEtcdFlags: false,
   forced: null,
   clientPorts: [],
   sites: NO_SITES,

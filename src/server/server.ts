@@ -52,6 +52,7 @@ import { Audit } from "../api/journal/audit.ts";
 import { Journal } from "../api/journal/journal.ts";
 import { Recorder } from "./recording/recorder.ts";
 import { journalledLogger } from "./recording/logged-events.ts";
+import { Incidents } from "./recording/incidents.ts";
 
 export interface RunningServer {
   /** Resolves after `stop`, and after a removal with `stopsWhenRemoved`. Rejects after a fatal error, such as a failed fsync. */
@@ -206,6 +207,7 @@ export function newProcess(options: ServerOptions, end: ServerProcess["end"]): S
   return {
     processId,
     journal,
+    incidents: new Incidents(journal, system),
     audit: new Audit(journal, clock),
     end,
     system,

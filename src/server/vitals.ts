@@ -8,7 +8,7 @@ import type { ServerProcess } from "./options.ts";
 
 /** Returns null until the member has measured its machine. */
 export function vitalsOf(
-  { options, metrics, syncs, certificates, system }: ServerProcess,
+  { options, metrics, syncs, certificates, system, incidents }: ServerProcess,
   { machine, capacity }: Pick<Engine, "machine" | "capacity">,
   tally: LimitTally,
 ): Vitals | null {
@@ -33,5 +33,9 @@ export function vitalsOf(
     hasRecentRepair: metrics.repairs.areRecent,
     hasRefusingQuota: tally.isEnforcing(QUOTAS),
     hasDelayingRate: tally.isEnforcing(RATES),
+    ...incidents.vitals,
+    hasEtcdFlags: options.hasEtcdFlags,
+    hasPeerTls: options.listening.tls !== null,
+    revision: machine.store.revision,
   };
 }

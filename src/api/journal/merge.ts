@@ -34,11 +34,25 @@ export function mergeJournals(journals: readonly (readonly JournalEvent[])[]): r
     const known = copies.get(event.id);
     if (known === undefined || knowsMore(event, known)) copies.set(event.id, event);
   }
-  const outages = new Outages();
-  const sorted = Array.from(copies.values(), (event): Incident => ({ ...event })).toSorted(byTime);
-  const incidents = sorted.filter((event) => outages.isNew(event));
+  const all = [...copies.values()].toSorted(byTime);
+  const certain = incidentsOf(all.filter(({ seenDuring }) => seenDuring === undefined));
+  const incidents = incidentsOf(all.filter((event) => isCredible(event, certain)));
   dateCrashes(incidents);
   return explainElections(incidents.toSorted(byTime));
+}
+
+function incidentsOf(sorted: readonly JournalEvent[]): readonly Incident[] {
+  const outages = new Outages();
+  return Array.from(sorted, (event): Incident => ({ ...event })).filter((event) => outages.isNew(event));
+}
+
+/** A member without a leader misses the others also if it is cut off itself. Their journals then show that they ran. */
+function isCredible({ seenDuring, member, timeMs }: JournalEvent, certain: readonly Incident[]): boolean {
+  if (seenDuring === undefined) return true;
+  const leaderless = certain.filter(
+    (each) => each.kind === "noLeader" && Math.abs(each.timeMs - timeMs) < SAME_INCIDENT_MS,
+  );
+  return leaderless.some(({ id }) => id === seenDuring) && leaderless.every((each) => each.member !== member);
 }
 
 function byTime(a: JournalEvent, b: JournalEvent): number {
@@ -46,7 +60,7 @@ function byTime(a: JournalEvent, b: JournalEvent): number {
 }
 
 /**
- * No leader is left to notice the crash that costs the majority. But every member that runs records that it has no leader. One that
+ * Release 0.4 does not record the crash that costs the majority. But every member that runs records that it has no leader. One that
  * has recorded nothing since then was down already, unless it was cut off and had no leader to lose. A member that wakes from a pause
  * without a leader may be the only one.
  */

@@ -2,6 +2,7 @@
 import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
 import { LINEAGE_VERSION } from "../../engine/kv/cluster-version.ts";
+import { NO_FLAGS, raftkv, type CallFlags } from "./command-text.ts";
 
 /** A working agent reports four times a second, and stays within a second or two of its interval. */
 const SILENT_MS = 5000;
@@ -40,14 +41,20 @@ export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveSt
   });
 }
 
-export function archiveWarnings(archive: ArchiveStatus): readonly Warning[] {
+export function archiveWarnings(archive: ArchiveStatus, flags: CallFlags = NO_FLAGS): readonly Warning[] {
   const { name, lagMs, mayLagMore, intervalMs, fault, reportAgeMs } = archive;
   const subject = `The archive ${name}`.trim();
-  const advice = 'Start "raftkv backup run", or read its log.';
+  // The members do not know the keys and the retention of the agent, and a command without those would do harm.
+  const advice = isSilent(archive)
+    ? "Read the log of its agent, and start that with its usual command if it has ended."
+    : "Read the log of its agent.";
   const warnings: Warning[] = [];
   if (isSilent(archive)) {
     const since = reportAgeMs === undefined ? "since the members started" : `for ${secondsText(reportAgeMs)}`;
-    const end = name === "" ? "restart the members" : 'use "raftkv backup forget"';
+    const end =
+      name === ""
+        ? "restart the members"
+        : `run ${raftkv(flags, "backup", "forget", name)}, which deletes nothing`;
     warnings.push([
       "backupSilent",
       `${subject} has had no agent ${since}. ${advice} If it is given up, ${end}.`,

@@ -1,5 +1,6 @@
 /** What the notes of a standby mean for its operator. */
 import type { MemberStatus, StandbyState } from "../../net/wire/wire.ts";
+import { NO_FLAGS, raftkv, type CallFlags } from "./command-text.ts";
 
 /** Above the time that an agent needs to get over an election, or to step in for another one. */
 const MAX_LAG_MS = 5000;
@@ -18,7 +19,7 @@ export function lagMsOf({ notes, loads, timeMs }: StandbyState): number | null {
   return ageMs < notes.lagMs + MEASURED_MS && !notes.isIdle ? notes.lagMs : ageMs;
 }
 
-export function standbyProblems(state: StandbyState): readonly StandbyProblem[] {
+export function standbyProblems(state: StandbyState, flags: CallFlags = NO_FLAGS): readonly StandbyProblem[] {
   const { notes, timeMs, isOpen } = state;
   if (isOpen) return [];
   const problems: StandbyProblem[] = [];
@@ -40,7 +41,8 @@ export function standbyProblems(state: StandbyState): readonly StandbyProblem[] 
     });
   }
   if (notes.isTakingOver) {
-    const advice = 'finish "raftkv follow takeover", or run it with --abort';
+    const takeover = raftkv(flags, "follow", "takeover", notes.source.join());
+    const advice = `finish it with ${takeover} and the credentials of the source, or add --abort`;
     problems.push({
       kind: "sourceFenced",
       text: `A takeover has begun, so neither cluster may take writes: ${advice}.`,

@@ -2,7 +2,9 @@
 import { majority } from "../../engine/raft/quorum.ts";
 import { leaderOf } from "../../net/wire/leader-of.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
-import { clusterProblems, nameSuffix, type ProblemKind } from "../problems.ts";
+import { clusterProblems, type ProblemKind } from "../problems.ts";
+import { nameSuffix } from "./advice.ts";
+import { NO_FLAGS, type CallFlags } from "./command-text.ts";
 
 export interface StopVerdict {
   readonly canStop: boolean;
@@ -37,11 +39,12 @@ export function stopVerdict(
   members: readonly MemberStatus[],
   id: number,
   committedIndex: number,
+  flags: CallFlags = NO_FLAGS,
 ): StopVerdict {
   const named = (each: number): string => `Server ${each}${nameSuffix(members, each)}`;
   const member = members.find((each) => each.id === id);
   const others = members.filter((each) => each.id !== id);
-  const problems = clusterProblems(members);
+  const problems = clusterProblems(members, null, undefined, flags);
   const objections = others
     .filter(({ server }) => (server?.damagedValues ?? 0) > 0)
     .map(

@@ -110,7 +110,10 @@ export interface NodeObserver {
   beforeTurn?(): void;
   applied?(ids: RoutedCall, result: CommandResult): void;
   /** An entry has changed users, roles, or what ClusterInfo has. */
-  changed?(entry: Entry, command: Extract<Command, { readonly kind: "auth" | "clusterInfo" }>): void;
+  changed?(
+    entry: Entry,
+    command: Extract<Command, { readonly kind: "auth" | "clusterInfo" | "compact" }>,
+  ): void;
   /** An entry with a configuration was applied. */
   reconfigured?(entry: Entry, before: Configuration, after: Configuration): void;
   /** Follows only the turns with chores (chores.ts). These include all that apply an entry, or change the term or the leader. */

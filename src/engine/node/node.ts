@@ -418,7 +418,9 @@ export class Node {
       const { command, result } = applied;
       if (command.routed !== null) for (const each of this.#observers) each.applied?.(command.routed, result);
       this.#proposer.applied(index, term, result);
-      if ((command.kind === "auth" || command.kind === "clusterInfo") && result.kind === "applied")
+      const isObserved =
+        command.kind === "auth" || command.kind === "clusterInfo" || command.kind === "compact";
+      if (isObserved && result.kind === "applied")
         for (const each of this.#observers) each.changed?.(entry, command);
       if (command.kind === "standby") this.maintenance.valueRepair.followStore();
       if (command.kind === "clusterInfo" && this.#versionCheck.stopsAt(this.clusterVersion)) return false;

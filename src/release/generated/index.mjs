@@ -779,6 +779,18 @@ message Vitals {
   // named, because anybody may read a status.
   bool hasRefusingQuota = 14;
   bool hasDelayingRate = 15;
+  // How often the server has crashed or failed within a day, and since its last clean stop.
+  optional int64 crashes = 30;
+  // It has rejoined at this start, although it had --restore, or files from before an earlier rejoin.
+  optional bool ignoresRestore = 31;
+  optional bool hadRetiredFiles = 32;
+  // Another running cluster that lists a member at its address, and the addresses of that cluster's other members, with commas.
+  optional string claimedBy = 33;
+  optional string claimedAt = 34;
+  // For the commands that "raftkv check" advises. Absent before release 0.5.
+  optional bool hasEtcdFlags = 35;
+  optional bool hasPeerTls = 36;
+  optional int64 revision = 37;
 }
 
 // The members have 64-bit ids in etcd's API. They follow from the id of the cluster, except for those that are listed here.
@@ -848,6 +860,10 @@ message MemberStatus {
   // The name and the hexadecimal id that "etcdctl member list" shows. "": not known.
   string name = 40;
   string etcdId = 41;
+  // Without \`server\`: the member runs, but does not serve yet. The text follows "it".
+  optional string waitsFor = 50;
+  // Without \`server\`: what answers at its address instead, such as "server 0 of cluster c".
+  optional string otherServer = 51;
 }
 
 // An event from the members' journals. Journal.Events has more kinds, and their causes.
@@ -1517,6 +1533,8 @@ message JournalEvent {
   int64 lastMs = 13;
   // Above 0: a full journal has dropped the events of this kind up to that time.
   int64 droppedMs = 14;
+  // Of an outage that a member without a leader has seen: the id of that member's event "noLeader".
+  optional string seenDuring = 20;
 }
 
 message EventsArgs {

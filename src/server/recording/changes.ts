@@ -1,10 +1,10 @@
-/** Describes the entries of the log that change users, roles, members, limits and alarms. A text never has a password or a value. */
+/** Describes the entries of the log that change users, roles, members, limits and alarms, or compact. A text never has a password or a value. */
 import type { NewEvent } from "../../api/journal/journal.ts";
 import { CORRUPT } from "../../engine/kv/cluster-info.ts";
 import { MEASURES } from "../../engine/kv/limits.ts";
 import type { AuthChange } from "../../engine/kv/auth/auth-change.ts";
 import { type ByteString, textOf } from "../../base/byte-string.ts";
-import type { ClusterInfoCommand, CommandStamp } from "../../engine/kv/commands/command.ts";
+import type { ClusterInfoCommand, Command, CommandStamp } from "../../engine/kv/commands/command.ts";
 import { type ConfigurationChange, memberOf, type Configuration } from "../../engine/raft/configuration.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -13,7 +13,23 @@ import { unreachable } from "../../base/assert.ts";
 
 const ACCESS_TEXTS = { read: "read", write: "write", readWrite: "read and write" } as const;
 
-export function authEvent(change: AuthChange): NewEvent {
+/** Returns null for what members do by themselves. */
+export function changeEvent(
+  command: Extract<Command, { readonly kind: "auth" | "clusterInfo" | "compact" }>,
+  members: Pick<Members, "serverIdOf">,
+): NewEvent | null {
+  if (command.kind === "auth") return authEvent(command.change);
+  if (command.kind === "clusterInfo") return infoEvent(command, members);
+  // The leader's own compactions have no routing ids.
+  if (command.routed === null) return null;
+  return {
+    kind: "compacted",
+    member: null,
+    text: `the history before revision ${command.revision} was compacted`,
+  };
+}
+
+function authEvent(change: AuthChange): NewEvent {
   const kind = "user" in change ? "userChanged" : "role" in change ? "roleChanged" : "authChanged";
   return { kind, member: null, cause: change.kind, text: authText(change) };
 }
@@ -47,7 +63,7 @@ function authText(change: AuthChange): string {
 }
 
 /** Returns null for what members publish about themselves. */
-export function infoEvent(
+function infoEvent(
   { change, author }: ClusterInfoCommand & CommandStamp,
   members: Pick<Members, "serverIdOf">,
 ): NewEvent | null {

@@ -29,6 +29,8 @@ export interface RecordingParts {
   readonly timeOfDay: () => number;
   /** A silence or an election that ends sooner is no outage. */
   readonly patienceMs: number;
+  /** Resolves to the other voters that do not answer now. */
+  readonly absentVoters: () => Promise<readonly MemberId[]>;
 }
 
 /** How this member has lost its leader, or its leadership. */
@@ -99,6 +101,31 @@ export class LeadershipRecorder {
       atMs: this.#loss.atMs + 1,
       text,
     });
+    if (this.#loss.cause !== "start") void this.#recordAbsent(this.#loss.event);
+  }
+
+  /** No leader is left to notice the failure that costs the majority. The merge drops these events if this member was cut off instead. */
+  async #recordAbsent({ id: seenDuring, timeMs }: JournalEvent): Promise<void> {
+    const { journal, absentVoters } = this.#parts;
+    for (const member of await absentVoters()) {
+      if (this.isStopping || this.#isKnownAbsent(member)) continue;
+      const text = "stopped responding, and no majority was left";
+      journal.keep({
+        kind: "unreachable",
+        member,
+        cause: "silent",
+        timeMs: Math.max(0, timeMs - 1),
+        seenDuring,
+        text,
+      });
+    }
+  }
+
+  #isKnownAbsent(member: MemberId): boolean {
+    const last = this.#parts.journal.events.findLast(
+      (event) => event.member === member && PRESENCE_KINDS.has(event.kind) && event.seenDuring === undefined,
+    );
+    return last?.kind === "unreachable";
   }
 
   #lose(cause: ElectionCause): void {
@@ -175,10 +202,7 @@ export class LeadershipRecorder {
         continue;
       this.#isSilent.set(member, isSilent);
       // An earlier leader may have recorded it.
-      const last = journal.events.findLast(
-        (event) => event.member === member && PRESENCE_KINDS.has(event.kind),
-      );
-      if (isSilent === (last?.kind === "unreachable")) continue;
+      if (isSilent === this.#isKnownAbsent(member)) continue;
       if (isSilent) {
         const atMs = hasReplied ? nowMs - silentMs : election.silent.get(member);
         journal.record({

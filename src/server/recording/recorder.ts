@@ -4,11 +4,11 @@ import type { NewEvent } from "../../api/journal/journal.ts";
 import { type Timer, pause, untilPollMs } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Command } from "../../engine/kv/commands/command.ts";
-import type { Entry, Term } from "../../engine/raft/entry.ts";
+import type { Entry, MemberId, Term } from "../../engine/raft/entry.ts";
 import { EVENTS_FILE, serverFiles } from "../../engine/storage/server-files.ts";
-import { callOnce } from "../../net/probe.ts";
+import { callOnce, probeAll } from "../../net/probe.ts";
 import type { JournalEvent } from "../../net/wire/wire.ts";
-import { authEvent, infoEvent, memberChange } from "./changes.ts";
+import { changeEvent, memberChange } from "./changes.ts";
 import { ConditionRecorder, LOOK_MS } from "./conditions.ts";
 import { LeadershipRecorder } from "./leadership.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
@@ -24,6 +24,7 @@ import type { StateReader } from "../../engine/kv/state-reader.ts";
 
 /** A member that ends waits at most this long for the others to take its last events. */
 const LAST_SHARE_MS = 200;
+const PROBE_TIMEOUT_MS = 1000;
 const SHARE_TIMEOUT_MS = 2000;
 /** Further events stay in this member's journal only. */
 const MAX_SHARES_IN_FLIGHT = 16;
@@ -44,12 +45,7 @@ export class Recorder {
     [this.#server, this.#files, this.#node] = [server, files, node];
     server.journal.share = (event) => this.#share(event);
     node.observe({
-      changed: (entry, command) =>
-        this.#recordChange(
-          entry,
-          command,
-          command.kind === "auth" ? authEvent(command.change) : infoEvent(command, members),
-        ),
+      changed: (entry, command) => this.#recordChange(entry, command, changeEvent(command, members)),
       reconfigured: (entry, before, after) => this.#recordMembers(entry, before, after),
     });
   }
@@ -72,10 +68,19 @@ export class Recorder {
         const last = earlier.findLast(({ member, kind }) => member === options.id && RUN_KINDS.has(kind));
         if (last?.kind === "started" && recovered.committed?.coversServed !== true)
           journal.record({ kind: "crashed", atMs, text: "had crashed, at some time before this start" });
+        this.#server.incidents.countCrashes(options.id);
       },
     );
     const patienceMs = Math.max(1000, options.config.raft.electionTimeoutMaxMs + LOOK_MS);
-    const parts = { node: this.#node, journal, audit, clock, timeOfDay, patienceMs };
+    const parts = {
+      node: this.#node,
+      journal,
+      audit,
+      clock,
+      timeOfDay,
+      patienceMs,
+      absentVoters: () => this.#absentVoters(),
+    };
     const [leadership, conditions] = [new LeadershipRecorder(parts), new ConditionRecorder(parts)];
     this.#running = { leadership, conditions };
     let standby = standbyState(machine, 0);
@@ -137,6 +142,13 @@ export class Recorder {
     const author = audit.authorOf({ kind, id: event.member, term: entry.term });
     if (author !== null || this.#ledTerm() !== null)
       journal.record({ ...event, id: this.#idOf(entry), ...author });
+  }
+
+  async #absentVoters(): Promise<readonly MemberId[]> {
+    const { id, configuration } = this.#node.status();
+    const others = configuration.filter((member) => member.voter && member.id !== id);
+    const statuses = await probeAll(this.#server, others, this.#files.identity.clusterId, PROBE_TIMEOUT_MS);
+    return others.filter((_, at) => statuses[at] === null).map((member) => member.id);
   }
 
   #ledTerm(): Term | null {

@@ -17,6 +17,8 @@ import { CLAIMED_MARK, type ServerFiles } from "../../engine/storage/server-file
 import type { ClaimArgs, Recipient } from "../../net/wire/wire.ts";
 import { invalid } from "../../base/received.ts";
 import type { Identity } from "../../engine/storage/identity.ts";
+import type { Incidents } from "../recording/incidents.ts";
+import { saveCommand } from "../../client/health/command-text.ts";
 
 /** A running cluster calls a restarted member within one second (F6). */
 const LISTEN_MS = 3000;
@@ -87,6 +89,7 @@ interface ClaimedMember {
   readonly identity: Identity;
   readonly node: Pick<Node, "status">;
   readonly log: Logger;
+  readonly incidents: Pick<Incidents, "claimed">;
   readonly autoRejoins: boolean;
   readonly end: (error: RaftKvError) => void;
 }
@@ -98,6 +101,7 @@ export function claimHandler({
   identity,
   node,
   log,
+  incidents,
   autoRejoins,
   end,
 }: ClaimedMember): (claim: ClaimArgs, sender: string) => Promise<void> {
@@ -110,6 +114,7 @@ export function claimHandler({
       log.error("a duplicate of this member was running at another address, and stops", { sender });
     if (clusterId === identity.clusterId || identity.formerClusters?.includes(clusterId) === true) return;
     report(sender, `server ${id} of cluster ${clusterId}`);
+    incidents.claimed({ clusterId, id, members });
     if (!autoRejoins || identity.yieldsToClaims !== true || node.status().configuration.length !== 1) return;
     await fs.writeFile(`${files.directory}/${CLAIMED_MARK}`, new Uint8Array()).catch(nullIfExpected);
     end(secondClusterError(files));
@@ -120,6 +125,6 @@ export function secondClusterError({ stateDir }: ServerFiles): RaftKvError {
   return new RaftKvError(
     "failedPrecondition",
     `${stateDir} has a cluster of one member, but another cluster lists a member at this address. To return to that cluster, mount the ` +
-      'right volume, or move these files away: "raftkv snapshot save --data-dir" saves their writes. To serve them, remove --auto-rejoin',
+      `right volume, or move these files away: ${saveCommand(stateDir)} saves their writes, which that cluster lacks. To serve them, remove --auto-rejoin`,
   );
 }

@@ -22,6 +22,8 @@ import { makeDirectoryDurably } from "../../engine/storage/fs/durable-files.ts";
 import { removeFile } from "../../engine/storage/fs/removal.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
 import { pathsWhere } from "../../net/methods.ts";
+import { STARTING_REASON } from "../../client/server-clients.ts";
+import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 
 /** A server whose files do not exist yet. */
 export interface NewServer extends TlsPorts {
@@ -106,6 +108,7 @@ export async function holdingPort<T>(
   rpcServer.add("KeyValueStore", {
     ...refusals("KeyValueStore"),
     Claim: async () => ({}),
+    Status: () => Promise.reject(new GrpcError(STATUS.unavailable, whyWaiting(), [], STARTING_REASON)),
     ...handlers,
   } as Handlers<"KeyValueStore">);
   await rpcServer.listen(hosts, port);

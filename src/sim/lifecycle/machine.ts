@@ -186,6 +186,8 @@ export class Machine {
       description: { name: host, clientUrls: [`http://${this.address}`] },
       forced: flags.forceNewCluster ? { bump: 0 } : null,
       autoRejoins: flags.autoRejoin,
+      asksForRestore: Boolean(flags.restore),
+      hasEtcdFlags: true,
       trustsClients: true,
       stopsWhenRemoved: true,
       stop: stopping.signal,

@@ -1,5 +1,5 @@
 import type { ByteString } from "../../base/byte-string.ts";
-import { nameSuffix } from "../../client/problems.ts";
+import { nameSuffix } from "../../client/health/advice.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
 
 export const formatCount = new Intl.NumberFormat("en").format;

@@ -1,4 +1,5 @@
-import { spareVoters, type Problem } from "../../client/problems.ts";
+import { type Problem } from "../../client/problems.ts";
+import { spareVoters } from "../../client/health/advice.ts";
 import { leaderOf } from "../../net/wire/leader-of.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
 

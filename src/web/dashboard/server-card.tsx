@@ -1,5 +1,5 @@
 import { formatSize } from "../../base/config/amounts.ts";
-import { canVote, spareVoters } from "../../client/problems.ts";
+import { canVote, spareVoters } from "../../client/health/advice.ts";
 import { leaderOf } from "../../net/wire/leader-of.ts";
 import type { ClusterStatus, MemberStatus, ServerStatus } from "../../net/wire/wire.ts";
 import { Alert } from "./alert.tsx";

@@ -10,7 +10,7 @@ test.each([
   "K7: at cluster version %d, an agent that makes no proofs causes the warning %p",
   (clusterVersion, kind) => {
     const member = { server: { clusterVersion, backupLagMs: 0 } } as MemberStatus;
-    const warnings = archivesOf([member]).flatMap(archiveWarnings);
+    const warnings = archivesOf([member]).flatMap((each) => archiveWarnings(each));
     expect(warnings.map(([each]) => each).join()).toBe(kind);
   },
 );

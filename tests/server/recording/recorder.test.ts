@@ -144,3 +144,44 @@ test("crashes that cost the majority have its time, also without the journal of 
     const crashes = (await eventsOf(site, sinceMs)).filter(({ kind }) => kind === "crashed");
     expect(crashes.map(({ timeMs }) => timeMs - sinceMs < 2000)).toEqual([true, true]);
   }));
+
+test.each([
+  ["leader", "killed"],
+  ["leader", "cut off"],
+  ["follower", "killed"],
+  ["follower", "cut off"],
+])("the failure that costs the majority is an event while it lasts: the %s is %s", (role, how) =>
+  atSite(1, async (site) => {
+    await begin(site);
+    const [leaderId] = await leaderOf(site);
+    site.machines[(leaderId + 1) % 3]?.kill();
+    await site.sleep(3000);
+    const sinceMs = nowOf(site) - 1000;
+    const followerId = (leaderId + 2) % 3;
+    const [victim, survivor] = role === "leader" ? [leaderId, followerId] : [followerId, leaderId];
+    if (how === "cut off") site.cutOff.add(site.machines[victim]?.host ?? "");
+    site.machines[victim]?.kill();
+    await site.sleep(5000);
+    const outages = (await eventsOf(site, sinceMs)).filter(({ kind }) => kind !== "warning");
+    expect(outages).toMatchObject([
+      { kind: "unreachable", member: victim },
+      { kind: "noLeader", member: survivor },
+    ]);
+  }),
+);
+
+test("a client's compaction is one event with its author, and a refused one is none", () =>
+  atSite(1, async (site) => {
+    const sinceMs = await begin(site);
+    const [, leader] = await leaderOf(site);
+    await site.call(leader, request("KV/Put", [1, "key"]));
+    for (const revision of [2, 2, 999]) await site.call(leader, request("KV/Compact", [1, revision]));
+    await site.sleep(1000);
+    expect(await eventsOf(site, sinceMs)).toMatchObject([
+      {
+        kind: "compacted",
+        text: "the history before revision 2 was compacted",
+        user: "root",
+      },
+    ]);
+  }));

@@ -108,7 +108,16 @@ test.each<[string, Partial<Identity>, boolean, number[], number, boolean]>([
     void endings.push([fs.exists(`${files.directory}/${CLAIMED_MARK}`), message]);
   peers.own.configuration = voters(...ids);
   await fs.makeDirectory(files.directory);
-  const handle = claimHandler({ fs, files, identity, node: peers.node, log: peers.log, autoRejoins, end });
+  const handle = claimHandler({
+    fs,
+    files,
+    identity,
+    node: peers.node,
+    log: peers.log,
+    incidents: { claimed: () => {} },
+    autoRejoins,
+    end,
+  });
   await handle(CLAIM, "m1");
   expect([peers.lines.length, endings]).toEqual([
     lines,

@@ -1,20 +1,30 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { RaftKvError } from "../../../base/errors.ts";
 import { committedIndexOf, stopVerdict } from "../../../client/health/stopping.ts";
-import { backupLagOf, clusterNotes, clusterProblems, nameSuffix } from "../../../client/problems.ts";
-import type { FrontendClient } from "../../../client/frontend-client.ts";
+import {
+  backupLagOf,
+  clusterNotes,
+  clusterProblems,
+  strangerProblem,
+  type Problem,
+} from "../../../client/problems.ts";
+import { nameSuffix } from "../../../client/health/advice.ts";
+import { FrontendClient } from "../../../client/frontend-client.ts";
 import type { MemberStatus, MemberVerdict } from "../../../net/wire/wire.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
 import { keyToText } from "../../shared/keys.ts";
 import { givenMember, serverOf } from "../../shared/named-member.ts";
 import { done, type Done } from "../../shared/result.ts";
-import { backupLines, clusterStatus, problemLine } from "./status.ts";
+import { backupLines, problemLine } from "./status.ts";
 import { archivesOf } from "../../../client/health/archives.ts";
 import { isUnknownCall } from "../../../client/frontend-connection.ts";
 import { compareAt } from "../../../client/health/member-calls.ts";
 import { systemClock } from "../../../net/system-clock.ts";
 import { clientCertificateNotes } from "../../../client/health/client-certificates.ts";
+import { callFlagsOf } from "../../shared/connection/call-flags.ts";
+import { survey } from "./survey.ts";
+import type { CallFlags } from "../../../client/health/command-text.ts";
 
 /** How long the followers get to receive what was committed when the command began. */
 const CATCH_UP_MS = 500;
@@ -36,17 +46,24 @@ export const checkCommand = clientCommand({
   },
   timeoutSeconds: 30,
   examples: ["check", "check --stop 2"],
-  async run({ stop, address, tlsFiles, frontend, timeout }) {
+  async run(values) {
+    const { stop, timeout, dialer } = values;
     const endMs = systemClock.nowMs() + timeout;
-    const { members } = await clusterStatus(frontend, address, tlsFiles);
-    if (stop !== null) return stopAnswer(frontend, members, await serverOf(frontend, stop));
-    const arrivedMs = Date.now();
+    const { main, strangers, notes } = await survey(values);
+    const { address, members, arrivedMs } = main;
+    const flags = callFlagsOf(values, address);
+    using frontend = new FrontendClient(address, timeout, dialer);
+    if (stop !== null) return await stopAnswer(frontend, members, await serverOf(frontend, stop), flags);
     const leftMs = (): number => Math.max(1, Math.ceil(endMs - systemClock.nowMs()));
     const [verdicts, clientNotes] = await Promise.all([
       verdictsOf(frontend, members, leftMs),
       clientCertificateNotes(frontend, members, leftMs()),
     ]);
-    return attention(members, arrivedMs, verdicts, clientNotes);
+    const problems = [
+      ...strangers.map((stranger) => strangerProblem(main, stranger, callFlagsOf(values, stranger.address))),
+      ...clusterProblems(members, arrivedMs, verdicts, flags),
+    ];
+    return attention(members, problems, [...notes, ...clusterNotes(members, flags), ...clientNotes]);
   },
 });
 
@@ -67,12 +84,9 @@ async function verdictsOf(
 
 function attention(
   members: readonly MemberStatus[],
-  arrivedMs: number,
-  verdicts: readonly MemberVerdict[],
-  clientNotes: readonly string[],
+  problems: readonly Problem[],
+  notes: readonly string[],
 ): Done {
-  const problems = clusterProblems(members, arrivedMs, verdicts);
-  const notes = [...clusterNotes(members), ...clientNotes];
   const backupLagMs = backupLagOf(members);
   const ok = problems.length === 0;
   const unchecked = members.flatMap(({ id, server }) => (server !== null && !server.vitals ? [id] : []));
@@ -95,6 +109,7 @@ async function stopAnswer(
   frontend: FrontendClient,
   first: readonly MemberStatus[],
   id: number,
+  flags: CallFlags,
 ): Promise<Done> {
   if (!first.some((member) => member.id === id)) {
     const ids = first.map((member) => member.id).join(", ");
@@ -106,7 +121,7 @@ async function stopAnswer(
     await sleep(CATCH_UP_MS);
     ({ members } = await frontend.call("Status", {}));
   }
-  const { canStop, reasons } = stopVerdict(members, id, committedIndex);
+  const { canStop, reasons } = stopVerdict(members, id, committedIndex, flags);
   const name = `${id}${nameSuffix(members, id)}`;
   const lines = [
     canStop ? `Server ${name} can be stopped now.` : `Do not stop server ${name} now.`,

@@ -3,6 +3,7 @@ import { formatUrl, type ServerUrl } from "../../../base/config/peers.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { EtcdClient } from "../../../client/etcd-client.ts";
 import { UsageError, type Done } from "../../shared/result.ts";
+import { shellWord } from "../../../client/health/command-text.ts";
 
 /** A name that --initial-cluster can hold, and that a terminal shows as text. */
 const USABLE_NAME = /^[^,=\s\p{C}]{1,253}$/u;
@@ -49,8 +50,4 @@ export async function addEtcdMember(
 
 function hexadecimal(signedId: string): string {
   return BigInt.asUintN(64, BigInt(signedId)).toString(16);
-}
-
-function shellWord(text: string): string {
-  return /^[\w=,.:/@-]+$/.test(text) ? text : `'${text.replaceAll("'", String.raw`'\''`)}'`;
 }

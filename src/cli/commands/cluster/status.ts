@@ -13,6 +13,7 @@ import { NAME_HEADINGS, nameCells } from "../../shared/named-member.ts";
 import { archivesOf, archiveText } from "../../../client/health/archives.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import { standbyNotes } from "../../../client/health/standby.ts";
+import { callFlagsOf } from "../../shared/connection/call-flags.ts";
 
 const HEADINGS = [
   "ID",
@@ -35,7 +36,8 @@ export const statusCommand = clientCommand({
     "of its newest snapshot. A star marks the leader. The first line names servers that support another version than the cluster has. " +
     "Problems are listed below the table. They do not change the exit code, as they do for raftkv check.",
   timeoutSeconds: 5,
-  async run({ address, tlsFiles, frontend }) {
+  async run(values) {
+    const { address, tlsFiles, frontend } = values;
     const { clusterId, version, members } = await clusterStatus(frontend, address, tlsFiles);
     const leaderId = leaderOf({ members });
     const rows = members.map((member) => memberRow(member, leaderId).concat(nameCells(member)));
@@ -43,7 +45,7 @@ export const statusCommand = clientCommand({
     const servers = members.flatMap(({ server }) => server ?? []);
     const versions = servers.map((server) => reportedVersion(server.clusterVersion));
     const clusterVersion = versions.length === 0 ? null : Math.max(...versions);
-    const problems = clusterProblems(members, Date.now());
+    const problems = clusterProblems(members, Date.now(), undefined, callFlagsOf(values, address));
     const backupLagMs = backupLagOf(members);
     const parts = [
       `${heading}, ${versionText(clusterVersion, members)}`,

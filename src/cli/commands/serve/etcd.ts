@@ -114,6 +114,8 @@ async function optionsOf(
     ...DEFAULT_OPTIONS,
     forced,
     autoRejoins: flags["auto-rejoin"],
+    asksForRestore: flags.restore !== null,
+    hasEtcdFlags: true,
     ...limits,
     ...peers,
     clientPorts: await tolerating(settings, CLIENT_PORT_FLAGS, (usable) =>

@@ -175,6 +175,7 @@ export const serverCommand = command({
           creation,
           forced,
           autoRejoins: values["auto-rejoin"],
+          asksForRestore: values.restore !== null,
           listening,
           dialer,
           contacts:

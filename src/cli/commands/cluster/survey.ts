@@ -1,0 +1,54 @@
+/** Asks every address of `raftkv check` which cluster it serves. Clients use all of them. */
+import { askAll } from "../../../base/ask-all.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import { FrontendClient } from "../../../client/frontend-client.ts";
+import type { ServedCluster } from "../../../client/problems.ts";
+import type { Dialer } from "../../../net/dialer.ts";
+import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
+import { clusterStatus } from "./status.ts";
+
+/** A silent address must leave time for the comparison. */
+const FURTHER_ADDRESS_MS = 3000;
+
+interface Connection {
+  /** The first one has responded. */
+  readonly addresses: readonly string[];
+  readonly timeout: number;
+  readonly dialer: Dialer;
+  readonly tlsFiles: TlsFiles | null;
+}
+
+export interface Survey {
+  /** Of the cluster with the most running members, and the time of day at which it arrived. */
+  readonly main: ServedCluster & { readonly arrivedMs: number };
+  /** The answers of other clusters. */
+  readonly strangers: readonly ServedCluster[];
+  readonly notes: readonly string[];
+}
+
+/** Rejects with the RaftKvError of the first address if none serves a cluster. */
+export async function survey({ addresses, timeout, dialer, tlsFiles }: Connection): Promise<Survey> {
+  const outcomes = await askAll(addresses, async (address) => {
+    const timeoutMs = address === addresses[0] ? timeout : Math.min(timeout / 2, FURTHER_ADDRESS_MS);
+    using frontend = new FrontendClient(address, timeoutMs, dialer);
+    const { clusterId, members } = await clusterStatus(frontend, address, tlsFiles);
+    return { address, clusterId, members, arrivedMs: Date.now() };
+  });
+  const answers = outcomes.flatMap(({ answer }) => (answer instanceof RaftKvError ? [] : [answer]));
+  const [main] = answers.toSorted(
+    (a, b) => runningOf(b) - runningOf(a) || b.members.length - a.members.length,
+  );
+  if (main === undefined) throw outcomes[0]?.answer;
+  return {
+    // Another view of the same cluster would hide that the first address is cut off.
+    main: answers.find(({ clusterId }) => clusterId === main.clusterId) ?? main,
+    strangers: answers.filter(({ clusterId }) => clusterId !== main.clusterId),
+    notes: outcomes
+      .filter(({ answer }) => answer instanceof RaftKvError)
+      .map(({ member }) => `${member} reports no cluster, so it is not checked.`),
+  };
+}
+
+function runningOf({ members }: ServedCluster): number {
+  return members.filter(({ reachable }) => reachable).length;
+}

@@ -1,0 +1,46 @@
+/** The connection flags for the commands that a command advises. Variables apply to those too, so only given options are repeated. */
+import type { CallFlags } from "../../../client/health/command-text.ts";
+import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
+import type { GivenOptions } from "../command.ts";
+import { reachableAddresses } from "../values.ts";
+
+const FILE_OPTIONS: readonly string[] = ["tls", "cacert", "cert", "key", "password-file", "secret"];
+
+interface Connection {
+  readonly given: GivenOptions;
+  readonly addresses: readonly string[];
+  readonly tlsFiles: TlsFiles | null;
+  readonly login: { readonly name: string } | null;
+}
+
+/** Names only `address`, because the other addresses may serve another cluster. */
+export function callFlagsOf({ given, addresses, tlsFiles, login }: Connection, address: string): CallFlags {
+  const url = `${tlsFiles === null ? "http" : "https"}://${address}`;
+  const isDefault = !("endpoints" in given) && addresses.length === 1;
+  const where = "address" in given ? { address } : { endpoints: isDefault ? null : url };
+  const user = "user" in given ? login?.name : null;
+  const files = Object.fromEntries(FILE_OPTIONS.map((name) => [name, given[name]]));
+  const ofEtcdctl = { endpoints: url, cacert: tlsFiles?.ca, cert: tlsFiles?.cert, key: tlsFiles?.key, user };
+  // etcdctl refuses a flag beside its variable. With --address, the variables may mean another cluster, so that is wanted.
+  const isNeeded = ([name]: readonly [string, unknown]): boolean =>
+    name in given ||
+    "address" in given ||
+    !process.env[`ETCDCTL_${name.toUpperCase()}`] ||
+    !isInVariables(address);
+  return {
+    raftkv: [
+      ...flagsOf(Object.entries({ ...where, ...files, user })),
+      ...("allow-weak-certificates" in given ? ["--allow-weak-certificates"] : []),
+    ],
+    etcdctl: flagsOf(Object.entries(ofEtcdctl).filter(isNeeded)),
+  };
+}
+
+function isInVariables(address: string): boolean {
+  const endpoints = process.env["ETCDCTL_ENDPOINTS"];
+  return !endpoints || reachableAddresses.read(endpoints)?.includes(address) === true;
+}
+
+function flagsOf(options: readonly (readonly [string, unknown])[]): readonly string[] {
+  return options.flatMap(([name, value]) => (typeof value === "string" ? [`--${name}`, value] : []));
+}

@@ -1,0 +1,115 @@
+/**
+ * The next command for each state that needs an operator, and what it loses. `raftkv check`, the dashboard and the members that refuse to
+ * start all take their advice from here. What stands in double quotes can be pasted into a shell.
+ */
+import { INCARNATIONS_VERSION, reportedVersion } from "../../engine/kv/cluster-version.ts";
+import { majority } from "../../engine/raft/quorum.ts";
+import type { MemberStatus, ServerStatus } from "../../net/wire/wire.ts";
+import { bestSurvivor } from "../survivor.ts";
+import { quotedCommand, raftkv, type CallFlags } from "./command-text.ts";
+
+/** With fewer voters, the others may not have every committed entry, so no member can rejoin. */
+export const MIN_VOTERS = 3;
+
+const FORCE_FLAGS = '"--force-new-cluster --bump-revision 1000000000 --mark-compacted"';
+
+/** A cluster as it is seen now, and how commands reach it. */
+export interface Situation {
+  readonly members: readonly MemberStatus[];
+  readonly flags: CallFlags;
+}
+
+export function canVote({ voter, server }: MemberStatus): boolean {
+  return voter && server !== null && !server.abstains;
+}
+
+/** Returns how many more voters the cluster can lose. Negative: it has no majority. */
+export function spareVoters(members: readonly MemberStatus[]): number {
+  const voters = members.filter(({ voter }) => voter);
+  return voters.filter(canVote).length - majority(voters.length);
+}
+
+/** Returns what follows "Server 2". A default name would only repeat that. */
+export function nameSuffix(members: readonly Pick<MemberStatus, "id" | "name">[], id: number): string {
+  const name = members.find((member) => member.id === id)?.name;
+  return name && name !== `server-${id}` ? ` (${name})` : "";
+}
+
+/** Returns what follows the name of a member without a status. It may run all the same, behind a firewall or paused. */
+export function absenceText(situation: Situation, member: MemberStatus): string {
+  const { id, address, supervised, waitsFor, otherServer } = member;
+  const { members, flags } = situation;
+  if (waitsFor) return `runs, but does not serve: it ${waitsFor}.`;
+  const replacement = replacementAdvice(situation, member);
+  if (otherServer) {
+    const ifLost =
+      replacement === null ? "" : ` If its own files are lost, move those away, and ${replacement}`;
+    return `is not at ${address}: ${otherServer} answers there. If the address is right, stop that process, whose writes this cluster lacks, and start the member with its own data directory.${ifLost}`;
+  }
+  if (latestOf(members)?.unstarted.some((each) => each.id === id))
+    return `was added at ${address}, and has never started. Start it with "--initial-cluster-state existing", or run ${raftkv(flags, "member", "remove", id)}. It has no data to lose.`;
+  const start = supervised ? `run ${raftkv(flags, "start-server", id)}` : "read its log, and start it again";
+  const ifLost = replacement === null ? "" : ` If its files are lost, ${replacement}`;
+  return `does not respond at ${address}. If its process has ended, ${start}.${ifLost}`;
+}
+
+/** Returns how a stopped member gets new files, as the end of a sentence; null if the others are no majority, so that nothing would work. */
+export function replacementAdvice({ members, flags }: Situation, member: MemberStatus): string | null {
+  const { id, address, supervised } = member;
+  const voters = members.filter(({ voter }) => voter);
+  const others = voters.filter((each) => each.id !== id);
+  const latest = latestOf(others);
+  if (latest === undefined || others.filter(canVote).length < majority(voters.length)) return null;
+  const needsAll = supervised || reportedVersion(latest.clusterVersion) < INCARNATIONS_VERSION;
+  const hasEtcdFlags = latest.vitals?.hasEtcdFlags ?? nameSuffix(members, id) !== "";
+  const loss = "It gets the data from the others, and the cluster loses nothing.";
+  if (voters.length >= MIN_VOTERS && (!needsAll || others.every(canVote))) {
+    if (supervised) return `run ${raftkv(flags, "replace", id)}. ${loss}`;
+    // --rejoin would fail for a member whose --initial-cluster lists only itself.
+    if (hasEtcdFlags) return `start it with "--auto-rejoin". ${loss}`;
+    const peers = members.filter((each) => each.voter || each.id === id);
+    const list = peers.map((each) => `${each.id}=${each.address}`).join();
+    const rejoin = quotedCommand("--rejoin", "--cluster-id", latest.clusterId, "--peers", list);
+    return `start it with ${rejoin} in place of --bootstrap, --auto-rejoin, --restore or --join. ${loss}`;
+  }
+  const remove = `run ${raftkv(flags, "member", "remove", id)}`;
+  if (supervised) return `${remove}, and then ${raftkv(flags, "start-server", id)}. ${loss}`;
+  if (hasEtcdFlags) {
+    const url = `${latest.vitals?.hasPeerTls ? "https" : "http"}://${address}`;
+    const add = raftkv(flags, "member", "add", member.name || `member-${id}`, "--peer-urls", url);
+    return `${remove} and ${add}, and start it with the flags that this prints. ${loss}`;
+  }
+  const join = quotedCommand("--join", others.map((each) => each.address).join());
+  return `${remove}, start it with ${join} in place of --bootstrap, and run ${raftkv(flags, "member", "add", id, "--at", address)}. ${loss}`;
+}
+
+/** Returns the sentences for a cluster without a majority. */
+export function majorityAdvice({ members }: Situation): string {
+  const survivor = bestSurvivor(members.flatMap(({ server }) => server ?? []));
+  const chosen =
+    survivor === null
+      ? "the member with the most complete log"
+      : `server ${survivor.id}${nameSuffix(members, survivor.id)}, whose log is the most complete of those that answer,`;
+  const force = members.every(({ supervised }) => supervised)
+    ? "stop the frontend, and start it"
+    : `stop all members, and start ${chosen}`;
+  return (
+    `Bringing the other members back with their files loses nothing. If their files are lost for good, ${force} once with ${FORCE_FLAGS}. ` +
+    "That loses the history, and the acknowledged writes that only the others had. " +
+    'An archive or a damaged member may have more: see "A lost majority" in the manual first.'
+  );
+}
+
+/** Returns the sentences for a member whose files must not be used again. */
+export function discardAdvice(situation: Situation, id: number): string {
+  const member = situation.members.find((each) => each.id === id);
+  const replacement = member === undefined ? null : replacementAdvice(situation, member);
+  if (replacement === null) return "It can be replaced only while a majority runs without it.";
+  const setsAside = member?.supervised && situation.members.every((each) => each.id === id || canVote(each));
+  return `When it has stopped, ${setsAside ? "" : "move its files away, and "}${replacement}`;
+}
+
+/** Returns the status of the member that has applied the most. */
+export function latestOf(members: readonly MemberStatus[]): ServerStatus | undefined {
+  return members.flatMap(({ server }) => server ?? []).toSorted((a, b) => b.lastApplied - a.lastApplied)[0];
+}

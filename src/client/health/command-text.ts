@@ -1,0 +1,40 @@
+/** Writes the commands that messages advise. */
+
+/** The flags with which each program reaches the cluster. They never have a password. */
+export interface CallFlags {
+  readonly raftkv: readonly string[];
+  readonly etcdctl: readonly string[];
+}
+
+/** For readers whose connection is not known: those of the dashboard, of probes and of events. */
+export const NO_FLAGS: CallFlags = { raftkv: [], etcdctl: [] };
+
+type Words = readonly (string | number)[];
+
+export function raftkv(flags: CallFlags, ...words: Words): string {
+  return quotedCommand("raftkv", ...words, ...flags.raftkv);
+}
+
+export function etcdctl(flags: CallFlags, ...words: Words): string {
+  return quotedCommand("etcdctl", ...words, ...flags.etcdctl);
+}
+
+/** Returns words for a shell, in the double quotes that set them off from a sentence. */
+export function quotedCommand(...words: Words): string {
+  return `"${words.map(String).map(shellWord).join(" ")}"`;
+}
+
+export function shellWord(text: string): string {
+  return /^[\w=,.:/@-]+$/.test(text) ? text : `'${text.replaceAll("'", String.raw`'\''`)}'`;
+}
+
+/** Returns the sentences on how to make room in the store. */
+export function spaceAdvice(flags: CallFlags, revision: number | undefined): string {
+  const compact = revision === undefined ? "A compaction" : etcdctl(flags, "compact", revision);
+  return `${raftkv(flags, "du")} shows which keys take the space. ${compact} frees that of the keys deleted so far, and loses the history.`;
+}
+
+/** Returns the command that saves the data of a stopped member. */
+export function saveCommand(directory: string): string {
+  return quotedCommand("raftkv", "snapshot", "save", "member.backup", "--data-dir", directory);
+}
