@@ -12,14 +12,11 @@ import { extendStartTimeout, lacksJit, notifyReady, takeNotifySocket } from "./c
 import { createLogger, type Logger } from "./base/observability/logger.ts";
 import { selfCommand } from "./base/self-command.ts";
 import { NeedsRebuildError } from "./engine/storage/rebuild/damage.ts";
-import { OtherHistoryError } from "./engine/storage/recovery/corrupt-mark.ts";
 import { hasOption } from "./cli/has-option.ts";
 
 /** Lets the log be written, and keeps damage that returns at once from taking a whole CPU. */
 const RESTART_PAUSE_MS = 500;
 const UNSAFE = "stopping because it is not safe to continue";
-const DAMAGE_REMEDY =
-  "Replace this member: the others have the data. In a cluster of one, restore a backup, or save the intact keys with raftkv salvage";
 const NO_JIT =
   "executable memory is forbidden, as by systemd's MemoryDenyWriteExecute=yes. That triples the CPU time, because no code is compiled: remove the setting";
 
@@ -105,11 +102,8 @@ async function startAgain(log: Logger, error: NeedsRebuildError, signal: AbortSi
 
 /** A damaged file is no bug, wherever it is found, and a stack would hide the file's name. */
 function logEnd(log: Logger, message: string, error: unknown): void {
-  // The other members lack its data, and its message has the remedy.
-  if (error instanceof OtherHistoryError)
-    return log.error(UNSAFE, { error: { code: error.code, message: error.message } });
   if (!isDamage(error)) return log.error(message, { error });
-  log.error(UNSAFE, { error: { code: error.code, message: error.message }, remedy: DAMAGE_REMEDY });
+  log.error(UNSAFE, { error: { code: error.code, message: error.message } });
 }
 
 /**

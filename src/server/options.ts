@@ -58,8 +58,6 @@ export interface NewCluster {
   readonly clusterId?: string;
   /** For errors: the flags that must be the same at all members. */
   readonly sharedFlags: string;
-  /** For errors: returns how to replace a member of the cluster that has lost its disk. */
-  readonly howToReplace: (clusterId: string) => string;
 }
 
 /** How a server gets its files. */

@@ -53,6 +53,7 @@ import { Journal } from "../api/journal/journal.ts";
 import { Recorder } from "./recording/recorder.ts";
 import { journalledLogger } from "./recording/logged-events.ts";
 import { Incidents } from "./recording/incidents.ts";
+import { rejectWithNextStep } from "./start/next-step.ts";
 
 export interface RunningServer {
   /** Resolves after `stop`, and after a removal with `stopsWhenRemoved`. Rejects after a fatal error, such as a failed fsync. */
@@ -91,7 +92,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
 
   const bytes = await system.directoryBytes(serverFiles(stateDirectory, id).directory);
   if (bytes > COMPILED_START_BYTES) system.compileEagerly();
-  const files = await openFiles(server);
+  const files = await openFiles(server).catch((error: unknown) => rejectWithNextStep(server, error));
   const engine = system.createEngine(
     engineParts(server, files, onFailure, (event) => recorder.happened(event)),
   );
@@ -169,7 +170,7 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     stopped: ended.promise.catch(async (error: unknown) => {
       recorder.end(error);
       await recorder.close();
-      throw error;
+      return rejectWithNextStep(server, error, node.status().configuration);
     }),
     async untilReady() {
       await (published ?? caughtUp(membership, stopping.signal));

@@ -38,7 +38,7 @@ export function noServerManager(who: "frontend" | "member"): ServerManager {
   const refuse = (what: string) => (): Promise<never> =>
     Promise.reject(new RaftKvError("failedPrecondition", `this ${who} ${what}`));
   const refuseToStart = refuse(
-    "starts no servers: start them on their own machines (see raftkv --mode server --help; --rejoin after a lost disk)",
+    'starts no servers: start them on their own machines. "raftkv check" prints the flags for one that has lost its files',
   );
   return {
     startRaft: refuseToStart,

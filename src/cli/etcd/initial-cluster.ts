@@ -17,7 +17,6 @@ import type { NamedUrl } from "./flags.ts";
 import {
   findAddedMember,
   findLostMember,
-  HOW_TO_REPLACE,
   serverIn,
   type LocatedMember,
 } from "../../server/start/locating.ts";
@@ -103,7 +102,6 @@ export async function locateNewMember(
       members,
       origin,
       sharedFlags: "flags",
-      howToReplace: () => HOW_TO_REPLACE,
     },
   };
 }

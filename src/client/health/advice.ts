@@ -11,7 +11,7 @@ import { quotedCommand, raftkv, type CallFlags } from "./command-text.ts";
 /** With fewer voters, the others may not have every committed entry, so no member can rejoin. */
 export const MIN_VOTERS = 3;
 
-const FORCE_FLAGS = '"--force-new-cluster --bump-revision 1000000000 --mark-compacted"';
+const FORCE_FLAGS = "--force-new-cluster --bump-revision 1000000000 --mark-compacted";
 
 /** A cluster as it is seen now, and how commands reach it. */
 export interface Situation {
@@ -72,15 +72,16 @@ export function replacementAdvice({ members, flags }: Situation, member: MemberS
     const rejoin = quotedCommand("--rejoin", "--cluster-id", latest.clusterId, "--peers", list);
     return `start it with ${rejoin} in place of --bootstrap, --auto-rejoin, --restore or --join. ${loss}`;
   }
+  const role = member.voter ? [] : ["--learner"];
   const remove = `run ${raftkv(flags, "member", "remove", id)}`;
   if (supervised) return `${remove}, and then ${raftkv(flags, "start-server", id)}. ${loss}`;
   if (hasEtcdFlags) {
     const url = `${latest.vitals?.hasPeerTls ? "https" : "http"}://${address}`;
-    const add = raftkv(flags, "member", "add", member.name || `member-${id}`, "--peer-urls", url);
+    const add = raftkv(flags, "member", "add", member.name || `member-${id}`, "--peer-urls", url, ...role);
     return `${remove} and ${add}, and start it with the flags that this prints. ${loss}`;
   }
   const join = quotedCommand("--join", others.map((each) => each.address).join());
-  return `${remove}, start it with ${join} in place of --bootstrap, and run ${raftkv(flags, "member", "add", id, "--at", address)}. ${loss}`;
+  return `${remove}, start it with ${join} in place of --bootstrap, and run ${raftkv(flags, "member", "add", id, "--at", address, ...role)}. ${loss}`;
 }
 
 /** Returns the sentences for a cluster without a majority. */
@@ -91,10 +92,10 @@ export function majorityAdvice({ members }: Situation): string {
       ? "the member with the most complete log"
       : `server ${survivor.id}${nameSuffix(members, survivor.id)}, whose log is the most complete of those that answer,`;
   const force = members.every(({ supervised }) => supervised)
-    ? "stop the frontend, and start it"
-    : `stop all members, and start ${chosen}`;
+    ? `stop the frontend, and start it once with "--start ${members.length} ${FORCE_FLAGS}"`
+    : `stop all members, and start ${chosen} once with "${FORCE_FLAGS}"`;
   return (
-    `Bringing the other members back with their files loses nothing. If their files are lost for good, ${force} once with ${FORCE_FLAGS}. ` +
+    `Bringing the other members back with their files loses nothing. If their files are lost for good, ${force}. ` +
     "That loses the history, and the acknowledged writes that only the others had. " +
     'An archive or a damaged member may have more: see "A lost majority" in the manual first.'
   );

@@ -2,7 +2,7 @@
 import { RaftKvError } from "../../base/errors.ts";
 
 /** An older copy of a server's file lacks entries that the server has acknowledged, or its last vote. */
-export const ADVICE = "Restore a copy that is up to date, or see raftkv replace and raftkv salvage.";
+export const ADVICE = "Restore a copy that is up to date, or a backup.";
 
 export const LOST_END_ADVICE =
   "Put an intact copy of the file back, or start the other members. Otherwise restore a backup, or accept the loss: " +
@@ -22,6 +22,13 @@ export function corrupted(path: string, offset: number | null, what: string): Ra
 /** Returns the error for a complete file that belongs to another server or cluster, or has another format. */
 export function unusable(path: string, what: string): RaftKvError {
   return new RaftKvError("failedPrecondition", `${path}: ${what}`);
+}
+
+/** A member of an existing cluster has no files. server/start/next-step.ts adds what to do. */
+export class NoFilesError extends RaftKvError {
+  constructor(message: string) {
+    super("failedPrecondition", message);
+  }
 }
 
 /** A file of a later release. It has its own class, because --json reports the code "failedPrecondition" for it. */

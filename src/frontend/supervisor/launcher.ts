@@ -80,7 +80,7 @@ export function serverEnvironment(cores: number = cgroupCores()): Readonly<Recor
 
 /** How much of the end of a log to search for an error, and how much of the error to quote. */
 const MAX_TAIL_BYTES = 16_384;
-const MAX_QUOTE_CHARACTERS = 500;
+const MAX_QUOTE_CHARACTERS = 1200;
 
 /** A server process that this process has started. */
 export class LaunchedServer {

@@ -4,9 +4,7 @@ import type { Cluster } from "../../client/cluster.ts";
 import type { StatusAnswer } from "../../client/server-clients.ts";
 import { votersOf } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
-
-/** With fewer voters, a majority may consist of servers that have lost their disks. */
-const MIN_VOTERS = 3;
+import { MIN_VOTERS } from "../../client/health/advice.ts";
 
 /** Returns whether all servers answer and are in one term, and one of them leads. */
 export function hasOneLeader(answers: readonly StatusAnswer[]): boolean {
@@ -40,7 +38,10 @@ export function checkWitnesses({ members }: Cluster, id: MemberId, answers: read
   }
   for (const { id: other, status } of answers) {
     if (other === id || !voters.includes(other)) continue;
-    if (status === null) refuse(`every other server must run, and server ${other} does not answer`);
+    if (status === null)
+      refuse(
+        `every other server must run, and server ${other} does not answer: "raftkv check" prints what works now`,
+      );
     // Without a vote of server `id`, there may be no leader for the other one to catch up with.
     if (status?.abstains === true) {
       refuse(

@@ -10,7 +10,7 @@ import { pause } from "../../engine/node/clock.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { statusesAt } from "../../net/probe.ts";
-import { MIN_VOTERS } from "./rejoin.ts";
+import { MIN_VOTERS } from "../../client/health/advice.ts";
 import type { System } from "../system.ts";
 import { ClaimedError } from "./claims.ts";
 import { DuplicateError } from "./own-address.ts";

@@ -9,7 +9,7 @@
  *
  * The servers are started with the same flags after every reboot. A server that has lost its disk must not come back
  * as a new one, because it has forgotten its votes and the entries that it acknowledged (P9). It cannot: the id of the
- * cluster is sent only once. The server finds the cluster running and stops with an error that names --rejoin.
+ * cluster is sent only once. The server finds the cluster running and stops with an error that names the next step.
  *
  * A majority of waiting servers is not enough. Suppose that A and C had created the cluster and acknowledged writes, A has lost
  * its disk, C is unreachable, and B starts for the first time. A and B see exactly what they see in a new cluster whose C is late.
@@ -38,12 +38,13 @@ import { NEW_CLUSTER } from "../../engine/storage/storage.ts";
 import { callOnce } from "../../net/probe.ts";
 import { logRestored, openBackup, sameStateAdvice } from "./restoring.ts";
 import { holdingPort, type NewServer, checkDisk } from "./new-server.ts";
-import { MIN_VOTERS } from "./rejoin.ts";
 import { fetchSecret } from "../shared-secret.ts";
 import { SUPPORTED_VERSION, reportedVersion, LONG_IDS_VERSION } from "../../engine/kv/cluster-version.ts";
 import { ClaimListener } from "./claims.ts";
 import type { Identity } from "../../engine/storage/identity.ts";
 import type { Origin, NewCluster } from "../options.ts";
+import { NoFilesError } from "../../engine/storage/refusal.ts";
+import { askSituation, noFilesAdvice } from "./next-step.ts";
 
 const STATUS_TIMEOUT_MS = 1000;
 const CREATE_TIMEOUT_MS = 10_000;
@@ -99,14 +100,16 @@ async function createOrLeaveNothing(
 export async function absentMembers(
   server: NewServer,
   members: Configuration,
-): Promise<readonly { readonly id: MemberId; readonly why: string }[]> {
+): Promise<readonly { readonly id: MemberId; readonly why: string; readonly runsAt?: string }[]> {
   const others = members.filter(({ id }) => id !== server.id);
   return (await askStatuses(server, others)).flatMap(({ member, answer }) => {
     const { id } = member;
     const address = server.addresses.reached(member);
     if (answer instanceof RaftKvError)
       return { id, why: `${address} does not respond (${answer.message.replace(`${address}: `, "")})` };
-    return answer.clusterId === "" ? [] : { id, why: `${address} already runs cluster ${answer.clusterId}` };
+    return answer.clusterId === ""
+      ? []
+      : { id, why: `${address} already runs cluster ${answer.clusterId}`, runsAt: address };
   });
 }
 
@@ -135,6 +138,7 @@ class WaitingServer {
   #creation: Promise<void> | null = null;
   /** As of the last log line. */
   #absent: readonly string[] = [];
+  #advice: string = WHY_ALL;
 
   constructor(server: NewServer, cluster: NewCluster, backup: RestoreSource | null) {
     const { members, origin: { token, bump } = EMPTY_ORIGIN } = cluster;
@@ -188,14 +192,18 @@ class WaitingServer {
 
   get whyWaiting(): string {
     const absent = this.#absent.length === 0 ? "" : `: ${this.#absent.join("; ")}`;
-    return `waits for the other members of a new cluster${absent}. ${WHY_ALL}`;
+    return `waits for the other members of a new cluster${absent}. ${this.#advice}`;
   }
 
   async #logAbsent(stop: AbortSignal): Promise<void> {
     const absent = await absentMembers(this.#server, this.#members);
     this.#absent = absent.map(({ id, why }) => `server ${id} at ${why}`);
+    const { id: own, authenticator } = this.#server;
+    const running = absent.flatMap(({ runsAt }) => runsAt ?? []);
+    const situation = await askSituation(authenticator.dialer, running, own);
+    this.#advice = situation === null ? WHY_ALL : `But the cluster exists. ${noFilesAdvice(situation, own)}`;
     if (absent.length === 0 || this.#creation !== null || stop.aborted) return;
-    this.#log.warn(`waiting for other servers to create the cluster. ${WHY_ALL}`, {
+    this.#log.warn(`waiting for other servers to create the cluster. ${this.#advice}`, {
       servers: absent.map(({ id }) => id),
       reasons: absent.map(({ why }) => why),
     });
@@ -207,22 +215,15 @@ class WaitingServer {
     const { id, clusterId, peers } = status;
     const address = this.#server.addresses.reached(member);
     if (id !== member.id) throw this.#refusal(`server ${id}, not server ${member.id}, runs at ${address}`);
-    if (clusterId !== "") throw this.#refusal(this.#missedCluster(clusterId, address));
+    if (clusterId !== "")
+      throw new NoFilesError(
+        `server ${this.#server.id} cannot bootstrap: cluster ${clusterId} is running at ${address}, but this server has no files`,
+      );
     const flags = this.#cluster.sharedFlags;
     if (peers === this.#peers) return true;
     throw this.#refusal(
       `server ${id} was started with other ${flags}: ${peers}${sameStateAdvice(this.#backup, peers)}`,
     );
-  }
-
-  #missedCluster(clusterId: string, address: string): string {
-    const count = this.#members.length;
-    const lostDisk = `if its disk was lost, ${this.#cluster.howToReplace(clusterId)}`;
-    return [
-      `cluster ${clusterId} is running at ${address}, but this server has no files`,
-      ...(count < MIN_VOTERS ? [] : [lostDisk]),
-      "if the cluster has never been used, move the files of all its servers away and start them again",
-    ].join("; ");
   }
 
   async #createCluster(others: Configuration, drawn: DrawnIds): Promise<void> {

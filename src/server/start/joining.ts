@@ -32,6 +32,7 @@ import { statusesAt } from "../../net/probe.ts";
 import { fetchUsers } from "./first-users.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
 import { fetchSecret } from "../shared-secret.ts";
+import { NoFilesError } from "../../engine/storage/refusal.ts";
 
 /** Enough for an election, if a majority of the cluster is running. */
 const FIND_LEADER_MS = 10_000;
@@ -56,8 +57,9 @@ export async function join(server: NewServer, contacts: readonly string[], stop:
     const { address, status, readIndex } = await findLeader(server, contacts, stop);
     const { clusterId, members, unstarted, term } = status;
     if (memberOf(members, id) !== null && memberOf(unstarted, id) === null) {
-      const how = `check --id and the directory. If its disk was lost, remove it first (raftkv member remove ${id}), or replace it (raftkv replace ${id})`;
-      throw refusal(id, `cluster ${clusterId} has a member of this id, but its files are not here: ${how}`);
+      throw new NoFilesError(
+        `server ${id} cannot join: cluster ${clusterId} has a member of this id, but its files are not here. A new member needs another --id`,
+      );
     }
     await fetchUsers(server, clusterId, address);
     const identity = {

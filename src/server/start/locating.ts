@@ -10,14 +10,12 @@ import { hasDamagedState } from "../../engine/storage/rebuild/damage.ts";
 import { listServers, serverFiles } from "../../engine/storage/server-files.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
 import type { Creation } from "../options.ts";
+import { askSituation, noFilesAdvice } from "./next-step.ts";
 
 /** Enough for an election, if a majority of the cluster is running. */
 const SEARCH_MS = 10_000;
 const ANSWER_TIMEOUT_MS = 1000;
 const RETRY_MS = 50;
-
-export const HOW_TO_REPLACE =
-  'start it with --rejoin, or use "etcdctl member remove", "etcdctl member add" and --initial-cluster-state existing';
 
 export interface LocatedMember {
   readonly id: MemberId;
@@ -36,7 +34,8 @@ export interface Search {
 
 /** Finds the member that a client has added. Rejects with RaftKvError "failedPrecondition". */
 export async function findAddedMember(search: Search): Promise<LocatedMember> {
-  const missing = `it was not added, or has lost its files: ${HOW_TO_REPLACE}`;
+  const missing =
+    'it was not added: "raftkv member add" or "etcdctl member add" adds it, and prints its flags';
   const { id } = await find(search, ({ unstarted }) => unstarted, missing);
   return { id, creation: { kind: "join", contacts: search.contacts } };
 }
@@ -61,7 +60,11 @@ async function find(
     const found = status && candidatesOf(status).find(({ address }) => own.includes(address));
     if (status !== undefined && found !== undefined) return { id: found.id, status };
     if (stop.aborted || clock.nowMs() > giveUpAtMs || status?.role === "leader") {
-      const why = status === undefined ? "no other member responds" : whyMissing;
+      const listed = status?.members.find(({ address }) => own.includes(address));
+      const lost =
+        listed &&
+        `it has run before, but has no files. ${noFilesAdvice(await askSituation(dialer, contacts, listed.id), listed.id)}`;
+      const why = status === undefined ? "no other member responds" : (lost ?? whyMissing);
       throw new RaftKvError("failedPrecondition", `the member at ${own.join(", ")} cannot join: ${why}`);
     }
     await pause(clock, RETRY_MS);

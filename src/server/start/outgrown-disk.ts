@@ -4,7 +4,7 @@ import { bytesToInstall } from "../../engine/node/upkeep/disk-policy.ts";
 import type { DiskSpace } from "../../engine/node/upkeep/disk-space.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
-import { MIN_VOTERS } from "./rejoin.ts";
+import { MIN_VOTERS } from "../../client/health/advice.ts";
 
 const LOOK_MS = 1000;
 /** A checkpoint or a collection of its own may still make room. */

@@ -37,9 +37,9 @@ import { rejoinByTerm } from "../legacy/rejoin-by-term.ts";
 import { DuplicateError } from "./own-address.ts";
 import { fetchValuesHandler } from "../../api/peer/member-files.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
+import { NoFilesError } from "../../engine/storage/refusal.ts";
+import { MIN_VOTERS } from "../../client/health/advice.ts";
 
-/** With fewer voters, the others may not have every committed entry. */
-export const MIN_VOTERS = 3;
 const ANSWER_TIMEOUT_MS = 5000;
 /** Enough for an election, if a majority of the cluster is running. */
 const FIND_LEADER_MS = 10_000;
@@ -98,7 +98,10 @@ export async function planRejoin(
       return planByTerm(server, cluster, voters);
     }
     if (voters.length < majority(cluster.members.length))
-      throw refusal(id, `${absent.join("; ")}; a majority of the voters must be running without this server`);
+      throw tooFewVoters(
+        id,
+        `${absent.join("; ")}; a majority of the voters must be running without this server`,
+      );
     const [leader] = voters.filter(({ role }) => role === "leader").toSorted((a, b) => b.term - a.term);
     const state =
       leader === undefined ? "the other members have no leader" : await reincarnate(server, leader);
@@ -206,7 +209,15 @@ function checkVoters(id: MemberId, configuration: Configuration, named: Configur
 
 function checkVoterCount(id: MemberId, voters: number): void {
   if (voters >= MIN_VOTERS) return;
-  throw refusal(id, `with ${voters} voters, the other servers may lack committed entries; three are needed`);
+  throw tooFewVoters(
+    id,
+    `with ${voters} voters, the other servers may lack committed entries; three are needed`,
+  );
+}
+
+/** Another way back may work, which next-step.ts adds to the message. */
+function tooFewVoters(id: MemberId, why: string): RaftKvError {
+  return new NoFilesError(refusal(id, why).message);
 }
 
 function refusal(id: MemberId, why: string): RaftKvError {

@@ -220,7 +220,6 @@ function startMember(options: Options, address: string, flags: Flags): Promise<R
         members,
         origin,
         sharedFlags: "flags",
-        howToReplace: () => "use --rejoin",
       },
     };
   };

@@ -25,6 +25,8 @@ export function ClusterView({ isStale, problems, rights, period, ...cluster }: C
   const explained = (problem: Problem): Problem => {
     const { kind, serverId } = problem;
     if (kind !== "unreachable" || serverId === null) return problem;
+    if (members.some(({ id, waitsFor, otherServer }) => id === serverId && (waitsFor ?? otherServer)))
+      return problem;
     const stoppedMs = stoppedAt(events, serverId);
     if (stoppedMs === null) return problem;
     return {

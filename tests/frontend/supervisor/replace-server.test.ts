@@ -86,7 +86,7 @@ test("P9: no server is replaced while another one does not answer", async () => 
   await expectRefused(
     supervised,
     () => supervisor.replaceServer(1, patiently()),
-    /every other server must run, and server 2 does not answer$/,
+    /every other server must run, and server 2 does not answer: "raftkv check"/,
   );
   expect([...(await supervised.pids()).keys()]).toEqual([0]);
 });

@@ -57,7 +57,6 @@ async function bootstrap(server: NewServer, ids = [0, 1, 2], stop = NEVER): Prom
         kind: "bootstrap",
         members: membersOf(ids),
         sharedFlags: "--peers",
-        howToReplace: (id) => `start it with --rejoin --cluster-id ${id} and the same --peers`,
       },
       stop,
     );
@@ -122,7 +121,7 @@ test("P9: two empty servers create no cluster beside a third that may have the d
   await fake(2, { clusterId: "old", role: "follower" });
   expect(await outcomes[0]).toMatchObject({ message: expect.stringContaining("cluster old is running") });
   expect(await absentMembers(newServer(basePort, 1), membersOf([1, 2]))).toEqual([
-    { id: 2, why: `127.0.0.1:${basePort + 2} already runs cluster old` },
+    { id: 2, why: `127.0.0.1:${basePort + 2} already runs cluster old`, runsAt: `127.0.0.1:${basePort + 2}` },
   ]);
   await fake(0, { clusterId: "old", role: "follower" });
   expect(await outcomes[1]).toMatchObject({ code: "failedPrecondition" });
@@ -147,7 +146,7 @@ for (const lost of [0, 1]) {
     const server = newServer(basePort, lost);
     expect(await bootstrap(server)).toMatchObject({
       code: "failedPrecondition",
-      message: expect.stringMatching(/cluster old is running at .*--rejoin --cluster-id old/),
+      message: expect.stringMatching(/cluster old is running at .*but this server has no files/),
     });
     expect(await server.fs.listDirectory(STATE_DIR)).toEqual([]);
   });
@@ -185,13 +184,6 @@ test("P9, P10: when all servers have lost their disks, the same flags create ano
     }
     expect(clusterIds.size).toBe(2);
   }
-});
-
-test("P9: the error in a cluster of two does not suggest --rejoin, which needs three voters", async () => {
-  await fake(0, { clusterId: "old", role: "follower" });
-  expect(await bootstrap(newServer(basePort, 1), [0, 1])).toMatchObject({
-    message: expect.stringMatching(/no files; if the cluster has never been used, move the files/),
-  });
 });
 
 test("P6: a server with a full disk fails before the others create a cluster with it", async () => {

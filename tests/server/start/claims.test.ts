@@ -16,11 +16,7 @@ const CLAIM = { clusterId: "c", id: 0, members: voters(0, 1, 2) };
 
 function bootstrapping(autoRejoins: boolean) {
   const peers = new ScriptedPeers({ autoRejoins });
-  const created = bootstrap(
-    peers.server,
-    { members: voters(0), sharedFlags: "flags", howToReplace: () => "" },
-    peers.stop,
-  );
+  const created = bootstrap(peers.server, { members: voters(0), sharedFlags: "flags" }, peers.stop);
   const call = async (method: "Claim" | "RequestVote", request: object) => {
     await peers.pass(10);
     return peers.outcomeOf(

@@ -26,7 +26,6 @@ const BOOTSTRAP = {
   kind: "bootstrap",
   members: voters(0, 1, 2),
   sharedFlags: "flags",
-  howToReplace: () => "",
 } as const;
 const WAITING = { clusterId: "", peers: formatPeers(BOOTSTRAP.members), supportedVersion: SUPPORTED_VERSION };
 

@@ -37,7 +37,7 @@ test("B6: the flag acts again only after a start without it", async () => {
 test("B6: a server that got its files with the flag is not forced at its next start", async () => {
   const server = newServer(await freePorts(1), 0);
   const members = initialConfiguration([0]);
-  const cluster = { members, clusterId: "first", sharedFlags: "", howToReplace: () => "" };
+  const cluster = { members, clusterId: "first", sharedFlags: "" };
   await createOrForce(
     { ...server, log: server.system.createLogger("server") },
     { kind: "bootstrap", ...cluster },

@@ -268,8 +268,6 @@ function creationOf({
       origin: { token: null, backupPath: restore, archive, bump },
       ...(name === null ? {} : { clusterId: name }),
       sharedFlags: restore === null ? "--peers" : "--peers, --restore or --bump-revision",
-      howToReplace: (running) =>
-        `start it with --rejoin --cluster-id ${running} and the same --peers${restore === null ? "" : ", without --restore"}`,
     };
   }
   if (clusterId === null) throw new UsageError("--rejoin needs --cluster-id");

@@ -8,9 +8,7 @@ export class CorruptStateError extends RaftKvError {
   constructor(id: MemberId) {
     super(
       "corruption",
-      `alarm CORRUPT: the data of server ${id} differs from that of the majority, so it does not serve. ` +
-        `Run "raftkv replace ${id}", or move its files away and start it with --rejoin. With etcd's tools: "etcdctl member remove", ` +
-        `"etcdctl member add", then start it with an empty --data-dir and --initial-cluster-state existing`,
+      `alarm CORRUPT: the data of server ${id} differs from that of the majority, so it does not serve`,
     );
   }
 }
@@ -21,9 +19,7 @@ export class OtherHistoryError extends RaftKvError {
     super(
       "corruption",
       `alarm CORRUPT: server ${id} has another history than the majority, so it does not serve. Disks were rolled back to older copies, ` +
-        `and its files may have the only copy of acknowledged writes. Keep them, and save their data with "raftkv snapshot save FILE --data-dir DIRECTORY", ` +
-        `from a directory that has no files of other servers. ` +
-        `Then run "raftkv replace ${id}", or move its files away and start it with --rejoin. See "Disks that were rolled back" in the manual`,
+        `and its files may have the only copy of acknowledged writes. See "Disks that were rolled back" in the manual`,
     );
   }
 }

@@ -3,7 +3,7 @@ import type { MemberId } from "../../raft/entry.ts";
 import { ORIGIN } from "../../raft/snapshot-position.ts";
 import { refuseCorrupt } from "./corrupt-mark.ts";
 import type { FileSystem } from "../fs/file-system.ts";
-import { ADVICE, corrupted, missing, unusable } from "../refusal.ts";
+import { ADVICE, corrupted, missing, NoFilesError, unusable } from "../refusal.ts";
 import { isServerData, type ServerFiles } from "../server-files.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
 import { decodeStateFile, type ServerState, isOlderThanCopy, readStateCopy } from "../state-file.ts";
@@ -113,10 +113,7 @@ export async function requireServer(fs: FileSystem, files: ServerFiles, serverId
       `the state file is missing, but the server has other data files. ${ADVICE}`,
     );
   }
-  throw unusable(
-    files.stateFile,
-    `server ${serverId} has no files here. If its disk was lost, see raftkv replace --help`,
-  );
+  throw new NoFilesError(`${files.stateFile}: server ${serverId} has no files here`);
 }
 
 async function readState(fs: FileSystem, files: ServerFiles, serverId: MemberId): Promise<ServerState> {

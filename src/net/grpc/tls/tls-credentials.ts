@@ -71,6 +71,10 @@ export class TlsCredentials implements ChainPolicy {
     this.#nextReadAtMs = performance.now() + READ_INTERVAL_MS;
   }
 
+  get files(): TlsFiles {
+    return this.#files;
+  }
+
   get hasCertificate(): boolean {
     return this.#files.cert !== null;
   }

@@ -59,7 +59,7 @@ import { leaderSnapshot } from "../sample-snapshot.ts";
 
 test("P7: a server without any files is refused; the error says what to do", async () => {
   const fs = new MemoryDisk().mount();
-  expect((await refusal(readServer(fs, "raft_state"))).message).toContain("raftkv replace");
+  expect((await refusal(readServer(fs, "raft_state"))).message).toContain("has no files here");
   expect(await fs.listDirectory("/")).toEqual([]);
   await createServerStorage(fs, "raft_state", { ...IDENTITY, serverId: 2 });
   await expectRefused(fs, "failedPrecondition", STATE, "server 1 has no files");

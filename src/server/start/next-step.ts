@@ -1,0 +1,142 @@
+/** Tells the operator of a member that cannot serve what to do. That depends on the other members, so they are asked first. */
+import { resolve } from "node:path";
+import { isDamage, nullIfExpected } from "../../base/errors.ts";
+import {
+  discardAdvice,
+  majorityAdvice,
+  replacementAdvice,
+  type Situation,
+} from "../../client/health/advice.ts";
+import { quotedCommand, saveCommand, type CallFlags } from "../../client/health/command-text.ts";
+import { withNames } from "../../client/member-names.ts";
+import type { Configuration } from "../../engine/raft/configuration.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
+import { CorruptStateError, OtherHistoryError } from "../../engine/storage/recovery/corrupt-mark.ts";
+import { NoFilesError } from "../../engine/storage/refusal.ts";
+import { listServers, serverFiles } from "../../engine/storage/server-files.ts";
+import { readIdentities } from "../../engine/storage/state-file.ts";
+import type { Dialer } from "../../net/dialer.ts";
+import { statusesAt } from "../../net/probe.ts";
+import type { ServerProcess } from "../options.ts";
+import { PeerHint } from "../peer-hint.ts";
+import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
+import { formatAddress } from "../../base/config/peers.ts";
+
+const STATUS_TIMEOUT_MS = 1000;
+const NO_ANSWER =
+  'No other member answers. If one runs, "raftkv check" with its address prints the next command. If none has its files, restore a backup';
+
+/** Resolves to the cluster that runs at `contacts`, without member `id`; to null if none answers. */
+export async function askSituation(
+  dialer: Dialer,
+  contacts: readonly string[],
+  id: MemberId,
+): Promise<Situation | null> {
+  const asked = await statusesAt(dialer, contacts, STATUS_TIMEOUT_MS);
+  const [latest] = asked
+    .filter((status) => status.id !== id && status.members.some((member) => member.id === id))
+    .toSorted((a, b) => b.lastApplied - a.lastApplied);
+  if (latest === undefined) return null;
+  const further = latest.members.filter((each) => each.id !== id && !contacts.includes(each.address));
+  const statuses = [
+    ...asked,
+    ...(await statusesAt(
+      dialer,
+      further.map(({ address }) => address),
+      STATUS_TIMEOUT_MS,
+    )),
+  ].filter((status) => status.id !== id && status.clusterId === latest.clusterId);
+  const members = latest.members.map(({ id: each, address, voter }) => {
+    const server = statuses.find((status) => status.id === each) ?? null;
+    return {
+      id: each,
+      address,
+      voter,
+      server,
+      reachable: server !== null,
+      supervised: false,
+      name: "",
+      etcdId: "",
+    };
+  });
+  const running = members.filter(({ reachable }) => reachable).map(({ address }) => address);
+  return { members: withNames(members), flags: flagsFor(running.join(), dialer) };
+}
+
+/** A command on the machine of this member can use its certificate. */
+function flagsFor(address: string, { tls }: Dialer): CallFlags {
+  const { ca: cacert, cert, key } = tls?.credentials.files ?? {};
+  const files = Object.entries({ cacert, cert, key }).flatMap(([name, path]) =>
+    path ? [`--${name}`, resolve(path)] : [],
+  );
+  return { raftkv: ["--address", address, ...files], etcdctl: [] };
+}
+
+/** Returns the sentences for member `id`, which has no files. */
+export function noFilesAdvice(situation: Situation | null, id: MemberId): string {
+  const member = situation?.members.find((each) => each.id === id);
+  if (situation === null || member === undefined) return NO_ANSWER;
+  const replacement = replacementAdvice(situation, member);
+  return replacement === null
+    ? `It cannot get the data now, because no majority runs without it. ${majorityAdvice(situation)}`
+    : `Check the data directory and its mount. If its files are lost, ${replacement}`;
+}
+
+/** Adds the next step to the message of the error that ends a member, and rejects with it. `known` are members that it has had. */
+export async function rejectWithNextStep(
+  server: ServerProcess,
+  error: unknown,
+  known: Configuration = [],
+): Promise<never> {
+  const step = await nextStep(server, error, known).catch(nullIfExpected);
+  // Callers decide by the class of the error, so it is not wrapped.
+  if (step !== null && error instanceof Error) error.message = `${error.message.replace(/\.$/, "")}. ${step}`;
+  throw error;
+}
+
+async function nextStep(server: ServerProcess, error: unknown, known: Configuration): Promise<string | null> {
+  const { id, stateDirectory, stop } = server.options;
+  if (stop.aborted || error instanceof NeedsRebuildError) return null;
+  if (error instanceof NoFilesError) return noFilesAdvice(await situationOf(server, known), id);
+  if (error instanceof CorruptStateError || error instanceof OtherHistoryError) {
+    const situation = await situationOf(server, known);
+    const discard = situation === null ? NO_ANSWER : discardAdvice(situation, id);
+    return error instanceof OtherHistoryError ? `${await savingAdvice(server)} ${discard}` : discard;
+  }
+  const { stateFile } = serverFiles(stateDirectory, id);
+  if (!isDamage(error) || !server.system.fileSystem().exists(stateFile)) return null;
+  const salvage = quotedCommand("raftkv", "salvage", stateFile, "salvaged.jsonl");
+  return `As a last resort, ${salvage} exports the keys that it can still read, without users and history`;
+}
+
+/** In a directory with several members, `snapshot save` may choose another one. */
+async function savingAdvice({ options: { id, stateDirectory }, system }: ServerProcess): Promise<string> {
+  if ((await listServers(system.fileSystem(), stateDirectory)).length === 1)
+    return `First run ${saveCommand(stateDirectory)}.`;
+  const { stateFile, directory } = serverFiles(stateDirectory, id);
+  const aside = `${directory}.other-history`;
+  return `First run ${quotedCommand("mkdir", aside)}, ${quotedCommand("mv", stateFile, directory, aside)} and ${saveCommand(aside)}.`;
+}
+
+async function situationOf(server: ServerProcess, known: Configuration): Promise<Situation | null> {
+  const { id, stateDirectory, contacts, config } = server.options;
+  const fs = server.system.fileSystem();
+  const identities = (await readIdentities(fs, stateDirectory).catch(nullIfExpected)) ?? [];
+  const { directory } = serverFiles(stateDirectory, id);
+  const hinted = await new PeerHint(fs, directory, identities[0]?.clusterId ?? "").read();
+  const listed = [...known, ...identities.flatMap(({ members }) => members)]
+    .filter((member) => member.id !== id)
+    .map((member) => server.addresses.reached(member));
+  const situation = await askSituation(
+    server.authenticator.dialer,
+    [...new Set([...contacts, ...listed, ...hinted])],
+    id,
+  );
+  if (situation === null || !fs.exists(`${stateDirectory}/cluster.json`)) return situation;
+  // A frontend starts the members of this directory.
+  const frontend = formatAddress({ host: config.baseAddress, port: config.frontEnd.port });
+  return {
+    members: Array.from(situation.members, (member) => ({ ...member, supervised: true })),
+    flags: flagsFor(frontend, server.authenticator.dialer),
+  };
+}

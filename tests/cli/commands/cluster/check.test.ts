@@ -1,0 +1,232 @@
+/** Brings real clusters into states that need an operator, and runs the commands that `check` and the members print. */
+import { expect } from "bun:test";
+import { cp, rm } from "node:fs/promises";
+import { defined } from "../../../../src/base/assert.ts";
+import type { Problem, ProblemKind } from "../../../../src/client/problems.ts";
+import {
+  CORRUPT_MARK,
+  OTHER_HISTORY_MARK,
+  serverFiles,
+} from "../../../../src/engine/storage/server-files.ts";
+import { Deployment } from "../../../harness/deployment.ts";
+import { waitFor } from "../../../harness/waiting.ts";
+import { longTest } from "../../../long-test.ts";
+
+const ALL = [0, 1, 2];
+
+/** Returns the words that a shell makes of the quoted command that begins with `start`. */
+function printed(text: string | undefined, start: string): readonly string[] {
+  const command = defined(new RegExp(`"(${start}[^"]*)"`).exec(text ?? "")?.[1], `${start} is in: ${text}`);
+  const { stdout } = Bun.spawnSync(["sh", "-c", `printf '%s\\n' ${command}`]);
+  return stdout.toString().trimEnd().split("\n");
+}
+
+class Operator {
+  readonly #cluster: Deployment;
+  readonly #flags: readonly string[];
+
+  constructor(cluster: Deployment, ...flags: readonly string[]) {
+    this.#cluster = cluster;
+    this.#flags = flags;
+  }
+
+  /** Resolves to the output of a command, which is repeated until it succeeds. */
+  run(...args: readonly string[]): Promise<string> {
+    return waitFor(args.join(" "), async () => {
+      const { code, stdout, stderr } = await this.#cluster.run(...args, ...this.#flags);
+      if (code !== 0) throw new Error(stdout + stderr);
+      return stdout.trim() || "done";
+    });
+  }
+
+  async runPrinted(text: string | undefined, command: string): Promise<string> {
+    const outcome = await this.#cluster.run(...printed(text, `raftkv ${command}`).slice(1));
+    expect(outcome).toMatchObject({ code: 0 });
+    return outcome.stdout;
+  }
+
+  /** Resolves to the text of a problem, as soon as `check` reports it. */
+  finds(kind: ProblemKind, part: string = ""): Promise<string> {
+    return waitFor(`check reports ${kind}`, async () => {
+      const problems = await this.#problems();
+      const found = problems.find((each) => each.kind === kind && each.text.includes(part));
+      return defined(found, JSON.stringify(problems)).text;
+    });
+  }
+
+  async findsNothing(): Promise<void> {
+    await waitFor("check passes", async () => {
+      // The disk is the machine's, and the certificates of tests last a day.
+      const problems = (await this.#problems()).filter(
+        ({ kind }) => kind !== "diskSlow" && kind !== "certificateExpires",
+      );
+      if (problems.length > 0) throw new Error(JSON.stringify(problems));
+      return true;
+    });
+  }
+
+  async #problems(): Promise<readonly Problem[]> {
+    return JSON.parse((await this.#cluster.run("check", "--json", ...this.#flags)).stdout).problems;
+  }
+}
+
+async function loseDisks(cluster: Deployment, ids: readonly number[]): Promise<void> {
+  await cluster.kill(ids);
+  for (const id of ids) {
+    const { stateDir, stateFile, directory } = serverFiles(cluster.dataDirectory(id), id);
+    for (const path of cluster.options.style === "etcd" ? [stateDir] : [stateFile, directory])
+      await rm(path, { recursive: true });
+  }
+}
+
+async function bootstrapped(cluster: Deployment, asked: readonly number[], peers = ALL): Promise<Operator> {
+  await cluster.bootstrap(peers);
+  const operator = new Operator(cluster, "--address", asked.map((id) => cluster.clientAddress(id)).join());
+  await operator.run("put", "key", "kept");
+  await operator.findsNothing();
+  return operator;
+}
+
+for (const style of ["native", "etcd"] as const) {
+  longTest(`with ${style} flags, the printed flags recover from one lost disk, and from two`, async () => {
+    await using cluster = await Deployment.create({ style });
+    const operator = await bootstrapped(cluster, [2]);
+    const [rejoin, usual] = style === "etcd" ? ["--auto-rejoin", { peers: ALL }] : ["--rejoin", {}];
+    const refusal = async (): Promise<string> => (await cluster.launch(0, { peers: ALL }).ended).output;
+    await loseDisks(cluster, [0]);
+    const flags = printed(await operator.finds("unreachable", rejoin), rejoin);
+    expect(printed(await refusal(), rejoin)).toEqual(flags);
+    await cluster.start(0, { ...usual, flags });
+    await operator.findsNothing();
+
+    await loseDisks(cluster, [0, 1]);
+    const advice = await operator.finds("noMajority", "start server 2");
+    expect(await operator.finds("unreachable")).not.toContain("rejoin");
+    const refused = await refusal();
+    expect(refused).not.toContain("rejoin");
+    expect(printed(refused, "--force")).toEqual(printed(advice, "--force"));
+    const waiting = cluster.launch(1, { peers: ALL });
+    await waitFor("the waiting member names the force", () =>
+      waiting.output().includes("--force-new-cluster"),
+    );
+    await operator.finds("unreachable", "runs, but does not serve");
+    await cluster.stop([1, 2]);
+    await cluster.start(2, { peers: ALL, flags: printed(advice, "--force") });
+    await operator.findsNothing();
+    expect(await operator.run("get", "key")).toBe("kept");
+  });
+}
+
+longTest("under a frontend with TLS, the printed commands start, replace and force", async () => {
+  await using cluster = await Deployment.create({ tls: true });
+  await cluster.startFrontend();
+  await cluster.startRaft(3);
+  await cp(`${cluster.directory}/root`, `${cluster.directory}/root's files`, { recursive: true });
+  const operator = new Operator(cluster, "--tls", "root's files");
+  await operator.run("put", "key", "kept");
+  await cluster.stop([1]);
+  await operator.runPrinted(await operator.finds("unreachable", "Server 1"), "start-server");
+  await loseDisks(cluster, [1]);
+  await operator.runPrinted(await operator.finds("unreachable", "replace 1"), "replace");
+  await operator.findsNothing();
+  await loseDisks(cluster, [0, 1]);
+  const advice = await operator.finds("noMajority", "stop the frontend");
+  await cluster.stopFrontend("SIGTERM");
+  await cluster.startFrontend(...printed(advice, "--start"));
+  expect(await operator.run("get", "key")).toBe("kept");
+});
+
+longTest("with two of five disks lost, replace would fail, and the printed commands work", async () => {
+  await using cluster = await Deployment.create();
+  await cluster.startFrontend();
+  await cluster.startRaft(5);
+  const operator = new Operator(cluster);
+  await loseDisks(cluster, [3, 4]);
+  await operator.run("put", "key", "kept");
+  const advice = await operator.finds("unreachable", "member remove 3");
+  await operator.runPrinted(advice, "member remove");
+  await operator.runPrinted(advice, "start-server");
+  await operator.runPrinted(await operator.finds("unreachable", "replace 4"), "replace");
+  await operator.findsNothing();
+});
+
+longTest("a learner beside one voter cannot rejoin, and the printed commands add it again", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  const operator = await bootstrapped(cluster, [0], [0]);
+  const added = await operator.run("member", "add", "m1", "--learner", "--peer-urls", cluster.peerUrl(1));
+  const unstarted = await operator.finds("unreachable", "has never started");
+  await cluster.start(1, { peers: [0, 1], flags: printed(unstarted, "--initial") });
+  await loseDisks(cluster, [1]);
+  const { output } = await cluster.launch(1, { flags: added.split(" ") }).ended;
+  await operator.runPrinted(output, "member remove");
+  await cluster.start(1, { flags: (await operator.runPrinted(output, "member add")).trim().split(" ") });
+  await operator.findsNothing();
+  expect((await cluster.status(0)).members.map(({ voter }) => voter)).toEqual([true, false]);
+});
+
+longTest("a member with the alarm CORRUPT prints how to save and replace it", async () => {
+  await using cluster = await Deployment.create();
+  const operator = await bootstrapped(cluster, [2]);
+  const { directory } = serverFiles(cluster.stateDirectory, 0);
+  await cluster.stop([0]);
+  await Bun.write(`${directory}/${CORRUPT_MARK}`, "");
+  const flags = printed((await cluster.launch(0).ended).output, "--rejoin");
+  await rm(`${directory}/${CORRUPT_MARK}`);
+  await Bun.write(`${directory}/${OTHER_HISTORY_MARK}`, "");
+  const { output } = await cluster.launch(0).ended;
+  for (const tool of ["mkdir", "mv"]) expect(Bun.spawnSync([...printed(output, tool)]).exitCode).toBe(0);
+  await operator.runPrinted(output, "snapshot save");
+  expect(printed(output, "--rejoin")).toEqual(flags);
+  await cluster.start(0, { flags });
+  await operator.findsNothing();
+});
+
+longTest("an address that serves a second cluster fails the check, from either side", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  const operator = await bootstrapped(cluster, ALL);
+  await loseDisks(cluster, [0]);
+  await cluster.start(0);
+  await operator.runPrinted(await operator.finds("otherCluster", "see different data"), "snapshot save");
+  const claim = await new Operator(cluster, "--address", cluster.clientAddress(0)).finds("otherCluster");
+  const advice = await new Operator(cluster, ...printed(claim, "raftkv check").slice(2)).finds(
+    "unreachable",
+    "--auto-rejoin",
+  );
+  expect(advice).toContain("answers there");
+  await loseDisks(cluster, [0]);
+  await cluster.start(0, { flags: printed(advice, "--auto-rejoin") });
+  await operator.findsNothing();
+});
+
+longTest("a restore that a rejoin undoes is reported until a restart", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  const operator = await bootstrapped(cluster, [2]);
+  await operator.run("snapshot", "save", "backup");
+  await loseDisks(cluster, [0]);
+  await cluster.start(0, { peers: ALL, flags: ["--auto-rejoin", "--restore=backup"] });
+  await operator.runPrinted(await operator.finds("restoreUndone"), "snapshot save");
+  expect(await operator.run("events")).toContain("nothing was restored");
+  await cluster.stop([0]);
+  await cluster.start(0, { peers: ALL });
+  await operator.findsNothing();
+});
+
+longTest("repeated crashes are reported until a clean restart", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  const operator = await bootstrapped(cluster, [0], [0]);
+  const journal = `${serverFiles(cluster.dataDirectory(0), 0).directory}/events.jsonl`;
+  for (let starts = 1; starts <= 4; starts++) {
+    await waitFor("the start is saved", async () => {
+      const text = await Bun.file(journal).text();
+      return text.split('"started"').length > starts && text.split('"crashed"').length >= starts;
+    });
+    await cluster.kill([0]);
+    await cluster.start(0);
+  }
+  expect(await operator.runPrinted(await operator.finds("crashing", "4 times"), "events")).toContain(
+    "crashed",
+  );
+  await cluster.stop([0]);
+  await cluster.start(0);
+  await operator.findsNothing();
+});

@@ -1,0 +1,59 @@
+import { expect, test } from "bun:test";
+import { callFlagsOf } from "../../../src/cli/shared/connection/call-flags.ts";
+import { clusterNotes, clusterProblems } from "../../../src/client/problems.ts";
+import type { MemberStatus } from "../../../src/net/wire/wire.ts";
+import { members, vitals } from "./fake-members.ts";
+
+const NEW = { clusterVersion: 4 };
+const FOLLOWER = { ...NEW, role: "follower" };
+
+const textOf = (all: readonly MemberStatus[]): string =>
+  clusterProblems(all)
+    .map(({ text }) => text)
+    .join("\n");
+
+test.each<[string, string, readonly MemberStatus[]]>([
+  ["one of three", "--rejoin", members(NEW, NEW, null)],
+  ["two of five", "--rejoin", members(NEW, NEW, NEW, null, null)],
+  ["two of five, before incarnations", "member remove", members({}, {}, {}, null, null)],
+  ["one of two", "--force", members(FOLLOWER, null)],
+  ["two of three", "--force", members(FOLLOWER, null, null)],
+  ["one of three, beside one that abstains", "--force", members(FOLLOWER, { ...NEW, abstains: true }, null)],
+])("P9: with %s lost, the only advice is %s", (_, expected, all) => {
+  const ways = ["--rejoin", "raftkv replace", "member remove", "--force"];
+  expect(ways.filter((way) => textOf(all).includes(way))).toEqual([expected]);
+});
+
+test("the force is advised at the member with the most complete log", () => {
+  const [longer, later] = [
+    { lastLogIndex: 9, lastLogTerm: 1 },
+    { lastLogIndex: 8, lastLogTerm: 2 },
+  ];
+  expect(textOf(members(null, longer, later, null, null))).toContain("start server 2,");
+});
+
+test.each([
+  [0, 0, 0, 0],
+  [2, 0, 0, 1],
+  [3, 3_599_000, 1, 0],
+  [3, 3_600_000, 0, 1],
+])("%d crashes and %d ms of uptime are %d problems and %d notes", (crashes, uptimeMs, problems, notes) => {
+  const all = members({ ...vitals({ crashes }), uptimeMs });
+  expect([clusterProblems(all).length, clusterNotes(all).length]).toEqual([problems, notes]);
+});
+
+test("advised commands have the connection flags of their program, and no password", () => {
+  const connection = {
+    given: { address: "a:1,b:1", tls: "my tls", user: "root:secret" },
+    addresses: ["a:1", "b:1"],
+    tlsFiles: { ca: "my tls/ca.crt", cert: null, key: null },
+    login: { name: "root" },
+  };
+  const full = members({ ...vitals({ revision: 7 }), alarms: ["NOSPACE"] });
+  const [problem] = clusterProblems(full, null, undefined, callFlagsOf(connection, "b:1"));
+  expect<unknown>(problem?.text.match(/"[^"]*"/g)).toEqual([
+    `"etcdctl alarm disarm --endpoints https://b:1 --cacert 'my tls/ca.crt' --user root"`,
+    `"raftkv du --address b:1 --tls 'my tls' --user root"`,
+    `"etcdctl compact 7 --endpoints https://b:1 --cacert 'my tls/ca.crt' --user root"`,
+  ]);
+});
