@@ -26,6 +26,8 @@ import { secondClusterError } from "./start/claims.ts";
 import { OtherHistoryError } from "../engine/storage/recovery/corrupt-mark.ts";
 import type { Identity } from "../engine/storage/identity.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
+import { LingeringFiles } from "../engine/storage/copies/lingering-files.ts";
+import { startFromCopy } from "./start/copies/copied-member.ts";
 
 export interface MemberFiles extends Pick<NodeParts, "storage" | "recovered" | "diskSpace" | "reserve"> {
   readonly fs: PinnedFileSystem;
@@ -60,6 +62,7 @@ export async function openFiles(server: ServerProcess): Promise<MemberFiles> {
   if (step === "refuse") throw facts.isForked ? new OtherHistoryError(id) : secondClusterError(files);
   metrics.repairs.recallRebuilds(await countRebuilds(fs, files));
   if (step === "rejoin") await replaceRetired(damaged);
+  const isCopy = (step === "resume" || step === "rebuild") && (await startFromCopy(damaged));
   if (step === "rebuild") await rebuild(damaged);
   if (step === "force" && (await hasDamagedState(fs, files))) await rebuild(damaged, true);
   if (step === "force" && facts.isRetired)
@@ -76,6 +79,7 @@ export async function openFiles(server: ServerProcess): Promise<MemberFiles> {
   });
   if (step === "create" && options.asksForRestore && options.creation?.kind === "rejoin")
     server.incidents.restoreUndone("flag");
+  logRecovered(server.log, opened.recovered, isCopy);
   return opened;
 }
 
@@ -85,7 +89,7 @@ async function createAndOpen(
   fs: PinnedFileSystem,
   reserve: Reserve,
 ): Promise<MemberFiles> {
-  const { options, log, system } = server;
+  const { options, system } = server;
   const { id, stateDirectory, creation, listening } = options;
   const newServer = { ...server, ...listening, fs: reserve.backing(fs), stateDirectory, id };
   if (options.forced !== null) await createOrForce(newServer, creation, options.forced, options.stop);
@@ -95,6 +99,11 @@ async function createAndOpen(
   const { storage, recovered } = await openServerStorage(fs, stateDirectory, id, {
     whenFull: (error) => diskSpace.whenFull(error),
     reserve,
+    lingering: new LingeringFiles({
+      fs,
+      clock: system.clock,
+      freeBytes: () => freeDiskBytes(system, stateDirectory),
+    }),
     maxLogFileBytes: logFileBytes((await system.diskSize(stateDirectory))?.totalBytes ?? 0),
   });
   if (options.forced === null) await new ForceMark(fs, stateDirectory, id).clear();
@@ -102,7 +111,6 @@ async function createAndOpen(
   if (fs.exists(claimed)) await removeFile(fs, claimed, "noData");
   const { identity } = recovered;
   const saved = await usersAtStart(server, newServer.fs, recovered);
-  logRecovered(log, recovered);
   createSecret(server);
   const pinned = [stateDirectory, serverFiles(stateDirectory, id).directory];
   const unmeteredFs = pinnedFileSystem(system.fileSystem(), pinned);
@@ -119,7 +127,11 @@ function createSecret({ system, log, secretPath }: ServerProcess): void {
   }
 }
 
-function logRecovered(log: Logger, { identity, hardState, snapshot, log: found, repairs }: Recovered): void {
+function logRecovered(
+  log: Logger,
+  { identity, hardState, snapshot, log: found, repairs }: Recovered,
+  isCopy: boolean,
+): void {
   for (const repair of repairs) log.warn("repaired", { repair });
   log.info("recovered", {
     ...hardState,
@@ -129,7 +141,7 @@ function logRecovered(log: Logger, { identity, hardState, snapshot, log: found, 
     clusterId: identity.clusterId,
   });
   const { abstainsUntil } = hardState;
-  if (hardState.hasLostEnd === true)
+  if (hardState.hasLostEnd === true && !isCopy)
     log.error(
       "the log has lost its end: this member abstains until a leader has sent those entries again. Start all members",
       { abstainsUntil },

@@ -28,6 +28,7 @@ async function inspect(fs: FileSystem, isRunning = false): Promise<ServerInspect
     exists: (path) => fs.exists(path),
     bootId: () => fs.bootId(),
     identityOf: (path) => fs.identityOf(path),
+    stampOf: (path) => fs.stampOf(path),
     readFile: (path) => fs.readFile(path),
     listDirectory: (path) => fs.listDirectory(path),
     openRead: (path) => fs.openRead(path),

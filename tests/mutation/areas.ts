@@ -18,6 +18,7 @@ const AREAS: Readonly<Record<string, Area>> = {
     tests: [
       "engine/storage/{rebuild,recovery}/*",
       "engine/storage/log/end-mark",
+      "server/start/copies/roll-call",
       "engine/storage/file-scrubber",
       "server/start/{rebuilding,damaged-member}",
     ],

@@ -1,7 +1,7 @@
 /** Lets a member whose files are damaged read those of this one (storage/rebuild/). */
 import { RaftKvError } from "../../base/errors.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
-import { localSource, type FileSource } from "../../engine/storage/rebuild/file-source.ts";
+import { COPY_END, localSource, type FileSource } from "../../engine/storage/rebuild/file-source.ts";
 import type { ServerFiles } from "../../engine/storage/server-files.ts";
 import type { Handlers } from "../rpc-server.ts";
 import { SpareCopies } from "../../engine/storage/rebuild/spare-copies.ts";
@@ -9,6 +9,8 @@ import { copiesOf } from "../../engine/node/repair/value-repair.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { checkRecipient } from "./peer-service.ts";
+import type { SnapshotPosition } from "../../engine/raft/snapshot-position.ts";
+import { encodeTextRecord } from "../../engine/storage/text-record.ts";
 
 const READ_TIMEOUT_MS = 10_000;
 
@@ -16,6 +18,7 @@ export function readFileHandler(
   fs: FileSystem,
   files: ServerFiles,
   ownClusterId: string,
+  copyEnd: () => SnapshotPosition | null = () => null,
 ): Handlers<"KeyValueStore">["ReadFile"] {
   const source = localSource(fs, files);
   return async ({ clusterId, name, offset }) => {
@@ -23,6 +26,7 @@ export function readFileHandler(
       throw new RaftKvError("failedPrecondition", `this server does not belong to cluster ${clusterId}`);
     if (!Number.isSafeInteger(offset) || offset < 0)
       throw new RaftKvError("invalidArgument", `${offset} is no offset in a file`);
+    if (name === COPY_END) return { data: encodeTextRecord(JSON.stringify(copyEnd())).subarray(offset) };
     return { data: await source(name, offset) };
   };
 }
@@ -46,11 +50,12 @@ export function remoteSource(
   dialer: Dialer,
   address: string,
   clusterId: string,
+  timeoutMs: number = READ_TIMEOUT_MS,
 ): { readonly source: FileSource } & Disposable {
   const client = new RpcClient("KeyValueStore", address, dialer);
   return {
     source: async (name, offset) =>
-      (await client.call("ReadFile", { clusterId, name, offset }, READ_TIMEOUT_MS)).data,
+      (await client.call("ReadFile", { clusterId, name, offset }, timeoutMs)).data,
     [Symbol.dispose]: () => client.close(),
   };
 }

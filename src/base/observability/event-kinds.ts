@@ -39,6 +39,7 @@ export const EVENT_KINDS = {
   snapshotSent: { level: "info", redacted: null },
   damage: { level: "error", redacted: "found damage in its files" },
   repaired: { level: "warn", redacted: "repaired its files" },
+  startedFromCopy: { level: "warn", redacted: null },
   diskFull: { level: "error", redacted: null },
   diskHasSpace: { level: "info", redacted: null },
   diskStalled: { level: "error", redacted: null },

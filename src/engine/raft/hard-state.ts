@@ -57,6 +57,12 @@ export function hardStateAfterLostEnd(before: HardState, end: SnapshotPosition):
   return endsAbstention(before, end) ? { ...before, abstainsUntil: end, hasLostEnd: true } : before;
 }
 
+/** Returns the state of server `id`, which may have forgotten votes in the terms up to `term`. It gives no other vote in them. */
+export function hardStateAfterLostVotes(before: HardState, term: Term, id: MemberId): HardState {
+  if (term > before.currentTerm) return { ...before, currentTerm: term, votedFor: id };
+  return { ...before, votedFor: before.votedFor ?? id };
+}
+
 /** Returns whether a server with a log that ends at `end` would take part in elections. */
 export function endsAbstention(
   { abstainsUntil, hasLostEnd }: Pick<HardState, "abstainsUntil" | "hasLostEnd">,

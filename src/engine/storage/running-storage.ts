@@ -32,6 +32,7 @@ import type { EndMark } from "./log/end-mark.ts";
 import type { SpareCopies } from "./rebuild/spare-copies.ts";
 import type { ValueName, Copy } from "../kv/damaged-values.ts";
 import { renameOver, removeFile } from "./fs/removal.ts";
+import type { LingeringFiles } from "./copies/lingering-files.ts";
 
 const WRITES_PER_CHECK = 16;
 
@@ -65,6 +66,7 @@ export interface StorageParts {
   /** The snapshot in use. */
   readonly snapshot: SnapshotContent | null;
   readonly valueFiles: ValueFiles;
+  readonly lingering?: LingeringFiles | undefined;
   readonly lock: Lock;
 }
 
@@ -232,6 +234,7 @@ export class RunningStorage implements Storage {
     await valueFiles
       .close(keepsValues)
       .finally(() => log.close())
+      .finally(() => this.#parts.lingering?.close())
       .finally(() => endMark.close())
       .finally(() => lock.release());
   }
@@ -310,7 +313,7 @@ export class RunningStorage implements Storage {
     position: SnapshotPosition,
     save: (named: Pick<ServerState, "snapshot" | "segments">) => Promise<void>,
   ): Promise<void> {
-    const { retryingFs, directory, valueFiles } = this.#parts;
+    const { retryingFs, directory, valueFiles, lingering } = this.#parts;
     const { path, release, ...snapshot } = defined(finished, "a snapshot is finished before it is used");
     const { info, segments, numbers } = snapshot;
     assert(
@@ -330,7 +333,10 @@ export class RunningStorage implements Storage {
     valueFiles.named(numbers);
     // Deleting many segments takes long, and the log must not wait for that. A file that stays is deleted with the next ones.
     void release().catch(() => {});
-    if (previous !== null) await removeFile(retryingFs, `${directory}/${previous.name}`, "covered");
+    if (lingering !== undefined) lingering.dataBytes = info.totalBytes;
+    if (previous === null) return;
+    const replaced = `${directory}/${previous.name}`;
+    await (lingering?.remove(replaced) ?? removeFile(retryingFs, replaced, "covered"));
   }
 
   /**

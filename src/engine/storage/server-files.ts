@@ -150,7 +150,7 @@ export function isLogFile(name: string): boolean {
 
 const STATE_FILE_NAME = /^server_(0|[1-9][0-9]{0,8})\.json$/;
 const DAMAGED_COPY = /^(damaged|damaged-running)-([0-9]+)-/;
-const LOCK_NAME = "lock";
+export const LOCK_NAME = "lock";
 const SEGMENT_NAME = /^log-[0-9]{16}\.bin$/;
 const SNAPSHOT_NAME = /^snapshot-([1-9][0-9]*)(?:-([0-9]+))?\.jsonl(?:\.tmp|\.part)?$/;
 const VALUE_FILE_NAME = /^segment-[0-9]{8,}\.(?:keys|values)$/;

@@ -49,7 +49,8 @@
  *   a lock held by another process                 refuse
  *   files with other names                         leave them alone
  *
- * A start that refuses changes nothing, and names the file. After damage, rebuild/ makes files that the next start accepts.
+ * A start that refuses changes nothing, and names the file. After damage, rebuild/ makes files that the next start accepts. copies/
+ * does that for a copy of a running member.
  */
 import { assert } from "../../base/assert.ts";
 import { FIRST_VERSION } from "../kv/cluster-version.ts";
@@ -169,7 +170,7 @@ export async function openServerStorage(
   options: OpenOptions = {},
 ): Promise<{ readonly storage: Storage; readonly recovered: Recovered }> {
   const files = serverFiles(stateDir, serverId);
-  const { reserve } = options;
+  const { reserve, lingering } = options;
   const releases = (): number => reserve?.releases ?? 0;
   const fs = reserve?.backing(plainFs) ?? plainFs;
   await requireServer(fs, files, serverId);
@@ -185,7 +186,13 @@ export async function openServerStorage(
       leftOvers,
       repairs,
     } = await readServer(fs, files, serverId, undefined, true);
-    valueFiles = new ValueFiles(fs, files.directory, segments, (names) => setAside(fs, files, names));
+    valueFiles = new ValueFiles(
+      fs,
+      files.directory,
+      segments,
+      (names) => setAside(fs, files, names),
+      lingering,
+    );
     const { identity, hardState } = state;
     // A start does not wait for disk space: the caller learns of it.
     const { whenFull } = options;
@@ -223,6 +230,7 @@ export async function openServerStorage(
         ...parts,
         commitFiles,
         endMark,
+        lingering,
         spareCopies: new SpareCopies(plainFs, files, false),
       }),
       recovered: {

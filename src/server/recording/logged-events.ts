@@ -8,6 +8,7 @@ import type { Logger } from "../../base/observability/logger.ts";
 const KINDS: readonly (readonly [RegExp, EventKind | null])[] = [
   [/^(?:diskFull|diskStalled|the disk is full|this leader cannot serve|call refused)/, null],
   [/^(?:damage was )?repaired/, "repaired"],
+  [/^the files of this member are a copy/, "startedFromCopy"],
   [/damaged|^the log has lost its end/, "damage"],
   [/^slow fsync/, "slowDisk"],
   [/^the link to a member is slow/, "slowLink"],

@@ -1,10 +1,13 @@
 /**
  * Starts a member whose files are damaged (P4) or retired (P18). It holds its ports, supplies the other members from its files, and tries
- * these in turn until one succeeds. For retired files there is only the last.
+ * these in turn until one succeeds. For retired files there is only the third.
  *
  *   1. Correct a flipped bit in the state file, or make another repair that needs no other member (storage/rebuild/local-repair.ts).
  *   2. Fetch what is damaged from any members, so that nothing is forgotten (storage/rebuild/rebuild.ts).
  *   3. Set the files aside, and rejoin as after a lost disk (rejoin.ts).
+ *   4. Without a leader, replace a lost state file when all voters answer (roll-call.ts).
+ *
+ * A copy of a running member begins each attempt with that roll call (copied-member.ts).
  *
  * Until then it gives up none of its files: they may have the last copy of an entry.
  */
@@ -44,6 +47,10 @@ import { mayNeedLogin } from "./saved-users.ts";
 import { PeerHint } from "../peer-hint.ts";
 import { removeFile } from "../../engine/storage/fs/removal.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
+import type { Assembly } from "../../engine/storage/copies/assembly.ts";
+import { replaceLostState } from "../../engine/storage/rebuild/lost-state.ts";
+import { adoptCopy, pendingCopy } from "./copies/copied-member.ts";
+import { callRoll } from "./copies/roll-call.ts";
 
 const STATUS_TIMEOUT_MS = 2000;
 /** The pause between two attempts doubles, because each may read the logs of all members. */
@@ -81,7 +88,9 @@ export async function rebuild(server: DamagedServer, isAlone: boolean = false): 
   try {
     const damaged = await readDamagedFile(fs, damage.path);
     let left: Damage | null = damage;
-    for (const repair of [correctStateFile, restoreStateFile, cutLostEnd])
+    // The mark of a copy may name entries that no other copy has. Abstaining until then would never end.
+    const cuts = (await pendingCopy(server)) === null ? [cutLostEnd] : [];
+    for (const repair of [correctStateFile, restoreStateFile, ...cuts])
       if (left !== null && (await repair(fs, files))) left = await findDamage(fs, files, id);
     if (left !== null && isAlone) throw left.error;
     if (left !== null) await rebuildFromOthers(server, left);
@@ -118,10 +127,15 @@ async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise
   process.log.warn(`the files of this member are ${fault}: rebuilding them`, { why: causeOf(damage) });
   const authority = { ...NO_USERS, isEnabled: await mayNeedLogin(server, recoverable, contacts) };
   let reason = "";
+  let copy = isRetired ? null : await pendingCopy(server);
   const keepTrying = async (): Promise<void> => {
     for (let attempts = 1; ; attempts++) {
-      const obstacle = await attempt(server, recoverable, clusterId, contacts, isRetired);
-      if (obstacle === null) return;
+      const unanswered = copy === null ? "" : await attemptCopy(server, copy);
+      if (unanswered === null) return;
+      const failure = await attempt(server, recoverable, clusterId, contacts, isRetired);
+      if (failure === null) return;
+      if (!isRetired && copy === null && (await attemptLostState(server, recoverable, clusterId))) return;
+      const obstacle = unanswered || failure;
       if (obstacle !== reason) process.log.error(isRetired ? RETIRED : WAITING, { reason: obstacle });
       reason = obstacle;
       const pauseMs = backoffMs(BACKOFF, attempts);
@@ -132,13 +146,14 @@ async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise
       // An operator may have put a file back meanwhile.
       if ((await findDamage(fs, files, id)) === null) return;
       recoverable = await readRecoverableState(fs, files, id);
+      copy = await pendingCopy(server);
     }
   };
   await holdingPort(
     { ...server, authority },
     keepTrying,
     {
-      ReadFile: readFileHandler(fs, files, clusterId),
+      ReadFile: readFileHandler(fs, files, clusterId, () => copy?.last ?? null),
       FetchValues: fetchValuesHandler(fs, files, clusterId),
     },
     () => `has ${fault} files, and waits for the other members: ${reason}`,
@@ -191,6 +206,34 @@ async function attempt(
       return error.message;
     throw error;
   }
+}
+
+/** Resolves as `attempt`. */
+async function attemptCopy(server: DamagedServer, copy: Assembly): Promise<string | null> {
+  const roll = await callRoll(server, copy.state.identity.clusterId, copy.configuration);
+  if (await adoptCopy(server, copy, roll)) return null;
+  const silent = roll.absent.map(
+    (member) => `server ${member.id} does not respond at ${server.addresses.reached(member)}`,
+  );
+  return `they are a copy of a running member, which needs a leader or all voters: ${silent.join("; ") || "a voter cannot tell where its log ended"}`;
+}
+
+/** Does step 4. Resolves to whether the files are usable. */
+async function attemptLostState(
+  server: DamagedServer,
+  { state, configuration }: RecoverableState,
+  clusterId: string,
+): Promise<boolean> {
+  const { fs, files, id, process } = server;
+  if (state !== null || !configuration.some((member) => member.voter && member.id !== id)) return false;
+  const { absent, hasLeader, highestTerm } = await callRoll(server, clusterId, configuration);
+  if (absent.length > 0 || hasLeader) return false;
+  if (!(await replaceLostState(fs, files, highestTerm).catch(falseIfDiskFull))) return false;
+  process.log.warn("repaired", {
+    repair: `${files.stateFile}: replaced it, after all voters have reported their terms`,
+  });
+  await cutLostEnd(fs, files);
+  return (await findDamage(fs, files, id)) === null;
 }
 
 /** Returns whether `other` has every committed entry, because no majority is without it. */

@@ -105,6 +105,8 @@ export const LIFECYCLE_FAULTS = [
   "forcedCluster",
   "repeatedRestore",
   "rolledBackMajority",
+  "fileCopies",
+  "mixedDamage",
   "forcedBesideLeader",
   "majorityUnmounted",
   "startInterrupted",

@@ -194,6 +194,7 @@ function apply(
 
 function harmsOf({ name }: Block): readonly Harm[] {
   if (VALUES.test(name)) return ["values"];
+  if (STATE_FILE.test(name)) return ["stateLost"];
   if (name === END_MARK) return ["markBehind"];
   return LOG.test(name) ? ["impaired", "logDamaged"] : ["impaired"];
 }

@@ -9,6 +9,8 @@ export type Harm =
   | "values"
   /** Other files are damaged or gone, so the member may have to rejoin. */
   | "impaired"
+  /** The state file is damaged, gone or outdated. A roll call of all voters replaces it. */
+  | "stateLost"
   | "logDamaged"
   /** The mark of the log's end may be behind: it is damaged, or the power was cut. */
   | "markBehind"
@@ -48,7 +50,10 @@ export class Exposure {
 
   /** Whether too few members have intact files to take the others back. The cluster may then wait for --force-new-cluster. */
   get mayStayDown(): boolean {
-    return this.#members - this.#count("impaired") < majority(this.#members);
+    // A roll call needs the mark of the log's end, and the files of every voter.
+    const hasRollCall = this.#count("impaired") + this.#count("stateLost", "markBehind") === 0;
+    const unfit = [...this.#harms.values()].filter((own) => own.has("impaired") || own.has("stateLost"));
+    return !(hasRollCall && this.#members > 1) && this.#members - unfit.length < majority(this.#members);
   }
 
   /** Returns how many members have all these harms. */

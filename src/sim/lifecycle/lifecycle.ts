@@ -22,6 +22,8 @@ import { forceBesideLeader, startWithoutVolumes } from "./false-starts.ts";
 import { Round } from "./round.ts";
 import { Site } from "./site.ts";
 import { rollBackMajority } from "./rollback.ts";
+import { restoreFileCopies } from "./file-copies.ts";
+import { damageMajority } from "./mixed-damage.ts";
 
 /** For each such part of its `faultPhaseUs`, a run has one round with a single member, and one with its `servers`. */
 const ROUND_US = 4_000_000;
@@ -145,6 +147,8 @@ export class LifecycleRun {
       if (happens("forcedCluster", 0.1)) await forceCluster(site, (survivor) => clients.readAll(survivor));
       if (happens("repeatedRestore", 0.1)) await restoreCluster(site);
       if (happens("rolledBackMajority", 0.2)) await rollBackMajority(site, clients);
+      if (happens("fileCopies", 0.3)) await restoreFileCopies(site, clients);
+      if (happens("mixedDamage", 0.2)) await damageMajority(site, clients);
       const isHealthy = await this.#runRound(site, clients);
       faults.count(isHealthy ? "recovered" : "beyondRepair");
       if (!isHealthy) return;

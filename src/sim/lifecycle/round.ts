@@ -165,7 +165,8 @@ export class Round {
     site.spare.kill();
     // A start finds the damage that a running member has not noticed yet.
     const damaged = site.machines.filter(
-      (each) => exposure.has(each, "impaired") || exposure.has(each, "values"),
+      (each) =>
+        exposure.has(each, "impaired") || exposure.has(each, "stateLost") || exposure.has(each, "values"),
     );
     for (const machine of damaged) {
       await halt(this.#context, machine);

@@ -4,6 +4,7 @@ import {
   type FileSystem,
   type Lock,
   type ReadFile,
+  type FileStamp,
 } from "../../engine/storage/fs/file-system.ts";
 import type { Environment } from "../environment.ts";
 import type { DiskSettings } from "../settings.ts";
@@ -219,6 +220,9 @@ export class DelayedFileSystem implements FileSystem {
   }
   exists(path: string): boolean {
     return this.#inner.exists(path);
+  }
+  stampOf(path: string): FileStamp | null {
+    return this.#inner.stampOf(path);
   }
   identityOf(path: string): string | null {
     return this.#inner.identityOf(path);

@@ -8,6 +8,7 @@
  * sectors, the new length or the old one, and each changed name or not.
  */
 import { SECTOR_BYTES } from "../../engine/storage/log/log-file.ts";
+import type { FileStamp } from "../../engine/storage/fs/file-system.ts";
 
 /** One change that was not durable at a power loss. */
 type Unsynced =
@@ -25,11 +26,15 @@ export type MemoryNode = MemoryFile | MemoryDirectory;
 
 const NO_BYTES = new Uint8Array(0);
 
+/** A disk has no clock. Only the tools that copy files set another stamp. */
+const FIRST_STAMP: FileStamp = { id: "", createdMs: 0, modifiedMs: 0, changedMs: 0 };
+
 let nextInode = 1;
 
 export class MemoryFile {
   readonly inode = nextInode++;
   readonly kind = "file";
+  stamp: FileStamp = FIRST_STAMP;
   #cached = NO_BYTES;
   #size = 0;
   /** Begins with the durable bytes. Appending leaves those as they are, so this may be the same array as `cached`. */
@@ -82,6 +87,7 @@ export class MemoryFile {
   /** Returns a new file with the durable bytes. */
   durableCopy(): MemoryFile {
     const copy = new MemoryFile();
+    copy.stamp = this.stamp;
     // Neither file ever changes these bytes in place.
     copy.#cached = copy.#durable = this.#durable.subarray(0, this.#durableSize);
     copy.#size = this.#durableSize;
@@ -114,6 +120,7 @@ export class MemoryFile {
 export class MemoryDirectory {
   readonly inode = nextInode++;
   readonly kind = "directory";
+  stamp: FileStamp = FIRST_STAMP;
   #cached = new Map<string, MemoryNode>();
   #durable = new Map<string, MemoryNode>();
   /** The names that were set or removed since the last fsync. */
@@ -171,6 +178,7 @@ export class MemoryDirectory {
   /** Returns a new directory with everything that is durable in this one. */
   durableCopy(): MemoryDirectory {
     const copy = new MemoryDirectory();
+    copy.stamp = this.stamp;
     for (const [name, node] of this.#durable) copy.set(name, node.durableCopy());
     return copy;
   }

@@ -18,6 +18,7 @@ import {
   type FileSystem,
   type Lock,
   type ReadFile,
+  type FileStamp,
 } from "../../engine/storage/fs/file-system.ts";
 import { MemoryDirectory, MemoryFile, type Keep, type MemoryNode } from "./memory-disk.ts";
 
@@ -148,6 +149,10 @@ export class MemoryFileSystem implements FileSystem {
 
   exists(path: string): boolean {
     return this.#find(path)?.kind === "file";
+  }
+
+  stampOf(path: string): FileStamp | null {
+    return this.#find(path)?.stamp ?? null;
   }
 
   identityOf(path: string): string | null {

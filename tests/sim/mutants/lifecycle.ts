@@ -1,7 +1,7 @@
 import { among } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
-/** Rules P15 to P19: each of these takes out a safeguard against failing disks or mistakes of an operator. */
+/** Rules P15 to P21: each of these takes out a safeguard against failing disks or mistakes of an operator. */
 export const lifecycleMutants: readonly Mutant[] = [
   {
     name: "unreadable-values-collected",
@@ -275,5 +275,55 @@ export const lifecycleMutants: readonly Mutant[] = [
     find: "!areForked(this.#reader.read(), history)",
     replace: "true",
     focus: among(3, "rolledBackMajority"),
+  },
+  {
+    name: "copy-taken-for-damage",
+    seed: 1,
+    rule: "P20",
+    what: "The log of a copy must reach its mark.",
+    file: "src/engine/storage/copies/copied-files.ts",
+    find: 'if (copy.kind === "copy") return true;',
+    replace: "return false;",
+    focus: among(1, "fileCopies"),
+  },
+  {
+    name: "replaced-files-vanish",
+    seed: 1,
+    rule: "P20",
+    what: "A checkpoint deletes files that a running copy has listed.",
+    file: "src/engine/storage/copies/lingering-files.ts",
+    find: "if (file === null) return removeFile",
+    replace: "if (true) return removeFile",
+    focus: among(1, "fileCopies"),
+  },
+  {
+    name: "copy-votes-at-once",
+    seed: 1,
+    rule: "P21",
+    what: "A copy votes for a log that lacks what another voter has.",
+    file: "src/server/start/copies/copied-member.ts",
+    find: "endsBefore(last, bound) ?",
+    replace: "false ?",
+    focus: among(3, "fileCopies"),
+  },
+  {
+    name: "lost-state-needs-leader",
+    seed: 1,
+    rule: "P21",
+    what: "A member without its state file can only rejoin.",
+    file: "src/server/start/rebuilding.ts",
+    find: "if (absent.length > 0 || hasLeader) return false;",
+    replace: "return false;",
+    focus: among(3, "mixedDamage"),
+  },
+  {
+    name: "lost-state-hides-lost-end",
+    seed: 1,
+    rule: "P21",
+    what: "A new state file accepts a log that ends before its mark.",
+    file: "src/engine/storage/rebuild/lost-state.ts",
+    find: "endsBefore(found.last, synced) ||",
+    replace: "",
+    focus: among(3, "mixedDamage"),
   },
 ];

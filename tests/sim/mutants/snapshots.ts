@@ -372,8 +372,8 @@ export const snapshotMutants: readonly Mutant[] = [
     rule: "S1",
     what: "Replaced snapshots stay on the disk until the next start.",
     file: "src/engine/storage/running-storage.ts",
-    find: "if (previous !== null) await removeFile(",
-    replace: "if (false) await removeFile(",
+    find: "if (previous === null) return;",
+    replace: "return;",
     focus: targeting("checkIdleServers"),
   },
   {

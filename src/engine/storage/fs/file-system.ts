@@ -21,6 +21,18 @@ export class VanishedFileError extends RaftKvError {
   }
 }
 
+/** What a file system records about a file. It outlasts a rename, a reboot, and a snapshot of the volume. */
+export interface FileStamp {
+  /** Differs between a file and its copy. */
+  readonly id: string;
+  /** 0: the file system does not record it. */
+  readonly createdMs: number;
+  /** When the content was last written. A tool can set this. */
+  readonly modifiedMs: number;
+  /** When the content or an attribute last changed. */
+  readonly changedMs: number;
+}
+
 export interface FileSystem {
   /** Returns an id that differs after anything that may have dropped unsynced writes, such as a power loss. */
   bootId(): string;
@@ -28,6 +40,8 @@ export interface FileSystem {
   exists(path: string): boolean;
   /** Returns what tells the file or directory at `path` from any other one, such as its device and inode; null if there is none. */
   identityOf(path: string): string | null;
+  /** Returns null if there is no file or directory at `path`. */
+  stampOf(path: string): FileStamp | null;
   /** Resolves to the content of the file; null if it does not exist. */
   readFile(path: string): Promise<Uint8Array | null>;
   /** Creates the file or overwrites it in place. Neither atomic nor durable. */

@@ -10,6 +10,7 @@ import {
   readFileSync,
   readSync,
   statSync,
+  type Stats,
   writeSync,
 } from "node:fs";
 import { mkdir, open, readdir, rename, rm, rmdir, type FileHandle } from "node:fs/promises";
@@ -26,6 +27,7 @@ import {
   type FileSystem,
   type Lock,
   type ReadFile,
+  type FileStamp,
 } from "./file-system.ts";
 import { OpenFiles, ReopenedFile } from "./reopened-file.ts";
 
@@ -91,6 +93,14 @@ export class OsFileSystem implements FileSystem {
 
   identityOf(path: string): string | null {
     return identityAt(path);
+  }
+
+  stampOf(path: string): FileStamp | null {
+    const stats = statsAt(path);
+    if (stats === undefined) return null;
+    const { birthtimeMs: createdMs, mtimeMs: modifiedMs, ctimeMs: changedMs } = stats;
+    // Device numbers change at a reboot, and a restore often gets the inodes that were just freed.
+    return { id: String(createdMs || stats.ino), createdMs, modifiedMs, changedMs };
   }
 
   async readFile(path: string): Promise<Uint8Array | null> {
@@ -417,9 +427,13 @@ function flushDriveCache(handle: FileHandle, path: string): void {
 
 /** Implements FileSystem.identityOf. */
 function identityAt(path: string): string | null {
+  const stats = statsAt(path);
+  return stats === undefined ? null : `${stats.dev}:${stats.ino}`;
+}
+
+function statsAt(path: string): Stats | undefined {
   try {
-    const stats = statSync(path, { throwIfNoEntry: false });
-    return stats === undefined ? null : `${stats.dev}:${stats.ino}`;
+    return statSync(path, { throwIfNoEntry: false });
   } catch (error) {
     throw ioError(`cannot look at ${path}`, error);
   }

@@ -44,6 +44,7 @@ export function pinnedFileSystem(fs: FileSystem, directories: readonly string[])
     bootId: () => fs.bootId(),
     exists: (path) => fs.exists(path),
     identityOf: (path) => fs.identityOf(path),
+    stampOf: (path) => fs.stampOf(path),
     readFile: (path) => checked(() => fs.readFile(path)),
     writeFile: (path, data) => checked(() => fs.writeFile(path, data)),
     syncFile: (path) => checked(() => fs.syncFile(path)),

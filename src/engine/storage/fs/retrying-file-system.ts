@@ -23,6 +23,7 @@ export function retryingFileSystem(
     bootId: () => fs.bootId(),
     exists: (path) => fs.exists(path),
     identityOf: (path) => fs.identityOf(path),
+    stampOf: (path) => fs.stampOf(path),
     readFile: (path) => repeat(() => fs.readFile(path)),
     writeFile: (path, data) => repeat(() => fs.writeFile(path, data)),
     syncFile: (path) => repeat(() => fs.syncFile(path)),

@@ -27,6 +27,7 @@ import { cutFile, removeFile } from "../fs/removal.ts";
 import { needsReplacement } from "../read-outcome.ts";
 import { nullIfExpected } from "../../../base/errors.ts";
 import { replaceFile } from "../fs/durable-files.ts";
+import type { LingeringFiles } from "../copies/lingering-files.ts";
 
 const DEFAULT_MAX_LOG_FILE_BYTES = 16 * 1024 * 1024;
 /** The padding is as long as the log file so far, up to this. It pays only if it lasts for several appends. */
@@ -38,6 +39,8 @@ const WRITE_BYTES = 1024 * 1024;
 export interface LogOptions {
   /** A log file of this size is full. At least 1. */
   readonly maxLogFileBytes?: number | undefined;
+  /** Without it, files that a checkpoint has replaced are deleted at once. */
+  readonly lingering?: LingeringFiles | undefined;
 }
 
 /** What recovery finds in the files of the log. */
@@ -97,9 +100,9 @@ export class DiskLog {
     base: SnapshotPosition,
     logFiles: readonly LogFile[],
     file: AppendFile | null,
-    { maxLogFileBytes = DEFAULT_MAX_LOG_FILE_BYTES }: LogOptions,
+    { maxLogFileBytes = DEFAULT_MAX_LOG_FILE_BYTES, lingering }: LogOptions,
   ) {
-    this.kept = new KeptLog(parts.fs, parts.readingFs ?? parts.fs, parts.directory);
+    this.kept = new KeptLog(parts.fs, parts.readingFs ?? parts.fs, parts.directory, lingering);
     this.#parts = parts;
     this.#base = base;
     this.#logFiles = logFiles;

@@ -2,12 +2,13 @@
  * The file `synced-end` says how far the log was synced, so that a start can tell a lost end from a torn write (P17). It is one text record,
  * padded with spaces, that stays within a sector:
  *
- *   <crc> {"cluster":<CRC-32 of its id>,"index":812,"term":7,"bootId":"…"}
+ *   <crc> {"cluster":<CRC-32 of its id>,"index":812,"term":7,"bootId":"…","origin":"…"}
  *
  * The mark is overwritten after each sync of the log, before the entries are acknowledged. It is synced about once a second, and before
  * entries leave the end of the log. So it is never ahead, and lags only after a power loss, which changes the boot id. A clean stop
  * syncs a mark without a boot id.
  */
+import { dirname } from "node:path";
 import { crc32 } from "node:zlib";
 import { isDiskFull } from "../../../base/errors.ts";
 import { type SnapshotPosition, endsBefore } from "../../raft/snapshot-position.ts";
@@ -15,17 +16,20 @@ import { orClose, type AppendFile, type FileSystem } from "../fs/file-system.ts"
 import { cutFile } from "../fs/removal.ts";
 import { END_MARK } from "../server-files.ts";
 import { firstRecordOf, FixedTextRecord } from "../text-record.ts";
+import { originOf } from "../copies/origin.ts";
 
-const JSON_LENGTH = 140;
+const JSON_LENGTH = 180;
 
 export interface SyncedEnd extends SnapshotPosition {
   /** Whether the member has acknowledged no later entry. */
   readonly isExact: boolean;
 }
 
-interface Fields extends SnapshotPosition {
+export interface MarkFields extends SnapshotPosition {
   readonly cluster: number;
   readonly bootId: string;
+  /** See copies/origin.ts. Absent in release 0.4. */
+  readonly origin?: string;
 }
 
 /** Resolves to null if the mark is missing, damaged, or of another cluster. Rejects if it cannot be read. */
@@ -34,10 +38,21 @@ export async function readEndMark(
   directory: string,
   clusterId: string,
 ): Promise<SyncedEnd | null> {
-  const json = firstRecordOf(await fs.readFile(`${directory}/${END_MARK}`));
-  const { cluster, index, term, bootId }: Fields = JSON.parse(json ?? "{}");
-  if (cluster !== crc32(clusterId)) return null;
+  const fields = await readMarkFields(fs, directory, clusterId);
+  if (fields === null) return null;
+  const { index, term, bootId } = fields;
   return { index, term, isExact: bootId === "" || bootId === fs.bootId() };
+}
+
+/** Resolves and rejects as `readEndMark`. */
+export async function readMarkFields(
+  fs: FileSystem,
+  directory: string,
+  clusterId: string,
+): Promise<MarkFields | null> {
+  const json = firstRecordOf(await fs.readFile(`${directory}/${END_MARK}`));
+  const fields: MarkFields = JSON.parse(json ?? "{}");
+  return fields.cluster === crc32(clusterId) ? fields : null;
 }
 
 export class EndMark {
@@ -47,6 +62,7 @@ export class EndMark {
   readonly #cluster: number;
   readonly #record = new FixedTextRecord(JSON_LENGTH);
   #bootId: string;
+  #origin: string;
   #end: SnapshotPosition;
   #syncing: Promise<void> = Promise.resolve();
 
@@ -62,6 +78,7 @@ export class EndMark {
     this.#file = file;
     this.#cluster = crc32(clusterId);
     this.#bootId = fs.bootId();
+    this.#origin = originOf(fs, dirname(path));
     this.#end = end;
   }
 
@@ -129,6 +146,7 @@ export class EndMark {
   async #createAgain(): Promise<void> {
     const deleted = this.#file;
     this.#file = await this.#fs.openAppend(this.#path);
+    this.#origin = originOf(this.#fs, dirname(this.#path));
     this.#write();
     await deleted.close();
   }
@@ -136,7 +154,13 @@ export class EndMark {
   /** Returns false if the disk is full. */
   #write(): boolean {
     const { index, term } = this.#end;
-    const fields: Fields = { cluster: this.#cluster, index, term, bootId: this.#bootId };
+    const fields: MarkFields = {
+      cluster: this.#cluster,
+      index,
+      term,
+      bootId: this.#bootId,
+      origin: this.#origin,
+    };
     try {
       this.#file.overwrite(this.#record.encode(JSON.stringify(fields)));
       return true;

@@ -9,6 +9,7 @@ import type { FileSystem } from "../fs/file-system.ts";
 import { decodeLogRecord, END } from "./log-record.ts";
 import { removeFile } from "../fs/removal.ts";
 import type { LogFile } from "./log-file.ts";
+import type { LingeringFiles } from "../copies/lingering-files.ts";
 
 export interface OldEntries {
   readonly previous: SnapshotPosition;
@@ -35,6 +36,7 @@ export class KeptLog {
   readonly #fs: FileSystem;
   readonly #readingFs: FileSystem;
   readonly #directory: string;
+  readonly #lingering: LingeringFiles | undefined;
   /** Oldest first. */
   #logFiles: readonly LogFile[] = [];
   #forFollowers = NO_CLAIM;
@@ -42,7 +44,8 @@ export class KeptLog {
   #deleting = Promise.resolve();
 
   /** `readingFs` does not wait for a free descriptor: that would count as a full disk. */
-  constructor(fs: FileSystem, readingFs: FileSystem, directory: string) {
+  constructor(fs: FileSystem, readingFs: FileSystem, directory: string, lingering?: LingeringFiles) {
+    this.#lingering = lingering;
     this.#readingFs = readingFs;
     this.#fs = fs;
     this.#directory = directory;
@@ -106,7 +109,12 @@ export class KeptLog {
   }
 
   async #delete(logFiles: readonly LogFile[]): Promise<void> {
-    for (const { name } of logFiles) await removeFile(this.#fs, `${this.#directory}/${name}`, "covered");
+    for (const { name, offsets } of logFiles) {
+      const path = `${this.#directory}/${name}`;
+      // The next log file gets the name of an empty one.
+      const lingering = offsets.length > 0 ? this.#lingering : undefined;
+      await (lingering?.remove(path) ?? removeFile(this.#fs, path, "covered"));
+    }
   }
 }
 

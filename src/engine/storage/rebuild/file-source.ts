@@ -1,10 +1,13 @@
 /** Reads the files of a member for a rebuild. That needs only its disk, so a member that is damaged itself can help another one. */
-import { RaftKvError, nullIfExpected } from "../../../base/errors.ts";
+import { isDamage, RaftKvError, nullIfExpected } from "../../../base/errors.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { isServerData, type ServerFiles, STATE_COPY } from "../server-files.ts";
+import { decodeStateFile, isOlderThanCopy, type ServerState } from "../state-file.ts";
 
 /** The name under which a source has its state file. */
 export const STATE_FILE = "state";
+/** The name under which a member that starts from a copy reports the last entry of its log, as a text record. */
+export const COPY_END = "copy-end";
 /** Takes two seconds at 1 Mbit/s. */
 const CHUNK_BYTES = 256 * 1024;
 
@@ -32,6 +35,25 @@ export async function readFrom(source: FileSource, name: string, maxBytes = Infi
     if (chunk.length < CHUNK_BYTES) break;
   }
   return Buffer.concat(chunks, Math.min(size, maxBytes));
+}
+
+/** Resolves to the later one of the state file and its copy; null if neither is intact, or the source fails. */
+export async function readLatestState(source: FileSource): Promise<ServerState | null> {
+  const read = async (name: string): Promise<ServerState | null> => {
+    const bytes = Buffer.concat(await Array.fromAsync(chunksOf(source, name)));
+    try {
+      return decodeStateFile(name, bytes);
+    } catch (error) {
+      if (isDamage(error)) return null;
+      throw error;
+    }
+  };
+  const readBoth = async (): Promise<ServerState | null> => {
+    const state = await read(STATE_FILE);
+    const copy = await read(STATE_COPY);
+    return state === null || isOlderThanCopy(state, copy) ? copy : state;
+  };
+  return readBoth().catch(nullIfExpected);
 }
 
 /** Yields a whole file. Throws as `source`. */

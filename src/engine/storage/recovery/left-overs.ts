@@ -32,6 +32,8 @@ export interface LeftOvers {
   readonly areCovered: boolean;
   /** Those of segments from before the checkpoint. It covers them only if it has lost no value, which a start does not take the time to prove. */
   readonly collected?: readonly string[];
+  /** The log files and checkpoints from before the named ones. A running member has such files (copies/lingering-files.ts). */
+  readonly replaced?: readonly string[];
 }
 
 /** Resolves to the names of the data files that `state` does not name. */
@@ -68,17 +70,22 @@ export async function findLeftOvers(
   if (names.some((name) => (snapshotIndexOf(name) ?? 0) > last.index)) areCovered = false;
   const newest = (state.segments ?? []).reduce((a, b) => Math.max(a, b), 0);
   const collected = names.filter((name) => isValueFile(name) && name < valueFileName(newest, "keys"));
-  return { names, areCovered: areCovered || names.length === 0, collected };
+  const snapshotIndex = snapshotIndexOf(state.snapshot ?? "") ?? 0;
+  const replaced = names.filter((name) =>
+    isLogFile(name) ? name <= logFileName(base.index) : (snapshotIndexOf(name) ?? Infinity) <= snapshotIndex,
+  );
+  return { names, areCovered: areCovered || names.length === 0, collected, replaced };
 }
 
-/** Returns a line for each file that `clearLeftOvers` changes, except for the segments that every stop leaves. */
+/** Returns a line for each file that `clearLeftOvers` changes, except for those that every stop or crash leaves. */
 export function describeLeftOvers(
   { directory }: ServerFiles,
-  { names, areCovered, collected = [] }: LeftOvers,
+  { names, areCovered, collected = [], replaced = [] }: LeftOvers,
 ): string[] {
   const isKept = (name: string): boolean => !areCovered || collected.includes(name);
   return names
     .filter((name) => !isValueFile(name) || collected.includes(name))
+    .filter((name) => isKept(name) || !replaced.includes(name))
     .map(
       (name) => `${directory}/${name}: ${isKept(name) ? "set aside" : "removed"} a file that was left over`,
     );

@@ -21,6 +21,7 @@ import { openPart, PIECE_BYTES, spoolFileOf, type FilePart, verifyPart } from ".
 import { valueFileName } from "../server-files.ts";
 import { needsReplacement, outcomeOf } from "../read-outcome.ts";
 import { removeFile } from "../fs/removal.ts";
+import type { LingeringFiles } from "../copies/lingering-files.ts";
 
 /** A segment that was loaded from a server's directory. */
 export interface OpenSegment {
@@ -41,6 +42,7 @@ export class ValueFiles {
   readonly #fs: FileSystem;
   readonly #directory: string;
   readonly #filed = new Map<ValueSegment, Filed>();
+  readonly #lingering: LingeringFiles | undefined;
   readonly #onDisk: Set<number>;
   readonly #setAside: ((names: readonly string[]) => Promise<unknown>) | null;
   /** The numbers of collected segments whose damage has cost a value. */
@@ -58,7 +60,9 @@ export class ValueFiles {
     directory: string,
     named: readonly OpenSegment[],
     setAside: ((names: readonly string[]) => Promise<unknown>) | null = null,
+    lingering?: LingeringFiles,
   ) {
+    this.#lingering = lingering;
     this.#setAside = setAside;
     this.#fs = fs;
     this.#directory = directory;
@@ -221,13 +225,17 @@ export class ValueFiles {
     if (segments.length > 0) await this.#sweep();
   }
 
+  #remove(path: string): Promise<void> {
+    return this.#lingering?.remove(path) ?? removeFile(this.#fs, path, "covered");
+  }
+
   async #sweep(): Promise<void> {
     const held = [...this.#holds].flatMap(({ numbers }) => numbers);
     const used = new Set([...this.#named, ...held, ...[...this.#filed.values()].map(({ number }) => number)]);
     for (const number of [...this.#onDisk].filter((each) => !used.has(each))) {
       if (this.#unreplaced.has(number))
         await this.#setAside?.(SEGMENT_PARTS.map((part) => valueFileName(number, part)));
-      else for (const part of SEGMENT_PARTS) await removeFile(this.#fs, this.pathOf(number, part), "covered");
+      else for (const part of SEGMENT_PARTS) await this.#remove(this.pathOf(number, part));
       this.#onDisk.delete(number);
     }
   }

@@ -227,7 +227,7 @@ test("P7: files of this server that the state file does not name are deleted, wh
   for (const content of ["", "garbage", await read(await server(), SNAPSHOT)]) {
     for (const name of [
       "log-0000000000000011.bin",
-      "snapshot-2.jsonl",
+      "snapshot-9.jsonl",
       "snapshot-9.jsonl.tmp",
       "snapshot-9.jsonl.part",
     ]) {
@@ -235,6 +235,10 @@ test("P7: files of this server that the state file does not name are deleted, wh
       await expectRepaired(fs, ENTRIES.length, `${DIRECTORY}/${name}`, "removed");
       expect(fs.exists(`${DIRECTORY}/${name}`)).toBeFalse();
     }
+    // A running member keeps a replaced checkpoint for a while, so deleting one is no repair.
+    const replaced = await serverWith(`${DIRECTORY}/snapshot-2.jsonl`, () => content);
+    expect((await readServer(replaced, "raft_state")).repairs).toEqual([]);
+    expect(replaced.exists(`${DIRECTORY}/snapshot-2.jsonl`)).toBeFalse();
     const fs = await serverWith(`${STATE}.tmp`, () => content);
     expect((await readServer(fs, "raft_state")).log.entries).toEqual(ENTRIES);
   }
@@ -292,7 +296,7 @@ test("S2: a leftover segment that ends with the last entry of the snapshot is re
   await storage.persist(group(null, compact(10, 2)));
   await storage.close();
   await fs.writeFile(FIRST, segment);
-  expect((await readServer(fs, "raft_state", OPTIONS)).repairs).toHaveLength(1);
+  expect((await readServer(fs, "raft_state", OPTIONS)).repairs).toEqual([]);
   expect(fs.exists(FIRST)).toBe(false);
 });
 

@@ -1,0 +1,176 @@
+/**
+ * Finds a checkpoint, its segments and the log after it in a directory whose state file is from another moment than the other files.
+ *
+ * Any result is a state that the member has had: a checkpoint has only committed entries, it names its segments by their checksums, and
+ * each log file names the entry before it (Log Matching, Raft §5.3). The caller decides whether that state is recent enough.
+ */
+import { crc32 } from "node:zlib";
+import { isDamage } from "../../../base/errors.ts";
+import { FIRST_VERSION } from "../../kv/cluster-version.ts";
+import type { SegmentInfo } from "../../kv/store/value-segment.ts";
+import type { Configuration } from "../../raft/configuration.ts";
+import type { Entry, LogIndex } from "../../raft/entry.ts";
+import { ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import { readIntactPart, SECTOR_BYTES } from "../log/log-file.ts";
+import { END } from "../log/log-record.ts";
+import { raisedAtAfter, raisedTo } from "../raised-format.ts";
+import { readNamed } from "../recovery/log-recovery.ts";
+import { latestConfiguration } from "../recovery/server-recovery.ts";
+import { isLogFile, isValueFile, logFileName, snapshotIndexOf, valueFileName } from "../server-files.ts";
+import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
+import type { ServerState } from "../state-file.ts";
+
+export interface Assembly {
+  /** Names the files that were found. */
+  readonly state: ServerState;
+  readonly last: SnapshotPosition;
+  readonly configuration: Configuration;
+  /** Where the last entry ends in the last log file, in bytes. */
+  readonly end: number;
+  /** Whether the last log file has entries after a run of NULs: a tool has read the padding, and then what was appended meanwhile. */
+  readonly hasHole: boolean;
+  /** The earliest entry after `last` that another file proves to have existed; Infinity if there is none. */
+  readonly gapAt: LogIndex;
+}
+
+interface Directory {
+  readonly fs: FileSystem;
+  readonly path: string;
+  readonly names: readonly string[];
+  readonly state: ServerState;
+}
+
+interface Chain extends Pick<Assembly, "last" | "end" | "hasHole"> {
+  readonly names: readonly string[];
+  /** Those after the checkpoint. */
+  readonly entries: readonly Entry[];
+}
+
+/** Yields an assembly for each complete checkpoint: that of `state`, then the newest first. Throws for unreadable and foreign files. */
+export async function* assemblies(
+  fs: FileSystem,
+  path: string,
+  state: ServerState,
+): AsyncGenerator<Assembly> {
+  const names = (await fs.listDirectory(path)) ?? [];
+  const snapshots = names
+    .filter((name) => snapshotIndexOf(name) !== null)
+    .toSorted((a, b) => (snapshotIndexOf(b) ?? 0) - (snapshotIndexOf(a) ?? 0));
+  for (const name of new Set([state.snapshot, ...snapshots, null])) {
+    if (name !== null && !names.includes(name)) continue;
+    const found = await assemble({ fs, path, names, state }, name).catch((error: unknown) => {
+      if (isDamage(error)) return null;
+      throw error;
+    });
+    if (found !== null) yield found;
+  }
+}
+
+async function assemble(directory: Directory, name: string | null): Promise<Assembly | null> {
+  const { fs, path, names, state } = directory;
+  const { identity } = state;
+  const snapshot = name === null ? null : await readSnapshotFile(fs, `${path}/${name}`);
+  if (snapshot !== null && snapshot.clusterId !== identity.clusterId) return null;
+  const base = snapshot?.info.position ?? ORIGIN;
+  const { names: log, entries, ...chain } = await logAfter(directory, base);
+  // A member keeps the file with the last entry of its checkpoint, unless that entry ends the file.
+  const lacksLog = state.log.some((each) => numberIn(each) <= Math.max(1, base.index));
+  if (log.length === 0 && (name === state.snapshot ? lacksLog : name === null)) return null;
+  const segments = snapshot?.segmentList
+    ? await findSegments(directory, snapshot.segmentList.segments)
+    : undefined;
+  if (segments === null) return null;
+  const version = snapshot?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_VERSION;
+  const raisedAt = raisedAtAfter(raisedTo(version, base.index), entries);
+  return {
+    ...chain,
+    state: { ...state, snapshot: name, log, segments, raisedAt },
+    configuration: latestConfiguration({ identity, snapshot, log: { base, entries } }),
+    gapAt: Math.min(...names.map(provenIndexOf).filter((index) => index > chain.last.index)),
+  };
+}
+
+/** Returns the last entry that existed when a log file or a checkpoint was begun; 0 for other files. */
+function provenIndexOf(name: string): LogIndex {
+  return isLogFile(name) ? numberIn(name) - 1 : (snapshotIndexOf(name) ?? 0);
+}
+
+/** Resolves to the log files that continue `base` without a gap. Rejects with damage that reading a growing file does not explain. */
+async function logAfter({ fs, path, names, state }: Directory, base: SnapshotPosition): Promise<Chain> {
+  let chain: Chain = { names: [], entries: [], last: base, end: 0, hasHole: false };
+  let name = names.findLast((each) => isLogFile(each) && provenIndexOf(each) <= base.index);
+  while (name !== undefined && names.includes(name) && !chain.names.includes(name)) {
+    const bytes = await readNamed(fs, `${path}/${name}`);
+    // The file was just created.
+    if (bytes.length === 0 && provenIndexOf(name) === chain.last.index) break;
+    const { header, entries, end, damage, tornBytes } = readIntactPart(
+      `${path}/${name}`,
+      bytes,
+      state.identity,
+    );
+    if (damage !== null && !isUnfinished(bytes, end)) throw damage;
+    const known = chain.last.index - provenIndexOf(name);
+    const previousTerm = known === 0 ? header.previousTerm : entries[known - 1]?.term;
+    if (header.firstIndex !== numberIn(name) || previousTerm !== chain.last.term) break;
+    const { index, term } = entries.at(-1) ?? chain.last;
+    chain = {
+      names: [...chain.names, name],
+      entries: chain.entries.concat(entries.slice(known)),
+      last: { index, term },
+      end,
+      hasHole: damage !== null,
+    };
+    if (tornBytes > 0) break;
+    name = logFileName(index + 1);
+  }
+  return chain;
+}
+
+/** Returns whether the record at `offset` was not yet written when it was read. NULs that begin inside it, with a sector, are a lost block. */
+function isUnfinished(bytes: Buffer, offset: number): boolean {
+  const nul = bytes.indexOf(0, offset);
+  const end = bytes.indexOf(END, offset);
+  if (nul === -1 || (end !== -1 && end < nul)) return false;
+  if (nul > offset && nul % SECTOR_BYTES === 0) return false;
+  // Tools read whole sectors.
+  return bytes.subarray(nul, nul - (nul % SECTOR_BYTES) + SECTOR_BYTES).every((byte) => byte === 0);
+}
+
+/** Resolves to the numbers of the segments; null if one is missing. A keys file has the checksums of its values, so it identifies both files. */
+async function findSegments(
+  { fs, path, names, state }: Directory,
+  segments: readonly SegmentInfo[],
+): Promise<readonly number[] | null> {
+  const sizes = new Map<string, number>();
+  for (const name of names.filter(isValueFile)) {
+    const file = await fs.openRead(`${path}/${name}`);
+    sizes.set(name, file?.size ?? -1);
+    await file?.close();
+  }
+  const unused = new Set([...(state.segments ?? []), ...sizes.keys().map(numberIn)]);
+  const find = async ({ keys, values }: SegmentInfo): Promise<number | null> => {
+    const excessOf = (number: number): number => (sizes.get(valueFileName(number, "keys")) ?? -1) - keys.size;
+    const candidates = [...unused]
+      .filter((number) => excessOf(number) >= 0)
+      .filter((number) => (sizes.get(valueFileName(number, "values")) ?? -1) >= values.size)
+      .toSorted((a, b) => excessOf(a) - excessOf(b));
+    for (const number of candidates) {
+      const bytes = await readNamed(fs, `${path}/${valueFileName(number, "keys")}`);
+      if (crc32(bytes.subarray(0, keys.size)) === keys.checksum) return number;
+    }
+    return null;
+  };
+  const numbers: number[] = [];
+  for (const info of segments) {
+    const number = await find(info);
+    if (number === null) return null;
+    unused.delete(number);
+    numbers.push(number);
+  }
+  return numbers;
+}
+
+function numberIn(name: string): number {
+  return Number(name.replaceAll(/\D/g, ""));
+}

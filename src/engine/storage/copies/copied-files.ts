@@ -1,0 +1,94 @@
+/**
+ * Makes the files of a member out of a copy that a tool has taken while the member ran (P20).
+ *
+ * A tool lists the directory, and then reads the files one by one. The listed files have every write from before the copy began, they only
+ * grow, and they stay for a while after they were replaced (lingering-files.ts). But the state file and the marks may be older or newer.
+ */
+import type { HardState } from "../../raft/hard-state.ts";
+import { endsBefore } from "../../raft/snapshot-position.ts";
+import { replaceFile } from "../fs/durable-files.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import { cutFile, removeFile } from "../fs/removal.ts";
+import { COMMIT_HINT, readCommitHint, STOP_MARK } from "../log/commit-files.ts";
+import { EndMark, readMarkFields, type MarkFields } from "../log/end-mark.ts";
+import { localSource, readLatestState } from "../rebuild/file-source.ts";
+import { setAside } from "../rebuild/set-aside.ts";
+import { unnamedFiles } from "../recovery/left-overs.ts";
+import { CORRUPT_MARK, END_MARK, STATE_COPY, type ServerFiles } from "../server-files.ts";
+import { encodeStateFile, type ServerState } from "../state-file.ts";
+import { assemblies, type Assembly } from "./assembly.ts";
+import { provenanceOf, type Provenance } from "./origin.ts";
+
+export interface CopiedFiles extends Provenance {
+  readonly state: ServerState;
+  readonly mark: MarkFields;
+  /** Whether the member had stopped cleanly, so that its files are all from one moment. */
+  readonly wasStopped: boolean;
+}
+
+/** Resolves to null unless the files are, or may be, a copy. Reads only small files. */
+export async function findCopy(fs: FileSystem, files: ServerFiles): Promise<CopiedFiles | null> {
+  const state = await readLatestState(localSource(fs, files));
+  if (state?.identity.serverId !== files.serverId || fs.exists(`${files.directory}/${CORRUPT_MARK}`))
+    return null;
+  const mark = await readMarkFields(fs, files.directory, state.identity.clusterId);
+  if (mark === null) return null;
+  const provenance = provenanceOf(fs, files.directory, mark.origin);
+  return provenance.kind === "original"
+    ? null
+    : { ...provenance, state, mark, wasStopped: mark.bootId === "" };
+}
+
+/** Resolves to null if the copy lacks more than the writes during the copying explain. That counts as damage. Changes nothing. */
+export async function assembleCopy(
+  fs: FileSystem,
+  { directory }: ServerFiles,
+  copy: CopiedFiles,
+): Promise<Assembly | null> {
+  let best: Assembly | null = null;
+  for await (const found of assemblies(fs, directory, copy.state)) {
+    if (endsBefore(found.last, copy.mark) && !mayBeShort(fs, directory, copy, found)) continue;
+    // A file that was begun after the mark was read is not from this copy.
+    if (found.gapAt > copy.mark.index) return found;
+    if (copy.isInPlace && (best === null || endsBefore(best.last, found.last))) best = found;
+  }
+  return best;
+}
+
+/** Returns whether the log ends before the mark because it was read earlier. */
+function mayBeShort(fs: FileSystem, directory: string, copy: CopiedFiles, { state }: Assembly): boolean {
+  if (copy.wasStopped) return false;
+  if (copy.kind === "copy") return true;
+  // A chown must not hide damage, such as a deleted file, a later change of the log, or the loss of a disk's cache.
+  const name = state.log.at(-1) ?? "";
+  const modifiedMs = (each: string): number => fs.stampOf(`${directory}/${each}`)?.modifiedMs ?? 0;
+  return (
+    copy.mark.bootId === fs.bootId() &&
+    copy.state.log.every((each) => fs.exists(`${directory}/${each}`) || each < name) &&
+    modifiedMs(name) <= modifiedMs(END_MARK)
+  );
+}
+
+/** Makes an assembly the member's files. The mark comes last, so after a crash a copy is still known as one. The caller holds the lock. */
+export async function adoptAssembly(
+  fs: FileSystem,
+  files: ServerFiles,
+  { state, last, end, gapAt }: Assembly,
+  hardState: HardState,
+): Promise<void> {
+  const { directory } = files;
+  const { clusterId } = state.identity;
+  await replaceFile(fs, files.stateFile, encodeStateFile({ ...state, hardState }));
+  for (const name of state.log.slice(-1)) {
+    const file = await fs.openAppend(`${directory}/${name}`);
+    await cutFile(file, end, "requested")
+      .then(() => file.sync())
+      .finally(() => file.close());
+  }
+  if (gapAt < Infinity) await setAside(fs, files, await unnamedFiles(fs, files, state));
+  const hint = await readCommitHint(fs, directory, clusterId);
+  const outdated = [STATE_COPY, STOP_MARK, ...(hint !== null && endsBefore(last, hint) ? [COMMIT_HINT] : [])];
+  for (const name of outdated) await removeFile(fs, `${directory}/${name}`, "noData");
+  await fs.syncDirectory(directory);
+  await (await EndMark.open(fs, directory, clusterId, last)).close();
+}

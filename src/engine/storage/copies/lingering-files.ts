@@ -1,0 +1,103 @@
+/**
+ * Delays the deletion of files that a checkpoint has replaced (P20). A tool that copies the directory of a running member lists it first. If a
+ * listed checkpoint, log file or segment were gone when its turn comes, the copy would have neither that file nor its replacement.
+ */
+import { basename } from "node:path";
+import { nullIfExpected } from "../../../base/errors.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import { removeFile } from "../fs/removal.ts";
+import { snapshotIndexOf } from "../server-files.ts";
+
+const MIB = 1024 * 1024;
+/** A file stays for MIN_MS, and for the time that copying the data takes at 20 MB/s. */
+const MIN_MS = 10_000;
+const COPIED_BYTES_PER_MS = 20_000;
+/** The files take at most BASE_BYTES more than the data, and only disk space that nothing else is about to need. */
+const BASE_BYTES = 256 * MIB;
+const FREE_SHARE = 1 / 16;
+const MIN_FREE_BYTES = 1024 * MIB;
+const SWEEP_MS = 1000;
+
+interface LingeringParts {
+  readonly fs: FileSystem;
+  readonly clock: {
+    nowMs(): number;
+    setTimer(delayMs: number, action: () => void): { cancel(): void };
+  };
+  /** Resolves to null if the file system reports no size. */
+  readonly freeBytes: () => Promise<number | null>;
+}
+
+interface Lingering {
+  readonly path: string;
+  readonly bytes: number;
+  readonly sinceMs: number;
+}
+
+export class LingeringFiles {
+  /** The size of the checkpoint with its segments. */
+  dataBytes = 0;
+  readonly #parts: LingeringParts;
+  /** The oldest first. */
+  readonly #files = new Set<Lingering>();
+  #timer: { cancel(): void } | null = null;
+  #sweeping: Promise<unknown> = Promise.resolve();
+
+  constructor(parts: LingeringParts) {
+    this.#parts = parts;
+  }
+
+  /** Deletes a file that the checkpoint in use covers, now or later. Its name must not be used again. */
+  async remove(path: string): Promise<void> {
+    const { fs, clock } = this.#parts;
+    const file = (await this.#maxBytes()) > 0 ? await fs.openRead(path).catch(nullIfExpected) : null;
+    if (file === null) return removeFile(fs, path, "covered");
+    await file.close();
+    this.#files.add({ path, bytes: file.size, sinceMs: clock.nowMs() });
+    this.#planSweep();
+  }
+
+  /** Deletes all files. */
+  async close(): Promise<void> {
+    await this.#sweeping;
+    this.#timer?.cancel();
+    for (const file of this.#files) await this.#delete(file);
+  }
+
+  #planSweep(): void {
+    this.#timer ??= this.#parts.clock.setTimer(SWEEP_MS, () => {
+      this.#sweeping = this.#sweep().finally(() => {
+        this.#timer = null;
+        if (this.#files.size > 0) this.#planSweep();
+      });
+    });
+  }
+
+  async #sweep(): Promise<void> {
+    const maxBytes = await this.#maxBytes();
+    const dueMs = this.#parts.clock.nowMs() - MIN_MS - this.dataBytes / COPIED_BYTES_PER_MS;
+    // Checkpoints go last: they are small, and tools that sort by name read them after all segments.
+    const rankOf = ({ path, sinceMs }: Lingering): number =>
+      sinceMs <= dueMs ? 0 : 1 + Number(snapshotIndexOf(basename(path)) !== null);
+    const files = [...this.#files].toSorted((a, b) => rankOf(a) - rankOf(b));
+    let bytes = files.reduce((sum, file) => sum + file.bytes, 0);
+    for (const file of files) {
+      if (file.sinceMs > dueMs && bytes <= maxBytes) return;
+      bytes -= file.bytes;
+      await this.#delete(file);
+    }
+  }
+
+  async #maxBytes(): Promise<number> {
+    const freeBytes = (await this.#parts.freeBytes()) ?? Infinity;
+    return freeBytes < MIN_FREE_BYTES ? 0 : Math.min(FREE_SHARE * freeBytes, BASE_BYTES + this.dataBytes);
+  }
+
+  /** After a failure, the next sweep or the next start deletes the file. */
+  async #delete(file: Lingering): Promise<void> {
+    await removeFile(this.#parts.fs, file.path, "covered").then(
+      () => this.#files.delete(file),
+      nullIfExpected,
+    );
+  }
+}

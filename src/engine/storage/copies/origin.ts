@@ -1,0 +1,48 @@
+/**
+ * Tells the files that a member has written from a copy of them (P20). The mark of the log's end records their origin: stamps of the mark
+ * itself, of its directory, and of the lock file, which no member ever writes to.
+ *
+ *   what has happened                                      what differs                   verdict
+ *   mv, a reboot, a snapshot of the volume, damage         nothing                        original
+ *   a copy in a new place; rsync or tar over old files     the mark is another file       copy
+ *   cp -r over the old files                               the lock was written to        copy
+ *   cp -a over the old files; chown -R, chmod -R           the lock's attributes changed  touched
+ */
+import { crc32 } from "node:zlib";
+import type { FileSystem } from "../fs/file-system.ts";
+import { END_MARK, LOCK_NAME } from "../server-files.ts";
+import { checksumText } from "../text-record.ts";
+
+/** A tool writes a small file within this time of creating it. */
+const COPYING_MS = 20;
+
+export interface Provenance {
+  readonly kind: "original" | "copy" | "touched";
+  /** Whether the directory is the original one, and so may have files that are newer than a copy in it. */
+  readonly isInPlace: boolean;
+}
+
+/** Returns five checksums, separated by spaces. */
+export function originOf(fs: FileSystem, directory: string): string {
+  const lock = fs.stampOf(`${directory}/${LOCK_NAME}`);
+  const mark = fs.stampOf(`${directory}/${END_MARK}`);
+  return [fs.stampOf(directory)?.id, mark?.id, lock?.id, lock?.modifiedMs, lock?.changedMs]
+    .map((part) => checksumText(crc32(String(part))))
+    .join(" ");
+}
+
+/** `recorded` is the origin in the mark. Release 0.4 recorded none, but wrote to its mark long after creating it. */
+export function provenanceOf(fs: FileSystem, directory: string, recorded: string | undefined): Provenance {
+  if (recorded === undefined) {
+    const { createdMs = 0, modifiedMs = 0 } = fs.stampOf(`${directory}/${END_MARK}`) ?? {};
+    const isCopy = createdMs > 0 && modifiedMs < createdMs + COPYING_MS;
+    return { kind: isCopy ? "copy" : "original", isInPlace: !isCopy };
+  }
+  const present = originOf(fs, directory).split(" ");
+  const [isInPlace = false, isSameMark, isSameLock, isUnwritten, isUnchanged] = recorded
+    .split(" ")
+    .map((part, at) => part === present[at]);
+  // Operators delete lock files, so another one proves nothing.
+  if (!isSameMark || (isSameLock && !isUnwritten)) return { kind: "copy", isInPlace };
+  return { kind: isSameLock && !isUnchanged ? "touched" : "original", isInPlace };
+}

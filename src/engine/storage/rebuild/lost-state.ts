@@ -1,0 +1,42 @@
+/** Gives a member whose state file is lost a new one, with the log that it has. server/start/copies/roll-call.ts says when that is safe (P21). */
+import type { Term } from "../../raft/entry.ts";
+import { hardStateAfterLostVotes } from "../../raft/hard-state.ts";
+import { endsBefore } from "../../raft/snapshot-position.ts";
+import { assemblies } from "../copies/assembly.ts";
+import { adoptAssembly } from "../copies/copied-files.ts";
+import { replaceFile } from "../fs/durable-files.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import { readEndMark } from "../log/end-mark.ts";
+import { readSyncedEnd } from "../recovery/log-recovery.ts";
+import { logFileName, type ServerFiles } from "../server-files.ts";
+import { encodeStateFile, readStateCopy } from "../state-file.ts";
+import { hasDamagedState } from "./damage.ts";
+
+/** The copy of the state file lags only by what a power loss takes from the page cache. No cluster has this many elections in that time. */
+const SKIPPED_TERMS = 1000;
+
+/** Resolves to false if the files do not tell what the member has acknowledged. `highestTerm` is that of all other voters. */
+export async function replaceLostState(
+  fs: FileSystem,
+  files: ServerFiles,
+  highestTerm: Term,
+): Promise<boolean> {
+  const { directory, serverId } = files;
+  const copy = await readStateCopy(fs, directory);
+  if (copy === null || (await readEndMark(fs, directory, copy.identity.clusterId)) === null) return false;
+  const synced = await readSyncedEnd(fs, directory, copy);
+  if (synced === null) return false;
+  const ownTerm = Math.max(copy.hardState.currentTerm, synced.term) + SKIPPED_TERMS;
+  const hardState = hardStateAfterLostVotes(copy.hardState, Math.max(ownTerm, highestTerm), serverId);
+  for await (const found of assemblies(fs, directory, copy)) {
+    const next = logFileName(found.last.index + 1);
+    const lacksFile = copy.log.some((name) => name >= next && !found.state.log.includes(name));
+    if (endsBefore(found.last, synced) || found.hasHole || found.gapAt < Infinity || lacksFile) continue;
+    await adoptAssembly(fs, files, found, hardState);
+    return true;
+  }
+  // Other files are damaged, too. The mark stays, and tells the next repair how long the log must be.
+  if (!synced.isExact || !(await hasDamagedState(fs, files))) return false;
+  await replaceFile(fs, files.stateFile, encodeStateFile({ ...copy, hardState }));
+  return true;
+}

@@ -1,0 +1,121 @@
+/** The operator copies the files of running members one by one, as cp, rsync and tar do, and later puts those copies back (P20). */
+import { majority } from "../../engine/raft/quorum.ts";
+import { MemoryDirectory, MemoryFile, type MemoryNode } from "../world/memory-disk.ts";
+import type { Clients } from "./clients.ts";
+import { abandon } from "./disasters.ts";
+import type { Machine } from "./machine.ts";
+import type { Site } from "./site.ts";
+import { Volume } from "./volume.ts";
+
+/** A copy pauses only for so long in all. Replaced files stay longer. */
+const COPYING_MS = 6000;
+const CHUNK_BYTES = 1024;
+/** Shorter than the roll call of a copy. */
+const START_GAP_MS = 500;
+
+/** Copies one member, a majority or all. Resolves when the cluster is healthy again. Rejects with Violation. */
+export async function restoreFileCopies(site: Site, clients: Clients): Promise<void> {
+  const { machines, ledger } = site;
+  const { random, faults } = site.environment;
+  const copied = random
+    .shuffle(machines)
+    .slice(0, random.pick([1, majority(machines.length), machines.length]));
+  await requireAllWrites(site, clients);
+  const before = [...ledger.acknowledged];
+  const copies = new Map<Machine, MemoryDirectory>();
+  for (const machine of copied) {
+    site.record(`copies the files of ${machine.host}`);
+    const endMs = site.clock.nowMs() + COPYING_MS;
+    const meanwhile = async (): Promise<void> => {
+      for (let left = random.pick([0, 0, 0, 1, 8]); left > 0 && site.clock.nowMs() < endMs; left--)
+        await clients.put(machine);
+    };
+    copies.set(machine, await copyDirectory(site, machine.drive.volume.root, meanwhile));
+  }
+  for (let left = random.int(0, 20); left > 0; left--) await clients.put(random.pick(machines));
+  // A member that keeps its files keeps these writes for the cluster.
+  const kept = copied.length === machines.length ? before : [...ledger.acknowledged];
+  await requireAllWrites(site, clients);
+  await site.sleep(START_GAP_MS);
+  faults.count("fileCopies");
+  if (copied.length >= majority(machines.length)) await abandon(site, kept);
+  for (const [machine, copy] of copies) putCopyBack(site, machine, copy);
+  for (const machine of random.shuffle(machines)) {
+    machine.start();
+    await site.sleep(random.pick([0, START_GAP_MS]));
+  }
+  for (const machine of machines) await site.adopt(machine);
+  await requireAllWrites(site, clients);
+}
+
+export async function requireAllWrites(site: Site, clients: Clients): Promise<void> {
+  for (const machine of site.machines) {
+    const serves = async (): Promise<boolean> =>
+      (await site.votes(machine)) && (await clients.readAll(machine)) && clients.put(machine);
+    await site.require(`${machine.host} votes, and serves all writes`, serves);
+  }
+}
+
+/** Lists the directory, and reads its files in any order. A file that is gone by then is left out. */
+async function copyDirectory(
+  site: Site,
+  source: MemoryDirectory,
+  meanwhile: () => Promise<void>,
+): Promise<MemoryDirectory> {
+  const copy = new MemoryDirectory();
+  for (const name of site.environment.random.shuffle(source.names())) {
+    await meanwhile();
+    const node = source.get(name);
+    if (node instanceof MemoryDirectory) copy.set(name, await copyDirectory(site, node, meanwhile));
+    else if (node !== null && name !== "reserve") copy.set(name, await copyFile(site, node, meanwhile));
+  }
+  return copy;
+}
+
+async function copyFile(site: Site, source: MemoryFile, meanwhile: () => Promise<void>): Promise<MemoryFile> {
+  // tar and rsync stop at the size that the file had at first.
+  const size = site.environment.random.pick([source.size, Infinity]);
+  const copy = new MemoryFile();
+  while (copy.size < Math.min(size, source.size)) {
+    const chunk = source.read(copy.size, Math.min(CHUNK_BYTES, size - copy.size));
+    copy.append(chunk);
+    if (chunk.length < CHUNK_BYTES) break;
+    await meanwhile();
+  }
+  return copy;
+}
+
+/** Writes the copy to an empty volume, or over the member's files. */
+export function putCopyBack(site: Site, machine: Machine, copy: MemoryDirectory): void {
+  const { random, timeline } = site.environment;
+  const isInPlace = random.chance(0.4);
+  site.record(`puts the copy of ${machine.host} ${isInPlace ? "over its files" : "on an empty volume"}`);
+  machine.kill();
+  const volume = new Volume(isInPlace ? machine.drive.volume.copy().root : undefined);
+  writeOver(volume.root, copy, timeline.nowUs / 1000);
+  volume.sync();
+  site.ledger.volumes.delete(machine.drive.volume);
+  machine.drive.mount(volume);
+}
+
+/** As `cp -r` does it: a file that exists keeps its identity. */
+function writeOver(target: MemoryDirectory, source: MemoryDirectory, nowMs: number): void {
+  for (const name of source.names()) {
+    const former = target.get(name);
+    let node: MemoryNode | null = source.get(name);
+    if (node === null) continue;
+    if (node instanceof MemoryDirectory) {
+      const directory = former instanceof MemoryDirectory ? former : new MemoryDirectory();
+      writeOver(directory, node, nowMs);
+      node = directory;
+    }
+    node.stamp = {
+      id: String(nowMs),
+      createdMs: nowMs,
+      ...former?.stamp,
+      modifiedMs: nowMs,
+      changedMs: nowMs,
+    };
+    target.set(name, node);
+  }
+}

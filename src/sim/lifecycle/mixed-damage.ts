@@ -1,0 +1,56 @@
+/** Every member is damaged or behind, so none can rejoin. But one log has every write, and the cluster must return by itself (P21). */
+import { majority } from "../../engine/raft/quorum.ts";
+import { withoutPadding } from "../../engine/storage/log/log-file.ts";
+import type { Clients } from "./clients.ts";
+import { requireAllWrites } from "./file-copies.ts";
+import type { Machine } from "./machine.ts";
+import type { Site } from "./site.ts";
+import { END } from "../../engine/storage/log/log-record.ts";
+
+const SETTLING_MS = 1000;
+
+/** Resolves when the cluster is healthy again. Rejects with Violation. */
+export async function damageMajority(site: Site, clients: Clients): Promise<void> {
+  const { machines } = site;
+  const { random, faults } = site.environment;
+  if (machines.length < 3) return;
+  await requireAllWrites(site, clients);
+  const complete = random.pick(machines);
+  const damaged = [...random.shuffle(machines.filter((each) => each !== complete))];
+  const behind = damaged.splice(majority(machines.length) - 1);
+  for (const machine of behind) machine.kill();
+  for (let left = random.int(2, 8); left > 0; left--)
+    await site.require(`${complete.host} accepts a write`, () => clients.put(complete));
+  clients.areWriting = false;
+  await site.sleep(SETTLING_MS);
+  for (const machine of machines) machine.kill();
+  faults.count("mixedDamage");
+  destroyStateFile(site, complete);
+  for (const machine of damaged) cutLog(site, machine);
+  for (const machine of [...damaged, ...behind]) if (random.chance(0.3)) destroyStateFile(site, machine);
+  for (const machine of random.shuffle(machines)) {
+    machine.start();
+    await site.sleep(random.pick([0, 3000]));
+  }
+  await requireAllWrites(site, clients);
+  site.ledger.repaired();
+  clients.areWriting = true;
+}
+
+export function destroyStateFile(site: Site, { host, drive: { volume } }: Machine): void {
+  site.record(`the disk of ${host} zeroes its state file`);
+  for (const { path, file } of volume.files())
+    if (/^server_\d+\.json$/.test(path)) file.overwrite(0, new Uint8Array(file.size));
+  volume.sync();
+}
+
+export function cutLog(site: Site, { host, drive: { volume } }: Machine): void {
+  const found = volume.logFiles().at(-1);
+  if (found === undefined) return;
+  const bytes = withoutPadding(found.file.read());
+  // The ledger would count the value in a partial record as a copy.
+  const size = bytes.subarray(0, -site.environment.random.int(10, 500)).lastIndexOf(END) + 1;
+  site.record(`the disk of ${host} cuts off ${found.path} at ${size}`);
+  site.ledger.damage(volume, found, () => found.file.truncate(size));
+  volume.sync();
+}

@@ -1,0 +1,84 @@
+import { expect, setDefaultTimeout, test } from "bun:test";
+import { Clients } from "../../../../src/sim/lifecycle/clients.ts";
+import { putCopyBack, requireAllWrites } from "../../../../src/sim/lifecycle/file-copies.ts";
+import type { Machine } from "../../../../src/sim/lifecycle/machine.ts";
+import { cutLog, destroyStateFile } from "../../../../src/sim/lifecycle/mixed-damage.ts";
+import type { Site } from "../../../../src/sim/lifecycle/site.ts";
+import { atSite } from "../../recording/simulated-site.ts";
+
+setDefaultTimeout(60_000);
+
+type Story = (site: Site, clients: Clients, m0: Machine, m1: Machine, m2: Machine) => Promise<void>;
+
+/** Runs the story when all members are killed, and m2 lacks the last writes. */
+function withOneBehind(story: Story): Promise<void> {
+  return atSite(1, async (site) => {
+    const [m0, m1 = m0, m2 = m0] = site.machines;
+    const clients = new Clients(site, { done: 0, unknown: 0, failed: 0 });
+    await site.create();
+    await requireAllWrites(site, clients);
+    m2.kill();
+    for (let count = 0; count < 8; count++) await site.require("a write", () => clients.put(m0));
+    m0.kill();
+    m1.kill();
+    await story(site, clients, m0, m1, m2);
+  });
+}
+
+/** Starts these members, and resolves to whether they accept a write. */
+function serve(site: Site, clients: Clients, ...machines: [Machine, ...Machine[]]): Promise<boolean> {
+  for (const machine of machines) machine.start();
+  return site.until(() => clients.put(machines[0]), 15_000);
+}
+
+/** Gives the member a copy whose log was read before its mark. */
+function copyUnderWrites(site: Site, machine: Machine): void {
+  cutLog(site, machine);
+  putCopyBack(site, machine, machine.drive.volume.copy().root);
+}
+
+test("P21: a member without its state file leads when all voters answer, and not before", () =>
+  withOneBehind(async (site, clients, m0, m1, m2) => {
+    destroyStateFile(site, m0);
+    cutLog(site, m1);
+    expect(await serve(site, clients, m0, m2)).toBe(false);
+    expect(await serve(site, clients, m1)).toBe(true);
+    await requireAllWrites(site, clients);
+  }));
+
+test("P21: all members lose their state files", () =>
+  withOneBehind(async (site, clients, ...all) => {
+    for (const machine of all) destroyStateFile(site, machine);
+    expect(await serve(site, clients, ...all)).toBe(true);
+    await requireAllWrites(site, clients);
+  }));
+
+test("P21: no member leads if no log has every write", () =>
+  withOneBehind(async (site, clients, m0, m1, m2) => {
+    destroyStateFile(site, m0);
+    cutLog(site, m0);
+    cutLog(site, m1);
+    expect(await serve(site, clients, m0, m1, m2)).toBe(false);
+  }));
+
+test("P20: a copy elects no leader with a member that is behind", () =>
+  withOneBehind(async (site, clients, m0, m1, m2) => {
+    copyUnderWrites(site, m1);
+    expect(await serve(site, clients, m1, m2)).toBe(false);
+    expect(await serve(site, clients, m0)).toBe(true);
+    await requireAllWrites(site, clients);
+  }));
+
+test("P20: a copy and a member with all writes need no third one", () =>
+  withOneBehind(async (site, clients, m0, m1) => {
+    copyUnderWrites(site, m1);
+    expect(await serve(site, clients, m1, m0)).toBe(true);
+    expect(await clients.readAll(m1)).toBe(true);
+  }));
+
+test("P20: three copies elect, also if they start long after each other", () =>
+  withOneBehind(async (site, clients, m0, m1, m2) => {
+    for (const machine of site.machines) copyUnderWrites(site, machine);
+    expect(await serve(site, clients, m0, m2)).toBe(false);
+    for (const machine of [m1, m0, m2]) expect(await serve(site, clients, machine)).toBe(true);
+  }));
