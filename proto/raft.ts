@@ -745,6 +745,7 @@ export interface ArchiveStatus {
   readonly fault: string;
   readonly reportAgeMs?: number;
   readonly proofAgeMs?: number;
+  readonly lostHistory?: string;
 }
 
 export interface ForgetArchiveArgs {
@@ -762,6 +763,7 @@ export interface ReportArchivedArgs {
   readonly fault: string;
   readonly proofAgeMs?: number;
   readonly isUnsure: boolean;
+  readonly lostHistory?: string;
   readonly clusterId: string;
   readonly to?: number;
 }

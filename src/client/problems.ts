@@ -37,6 +37,7 @@ const KINDS = {
   standbyDiffers: { severity: "warning", title: "Standby differs" },
   standbyBehind: { severity: "warning", title: "Standby behind" },
   standbyUnproven: { severity: "warning", title: "Standby unproven" },
+  clusterEmptied: { severity: "warning", title: "Data missing" },
   otherCluster: { severity: "warning", title: "Two clusters" },
   restoreUndone: { severity: "warning", title: "Not restored" },
   otherHistory: { severity: "warning", title: "Disks rolled back" },

@@ -19,7 +19,7 @@ import type { OpenSnapshots } from "../native/open-snapshots.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
 import { LINEAGE_VERSION } from "../../engine/kv/cluster-version.ts";
 import { BEFORE_LOAD, waypointAt } from "../../engine/kv/state/lineage.ts";
-import { MAX_ARCHIVES } from "../../engine/node/feed/archive-progress.ts";
+import { ACCEPTED_LOSS, MAX_ARCHIVES } from "../../engine/node/feed/archive-progress.ts";
 import type { Identity } from "../../engine/storage/identity.ts";
 import type { Audit } from "../journal/audit.ts";
 
@@ -104,6 +104,11 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
           "failedPrecondition",
           "until all members are upgraded, each forgets its archives when it restarts",
         );
+      if (node.feed.archive.statuses().some(({ lostHistory }) => lostHistory === args.archive)) {
+        await expectArchive(ACCEPTED_LOSS + args.archive, true, rights.authorOf(call));
+        if (node.feed.archive.isExpected(ACCEPTED_LOSS + args.archive)) return {};
+        throw new RaftKvError("unavailable", "the loss may not be accepted yet: try again");
+      }
       await expectArchive(args.archive.slice(0, MAX_TEXT_LENGTH), false, rights.authorOf(call));
       if (node.feed.archive.isExpected(args.archive))
         throw new RaftKvError(
@@ -117,12 +122,15 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
       checkTarget(args);
       if (args.agentId.length > MAX_AGENT_ID_LENGTH)
         throw invalid(`agentId has more than ${MAX_AGENT_ID_LENGTH} characters`);
-      const { archive = "", fault = "" } = args;
+      const { archive = "", fault = "", lostHistory = "" } = args;
       if (archive.length > MAX_TEXT_LENGTH)
         throw invalid(`the name of the archive has more than ${MAX_TEXT_LENGTH} characters`);
+      if (archive.startsWith(ACCEPTED_LOSS))
+        throw invalid(`the name of an archive cannot begin with ${ACCEPTED_LOSS}`);
       const isTaken = node.feed.archive.report({
         ...args,
         fault: fault.slice(0, MAX_TEXT_LENGTH),
+        lostHistory: lostHistory.slice(0, MAX_TEXT_LENGTH),
         archivedIndex: counter("archivedIndex", args.archivedIndex),
         neededIndex: counter("neededIndex", args.neededIndex),
       });

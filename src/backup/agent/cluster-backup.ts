@@ -24,7 +24,7 @@ import { formatObjectName, historyFolder, traced, type HistoryName } from "../ar
 import { MissingKey } from "../objects/encryption.ts";
 import { baseChunks } from "./base-download.ts";
 import { currentState, findContinuation, noteSurvival } from "./continuation.ts";
-import { FolderWatch } from "./folder-watch.ts";
+import { FolderWatch, RIVAL } from "./folder-watch.ts";
 import { LogQueue } from "./log-queue.ts";
 import { LogReader } from "./log-reader.ts";
 import { Prover } from "./prover.ts";
@@ -51,7 +51,6 @@ const LAST_HASH_MS = 1000;
 const SILENCE_MS = 1000;
 /** For so long, an agent waits for its first proof before it says how far the archive reaches. */
 const UNSURE_MS = 3000;
-const RIVAL = "gets objects that the key of one of its agents does not open: give all agents the same keys";
 
 export class ClusterBackup {
   readonly #parts: AgentParts;
@@ -319,6 +318,7 @@ export class ClusterBackup {
     if (await this.#watch.findsHarm(folder.objects)) this.#prover.suspect();
     this.#planBase(folder, base, neededIndex, uploadedBytes);
     this.#condition.changed();
+    await this.#watch.lookForLoss(folder);
     await noteSurvival(this.#parts, folder, () => reader.isInCluster());
   }
 
@@ -437,10 +437,7 @@ export class ClusterBackup {
       if (condition.hasEnded() || !reader.hasLostTrack || queue.nextIndex !== lostIndex) continue;
       this.#parts.log.error(
         "the archive has a gap, because no member has the next entry any more; storing a new base",
-        {
-          cluster: this.#history.clusterId,
-          firstMissingIndex: lostIndex,
-        },
+        { cluster: this.#history.clusterId, firstMissingIndex: lostIndex },
       );
       this.#restorableIndex = this.archivedIndex;
       this.#base = null;
@@ -478,6 +475,7 @@ export class ClusterBackup {
       neededIndex: this.#queue.neededIndex,
       isUnsure: this.#isUnsure,
       fault: this.#fault ?? "",
+      ...this.#watch.loss,
       ...(provenMs !== null && { proofAgeMs: Math.ceil(clock.nowMs() - provenMs) }),
     };
     await this.#reader.source?.call("ReportArchived", report, REPORT_TIMEOUT_MS);

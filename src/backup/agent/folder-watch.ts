@@ -6,13 +6,20 @@ import { type ObjectStore, ReplacedArchive } from "../objects/object-store.ts";
 import { readCatalogue, readHistoryCatalogue } from "../archive/archive-objects.ts";
 import type { HistoryName } from "../archive/layout.ts";
 import { hasForeignPart, type AppliedLineage } from "../archive/ancestry.ts";
+import { emptiedHistory } from "../archive/emptied.ts";
 
 /** So many of the new objects of each kind are opened. The size does not show that another key has replaced an upload. */
 const SAMPLE = 3;
 /** Another agent counts as gone after so many listings without an object of its key. */
 const RIVAL_LISTINGS = 3;
 
+/** Follows "The archive". */
+export const RIVAL =
+  "gets objects that the key of one of its agents does not open: give all agents the same keys";
+
 export class FolderWatch {
+  /** What the last `lookForLoss` has found, as a field of the agent's report. */
+  loss: { readonly lostHistory?: string } = {};
   readonly #store: ObjectStore;
   /** The size and the time of each object of the last listing. */
   #stamps: ReadonlyMap<string, string> | null = null;
@@ -46,6 +53,13 @@ export class FolderWatch {
     this.#store.acceptVolume?.();
     this.#isRemounted = true;
     return found;
+  }
+
+  /** Finds out whether the cluster has begun empty in the place of another one. */
+  async lookForLoss(own: HistoryCatalogue): Promise<void> {
+    const isOnlyHistory = own.notes.every(({ kind }) => kind !== "origin");
+    const lost = isOnlyHistory ? null : emptiedHistory(await readCatalogue(this.#store), own);
+    this.loss = lost === null ? {} : { lostHistory: `${lost.clusterId}.${lost.branch}` };
   }
 
   /** Resolves to whether an object is not as it was uploaded or last listed, or a new one does not open. */

@@ -11,7 +11,8 @@ import { quotedCommand, raftkv, type CallFlags } from "./command-text.ts";
 /** With fewer voters, the others may not have every committed entry, so no member can rejoin. */
 export const MIN_VOTERS = 3;
 
-const FORCE_FLAGS = "--force-new-cluster --bump-revision 1000000000 --mark-compacted";
+const BUMP_FLAGS: readonly string[] = ["--bump-revision", "1000000000", "--mark-compacted"];
+const FORCE_FLAGS = `--force-new-cluster ${BUMP_FLAGS.join(" ")}`;
 
 /** A cluster as it is seen now, and how commands reach it. */
 export interface Situation {
@@ -108,6 +109,19 @@ export function discardAdvice(situation: Situation, id: number): string {
   if (replacement === null) return "It can be replaced only while a majority runs without it.";
   const setsAside = member?.supervised && situation.members.every((each) => each.id === id || canVote(each));
   return `When it has stopped, ${setsAside ? "" : "move its files away, and "}${replacement}`;
+}
+
+/** Returns the sentences for a cluster that lacks the keys of a history in the archive with this name. */
+export function emptiedAdvice(name: string, history: string, flags: CallFlags): string {
+  // The name of a bucket may end with its endpoint. A name of --name does not tell where the archive is.
+  const [, bucket] = /^(s3:\/\/.*?)(?: at \S+)?$/.exec(name) ?? [];
+  const location = bucket ?? (name.startsWith("/") ? name : "ARCHIVE");
+  const source = ["--from-cluster", history, ...BUMP_FLAGS];
+  return (
+    `If the old volumes exist, mount them. Otherwise stop all members, move their files away, and start each with ${quotedCommand("--restore", location, ...source)} ` +
+    `and the agent's options for keys and S3. Under a frontend, run ${quotedCommand("raftkv", "snapshot", "restore", location, "raft_state", ...source)} instead. ` +
+    `Either loses the writes of the new cluster. If it was meant to begin empty, run ${raftkv(flags, "backup", "forget", history)}, which deletes nothing.`
+  );
 }
 
 /** Returns the status of the member that has applied the most. */

@@ -3,13 +3,17 @@ import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
 import { LINEAGE_VERSION } from "../../engine/kv/cluster-version.ts";
 import { NO_FLAGS, raftkv, type CallFlags } from "./command-text.ts";
+import { emptiedAdvice } from "./advice.ts";
 
 /** A working agent reports four times a second, and stays within a second or two of its interval. */
 const SILENT_MS = 5000;
 const BEHIND_MS = 10_000;
 const OLD_AGENT = "is not proven until its agent is upgraded from release 0.3";
 
-type Warning = readonly [kind: "backupBehind" | "backupFailing" | "backupSilent", text: string];
+type Warning = readonly [
+  kind: "backupBehind" | "backupFailing" | "backupSilent" | "clusterEmptied",
+  text: string,
+];
 
 /** Returns each archive once. Members that lack a leader or recent reports count only if all do. */
 export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveStatus[] {
@@ -65,6 +69,11 @@ export function archiveWarnings(archive: ArchiveStatus, flags: CallFlags = NO_FL
     const span = `${secondsText(lagMs)}${mayLagMore ? " or more" : ""}`;
     warnings.push(["backupBehind", `${subject} lacks the writes of the last ${span}. ${advice}`]);
   }
+  if (archive.lostHistory)
+    warnings.push([
+      "clusterEmptied",
+      `${subject} has keys of cluster ${archive.lostHistory}, but this cluster has begun empty in its place. ${emptiedAdvice(name, archive.lostHistory, flags)}`,
+    ]);
   return warnings;
 }
 

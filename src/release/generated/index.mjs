@@ -1216,9 +1216,12 @@ message ArchiveStatus {
   // Absent: none since the server's start.
   optional int64 reportAgeMs = 6;
   optional int64 proofAgeMs = 7;
+  // As last reported, unless ForgetArchive has accepted the loss.
+  optional string lostHistory = 30;
 }
 
 message ForgetArchiveArgs {
+  // The name of an archive, or the lostHistory of one.
   string archive = 1;
   string clusterId = 16;
   optional int64 to = 17;
@@ -1240,6 +1243,8 @@ message ReportArchivedArgs {
   optional int64 proofAgeMs = 7;
   // The agent has just started, and archivedIndex does not count yet.
   bool isUnsure = 8;
+  // A history of the archive, "ID.1", whose keys the cluster lacks, because it has begun empty in its place.
+  optional string lostHistory = 30;
   string clusterId = 16;
   // Absent: the report is passed on to all members.
   optional int64 to = 17;

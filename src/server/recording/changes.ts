@@ -10,6 +10,7 @@ import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Members } from "../../api/members.ts";
 import { unreachable } from "../../base/assert.ts";
+import { ACCEPTED_LOSS } from "../../engine/node/feed/archive-progress.ts";
 
 const ACCESS_TEXTS = { read: "read", write: "write", readWrite: "read and write" } as const;
 
@@ -96,7 +97,9 @@ function infoEvent(
       return {
         kind: "backupChanged",
         member: null,
-        text: `the archive ${quoted(change.name)} was ${change.isExpected ? "added" : "given up"}`,
+        text: change.name.startsWith(ACCEPTED_LOSS)
+          ? `the loss of cluster ${quoted(change.name.slice(ACCEPTED_LOSS.length))} was accepted`
+          : `the archive ${quoted(change.name)} was ${change.isExpected ? "added" : "given up"}`,
       };
     case "standby":
       return null;

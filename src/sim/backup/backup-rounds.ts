@@ -12,7 +12,7 @@ import type { Site } from "../lifecycle/site.ts";
 import { request } from "../world/clients/etcd-messages.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
 import { Auditor } from "./auditor.ts";
-import { runCheck } from "./check-command.ts";
+import { acceptLosses, runCheck } from "./check-command.ts";
 import { SimArchive } from "./sim-archive.ts";
 
 /** These keys are overwritten, so their names differ from those of Clients, whose values must stay. */
@@ -105,6 +105,7 @@ export class BackupRounds {
     let problems: readonly string[] = [];
     await site.until(async () => {
       await site.sleep(750);
+      await acceptLosses(site);
       problems = await this.#runCheck();
       return problems.length === 0;
     });

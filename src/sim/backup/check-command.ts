@@ -8,9 +8,12 @@ import { trueTimeMs } from "../world/rpc/system.ts";
 import type { Auditor } from "./auditor.ts";
 import type { SimArchive } from "./sim-archive.ts";
 import { statesBetween } from "./true-past.ts";
+import { nullIfExpected } from "../../base/errors.ts";
+import { RpcClient } from "../../net/rpc-client.ts";
 
 /** For the ways of reports and statuses. */
 const SLACK_MS = 500;
+const FORGET_MS = 2000;
 const SILENT_MS = 6000;
 
 /** Resolves to the problems of `check`, or else to the archives that are not proven since their last harm. Tests what it calls good. */
@@ -82,4 +85,16 @@ export async function runCheck(
       );
   }
   return unproven;
+}
+
+/** Runs `raftkv backup forget` for each cluster that an empty one has replaced, as `check` advises. */
+export async function acceptLosses(site: Site): Promise<void> {
+  const [machine] = site.machines;
+  const { clusterId = "", archives = [] } = (await site.statusOf(machine)) ?? {};
+  for (const archive of archives.flatMap(({ lostHistory }) => lostHistory ?? [])) {
+    site.record(`accepts the loss of ${archive}`);
+    const client = new RpcClient("Backup", machine.address, site.authenticator.asServer);
+    await client.call("ForgetArchive", { clusterId, archive }, FORGET_MS).catch(nullIfExpected);
+    client.close();
+  }
 }

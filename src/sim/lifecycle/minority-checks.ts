@@ -3,6 +3,9 @@ import { check } from "../checks/violation.ts";
 import type { FaultContext } from "./fault.ts";
 import type { Machine } from "./machine.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
+import { NO_FLAGS } from "../../client/health/command-text.ts";
+import { incidentWarnings } from "../../client/health/incidents.ts";
+import type { Site } from "./site.ts";
 
 /** Far more than all other files of a simulated member. */
 const AMPLE_RESERVE_BYTES = 2 * 1024 * 1024;
@@ -40,12 +43,25 @@ export async function checkStableLeader(
 
 /** Without --auto-rejoin, a member that lists only itself creates a cluster, as in etcd. */
 async function checkOneCluster({ site, displaced }: FaultContext, machine: Machine): Promise<void> {
-  if (!machine.flags.autoRejoin || !displaced.has(machine)) return;
+  if (!displaced.has(machine)) return;
   await site.sleep(STARTING_MS);
+  if (!machine.flags.autoRejoin) return checkSecondIsReported(site, machine);
   const hasNoOther = async (): Promise<boolean> =>
     ["", site.clusterId].includes((await site.statusOf(machine))?.clusterId ?? "");
   check("One cluster", await site.until(hasNoOther, NOTICE_MS), () => {
     return `${machine.host} serves a second cluster beside the running one`;
+  });
+}
+
+/** `raftkv check` must not pass at the address of a second cluster. */
+async function checkSecondIsReported(site: Site, machine: Machine): Promise<void> {
+  const isTruthful = async (): Promise<boolean> => {
+    const status = await site.statusOf(machine);
+    if (status === null || ["", site.clusterId].includes(status.clusterId)) return true;
+    return incidentWarnings(status, NO_FLAGS).some(([kind]) => kind === "otherCluster");
+  };
+  check("Green means proven", await site.until(isTruthful, NOTICE_MS), () => {
+    return `check passes at ${machine.host}, which serves a second cluster`;
   });
 }
 

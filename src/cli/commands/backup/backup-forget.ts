@@ -11,7 +11,9 @@ import { freeText } from "../../shared/values.ts";
 export const backupForgetCommand = clientCommand({
   name: "backup forget",
   summary: "Tell the cluster that an archive is given up",
-  details: "The archive itself stays as it is. Stop its agent first: a running one adds the archive again.",
+  details:
+    "The archive itself stays as it is. Stop its agent first: a running one adds the archive again.\n\n" +
+    'If this cluster has begun empty on purpose, give the id of the former one that "raftkv check" prints. That ends the warning, and the agent can keep running.',
   arguments: {
     archive: optionalArgument(
       freeText,
@@ -22,6 +24,13 @@ export const backupForgetCommand = clientCommand({
   examples: ["backup forget /mnt/backups/raftkv"],
   async run({ archive, ...values }) {
     const { clusterId, members } = await values.frontend.call("Status", {});
+    if (archive !== null && archivesOf(members).some(({ lostHistory }) => lostHistory === archive)) {
+      await callBackup(values, "ForgetArchive", { clusterId, archive });
+      return done(`accepted that this cluster lacks the data of ${archive}; its objects stay`, {
+        ok: true,
+        lostHistory: archive,
+      });
+    }
     const names = archivesOf(members).flatMap(({ name }) => name || []);
     const [name, ...others] = archive === null ? names : namesMeant(archive, names);
     if (name === undefined || others.length > 0) {

@@ -9,6 +9,8 @@ const AGENT_SILENCE_MS = 30_000;
 const CONCURRENT_MS = 1000;
 const MAX_AGENTS = 128;
 export const MAX_ARCHIVES = 64;
+/** A replicated name that begins so is no archive. It records that an operator has accepted the loss of the history that follows. */
+export const ACCEPTED_LOSS = "accepted-loss:";
 
 /** The precision of the lag, for the first MAX_PERIODS periods with writes. After those it can only be too high. */
 const PERIOD_MS = 100;
@@ -24,6 +26,7 @@ export interface ArchiveReport {
   readonly fault?: string;
   readonly proofAgeMs?: number;
   readonly isUnsure?: boolean;
+  readonly lostHistory?: string;
 }
 
 /** See ArchiveStatus in raft.proto. */
@@ -33,6 +36,7 @@ export interface ArchiveStatus {
   readonly mayLagMore: boolean;
   readonly intervalMs: number;
   readonly fault: string;
+  readonly lostHistory?: string;
   readonly reportAgeMs?: number;
   readonly proofAgeMs?: number;
 }
@@ -89,6 +93,8 @@ export class ArchiveProgress {
       intervalMs: report?.intervalMs ?? 0,
       fault: report?.fault ?? "",
       ...(report !== undefined && { reportAgeMs: ageOf(report.atMs) }),
+      ...(report?.lostHistory &&
+        !this.isExpected(ACCEPTED_LOSS + report.lostHistory) && { lostHistory: report.lostHistory }),
       ...(provenMs !== undefined && { proofAgeMs: ageOf(provenMs) }),
     }));
   }
@@ -101,7 +107,7 @@ export class ArchiveProgress {
   expect(names: ClusterInfo["archives"]): void {
     if (names === this.#expected) return;
     for (const name of this.#expected) if (!names.includes(name)) this.#forget(nameAsText(name));
-    for (const name of names) this.#archive(nameAsText(name));
+    for (const name of names) if (!name.startsWith(ACCEPTED_LOSS)) this.#archive(nameAsText(name));
     this.#expected = names;
   }
 

@@ -11,6 +11,7 @@ import {
 import { Deployment } from "../../../harness/deployment.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { longTest } from "../../../long-test.ts";
+import { EXECUTABLE } from "../../../harness/programs.ts";
 
 const ALL = [0, 1, 2];
 
@@ -228,5 +229,36 @@ longTest("repeated crashes are reported until a clean restart", async () => {
   );
   await cluster.stop([0]);
   await cluster.start(0);
+  await operator.findsNothing();
+});
+
+longTest("K7: an emptied cluster fails the check until it is restored, or the loss is accepted", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  const operator = await bootstrapped(cluster, [0], [0]);
+  const command = [EXECUTABLE, "backup", "run", "the archive", "--address", cluster.clientAddress(0)];
+  const startAgent = async (): Promise<void> => {
+    const agent = cluster.spawn("agent", command);
+    await waitFor("a proof", () => agent.output().includes("the archive is proven"));
+  };
+  await startAgent();
+  await loseDisks(cluster, [0]);
+  await cluster.start(0);
+  await operator.finds("clusterEmptied");
+  await cluster.process("agent").stop("SIGTERM");
+  await cluster.stop([0]);
+  await cluster.start(0);
+  await startAgent();
+  const advice = await operator.finds("clusterEmptied");
+  await operator.runPrinted(advice, "backup forget");
+  await cluster.stop([0]);
+  await cluster.start(0);
+  await operator.findsNothing();
+
+  const restore = [EXECUTABLE, ...printed(advice, "raftkv snapshot restore").slice(1)];
+  expect(await cluster.spawn("restore", restore).ended).toMatchObject({ code: 0 });
+  await loseDisks(cluster, [0]);
+  await cluster.start(0, { flags: printed(advice, "--restore") });
+  expect(await operator.run("get", "key")).toBe("kept");
+  await waitFor("the agent reports", async () => (await operator.run("status")).includes("has every write"));
   await operator.findsNothing();
 });

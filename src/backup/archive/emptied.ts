@@ -1,0 +1,28 @@
+/** Finds out from the catalogue whether a cluster has begun empty in the place of one with keys, as after the loss of all volumes (K7). */
+import type { HistoryCatalogue } from "./catalogue.ts";
+import { originOf } from "./choice.ts";
+import { keysOf } from "./coverage-text.ts";
+
+/** Returns the last history with keys that `own` has replaced without its data; null if there is none, or `own` has no base yet. */
+export function emptiedHistory(
+  all: readonly HistoryCatalogue[],
+  own: HistoryCatalogue,
+): HistoryCatalogue | null {
+  const base = own.spans[0]?.bases[0];
+  // An entry makes at most one revision, so more of them have come from a snapshot, such as one that etcdutl has restored.
+  if (base === undefined || base.revision > base.index + 1) return null;
+  const others = all.filter(({ clusterId }) => clusterId !== own.clusterId);
+  if (others.some((other) => (originOf(own, other)?.index ?? 0) > 0)) return null;
+  const lost = others.filter(
+    (other) =>
+      follows(own, other) &&
+      (keysOf(other) ?? 0) > (base.trace?.keys ?? 0) &&
+      other.objects.some((each) => each.kind !== "hash" && each.revision > base.revision),
+  );
+  return lost.find((other) => !lost.some((later) => follows(later, other))) ?? null;
+}
+
+/** Returns whether `later` began after `earlier`, which no agent has seen running since. */
+function follows(later: HistoryCatalogue, earlier: HistoryCatalogue): boolean {
+  return (originOf(later, earlier)?.parentIndex ?? 0) > 0 && originOf(earlier, later)?.parentIndex !== 0;
+}
