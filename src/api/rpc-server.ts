@@ -96,8 +96,6 @@ export interface RpcServerOptions {
   /** Leaves out the methods that only members call. */
   readonly isForClients?: boolean;
   /** See GrpcServerOptions. */
-  readonly speaksLast?: boolean;
-  /** See GrpcServerOptions. */
   readonly observe?: (path: string, call: ServerCall) => (status: number) => void;
 }
 
@@ -127,7 +125,6 @@ export class RpcServer {
     tls = null,
     observe,
     maxRequestBytes = MAX_ETCD_REQUEST_BYTES,
-    speaksLast = false,
     queue = new TurnQueue(),
   }: RpcServerOptions = {}) {
     this.queue = queue;
@@ -145,7 +142,6 @@ export class RpcServer {
       callerOf,
       methods: this.#methods,
       http: http ?? (() => new Response(null, { status: 404 })),
-      speaksLast,
       // Enough for the largest message in base64.
       maxBodyBytes: 2 * (maxRequestBytes + MESSAGE_SLACK_BYTES),
       maxMessageBytes: (path) => {

@@ -22,6 +22,7 @@ import { DEFAULT_BCRYPT_COST } from "../auth/passwords.ts";
 import type { TokenOptions } from "../auth/tokens.ts";
 import type { ForcedStart } from "../client/forcing.ts";
 import { OS_SYSTEM, type System } from "./system.ts";
+import type { OpenPorts } from "./open-ports.ts";
 import type { PortPolicy } from "./port-guard.ts";
 import type { Configuration } from "../engine/raft/configuration.ts";
 import type { ArchiveSource } from "../backup/restore-source.ts";
@@ -137,6 +138,7 @@ export interface ServerOptions extends RequiredOptions, FurtherOptions {}
 export interface ServerProcess {
   readonly system: System;
   readonly options: ServerOptions;
+  readonly openPorts: OpenPorts;
   /** Tells this process from a duplicate of it. */
   readonly processId: string;
   /** Ends the process with an error. */

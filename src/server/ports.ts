@@ -1,6 +1,6 @@
 /** The last stage of a start: the ports, and which calls each of them serves. */
 import { connectionLog } from "../base/observability/connection-log.ts";
-import { RpcServer, type RpcServerOptions } from "../api/rpc-server.ts";
+import type { RpcServer, RpcServerOptions } from "../api/rpc-server.ts";
 import { httpService } from "../api/http/http-service.ts";
 import { memberHealth, serverHealth } from "../api/http/member-health.ts";
 import { NO_SITES } from "../api/http/other-sites.ts";
@@ -8,6 +8,7 @@ import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
 import type { Services } from "./services.ts";
 import type { ServerProcess, ClientPort } from "./options.ts";
+import type { OpenPort, OpenPorts } from "./open-ports.ts";
 import { clientPortGuard } from "./port-guard.ts";
 import { RPC } from "../net/methods.ts";
 import { assert } from "../base/assert.ts";
@@ -18,14 +19,20 @@ import { isSocketPath } from "../net/grpc/tcp-socket.ts";
 
 const ONLY_GRPC = "this port serves only gRPC: see --listen-client-http-urls\n";
 
-type Port = Required<Pick<RpcServerOptions, "guard" | "tls">> &
-  Pick<RpcServerOptions, "queue"> &
-  Pick<ClientPort, "hosts" | "port" | "serves">;
+type Port = Required<Pick<RpcServerOptions, "guard" | "tls">> & Pick<ClientPort, "hosts" | "port" | "serves">;
+
+interface ServedPort {
+  readonly server: RpcServer;
+  readonly at: Port;
+  readonly open: OpenPort;
+  readonly isForClients: boolean;
+}
 
 export class Ports {
   /** The port at which the other servers call this one. */
   readonly main: RpcServer;
-  readonly #all: { readonly server: RpcServer; readonly at: Port; readonly isForClients: boolean }[] = [];
+  readonly #openPorts: OpenPorts;
+  readonly #all: ServedPort[] = [];
   /** The port of each open server. The system has chosen it if 0 was given. */
   readonly #opened = new Map<RpcServer, number>();
 
@@ -33,11 +40,12 @@ export class Ports {
     const { listening, clientPorts } = process.options;
     const { guard, queue, keyValueStore, frontEnd, etcd } = services;
     const onRefused = connectionLog(process.log, "connection refused");
-    const add = (at: Port, isForClients: boolean): RpcServer => {
-      const server: RpcServer = new RpcServer({
-        queue: process.system.newTurnQueue(),
+    this.#openPorts = process.openPorts;
+    const add = (at: Port, kind: "peer" | "client", position: number): RpcServer => {
+      const isForClients = kind === "client";
+      const open = this.#openPorts.at(kind, position);
+      const server: RpcServer = open.newServer({
         ...at,
-        transport: process.system.newGrpcServer,
         maxRequestBytes: process.options.requestLimits.maxBytes,
         http:
           at.serves === "grpc"
@@ -53,7 +61,7 @@ export class Ports {
         onDropped: connectionLog(process.log, "connection closed"),
         observe: (path, call) => process.metrics.calls.begin(path, call),
       });
-      this.#all.push({ server, at, isForClients });
+      this.#all.push({ server, at, open, isForClients });
       if (at.serves === "metrics") return server;
       server.add("KeyValueStore", keyValueStore);
       server.add("FrontEnd", frontEnd.handlers);
@@ -64,15 +72,18 @@ export class Ports {
       server.addMethods([serveUnary({ queue }, RPC.KeyValueStore.ReportRates, services.rates.onReport)]);
       return server;
     };
-    this.main = add({ ...listening, serves: "all", guard, queue }, false);
+    this.main = add({ ...listening, serves: "all", guard }, "peer", 0);
     assert(this.main.unserved().length === 0, `no handler serves ${this.main.unserved().join(", ")}`);
-    for (const at of listening.further ?? []) add({ ...at, serves: "all", guard }, false);
-    for (const at of clientPorts) add({ ...at, guard: clientPortGuard(guard, at) }, true);
+    for (const [position, at] of (listening.further ?? []).entries())
+      add({ ...at, serves: "all", guard }, "peer", 1 + position);
+    for (const [position, at] of clientPorts.entries())
+      add({ ...at, guard: clientPortGuard(guard, at) }, "client", position);
   }
 
-  /** Rejects with RaftKvError "io" if a port cannot be opened. The ports before it stay open. */
+  /** Takes over the ports that are open, and opens the others. Rejects with RaftKvError "io" if that fails. */
   async open(): Promise<void> {
-    for (const { server, at } of this.#all) this.#opened.set(server, await server.listen(at.hosts, at.port));
+    for (const { server, at, open } of this.#all)
+      this.#opened.set(server, await open.serve(server, at, "starting"));
   }
 
   get mainPort(): number | undefined {
@@ -94,11 +105,12 @@ export class Ports {
 
   /** See `RpcServer.drain`. */
   async drain(): Promise<void> {
+    this.#openPorts.release();
     await Promise.all(this.#all.map(({ server }) => server.drain()));
   }
 
   async close(): Promise<void> {
-    await Promise.all(this.#all.map(({ server }) => server.close()));
+    await this.#openPorts.close();
   }
 }
 

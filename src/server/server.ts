@@ -4,7 +4,7 @@
  *   1. Open the files (files.ts), and rebuild them if they are damaged (start/rebuilding.ts).
  *   2. Create the engine (engine.ts, engine-parts.ts).
  *   3. Build the services (services.ts).
- *   4. Replay the log, and open the ports (ports.ts).
+ *   4. Replay the log, and serve on the ports (ports.ts). A member that had to wait for its files has opened them before (open-ports.ts).
  */
 import { resolve } from "node:path";
 import { clusterSecretPath } from "../auth/cluster-secret.ts";
@@ -35,6 +35,7 @@ import { CertificateWatch } from "../net/certificate-watch.ts";
 import { Addresses } from "../client/addresses.ts";
 import { engineParts } from "./engine-parts.ts";
 import { type MemberFiles, openFiles } from "./files.ts";
+import { OpenPorts, startWithPorts } from "./open-ports.ts";
 import { Ports } from "./ports.ts";
 import { buildServices } from "./services.ts";
 import { followPeerUrls } from "./mixed-schemes.ts";
@@ -68,6 +69,8 @@ export interface RunningServer {
 
 /** How long a leader that stops waits for the first entry of its successor. */
 const NEW_LEADER_MS = 300;
+/** A member that has its files, but finds no leader, holds the calls of clients for so long. */
+const FIRST_LEADER_MS = 5000;
 const DIRECTORY_CHECK_MS = 1000;
 /** Reading more files than this takes longer than compiling the code that does it. */
 const COMPILED_START_BYTES = 8 * 1024 * 1024;
@@ -75,12 +78,14 @@ const COMPILED_START_BYTES = 8 * 1024 * 1024;
 /**
  * Recovers the server's state and starts to serve. Rejects with RaftKvError: "failedPrecondition" or "corruption" when
  * the state cannot be used, "io" when a file or the port cannot be opened, and with the errors of createServer.
+ * A caller that may try again passes `openPorts`, which then stay open.
  */
-export async function startServer(options: ServerOptions): Promise<RunningServer> {
+export async function startServer(options: ServerOptions, openPorts?: OpenPorts): Promise<RunningServer> {
+  if (openPorts === undefined) return startWithPorts(options.system, (own) => startServer(options, own));
   const { id, stateDirectory, version, listening, system } = options;
   const { clock } = system;
   const ended = Promise.withResolvers<void>();
-  const server = newProcess(options, ended.reject);
+  const server = newProcess(options, ended.reject, openPorts);
   const { log, authenticator } = server;
   // Before the files: with an expired certificate, a start may wait for other members without end.
   const unwatchCertificates = server.certificates.start();
@@ -112,7 +117,6 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     await ports.open();
   } catch (error) {
     await node.stop();
-    await ports.close();
     throw error;
   }
 
@@ -154,6 +158,14 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
     Object.keys(options.description).length > 0 || mayDiffer
       ? publish(membership, stopping.signal, () => ports.logAddresses(log))
       : null;
+  if (openPorts.isHolding) {
+    const released = new AbortController();
+    const ready = published ?? caughtUp(membership, AbortSignal.any([stopping.signal, released.signal]));
+    void Promise.race([ready, pause(clock, FIRST_LEADER_MS)]).finally(() => {
+      released.abort();
+      openPorts.release();
+    });
+  }
   if (options.stopsWhenRemoved) {
     void removal(membership, stopping.signal).then(ended.resolve);
     logFirstPeers(membership, stopping.signal).catch(ended.reject);
@@ -196,7 +208,11 @@ export async function startServer(options: ServerOptions): Promise<RunningServer
   };
 }
 
-export function newProcess(options: ServerOptions, end: ServerProcess["end"]): ServerProcess {
+export function newProcess(
+  options: ServerOptions,
+  end: ServerProcess["end"],
+  openPorts: OpenPorts = new OpenPorts(options.system),
+): ServerProcess {
   const { config, id, stateDirectory, listening, system } = options;
   const { clock } = system;
   const processId = system.randomId();
@@ -207,6 +223,7 @@ export function newProcess(options: ServerOptions, end: ServerProcess["end"]): S
   const authenticator = new Authenticator({ ...options, secretPath }, system.secretFile.open(secretPath));
   return {
     processId,
+    openPorts,
     journal,
     incidents: new Incidents(journal, system),
     audit: new Audit(journal, clock),

@@ -1,4 +1,4 @@
-/** The third stage of a start: who may call what, and the handlers of all calls. No port is open yet. */
+/** The third stage of a start: who may call what, and the handlers of all calls. */
 import { Passwords } from "../auth/passwords.ts";
 import { connectionLog } from "../base/observability/connection-log.ts";
 import type { Logger } from "../base/observability/logger.ts";
@@ -86,7 +86,7 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
     urls: authenticator.dialer.urls,
     isTls: options.listening.tls !== null,
   });
-  const queue = system.newTurnQueue();
+  const { queue } = server.openPorts.at("peer", 0);
   const finished = new FinishedCalls(guard);
   server.metrics.calls.finished = finished;
   finished.listen(callLog(log, options.config.slow, clock));

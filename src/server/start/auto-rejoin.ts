@@ -11,6 +11,7 @@ import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { statusesAt } from "../../net/probe.ts";
 import { MIN_VOTERS } from "../../client/health/advice.ts";
+import { startWithPorts, type OpenPorts } from "../open-ports.ts";
 import type { System } from "../system.ts";
 import { ClaimedError } from "./claims.ts";
 import { DuplicateError } from "./own-address.ts";
@@ -42,7 +43,14 @@ export interface AutoRejoin {
  * Resolves to the result of `start`, which gets null if the server is to start as its other flags say. Repeats it while the cluster
  * knows the server, but cannot take it back yet. Rejects as `start`, and with RaftKvError "unavailable" when `stop` is aborted.
  */
-export async function startOrRejoin<T>(
+export function startOrRejoin<T>(
+  given: AutoRejoin,
+  start: (known: KnownMember | null, ports: OpenPorts) => Promise<T>,
+): Promise<T> {
+  return startWithPorts(given.system, (ports) => keepStarting(given, (known) => start(known, ports)));
+}
+
+async function keepStarting<T>(
   given: AutoRejoin,
   start: (known: KnownMember | null) => Promise<T>,
 ): Promise<T> {

@@ -1,10 +1,10 @@
 import type { Authenticator } from "../../auth/identity.ts";
-import { RaftKvError } from "../../base/errors.ts";
+import { describeError, RaftKvError } from "../../base/errors.ts";
 import { connectionLog } from "../../base/observability/connection-log.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { services, type ServiceName } from "../../net/wire/definition.ts";
 import { Guard, NO_USERS, type Authority } from "../../auth/guard.ts";
-import { RpcServer, type Handlers } from "../../api/rpc-server.ts";
+import type { Handlers, RpcServer } from "../../api/rpc-server.ts";
 import type { TlsPorts } from "../../net/tls.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { etcdError } from "../../net/wire/etcd-errors.ts";
@@ -13,9 +13,11 @@ import { httpService } from "../../api/http/http-service.ts";
 import { NO_SITES } from "../../api/http/other-sites.ts";
 import { NO_LEADER } from "../../client/problems.ts";
 import { gauge } from "../../base/observability/metrics.ts";
-import type { ClientPort, ServerOptions } from "../options.ts";
+import type { ClientPort, Listening, ServerOptions } from "../options.ts";
 import { LONG_IDS_VERSION, reportedVersion } from "../../engine/kv/cluster-version.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
+import { OpenPorts, type OpenPort } from "../open-ports.ts";
+import type { HttpHandler } from "../../net/grpc/http1/http1.ts";
 import type { System } from "../system.ts";
 import { clientPortGuard, guardRules, type PortPolicy } from "../port-guard.ts";
 import { makeDirectoryDurably } from "../../engine/storage/fs/durable-files.ts";
@@ -24,6 +26,10 @@ import { serverFiles } from "../../engine/storage/server-files.ts";
 import { pathsWhere } from "../../net/methods.ts";
 import { STARTING_REASON } from "../../client/server-clients.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+
+const STATUS_TARGET = "/v3/raftkv/Status";
+
+type PeerHandlers = Partial<Handlers<"KeyValueStore">>;
 
 /** A server whose files do not exist yet. */
 export interface NewServer extends TlsPorts {
@@ -38,10 +44,14 @@ export interface NewServer extends TlsPorts {
   /** Where it will listen. */
   readonly hosts: readonly string[];
   readonly port: number;
+  readonly further?: NonNullable<Listening["further"]>;
+  /** Those of its process. Absent: its ports close when it has its files. */
+  readonly openPorts?: OpenPorts;
   /** Decides who may call while the port is held. Absent: there are no users. */
   readonly authority?: Authority;
   /** For the calls that are answered meanwhile. */
-  readonly options?: PortPolicy & Pick<ServerOptions, "clientPorts" | "sites" | "version" | "autoRejoins">;
+  readonly options?: PortPolicy &
+    Pick<ServerOptions, "clientPorts" | "sites" | "version" | "autoRejoins" | "requestLimits" | "servesJson">;
 }
 
 /**
@@ -49,14 +59,36 @@ export interface NewServer extends TlsPorts {
  * keeps another one from starting. Rejects with RaftKvError "io" if the port is in use. Calls without a handler are
  * refused with "unavailable", so that a frontend which still takes this server for the leader looks for another one.
  * All ports answer health checks: the server is alive, and not ready. `whyWaiting` completes "server 1 …" for `raftkv status`.
+ * Afterwards the ports stay open, without the `handlers` (open-ports.ts).
  */
 export async function holdingPort<T>(
   newServer: NewServer,
   create: () => Promise<T>,
-  handlers: Partial<Handlers<"KeyValueStore">> = {},
+  handlers: PeerHandlers = {},
   whyWaiting: () => string = () => "is being created: its log tells what it waits for",
 ): Promise<T> {
-  const { id, hosts, port, tls, authenticator, options, system } = newServer;
+  const ports = newServer.openPorts ?? new OpenPorts(newServer.system);
+  await using cleanUp = new AsyncDisposableStack();
+  if (ports !== newServer.openPorts) cleanUp.defer(() => ports.close());
+  await serveWaiting(newServer, ports, handlers, whyWaiting);
+  let afterwards = "is starting";
+  try {
+    return await create();
+  } catch (error) {
+    afterwards = `has no usable files yet: ${describeError(error)}`;
+    throw error;
+  } finally {
+    await serveWaiting(newServer, ports, {}, () => afterwards);
+  }
+}
+
+async function serveWaiting(
+  newServer: NewServer,
+  ports: OpenPorts,
+  handlers: PeerHandlers,
+  whyWaiting: () => string,
+): Promise<void> {
+  const { id, further = [], authenticator, options, system } = newServer;
   const refuse = async (): Promise<never> => {
     throw new RaftKvError("unavailable", `server ${id} is being created`);
   };
@@ -64,29 +96,17 @@ export async function holdingPort<T>(
     Object.fromEntries(Object.keys(services[service]).map((name) => [name, refuse]));
   const log = system.createLogger("server", String(id));
   const etcdPaths = [...pathsWhere(({ isNative }) => !isNative)];
-  const rpcServers: RpcServer[] = [];
   const guard = new Guard({
     ...guardRules(newServer, options ?? { isOpen: false, trustsClients: false }),
     authenticator,
     authority: () => newServer.authority ?? NO_USERS,
     onRefused: connectionLog(log, "call refused"),
   });
-  const newRpcServer = (at: Omit<ClientPort, "port">, speaksLast: boolean): RpcServer => {
-    const server: RpcServer = new RpcServer({
-      transport: system.newGrpcServer,
-      queue: system.newTurnQueue(),
+  const newRpcServer = (open: OpenPort, at: ClientPort): RpcServer => {
+    const server: RpcServer = open.newServer({
       tls: at.tls,
-      speaksLast,
-      http: httpService({
-        version: options?.version ?? "",
-        hosts: at.hosts,
-        isEncrypted: at.tls?.allowsPlain === false,
-        sites: (at.serves !== "metrics" ? options?.sites : null) ?? NO_SITES,
-        problems: () => [NO_LEADER],
-        isBehind: () => true,
-        metrics: () => [gauge("etcd_server_has_leader", "Whether this server knows a leader.", false)],
-        serve: (connection) => server.serve(connection),
-      }),
+      ...(options && { maxRequestBytes: options.requestLimits.maxBytes }),
+      http: waitingHttp(newServer, at, () => server),
       onRefused: connectionLog(log, "connection refused"),
       onDropped: connectionLog(log, "connection closed"),
       guard: clientPortGuard(guard, at),
@@ -98,28 +118,43 @@ export async function holdingPort<T>(
         Status: async () => ({ code: "UNAVAILABLE", error: `server ${id} ${whyWaiting()}` }),
       });
     }
-    rpcServers.push(server);
     return server;
   };
-  const rpcServer: RpcServer = newRpcServer(
-    { hosts, tls, serves: "all", trustsServerCertificates: true },
-    false,
-  );
-  rpcServer.add("KeyValueStore", {
-    ...refusals("KeyValueStore"),
-    Claim: async () => ({}),
-    Status: () => Promise.reject(new GrpcError(STATUS.unavailable, whyWaiting(), [], STARTING_REASON)),
-    ...handlers,
-  } as Handlers<"KeyValueStore">);
-  await rpcServer.listen(hosts, port);
-  try {
-    // As at etcd, clients of gRPC go on waiting for these ports, or use another member.
-    for (const each of (options?.clientPorts ?? []).filter(({ serves }) => serves !== "grpc"))
-      await newRpcServer(each, true).listen(each.hosts, each.port);
-    return await create();
-  } finally {
-    await Promise.all(rpcServers.map((server) => server.close()));
+  for (const [position, { hosts, port, tls }] of [newServer, ...further].entries()) {
+    const open = ports.at("peer", position);
+    const server = newRpcServer(open, { hosts, port, tls, serves: "all", trustsServerCertificates: true });
+    server.add("KeyValueStore", {
+      ...refusals("KeyValueStore"),
+      Claim: async () => ({}),
+      Status: () => Promise.reject(new GrpcError(STATUS.unavailable, whyWaiting(), [], STARTING_REASON)),
+      ...handlers,
+    } as Handlers<"KeyValueStore">);
+    await open.serve(server, { hosts, port }, "waiting");
   }
+  for (const [position, at] of (options?.clientPorts ?? []).entries()) {
+    const open = ports.at("client", position);
+    await open.serve(newRpcServer(open, at), at, "waiting");
+  }
+}
+
+/** Where JSON is disabled, it serves only to ask why the member waits. Any other call would be held, and served later. */
+function waitingHttp({ options }: NewServer, at: ClientPort, server: () => RpcServer): HttpHandler {
+  const serviceWith = (servesJson: boolean): HttpHandler =>
+    httpService({
+      version: options?.version ?? "",
+      hosts: at.hosts,
+      isEncrypted: at.tls?.allowsPlain === false,
+      sites: (at.serves !== "metrics" ? options?.sites : null) ?? NO_SITES,
+      problems: () => [NO_LEADER],
+      isBehind: () => true,
+      metrics: () => [gauge("etcd_server_has_leader", "Whether this server knows a leader.", false)],
+      serve: (connection) => server().serve(connection),
+      servesJson,
+    });
+  const withJson = serviceWith(true);
+  if (options?.servesJson !== false && at.serves !== "grpc") return withJson;
+  const withoutJson = serviceWith(false);
+  return (request) => (request.target === STATUS_TARGET ? withJson : withoutJson)(request);
 }
 
 /** Rejects if the server cannot write. That must be known before the other members count on its new files. */

@@ -27,6 +27,7 @@ export type Property =
   | "Foreign files are untouched"
   | "Everything is served again"
   | "One cluster"
+  | "Ports stay open"
   | "Restores are true"
   | "Histories stay apart"
   | "Green means proven"

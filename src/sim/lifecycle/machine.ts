@@ -5,6 +5,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { PeerUrls } from "../../net/peer-urls.ts";
 import type { ServerOptions } from "../../server/options.ts";
+import type { OpenPorts } from "../../server/open-ports.ts";
 import { startServer, type RunningServer } from "../../server/server.ts";
 import { startOrRejoin } from "../../server/start/auto-rejoin.ts";
 import {
@@ -15,6 +16,7 @@ import {
 } from "../../server/start/locating.ts";
 import type { SimulationSettings } from "../settings.ts";
 import { SimProcess } from "../world/process.ts";
+import { checkedPorts } from "./checked-ports.ts";
 import { DATA_DIRECTORY, Drive } from "./drive.ts";
 import type { Ledger } from "./ledger.ts";
 import type { RpcNetwork } from "../world/rpc/rpc-network.ts";
@@ -179,7 +181,7 @@ export class Machine {
     };
     return {
       ...simulated,
-      system: { ...system, createEngine },
+      system: { ...system, createEngine, newGrpcServer: checkedPorts(host, system.newGrpcServer) },
       config: this.config ?? configOf(this.#network.environment.settings),
       stateDirectory: DATA_DIRECTORY,
       contacts: flags.initialCluster.filter((address) => address !== this.address),
@@ -223,8 +225,8 @@ function startMember(options: Options, address: string, flags: Flags): Promise<R
       },
     };
   };
-  const start = async (known: LocatedMember | null): Promise<RunningServer> =>
-    startServer({ ...options, ...(known ?? (await locate())) });
+  const start = async (known: LocatedMember | null, ports?: OpenPorts): Promise<RunningServer> =>
+    startServer({ ...options, ...(known ?? (await locate())) }, ports);
   return flags.autoRejoin ? startOrRejoin(search, start) : start(null);
 }
 

@@ -1,8 +1,19 @@
 import { among } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
-/** Rules P15 to P21: each of these takes out a safeguard against failing disks or mistakes of an operator. */
+/** Rules P15 to P22: each of these takes out a safeguard against failing disks or mistakes of an operator. */
 export const lifecycleMutants: readonly Mutant[] = [
+  {
+    name: "ports-close-after-creation",
+    seed: 1,
+    rule: "P22",
+    what: "A new member closes its ports when it has its files, and opens them again.",
+    file: "src/server/start/new-server.ts",
+    find: "newServer.openPorts ?? new OpenPorts(newServer.system)",
+    replace: "new OpenPorts(newServer.system)",
+    caughtBy: "opens it again",
+    focus: among(1, "EIO"),
+  },
   {
     name: "unreadable-values-collected",
     seed: 3,

@@ -4,6 +4,7 @@ import { formatUrl } from "../../../base/config/peers.ts";
 import { retentionOf } from "../../../base/config/retention.ts";
 import { configureLogging, createLogger } from "../../../base/observability/logger.ts";
 import { DEFAULT_OPTIONS, type ServerOptions } from "../../../server/options.ts";
+import type { OpenPorts } from "../../../server/open-ports.ts";
 import { startServer, type RunningServer } from "../../../server/server.ts";
 import { startOrRejoin, type KnownMember } from "../../../server/start/auto-rejoin.ts";
 import { ETCD_VERSION } from "../../../api/etcd/header.ts";
@@ -86,12 +87,10 @@ async function startMember(settings: Settings, stop: AbortSignal): Promise<Runni
   const { forced, dialer } = options;
   const bumpsNoBackup = forced !== null && flags.restore === null;
   const restoring = bumpsNoBackup ? { ...flags, "bump-revision": 0, "mark-compacted": false } : flags;
-  const start = async (known: KnownMember | null): Promise<RunningServer> => {
+  const start = async (known: KnownMember | null, ports?: OpenPorts): Promise<RunningServer> => {
     if (known !== null) warnNotRestored(flags, "with --auto-rejoin, the data comes from the running cluster");
-    return startServer({
-      ...options,
-      ...(known ?? (await locateMember(restoring, stateDirectory, stop, dialer))),
-    });
+    const member = known ?? (await locateMember(restoring, stateDirectory, stop, dialer));
+    return startServer({ ...options, ...member }, ports);
   };
   const server = await (flags["auto-rejoin"]
     ? startOrRejoin(autoRejoinOf(flags, stateDirectory, stop, dialer), start)

@@ -216,8 +216,8 @@ function startRejoining(options: ServerOptions, peers: readonly PeerAddress[]): 
     stop,
     hasData: async () => existsSync(serverFiles(stateDirectory, id).stateFile),
   };
-  return startOrRejoin(search, (known) => {
-    if (known === null || known.id === id) return startServer({ ...options, ...known });
+  return startOrRejoin(search, (known, ports) => {
+    if (known === null || known.id === id) return startServer({ ...options, ...known }, ports);
     throw new UsageError(
       `the running cluster has server ${known.id} at this address, not server ${id}: check --id`,
     );

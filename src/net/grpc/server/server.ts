@@ -26,11 +26,11 @@ import { TurnQueue } from "./turn-queue.ts";
 
 export interface GrpcServerOptions {
   /** By path, "/package.Service/Method". */
-  readonly methods: ReadonlyMap<string, Method>;
+  readonly methods: Pick<ReadonlyMap<string, Method>, "get">;
   /** Called before a method begins. May throw GrpcError to refuse the call. */
   readonly authorize?: (call: ServerCall, path: string) => void;
   /** Called when a call of a known method begins. The result is called once, when the call has ended, with its status. */
-  readonly observe?: (path: string, call: ServerCall) => (status: number) => void;
+  readonly observe?: (path: string, call: ServerCall) => ((status: number) => void) | null;
   /** Answers requests that are not gRPC. */
   readonly http: HttpHandler;
   /** Larger requests are refused with RESOURCE_EXHAUSTED, also if they are larger only when decompressed. */
@@ -38,10 +38,10 @@ export interface GrpcServerOptions {
   /** Of requests that are not gRPC. Default: 4 MiB. */
   readonly maxBodyBytes?: number;
   /**
-   * Makes HTTP/2 wait for the client's first request. Clients of gRPC wait for the server instead, so to them the port is not open yet,
+   * Until this resolves, HTTP/2 waits for the client's first request. Clients of gRPC wait for the server instead, so to them the port is not open yet,
    * while health checks are answered.
    */
-  readonly speaksLast?: boolean;
+  readonly speaksLastUntil?: Promise<void>;
   /** Calls that one connection may have open; clients keep further ones back. Default: 256. */
   readonly maxCallsPerConnection?: number;
   /** Default: connections without TLS. */
@@ -89,8 +89,13 @@ export class GrpcServer {
   readonly #turns: TurnQueue;
   readonly #maxBodyBytes: number;
   #state: "serving" | "draining" | "closing" = "serving";
+  #speaksLast: boolean;
+  /** Resumes each connection whose client waits for the server to speak. */
+  readonly #unanswered = new Set<() => void>();
 
   constructor(options: GrpcServerOptions) {
+    this.#speaksLast = options.speaksLastUntil !== undefined;
+    void options.speaksLastUntil?.then(() => this.#speak());
     this.#options = options;
     this.#maxBodyBytes = options.maxBodyBytes ?? 4 * 1024 * 1024;
     this.#memory = new MemoryBudget(options.maxHeldBytes ?? 512 * 1024 * 1024, options.stallMs);
@@ -98,7 +103,7 @@ export class GrpcServer {
     const limit = options.connectionLimit ?? processConnectionLimit();
     this.#admission = new PortConnections(limit, (socket, reason) => this.#refused(socket, reason));
     this.#listener = new Listener(this.#admission, options.tls ?? null, (socket) =>
-      this.#serve(socket, options.speaksLast ?? false),
+      this.#serve(socket, this.#speaksLast),
     );
   }
 
@@ -112,9 +117,14 @@ export class GrpcServer {
     return this.#listener.listen(hosts, port);
   }
 
-  /** Serves a connection that was accepted elsewhere, plain or TLS. `speaksLast` does not apply, because the JSON gateway would wait. */
+  /** Serves a connection that was accepted elsewhere, plain or TLS. `speaksLastUntil` does not apply, because the JSON gateway would wait. */
   serve(socket: ByteStream): void {
     this.#serve(socket, false);
+  }
+
+  #speak(): void {
+    this.#speaksLast = false;
+    for (const resume of this.#unanswered) resume();
   }
 
   #serve(socket: ByteStream, speaksLast: boolean): void {
@@ -126,17 +136,25 @@ export class GrpcServer {
     };
     const undetected = { drain: giveUp };
     if (speaksLast) this.#keepUntilClosed(socket, undetected);
-    socket.once("close", () => clearTimeout(timer));
+    const resume = (): void => detectProtocol(Buffer.alloc(0));
+    socket.once("close", () => {
+      clearTimeout(timer);
+      this.#unanswered.delete(resume);
+    });
     const failed = (error: Error): void => this.#refused(socket, socketProblem(error));
     socket.on("error", failed);
     socket.once("end", giveUp);
     let start: Buffer = Buffer.alloc(0);
     const detectProtocol = (bytes: Buffer): void => {
       const received = Buffer.concat([start, bytes]);
-      if (received.length < HTTP2_START.length || (speaksLast && awaitsServer(received))) {
+      const isUnanswered = speaksLast && this.#speaksLast && awaitsServer(received);
+      if (isUnanswered) this.#unanswered.add(resume);
+      if (isUnanswered && (socket.refusal ?? null) === null) clearTimeout(timer);
+      if (received.length < HTTP2_START.length || isUnanswered) {
         start = received;
         return;
       }
+      this.#unanswered.delete(resume);
       this.#connections.delete(undetected);
       socket.off("data", detectProtocol);
       socket.off("end", giveUp);
@@ -258,7 +276,7 @@ export class GrpcServer {
     try {
       if (refusal !== null) throw new GrpcError(STATUS.unauthenticated, refusal);
       const { maxMessageBytes: limit } = this.#options;
-      const method = this.#methodOf(call, head.path);
+      const method = methodOf(this.#options, call, head.path);
       if (this.#admission.isSpare(socket)) {
         isAdmitted = this.#admission.admitCall(socket, this.#options.callerOf?.(head.path) ?? "client");
         if (!isAdmitted) throw new GrpcError(STATUS.unavailable, this.#admission.reason);
@@ -272,15 +290,15 @@ export class GrpcServer {
     if (isLast) call.headers([], true);
     return isAdmitted;
   }
+}
 
-  /** Throws GrpcError if there is no such method, or the caller may not call it. */
-  #methodOf(call: ServerCall, path: string): Method {
-    const method = this.#options.methods.get(path);
-    if (method === undefined) throw new GrpcError(STATUS.unimplemented, `unknown method ${path}`);
-    if (!call.isOver) call.onEnded = this.#options.observe?.(path, call) ?? null;
-    this.#options.authorize?.(call, path);
-    return method;
-  }
+/** Returns the method for a call. Throws GrpcError if there is none, or the caller may not call it. */
+export function methodOf(options: GrpcServerOptions, call: ServerCall, path: string): Method {
+  const method = options.methods.get(path);
+  if (method === undefined) throw new GrpcError(STATUS.unimplemented, `unknown method ${path}`);
+  if (!call.isOver) call.onEnded = options.observe?.(path, call) ?? null;
+  options.authorize?.(call, path);
+  return method;
 }
 
 function isUrgent(connection: object): boolean {

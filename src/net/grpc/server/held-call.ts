@@ -1,0 +1,59 @@
+import { GrpcError } from "../status.ts";
+import type { CallHandler, Method, ServerCall } from "./server-call.ts";
+
+/** A call whose method is chosen later. It keeps the client's messages, and grants no window for further ones. */
+export class HeldCall implements CallHandler {
+  readonly #call: ServerCall;
+  readonly #onCancelled: () => void;
+  readonly #messages: Buffer[] = [];
+  #hasEnded = false;
+  /** null until `release`. */
+  #handler: CallHandler | null = null;
+
+  /** `onCancelled` is called if the client gives up before `release`. */
+  constructor(call: ServerCall, onCancelled: () => void) {
+    this.#call = call;
+    this.#onCancelled = onCancelled;
+  }
+
+  get isUnary(): boolean {
+    return this.#handler?.isUnary === true;
+  }
+
+  /** Serves the call with `method`, which may throw GrpcError. */
+  release(method: Method): void {
+    const call = this.#call;
+    const messages = this.#messages.splice(0);
+    if (call.isOver) return;
+    for (const { length } of messages) call.hold(-length);
+    try {
+      this.#handler = method(call);
+      for (const message of messages) if (!call.isOver) this.#handler.message(message);
+      if (this.#hasEnded && !call.isOver) this.#handler.ended();
+    } catch (error) {
+      if (!(error instanceof GrpcError)) throw error;
+      call.fail(error);
+      this.#handler?.cancelled();
+    }
+  }
+
+  message(message: Buffer): void {
+    if (this.#handler !== null) return this.#handler.message(message);
+    this.#messages.push(message);
+    this.#call.hold(message.length);
+  }
+
+  ended(): void {
+    this.#hasEnded = true;
+    this.#handler?.ended();
+  }
+
+  cancelled(): void {
+    if (this.#handler === null) this.#onCancelled();
+    else this.#handler.cancelled();
+  }
+
+  drained(): void {
+    this.#handler?.drained();
+  }
+}

@@ -1,0 +1,193 @@
+/**
+ * The open ports of a member's process. A port that has opened stays open until the member ends (P22). Each stage of a start only
+ * replaces the server behind it, also for the connections that exist.
+ *
+ *   waiting     the member has no usable files yet (start/new-server.ts). Probes and other members get answers.
+ *   starting    it has its services (ports.ts), and looks for its leader.
+ *   ready       the first stage of a member that starts from intact files.
+ *
+ * As at etcd, a client's call is held until the member is ready. Its rights are checked then.
+ */
+import { RpcServer, type GrpcPort, type RpcServerOptions } from "../api/rpc-server.ts";
+import { defined } from "../base/assert.ts";
+import { MULTIPLEXED } from "../net/grpc/multiplexing.ts";
+import { HeldCall } from "../net/grpc/server/held-call.ts";
+import type { CallHandler, Method, ServerCall } from "../net/grpc/server/server-call.ts";
+import { methodOf, type GrpcServerOptions } from "../net/grpc/server/server.ts";
+import type { TurnQueue } from "../net/grpc/server/turn-queue.ts";
+import { pathsWhere } from "../net/methods.ts";
+import type { System } from "./system.ts";
+
+/** A client of HTTP/1 that has given up looks like one that still waits, so its call must not be held for ever. */
+const CLIENT_PORT_HOLD_MS = 30_000;
+/** A port for members accepts gRPC at once, so only a refusal sends its clients to another member. */
+const PEER_PORT_HOLD_MS = 2000;
+/** A refusal before the deadline tells the client that nothing was done. */
+const DEADLINE_SHARE = 0.8;
+
+const CLIENT_CALLS = pathsWhere(({ isNative, service, name }) =>
+  isNative ? service === "FrontEnd" && name !== "Status" : service !== "Health",
+);
+
+type Stage = "waiting" | "starting" | "ready";
+
+interface Place {
+  readonly hosts: readonly string[];
+  readonly port: number;
+}
+
+export class OpenPorts {
+  readonly #system: System;
+  readonly #ports = new Map<string, OpenPort>();
+
+  constructor(system: System) {
+    this.#system = system;
+  }
+
+  /** Whether calls of clients are held. */
+  get isHolding(): boolean {
+    return this.#ports.values().some((port) => port.isHolding);
+  }
+
+  /** Returns a port by its position among those of its kind. The number is no key, because several ports may have 0. */
+  at(kind: "peer" | "client", position: number): OpenPort {
+    return this.#ports.getOrInsertComputed(
+      `${kind} ${position}`,
+      () => new OpenPort(this.#system, kind === "client"),
+    );
+  }
+
+  /** Serves the held calls, and holds no further ones. */
+  release(): void {
+    for (const port of this.#ports.values()) port.release();
+  }
+
+  async close(): Promise<void> {
+    const ports = [...this.#ports.values()];
+    this.#ports.clear();
+    await Promise.all(ports.map((port) => port.close()));
+  }
+}
+
+/** Resolves to the result of `start`, which may make several attempts. Closes the ports if it rejects. */
+export async function startWithPorts<T>(system: System, start: (ports: OpenPorts) => Promise<T>): Promise<T> {
+  const ports = new OpenPorts(system);
+  try {
+    return await start(ports);
+  } catch (error) {
+    await ports.close();
+    throw error;
+  }
+}
+
+export class OpenPort {
+  /** Where its connections and their calls wait for their turn. */
+  readonly queue: TurnQueue;
+  readonly #system: System;
+  readonly #isForClients: boolean;
+  readonly #optionsOf = new WeakMap<RpcServer, GrpcServerOptions>();
+  /** Releases each held call. */
+  readonly #held = new Set<() => void>();
+  readonly #hasServices = Promise.withResolvers<void>();
+  #stage: Stage = "ready";
+  #current: { readonly server: RpcServer; readonly options: GrpcServerOptions } | null = null;
+  #transport: GrpcPort | null = null;
+  #listening: Promise<number> | null = null;
+
+  constructor(system: System, isForClients: boolean) {
+    this.#system = system;
+    this.queue = system.newTurnQueue();
+    this.#isForClients = isForClients;
+  }
+
+  get isHolding(): boolean {
+    return this.#stage !== "ready";
+  }
+
+  /** Returns a server for `serve`. The TLS and the limits of the first one that serves stay in effect. */
+  newServer(options: RpcServerOptions): RpcServer {
+    const shared: GrpcPort = {
+      serve: (connection) => this.#transport?.serve(connection),
+      listen: (hosts, port) => defined(this.#transport, "the port has a server").listen(hosts, port),
+      drain: async (streamsMs, unaryMs) => this.#transport?.drain(streamsMs, unaryMs),
+      close: async (graceMs) => this.#transport?.close(graceMs),
+    };
+    const given: GrpcServerOptions[] = [];
+    const transport = (grpcOptions: GrpcServerOptions): GrpcPort => {
+      given.push(grpcOptions);
+      return shared;
+    };
+    const server = new RpcServer({ ...options, queue: this.queue, transport });
+    this.#optionsOf.set(server, defined(given[0], "a server creates its transport"));
+    return server;
+  }
+
+  /** Lets `server` take the calls from now on, and opens the port unless it is open. Resolves and rejects as `Listener.listen`. */
+  serve(server: RpcServer, { hosts, port }: Place, stage: Exclude<Stage, "ready">): Promise<number> {
+    const options = defined(this.#optionsOf.get(server), "the server was made for this port");
+    this.#current = { server, options };
+    if (stage === "waiting" || this.isHolding) this.#stage = stage;
+    if (stage === "starting") this.#hasServices.resolve();
+    this.#transport ??= this.#system.newGrpcServer(this.isHolding ? this.#forwarding(options) : options);
+    this.#listening ??= server.listen(hosts, port);
+    return this.#listening;
+  }
+
+  release(): void {
+    this.#stage = "ready";
+    for (const release of this.#held) release();
+  }
+
+  async close(): Promise<void> {
+    this.release();
+    await this.#current?.server.close();
+  }
+
+  get #options(): GrpcServerOptions {
+    return defined(this.#current, "the port has a server").options;
+  }
+
+  /** Returns options that pass each request to the current server. */
+  #forwarding(first: GrpcServerOptions): GrpcServerOptions {
+    return {
+      ...first,
+      // As at etcd, clients of gRPC go on waiting for the port, or use another member.
+      ...(this.#isForClients && { speaksLastUntil: this.#hasServices.promise }),
+      http: (request) => this.#options.http(request),
+      methods: { get: (path) => (this.isHolding ? this.#holding(path) : this.#options.methods.get(path)) },
+      observe: (path, call) =>
+        this.#holds(call, path) ? null : (this.#options.observe?.(path, call) ?? null),
+      authorize: (call, path) => {
+        if (!this.isHolding || !CLIENT_CALLS.has(path)) this.#options.authorize?.(call, path);
+      },
+    };
+  }
+
+  #holding(path: string): Method | undefined {
+    const method = this.#options.methods.get(path);
+    return method && ((call) => (this.#holds(call, path) ? this.#hold(call, path) : method(call)));
+  }
+
+  /** A multiplexed stream would keep the handler of the waiting member. Until it is accepted, its client makes ordinary calls. */
+  #holds(call: ServerCall, path: string): boolean {
+    if (!this.isHolding) return false;
+    return CLIENT_CALLS.has(path) || (this.#stage === "waiting" && call.header(MULTIPLEXED) !== null);
+  }
+
+  #hold(call: ServerCall, path: string): CallHandler {
+    const forget = (): void => {
+      timer?.cancel();
+      this.#held.delete(release);
+    };
+    const held = new HeldCall(call, forget);
+    const release = (): void => {
+      forget();
+      held.release(() => methodOf(this.#options, call, path)(call));
+    };
+    const limitMs = this.#isForClients ? CLIENT_PORT_HOLD_MS : PEER_PORT_HOLD_MS;
+    const holdMs = Math.min(limitMs, Math.floor((call.remainingMs ?? Infinity) * DEADLINE_SHARE));
+    const timer = CLIENT_CALLS.has(path) ? this.#system.clock.setTimer(holdMs, release) : null;
+    this.#held.add(release);
+    return held;
+  }
+}

@@ -1,0 +1,24 @@
+import type { GrpcServerFactory } from "../../api/rpc-server.ts";
+import { check } from "../checks/violation.ts";
+
+/** Returns `newServer` for one process. Its `listen` throws Violation for a port that the process has had before (P22). */
+export function checkedPorts(host: string, newServer: GrpcServerFactory): GrpcServerFactory {
+  const opened = new Set<number>();
+  return (options) => {
+    const server = newServer(options);
+    return {
+      serve: (connection) => server.serve(connection),
+      drain: (streamsMs, unaryMs) => server.drain(streamsMs, unaryMs),
+      close: (graceMs) => server.close(graceMs),
+      listen(hosts, port) {
+        check(
+          "Ports stay open",
+          !opened.has(port),
+          () => `${host} has closed port ${port}, and opens it again`,
+        );
+        opened.add(port);
+        return server.listen(hosts, port);
+      },
+    };
+  };
+}
