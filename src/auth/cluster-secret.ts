@@ -41,17 +41,35 @@ export function createClusterSecret(file: string, text = `${randomBytes(32).toSt
   if (existsSync(file)) return;
   const temporary = `${file}.${process.pid}.tmp`;
   try {
-    const descriptor = openSync(temporary, "wx", 0o600);
-    writeSync(descriptor, text);
-    fsyncSync(descriptor);
-    closeSync(descriptor);
-    // Several servers may start at the same time. Only one of them creates the file, and the others never see a part of it.
-    linkSync(temporary, file);
+    // In a container, a process that was killed here had the same pid.
+    rmSync(temporary, { force: true });
+    writeNewFile(temporary, text);
+    try {
+      // Several servers may start at the same time. Only one of them creates the file, and the others never see a part of it.
+      linkSync(temporary, file);
+    } catch {
+      // Some volumes have no hard links. There another server may find the file empty, and reads it again later.
+      writeNewFile(file, text);
+    }
   } catch (error) {
     if (!hasCode(error, "EEXIST"))
       throw new RaftKvError("io", `cannot create ${file}: ${describeError(error)}`);
   } finally {
     rmSync(temporary, { force: true });
+  }
+}
+
+/** Throws EEXIST if the file exists. Leaves no file after another error. */
+function writeNewFile(path: string, text: string): void {
+  const descriptor = openSync(path, "wx", 0o600);
+  try {
+    writeSync(descriptor, text);
+    fsyncSync(descriptor);
+  } catch (error) {
+    rmSync(path, { force: true });
+    throw error;
+  } finally {
+    closeSync(descriptor);
   }
 }
 

@@ -73,3 +73,10 @@ export function stoppingError(): RaftKvError {
 export function describeError(error: unknown): string {
   return (error instanceof Error ? error.message : String(error)).split("\n", 1)[0] ?? "";
 }
+
+const UNSUPPORTED: ReadonlySet<unknown> = new Set(["EPERM", "EINVAL", "ENOSYS", "ENOTSUP", "EOPNOTSUPP"]);
+
+/** Returns whether a system call has failed as it does on a volume that lacks it. */
+export function isUnsupported(error: unknown): boolean {
+  return error instanceof Error && "code" in error && UNSUPPORTED.has(error.code);
+}

@@ -6,7 +6,7 @@ import { randomBytes } from "node:crypto";
 import { chmod, mkdir, open, readdir, readlink, rename, rm, rmdir, stat } from "node:fs/promises";
 import { hostname } from "node:os";
 import { dirname, join, resolve } from "node:path";
-import { describeError, RaftKvError, type ErrorCode } from "../../base/errors.ts";
+import { describeError, isUnsupported, RaftKvError, type ErrorCode } from "../../base/errors.ts";
 import { DraftFile } from "../../engine/storage/fs/draft-file.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { MountGuard, type MountTable } from "./mount-guard.ts";
@@ -84,7 +84,7 @@ export class DirectoryStore implements ObjectStore {
       await this.#onVolume("write", name, () => this.#prepareDrafts());
       draft = await DraftFile.create(this.#fs, join(this.#drafts, draftName));
       const { path: draftPath } = draft;
-      await this.#attempt("write", name, () => chmod(draftPath, 0o600));
+      await this.#attempt("write", name, () => makePrivate(draftPath));
       for await (const chunk of content instanceof Uint8Array ? [content] : content)
         await draft.append(chunk);
       await draft.finish();
@@ -236,4 +236,11 @@ function errnoOf(error: unknown): string {
 function nullIfAbsent(error: unknown): null {
   if (errnoOf(error) === "ENOENT" || errnoOf(error) === "ELOOP") return null;
   throw error;
+}
+
+/** On a volume without modes, the options of its mount decide who may read. */
+async function makePrivate(path: string): Promise<void> {
+  await chmod(path, 0o600).catch((error: unknown) => {
+    if (!isUnsupported(error)) throw error;
+  });
 }

@@ -107,7 +107,9 @@ class ConversionCheck {
 
   async #checkSpace(bytes: number): Promise<void> {
     const { path } = this.#directory;
-    const { blocks, bavail, bfree, bsize } = await statfs(path);
+    const disk = await statfs(path).catch(() => null);
+    if (disk === null) return;
+    const { blocks, bavail, bfree, bsize } = disk;
     const freeBytes = (process.getuid?.() === 0 ? bfree : bavail) * bsize;
     // Some file systems report no size.
     if (blocks > 0 && freeBytes < bytes)

@@ -1,6 +1,6 @@
 /** Changes of files and directories that survive a power loss. */
 import { dirname } from "node:path";
-import { RaftKvError } from "../../../base/errors.ts";
+import { isUnsupported, RaftKvError } from "../../../base/errors.ts";
 import type { FileSystem } from "./file-system.ts";
 import { renameOver, removeFile } from "./removal.ts";
 
@@ -49,12 +49,16 @@ async function isMissing(fs: FileSystem, path: string): Promise<boolean> {
   }
 }
 
-/** Makes the name of a directory durable. A parent that we may not read cannot be synced: it is somebody else's. */
+/**
+ * Makes the name of a directory durable. A parent that we may not read cannot be synced: it is somebody else's. Neither can the read-only
+ * image on which a volume is mounted.
+ */
 async function syncParent(fs: FileSystem, path: string): Promise<void> {
   try {
     await fs.syncDirectory(dirname(path));
   } catch (error) {
-    if (!isForbidden(error)) throw error;
+    const lacksSync = error instanceof RaftKvError && isUnsupported(error.cause);
+    if (!isForbidden(error) && !lacksSync) throw error;
   }
 }
 

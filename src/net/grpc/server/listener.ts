@@ -1,6 +1,6 @@
 import { chmodSync, lstatSync, rmSync } from "node:fs";
 import type { TCPSocketListener } from "bun";
-import { describeError, RaftKvError } from "../../../base/errors.ts";
+import { describeError, isUnsupported, RaftKvError } from "../../../base/errors.ts";
 import { INHERITED_UMASK } from "../../../base/umask.ts";
 import type { PortConnections } from "./connection-limit.ts";
 import { withOffers } from "./offered-connection.ts";
@@ -33,8 +33,7 @@ export class Listener {
       try {
         const listener = this.#open(host, chosen);
         this.#ports.push(listener);
-        // As in etcd, the operator's umask decides who may connect.
-        if (isSocketPath(host)) chmodSync(host, 0o777 & ~INHERITED_UMASK);
+        if (isSocketPath(host)) applyUmask(host);
         else chosen = listener.port;
       } catch (error) {
         if (position > 0 && (port === 0 || !isTaken(error))) continue;
@@ -82,6 +81,15 @@ export class Listener {
     this.#sockets.add(socket);
     socket.once("close", () => this.#sockets.delete(socket));
     this.#onConnection(socket);
+  }
+}
+
+/** As in etcd, the operator's umask decides who may connect, unless the volume has no modes. */
+function applyUmask(socketPath: string): void {
+  try {
+    chmodSync(socketPath, 0o777 & ~INHERITED_UMASK);
+  } catch (error) {
+    if (!isUnsupported(error)) throw error;
   }
 }
 
