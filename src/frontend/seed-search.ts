@@ -5,6 +5,7 @@ import type { MemberId } from "../engine/raft/entry.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { RpcClient } from "../net/rpc-client.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
+import { ofMeantCluster } from "../net/meant-cluster.ts";
 import type { AddressOverrides, Cluster } from "../client/cluster.ts";
 
 /** An address at which to look for a server of the cluster. */
@@ -56,14 +57,16 @@ export async function askSeeds(
 ): Promise<Cluster | RaftKvError> {
   const answers = await Promise.all(seeds.map((seed) => askSeed(dialer, seed, timeoutMs)));
   const statuses = answers.flatMap((answer) => (answer instanceof RaftKvError ? [] : [answer]));
-  const clusterIds = new Set(statuses.map(({ clusterId }) => clusterId));
-  if (clusterIds.size > 1) {
+  const meant = ofMeantCluster(
+    statuses,
+    seeds.map(({ address }) => address),
+  );
+  if (meant === null) {
+    const clusterIds = new Set(statuses.map(({ clusterId }) => clusterId));
     const what = `the servers belong to different clusters: ${[...clusterIds].join(", ")}`;
     return new RaftKvError("failedPrecondition", what);
   }
-  const [latest] = statuses.toSorted(
-    (a, b) => b.term - a.term || b.configurationIndex - a.configurationIndex,
-  );
+  const [latest] = meant.toSorted((a, b) => b.term - a.term || b.configurationIndex - a.configurationIndex);
   if (latest !== undefined) return { clusterId: latest.clusterId, members: latest.members };
   const refusal = answers.find((answer) => answer instanceof RaftKvError);
   return refusal ?? new RaftKvError("unavailable", "no server answers");

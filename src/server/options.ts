@@ -69,8 +69,8 @@ export type Creation =
   | ({ readonly kind: "convert" } & Conversion)
   /** As a replacement for a member that has lost its disk. `members` are all voters. */
   | { readonly kind: "rejoin"; readonly clusterId: string; readonly members: Configuration }
-  /** To be added to the cluster that has servers at the `contacts`, "host:port". */
-  | { readonly kind: "join"; readonly contacts: readonly string[] };
+  /** To be added to the cluster that has servers at the `contacts`, "host:port". With `clusterId`, other clusters there are ignored. */
+  | { readonly kind: "join"; readonly contacts: readonly string[]; readonly clusterId?: string };
 
 /** What every start must give. */
 interface RequiredOptions {

@@ -2,6 +2,7 @@
 import { askAll } from "../base/ask-all.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { pause, type Clock } from "../engine/node/clock.ts";
+import { ofMajority } from "../net/meant-cluster.ts";
 import { latestRevision, USER_LIST } from "./calls.ts";
 import { isPassing, Link, type Side } from "./link.ts";
 
@@ -31,8 +32,10 @@ export async function connectSource(side: Side, clock: Clock, until: Condition |
   );
   await (until?.until(() => isDecided) ?? deciding);
   if (until?.hasEnded() === true) ready.clear();
-  const chosen = links.find((link) => ready.has(link));
-  const stranger = links.find((link) => ready.has(link) && link.clusterId !== chosen?.clusterId);
+  const answering = links.filter((link) => ready.has(link));
+  const meant = ofMajority(answering, links.length) ?? answering;
+  const [chosen] = meant;
+  const stranger = meant.find((link) => link.clusterId !== chosen?.clusterId);
   for (const link of links) if (link !== chosen || stranger !== undefined) link[Symbol.dispose]();
   if (stranger !== undefined) {
     const both = `${chosen?.address} and ${stranger.address}`;

@@ -1,5 +1,6 @@
 /** The agent of a continuous backup. It archives whichever cluster runs at its addresses, each history into a folder of its own. */
 import { RaftKvError } from "../../base/errors.ts";
+import { ofMajority } from "../../net/meant-cluster.ts";
 import { ClusterBackup } from "./cluster-backup.ts";
 import { FailureLog } from "./failure-log.ts";
 import { Condition } from "./condition.ts";
@@ -96,22 +97,27 @@ export class Agent {
     this.#backups.delete(backup);
   }
 
-  /** Resolves to the first cluster with a leader; to null when the agent ends. */
+  /** Resolves to the cluster with a leader at most addresses, or else to the first one; to null when the agent ends. */
   async #findCluster(): Promise<string | null> {
     const { sources, clock, log } = this.#parts;
     const failures = new FailureLog(clock, log, "find the cluster");
     const quietUntilMs = clock.nowMs() + QUIET_SEARCH_MS;
     while (!this.#condition.hasEnded()) {
       await Promise.race([sources.refresh(), this.#condition.pause(SEARCH_PAUSE_MS)]);
+      const found: { readonly clusterId: string }[] = [];
       const answers = sources.all
         .filter(({ isGiven }) => isGiven)
         .map(async (source) => {
           const { clusterId, isCurrent } = await source.call("ReadLog", {}, SEARCH_TIMEOUT_MS);
           if (!isCurrent) throw new RaftKvError("unavailable", "the cluster has no leader");
+          found.push({ clusterId });
           return clusterId;
         });
       try {
-        return await Promise.any(answers);
+        const first = await Promise.any(answers);
+        // A stale name may lead to another cluster, which may answer first.
+        await Promise.race([Promise.allSettled(answers), this.#condition.pause(SEARCH_PAUSE_MS)]);
+        return ofMajority(found, answers.length)?.[0]?.clusterId ?? first;
       } catch (error) {
         const { errors } = error as AggregateError;
         if (errors.every(isRefusal)) throw errors[0];

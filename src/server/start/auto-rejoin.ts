@@ -15,6 +15,7 @@ import { startWithPorts, type OpenPorts } from "../open-ports.ts";
 import type { System } from "../system.ts";
 import { ClaimedError } from "./claims.ts";
 import { DuplicateError } from "./own-address.ts";
+import { latestOfEach } from "../../net/meant-cluster.ts";
 import type { Creation } from "../options.ts";
 
 const ANSWER_TIMEOUT_MS = 2000;
@@ -91,15 +92,16 @@ function withClaim(search: AutoRejoin, { claim: { id, members } }: ClaimedError)
 
 async function findKnown({ own, contacts, dialer }: AutoRejoin): Promise<KnownMember | null> {
   const statuses = await statusesAt(dialer, [...own, ...contacts], ANSWER_TIMEOUT_MS);
-  const running = statuses.filter(({ clusterId }) => clusterId !== "");
-  const [status] = running.toSorted((a, b) => b.lastApplied - a.lastApplied);
+  const status = latestOfEach(statuses).find(({ members }) =>
+    members.some(({ address }) => own.includes(address)),
+  );
   const id = status?.members.find(({ address }) => own.includes(address))?.id;
   if (status === undefined || id === undefined) return null;
   // Holding the port proves that the member has ended only if this is the machine that has its address.
-  if (running.some((other) => other.id === id && other.clusterId === status.clusterId))
+  if (statuses.some((other) => other.id === id && other.clusterId === status.clusterId))
     throw new DuplicateError(id, own.join(", "));
   if (status.unstarted.some((member) => member.id === id))
-    return { id, creation: { kind: "join", contacts } };
+    return { id, creation: { kind: "join", contacts, clusterId: status.clusterId } };
   const members = status.members.filter(({ voter }) => voter);
   return { id, creation: { kind: "rejoin", clusterId: status.clusterId, members } };
 }

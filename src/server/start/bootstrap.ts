@@ -25,7 +25,7 @@ import { describeError, RaftKvError } from "../../base/errors.ts";
 import { formatPeers } from "../../base/config/peers.ts";
 import { pause } from "../../engine/node/clock.ts";
 import type { Logger } from "../../base/observability/logger.ts";
-import type { Configuration } from "../../engine/raft/configuration.ts";
+import { memberOf, type Configuration } from "../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import type { Handlers } from "../../api/rpc-server.ts";
@@ -40,6 +40,7 @@ import { logRestored, openBackup, sameStateAdvice } from "./restoring.ts";
 import { holdingPort, type NewServer, checkDisk } from "./new-server.ts";
 import { fetchSecret } from "../shared-secret.ts";
 import { SUPPORTED_VERSION, reportedVersion, LONG_IDS_VERSION } from "../../engine/kv/cluster-version.ts";
+import { isStranger } from "../../net/meant-cluster.ts";
 import { ClaimListener } from "./claims.ts";
 import type { Identity } from "../../engine/storage/identity.ts";
 import type { Origin, NewCluster } from "../options.ts";
@@ -49,6 +50,8 @@ import { askSituation, noFilesAdvice } from "./next-step.ts";
 const STATUS_TIMEOUT_MS = 1000;
 const CREATE_TIMEOUT_MS = 10_000;
 const POLL_MS = 50;
+/** How often a server asks the other members while the one with the lowest id is absent. */
+const SEARCH_MS = 500;
 const LOG_INTERVAL_MS = 5000;
 
 const WHY_ALL =
@@ -107,10 +110,23 @@ export async function absentMembers(
     const address = server.addresses.reached(member);
     if (answer instanceof RaftKvError)
       return { id, why: `${address} does not respond (${answer.message.replace(`${address}: `, "")})` };
-    return answer.clusterId === ""
-      ? []
-      : { id, why: `${address} already runs cluster ${answer.clusterId}`, runsAt: address };
+    const isOther = isUnrelated(server, members, answer);
+    const runs = `${address} already runs cluster ${answer.clusterId}`;
+    if (answer.clusterId !== "")
+      return isOther
+        ? { id, why: `${runs}, whose members are ${formatPeers(answer.members)}` }
+        : { id, why: runs, runsAt: address };
+    if (isOther) return { id, why: `${address} waits for another cluster (${answer.peers})` };
+    return answer.id === id ? [] : { id, why: `${address} answers as server ${answer.id}` };
   });
+}
+
+/** Returns whether a server knows none of the addresses of `members`. A stale name may have led to it. */
+function isUnrelated({ addresses }: NewServer, members: Configuration, status: ServerStatus): boolean {
+  const known = members.flatMap((member) => [member.address, addresses.advertised(member)]);
+  if (status.clusterId !== "") return isStranger(status, known);
+  const listed = Array.from(status.peers.matchAll(/(?:^|,)\d+=([^,]*)/g), ([, address = ""]) => address);
+  return listed.length > 0 && !listed.some((address) => known.includes(address));
 }
 
 function askStatuses(
@@ -138,6 +154,9 @@ class WaitingServer {
   #creation: Promise<void> | null = null;
   /** As of the last log line. */
   #absent: readonly string[] = [];
+  #searchAtMs = -Infinity;
+  /** Since when a running cluster lists this server, while the server with the lowest id is absent. */
+  #listedSinceMs: number | null = null;
   #advice: string = WHY_ALL;
 
   constructor(server: NewServer, cluster: NewCluster, backup: RestoreSource | null) {
@@ -169,6 +188,9 @@ class WaitingServer {
       const outcomes = await askStatuses(this.#server, polled);
       if (this.#creation !== null) return this.#creation;
       const missing = outcomes.filter(({ member, answer }) => !this.#isWaiting(member, answer));
+      if (isLowest || missing.length === 0) this.#listedSinceMs = null;
+      else await this.#refuseIfListed();
+      if (this.#creation !== null) return this.#creation;
       // With other first members, a claim may come from the new cluster, just before its id.
       if (isLowest) this.#claims?.refuseClaimed();
       if (isLowest && missing.length === 0 && (polled.length > 0 || this.#claims?.isUncalled() !== false)) {
@@ -190,6 +212,29 @@ class WaitingServer {
     }
   }
 
+  /**
+   * Rejects if a cluster runs without the server with the lowest id, and lists this server: it was added, or has lost its files. A first
+   * member is given the time in which the id may still arrive.
+   */
+  async #refuseIfListed(): Promise<void> {
+    const { id, addresses } = this.#server;
+    const { clock } = this.#server.system;
+    if (clock.nowMs() < this.#searchAtMs) return;
+    const own = addresses.advertised(defined(memberOf(this.#members, id), "a server is a first member"));
+    const isOwn = (member: Member): boolean => addresses.advertised(member) === own;
+    const others = this.#members.slice(1).filter((member) => member.id !== id);
+    const listing = (await askStatuses(this.#server, others)).flatMap(({ member, answer }) =>
+      answer instanceof RaftKvError || !answer.members.some(isOwn) ? [] : { member, status: answer },
+    );
+    this.#searchAtMs = clock.nowMs() + SEARCH_MS;
+    if (this.#creation !== null || (listing.length === 0 && this.#claims?.isClaimed !== true)) return;
+    this.#listedSinceMs ??= clock.nowMs();
+    const isOverdue = clock.nowMs() > this.#listedSinceMs + CREATE_TIMEOUT_MS;
+    const found = listing.find(({ status }) => isOverdue || status.unstarted.some(isOwn));
+    if (found !== undefined) throw this.#missedCluster(found.status.clusterId, found.member);
+    if (isOverdue) this.#claims?.refuseClaimed();
+  }
+
   get whyWaiting(): string {
     const absent = this.#absent.length === 0 ? "" : `: ${this.#absent.join("; ")}`;
     return `waits for the other members of a new cluster${absent}. ${this.#advice}`;
@@ -209,20 +254,22 @@ class WaitingServer {
     });
   }
 
-  /** Returns false if the server does not answer. Throws if it is not a waiting server of the same cluster. */
+  /** Returns false if the server does not answer, or another one does. Throws if the cluster is running, or the flags differ. */
   #isWaiting(member: Member, status: ServerStatus | RaftKvError): boolean {
-    if (status instanceof RaftKvError) return false;
+    if (status instanceof RaftKvError || isUnrelated(this.#server, this.#members, status)) return false;
     const { id, clusterId, peers } = status;
-    const address = this.#server.addresses.reached(member);
-    if (id !== member.id) throw this.#refusal(`server ${id}, not server ${member.id}, runs at ${address}`);
-    if (clusterId !== "")
-      throw new NoFilesError(
-        `server ${this.#server.id} cannot bootstrap: cluster ${clusterId} is running at ${address}, but this server has no files`,
-      );
+    if (clusterId !== "") throw this.#missedCluster(clusterId, member);
     const flags = this.#cluster.sharedFlags;
-    if (peers === this.#peers) return true;
+    if (peers === this.#peers) return id === member.id;
     throw this.#refusal(
       `server ${id} was started with other ${flags}: ${peers}${sameStateAdvice(this.#backup, peers)}`,
+    );
+  }
+
+  #missedCluster(clusterId: string, running: Member): NoFilesError {
+    const { id, addresses } = this.#server;
+    return new NoFilesError(
+      `server ${id} cannot bootstrap: cluster ${clusterId} is running at ${addresses.reached(running)}, but this server has no files`,
     );
   }
 

@@ -64,6 +64,10 @@ export class ClaimListener {
     return { AppendEntries: called, RequestVote: called, Claim };
   }
 
+  get isClaimed(): boolean {
+    return this.#claim !== null;
+  }
+
   /** Throws ClaimedError if a cluster has claimed the server. */
   refuseClaimed(): void {
     if (this.#claim !== null) throw new ClaimedError(this.#claim);

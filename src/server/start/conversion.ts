@@ -40,6 +40,7 @@ import { createServerStorage } from "../../engine/storage/server-storage.ts";
 import { askStatus } from "../../net/probe.ts";
 import { acceptsOnlyCertificates } from "../../net/tls.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
+import { isStranger } from "../../net/meant-cluster.ts";
 import { decodeUsers, fetchUsers } from "./first-users.ts";
 import { loggedProgress } from "./import-progress.ts";
 import { holdingPort, usesLongIds, type NewServer } from "./new-server.ts";
@@ -157,12 +158,23 @@ class ConvertingServer {
   ): Promise<void> {
     const { id, addresses, stateDirectory } = this.#server;
     const missing = new Set(this.#voters.filter((voter) => voter.id !== id));
+    const known = this.#conversion.members.map(({ address }) => address);
+    /** What has answered in the place of a member. Its name may be stale. */
+    const mistaken = new Map<Member, string>();
     const ask = async (member: Member): Promise<void> => {
       const address = addresses.reached(member);
       const status = await askStatus(this.#server.authenticator.dialer, address, STATUS_TIMEOUT_MS);
+      mistaken.delete(member);
       if (status instanceof RaftKvError) return;
-      const difference = differenceOf(status, member, defined(this.#cluster, "the files were read"));
+      const difference = differenceOf(status, defined(this.#cluster, "the files were read"));
+      if (difference !== null && status.clusterId !== "" && isStranger(status, [...known, address]))
+        return void mistaken.set(member, `${address} ${difference}`);
       if (difference !== null) throw notConverted(stateDirectory, `the member at ${address} ${difference}`);
+      if (status.id !== member.id)
+        return void mistaken.set(
+          member,
+          `${address} leads to another member, or has a copy of another member's files`,
+        );
       const done = await isDone(status, member);
       if (done === "all") missing.clear();
       else if (done) missing.delete(member);
@@ -175,6 +187,8 @@ class ConvertingServer {
       if (systemClock.nowMs() < logAtMs) continue;
       const members = Array.from(missing, ({ address }) => address);
       this.#log.info(`waiting until all voters ${what}`, { members });
+      for (const reason of mistaken.values())
+        this.#log.warn("another server answers for a voter", { reason });
       logAtMs += LOG_INTERVAL_MS;
     }
   }
@@ -225,16 +239,12 @@ async function usersAt(authenticator: Authenticator, address: string): Promise<A
   throw new RaftKvError("failedPrecondition", `${address} does not recognise this server: ${HOW_TO_SHARE}`);
 }
 
-function differenceOf(
-  status: ServerStatus,
-  member: Member,
-  { origin, identity }: ConvertedCluster,
-): string | null {
+function differenceOf(status: ServerStatus, { origin, identity }: ConvertedCluster): string | null {
   if (status.clusterId !== "" && status.clusterId !== identity.clusterId)
     return `runs a cluster that did not begin with this member's data (${origin})`;
   if (status.clusterId === "" && status.peers !== origin)
     return `has other data (${status.peers}) than this one (${origin})`;
-  return status.id === member.id ? null : "has a copy of another member's files";
+  return null;
 }
 
 /** Without certificates, only servers of one machine can prove that they are members (shared-secret.ts). */

@@ -27,7 +27,7 @@ export async function createServer(server: NewServer, creation: Creation, stop: 
         ? warnNotRejoined(server, creation.clusterId)
         : rejoin(server, creation);
     case "join":
-      return (await hasFiles(server)) ? undefined : join(server, creation.contacts, stop);
+      return (await hasFiles(server)) ? undefined : join(server, creation.contacts, stop, creation.clusterId);
   }
 }
 

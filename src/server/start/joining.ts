@@ -29,6 +29,7 @@ import type { ServerStatus, WireMember } from "../../net/wire/wire.ts";
 import { HOW_TO_SHARE } from "../../api/peer/peer-check.ts";
 import { createServerStorage } from "../../engine/storage/server-storage.ts";
 import { statusesAt } from "../../net/probe.ts";
+import { ofMeantCluster } from "../../net/meant-cluster.ts";
 import { fetchUsers } from "./first-users.ts";
 import { holdingPort, type NewServer } from "./new-server.ts";
 import { fetchSecret } from "../shared-secret.ts";
@@ -47,14 +48,19 @@ interface ConfirmedLeader {
 }
 
 /**
- * Creates the server's files. `contacts` are the addresses of any servers of the cluster. Rejects with RaftKvError:
- * "failedPrecondition" when no leader is found in 10 s or until `stop` is aborted, or the cluster has a member of this
- * id, or the server has files; "io" when its port is in use or a file cannot be written; "diskFull".
+ * Creates the server's files. `contacts` are the addresses of any servers of the cluster, whose id may be known.
+ * Rejects with RaftKvError: "failedPrecondition" when no leader is found in 10 s or until `stop` is aborted, or the cluster has a
+ * member of this id, or the server has files; "io" when its port is in use or a file cannot be written; "diskFull".
  */
-export async function join(server: NewServer, contacts: readonly string[], stop: AbortSignal): Promise<void> {
+export async function join(
+  server: NewServer,
+  contacts: readonly string[],
+  stop: AbortSignal,
+  knownId: string | null = null,
+): Promise<void> {
   const { fs, stateDirectory, id } = server;
   await holdingPort(server, async () => {
-    const { address, status, readIndex } = await findLeader(server, contacts, stop);
+    const { address, status, readIndex } = await findLeader(server, contacts, stop, knownId);
     const { clusterId, members, unstarted, term } = status;
     if (memberOf(members, id) !== null && memberOf(unstarted, id) === null) {
       throw new NoFilesError(
@@ -78,10 +84,11 @@ async function findLeader(
   server: NewServer,
   contacts: readonly string[],
   stop: AbortSignal,
+  knownId: string | null,
 ): Promise<ConfirmedLeader> {
   const giveUpAtMs = server.system.clock.nowMs() + FIND_LEADER_MS;
   for (;;) {
-    const found = await askOnce(server, contacts);
+    const found = await askOnce(server, contacts, knownId);
     if (typeof found !== "string") return found;
     if (stop.aborted || server.system.clock.nowMs() > giveUpAtMs) throw refusal(server.id, found);
     await pause(server.system.clock, RETRY_MS);
@@ -89,18 +96,24 @@ async function findLeader(
 }
 
 /** Returns why there is no confirmed leader, if there is none. */
-async function askOnce(server: NewServer, contacts: readonly string[]): Promise<ConfirmedLeader | string> {
+async function askOnce(
+  server: NewServer,
+  contacts: readonly string[],
+  knownId: string | null,
+): Promise<ConfirmedLeader | string> {
   const { id, addresses } = server;
   const statuses = await statusesAt(server.authenticator.dialer, contacts, ANSWER_TIMEOUT_MS);
+  const running = statuses.filter(
+    (each) => each.members.length > 0 && (knownId === null || each.clusterId === knownId),
+  );
+  const meant = ofMeantCluster(running, contacts);
+  if (meant === null) return `the servers at ${contacts.join(", ")} belong to different clusters`;
   // A contact may be a removed server: it knows no leader, but possibly a later term than the cluster.
-  const [latest, ...others] = statuses
-    .filter(({ members }) => members.length > 0)
-    .toSorted((a, b) => Number(leaderOf(b) !== null) - Number(leaderOf(a) !== null) || b.term - a.term);
+  const [latest] = meant.toSorted(
+    (a, b) => Number(leaderOf(b) !== null) - Number(leaderOf(a) !== null) || b.term - a.term,
+  );
   if (latest === undefined) return `no server of a cluster responds at ${contacts.join(", ")}: start one`;
   const { clusterId } = latest;
-  if (others.some((other) => other.clusterId !== clusterId)) {
-    throw refusal(id, `the servers at ${contacts.join(", ")} belong to different clusters`);
-  }
   const unsupported = tooOld(reportedVersion(latest.clusterVersion));
   if (unsupported !== null) throw refusal(id, unsupported.message);
   const leader = leaderOf(latest);

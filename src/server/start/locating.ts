@@ -9,6 +9,7 @@ import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { hasDamagedState } from "../../engine/storage/rebuild/damage.ts";
 import { listServers, serverFiles } from "../../engine/storage/server-files.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
+import { isStranger, latestOfEach } from "../../net/meant-cluster.ts";
 import type { Creation } from "../options.ts";
 import { askSituation, noFilesAdvice } from "./next-step.ts";
 
@@ -36,8 +37,8 @@ export interface Search {
 export async function findAddedMember(search: Search): Promise<LocatedMember> {
   const missing =
     'it was not added: "raftkv member add" or "etcdctl member add" adds it, and prints its flags';
-  const { id } = await find(search, ({ unstarted }) => unstarted, missing);
-  return { id, creation: { kind: "join", contacts: search.contacts } };
+  const { id, status } = await find(search, ({ unstarted }) => unstarted, missing);
+  return { id, creation: { kind: "join", contacts: search.contacts, clusterId: status.clusterId } };
 }
 
 /** Finds the member that has lost its disk. Rejects with RaftKvError "failedPrecondition". */
@@ -55,16 +56,19 @@ async function find(
 ): Promise<{ readonly id: MemberId; readonly status: ServerStatus }> {
   const giveUpAtMs = clock.nowMs() + SEARCH_MS;
   for (;;) {
-    const statuses = await statusesAt(dialer, contacts, ANSWER_TIMEOUT_MS);
-    const [status] = statuses.toSorted((a, b) => b.lastApplied - a.lastApplied);
-    const found = status && candidatesOf(status).find(({ address }) => own.includes(address));
-    if (status !== undefined && found !== undefined) return { id: found.id, status };
-    if (stop.aborted || clock.nowMs() > giveUpAtMs || status?.role === "leader") {
-      const listed = status?.members.find(({ address }) => own.includes(address));
+    const clusters = latestOfEach(await statusesAt(dialer, contacts, ANSWER_TIMEOUT_MS));
+    for (const status of clusters) {
+      const found = candidatesOf(status).find(({ address }) => own.includes(address));
+      if (found !== undefined) return { id: found.id, status };
+    }
+    const meant = clusters.filter((status) => !isStranger(status, contacts));
+    const isFinal = meant.length > 0 && meant.every(({ role }) => role === "leader");
+    if (stop.aborted || clock.nowMs() > giveUpAtMs || isFinal) {
+      const listed = clusters.flatMap(({ members }) => members).find(({ address }) => own.includes(address));
       const lost =
         listed &&
         `it has run before, but has no files. ${noFilesAdvice(await askSituation(dialer, contacts, listed.id), listed.id)}`;
-      const why = status === undefined ? "no other member responds" : (lost ?? whyMissing);
+      const why = clusters.length === 0 ? "no other member responds" : (lost ?? whyMissing);
       throw new RaftKvError("failedPrecondition", `the member at ${own.join(", ")} cannot join: ${why}`);
     }
     await pause(clock, RETRY_MS);

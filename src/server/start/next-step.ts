@@ -8,6 +8,7 @@ import {
   type Situation,
 } from "../../client/health/advice.ts";
 import { quotedCommand, saveCommand, type CallFlags } from "../../client/health/command-text.ts";
+import { ofMeantCluster } from "../../net/meant-cluster.ts";
 import { withNames } from "../../client/member-names.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -33,7 +34,8 @@ export async function askSituation(
   id: MemberId,
 ): Promise<Situation | null> {
   const asked = await statusesAt(dialer, contacts, STATUS_TIMEOUT_MS);
-  const [latest] = asked
+  const created = asked.filter(({ clusterId }) => clusterId !== "");
+  const [latest] = (ofMeantCluster(created, contacts) ?? created)
     .filter((status) => status.id !== id && status.members.some((member) => member.id === id))
     .toSorted((a, b) => b.lastApplied - a.lastApplied);
   if (latest === undefined) return null;

@@ -197,14 +197,11 @@ test("P6: a server with a full disk fails before the others create a cluster wit
   for (const other of others) expect(await other).toMatchObject({ code: "unavailable" });
 });
 
-test("P10: another server at a member's address, or one with other --peers, is an error", async () => {
-  const other = await fake(0, { id: 7, clusterId: "old", role: "leader" });
+test("P10: a member with other --peers is an error", async () => {
+  const peers = formatPeers(membersOf([0, 1]));
+  await fake(0, { role: "waiting", peers });
   expect(await bootstrap(newServer(basePort, 1))).toMatchObject({
-    message: expect.stringMatching(/server 7, not server 0, runs at/),
-  });
-  other.status = { id: 0, role: "waiting", peers: "0=127.0.0.1:1" };
-  expect(await bootstrap(newServer(basePort, 1))).toMatchObject({
-    message: expect.stringMatching(/server 0 was started with other --peers: 0=127.0.0.1:1$/),
+    message: expect.stringContaining(`server 0 was started with other --peers: ${peers}`),
   });
 });
 

@@ -145,7 +145,6 @@ test.each([
 
 test.each<[string, (peers: ScriptedPeers, etcd: EtcdDirectory) => unknown]>([
   ["did not begin with this member's data", (peers) => peers.set(2, { clusterId: "other" })],
-  ["has a copy of another member's files", (peers) => peers.set(2, { id: 0 })],
   ["does not recognise this server", (peers) => delete peers.answers.CheckPeer],
   [
     "etcd has written",
@@ -159,6 +158,20 @@ test.each<[string, (peers: ScriptedPeers, etcd: EtcdDirectory) => unknown]>([
     ["member"],
   ]);
 });
+
+test.each([{ id: 0 }, { clusterId: "other", members: voters(7) }])(
+  "a conversion waits out a name that leads to %j",
+  async (stale) => {
+    await using member = await converting("b");
+    member.peers.set(2, stale);
+    expect([await member.run(), await files.readdir(member.server.stateDirectory)]).toEqual([
+      "pending",
+      expect.arrayContaining(["member"]),
+    ]);
+    member.peers.set(2, { id: 2, clusterId: "" });
+    expect(await member.run(80)).toBe("converted");
+  },
+);
 
 test("with authentication, only members on several machines need certificates", () => {
   expect(() => requireRecognition({ path: "d" }, voters(0))).not.toThrow();

@@ -137,7 +137,7 @@ test("a server that is stopped while the cluster has no leader reports that and 
 
 test("P10: contacts that belong to different clusters are refused", async () => {
   follower.status = { ...follower.status, clusterId: "d" };
-  expect(await join(newServer(basePort, ID), NEVER, [basePort, basePort + 1])).toMatchObject({
+  expect(await join(newServer(basePort, ID), AbortSignal.abort(), [basePort, basePort + 1])).toMatchObject({
     message: expect.stringMatching(/belong to different clusters$/),
   });
 });

@@ -1,0 +1,42 @@
+/** Decides which cluster a list of addresses means. A name that is stale may lead to a member of another one. */
+import { majority } from "../engine/raft/quorum.ts";
+import type { ServerStatus } from "./wire/wire.ts";
+
+type Described = Pick<ServerStatus, "clusterId" | "members">;
+
+/** Returns whether the cluster of a server has members, and none at these addresses. It may still know them by other names. */
+export function isStranger({ members }: Described, addresses: readonly string[]): boolean {
+  return members.length > 0 && !members.some(({ address }) => addresses.includes(address));
+}
+
+/** Returns the answers of the only cluster, or of the one that answers at most of the `asked` addresses; null if there is no such one. */
+export function ofMajority<T extends { readonly clusterId: string }>(
+  answers: readonly T[],
+  asked: number,
+): readonly T[] | null {
+  const clusters = [...Map.groupBy(answers, ({ clusterId }) => clusterId).values()];
+  if (clusters.length <= 1) return answers;
+  return clusters.find(({ length }) => length >= majority(asked)) ?? null;
+}
+
+/** Returns the statuses of the cluster that `addresses` mean; null if that is not clear. */
+export function ofMeantCluster<T extends Described>(
+  statuses: readonly T[],
+  addresses: readonly string[],
+): readonly T[] | null {
+  const listing = new Set(statuses.flatMap((each) => (isStranger(each, addresses) ? [] : each.clusterId)));
+  return (
+    ofMajority(statuses, addresses.length) ??
+    (listing.size === 1 ? statuses.filter(({ clusterId }) => listing.has(clusterId)) : null)
+  );
+}
+
+/** Returns the status that has applied most of each cluster. Clusters with a leader come first. */
+export function latestOfEach(statuses: readonly ServerStatus[]): readonly ServerStatus[] {
+  const sorted = statuses
+    .filter(({ clusterId }) => clusterId !== "")
+    .toSorted((a, b) => b.lastApplied - a.lastApplied);
+  return sorted
+    .filter((each) => each === sorted.find(({ clusterId }) => clusterId === each.clusterId))
+    .toSorted((a, b) => Number(b.leaderId !== undefined) - Number(a.leaderId !== undefined));
+}
