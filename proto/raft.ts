@@ -745,7 +745,11 @@ export interface ArchiveStatus {
   readonly fault: string;
   readonly reportAgeMs?: number;
   readonly proofAgeMs?: number;
+<<<<<<< HEAD
   readonly lostHistory?: string;
+=======
+  readonly choice?: string;
+>>>>>>> 37f6aa00 (Say which history to restore before the archive is needed)
 }
 
 export interface ForgetArchiveArgs {
@@ -766,6 +770,7 @@ export interface ReportArchivedArgs {
   readonly lostHistory?: string;
   readonly clusterId: string;
   readonly to?: number;
+  readonly choice?: string;
 }
 
 export interface Limit {

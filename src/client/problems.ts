@@ -64,6 +64,7 @@ const KINDS = {
   diskSlow: { severity: "warning", title: "Slow disk" },
   certificateExpires: { severity: "warning", title: "Certificate expires" },
   repaired: { severity: "warning", title: "Damage repaired" },
+  backupAmbiguous: { severity: "warning", title: "Restore needs a choice" },
   mixedVersions: { severity: "warning", title: "Mixed versions" },
 } as const;
 

@@ -6,6 +6,8 @@ import type { TidyParts } from "./tidying.ts";
 export interface AgentParts extends ProofParts, TidyParts {
   /** Under which the cluster remembers the archive. */
   readonly name: string;
+  /** For advised commands: the location of the archive, and the flags that open it. Default: the location of the store. */
+  readonly archiveArguments?: readonly string[];
   readonly sources: Sources;
   readonly clock: Clock;
   /** Random. */

@@ -60,13 +60,14 @@ export async function findContinuation(
   return { history: historyCatalogueOf(clusterId, [], { branch, notes: [] }), origins, followsLoad };
 }
 
-/** Notes that a cluster still runs beside each later history, such as that of a drill. Rejects as the store. */
+/** Notes that a cluster still runs beside each later history, such as that of a drill. Resolves to all histories. Rejects as the store. */
 export async function noteSurvival(
   { store, wallMs }: { readonly store: ObjectStore; readonly wallMs: () => number },
   own: HistoryCatalogue,
   isRunning: () => Promise<boolean>,
-): Promise<void> {
-  const later = (await readCatalogue(store)).filter((each) => (originOf(each, own)?.parentIndex ?? 0) > 0);
+): Promise<readonly HistoryCatalogue[]> {
+  const all = await readCatalogue(store);
+  const later = all.filter((each) => (originOf(each, own)?.parentIndex ?? 0) > 0);
   const { clusterId, branch } = own;
   for (const other of later.filter((each) => originOf(own, each)?.parentIndex !== 0))
     if (await isRunning())
@@ -79,6 +80,7 @@ export async function noteSurvival(
         parentIndex: 0,
         timeMs: Math.floor(wallMs()),
       });
+  return all;
 }
 
 async function isContinued(history: HistoryCatalogue, member: LogReply, sources: Sources): Promise<boolean> {

@@ -1,4 +1,4 @@
-/** Finds in the listings of a history's folder the signs that its last proof no longer holds (K6). */
+/** Finds in the listings of a history's folder the signs that its last proof no longer holds (K6), or that a restore needs a choice (K7). */
 import { RaftKvError } from "../../base/errors.ts";
 import type { ArchiveObject, HistoryCatalogue } from "../archive/catalogue.ts";
 import { MissingKey } from "../objects/encryption.ts";
@@ -6,20 +6,34 @@ import { type ObjectStore, ReplacedArchive } from "../objects/object-store.ts";
 import { readCatalogue, readHistoryCatalogue } from "../archive/archive-objects.ts";
 import type { HistoryName } from "../archive/layout.ts";
 import { hasForeignPart, type AppliedLineage } from "../archive/ancestry.ts";
+<<<<<<< HEAD
 import { emptiedHistory } from "../archive/emptied.ts";
+=======
+import { choiceAdvice } from "../archive/choice-advice.ts";
+import type { AgentParts } from "./agent-parts.ts";
+import { noteSurvival } from "./continuation.ts";
+>>>>>>> 37f6aa00 (Say which history to restore before the archive is needed)
 
 /** So many of the new objects of each kind are opened. The size does not show that another key has replaced an upload. */
 const SAMPLE = 3;
 /** Another agent counts as gone after so many listings without an object of its key. */
 const RIVAL_LISTINGS = 3;
+export const RIVAL =
+  "gets objects that the key of one of its agents does not open: give all agents the same keys";
 
 /** Follows "The archive". */
 export const RIVAL =
   "gets objects that the key of one of its agents does not open: give all agents the same keys";
 
 export class FolderWatch {
+<<<<<<< HEAD
   /** What the last `lookForLoss` has found, as a field of the agent's report. */
   loss: { readonly lostHistory?: string } = {};
+=======
+  /** See `choiceAdvice`. */
+  choice: string | null = null;
+  #loggedChoice: string | null = null;
+>>>>>>> 37f6aa00 (Say which history to restore before the archive is needed)
   readonly #store: ObjectStore;
   /** The size and the time of each object of the last listing. */
   #stamps: ReadonlyMap<string, string> | null = null;
@@ -82,6 +96,20 @@ export class FolderWatch {
     const isAltered = ({ name, size }: ArchiveObject): boolean =>
       before.has(name) || size === 0 || size !== (this.#store.uploadedSize?.(name) ?? size);
     return errors.some((error) => error !== null && error.code !== "unavailable") || changed.some(isAltered);
+  }
+
+  /** Compares the folder with the other histories of the archive. Rejects as the store. */
+  async lookAtOthers(
+    parts: AgentParts,
+    own: HistoryCatalogue,
+    isRunning: () => Promise<boolean>,
+  ): Promise<void> {
+    const { log, archiveArguments = [this.#store.location] } = parts;
+    this.choice = choiceAdvice(own, await noteSurvival(parts, own, isRunning), archiveArguments);
+    if (own.spans.length === 0 || this.choice === this.#loggedChoice) return;
+    this.#loggedChoice = this.choice;
+    if (this.choice === null) log.info("a restore needs no --from-cluster any more");
+    else log.warn(`the archive ${this.choice}`);
   }
 
   async #errorOfOpening(name: string): Promise<RaftKvError | null> {

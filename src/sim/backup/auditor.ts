@@ -144,10 +144,15 @@ export class Auditor {
 
   /**
    * Resolves to whether a restore has the writes of `present` from before `untilMs`. Where it refuses to choose between histories, the
-   * operator names the right one.
+   * operator names the right one, or one of `ids` if they are given.
    */
-  async hasWrites(reading: ArchiveReading, present: TrueState, untilMs: number): Promise<boolean> {
-    for (const id of [null, ...(await historiesIn(reading)).toReversed()]) {
+  async hasWrites(
+    reading: ArchiveReading,
+    present: TrueState,
+    untilMs: number,
+    ids?: readonly (string | null)[],
+  ): Promise<boolean> {
+    for (const id of ids ?? [null, ...(await historiesIn(reading)).toReversed()]) {
       const restored = await this.#restore(reading, id, null);
       if (restored === null) continue;
       if (statesBetween(present, restored) !== null) return true;

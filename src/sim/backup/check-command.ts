@@ -47,7 +47,9 @@ export async function runCheck(
     // The crashes that the run has injected are reported for an hour.
   ).filter(({ kind }) => kind !== "crashing");
   site.record(`check reports ${problems.map(({ kind }) => kind).join(", ") || "nothing"}`);
-  if (problems.length > 0) return problems.map(({ text }) => text);
+  // The operator keeps all histories, and restores with the id that this warning names.
+  const faults = problems.filter(({ kind }) => kind !== "backupAmbiguous");
+  if (faults.length > 0) return faults.map(({ text }) => text);
   for (const [at, machine] of site.machines.entries()) {
     // A member may have begun to serve during the check.
     served[at] ??= await auditor.read(machine);
@@ -76,13 +78,20 @@ export async function runCheck(
     );
     if (status === undefined || askedMs - (status.proofAgeMs ?? 0) < harmedMs + SLACK_MS)
       unproven.push(`${name} has no new proof`);
-    else
+    else {
+      const untilMs = askedMs - status.lagMs - SLACK_MS;
+      const advice = problems.find(({ text }) => text.startsWith(`The archive ${name} `))?.text ?? "";
+      const id = /--from-cluster (\S+)"/.exec(advice)?.[1] ?? null;
+      if (await auditor.hasWrites(reading, present, untilMs, [id])) continue;
       check(
         "Green means proven",
-        await auditor.hasWrites(reading, present, askedMs - status.lagMs - SLACK_MS),
+        await auditor.hasWrites(reading, present, untilMs),
         () =>
           `check passes with ${JSON.stringify(status)}, but a restore lacks older writes of revision ${present.revision}`,
       );
+      // The agent learns of another history with its next listing.
+      unproven.push(`${name} needs a choice of a history, but check names ${id ?? "none"}`);
+    }
   }
   return unproven;
 }

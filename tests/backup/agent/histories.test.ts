@@ -58,6 +58,8 @@ const problemsOf = (cluster: BackedCluster) =>
     .node.feed.archive.statuses()
     .flatMap((each) => archiveWarnings(each).map(([kind]) => `${each.name} ${kind}`));
 
+const choiceOf = (cluster: BackedCluster) => cluster.member().node.feed.archive.statuses()[0]?.choice;
+
 test.each([
   ["running", 600],
   ["away", 100],
@@ -88,6 +90,8 @@ test.each([
     expect(
       await restored(cluster, null, { kind: "revision", revision: revision + 1 }).catch(String),
     ).toContain("several");
+    await cluster.pass(3500);
+    expect(choiceOf(cluster)).toContain("--from-cluster c.2");
   },
 );
 
@@ -166,6 +170,7 @@ test("K3: a restored copy does not replace a quiet cluster that still runs", asy
   await writeHash(cluster.store, "drill", index + 1, "");
   await cluster.pass(3500);
   expect(await restored(cluster).catch(String)).toContain("several clusters");
+  expect(choiceOf(cluster)).toContain("--from-cluster c.1");
 });
 
 test("K7: members that return with older disks take no report about the history that they have lost", async () => {

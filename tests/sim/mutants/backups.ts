@@ -23,6 +23,17 @@ const NO_HISTORY_GUARD: readonly Patch[] = [
 /** Rules K1 to K7, H7 and D6: restores, agents and `check`. */
 export const backupMutants: readonly Mutant[] = [
   {
+    name: "choice-unreported",
+    seed: 1,
+    rule: "K7",
+    what: "`check` passes although a restore of the latest state refuses to choose a history.",
+    file: "src/backup/archive/choice-advice.ts",
+    find: "!candidatesOf(all, null, 0).some(isOther)",
+    replace: "true",
+    caughtBy: "needs a choice",
+    focus: among(3, "allRolledBack"),
+  },
+  {
     name: "continuation-unproven",
     seed: 1,
     rule: "K5",

@@ -9,7 +9,12 @@ import type { AgentTls } from "../../../frontend/supervisor/agent-process.ts";
 import { Dialer } from "../../../net/dialer.ts";
 import { clientTls } from "../../../net/tls.ts";
 import { systemClock } from "../../../server/system.ts";
-import { ARCHIVE, ARCHIVE_OPTIONS, openArchiveObjects } from "../../shared/archive/archive-options.ts";
+import {
+  ARCHIVE,
+  ARCHIVE_OPTIONS,
+  archiveArgumentsOf,
+  openArchiveObjects,
+} from "../../shared/archive/archive-options.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command, hidden, option } from "../../shared/command.ts";
 import { retention, freeText, seconds } from "../../shared/values.ts";
@@ -81,6 +86,7 @@ export const backupRunCommand = command({
         const server = URL.parse(values["s3-endpoint"] ?? "")?.host;
         const agent = new Agent({
           name: values.name || (isBucket ? archive + (server ? ` at ${server}` : "") : resolve(archive)),
+          archiveArguments: archiveArgumentsOf(archive, values),
           wallMs: Date.now,
           intervalMs: values.interval,
           listEveryMs: isBucket ? LIST_BUCKET_MS : LIST_DIRECTORY_MS,

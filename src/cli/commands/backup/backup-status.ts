@@ -1,11 +1,17 @@
 import type { HistoryCatalogue } from "../../../backup/archive/catalogue.ts";
 import { formatSize } from "../../../base/config/amounts.ts";
-import { ARCHIVE, ARCHIVE_OPTIONS, openArchiveObjects } from "../../shared/archive/archive-options.ts";
+import {
+  ARCHIVE,
+  ARCHIVE_OPTIONS,
+  archiveArgumentsOf,
+  openArchiveObjects,
+} from "../../shared/archive/archive-options.ts";
 import { FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
 import { command } from "../../shared/command.ts";
 import { clusterText, coverageJson, coverageRows, shownClusters, type Row } from "./coverage.ts";
 import { historyId, keysOf } from "../../../backup/archive/coverage-text.ts";
 import { candidatesOf } from "../../../backup/archive/choice.ts";
+import { saveLatestCommand } from "../../../backup/archive/choice-advice.ts";
 
 export const backupStatusCommand = command({
   name: "backup status",
@@ -23,8 +29,7 @@ export const backupStatusCommand = command({
     const ok = clusters.every(({ spans, gaps }) => spans.length > 0 && gaps.at(-1)?.before !== null);
     const texts = clusters.map((cluster) => clusterText(historyId(cluster), rowsOf(cluster, nowMs)));
     const needsChoice = candidatesOf(clusters, null, nowMs).length > 1;
-    if (needsChoice)
-      texts.push("warning: The latest state can mean several of these, so a restore needs --from-cluster.");
+    if (needsChoice) texts.push(choiceText(clusters, archiveArgumentsOf(archive, values)));
     const json = {
       needsChoice,
       ok,
@@ -35,6 +40,26 @@ export const backupStatusCommand = command({
     return { kind: "done", exitCode: ok ? 0 : 1, output: { stdout: texts.join("\n\n"), stderr: null, json } };
   },
 });
+
+/** The archive alone does not show which cluster runs, so this names the one that has written last. */
+function choiceText(clusters: readonly HistoryCatalogue[], archiveArguments: readonly string[]): string {
+  const lines = clusters
+    .filter(({ spans }) => spans.length > 0)
+    .toSorted((a, b) => lastActiveMs(b) - lastActiveMs(a))
+    .map(
+      (each, at) =>
+        `  ${at === 0 ? "the most recent" : "an earlier one"}: ${saveLatestCommand(each, archiveArguments)}`,
+    );
+  return [
+    "warning: The latest state can mean several of these, so a restore needs --from-cluster. It leaves out the writes that only the others have.",
+    ...lines,
+  ].join("\n");
+}
+
+/** A restored cluster that has not written yet has only the time at which its agent began. */
+function lastActiveMs({ spans, notes }: HistoryCatalogue): number {
+  return Math.max(spans.at(-1)?.last.timeMs ?? 0, ...notes.map(({ timeMs }) => timeMs));
+}
 
 function rowsOf(cluster: HistoryCatalogue, nowMs: number): readonly Row[] {
   const age = ageMs(cluster, nowMs);

@@ -1,4 +1,5 @@
 /** The argument ARCHIVE and its options, for all commands that take one. */
+import { resolve } from "node:path";
 import type { EnvelopeStore } from "../../../backup/objects/envelope.ts";
 import type { ArchiveAccess } from "../../../backup/objects/open-store.ts";
 import type { ValueReader } from "../../../base/config/value-reader.ts";
@@ -44,6 +45,19 @@ export function archiveAccessOf(values: ArchiveValues): ArchiveAccess {
       usesInstanceMetadata: values["s3-instance-metadata"],
     },
   };
+}
+
+/** Returns the arguments with which another command opens the archive, from any directory. They have no password. */
+export function archiveArgumentsOf(location: string, values: ArchiveValues): readonly string[] {
+  const { keyFile, s3 } = archiveAccessOf(values);
+  return [
+    location.startsWith("s3://") ? location : resolve(location),
+    ...(keyFile === null ? [] : ["--archive-key", resolve(keyFile)]),
+    ...(s3.endpoint === null ? [] : ["--s3-endpoint", s3.endpoint.replace(/\/\/.*@/, "//")]),
+    ...(s3.region === null ? [] : ["--s3-region", s3.region]),
+    ...(s3.caFile === null ? [] : ["--s3-ca", resolve(s3.caFile)]),
+    ...(s3.usesInstanceMetadata ? ["--s3-instance-metadata"] : []),
+  ];
 }
 
 /** Returns a flag that was given and applies only to a bucket, or null. */

@@ -24,6 +24,7 @@ export interface ArchiveReport {
   readonly archive?: string;
   readonly intervalMs?: number;
   readonly fault?: string;
+  readonly choice?: string;
   readonly proofAgeMs?: number;
   readonly isUnsure?: boolean;
   readonly lostHistory?: string;
@@ -36,7 +37,11 @@ export interface ArchiveStatus {
   readonly mayLagMore: boolean;
   readonly intervalMs: number;
   readonly fault: string;
+<<<<<<< HEAD
   readonly lostHistory?: string;
+=======
+  readonly choice?: string;
+>>>>>>> 37f6aa00 (Say which history to restore before the archive is needed)
   readonly reportAgeMs?: number;
   readonly proofAgeMs?: number;
 }
@@ -92,6 +97,7 @@ export class ArchiveProgress {
       mayLagMore: periods[0]?.mayBeOlder ?? false,
       intervalMs: report?.intervalMs ?? 0,
       fault: report?.fault ?? "",
+      ...(report?.choice !== undefined && { choice: report.choice }),
       ...(report !== undefined && { reportAgeMs: ageOf(report.atMs) }),
       ...(report?.lostHistory &&
         !this.isExpected(ACCEPTED_LOSS + report.lostHistory) && { lostHistory: report.lostHistory }),

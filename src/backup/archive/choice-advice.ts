@@ -1,0 +1,33 @@
+/** Says which history to choose where a restore of the latest state needs --from-cluster (K7). */
+import { quotedCommand } from "../../client/health/command-text.ts";
+import type { HistoryCatalogue } from "./catalogue.ts";
+import { candidatesOf } from "./choice.ts";
+import { historyFolder } from "./layout.ts";
+
+/** Returns the id that means only this history, also when its cluster gets further ones. */
+export function exactId({ clusterId, branch }: HistoryCatalogue): string {
+  return `${clusterId}.${branch}`;
+}
+
+/** `archiveArguments` are the location of the archive, and the flags that open it. */
+export function saveLatestCommand(history: HistoryCatalogue, archiveArguments: readonly string[]): string {
+  const from = ["--from", ...archiveArguments, "--from-cluster", exactId(history)];
+  return quotedCommand("raftkv", "snapshot", "save", "latest.db", ...from);
+}
+
+/** Returns what follows "The archive"; null if a restore takes the `running` history by itself. */
+export function choiceAdvice(
+  running: HistoryCatalogue,
+  all: readonly HistoryCatalogue[],
+  archiveArguments: readonly string[],
+): string | null {
+  const isOther = (each: HistoryCatalogue): boolean => exactId(each) !== exactId(running);
+  if (!candidatesOf(all, null, 0).some(isOther)) return null;
+  const status = quotedCommand("raftkv", "backup", "status", ...archiveArguments);
+  return (
+    `has several histories, so a restore of the running cluster needs --from-cluster ${exactId(running)}, as in ` +
+    `${saveLatestCommand(running, archiveArguments)}. That leaves out the writes that only the other histories have: see ${status}. ` +
+    "To restore without the flag, stop any agents of those, and move their folders to another archive: " +
+    all.filter(isOther).map(historyFolder).join(", ")
+  );
+}
