@@ -745,11 +745,8 @@ export interface ArchiveStatus {
   readonly fault: string;
   readonly reportAgeMs?: number;
   readonly proofAgeMs?: number;
-<<<<<<< HEAD
   readonly lostHistory?: string;
-=======
   readonly choice?: string;
->>>>>>> 37f6aa00 (Say which history to restore before the archive is needed)
 }
 
 export interface ForgetArchiveArgs {

@@ -130,11 +130,8 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
       const isTaken = node.feed.archive.report({
         ...args,
         fault: fault.slice(0, MAX_TEXT_LENGTH),
-<<<<<<< HEAD
         lostHistory: lostHistory.slice(0, MAX_TEXT_LENGTH),
-=======
         ...(args.choice !== undefined && { choice: args.choice.slice(0, MAX_TEXT_LENGTH) }),
->>>>>>> 37f6aa00 (Say which history to restore before the archive is needed)
         archivedIndex: counter("archivedIndex", args.archivedIndex),
         neededIndex: counter("neededIndex", args.neededIndex),
       });

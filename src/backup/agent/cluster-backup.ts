@@ -23,11 +23,7 @@ import { timeSinceBase } from "../archive/times.ts";
 import { formatObjectName, historyFolder, traced, type HistoryName } from "../archive/layout.ts";
 import { MissingKey } from "../objects/encryption.ts";
 import { baseChunks } from "./base-download.ts";
-<<<<<<< HEAD
-import { currentState, findContinuation, noteSurvival } from "./continuation.ts";
-=======
 import { currentState, findContinuation } from "./continuation.ts";
->>>>>>> 37f6aa00 (Say which history to restore before the archive is needed)
 import { FolderWatch, RIVAL } from "./folder-watch.ts";
 import { LogQueue } from "./log-queue.ts";
 import { LogReader } from "./log-reader.ts";
@@ -322,12 +318,7 @@ export class ClusterBackup {
     if (await this.#watch.findsHarm(folder.objects)) this.#prover.suspect();
     this.#planBase(folder, base, neededIndex, uploadedBytes);
     this.#condition.changed();
-<<<<<<< HEAD
-    await this.#watch.lookForLoss(folder);
-    await noteSurvival(this.#parts, folder, () => reader.isInCluster());
-=======
     await this.#watch.lookAtOthers(this.#parts, folder, () => reader.isInCluster());
->>>>>>> 37f6aa00 (Say which history to restore before the archive is needed)
   }
 
   /** Finds whether objects are lost, or a base is due. The other arguments are from before the listing. */
@@ -483,11 +474,7 @@ export class ClusterBackup {
       neededIndex: this.#queue.neededIndex,
       isUnsure: this.#isUnsure,
       fault: this.#fault ?? "",
-<<<<<<< HEAD
-      ...this.#watch.loss,
-=======
-      ...(this.#watch.choice !== null && { choice: this.#watch.choice }),
->>>>>>> 37f6aa00 (Say which history to restore before the archive is needed)
+      ...this.#watch.others,
       ...(provenMs !== null && { proofAgeMs: Math.ceil(clock.nowMs() - provenMs) }),
     };
     await this.#reader.source?.call("ReportArchived", report, REPORT_TIMEOUT_MS);

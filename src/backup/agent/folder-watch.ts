@@ -6,34 +6,24 @@ import { type ObjectStore, ReplacedArchive } from "../objects/object-store.ts";
 import { readCatalogue, readHistoryCatalogue } from "../archive/archive-objects.ts";
 import type { HistoryName } from "../archive/layout.ts";
 import { hasForeignPart, type AppliedLineage } from "../archive/ancestry.ts";
-<<<<<<< HEAD
 import { emptiedHistory } from "../archive/emptied.ts";
-=======
-import { choiceAdvice } from "../archive/choice-advice.ts";
+import { choiceAdvice, exactId } from "../archive/choice-advice.ts";
 import type { AgentParts } from "./agent-parts.ts";
 import { noteSurvival } from "./continuation.ts";
->>>>>>> 37f6aa00 (Say which history to restore before the archive is needed)
 
 /** So many of the new objects of each kind are opened. The size does not show that another key has replaced an upload. */
 const SAMPLE = 3;
 /** Another agent counts as gone after so many listings without an object of its key. */
 const RIVAL_LISTINGS = 3;
-export const RIVAL =
-  "gets objects that the key of one of its agents does not open: give all agents the same keys";
 
 /** Follows "The archive". */
 export const RIVAL =
   "gets objects that the key of one of its agents does not open: give all agents the same keys";
 
 export class FolderWatch {
-<<<<<<< HEAD
-  /** What the last `lookForLoss` has found, as a field of the agent's report. */
-  loss: { readonly lostHistory?: string } = {};
-=======
-  /** See `choiceAdvice`. */
-  choice: string | null = null;
+  /** What the last `lookAtOthers` has found, as fields of the agent's report. */
+  others: { readonly lostHistory?: string; readonly choice?: string } = {};
   #loggedChoice: string | null = null;
->>>>>>> 37f6aa00 (Say which history to restore before the archive is needed)
   readonly #store: ObjectStore;
   /** The size and the time of each object of the last listing. */
   #stamps: ReadonlyMap<string, string> | null = null;
@@ -69,13 +59,6 @@ export class FolderWatch {
     return found;
   }
 
-  /** Finds out whether the cluster has begun empty in the place of another one. */
-  async lookForLoss(own: HistoryCatalogue): Promise<void> {
-    const isOnlyHistory = own.notes.every(({ kind }) => kind !== "origin");
-    const lost = isOnlyHistory ? null : emptiedHistory(await readCatalogue(this.#store), own);
-    this.loss = lost === null ? {} : { lostHistory: `${lost.clusterId}.${lost.branch}` };
-  }
-
   /** Resolves to whether an object is not as it was uploaded or last listed, or a new one does not open. */
   async findsHarm(listing: readonly ArchiveObject[]): Promise<boolean> {
     const objects = listing.filter(({ kind }) => kind !== "hash");
@@ -98,18 +81,24 @@ export class FolderWatch {
     return errors.some((error) => error !== null && error.code !== "unavailable") || changed.some(isAltered);
   }
 
-  /** Compares the folder with the other histories of the archive. Rejects as the store. */
+  /** Finds out whether the cluster has begun empty in the place of another one, and whether a restore needs a choice. Rejects as the store. */
   async lookAtOthers(
     parts: AgentParts,
     own: HistoryCatalogue,
     isRunning: () => Promise<boolean>,
   ): Promise<void> {
     const { log, archiveArguments = [this.#store.location] } = parts;
-    this.choice = choiceAdvice(own, await noteSurvival(parts, own, isRunning), archiveArguments);
-    if (own.spans.length === 0 || this.choice === this.#loggedChoice) return;
-    this.#loggedChoice = this.choice;
-    if (this.choice === null) log.info("a restore needs no --from-cluster any more");
-    else log.warn(`the archive ${this.choice}`);
+    const all = await noteSurvival(parts, own, isRunning);
+    const lost = own.notes.some(({ kind }) => kind === "origin") ? emptiedHistory(all, own) : null;
+    const choice = choiceAdvice(own, all, archiveArguments);
+    this.others = {
+      ...(lost !== null && { lostHistory: exactId(lost) }),
+      ...(choice !== null && { choice }),
+    };
+    if (own.spans.length === 0 || choice === this.#loggedChoice) return;
+    this.#loggedChoice = choice;
+    if (choice === null) log.info("a restore needs no --from-cluster any more");
+    else log.warn(`the archive ${choice}`);
   }
 
   async #errorOfOpening(name: string): Promise<RaftKvError | null> {

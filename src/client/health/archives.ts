@@ -11,11 +11,7 @@ const BEHIND_MS = 10_000;
 const OLD_AGENT = "is not proven until its agent is upgraded from release 0.3";
 
 type Warning = readonly [
-<<<<<<< HEAD
-  kind: "backupBehind" | "backupFailing" | "backupSilent" | "clusterEmptied",
-=======
-  kind: "backupAmbiguous" | "backupBehind" | "backupFailing" | "backupSilent",
->>>>>>> 37f6aa00 (Say which history to restore before the archive is needed)
+  kind: "backupAmbiguous" | "backupBehind" | "backupFailing" | "backupSilent" | "clusterEmptied",
   text: string,
 ];
 
@@ -73,17 +69,14 @@ export function archiveWarnings(archive: ArchiveStatus, flags: CallFlags = NO_FL
     const span = `${secondsText(lagMs)}${mayLagMore ? " or more" : ""}`;
     warnings.push(["backupBehind", `${subject} lacks the writes of the last ${span}. ${advice}`]);
   }
-<<<<<<< HEAD
   if (archive.lostHistory)
     warnings.push([
       "clusterEmptied",
       `${subject} has keys of cluster ${archive.lostHistory}, but this cluster has begun empty in its place. ${emptiedAdvice(name, archive.lostHistory, flags)}`,
     ]);
-=======
   // The other histories are not to be moved away before this one is proven.
-  if (archive.choice !== undefined && archive.proofAgeMs !== undefined && fault === "")
+  else if (archive.choice !== undefined && archive.proofAgeMs !== undefined && fault === "")
     warnings.push(["backupAmbiguous", `${subject} ${archive.choice}.`]);
->>>>>>> 37f6aa00 (Say which history to restore before the archive is needed)
   return warnings;
 }
 

@@ -17,6 +17,7 @@ function describeError(error) {
   return (error instanceof Error ? error.message : String(error)).split(`
 `, 1)[0] ?? "";
 }
+var UNSUPPORTED = new Set(["EPERM", "EINVAL", "ENOSYS", "ENOTSUP", "EOPNOTSUPP"]);
 
 // src/sdk/errors.ts
 class KvError extends Error {
@@ -1218,6 +1219,8 @@ message ArchiveStatus {
   optional int64 proofAgeMs = 7;
   // As last reported, unless ForgetArchive has accepted the loss.
   optional string lostHistory = 30;
+  // As last reported.
+  optional string choice = 12;
 }
 
 message ForgetArchiveArgs {
@@ -1248,6 +1251,8 @@ message ReportArchivedArgs {
   string clusterId = 16;
   // Absent: the report is passed on to all members.
   optional int64 to = 17;
+  // Which history a restore must choose, as it follows "The archive". Absent: it needs no choice.
+  optional string choice = 12;
 }
 
 // What "raftkv backup run" calls. Members and frontends serve it. Failures are gRPC statuses.

@@ -37,11 +37,8 @@ export interface ArchiveStatus {
   readonly mayLagMore: boolean;
   readonly intervalMs: number;
   readonly fault: string;
-<<<<<<< HEAD
   readonly lostHistory?: string;
-=======
   readonly choice?: string;
->>>>>>> 37f6aa00 (Say which history to restore before the archive is needed)
   readonly reportAgeMs?: number;
   readonly proofAgeMs?: number;
 }
