@@ -43,6 +43,7 @@ export interface Messages {
   readonly "raft.MemberArgs": raft.MemberArgs;
   readonly "raft.Incarnation": raft.Incarnation;
   readonly "raft.ClaimArgs": raft.ClaimArgs;
+  readonly "raft.AnnounceArgs": raft.AnnounceArgs;
   readonly "raft.PublishArgs": raft.PublishArgs;
   readonly "raft.BootstrapArgs": raft.BootstrapArgs;
   readonly "raft.PeerCheck": raft.PeerCheck;
@@ -58,6 +59,7 @@ export interface Messages {
   readonly "raft.SnapshotData": raft.SnapshotData;
   readonly "raft.ServerStatus": raft.ServerStatus;
   readonly "raft.RoundTrip": raft.RoundTrip;
+  readonly "raft.PeerFailure": raft.PeerFailure;
   readonly "raft.Vitals": raft.Vitals;
   readonly "raft.LongIds": raft.LongIds;
   readonly "raft.ExpiringClientsArgs": raft.ExpiringClientsArgs;
@@ -283,6 +285,7 @@ export interface Services {
     readonly Reincarnate: { request: raft.MemberArgs; response: raft.Incarnation };
     readonly Claim: { request: raft.ClaimArgs; response: raft.Empty };
     readonly Publish: { request: raft.PublishArgs; response: raft.Empty };
+    readonly Announce: { request: raft.AnnounceArgs; response: raft.Empty };
     readonly ReportRates: { request: raft.RatesReport; response: raft.Empty };
     readonly ShareEvents: { request: raft.SharedEvents; response: raft.Empty };
     readonly CountErrors: { request: raft.IntegerArg; response: raft.Empty };

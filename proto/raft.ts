@@ -334,6 +334,11 @@ export interface ClaimArgs {
   readonly members: readonly Member[];
 }
 
+export interface AnnounceArgs {
+  readonly clusterId: string;
+  readonly id: number;
+}
+
 export interface PublishArgs {
   readonly clusterId: string;
   readonly id: number;
@@ -471,11 +476,18 @@ export interface ServerStatus {
   readonly timeOfDayMs?: number;
   readonly uptimeMs?: number;
   readonly roundTrips: readonly RoundTrip[];
+  readonly peerFailures: readonly PeerFailure[];
 }
 
 export interface RoundTrip {
   readonly id: number;
   readonly timeUs: number;
+}
+
+export interface PeerFailure {
+  readonly id: number;
+  readonly cause: string;
+  readonly detail: string;
 }
 
 export interface Vitals {
@@ -560,6 +572,7 @@ export interface MemberStatus {
   readonly etcdId: string;
   readonly waitsFor?: string;
   readonly otherServer?: string;
+  readonly failure?: PeerFailure;
 }
 
 export interface ClusterEvent {

@@ -1,7 +1,7 @@
 import type { ServiceDefinition, ServiceError } from "@grpc/grpc-js";
 import { RaftKvError, type ErrorCode } from "../base/errors.ts";
 import type { Dialer } from "../net/dialer.ts";
-import { pinnedAddress, splitAddress } from "../net/grpc/client/client-socket.ts";
+import { splitAddress } from "../net/grpc/client/client-socket.ts";
 import { socketProblem } from "../net/grpc/socket-problem.ts";
 import { REASON_TRAILER, STATUS } from "../net/grpc/status.ts";
 import { codeOfStatus, reasonOf } from "../net/wire/error-codes.ts";
@@ -14,6 +14,7 @@ import { Endpoint, type Dialing } from "../sdk/endpoint.ts";
 import { KvError } from "../sdk/errors.ts";
 import { onlyReads } from "../sdk/transaction.ts";
 import { channelCredentials, grpcJs } from "./grpc-libraries.ts";
+import { targetOf } from "./grpc-resolver.ts";
 
 export type RpcDefinition = Pick<
   ServiceDefinition[string],
@@ -139,9 +140,18 @@ export class FrontendConnection implements Disposable {
       if (outcome === "connected") return this.#endpoint;
       // A member that waits for its cluster accepts the connection, and stays silent.
       const silence = `no answer from ${address} within ${shareMs / 1000} s: nothing was done; ${whereToLook(path)}`;
-      problems.push(outcome === "silent" ? silence : this.#whyNotConnected(address));
+      problems.push(
+        this.#whyNoAddress(address) ?? (outcome === "silent" ? silence : this.#whyNotConnected(address)),
+      );
     }
     throw new RaftKvError("unavailable", problems.join("; "));
+  }
+
+  #whyNoAddress(address: string): string | null {
+    const { resolver } = this.#dialer.network;
+    const { host } = splitAddress(address);
+    if (resolver.known(host).length > 0) return null;
+    return `cannot connect to ${address}: ${resolver.problemOf(host) ?? "its DNS lookup gets no answer in time"}`;
   }
 
   #whyNotConnected(address: string): string {
@@ -156,7 +166,7 @@ export class FrontendConnection implements Disposable {
     const { tls, credentials } = this.#dialer;
     return {
       grpc: grpcJs(),
-      targetOf: pinnedAddress,
+      targetOf,
       optionsOf: () => ({
         "grpc.max_receive_message_length": MAX_MESSAGE_BYTES,
         "grpc.max_send_message_length": MAX_MESSAGE_BYTES,

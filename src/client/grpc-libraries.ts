@@ -9,11 +9,13 @@ import type * as Grpc from "@grpc/grpc-js";
 import type * as ProtoLoader from "@grpc/proto-loader";
 import { serverRefusal, type ClientTls } from "../net/grpc/client/client-socket.ts";
 import { libraryError } from "../net/grpc/tls/tls-socket.ts";
+import { registerResolver } from "./grpc-resolver.ts";
 
 export function grpcJs(): typeof Grpc {
   const library = require("@grpc/grpc-js") as typeof Grpc;
   // It logs errors to stderr, which it also returns.
   library.setLogVerbosity(library.logVerbosity.NONE);
+  registerResolver(library);
   return library;
 }
 

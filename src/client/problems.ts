@@ -5,6 +5,7 @@
 import { leaderOf } from "../net/wire/leader-of.ts";
 import type { ClusterStatus, MemberStatus, ServerStatus, MemberVerdict } from "../net/wire/wire.ts";
 import { clockWarnings } from "./health/clocks.ts";
+import { linkWarnings } from "./health/connections.ts";
 import { vitalWarnings } from "./health/vital-warnings.ts";
 import { archivesOf, archiveWarnings } from "./health/archives.ts";
 import { standbyNotes, standbyProblems } from "./health/standby.ts";
@@ -165,6 +166,7 @@ export function clusterProblems(
     const behind = `${named(id)} is ${lag} entries behind. If that lasts, check its disk, its CPU and its network.`;
     return [
       ...(isCutOff ? [problem("cutOff", id, cutOff)] : []),
+      ...linkWarnings(server, members).map((text) => problem("cutOff", id, `${named(id)} ${text}`)),
       ...(isBehind ? [problem("behind", id, behind)] : []),
       ...vitalWarnings(server).map(([kind, text]) => problem(kind, id, `${named(id)} ${text}`)),
       ...incidentWarnings(server, flags).map(([kind, text]) => problem(kind, id, `${named(id)} ${text}`)),

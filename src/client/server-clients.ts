@@ -15,7 +15,7 @@ export type ServerClient = RpcClient<"KeyValueStore">;
 export interface StatusAnswer {
   readonly id: MemberId;
   readonly status: ServerStatus | null;
-  readonly instead?: Pick<MemberStatus, "waitsFor" | "otherServer">;
+  readonly instead?: Pick<MemberStatus, "waitsFor" | "otherServer" | "failure">;
 }
 
 /** A client for one address of a server. */
@@ -53,7 +53,8 @@ export class ServerClients {
     const before = this.#connections;
     this.#connections = servers.map(({ id, address }) => {
       const same = before.find((other) => other.id === id && other.client.address === address);
-      return same ?? { id, client: new RpcClient("KeyValueStore", address, this.#dialer) };
+      const dialer = this.#dialer.to({ clusterId: this.#clusterId, id });
+      return same ?? { id, client: new RpcClient("KeyValueStore", address, dialer) };
     });
     const kept = new Set(this.#connections);
     for (const connection of before) if (!kept.has(connection)) connection.client.close();
@@ -76,7 +77,7 @@ export class ServerClients {
     if (answer instanceof RaftKvError) {
       const { cause } = answer;
       const isStarting = cause instanceof GrpcError && cause.reason === STARTING_REASON;
-      return { id, status: null, ...(isStarting && { instead: { waitsFor: cause.message } }) };
+      return { id, status: null, instead: isStarting ? { waitsFor: cause.message } : this.#whyUnreached(id) };
     }
     if (this.isExpected(id, answer)) return { id, status: answer };
     const instead =
@@ -84,6 +85,14 @@ export class ServerClients {
         ? { waitsFor: "has no files, and waits to create a new cluster. Its log says how to bring it back" }
         : { otherServer: `server ${answer.id} of cluster ${answer.clusterId}` };
     return { id, status: null, instead };
+  }
+
+  #whyUnreached(id: MemberId): NonNullable<StatusAnswer["instead"]> {
+    const failure = this.#dialer.network.peers.at(this.client(id)?.address ?? "")?.failure;
+    if (!failure) return {};
+    const { cause, detail, found } = failure;
+    const other = found && { otherServer: `server ${found.id} of cluster ${found.clusterId}` };
+    return { failure: { id, cause, detail }, ...other };
   }
 
   /** Asks all servers for their status. */

@@ -12,6 +12,7 @@ import { CALLS_AGAIN } from "../api/etcd/locks/queue.ts";
 import { isUncertain } from "../client/attempt-outcome.ts";
 import type { ClusterConnection } from "../client/cluster-connection.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
+import type { ServerClient } from "../client/server-clients.ts";
 import type { CurrentCluster } from "../client/current-cluster.ts";
 import { Upstream } from "./upstream.ts";
 
@@ -33,6 +34,7 @@ const WINDOW_BYTES = 64 * 1024;
 const MAX_SHARING_STREAMS = 16;
 
 interface Connection {
+  readonly member: ServerClient;
   readonly client: GrpcClient;
   /** The connection of the only client that uses it; null: it is shared. */
   readonly owner: ByteStream | null;
@@ -79,7 +81,7 @@ export class LeaderStreams {
         continue;
       }
       const begunAtMs = performance.now();
-      if (await this.#relayOnce({ call, signal }, client.address, path, relay)) return;
+      if (await this.#relayOnce({ call, signal }, client, path, relay)) return;
       cluster.forget(leader);
       shortCalls = performance.now() - begunAtMs > STABLE_MS ? 0 : shortCalls + 1;
       await Bun.sleep(backoffMs(BACKOFF, shortCalls + 1));
@@ -97,8 +99,8 @@ export class LeaderStreams {
     for (let attempt = 0; attempt < MAX_ATTEMPTS && !client.signal.aborted; attempt++) {
       const leader = await cluster.waitForLeader(deadlineIn(SHORT_WAIT_MS));
       const id = leader?.id ?? (await mostAdvanced(cluster));
-      const address = id === null ? undefined : cluster.client(id)?.address;
-      if (address !== undefined && (await this.#relayOnce(client, address, path, relay, needsLeader))) return;
+      const member = id === null ? null : cluster.client(id);
+      if (member !== null && (await this.#relayOnce(client, member, path, relay, needsLeader))) return;
       if (leader !== null) cluster.forget(leader);
     }
     throw etcdError("no leader");
@@ -107,20 +109,20 @@ export class LeaderStreams {
   /** Resolves to false if the call was lost. */
   async #relayOnce(
     { call, signal }: Client,
-    address: string,
+    member: ServerClient,
     path: string,
     relay: Relay,
     needsLeader = true,
   ): Promise<boolean> {
     const isShared = (this.#sharing.get(call.connection) ?? 0) < MAX_SHARING_STREAMS;
-    const connection = this.#connectionTo(address, isShared ? null : call.connection);
+    const connection = this.#connectionTo(member, isShared ? null : call.connection);
     if (isShared) this.#countSharing(call.connection, 1);
     connection.streams += 1;
     // A server that has no leader ends the call: it may be cut off from the others.
     const metadata: Metadata = [
       ["hasleader", `${needsLeader}`],
       [CALLS_AGAIN, "1"],
-      ...this.#current.authenticator.credentialsOf(call)(address),
+      ...this.#current.authenticator.credentialsOf(call)(member.address),
     ];
     const options = { timeoutMs: Infinity, metadata };
     const upstream = new Upstream(connection.client, path, options, call);
@@ -145,17 +147,17 @@ export class LeaderStreams {
     this.#sharing.set(client, (this.#sharing.get(client) ?? 0) + streams);
   }
 
-  #connectionTo(address: string, owner: ByteStream | null): Connection {
+  #connectionTo(member: ServerClient, owner: ByteStream | null): Connection {
     for (const connection of this.#connections) {
-      const isSuitable = connection.owner === owner && connection.client.address === address;
+      const isSuitable = connection.owner === owner && connection.member === member;
       if (isSuitable && connection.streams < MAX_STREAMS) return connection;
     }
-    const client = this.#current.authenticator.dialer.newClient(address, {
+    const client = member.dialer.newClient(member.address, {
       maxMessageBytes: Infinity,
       silenceMs: SILENCE_MS,
       streamWindowBytes: WINDOW_BYTES,
     });
-    const connection = { client, owner, streams: 0 };
+    const connection = { member, client, owner, streams: 0 };
     this.#connections.add(connection);
     return connection;
   }
@@ -164,8 +166,7 @@ export class LeaderStreams {
   #release(connection: Connection): void {
     connection.streams -= 1;
     if (connection.streams > 0) return;
-    if (connection.owner === null && this.#connectionTo(connection.client.address, null) === connection)
-      return;
+    if (connection.owner === null && this.#connectionTo(connection.member, null) === connection) return;
     this.#connections.delete(connection);
     connection.client.close();
   }

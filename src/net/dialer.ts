@@ -1,9 +1,16 @@
 import { NO_CREDENTIALS, type Credentials } from "./credentials.ts";
+import { Dial } from "./dialing/dial.ts";
+import type { MemberIdentity } from "./dialing/outcome.ts";
+import type { Network, Route } from "./dialing/network.ts";
+import { OS_NETWORK } from "./dialing/os-network.ts";
 import { GrpcClient, type GrpcClientOptions } from "./grpc/client/client.ts";
-import { openPlain, openTls, type ClientTls } from "./grpc/client/client-socket.ts";
-import type { ByteStream } from "./grpc/tcp-socket.ts";
-import type { PeerUrls } from "./peer-urls.ts";
-import { holdConnection, type HoldEnd } from "./grpc/server/client-hold.ts";
+import { splitAddress, type ClientTls } from "./grpc/client/client-socket.ts";
+import type { ClientConnection } from "./grpc/client/connector.ts";
+import type { PeerUrls, UrlChoice } from "./peer-urls.ts";
+import type { HoldEnd } from "./grpc/server/client-hold.ts";
+
+/** A URL of a machine that is gone gives way to the member's next one after this time, also if the caller has given up. */
+const SILENT_URL_MS = 900;
 
 /** How a process connects to other processes of RaftKV, and for whom it calls. */
 export class Dialer {
@@ -12,42 +19,118 @@ export class Dialer {
   /** The URLs of a member decide whether it is called with TLS. null: all processes are called alike. */
   readonly urls: PeerUrls | null;
   readonly credentials: Credentials;
+  readonly network: Network;
+  readonly #wanted: MemberIdentity | null;
 
   constructor(
     tls: ClientTls | null,
     urls: PeerUrls | null = null,
     credentials: Credentials = NO_CREDENTIALS,
+    network: Network = OS_NETWORK,
+    wanted: MemberIdentity | null = null,
   ) {
     this.tls = tls;
     this.urls = urls;
     this.credentials = credentials;
+    this.network = network;
+    this.#wanted = wanted;
   }
 
   with(credentials: Credentials): Dialer {
-    return new Dialer(this.tls, this.urls, credentials);
+    return new Dialer(this.tls, this.urls, credentials, this.network, this.#wanted);
   }
 
-  open(address: string): ByteStream {
-    // A process without TLS learns from the port what it lacks.
-    const connect = (to: string, isTls: boolean): ByteStream =>
-      isTls && this.tls !== null ? openTls(to, this.tls) : openPlain(to);
-    return this.urls?.open(address, connect) ?? connect(address, true);
+  /** Returns a dialer for lasting connections to one member. They reach no other member, and are replaced when they go silent. */
+  to(member: MemberIdentity): Dialer {
+    return new Dialer(this.tls, this.urls, this.credentials, this.network, member);
   }
 
-  /** See `holdConnection`. */
+  /** Returns the IP address of a member without a lookup; null if its host is a name at which it has never answered. */
+  ipOf(address: string, called: string = address): string | null {
+    const { host } = splitAddress(called);
+    if (this.network.resolver.isAddress(host)) return host;
+    return this.network.peers.at(address)?.lastIp(called) ?? null;
+  }
+
+  /** Like `holdConnection`, at the IP address where the member has last answered. */
   hold(address: string, onEnd: (end: HoldEnd) => void): () => void {
-    return holdConnection(this.open(address), onEnd);
+    const route = this.#routeOf(this.#choose(address));
+    const peer = this.network.peers.at(address);
+    const ip = route.offer === null ? this.ipOf(address, route.address) : "";
+    if (ip === null) return this.failSoon(() => onEnd("failed"));
+    const release = (): void => {
+      peer?.onDead.delete(ended);
+      close();
+    };
+    const ended = (end: HoldEnd = "failed"): void => {
+      release();
+      onEnd(end);
+    };
+    const close = this.network.hold(route, ip, ended);
+    peer?.onDead.add(ended);
+    return release;
   }
 
-  /** Calls `fail` in the next turn, for a call that has no address. Returns a function that prevents that. */
+  /** Calls `fail` in a later turn, for a call that has no address. Returns a function that prevents that. */
   failSoon(fail: () => void): () => void {
-    const failure = setImmediate(fail);
-    return () => clearImmediate(failure);
+    const timer = this.network.clock.setTimer(0, fail);
+    return () => timer.cancel();
   }
 
   /** The calls of this client have no credentials but those that they are given. */
   newClient(address: string, options: GrpcClientOptions): GrpcClient {
-    return new GrpcClient(address, { ...options, open: (to) => this.open(to) });
+    const { network } = this;
+    const client: GrpcClient = new GrpcClient(address, options, {
+      nowMs: () => network.clock.nowMs(),
+      defer: (action) => network.clock.defer(action),
+      newCall: (handler, callOptions, onTimeout) =>
+        network.newCall(handler, callOptions, options.maxMessageBytes, onTimeout),
+      connect: (timeoutMs, done) => this.#dial(client, options, timeoutMs, done),
+    });
+    return client;
+  }
+
+  #dial(
+    client: GrpcClient,
+    settings: GrpcClientOptions,
+    timeoutMs: number,
+    done: (outcome: ClientConnection | string) => void,
+  ): () => void {
+    const { peers, clock } = this.network;
+    const wanted = this.#wanted;
+    const peer = wanted === null ? peers.at(client.address) : peers.expect(wanted, client.address);
+    const choice = this.#choose(client.address);
+    const silence = this.urls && clock.setTimer(SILENT_URL_MS, () => choice.report(false));
+    const dial = new Dial(this.network, {
+      route: this.#routeOf(choice),
+      settings,
+      timeoutMs,
+      wanted,
+      candidates: (resolved) => peer?.candidates(choice.address, resolved, wanted !== null) ?? resolved,
+      onFound: (member, ip) => peers.suggest(member, ip),
+      done: (outcome) => {
+        silence?.cancel();
+        if ("cause" in outcome) {
+          choice.report(false);
+          if (wanted !== null) peer?.failed(outcome);
+          return done(outcome.detail);
+        }
+        const { connection, processId } = outcome;
+        if (wanted !== null) choice.report(processId !== null);
+        done(connection);
+        if (wanted !== null) peer?.connected(outcome, () => client.replace(connection));
+      },
+    });
+    return () => dial.cancel();
+  }
+
+  #choose(address: string): UrlChoice {
+    return this.urls?.choose(address) ?? { address, isTls: true, offer: null, report: () => {} };
+  }
+
+  /** A process without TLS learns from the port what it lacks. */
+  #routeOf({ address, isTls, offer }: UrlChoice): Route {
+    return { address, tls: isTls ? this.tls : null, offer };
   }
 }
 

@@ -74,6 +74,7 @@ export const RPC = {
     Reincarnate: betweenMembers("queued"),
     Claim: betweenMembers("queued"),
     Publish: betweenMembers("queued"),
+    Announce: betweenMembers("queued"),
     ReportRates: betweenMembers("urgent"),
     ShareEvents: betweenMembers("queued"),
   }),

@@ -5,6 +5,7 @@ import { flushConnections } from "./grpc/http2/outbox.ts";
 import type { PaceListener } from "./grpc/http2/pacer.ts";
 import type { Traffic } from "./grpc/http2/stream.ts";
 import { reportedVersion, SUPPORTED_VERSION } from "../engine/kv/cluster-version.ts";
+import { untilPollMs, type Timer } from "../engine/node/clock.ts";
 import type { PeerReply, PeerRequest, SnapshotChunk } from "../engine/node/peer-message.ts";
 import type { ConnectionEnd, Transport } from "../engine/node/transport.ts";
 import type { Configuration } from "../engine/raft/configuration.ts";
@@ -32,6 +33,7 @@ const READ_INDEX_TIMEOUT_MS = 500;
 const CHUNK_TIMEOUT_MS = 5000;
 /** The receiver checks and installs the whole snapshot before it answers the last chunk. */
 const LAST_CHUNK_TIMEOUT_MS = 60_000;
+const RECONNECT_MS = 500;
 
 /**
  * Three connections to each server, so that heartbeats, votes and reads do not wait behind entries, nor entries behind
@@ -60,6 +62,7 @@ export class PeerTransport implements Transport {
   readonly #dialer: Dialer;
   readonly #observer: LinkObserver | undefined;
   readonly #peers = new Map<MemberId, Peer>();
+  #timer: Timer | null = null;
 
   /**
    * `addressOf` returns a member's "host:port". `electionTimeoutMs` is the maximum election timeout. Votes have this
@@ -87,6 +90,7 @@ export class PeerTransport implements Transport {
     for (const [id, address] of addresses) {
       if (!this.#peers.has(id)) this.#peers.set(id, this.#connect(id, address));
     }
+    this.#stayConnected();
   }
 
   send(to: MemberId, request: PeerRequest, settle: (reply: PeerReply | null) => void): void {
@@ -98,7 +102,7 @@ export class PeerTransport implements Transport {
     const settleWith =
       <W>(decode: (wire: W) => PeerReply) =>
       (outcome: W | RaftKvError): void => {
-        if (outcome instanceof RaftKvError && needsNewConnection(peer, outcome)) this.#reconnect(to, peer);
+        if (outcome instanceof RaftKvError && outcome.code === "permissionDenied") this.#reconnect(to, peer);
         settle(readable(decode, outcome));
       };
     switch (request.kind) {
@@ -193,7 +197,17 @@ export class PeerTransport implements Transport {
   }
 
   close(): void {
+    this.#timer?.cancel();
     for (const [id, peer] of this.#peers) this.#disconnect(id, peer);
+  }
+
+  /** Followers stay connected to each other, too, so that an election needs no lookup and no handshake (N4). */
+  #stayConnected(): void {
+    const { clock } = this.#dialer.network;
+    this.#timer?.cancel();
+    for (const { urgent } of this.#peers.values()) urgent.grpc.prepare();
+    if (this.#peers.size > 0)
+      this.#timer = clock.setTimer(untilPollMs(clock, RECONNECT_MS), () => this.#stayConnected());
   }
 
   #atLeast(timeoutMs: number): number {
@@ -201,8 +215,9 @@ export class PeerTransport implements Transport {
   }
 
   #connect(id: MemberId, address: string): Peer {
+    const dialer = this.#dialer.to({ clusterId: this.#clusterId, id });
     const newClient = (pace?: PaceListener): RpcClient<"KeyValueStore"> =>
-      new RpcClient("KeyValueStore", address, this.#dialer, this.#observer?.trafficOf(id), pace);
+      new RpcClient("KeyValueStore", address, dialer, this.#observer?.trafficOf(id), pace);
     const pace: PaceListener = {
       progressed: () => (peer.progressedAtMs = performance.now()),
       slow: (bytesPerSecond) => this.#observer?.slow(id, bytesPerSecond),
@@ -228,11 +243,6 @@ export class PeerTransport implements Transport {
     this.#peers.delete(id);
     for (const connection of [urgent, entries, chunks]) connection.close();
   }
-}
-
-function needsNewConnection({ urgent }: Peer, { code }: RaftKvError): boolean {
-  if (code === "permissionDenied") return true;
-  return code === "failedPrecondition" && urgent.dialer.urls?.mistaken(urgent.address) === true;
 }
 
 function copiesFromWire(reply: WireFetchValuesReply): PeerReply {

@@ -14,8 +14,15 @@ export interface PeerWithUrls {
   readonly urls: readonly ServerUrl[];
 }
 
-/** A connection to a machine that is gone reports nothing. */
-const SILENCE_MS = 900;
+/** Where the next connection to a member goes. */
+export interface UrlChoice {
+  /** "host:port". */
+  readonly address: string;
+  readonly isTls: boolean;
+  readonly offer: ByteStream | null;
+  /** Takes whether the member itself has answered there. */
+  readonly report: (hasAnswered: boolean) => void;
+}
 
 /** Of one member: enough for all connections that another one needs at once. */
 export const MAX_OFFERS = 8;
@@ -63,35 +70,24 @@ export class PeerUrls {
     return [...this.#initial, ...this.members().flatMap(({ urls }) => urls)].map(({ host }) => host);
   }
 
-  /** Connects to the member with this address. */
-  open(address: string, connect: (address: string, isTls: boolean) => ByteStream): ByteStream {
+  /** Chooses the URL for a connection to the member with this address. */
+  choose(address: string): UrlChoice {
     const found = this.#find(address);
-    if (found === null) return connect(address, this.usesTls(address));
+    if (found === null) return { address, isTls: this.usesTls(address), offer: null, report: () => {} };
     const { id, route } = found;
     const offer = this.#hasCertificate ? null : this.#takeOffer(id);
-    if (offer !== null) return offer;
     const url = route.next;
-    const socket = connect(formatAddress(url), url.isTls);
     let isSettled = false;
-    const settle = (hasAnswered: boolean): void => {
-      clearTimeout(timer);
+    const report = (hasAnswered: boolean): void => {
+      if (offer !== null) return;
       if (hasAnswered) route.next = route.answered = url;
       else if (!isSettled) this.#leave(address, (next) => isSame(next, url));
       isSettled = true;
     };
-    const timer = setTimeout(() => settle(false), SILENCE_MS).unref();
-    socket.once("data", () => settle(true));
-    socket.once("error", () => settle(false));
-    return socket;
+    return { address: formatAddress(url), isTls: url.isTls, offer, report };
   }
 
-  /** Returns the "host:port" at which the member with this address is called. */
-  called(address: string): string {
-    const url = this.#find(address)?.route.next;
-    return url === undefined ? address : formatAddress(url);
-  }
-
-  /** Notes that a port has refused a connection. One with TLS does that in a plain answer, so `open` cannot tell. */
+  /** Notes that a port has refused a connection. One with TLS does that in a plain answer, so only a call can tell. */
   refused(address: string): void {
     this.#leave(address, ({ isTls }) => !isTls);
   }
@@ -102,21 +98,6 @@ export class PeerUrls {
     if (member === undefined || (!url.isTls && member.urls.every(({ isTls }) => isTls))) return;
     const found = this.#find(member.address);
     if (found !== null) found.route.answered = url;
-  }
-
-  /** Notes that another server may have answered. Returns whether the next connection goes to another URL. */
-  mistaken(address: string): boolean {
-    const found = this.#find(address);
-    if (found === null) return false;
-    const { route, current, choices } = found;
-    const isListed = (url: ServerUrl): boolean => current.some((other) => isSame(other, url));
-    if (!isListed(route.next)) {
-      route.answered = null;
-      return true;
-    }
-    const unlisted = choices.find((url) => !isListed(url));
-    route.next = unlisted ?? route.next;
-    return unlisted !== undefined;
   }
 
   /** Keeps a connection that a member has offered, until it is needed or closed. */
@@ -147,7 +128,7 @@ export class PeerUrls {
     route.next = choices[(at + 1) % choices.length] ?? route.next;
   }
 
-  #find(address: string): { id: number; route: Route; current: ServerUrl[]; choices: ServerUrl[] } | null {
+  #find(address: string): { id: number; route: Route; choices: ServerUrl[] } | null {
     const members = this.members();
     const member = members.find((each) => each.address === address);
     const first = member?.urls[0];
@@ -162,7 +143,7 @@ export class PeerUrls {
     const all = route.answered === null || isTaken(route.answered) ? current : [...current, route.answered];
     const choices = all.filter((url, at) => all.findIndex((other) => isSame(other, url)) === at);
     if (!choices.some((url) => isSame(url, route.next))) route.next = first;
-    return { id: member.id, route, current, choices };
+    return { id: member.id, route, choices };
   }
 }
 

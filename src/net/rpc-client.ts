@@ -49,7 +49,7 @@ export class RpcClient<S extends ServiceName> {
       maxMessageBytes: Infinity,
       pace,
       // A proof of the secret is for the port that gets it.
-      metadata: () => dialer.credentials(dialer.urls?.called(address) ?? address),
+      metadata: dialer.credentials,
     });
   }
 

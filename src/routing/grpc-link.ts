@@ -27,6 +27,7 @@ type Client = RpcClient<"KeyValueStore">;
 
 /** Two connections, so that the renewal of a lease does not wait behind a large write (W5). */
 interface Clients {
+  readonly id: MemberId;
   readonly writes: Client;
   readonly leaderRequests: Client;
 }
@@ -53,10 +54,16 @@ export class GrpcLink implements LeaderLink {
     this.#clusterId = clusterId;
     this.#addressOf = addressOf;
     this.#connect = (address, id) => ({
-      writes: new RpcClient("KeyValueStore", address, dialer, observer?.trafficOf(id), {
+      id,
+      writes: new RpcClient("KeyValueStore", address, dialer.to({ clusterId, id }), observer?.trafficOf(id), {
         slow: (bytesPerSecond) => observer?.slow(id, bytesPerSecond),
       }),
-      leaderRequests: new RpcClient("KeyValueStore", address, dialer, observer?.trafficOf(id)),
+      leaderRequests: new RpcClient(
+        "KeyValueStore",
+        address,
+        dialer.to({ clusterId, id }),
+        observer?.trafficOf(id),
+      ),
     });
   }
 
@@ -104,7 +111,7 @@ export class GrpcLink implements LeaderLink {
 
   #clientsOf(id: MemberId): Clients | null {
     const address = this.#addressOf(id);
-    if (address !== this.#clients?.writes.address) this.close();
+    if (id !== this.#clients?.id || address !== this.#clients.writes.address) this.close();
     if (address !== null) this.#clients ??= this.#connect(address, id);
     return this.#clients;
   }

@@ -30,7 +30,7 @@ export interface Dialing {
   readonly optionsOf?: (address: string) => Grpc.ChannelOptions;
   /** Returns the metadata of every call. */
   readonly headersOf: (address: string) => Headers;
-  /** Returns the "host:port" to connect to. Absent: the address itself. */
+  /** Returns the target of the channel. Absent: the library looks the address up. */
   readonly targetOf?: (address: string) => string;
 }
 
@@ -66,7 +66,7 @@ export class Endpoint {
     this.#dialing = dialing;
     this.#probeMs = probeMs;
     this.#client = new dialing.grpc.Client(
-      `dns:${dialing.targetOf?.(address) ?? address}`,
+      dialing.targetOf?.(address) ?? `dns:${address}`,
       dialing.credentialsOf(address),
       { ...CHANNEL_OPTIONS, ...dialing.optionsOf?.(address) },
     );

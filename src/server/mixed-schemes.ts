@@ -56,8 +56,11 @@ function keepOffering(urls: PeerUrls, member: Member, stop: AbortSignal): void {
   /** A member that has got a URL with https stays here until it stops. */
   const targets = new Set<string>();
   const offer = (address: string): void => {
+    const ip = member.authenticator.dialer.ipOf(address);
+    if (ip === null) return;
     const connection = offerConnection(
       address,
+      ip,
       `${member.clusterId} ${member.id} ${member.authenticator.secret.proofFor(address) ?? ""}`,
     );
     const withdraw = (): void => {

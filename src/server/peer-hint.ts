@@ -1,15 +1,26 @@
-/**
- * Keeps the addresses of the other members outside the log and the checkpoint. The state file and the flags of a member that began alone
- * name no other one. After damage it would take itself for a single member, and ask no other one for a rebuild (start/rebuilding.ts).
- */
+/** Keeps the addresses of the other members outside the log and the checkpoint. */
 import { dirname } from "node:path";
 import { nullIfExpected } from "../base/errors.ts";
 import { nextPoll, type Clock } from "../engine/node/clock.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
-import { PEER_HINT } from "../engine/storage/server-files.ts";
+import { PEER_HINT, serverFiles } from "../engine/storage/server-files.ts";
 import { encodeTextRecord, firstRecordOf } from "../engine/storage/text-record.ts";
+import type { Node } from "../engine/node/node.ts";
+import type { Identity } from "../engine/storage/identity.ts";
+import { splitAddress } from "../net/grpc/client/client-socket.ts";
+import type { ServerProcess } from "./options.ts";
 
 const CHECK_MS = 1000;
+
+interface Hint {
+  /**
+   * Empty if the state file names other members. That of a member which began alone does not, and neither do its flags. After damage it
+   * would take itself for a single member, and ask no other one for a rebuild (start/rebuilding.ts).
+   */
+  readonly peers: readonly string[];
+  /** The last IP address of each member's host name, for a start while DNS is down (N1). */
+  readonly ips: Readonly<Record<string, string>>;
+}
 
 export class PeerHint {
   readonly #fs: FileSystem;
@@ -24,28 +35,67 @@ export class PeerHint {
 
   /** Resolves to no address if the file is missing, damaged, unreadable or of another cluster. */
   async read(): Promise<readonly string[]> {
-    const bytes = await this.#fs.readFile(this.#path).catch(nullIfExpected);
-    const { clusterId, peers = [] }: { clusterId?: string; peers?: string[] } = JSON.parse(
-      firstRecordOf(bytes) ?? "{}",
-    );
-    return clusterId === this.#clusterId ? peers : [];
+    return (await this.#saved()).peers;
   }
 
-  /** Writes the file whenever the result of `peersNow` changes, until `stop` is aborted. A failed write is repeated. */
-  async follow(peersNow: () => readonly string[], clock: Clock, stop: AbortSignal): Promise<void> {
-    let saved: readonly string[] | null = await this.read();
+  /** Writes the file whenever the result of `hintNow` changes, until `stop` is aborted. A failed write is repeated. */
+  async follow(hintNow: () => Hint, clock: Clock, stop: AbortSignal): Promise<void> {
+    let saved: Hint | null = await this.#saved();
     for (; !stop.aborted; await nextPoll(clock, CHECK_MS)) {
-      const peers = peersNow();
-      if (peers.join() !== saved?.join()) saved = await this.#write(peers).then(() => peers, nullIfExpected);
+      const hint = hintNow();
+      if (JSON.stringify(hint) !== JSON.stringify(saved))
+        saved = await this.#write(hint).then(() => hint, nullIfExpected);
     }
   }
 
-  async #write(peers: readonly string[]): Promise<void> {
+  async #saved(): Promise<Hint> {
+    const { clusterId, peers = [], ips = {} } = await readHint(this.#fs, this.#path);
+    return clusterId === this.#clusterId ? { peers, ips } : { peers: [], ips: {} };
+  }
+
+  async #write(hint: Hint): Promise<void> {
     await this.#fs.writeFile(
       this.#path,
-      encodeTextRecord(JSON.stringify({ clusterId: this.#clusterId, peers })),
+      encodeTextRecord(JSON.stringify({ clusterId: this.#clusterId, ...hint })),
     );
     await this.#fs.syncFile(this.#path);
     await this.#fs.syncDirectory(dirname(this.#path));
   }
+}
+
+async function readHint(fs: FileSystem, path: string): Promise<Partial<Hint & { clusterId: string }>> {
+  return JSON.parse(firstRecordOf(await fs.readFile(path).catch(nullIfExpected)) ?? "{}");
+}
+
+/** Gives the saved IP addresses to the resolver. */
+export async function recallAddresses({ options, system }: ServerProcess): Promise<void> {
+  const { directory } = serverFiles(options.stateDirectory, options.id);
+  const { ips = {} } = await readHint(system.fileSystem(), `${directory}/${PEER_HINT}`);
+  for (const [host, ip] of Object.entries(ips)) options.dialer.network.resolver.remember(host, ip);
+}
+
+/** Resolves when `stop` is aborted. */
+export function keepPeerHint(
+  { options: { id, stateDirectory, dialer }, addresses, system }: ServerProcess,
+  { fs, identity }: { readonly fs: FileSystem; readonly identity: Identity },
+  node: Pick<Node, "status">,
+  stop: AbortSignal,
+): Promise<void> {
+  const { resolver } = dialer.network;
+  const ipEntry = (address: string): (readonly [string, string])[] => {
+    const { host } = splitAddress(address);
+    // Sorted, because name servers rotate their records.
+    const ip = dialer.ipOf(address) ?? resolver.known(host).toSorted()[0];
+    return ip === undefined || resolver.isAddress(host) ? [] : [[host, ip]];
+  };
+  const hintNow = (): Hint => {
+    const { configuration } = node.status();
+    const others = identity.members.length > 1 ? [] : configuration.filter((member) => member.id !== id);
+    return {
+      peers: others.map((member) => addresses.reached(member)),
+      ips: Object.fromEntries(configuration.flatMap((member) => ipEntry(addresses.reached(member)))),
+    };
+  };
+  const hint = new PeerHint(fs, serverFiles(stateDirectory, id).directory, identity.clusterId);
+  return hint.follow(hintNow, system.clock, stop);
 }

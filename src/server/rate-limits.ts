@@ -1,7 +1,7 @@
 /** Puts together what enforces the rates of limits at a member (api/limits/). */
 import type { LimitTally } from "../api/limits/limit-tally.ts";
 import { RateGate } from "../api/limits/rate-gate.ts";
-import { RateReports } from "../api/limits/rate-reports.ts";
+import { RateReports, type ReportsParts } from "../api/limits/rate-reports.ts";
 import { Rates } from "../api/limits/rates.ts";
 import type { Rights } from "../auth/rights.ts";
 import type { Engine } from "./engine.ts";
@@ -22,8 +22,12 @@ export function rateLimits(
   rights: Rights,
   tally: LimitTally,
 ): RateLimits {
-  const others = (): readonly string[] =>
-    node.status().configuration.flatMap((member) => (member.id === id ? [] : [addresses.reached(member)]));
+  const others: ReportsParts["others"] = () =>
+    node
+      .status()
+      .configuration.flatMap((member) =>
+        member.id === id ? [] : [{ id: member.id, address: addresses.reached(member) }],
+      );
   const reports = new RateReports({ clusterId, id, dialer: authenticator.asServer, others });
   const rates = new Rates({ id, clock: system.clock, tally, tell: (uses) => reports.tell(uses) });
   const gate = new RateGate({ rates, machine, requestLimits, rights, clock: system.clock });

@@ -48,7 +48,8 @@ import { SetAsideKeeper } from "./set-aside-keeper.ts";
 import { watchOwnAddress } from "./start/own-address.ts";
 import { faultOf } from "../engine/storage/read-outcome.ts";
 import { ReplacedDirectoryError } from "../engine/storage/fs/pinned-file-system.ts";
-import { PeerHint } from "./peer-hint.ts";
+import { keepPeerHint, recallAddresses } from "./peer-hint.ts";
+import { PeerWatch } from "./peer-watch.ts";
 import { Audit } from "../api/journal/audit.ts";
 import { Journal } from "../api/journal/journal.ts";
 import { Recorder } from "./recording/recorder.ts";
@@ -97,6 +98,7 @@ export async function startServer(options: ServerOptions, openPorts?: OpenPorts)
 
   const bytes = await system.directoryBytes(serverFiles(stateDirectory, id).directory);
   if (bytes > COMPILED_START_BYTES) system.compileEagerly();
+  await recallAddresses(server);
   const files = await openFiles(server).catch((error: unknown) => rejectWithNextStep(server, error));
   const engine = system.createEngine(
     engineParts(server, files, onFailure, (event) => recorder.happened(event)),
@@ -153,6 +155,7 @@ export async function startServer(options: ServerOptions, openPorts?: OpenPorts)
   watchOwnAddress({ ...membership, processId: server.processId }, stopping.signal).catch(ended.reject);
   watchDirectory(files, clock, stopping.signal).catch(ended.reject);
   keepPeerHint(server, files, node, stopping.signal).catch(ended.reject);
+  new PeerWatch(server, node, clusterId).run(stopping.signal).catch(ended.reject);
   new SetAsideKeeper(server, files, engine).run(stopping.signal).catch(ended.reject);
   const published =
     Object.keys(options.description).length > 0 || mayDiffer
@@ -241,23 +244,6 @@ export function newProcess(
     ),
     addresses: new Addresses(config, options.via),
   };
-}
-
-/** Resolves when `stop` is aborted, and at once if the state file names other members. */
-async function keepPeerHint(
-  { options: { id, stateDirectory }, addresses, system }: ServerProcess,
-  { fs, identity }: MemberFiles,
-  node: Node,
-  stop: AbortSignal,
-): Promise<void> {
-  if (identity.members.length > 1) return;
-  const peers = (): readonly string[] =>
-    node.status().configuration.flatMap((member) => (member.id === id ? [] : [addresses.reached(member)]));
-  await new PeerHint(fs, serverFiles(stateDirectory, id).directory, identity.clusterId).follow(
-    peers,
-    system.clock,
-    stop,
-  );
 }
 
 /** Rejects when another directory has taken the place of the member's, which an idle member would not notice (P16). */

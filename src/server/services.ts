@@ -29,6 +29,7 @@ import { encodeUsers } from "./start/first-users.ts";
 import type { ServerProcess } from "./options.ts";
 import { rateLimits, type RateLimits } from "./rate-limits.ts";
 import { usageMeter } from "./usage-meter.ts";
+import { peerFailures } from "./peer-watch.ts";
 import { vitalsOf } from "./vitals.ts";
 import { guardRules } from "./port-guard.ts";
 import { claimHandler } from "./start/claims.ts";
@@ -256,6 +257,7 @@ function nativeContext(
     timings: () => ({
       uptimeMs: Math.round(clock.nowMs() - startMs),
       roundTrips: metrics.peers.roundTrips(node.status()),
+      peerFailures: peerFailures(server, node),
     }),
     valueLength: (key) => machine.store.get(key)?.valueLength ?? 0,
     rightsOf: (call) => ({

@@ -11,6 +11,8 @@ import {
   FAULT_KINDS,
   BACKUP_FAULTS,
   LIFECYCLE_FAULTS,
+  NETWORK_FAULTS,
+  type NetworkFault,
   OUTAGES,
   PARTITIONS,
   ROUND_ENDS,
@@ -145,7 +147,13 @@ const RETENTIONS: readonly [Retention, Retention] = [
 export function settingsOf(seed: number): SimulationSettings {
   if (seed % 16 === 10) return { ...lifecycleSettingsOf(seed), lifecycle: BACKUP_FAULTS, servers: 3 };
   if (seed % 32 === 22) return { ...lifecycleSettingsOf(seed), lifecycle: STANDBY_FAULTS, servers: 3 };
+  if (seed % 16 === 14) return { ...lifecycleSettingsOf(seed), lifecycle: NETWORK_FAULTS };
   return seed % 4 === 0 ? lifecycleSettingsOf(seed) : engineSettingsOf(seed);
+}
+
+/** Returns nothing unless this is an outage run, whose members have names in their peer URLs. */
+export function networkFaultsOf({ lifecycle }: SimulationSettings): readonly NetworkFault[] {
+  return NETWORK_FAULTS.filter((kind) => lifecycle?.includes(kind));
 }
 
 export function lifecycleSettingsOf(seed: number): SimulationSettings {

@@ -33,6 +33,7 @@ export async function fakeServer(
     WhoAmI: missing,
     ReadFile: missing,
     Publish: missing,
+    Announce: missing,
     Reincarnate: missing,
     Claim: missing,
     CountErrors: missing,
@@ -84,6 +85,7 @@ export function serverStatus(parts: Partial<ServerStatus> = {}): ServerStatus {
     longIds: null,
     vitals: null,
     roundTrips: [],
+    peerFailures: [],
     ...parts,
   };
 }

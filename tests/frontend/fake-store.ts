@@ -69,6 +69,7 @@ export class FakeStore {
       WhoAmI: never,
       ReadFile: never,
       Publish: never,
+      Announce: never,
       Reincarnate: never,
       Claim: never,
       CountErrors: never,

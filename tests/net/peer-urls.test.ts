@@ -1,7 +1,6 @@
 import { expect, test } from "bun:test";
 import { defined } from "../../src/base/assert.ts";
 import { formatAddress, parseUrl } from "../../src/base/config/peers.ts";
-import { memoryConnection } from "../../src/net/grpc/memory-socket.ts";
 import { PeerUrls } from "../../src/net/peer-urls.ts";
 
 function setUrls(urls: PeerUrls, ...members: readonly string[]): void {
@@ -12,15 +11,11 @@ function setUrls(urls: PeerUrls, ...members: readonly string[]): void {
     });
 }
 
-/** Returns the URL that is tried. The connection then emits `event`. */
+/** Returns the URL that is tried. "data": the member answers there. "error": nothing does, or another server. */
 function attempt(urls: PeerUrls, address: string, event: "data" | "error"): string {
-  let tried = "";
-  const socket = urls.open(address, (to, isTls) => {
-    tried = `${isTls ? "https" : "http"}://${to}`;
-    return memoryConnection({}).client;
-  });
-  socket.emit(event, new Error("refused"));
-  return tried;
+  const choice = urls.choose(address);
+  choice.report(event === "data");
+  return `${choice.isTls ? "https" : "http"}://${choice.address}`;
 }
 
 test("a member is called at its former URL until the new one has answered, and never again", () => {
@@ -41,7 +36,7 @@ test("a former URL is not used if it has never answered, or belongs to another m
     setUrls(urls, "http://a:1");
     attempt(urls, "a:1", reason === "silent" ? "error" : "data");
     setUrls(urls, "http://b:2", reason === "member" ? "http://a:1" : "http://c:3");
-    if (reason === "cluster") expect(urls.mistaken("b:2")).toBe(true);
+    if (reason === "cluster") expect(attempt(urls, "b:2", "error")).toBe("http://a:1");
     expect(attempt(urls, "b:2", "error")).toBe("http://b:2");
   }
 });
@@ -53,19 +48,12 @@ test("all URLs of a member are tried, and https in place of http, but not the re
   expect(tried).toEqual(["https://a:1", "http://b:2", "https://b:2", "https://a:1"]);
 });
 
-test("a URL that a member has reported is called when the listed one fails, or leads to another server", () => {
-  for (const event of ["error", "data"] as const) {
-    const urls = new PeerUrls([], false, false);
-    setUrls(urls, "http://a:1");
-    urls.reported(0, defined(parseUrl("http://b:2"), "a URL"));
-    expect(attempt(urls, "a:1", event)).toBe("http://a:1");
-    if (event === "data") {
-      expect(urls.mistaken("a:1")).toBe(false);
-      urls.reported(0, defined(parseUrl("http://b:2"), "a URL"));
-      expect(urls.mistaken("a:1")).toBe(true);
-    }
-    expect(attempt(urls, "a:1", "data")).toBe("http://b:2");
-  }
+test("a URL that a member has reported is called when the listed one fails", () => {
+  const urls = new PeerUrls([], false, false);
+  setUrls(urls, "http://a:1");
+  urls.reported(0, defined(parseUrl("http://b:2"), "a URL"));
+  expect(attempt(urls, "a:1", "error")).toBe("http://a:1");
+  expect(attempt(urls, "a:1", "data")).toBe("http://b:2");
 });
 
 test.each(["http://b:2", "https://c:3"])(

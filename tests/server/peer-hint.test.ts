@@ -8,7 +8,7 @@ test("P14: the hint follows the other members, also after a full disk, and count
   const [disk, timeline] = [new MemoryDisk(), new Timeline()];
   let peers: readonly string[] = [];
   void new PeerHint(disk.mount(), ".", "a").follow(
-    () => peers,
+    () => ({ peers, ips: {} }),
     new SimProcess(timeline, 1, () => {}),
     new AbortController().signal,
   );

@@ -1,4 +1,5 @@
 /** Carries the reports about rates between members. They are not in the log, and a lost one is not repeated. */
+import type { PeerAddress } from "../../base/config/peers.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { callUnary } from "../../net/grpc/server/unary-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
@@ -23,14 +24,14 @@ export interface ReportsParts {
   readonly clusterId: string;
   readonly id: number;
   readonly dialer: Dialer;
-  /** Returns the addresses of the other members. */
-  readonly others: () => readonly string[];
+  /** Returns the other members, with the addresses at which they are called. */
+  readonly others: () => readonly PeerAddress[];
 }
 
 export class RateReports {
   readonly #parts: ReportsParts;
-  /** By address. */
-  readonly #peers = new Map<string, Peer>();
+  /** By id. */
+  readonly #peers = new Map<number, Peer>();
   #isClosed = false;
 
   constructor(parts: ReportsParts) {
@@ -41,14 +42,14 @@ export class RateReports {
     if (this.#isClosed) return;
     const { clusterId, id, dialer, others } = this.#parts;
     const message = RPC.frameRequest({ clusterId, from: id, uses } satisfies Outgoing<RatesReport>);
-    const addresses = others();
-    this.#keepOnly(addresses);
-    for (const address of addresses) {
-      const peer = this.#peers.get(address) ?? {
-        client: new RpcClient("KeyValueStore", address, dialer),
+    const members = others();
+    this.#keepOnly(members);
+    for (const { id: to, address } of members) {
+      const peer = this.#peers.get(to) ?? {
+        client: new RpcClient("KeyValueStore", address, dialer.to({ clusterId, id: to })),
         unanswered: 0,
       };
-      this.#peers.set(address, peer);
+      this.#peers.set(to, peer);
       if (peer.unanswered === MAX_UNANSWERED) continue;
       peer.unanswered += 1;
       const options = { timeoutMs: TIMEOUT_MS, hidesTimeout: true };
@@ -74,11 +75,11 @@ export class RateReports {
     this.#keepOnly([]);
   }
 
-  #keepOnly(addresses: readonly string[]): void {
-    for (const [address, { client }] of this.#peers) {
-      if (addresses.includes(address)) continue;
+  #keepOnly(members: readonly PeerAddress[]): void {
+    for (const [id, { client }] of this.#peers) {
+      if (members.some((each) => each.id === id && each.address === client.address)) continue;
       client.close();
-      this.#peers.delete(address);
+      this.#peers.delete(id);
     }
   }
 }

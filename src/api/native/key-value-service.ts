@@ -51,7 +51,7 @@ export interface ServiceContext extends WriteContext, PeerContext {
   readonly health: () => ServerHealth;
   readonly usage: () => Usage | null;
   readonly vitals: () => Vitals | null;
-  readonly timings: () => Pick<ServerStatus, "uptimeMs" | "roundTrips">;
+  readonly timings: () => Pick<ServerStatus, "uptimeMs" | "roundTrips" | "peerFailures">;
   /** Reads nothing from the disk. 0 for a missing key. */
   readonly valueLength: (key: ByteString) => number;
   readonly rightsOf: (call: CallContext) => CallerRights;

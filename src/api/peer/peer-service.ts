@@ -52,6 +52,7 @@ type PeerMethod =
   | "Reincarnate"
   | "Claim"
   | "Publish"
+  | "Announce"
   | "InstallSnapshot"
   | "CheckPeer";
 
@@ -159,6 +160,13 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       }
       if (!isDescription({ name, clientUrls })) throw invalid("the name or a client URL is not valid");
       await context.members.publish(id, { name, clientUrls });
+      return {};
+    },
+
+    Announce: async ({ clusterId, id }, call) => {
+      checkRecipient(identity, { clusterId });
+      const ip = call.connection.remoteAddress;
+      if (ip) context.authenticator.dialer.network.peers.suggest({ clusterId, id }, ip);
       return {};
     },
 

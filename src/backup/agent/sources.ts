@@ -146,6 +146,9 @@ export class RemoteSources implements Sources {
           // A report without "to" goes to all members.
           const args = to === null || method === "ReportArchived" ? request : { ...request, to };
           const reply = await this.#call(address, method, args, timeoutMs);
+          // The name may have been stale, and only a new connection looks it up again.
+          if (method === "ReadLog" && (reply as LogReply).clusterId !== this.#followed)
+            this.#disconnect(address);
           // A script can replace a member between two refreshes.
           if (method === "ReadLog" && this.#found.get(address)?.clusterId !== null)
             this.#learn(address, reply as LogReply);
@@ -160,11 +163,13 @@ export class RemoteSources implements Sources {
     for (const address of addresses) if (!this.#found.has(address)) add(address, null);
     this.#sources = sources;
     this.all = [...sources.values()];
-    for (const [address, client] of this.#clients) {
-      if (addresses.has(address)) continue;
-      client.close();
-      this.#clients.delete(address);
-    }
+    for (const address of this.#clients.keys()) if (!addresses.has(address)) this.#disconnect(address);
+  }
+
+  /** Calls in flight still end. */
+  #disconnect(address: string): void {
+    this.#clients.get(address)?.close();
+    this.#clients.delete(address);
   }
 
   async #call<M extends keyof ServiceRpcs["Backup"]>(

@@ -1,5 +1,4 @@
 /** Finds out which server a member of etcd's command line is. As in etcd, the --initial flags count only until it has files. */
-import { lookup } from "node:dns/promises";
 import { formatAddress, type ServerUrl } from "../../base/config/peers.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
@@ -9,6 +8,7 @@ import { openEtcdDirectory } from "../../etcd-files/data-directory.ts";
 import { logFilesIn } from "../../etcd-files/wal.ts";
 import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
 import type { Dialer } from "../../net/dialer.ts";
+import { OS_NAMES } from "../../net/dialing/os-network.ts";
 import type { AutoRejoin } from "../../server/start/auto-rejoin.ts";
 import { restoredArchiveOf } from "../shared/archive/restore-options.ts";
 import { UsageError } from "../shared/result.ts";
@@ -147,7 +147,7 @@ async function requireListed(
   const others = listed.filter(({ port, socketPath }) => port === url.port && socketPath === undefined);
   const hosts = others.length === 0 ? [] : [url, ...others].map(({ host }) => host);
   for (const giveUpAtMs = performance.now() + RESOLVE_MS; ; await Bun.sleep(RESOLVE_PAUSE_MS)) {
-    const found = await Promise.all(hosts.map(addressesOf));
+    const found = await Promise.all(hosts.map((host) => OS_NAMES.addressesOf(host)));
     const [own = [], ...rest] = found;
     if (rest.flat().some((address) => own.includes(address))) return;
     const unknown = hosts.filter((_, at) => found[at]?.length === 0);
@@ -159,11 +159,6 @@ async function requireListed(
     }
     createLogger("server").warn("waiting until the host names of this member resolve", { hosts: unknown });
   }
-}
-
-async function addressesOf(host: string): Promise<readonly string[]> {
-  const found = await lookup(host, { all: true }).catch(() => []);
-  return found.map(({ address }) => address);
 }
 
 /** Not an error: a service manager starts a member with the same flags every time (B4). */

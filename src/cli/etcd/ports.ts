@@ -7,6 +7,7 @@ import { formatUrl, listenHosts, socketHost, type ServerUrl } from "../../base/c
 import { connectionLog } from "../../base/observability/connection-log.ts";
 import { createLogger } from "../../base/observability/logger.ts";
 import { Dialer } from "../../net/dialer.ts";
+import { OS_NAMES } from "../../net/dialing/os-network.ts";
 import type { ClientTls } from "../../net/grpc/client/client-socket.ts";
 import { HOW_TO_ALLOW_SIGNATURES } from "../../net/grpc/socket-problem.ts";
 import { forbidsSignatures } from "../../net/grpc/tls/tls-der.ts";
@@ -118,7 +119,7 @@ async function sourceRefusal(
   address: string,
   hosts: ReturnType<PeerUrls["hosts"]>,
 ): Promise<string | null> {
-  if (await isForSource(certificate, address, hosts)) return null;
+  if (await isForSource(certificate, address, hosts, OS_NAMES)) return null;
   const how = "add that address to it, or start this member with --peer-skip-client-san-verification";
   return `the certificate is not for ${address}, where the connection comes from: ${validNames(certificate)}; ${how}`;
 }

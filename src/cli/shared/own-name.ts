@@ -1,7 +1,15 @@
 /** Debian and Ubuntu resolve a machine's own name to 127.0.1.1. A server that listens on that name is hidden from the others. */
-import { lookup } from "node:dns/promises";
 import { parseHostAndPort, type PeerAddress } from "../../base/config/peers.ts";
 import { isLoopback } from "../../base/loopback.ts";
+import { OS_NAMES } from "../../net/dialing/os-network.ts";
+
+/** A warning is not worth a later start. */
+const LOOKUP_MS = 500;
+
+async function lookup(host: string): Promise<{ readonly address: string }> {
+  const addresses = await Promise.race([OS_NAMES.addressesOf(host), Bun.sleep(LOOKUP_MS)]);
+  return { address: addresses?.[0] ?? "" };
+}
 
 /** Resolves to a warning if the name of server `id` means localhost here, and that of another server does not. Else to null. */
 export async function hiddenNameWarning(

@@ -7,6 +7,7 @@ import { majority } from "../../engine/raft/quorum.ts";
 import type { MemberStatus, ServerStatus } from "../../net/wire/wire.ts";
 import { bestSurvivor } from "../survivor.ts";
 import { quotedCommand, raftkv, type CallFlags } from "./command-text.ts";
+import { causeSentence, failureText, isHiddenByNetwork } from "./connections.ts";
 
 /** With fewer voters, the others may not have every committed entry, so no member can rejoin. */
 export const MIN_VOTERS = 3;
@@ -41,17 +42,19 @@ export function absenceText(situation: Situation, member: MemberStatus): string 
   const { id, address, supervised, waitsFor, otherServer } = member;
   const { members, flags } = situation;
   if (waitsFor) return `runs, but does not serve: it ${waitsFor}.`;
+  if (member.failure && isHiddenByNetwork(member))
+    return `cannot be reached at ${address}, but may be running: ${failureText(member.failure, address)}`;
   const replacement = replacementAdvice(situation, member);
   if (otherServer) {
     const ifLost =
       replacement === null ? "" : ` If its own files are lost, move those away, and ${replacement}`;
-    return `is not at ${address}: ${otherServer} answers there. If the address is right, stop that process, whose writes this cluster lacks, and start the member with its own data directory.${ifLost}`;
+    return `is not at ${address}: ${otherServer} answers there. If the address and its record in DNS are right, stop that process, whose writes this cluster lacks, and start the member with its own data directory.${ifLost}`;
   }
   if (latestOf(members)?.unstarted.some((each) => each.id === id))
     return `was added at ${address}, and has never started. Start it with "--initial-cluster-state existing", or run ${raftkv(flags, "member", "remove", id)}. It has no data to lose.`;
   const start = supervised ? `run ${raftkv(flags, "start-server", id)}` : "read its log, and start it again";
   const ifLost = replacement === null ? "" : ` If its files are lost, ${replacement}`;
-  return `does not respond at ${address}. If its process has ended, ${start}.${ifLost}`;
+  return `does not respond at ${address}.${causeSentence(member)} If its process has ended, ${start}.${ifLost}`;
 }
 
 /** Returns how a stopped member gets new files, as the end of a sentence; null if the others are no majority, so that nothing would work. */
@@ -96,6 +99,7 @@ export function majorityAdvice({ members }: Situation): string {
     ? `stop the frontend, and start it once with "--start ${members.length} ${FORCE_FLAGS}"`
     : `stop all members, and start ${chosen} once with "${FORCE_FLAGS}"`;
   return (
+    (members.some(isHiddenByNetwork) ? "Repair the connections first. " : "") +
     `Bringing the other members back with their files loses nothing. If their files are lost for good, ${force}. ` +
     "That loses the history, and the acknowledged writes that only the others had. " +
     'An archive or a damaged member may have more: see "A lost majority" in the manual first.'

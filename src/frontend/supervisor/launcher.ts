@@ -36,8 +36,6 @@ export interface LauncherOptions {
  *
  * `MIMALLOC_PURGE_HOLES_MIN_INTERVAL`: how often the allocator returns the free parts of its pages to the system, in
  * milliseconds. With the default of 100, an idle server spends 0.18 % of a core on this instead of 0.05 %.
- *
- * `BUN_CONFIG_DNS_TIME_TO_LIVE_SECONDS`: with the default of 30, a member whose name has a new address stays unreachable that long.
  */
 export const SERVER_ENVIRONMENT: Readonly<Record<string, string>> = {
   BUN_JSC_gcMaxHeapSize: "20971520",
@@ -50,7 +48,6 @@ export const SERVER_ENVIRONMENT: Readonly<Record<string, string>> = {
   BUN_GC_TIMER_INTERVAL: "30000",
   MIMALLOC_PURGE_DELAY: "3000",
   MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "3000",
-  BUN_CONFIG_DNS_TIME_TO_LIVE_SECONDS: "1",
 };
 
 /** Up to this CPU quota, the threads of the optimising compiler take the time that a server needs for its first election. */

@@ -1,4 +1,5 @@
 import { connect } from "node:net";
+import { nodeLookup } from "../../net/dialing/os-network.ts";
 
 /** A process that does not accept in this time hangs, and still holds its port. */
 const ACCEPT_TIMEOUT_MS = 500;
@@ -10,7 +11,7 @@ export async function isPortTaken(hosts: readonly string[], port: number): Promi
 
 function hasListener(host: string, port: number): Promise<boolean> {
   return new Promise((resolve) => {
-    const socket = connect({ host, port });
+    const socket = connect({ host, port, lookup: nodeLookup() });
     const settle = (isTaken: boolean): void => {
       clearTimeout(timer);
       socket.destroy();

@@ -19,3 +19,14 @@ export function socketProblem({ message }: Error): string {
   const problem = code?.replaceAll("_", " ").toLowerCase() ?? message;
   return IN_PLAIN_WORDS[problem] ?? problem;
 }
+
+/** A connection has failed in TLS, or because of a certificate. */
+export class TlsError extends Error {}
+
+/** ENOENT: a Unix socket is gone. */
+const REFUSALS: ReadonlySet<unknown> = new Set(["ECONNREFUSED", "ECONNRESET", "EPIPE", "ENOENT"]);
+
+/** Returns whether the other machine has reported that no process serves a connection. */
+export function isRefusal(error: Error): boolean {
+  return "code" in error && REFUSALS.has(error.code);
+}

@@ -545,6 +545,11 @@ message ClaimArgs {
   repeated Member members = 3;
 }
 
+message AnnounceArgs {
+  string clusterId = 1;
+  int64 id = 2;
+}
+
 message PublishArgs {
   string clusterId = 1;
   int64 id = 2;
@@ -746,12 +751,22 @@ message ServerStatus {
   optional int64 uptimeMs = 110;
   // Only a leader has them: one for each member that answers its heartbeats.
   repeated RoundTrip roundTrips = 111;
+  // The other members that this one cannot connect to.
+  repeated PeerFailure peerFailures = 160;
 }
 
 // How long the last heartbeat to a member took.
 message RoundTrip {
   int64 id = 1;
   int64 timeUs = 2;
+}
+
+// Why the last attempt to connect to a member has failed.
+message PeerFailure {
+  int64 id = 1;
+  // "noAddress", "refused", "silent", "wrongMember" or "tls".
+  string cause = 2;
+  string detail = 3;
 }
 
 // How near a server is to its limits. No figure is older than two seconds.
@@ -865,6 +880,8 @@ message MemberStatus {
   optional string waitsFor = 50;
   // Without \`server\`: what answers at its address instead, such as "server 0 of cluster c".
   optional string otherServer = 51;
+  // Without \`server\`: why the process that answers cannot connect to it.
+  optional PeerFailure failure = 60;
 }
 
 // An event from the members' journals. Journal.Events has more kinds, and their causes.
@@ -1011,6 +1028,8 @@ service KeyValueStore {
   rpc Claim(ClaimArgs) returns (Empty);
   // A member asks the leader to record its name and client URLs, and repeats the call until it has applied them.
   rpc Publish(PublishArgs) returns (Empty);
+  // The sender may be reached at the IP address that this call comes from, if those of its name fail.
+  rpc Announce(AnnounceArgs) returns (Empty);
   // A member tells the others how its callers use the rates of limits, while they do.
   rpc ReportRates(RatesReport) returns (Empty);
   // Gives a member copies of events for its journal. A call that fails is not repeated.
@@ -4276,7 +4295,7 @@ class Endpoint {
     this.address = address;
     this.#dialing = dialing;
     this.#probeMs = probeMs;
-    this.#client = new dialing.grpc.Client(`dns:${dialing.targetOf?.(address) ?? address}`, dialing.credentialsOf(address), { ...CHANNEL_OPTIONS, ...dialing.optionsOf?.(address) });
+    this.#client = new dialing.grpc.Client(dialing.targetOf?.(address) ?? `dns:${address}`, dialing.credentialsOf(address), { ...CHANNEL_OPTIONS, ...dialing.optionsOf?.(address) });
   }
   async connect(budget) {
     const { IDLE, CONNECTING, READY } = this.#dialing.grpc.connectivityState;

@@ -2,6 +2,8 @@
 import type { Authenticator } from "../../auth/identity.ts";
 import { askAll, answersOf } from "../../base/ask-all.ts";
 import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
+import type { Logger } from "../../base/observability/logger.ts";
+import { splitAddress } from "../../net/grpc/client/client-socket.ts";
 import type { Addresses } from "../../client/addresses.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
@@ -30,13 +32,15 @@ interface ListedMember {
   readonly authenticator: Authenticator;
   readonly clusterId: string;
   readonly processId: string;
+  readonly log: Logger;
 }
 
-/** Resolves when `stop` is aborted. Rejects with RaftKvError if this process is a duplicate, or runs at the address of another member. */
+/** Resolves when `stop` is aborted. Rejects with RaftKvError if this process is a duplicate, or runs at the IP address of another member. */
 export async function watchOwnAddress(member: ListedMember, stop: AbortSignal): Promise<void> {
   const { clock, node, addresses, authenticator, clusterId, processId } = member;
   /** While this process listens there, no other one can. */
   let confirmed: string | null = null;
+  let warnedOf: MemberId | null = null;
   for (; !stop.aborted; await pause(clock, confirmed === null ? POLL_MS : 10 * POLL_MS)) {
     const { id, configuration } = node.status();
     const self = memberOf(configuration, id);
@@ -52,34 +56,46 @@ export async function watchOwnAddress(member: ListedMember, stop: AbortSignal): 
       );
       throw new DuplicateError(id, address);
     }
-    await refuseOtherAddress(
+    const owner = await ownerOfAddress(
       member,
       self,
       configuration.filter((each) => each !== self),
     );
+    if (owner !== null && owner.id !== warnedOf) reportSwap(member, self, owner);
+    warnedOf = owner?.id ?? warnedOf;
   }
 }
 
-async function refuseOtherAddress(
+/** Resolves to the other member whose address leads to this process; null: there is none. */
+async function ownerOfAddress(
   member: ListedMember,
   self: Member,
   others: readonly Member[],
-): Promise<void> {
+): Promise<Member | null> {
   const { addresses, processId } = member;
   const outcomes = await askAll(others, (other) => statusAt(member, other));
   const owner = outcomes.find(
     ({ answer }) => !(answer instanceof RaftKvError) && answer?.processId === processId,
   )?.member;
-  if (owner === undefined) return;
+  if (owner === undefined) return null;
   const address = addresses.advertised(owner);
   // The cluster may have given this member the address while it was down.
-  if (answersOf(outcomes).some((status) => memberOf(status?.members ?? [], self.id)?.address === address))
-    return;
-  throw new RaftKvError(
-    "failedPrecondition",
-    `this process has the files of server ${self.id}, but runs at ${address}, the address of server ${owner.id}. The cluster lists ` +
-      `server ${self.id} at ${addresses.advertised(self)}: check whether their data directories or their addresses are swapped`,
+  const isGiven = answersOf(outcomes).some(
+    (status) => memberOf(status?.members ?? [], self.id)?.address === address,
   );
+  return isGiven ? null : owner;
+}
+
+/** Throws RaftKvError unless a name is involved, which is stale for a while after every move (N2). */
+function reportSwap({ addresses, authenticator, log }: ListedMember, self: Member, owner: Member): void {
+  const found =
+    `this process has the files of server ${self.id}, but runs at ${addresses.advertised(owner)}, the address of server ${owner.id}. ` +
+    `The cluster lists server ${self.id} at ${addresses.advertised(self)}`;
+  const advice = "check whether their data directories or their addresses are swapped";
+  const { resolver } = authenticator.dialer.network;
+  if ([self, owner].every((each) => resolver.isAddress(splitAddress(addresses.reached(each)).host)))
+    throw new RaftKvError("failedPrecondition", `${found}: ${advice}`);
+  log.warn(`${found}. DNS may be out of date. If it is not, ${advice}`);
 }
 
 /** Resolves to null unless a member of the cluster responds. */

@@ -14,7 +14,7 @@ import { pause } from "../../engine/node/clock.ts";
 import type { Site } from "../lifecycle/site.ts";
 import { MemoryFile } from "../world/memory-disk.ts";
 import { SimProcess } from "../world/process.ts";
-import { SimDialer } from "../world/rpc/rpc-network.ts";
+import { SimDialer } from "../world/rpc/sim-dialer.ts";
 import { SECRET, trueTimeMs } from "../world/rpc/system.ts";
 import { FaultyStore, type Objects } from "./faulty-store.ts";
 

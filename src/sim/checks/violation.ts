@@ -26,6 +26,7 @@ export type Property =
   | "Nothing is forgotten"
   | "Foreign files are untouched"
   | "Everything is served again"
+  | "A majority serves"
   | "One cluster"
   | "Ports stay open"
   | "Restores are true"

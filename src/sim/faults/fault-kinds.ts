@@ -164,6 +164,20 @@ export const TAKEOVER_FAULTS = [
 ] as const;
 /** Any of these makes a lifecycle run a standby run, which has no others. */
 export const STANDBY_FAULTS = [...FOLLOW_FAULTS, ...TAKEOVER_FAULTS] as const;
+/** The faults of outages/network-faults.ts. Any of them makes a lifecycle run an outage run, which has no others. */
+export const NETWORK_FAULTS = [
+  "namesSilent",
+  "namesSlow",
+  "namesUnknown",
+  "deadAddressBeside",
+  "oneMoved",
+  "allMoved",
+  "addressesSwapped",
+  "addressReused",
+  "connectionsForgotten",
+  "connectionsReset",
+  "rebooted",
+] as const;
 /** How a round ends: with a healthy cluster, or with a loss that the model allows. */
 export const ROUND_ENDS = ["recovered", "beyondRepair"] as const;
 
@@ -173,7 +187,9 @@ export type Outage = (typeof OUTAGES)[number];
 export type BackupFault = (typeof BACKUP_FAULTS)[number];
 export type FollowFault = (typeof FOLLOW_FAULTS)[number];
 export type TakeoverFault = (typeof TAKEOVER_FAULTS)[number];
-export type LifecycleFault = BackupFault | FollowFault | TakeoverFault | (typeof LIFECYCLE_FAULTS)[number];
+export type NetworkFault = (typeof NETWORK_FAULTS)[number];
+export type LifecycleFault =
+  NetworkFault | BackupFault | FollowFault | TakeoverFault | (typeof LIFECYCLE_FAULTS)[number];
 export type LifecycleKind = LifecycleFault | Outage | (typeof ROUND_ENDS)[number];
 
 /** The faults that cut links. */
@@ -230,6 +246,7 @@ export const FAULT_KINDS = [
   ...LIFECYCLE_FAULTS,
   ...BACKUP_FAULTS,
   ...STANDBY_FAULTS,
+  ...NETWORK_FAULTS,
   ...OUTAGES,
   ...ROUND_ENDS,
 ] as const;

@@ -11,8 +11,9 @@ import { BackupRounds } from "../backup/backup-rounds.ts";
 import { check, type Violation, violationOf, type Property } from "../checks/violation.ts";
 import type { Environment } from "../environment.ts";
 import { BACKUP_FAULTS, FaultCounter, STANDBY_FAULTS, type LifecycleFault } from "../faults/fault-kinds.ts";
-import { enabledFaults, type SimulationSettings } from "../settings.ts";
+import { enabledFaults, networkFaultsOf, type SimulationSettings } from "../settings.ts";
 import type { SimulationResult } from "../result.ts";
+import { runOutageRound } from "../outages/outage-rounds.ts";
 import { StandbyRounds } from "../standby/standby-rounds.ts";
 import { PHASE, Trace, type TraceEvent } from "../trace.ts";
 import { Timeline } from "../world/timeline.ts";
@@ -29,6 +30,8 @@ import { damageMajority } from "./mixed-damage.ts";
 const ROUND_US = 4_000_000;
 /** Before each full round. */
 const SHORT_ROUNDS = 2;
+/** In place of each round. */
+const OUTAGE_ROUNDS = 2;
 /** No run needs nearly as many. */
 const MAX_EVENTS = 1_000_000;
 /** What follows when a majority forgets writes. Members that notice it stop at an assertion. */
@@ -75,7 +78,7 @@ export class LifecycleRun {
     const { timeline, settings, faults, fail } = this.#environment;
     let isOver = false;
     const rounds = Math.ceil(settings.faultPhaseUs / ROUND_US);
-    void this.#runClusters(1, rounds)
+    void this.#runClusters(1, networkFaultsOf(settings).length > 0 ? 0 : rounds)
       .then(() => this.#runClusters(settings.servers, rounds))
       .finally(() => (isOver = true));
     const goesOn = (): boolean => !isOver && this.#failure === null;
@@ -138,6 +141,13 @@ export class LifecycleRun {
     await site.create();
     const clients = new Clients(site, this.#operations);
     clients.run().catch(fail);
+    const [first, ...others] = networkFaultsOf(settings);
+    if (first !== undefined) {
+      for (let left = OUTAGE_ROUNDS * this.#roundsLeft; left > 0; left--)
+        await runOutageRound(site, clients, [first, ...others]);
+      this.#roundsLeft = 0;
+      return;
+    }
     await site.sleep(2000);
     while (this.#roundsLeft > 0) {
       this.#roundsLeft -= 1;

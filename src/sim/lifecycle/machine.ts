@@ -14,7 +14,8 @@ import {
   serverIn,
   type LocatedMember,
 } from "../../server/start/locating.ts";
-import type { SimulationSettings } from "../settings.ts";
+import { networkFaultsOf, type SimulationSettings } from "../settings.ts";
+import { nameOf } from "../world/rpc/address-plan.ts";
 import { SimProcess } from "../world/process.ts";
 import { checkedPorts } from "./checked-ports.ts";
 import { DATA_DIRECTORY, Drive } from "./drive.ts";
@@ -64,13 +65,15 @@ export class Machine {
   system: Partial<ServerOptions["system"]> = {};
   /** Replaces the configuration that follows from the settings. */
   config: Config | null = null;
+  readonly #urlHost: string;
   readonly #network: RpcNetwork;
   #process: MemberProcess | null = null;
   #isEnabled = false;
 
   constructor(host: string, network: RpcNetwork, ledger: Ledger) {
     this.host = host;
-    this.address = `${host}:${PORT}`;
+    this.#urlHost = networkFaultsOf(network.environment.settings).length > 0 ? nameOf(host) : host;
+    this.address = `${this.#urlHost}:${PORT}`;
     this.drive = new Drive(network.environment, ledger);
     // A volume that moves must not meet its boot id at another machine.
     this.drive.disk.boots = crc32(host);
@@ -124,6 +127,15 @@ export class Machine {
     this.#exit(this.#process, null);
   }
 
+  /** Sends SIGSTOP. */
+  pause(): void {
+    this.#process?.clock.pause();
+  }
+
+  resume(): void {
+    this.#process?.clock.resume();
+  }
+
   losePower(): void {
     const { random } = this.#network.environment;
     const share = random.pick([0, 0.5, 1]);
@@ -168,7 +180,7 @@ export class Machine {
 
   #options({ clock, stopping }: MemberProcess): Options {
     const { host, flags, drive } = this;
-    const urls = new PeerUrls([], false, false, [{ host, port: PORT, isTls: false }]);
+    const urls = new PeerUrls([], false, false, [{ host: this.#urlHost, port: PORT, isTls: false }]);
     const storage = {
       fileSystem: () => drive.fileSystemOf(host, clock),
       freeBytes: () => drive.disk.freeBytes,

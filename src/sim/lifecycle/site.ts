@@ -15,7 +15,9 @@ import { range } from "../world/cluster.ts";
 import { SimProcess } from "../world/process.ts";
 import { Ledger } from "./ledger.ts";
 import { Machine } from "./machine.ts";
-import { RpcNetwork, SimDialer } from "../world/rpc/rpc-network.ts";
+import { RpcNetwork } from "../world/rpc/rpc-network.ts";
+import { SimDialer } from "../world/rpc/sim-dialer.ts";
+import { OPERATOR } from "../world/rpc/address-plan.ts";
 import { SECRET } from "../world/rpc/system.ts";
 import { pathOf } from "../world/clients/etcd-call.ts";
 
@@ -53,7 +55,7 @@ export class Site {
     this.machines = [machine("m0"), ...range(members - 1).map((at) => machine(`m${at + 1}`))];
     this.spare = machine("spare");
     this.clock = new SimProcess(environment.timeline, 1, () => {});
-    const dialer = new SimDialer(this.network, { host: "operator", clock: this.clock }, null);
+    const dialer = new SimDialer(this.network, { host: OPERATOR, clock: this.clock }, null);
     this.authenticator = new Authenticator({ dialer, secretPath: null }, SECRET);
   }
 
@@ -130,9 +132,10 @@ export class Site {
   ): Promise<Fields | string> {
     const { grpc } = new RpcClient("KeyValueStore", address, dialer);
     return new Promise((resolve) => {
-      callUnary(grpc, pathOf(method), frameMessage(body), { timeoutMs: CALL_MS }, (answer, { error }) =>
-        resolve(answer === null ? (error?.message ?? "") : new Fields(answer)),
-      );
+      callUnary(grpc, pathOf(method), frameMessage(body), { timeoutMs: CALL_MS }, (answer, { error }) => {
+        grpc.close();
+        resolve(answer === null ? (error?.message ?? "") : new Fields(answer));
+      });
     });
   }
 

@@ -8,7 +8,7 @@ import type { FollowParts } from "../../standby/parts.ts";
 import { createScratch } from "../backup/sim-archive.ts";
 import type { Site } from "../lifecycle/site.ts";
 import { SimProcess } from "../world/process.ts";
-import { SimDialer } from "../world/rpc/rpc-network.ts";
+import { SimDialer } from "../world/rpc/sim-dialer.ts";
 import { SECRET } from "../world/rpc/system.ts";
 
 export const FOLLOW_HOST = "follow";

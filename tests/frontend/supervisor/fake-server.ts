@@ -137,6 +137,7 @@ async function serve(): Promise<void> {
     WhoAmI: unused,
     ReadFile: unused,
     Publish: unused,
+    Announce: unused,
     Reincarnate: unused,
     Claim: unused,
     CountErrors: unused,

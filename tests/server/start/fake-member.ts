@@ -69,6 +69,7 @@ export class FakeMember {
       WhoAmI: refuse,
       ReadFile: refuse,
       Publish: refuse,
+      Announce: refuse,
       Reincarnate: refuse,
       Claim: refuse,
       CountErrors: refuse,

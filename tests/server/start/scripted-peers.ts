@@ -60,7 +60,7 @@ export class ScriptedPeers extends VirtualTime {
   readonly node = { status: () => this.own, appliedIndex: 1 } as unknown as Node;
   readonly server: DamagedServer;
   readonly #calls: { readonly host: number; readonly method: string; readonly request: object }[] = [];
-  readonly #network = new RpcNetwork(
+  readonly network = new RpcNetwork(
     {
       timeline: this.timeline,
       random: new Random(1),
@@ -132,7 +132,7 @@ export class ScriptedPeers extends VirtualTime {
       clusterVersion: SUPPORTED_VERSION,
     };
     this.statuses[host] = { ...usual, ...this.statuses[host], ...status };
-    if (!this.#network.ports.has(`m${host}:${PORT}`)) this.#listen(host);
+    if (!this.network.ports.has(`m${host}:${PORT}`)) this.#listen(host);
   }
 
   setBoth(status: Partial<ServerStatus>): void {
@@ -140,7 +140,7 @@ export class ScriptedPeers extends VirtualTime {
   }
 
   down(...hosts: readonly number[]): void {
-    for (const host of hosts) this.#network.ports.delete(`m${host}:${PORT}`);
+    for (const host of hosts) this.network.ports.delete(`m${host}:${PORT}`);
   }
 
   /** Returns the requests, each with the number of its `host`. */
@@ -152,7 +152,7 @@ export class ScriptedPeers extends VirtualTime {
 
   #optionsAt(host: number): ReturnType<typeof simulatedOptions> {
     const storage = { fileSystem: () => this.disk.mount(), freeBytes: () => this.disk.freeBytes };
-    return simulatedOptions(this.#network, { host: `m${host}`, clock: this.clock }, storage, null);
+    return simulatedOptions(this.network, { host: `m${host}`, clock: this.clock }, storage, null);
   }
 
   #listen(host: number): void {

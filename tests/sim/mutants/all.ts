@@ -8,6 +8,7 @@ import { lifecycleMutants } from "./lifecycle.ts";
 import { membershipMutants } from "./membership.ts";
 import type { Mutant } from "./mutant.ts";
 import { operationMutants } from "./operations.ts";
+import { outageMutants } from "./outages.ts";
 import { readMutants } from "./reads.ts";
 import { rejoinMutants } from "./replaced-servers.ts";
 import { replicationMutants } from "./replication.ts";
@@ -27,6 +28,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...diskMutants,
   ...fullDiskMutants,
   ...lifecycleMutants,
+  ...outageMutants,
   ...backupMutants,
   ...standbyMutants,
   ...rejoinMutants,

@@ -3,6 +3,7 @@
  * "defaults mode". So all three are given here.
  */
 import { readFile } from "node:fs/promises";
+import { Agent as PlainAgent } from "node:http";
 import { Agent } from "node:https";
 import { getCACertificates } from "node:tls";
 import { S3Client, type S3ClientConfig } from "@aws-sdk/client-s3";
@@ -12,6 +13,7 @@ import { fromTokenFile } from "@aws-sdk/credential-provider-web-identity";
 import { parseKnownFiles } from "@smithy/core/config";
 import { fromInstanceMetadata } from "@smithy/credential-provider-imds";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
+import { nodeLookup } from "../../../net/dialing/os-network.ts";
 
 /** null: as the variables and the profile of AWS say. */
 export interface S3Settings {
@@ -68,7 +70,8 @@ export async function createS3Client(
     requestHandler: {
       connectionTimeout: silenceMs,
       socketTimeout: silenceMs,
-      httpsAgent: new Agent({ keepAlive: true, ...ca }),
+      httpAgent: new PlainAgent({ keepAlive: true, lookup: nodeLookup() }),
+      httpsAgent: new Agent({ keepAlive: true, lookup: nodeLookup(), ...ca }),
     },
   } as const;
   return new S3Client({

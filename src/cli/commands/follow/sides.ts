@@ -6,6 +6,7 @@ import { limitSize } from "../../../base/config/amounts.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
 import { Dialer } from "../../../net/dialer.ts";
+import { nodeLookup, OS_NETWORK } from "../../../net/dialing/os-network.ts";
 import { pinnedAddress, splitAddress } from "../../../net/grpc/client/client-socket.ts";
 import { systemClock } from "../../../net/system-clock.ts";
 import { clientTls } from "../../../net/tls.ts";
@@ -165,7 +166,9 @@ export async function followParts(
 function probePort(address: string): Promise<PortState> {
   const { promise, resolve } = Promise.withResolvers<PortState>();
   const timer = setTimeout(() => resolve("unknown"), PROBE_MS);
-  const socket = connect(splitAddress(pinnedAddress(address)), () => resolve("open"));
+  // A refusal at a former address would not show that the member has stopped.
+  const lookup = nodeLookup((host) => OS_NETWORK.resolver.resolveAfresh(host));
+  const socket = connect({ ...splitAddress(pinnedAddress(address)), lookup }, () => resolve("open"));
   socket.on("error", (error) => {
     // A name can have several addresses.
     const errors: readonly NodeJS.ErrnoException[] = error instanceof AggregateError ? error.errors : [error];

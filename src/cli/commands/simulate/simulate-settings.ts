@@ -4,6 +4,7 @@ import {
   BACKUP_FAULTS,
   LIFECYCLE_FAULTS,
   RANDOM_FAULTS,
+  NETWORK_FAULTS,
   STANDBY_FAULTS,
   TARGETED_FAULTS,
 } from "../../../sim/faults/fault-kinds.ts";
@@ -22,7 +23,9 @@ const settingsShape = lazyShape((z) => {
   const latency = { latencyMinUs: microseconds, latencyMaxUs: microseconds };
 
   return z.strictObject({
-    lifecycle: z.array(z.enum([...LIFECYCLE_FAULTS, ...BACKUP_FAULTS, ...STANDBY_FAULTS])).nullable(),
+    lifecycle: z
+      .array(z.enum([...LIFECYCLE_FAULTS, ...BACKUP_FAULTS, ...STANDBY_FAULTS, ...NETWORK_FAULTS]))
+      .nullable(),
     servers: positive(15),
     spares: z.int().min(0).max(15),
     clients: z.int().min(0).max(100),

@@ -46,6 +46,8 @@ export interface ResponseHandler extends MessageReceiver {
 }
 
 export class ClientCall implements StreamListener {
+  /** The size of the last message that was sent. */
+  lastMessageBytes = 0;
   readonly #handler: ResponseHandler;
   readonly #options: CallOptions;
   readonly #maxMessageBytes: number;
@@ -109,6 +111,7 @@ export class ClientCall implements StreamListener {
   /** Sends a framed message (message.ts). */
   send(content: SharedContent, isLast = false): void {
     if (this.#isOver) return;
+    this.lastMessageBytes = content.length;
     if (this.#stream === null) this.#unsent.push({ content, isLast });
     else this.#stream.sendData(content, isLast);
   }

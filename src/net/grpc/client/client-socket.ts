@@ -2,7 +2,7 @@
 import { isIP } from "node:net";
 import { checkServerIdentity, type DetailedPeerCertificate } from "node:tls";
 import type { SocketHandler, TLSOptions } from "bun";
-import { socketProblem } from "../socket-problem.ts";
+import { socketProblem, TlsError } from "../socket-problem.ts";
 import { connectTcp, isSocketPath, raise, type ByteStream, type TcpSocket } from "../tcp-socket.ts";
 import {
   isForHost,
@@ -37,16 +37,19 @@ const PLAIN_MS = 1000;
 /** Until when addresses count as those of servers without TLS, on the clock of `performance.now()`. */
 const plainUntilMs = new Map<string, number>();
 
-/** Connects to "host:port"; the host may be an IPv6 address in brackets, or the path of a Unix socket. */
-export function openPlain(address: string): ByteStream {
-  const { host, port } = splitAddress(pinnedAddress(address));
+/**
+ * Connects to "host:port"; the host may be an IPv6 address in brackets, or the path of a Unix socket. `ip` takes the place of a host name,
+ * which Bun would look up in a thread that also syncs files.
+ */
+export function openPlain(address: string, ip?: string): ByteStream {
+  const { host, port } = destination(address, ip);
   return connectTcp(host, port);
 }
 
 /** Like `openPlain`, but with TLS. The certificate of the server must be for the host in the address. */
-export function openTls(address: string, tls: ClientTls): ByteStream {
-  if (tls.allowsPlain && performance.now() < (plainUntilMs.get(address) ?? 0)) return openPlain(address);
-  const { host, port } = splitAddress(pinnedAddress(address));
+export function openTls(address: string, tls: ClientTls, ip?: string): ByteStream {
+  if (tls.allowsPlain && performance.now() < (plainUntilMs.get(address) ?? 0)) return openPlain(address, ip);
+  const { host, port } = destination(address, ip);
   const certified = certifiedHost(address);
   const options = {
     // `node:tls` uses this, too. The types of Bun do not have it.
@@ -58,6 +61,11 @@ export function openTls(address: string, tls: ClientTls): ByteStream {
     rejectUnauthorized: false,
   };
   return connectTcp(host, port, { options: options as TLSOptions, handler: tlsHandler(address, tls) });
+}
+
+function destination(address: string, ip: string | undefined): ReturnType<typeof splitAddress> {
+  const { host, port } = splitAddress(pinnedAddress(address));
+  return { host: isIP(host) === 0 ? (ip ?? host) : host, port };
 }
 
 /** As in etcd, a socket with a name like "host:port" needs a certificate for that host. Other sockets need one for localhost. */
@@ -72,7 +80,7 @@ function tlsHandler(address: string, tls: ClientTls): SocketHandler<TcpSocket> {
     if (tls.allowsPlain && error.message.endsWith(":WRONG_VERSION_NUMBER"))
       plainUntilMs.set(address, performance.now() + PLAIN_MS);
     else tls.onFailure?.(address, socketProblem(error));
-    connection.failed(error);
+    connection.failed(new TlsError(error.message, { cause: error }));
   };
   return {
     handshake(socket, isAccepted, error) {

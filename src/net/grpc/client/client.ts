@@ -1,30 +1,19 @@
 /** A gRPC client of one server. It connects with the first call, and again when a connection is lost. */
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import type { ByteChain } from "../../../base/byte-chain.ts";
-import { Multiplexer } from "./multiplexer.ts";
-import { ClientCall, type CallOptions, type ResponseHandler, type UnaryDone } from "./client-call.ts";
+import type { CallOptions, ClientCall, ResponseHandler, UnaryDone } from "./client-call.ts";
 import { openPlain } from "./client-socket.ts";
-import { Connection } from "../http2/connection.ts";
-import type { FixedFields } from "../http2/hpack/header-encoder.ts";
-import { HeaderField } from "../http2/hpack/header-table.ts";
-import { MemoryBudget } from "../http2/memory-budget.ts";
-import type { PaceListener } from "../http2/pacer.ts";
-import { metadataFields, type Metadata } from "../metadata.ts";
+import type { ClientConnection, Connector } from "./connector.ts";
+import { socketConnector, type ConnectionSettings } from "./socket-connection.ts";
+import type { Metadata } from "../metadata.ts";
 import { GrpcError, STATUS } from "../status.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
-export interface GrpcClientOptions {
-  readonly maxMessageBytes: number;
-  /** Connects to the address. Default: without TLS. */
+export interface GrpcClientOptions extends ConnectionSettings {
+  /** Connects to the address, unless the client is given a connector. Default: without TLS. */
   readonly open?: (address: string) => ByteStream;
-  /** Returns metadata for all calls on a connection that has just been made. */
-  readonly metadata?: () => Metadata;
-  /** After this long without any bytes, the server gets a PING, and as long to answer it. Default: one minute. */
-  readonly silenceMs?: number;
-  /** What the server may send of each answer before we allow more. Default: 1 MiB. */
-  readonly streamWindowBytes?: number;
-  /** Requests are paced (pacer.ts), and the timeout of a call starts again whenever the server has read more of them. */
-  readonly pace?: PaceListener | undefined;
+  /** Returns metadata for all calls on a connection that has just been made to this address. */
+  readonly metadata?: (address: string) => Metadata;
 }
 
 /**
@@ -40,38 +29,35 @@ const CONNECT_TIMEOUT: Backoff = { firstMs: 1000, maxMs: 4000 };
  */
 const BACKOFF: Backoff = { firstMs: 50, maxMs: 200 };
 
-const STREAM_WINDOW_BYTES = 1024 * 1024;
-
-/** Only a server needs a limit: a client decides itself what it asks for. */
-const UNLIMITED = new MemoryBudget(Infinity);
-
 export class GrpcClient {
   /** "host:port". */
   readonly address: string;
   readonly #options: GrpcClientOptions;
+  readonly #connector: Connector;
   /** Takes new calls; null: there is none. */
-  #connection: Connection | null = null;
-  /** A connection on which the first frame of the server has not arrived yet. */
-  #attempt: Connection | null = null;
+  #connection: ClientConnection | null = null;
+  /** Gives up the attempt to connect; null: there is none. */
+  #cancelAttempt: (() => void) | null = null;
+  /** Why the last attempt has failed. */
+  #problem = "";
   #failedAttempts = 0;
   #pauseEndsAtMs = 0;
   /** Calls that wait for a connection, or for room on it, with their paths. */
   readonly #waiting = new Map<ClientCall, string>();
-  /** By path. */
-  readonly #fixedFields = new Map<string, FixedFields>();
-  /** Of this connection, by path. */
-  readonly #multiplexers = new Map<string, Multiplexer>();
-  /** What all calls on this connection have in common. */
-  #metadata: readonly HeaderField[] = [];
   readonly #onTimeout = (call: ClientCall): void => {
     this.#waiting.delete(call);
     this.#replaceSilentConnection(call.sentAtMs);
   };
   #isClosed = false;
 
-  constructor(address: string, options: GrpcClientOptions) {
+  constructor(
+    address: string,
+    options: GrpcClientOptions,
+    connector: Connector = socketConnector(address, options, options.open ?? openPlain),
+  ) {
     this.address = address;
     this.#options = options;
+    this.#connector = connector;
   }
 
   /**
@@ -79,9 +65,9 @@ export class GrpcClient {
    * `path` is "/package.Service/Method".
    */
   call(path: string, options: CallOptions, handler: ResponseHandler): ClientCall {
-    const call = new ClientCall(handler, options, this.#options.maxMessageBytes, this.#onTimeout);
+    const call = this.#connector.newCall(handler, options, this.#onTimeout);
     if (this.#connection?.canOpen === true) {
-      call.start(this.#connection, this.#fixedFieldsOf(path));
+      this.#connection.start(call, path);
       return call;
     }
     this.#waiting.set(call, path);
@@ -94,26 +80,17 @@ export class GrpcClient {
    * make an ordinary call instead: the request is large or would have to wait, or the server has not accepted such a stream.
    */
   multiplex(path: string, request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryDone): boolean {
-    const multiplexer = this.#multiplexers.get(path);
-    if (multiplexer?.needsReplacement === false) return multiplexer.call(request, timeoutMs, done);
-    this.#offerMultiplexing(path);
-    return false;
+    return this.#connection?.multiplex(path, request, timeoutMs, done) ?? false;
   }
 
-  #offerMultiplexing(path: string): void {
-    if (this.#connection?.canOpen !== true) return;
-    const [connection, fields] = [this.#connection, this.#fixedFieldsOf(path)];
-    const multiplexer = new Multiplexer(connection, fields, this.#options.maxMessageBytes, (sentAtMs) =>
-      this.#replaceSilentConnection(sentAtMs),
-    );
-    // The stream may have taken the last id of the connection.
-    if (this.#connection === connection) this.#multiplexers.set(path, multiplexer);
-    else multiplexer.close();
+  /** Connects without a call, unless there is a connection. */
+  prepare(): void {
+    if (this.#connection === null) this.#connect();
   }
 
-  #closeMultiplexers(): void {
-    for (const multiplexer of this.#multiplexers.values()) multiplexer.close();
-    this.#multiplexers.clear();
+  /** Tries a new connection if new calls still go to this one. The new one takes over when the server has answered on it. */
+  replace(connection: ClientConnection): void {
+    if (this.#connection === connection) this.#connect();
   }
 
   /** Lets open calls end, and refuses new ones. */
@@ -121,56 +98,47 @@ export class GrpcClient {
     this.#isClosed = true;
     this.#failWaiting(CLOSED);
     this.#connection?.drain();
-    this.#attempt?.close(CLOSED);
+    this.#cancelAttempt?.();
+    this.#cancelAttempt = null;
   }
 
   #connect(): void {
-    if (this.#attempt !== null) return;
+    if (this.#cancelAttempt !== null) return;
     if (this.#isClosed) return this.#failSoon(CLOSED);
-    if (performance.now() < this.#pauseEndsAtMs) return this.#failSoon(`cannot reach ${this.address}`);
-    const socket = (this.#options.open ?? openPlain)(this.address);
-    const attempt: Connection = new Connection(socket, {
-      role: "client",
-      memory: UNLIMITED,
-      streamWindowBytes: this.#options.streamWindowBytes ?? STREAM_WINDOW_BYTES,
-      maxStreams: 0,
-      handshakeMs: backoffMs(CONNECT_TIMEOUT, this.#failedAttempts + 1),
-      silenceMs: this.#options.silenceMs ?? 60_000,
-      onReady: () => this.#ready(attempt),
-      onRoom: () => this.#startWaiting(),
-      onDraining: () => this.#left(attempt),
-      onClose: (reason) => {
-        if (this.#attempt === attempt) this.#attemptFailed(reason);
-      },
+    if (this.#connector.nowMs() < this.#pauseEndsAtMs) return this.#failSoon(this.#problem);
+    const timeoutMs = backoffMs(CONNECT_TIMEOUT, this.#failedAttempts + 1);
+    this.#cancelAttempt = this.#connector.connect(timeoutMs, (outcome) => {
+      this.#cancelAttempt = null;
+      if (typeof outcome === "string") this.#attemptFailed(outcome);
+      else this.#ready(outcome);
     });
-    if (this.#options.pace !== undefined) attempt.outbox.pace(this.#options.pace);
-    this.#attempt = attempt;
   }
 
-  #ready(connection: Connection): void {
+  #ready(connection: ClientConnection): void {
     const former = this.#connection;
-    this.#attempt = null;
     this.#connection = connection;
-    this.#closeMultiplexers();
-    this.#fixedFields.clear();
-    this.#metadata = metadataFields(this.#options.metadata?.() ?? []);
+    connection.assign({
+      metadata: this.#options.metadata?.(connection.address) ?? [],
+      onRoom: () => this.#startWaiting(),
+      onDraining: () => this.#left(connection),
+      onTimeout: (sentAtMs) => this.#replaceSilentConnection(sentAtMs),
+    });
     this.#failedAttempts = 0;
     former?.drain();
     this.#startWaiting();
   }
 
   #attemptFailed(reason: string): void {
-    this.#attempt = null;
     this.#failedAttempts += 1;
-    this.#pauseEndsAtMs = performance.now() + backoffMs(BACKOFF, this.#failedAttempts);
-    if (this.#connection === null) this.#failWaiting(`cannot reach ${this.address}: ${reason}`);
+    this.#pauseEndsAtMs = this.#connector.nowMs() + backoffMs(BACKOFF, this.#failedAttempts);
+    this.#problem = `cannot reach ${this.address}: ${reason}`;
+    if (this.#connection === null) this.#failWaiting(this.#problem);
   }
 
   /** The connection takes no new calls any more. */
-  #left(connection: Connection): void {
+  #left(connection: ClientConnection): void {
     if (this.#connection !== connection) return;
     this.#connection = null;
-    this.#closeMultiplexers();
     if (this.#waiting.size > 0) this.#connect();
   }
 
@@ -178,14 +146,14 @@ export class GrpcClient {
     for (const [call, path] of this.#waiting) {
       if (this.#connection?.canOpen !== true) return;
       this.#waiting.delete(call);
-      if (!call.isOver) call.start(this.#connection, this.#fixedFieldsOf(path));
+      if (!call.isOver) this.#connection.start(call, path);
     }
   }
 
   /** Fails the waiting calls after `call` has returned: a caller that tries again at once would never return. */
   #failSoon(message: string): void {
-    setImmediate(() => {
-      if (this.#connection === null && this.#attempt === null) this.#failWaiting(message);
+    this.#connector.defer(() => {
+      if (this.#connection === null && this.#cancelAttempt === null) this.#failWaiting(message);
     });
   }
 
@@ -202,24 +170,6 @@ export class GrpcClient {
    */
   #replaceSilentConnection(sentAtMs: number): void {
     if (this.#connection !== null && this.#connection.receivedAtMs < sentAtMs) this.#connect();
-  }
-
-  #fixedFieldsOf(path: string): FixedFields {
-    let fields = this.#fixedFields.get(path);
-    if (fields === undefined) {
-      fields = [
-        new HeaderField(":method", "POST"),
-        new HeaderField(":scheme", "http"),
-        new HeaderField(":path", path),
-        new HeaderField(":authority", this.address),
-        new HeaderField("te", "trailers"),
-        new HeaderField("content-type", "application/grpc"),
-        new HeaderField("grpc-accept-encoding", "identity"),
-        ...this.#metadata,
-      ];
-      this.#fixedFields.set(path, fields);
-    }
-    return fields;
   }
 }
 

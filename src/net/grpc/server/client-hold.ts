@@ -1,6 +1,7 @@
 /** A connection without calls, which shows when the server's process ends. */
 import { Connection } from "../http2/connection.ts";
 import { MemoryBudget } from "../http2/memory-budget.ts";
+import { isRefusal } from "../socket-problem.ts";
 import type { ByteStream } from "../tcp-socket.ts";
 
 /**
@@ -13,18 +14,13 @@ const HANDSHAKE_MS = 4000;
 /** PINGs at this interval keep proxies and NAT from dropping the connection. */
 const SILENCE_MS = 10_000;
 const STREAM_WINDOW_BYTES = 65_535;
-/** ENOENT: a Unix socket is gone. */
-const REFUSALS: ReadonlySet<unknown> = new Set(["ECONNREFUSED", "ECONNRESET", "EPIPE", "ENOENT"]);
 
 /** Keeps a new socket open, and calls `onEnd` once when it ends. Returns a function that closes it without that call. */
 export function holdConnection(socket: ByteStream, onEnd: (end: HoldEnd) => void): () => void {
   let end: HoldEnd | null = null;
   let isCancelled = false;
   // Before the listeners of the connection, which calls `onClose` from its own.
-  socket.on(
-    "error",
-    (error: Error) => (end ??= "code" in error && REFUSALS.has(error.code) ? "refused" : "failed"),
-  );
+  socket.on("error", (error: Error) => (end ??= isRefusal(error) ? "refused" : "failed"));
   for (const event of ["end", "close"]) socket.on(event, () => (end ??= "refused"));
   const connection = new Connection(socket, {
     role: "client",

@@ -12,8 +12,8 @@ type Taker = (connection: ByteStream, text: string) => void;
 const takers = new Map<number, Taker>();
 
 /** Opens a connection on which the process at `address` may call. It gets `text`, which must be short. */
-export function offerConnection(address: string, text: string): ByteStream {
-  const connection = openPlain(address);
+export function offerConnection(address: string, ip: string, text: string): ByteStream {
+  const connection = openPlain(address, ip);
   connection.write(Buffer.from(GREETING + text, "latin1"));
   return connection;
 }

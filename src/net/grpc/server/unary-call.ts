@@ -17,7 +17,7 @@ export function callUnary(
   return call;
 }
 
-class UnaryResponse implements ResponseHandler {
+export class UnaryResponse implements ResponseHandler {
   readonly began: NonNullable<ResponseHandler["began"]>;
   readonly #done: UnaryDone;
   #answer: Buffer | null = null;

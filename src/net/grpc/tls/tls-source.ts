@@ -1,6 +1,5 @@
 /** Compares the names and addresses in a certificate with the address that its connection comes from, as etcd does between members. */
 import type { X509Certificate } from "node:crypto";
-import { lookup, lookupService, reverse } from "node:dns/promises";
 import { isIP } from "node:net";
 import { isForHost } from "./tls-admission.ts";
 
@@ -8,12 +7,6 @@ export interface NameService {
   addressesOf(name: string): Promise<readonly string[]>;
   namesOf(address: string): Promise<readonly string[]>;
 }
-
-const SYSTEM_NAMES: NameService = {
-  addressesOf: async (name) => (await lookup(name, { all: true })).map(({ address }) => address),
-  // Only DNS returns all names of an address, and only the system knows its other sources.
-  namesOf: (address) => reverse(address).catch(async () => [(await lookupService(address, 0)).hostname]),
-};
 
 /**
  * Returns whether a certificate is for the address. One without names and addresses is for
@@ -23,7 +16,7 @@ export async function isForSource(
   certificate: X509Certificate,
   source: string,
   knownHosts: readonly string[],
-  service: NameService = SYSTEM_NAMES,
+  service: NameService,
 ): Promise<boolean> {
   const address = source.replace(/%.*/, "");
   if (isIP(address) !== 0 && isForHost(certificate, address)) return true;

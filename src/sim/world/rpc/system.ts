@@ -7,7 +7,8 @@ import { createEngine } from "../../../server/engine.ts";
 import type { PeerUrls } from "../../../net/peer-urls.ts";
 import { DEFAULT_OPTIONS, type ServerOptions } from "../../../server/options.ts";
 import type { System } from "../../../server/system.ts";
-import { SimDialer, type Endpoint, type RpcNetwork } from "./rpc-network.ts";
+import type { Endpoint, RpcNetwork } from "./rpc-network.ts";
+import { SimDialer } from "./sim-dialer.ts";
 
 export const PORT = 2380;
 

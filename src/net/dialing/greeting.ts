@@ -1,0 +1,50 @@
+/** Asks the process at a new connection who it is, before any other call is made (N2). All releases answer Status. */
+import { defined } from "../../base/assert.ts";
+import type { CallEnd } from "../grpc/client/client-call.ts";
+import type { ClientConnection } from "../grpc/client/connector.ts";
+import { UnaryResponse } from "../grpc/server/unary-call.ts";
+import { STATUS } from "../grpc/status.ts";
+import { services } from "../wire/definition.ts";
+import type { ServerStatus } from "../wire/wire.ts";
+import type { Network } from "./network.ts";
+import type { DialFailure, Greeted, MemberIdentity } from "./outcome.ts";
+
+const MAX_STATUS_BYTES = 4 * 1024 * 1024;
+
+export function greet(
+  network: Pick<Network, "newCall">,
+  connection: ClientConnection,
+  wanted: MemberIdentity,
+  timeoutMs: number,
+  done: (outcome: Greeted | DialFailure) => void,
+): void {
+  const { path, shareRequest, responseDeserialize } = defined(services.KeyValueStore["Status"], "Status");
+  const read = (answer: Buffer): Greeted | DialFailure => {
+    try {
+      return judgeStatus(responseDeserialize(answer) as ServerStatus, wanted);
+    } catch {
+      return { cause: "wrongMember", detail: "another program answers" };
+    }
+  };
+  const response = new UnaryResponse((answer, end) => done(answer === null ? judgeError(end) : read(answer)));
+  const call = network.newCall(response, { timeoutMs }, MAX_STATUS_BYTES, () => {});
+  connection.start(call, path);
+  call.send(shareRequest({}), true);
+}
+
+function judgeStatus(
+  { clusterId, id, processId = "" }: ServerStatus,
+  wanted: MemberIdentity,
+): Greeted | DialFailure {
+  if (clusterId === "") return { processId: null };
+  if (clusterId === wanted.clusterId && id === wanted.id) return { processId };
+  const cluster = clusterId === wanted.clusterId ? "this cluster" : `cluster ${clusterId}`;
+  return { cause: "wrongMember", detail: `server ${id} of ${cluster} answers`, found: { clusterId, id } };
+}
+
+function judgeError({ error }: CallEnd): Greeted | DialFailure {
+  // A port gives this status to every call of a connection that its TLS settings refuse.
+  if (error?.status === STATUS.unauthenticated) return { cause: "tls", detail: error.message };
+  if (error?.status === STATUS.deadlineExceeded) return { cause: "silent", detail: error.message };
+  return { processId: null };
+}

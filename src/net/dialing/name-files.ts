@@ -1,0 +1,68 @@
+/** Reads the files in /etc that say how names are looked up. */
+import { readFileSync } from "node:fs";
+import { isIP } from "node:net";
+import { hostname } from "node:os";
+
+export interface NameFiles {
+  /** The lines of `hosts`, with names in lower case. */
+  readonly hosts: readonly { readonly address: string; readonly names: readonly string[] }[];
+  /** At least one. */
+  readonly servers: readonly string[];
+  readonly search: readonly string[];
+  /** A name with fewer dots is tried in the search domains first. */
+  readonly ndots: number;
+  /** Whether the system may know more than the hosts file and plain DNS do, for example through mDNS or LDAP. */
+  readonly hasOtherSources: boolean;
+}
+
+export function readNameFiles(
+  directory: string = "/etc",
+  environment: NodeJS.Dict<string> = process.env,
+): NameFiles {
+  const resolvConf = linesOf(`${directory}/resolv.conf`);
+  const valuesOf = (...keywords: readonly string[]): string[][] =>
+    resolvConf.filter(([keyword = ""]) => keywords.includes(keyword)).map((line) => line.slice(1));
+  const servers = valuesOf("nameserver").flatMap(([address = ""]) => (isIP(address) === 0 ? [] : [address]));
+  const options = [...valuesOf("options").flat(), ...wordsOf(environment["RES_OPTIONS"] ?? "")];
+  const ndots = options.findLast((option) => /^ndots:\d+$/.test(option))?.slice("ndots:".length);
+  const givenDomains = environment["LOCALDOMAIN"];
+  const domains = givenDomains === undefined ? valuesOf("search", "domain").at(-1) : wordsOf(givenDomains);
+  const [, ...sources] = linesOf(`${directory}/nsswitch.conf`).find(([name]) => name === "hosts:") ?? [];
+  return {
+    hosts: linesOf(`${directory}/hosts`)
+      .map(([address = "", ...names]) => ({ address, names: names.map(plainName) }))
+      .filter(({ address }) => isIP(address) !== 0),
+    servers: servers.length > 0 ? servers : ["127.0.0.1"],
+    search: (domains ?? [hostname().replace(/^[^.]*\.?/, "")]).map(plainName).filter(Boolean),
+    ndots: Number(ndots ?? 1),
+    hasOtherSources: options.includes("use-vc") || sources.some((each) => !/^(?:files$|dns$|\[)/.test(each)),
+  };
+}
+
+/** Returns the names to ask a name server for, in order. */
+export function searchedNames(name: string, { search, ndots }: NameFiles): readonly string[] {
+  if (name.endsWith(".")) return [name];
+  const inDomains = search.map((domain) => `${name}.${domain}.`);
+  return name.split(".").length > ndots ? [`${name}.`, ...inDomains] : [...inDomains, `${name}.`];
+}
+
+/** Returns a name in lower case, without a final dot. */
+export function plainName(name: string): string {
+  return name.toLowerCase().replace(/\.$/, "");
+}
+
+/** Returns the words of each line. Reads synchronously, because the threads for files may all wait for a slow data disk. */
+function linesOf(path: string): readonly string[][] {
+  try {
+    return readFileSync(path, "utf8")
+      .split("\n")
+      .map((line) => wordsOf(line.replace(/[#;].*/, "")));
+  } catch {
+    // The C library also takes an unreadable file for an empty one.
+    return [];
+  }
+}
+
+function wordsOf(text: string): string[] {
+  return text.match(/\S+/g) ?? [];
+}

@@ -1,0 +1,36 @@
+/** What a process needs to call other processes. Everything in this folder but os-network.ts and its lookups also runs in the simulator. */
+import type { Clock } from "../../engine/node/clock.ts";
+import type { ClientCall } from "../grpc/client/client-call.ts";
+import type { ClientTls } from "../grpc/client/client-socket.ts";
+import type { ClientConnection, ConnectDone } from "../grpc/client/connector.ts";
+import type { ConnectionSettings } from "../grpc/client/socket-connection.ts";
+import type { HoldEnd } from "../grpc/server/client-hold.ts";
+import type { ByteStream } from "../grpc/tcp-socket.ts";
+import type { Peers } from "./peer.ts";
+import type { Resolver } from "./resolver.ts";
+
+/** One way to a process. */
+export interface Route {
+  /** "host:port". The certificate of the process must be for this host. */
+  readonly address: string;
+  /** null: without TLS. */
+  readonly tls: ClientTls | null;
+  /** A connection that the process has offered, which is used instead of a new one. */
+  readonly offer: ByteStream | null;
+}
+
+export interface Network {
+  readonly clock: Clock;
+  readonly resolver: Resolver;
+  readonly peers: Peers;
+  connect(
+    route: Route,
+    ip: string,
+    settings: ConnectionSettings,
+    timeoutMs: number,
+    done: ConnectDone,
+  ): ClientConnection;
+  /** See `holdConnection`. */
+  hold(route: Route, ip: string, onEnd: (end: HoldEnd) => void): () => void;
+  newCall(...parts: ConstructorParameters<typeof ClientCall>): ClientCall;
+}

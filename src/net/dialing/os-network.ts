@@ -1,0 +1,57 @@
+/** The sockets and names of this machine. */
+import { isIP, type LookupFunction } from "node:net";
+import { ClientCall } from "../grpc/client/client-call.ts";
+import { openPlain, openTls } from "../grpc/client/client-socket.ts";
+import { SocketConnection } from "../grpc/client/socket-connection.ts";
+import { holdConnection } from "../grpc/server/client-hold.ts";
+import type { ByteStream } from "../grpc/tcp-socket.ts";
+import type { NameService } from "../grpc/tls/tls-source.ts";
+import { systemClock } from "../system-clock.ts";
+import type { Network, Route } from "./network.ts";
+import { Peers } from "./peer.ts";
+import { Resolver } from "./resolver.ts";
+import { SystemNames } from "./system-names.ts";
+
+const names = new SystemNames();
+const resolver = new Resolver(names, systemClock);
+
+export const OS_NETWORK: Network = {
+  clock: systemClock,
+  resolver,
+  peers: new Peers(systemClock),
+  connect: (route, ip, settings, timeoutMs, done) =>
+    new SocketConnection(open(route, ip), route.address, settings, timeoutMs, done),
+  hold: (route, ip, onEnd) => holdConnection(open(route, ip), onEnd),
+  newCall: (handler, options, maxMessageBytes, onTimeout) =>
+    new ClientCall(handler, options, maxMessageBytes, onTimeout),
+};
+
+/** The reverse lookups in flight, by IP address. */
+const reversing = new Map<string, Promise<readonly string[]>>();
+
+export const OS_NAMES: NameService = {
+  addressesOf: async (name) => (name === "localhost" ? ["127.0.0.1", "::1"] : resolver.resolve(name)),
+  namesOf(address) {
+    const found = reversing.get(address) ?? names.namesOf(address).finally(() => reversing.delete(address));
+    reversing.set(address, found);
+    return found;
+  },
+};
+
+/** Returns a lookup for `node:net` and the libraries that use it. */
+export function nodeLookup(addressesOf: NameService["addressesOf"] = OS_NAMES.addressesOf): LookupFunction {
+  return (host, { all }, done) => {
+    const answer = (addresses: readonly string[]): void => {
+      const found = addresses.map((address) => ({ address, family: isIP(address) }));
+      const [first] = found;
+      if (first === undefined)
+        done(Object.assign(new Error(resolver.problemOf(host) ?? host), { code: "ENOTFOUND" }), []);
+      else done(null, all === true ? found : first.address, first.family);
+    };
+    void addressesOf(host).then(answer);
+  };
+}
+
+function open({ address, tls, offer }: Route, ip: string): ByteStream {
+  return offer ?? (tls === null ? openPlain(address, ip) : openTls(address, tls, ip));
+}

@@ -1,0 +1,124 @@
+/**
+ * Knows the addresses of host names for a whole process (N1). Each name has at most one lookup in flight. Its last answer stays while
+ * lookups fail, also if they say that the name does not exist: name servers do that while they start, and while a pod is not ready.
+ */
+import type { Clock } from "../../engine/node/clock.ts";
+
+/** At least one IP address, or why there is none. */
+export type LookupResult = readonly string[] | string;
+
+export interface NameSource {
+  /** Returns whether a host needs no lookup. */
+  isAddress(host: string): boolean;
+  /** Never rejects, and has its own deadline. */
+  lookUp(name: string): Promise<LookupResult>;
+}
+
+/** How long a result counts. Only a new connection causes a lookup, so TTLs would save little, and delay a move. */
+const FRESH_MS = 500;
+/** How long a lookup may take before the last answer is used instead. */
+const GRACE_MS = 200;
+/** A lookup that takes longer is reported. */
+const SLOW_MS = 2000;
+
+interface Name {
+  addresses: readonly string[];
+  /** Why the last lookup has failed; null: it has not. */
+  problem: string | null;
+  endedAtMs: number;
+  lookup: { readonly beganAtMs: number; readonly waiters: Set<() => void> } | null;
+}
+
+export class Resolver {
+  readonly #source: NameSource;
+  readonly #clock: Clock;
+  readonly #names = new Map<string, Name>();
+
+  constructor(source: NameSource, clock: Clock) {
+    this.#source = source;
+    this.#clock = clock;
+  }
+
+  isAddress(host: string): boolean {
+    return this.#source.isAddress(host);
+  }
+
+  /** Returns the last answer, however old it is. */
+  known(host: string): readonly string[] {
+    return this.isAddress(host) ? [host] : this.#nameOf(host).addresses;
+  }
+
+  /** Returns why the last answer may be out of date; null: lookups work. */
+  problemOf(host: string): string | null {
+    const { problem = null, lookup = null } = this.#names.get(host) ?? {};
+    const isSlow = lookup !== null && this.#clock.nowMs() - lookup.beganAtMs >= SLOW_MS;
+    return problem ?? (isSlow ? `the DNS lookup of ${host} gets no answer` : null);
+  }
+
+  /** Uses an address from an earlier process until a lookup succeeds. */
+  remember(host: string, address: string): void {
+    if (this.known(host).length === 0) this.#nameOf(host).addresses = [address];
+  }
+
+  /** Looks the host up, and calls `onEnd` afterwards. Returns a function that prevents that call, or null if the last result is fresh. */
+  refresh(host: string, onEnd: () => void): (() => void) | null {
+    if (this.isAddress(host)) return null;
+    const name = this.#nameOf(host);
+    if (this.#clock.nowMs() - name.endedAtMs < FRESH_MS) return null;
+    const { waiters } = (name.lookup ??= this.#begin(host, name));
+    waiters.add(onEnd);
+    return () => void waiters.delete(onEnd);
+  }
+
+  /** Returns how much longer it is worth waiting for the lookup in flight. */
+  patienceMs(host: string): number {
+    const name = this.#names.get(host);
+    if (!name?.lookup) return 0;
+    if (name.addresses.length === 0) return Infinity;
+    return Math.max(0, name.lookup.beganAtMs + GRACE_MS - this.#clock.nowMs());
+  }
+
+  /** Resolves to the addresses of a host, or to its last ones if the lookup fails or is slow. `problemOf` explains an empty result. */
+  resolve(host: string): Promise<readonly string[]> {
+    return new Promise((resolve) => {
+      const settle = (): void => {
+        leave?.();
+        resolve(this.known(host));
+      };
+      const leave = this.refresh(host, settle);
+      const patienceMs = this.patienceMs(host);
+      if (patienceMs === 0) settle();
+      else if (patienceMs < Infinity) this.#clock.setTimer(patienceMs, settle);
+    });
+  }
+
+  /** Like `resolve`, but never gives an old answer. For decisions that the wrong machine could make unsafe. */
+  async resolveAfresh(host: string): Promise<readonly string[]> {
+    await new Promise<void>((resolve) => void (this.refresh(host, resolve) ?? resolve()));
+    return this.problemOf(host) === null ? this.known(host) : [];
+  }
+
+  #nameOf(host: string): Name {
+    const name = this.#names.get(host) ?? {
+      addresses: [],
+      problem: null,
+      endedAtMs: -Infinity,
+      lookup: null,
+    };
+    this.#names.set(host, name);
+    return name;
+  }
+
+  #begin(host: string, name: Name): NonNullable<Name["lookup"]> {
+    const waiters = new Set<() => void>();
+    const ended = (result: LookupResult): void => {
+      name.problem = typeof result === "string" ? `the DNS lookup of ${host} fails: ${result}` : null;
+      if (typeof result !== "string") name.addresses = result;
+      name.endedAtMs = this.#clock.nowMs();
+      name.lookup = null;
+      for (const waiter of waiters) waiter();
+    };
+    void this.#source.lookUp(host).then(ended);
+    return { beganAtMs: this.#clock.nowMs(), waiters };
+  }
+}

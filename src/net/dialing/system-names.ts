@@ -1,0 +1,143 @@
+/**
+ * Looks names up as the system does, but without `getaddrinfo`. On Linux that blocks one of the few threads which also sync the log, and
+ * waits 5 s for a dead name server. Bun's own lookup with c-ares falls back to it for names in ".local", such as those of Kubernetes.
+ */
+import { lookup, Resolver as DnsClient } from "node:dns/promises";
+import { isIP } from "node:net";
+import { isSocketPath } from "../grpc/tcp-socket.ts";
+import { plainName, readNameFiles, searchedNames, type NameFiles } from "./name-files.ts";
+import type { LookupResult, NameSource } from "./resolver.ts";
+
+const DEADLINE_MS = 10_000;
+/** The next name server is asked after this time, while the earlier ones may still answer. */
+const NEXT_SERVER_MS = 150;
+/** After the last server, the first is asked again. */
+const NEXT_ROUND_MS = 1000;
+/** How long addresses of one family wait for the other. Some servers and firewalls drop all queries for IPv6. */
+const OTHER_FAMILY_MS = 50;
+
+const NO_SUCH_NAME = "the name does not exist";
+const ABSENT: ReadonlySet<unknown> = new Set(["ENOTFOUND", "ENODATA", "EBADNAME"]);
+
+export class SystemNames implements NameSource {
+  readonly #readFiles: () => NameFiles;
+
+  constructor(readFiles: () => NameFiles = readNameFiles) {
+    this.#readFiles = readFiles;
+  }
+
+  /** "localhost" always means 127.0.0.1: see `pinnedAddress`. */
+  isAddress(host: string): boolean {
+    return host === "localhost" || isIP(host) !== 0 || isSocketPath(host);
+  }
+
+  async lookUp(name: string): Promise<LookupResult> {
+    if (process.platform === "darwin") return askMacOs(name);
+    const files = this.#readFiles();
+    const listed = files.hosts.filter(({ names }) => names.includes(plainName(name)));
+    if (listed.length > 0) return listed.map(({ address }) => address);
+    // Short forms of an address, such as "127.1".
+    const normalised = URL.parse(`http://${name}`)?.hostname ?? name;
+    if (isIP(normalised) !== 0) return [normalised];
+    if (/(?:^|\.)localhost$/.test(plainName(name))) return ["127.0.0.1"];
+    const result = await askServers(files, (client) => search(client, searchedNames(name, files)));
+    return typeof result === "string" && files.hasOtherSources ? ((await askGetent(name)) ?? result) : result;
+  }
+
+  /** Resolves to the names of an IP address. Never rejects. */
+  async namesOf(address: string): Promise<readonly string[]> {
+    const files = this.#readFiles();
+    const listed = files.hosts.filter((line) => line.address === address).flatMap(({ names }) => names);
+    if (listed.length > 0) return listed;
+    const result = await askServers(files, (client) => client.reverse(address).catch(noneIfAbsent));
+    return typeof result === "string" ? [] : result;
+  }
+}
+
+/** Resolves to the first answer with records. A server's word that there are none counts when those before it have had their time. */
+async function askServers(
+  { servers }: NameFiles,
+  ask: (client: DnsClient) => Promise<readonly string[]>,
+): Promise<LookupResult> {
+  using cleanUp = new DisposableStack();
+  const { promise, resolve } = Promise.withResolvers<LookupResult>();
+  const after = (ms: number, action: () => void): void => {
+    if (!cleanUp.disposed) cleanUp.adopt(setTimeout(action, ms), clearTimeout);
+  };
+  const errors = new Map<string, string>();
+  const askServer = async (server: string, at: number): Promise<void> => {
+    try {
+      const client = new DnsClient({ timeout: DEADLINE_MS, tries: 2 });
+      cleanUp.defer(() => client.cancel());
+      client.setServers([server]);
+      const records = await ask(client);
+      if (records.length > 0) return resolve(records);
+      // A later server may be a public one, which does not know private names.
+      const isFinal = servers.slice(0, at).every((earlier) => errors.has(earlier));
+      after(isFinal ? 0 : DEADLINE_MS / 2, () => resolve(NO_SUCH_NAME));
+    } catch (error) {
+      errors.set(server, `${Object(error).code} from the name server ${server}`);
+      if (servers.every((each) => errors.has(each))) resolve([...errors.values()].join(", "));
+    }
+  };
+  const askInTurn = (at: number): void => {
+    void askServer(servers[at] ?? "", at);
+    const next = (at + 1) % servers.length;
+    after(next === 0 ? NEXT_ROUND_MS : NEXT_SERVER_MS, () => askInTurn(next));
+  };
+  askInTurn(0);
+  after(DEADLINE_MS, () => resolve(`no answer from the name server ${servers.join(" or ")}`));
+  return await promise;
+}
+
+/** Resolves to the addresses of the first name that has some. As in the C library, a domain whose zone is broken is skipped. */
+async function search(client: DnsClient, names: readonly string[]): Promise<readonly string[]> {
+  let failure: unknown = null;
+  for (const name of names) {
+    try {
+      const addresses = await addressesOf(client, name);
+      if (addresses.length > 0) return addresses;
+    } catch (error) {
+      if (!["ESERVFAIL", "EREFUSED"].includes(Object(error).code)) throw error;
+      failure = error;
+    }
+  }
+  if (failure !== null) throw failure;
+  return [];
+}
+
+async function addressesOf(client: DnsClient, name: string): Promise<readonly string[]> {
+  const askingV4 = client.resolve4(name).catch(noneIfAbsent);
+  const askingV6 = client.resolve6(name).catch(() => []);
+  const v4 = await askingV4;
+  const late = Bun.sleep(v4.length > 0 ? OTHER_FAMILY_MS : NEXT_ROUND_MS).then(() => []);
+  return [...v4, ...(await Promise.race([askingV6, late]))];
+}
+
+function noneIfAbsent(error: unknown): readonly string[] {
+  if (ABSENT.has(Object(error).code)) return [];
+  throw error;
+}
+
+/** Asks the C library in another process. Resolves to null if that finds nothing. */
+async function askGetent(name: string): Promise<readonly string[] | null> {
+  try {
+    const { stdout } = Bun.spawn(["getent", "ahosts", "--", name], {
+      stderr: "ignore",
+      timeout: DEADLINE_MS,
+    });
+    const addresses = (await stdout.text()).match(/^\S+/gm);
+    return addresses && [...new Set(addresses)];
+  } catch {
+    // The program is missing.
+    return null;
+  }
+}
+
+/** There the system's lookup blocks no thread, and the files in /etc do not tell the name servers. */
+function askMacOs(name: string): Promise<LookupResult> {
+  return lookup(name, { all: true }).then(
+    (found) => found.map(({ address }) => address),
+    (error: unknown) => (ABSENT.has(Object(error).code) ? NO_SUCH_NAME : String(Object(error).code)),
+  );
+}

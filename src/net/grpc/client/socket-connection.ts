@@ -1,0 +1,204 @@
+/** A client's connection with HTTP/2 over a socket. */
+import type { ByteChain } from "../../../base/byte-chain.ts";
+import { Connection } from "../http2/connection.ts";
+import type { FixedFields } from "../http2/hpack/header-encoder.ts";
+import { HeaderField } from "../http2/hpack/header-table.ts";
+import { MemoryBudget } from "../http2/memory-budget.ts";
+import type { PaceListener } from "../http2/pacer.ts";
+import { metadataFields } from "../metadata.ts";
+import { isRefusal, TlsError } from "../socket-problem.ts";
+import type { ByteStream } from "../tcp-socket.ts";
+import { ClientCall, type UnaryDone } from "./client-call.ts";
+import type {
+  ClientConnection,
+  ConnectDone,
+  ConnectFailure,
+  ConnectionUser,
+  Connector,
+} from "./connector.ts";
+import { Multiplexer } from "./multiplexer.ts";
+
+export interface ConnectionSettings {
+  readonly maxMessageBytes: number;
+  /** After this long without any bytes, the server gets a PING, and as long to answer it. Default: one minute. */
+  readonly silenceMs?: number;
+  /** What the server may send of each answer before we allow more. Default: 1 MiB. */
+  readonly streamWindowBytes?: number;
+  /** Requests are paced (pacer.ts), and the timeout of a call starts again whenever the server has read more of them. */
+  readonly pace?: PaceListener | undefined;
+}
+
+const STREAM_WINDOW_BYTES = 1024 * 1024;
+/** Takes half a second at 250 kbit/s. */
+const LARGE_REQUEST_BYTES = 16 * 1024;
+
+/** Only a server needs a limit: a client decides itself what it asks for. */
+const UNLIMITED = new MemoryBudget(Infinity);
+
+export class SocketConnection implements ClientConnection {
+  isClosed = false;
+  readonly address: string;
+  readonly #maxMessageBytes: number;
+  readonly #connection: Connection;
+  /** By path. */
+  readonly #fixedFields = new Map<string, FixedFields>();
+  /** By path. */
+  readonly #multiplexers = new Map<string, Multiplexer>();
+  #user: ConnectionUser | null = null;
+  #isDraining = false;
+  /** `receivedAtMs` at the start of the last call. */
+  #calledAfterMs = -Infinity;
+
+  /** `timeoutMs`: how long the server may take for its first frame. */
+  constructor(
+    socket: ByteStream,
+    address: string,
+    settings: ConnectionSettings,
+    timeoutMs: number,
+    done: ConnectDone,
+  ) {
+    this.address = address;
+    this.#maxMessageBytes = settings.maxMessageBytes;
+    let state: ConnectFailure["cause"] | "ready" | null = null;
+    // Before the listeners of the connection, which calls `onClose` from its own.
+    socket.on("error", (error: Error) => (state ??= causeOf(error)));
+    for (const event of ["end", "close"]) socket.on(event, () => (state ??= "refused"));
+    this.#connection = new Connection(socket, {
+      role: "client",
+      memory: UNLIMITED,
+      streamWindowBytes: settings.streamWindowBytes ?? STREAM_WINDOW_BYTES,
+      maxStreams: 0,
+      handshakeMs: timeoutMs,
+      silenceMs: settings.silenceMs ?? 60_000,
+      onReady: () => {
+        state = "ready";
+        done(null);
+      },
+      onRoom: () => this.#user?.onRoom(),
+      onDraining: () => this.#beganDraining(),
+      onClose: (detail) => {
+        this.isClosed = true;
+        if (state !== "ready") done({ cause: state ?? "silent", detail });
+      },
+    });
+    if (settings.pace !== undefined) this.#connection.outbox.pace(settings.pace);
+  }
+
+  get canOpen(): boolean {
+    return this.#connection.canOpen;
+  }
+
+  get receivedAtMs(): number {
+    return this.#connection.receivedAtMs;
+  }
+
+  get awaitsAnswer(): boolean {
+    return this.#calledAfterMs === this.receivedAtMs;
+  }
+
+  get hasLargeRequest(): boolean {
+    return [...this.#connection.streams].some(
+      ({ listener }) => listener instanceof ClientCall && listener.lastMessageBytes > LARGE_REQUEST_BYTES,
+    );
+  }
+
+  assign(user: ConnectionUser): void {
+    this.#user = user;
+    this.#fixedFields.clear();
+  }
+
+  start(call: ClientCall, path: string): void {
+    this.#calledAfterMs = this.receivedAtMs;
+    call.start(this.#connection, this.#fixedFieldsOf(path));
+  }
+
+  multiplex(path: string, request: Uint8Array | ByteChain, timeoutMs: number, done: UnaryDone): boolean {
+    this.#calledAfterMs = this.receivedAtMs;
+    const multiplexer = this.#multiplexers.get(path);
+    if (multiplexer?.needsReplacement === false) return multiplexer.call(request, timeoutMs, done);
+    this.#offerMultiplexing(path);
+    return false;
+  }
+
+  /** RaftKV delays the answer to a PING until the next one arrives (outbox.ts). */
+  ping(): void {
+    this.#connection.outbox.ping();
+    this.#connection.outbox.ping();
+  }
+
+  drain(): void {
+    this.#connection.drain();
+  }
+
+  close(reason: string): void {
+    this.#connection.close(reason);
+  }
+
+  #offerMultiplexing(path: string): void {
+    if (!this.canOpen || this.#user === null) return;
+    const fields = this.#fixedFieldsOf(path);
+    const multiplexer = new Multiplexer(
+      this.#connection,
+      fields,
+      this.#maxMessageBytes,
+      this.#user.onTimeout,
+    );
+    // The stream may have taken the last id of the connection.
+    if (this.#isDraining) multiplexer.close();
+    else this.#multiplexers.set(path, multiplexer);
+  }
+
+  #beganDraining(): void {
+    this.#isDraining = true;
+    this.#user?.onDraining();
+    for (const multiplexer of this.#multiplexers.values()) multiplexer.close();
+    this.#multiplexers.clear();
+  }
+
+  #fixedFieldsOf(path: string): FixedFields {
+    let fields = this.#fixedFields.get(path);
+    if (fields === undefined) {
+      fields = [
+        new HeaderField(":method", "POST"),
+        new HeaderField(":scheme", "http"),
+        new HeaderField(":path", path),
+        new HeaderField(":authority", this.address),
+        new HeaderField("te", "trailers"),
+        new HeaderField("content-type", "application/grpc"),
+        new HeaderField("grpc-accept-encoding", "identity"),
+        ...metadataFields(this.#user?.metadata ?? []),
+      ];
+      this.#fixedFields.set(path, fields);
+    }
+    return fields;
+  }
+}
+
+function causeOf(error: Error): ConnectFailure["cause"] {
+  if (error instanceof TlsError) return "tls";
+  return isRefusal(error) ? "refused" : "silent";
+}
+
+/** Returns a connector that uses one socket of `open` for each attempt. */
+export function socketConnector(
+  address: string,
+  settings: ConnectionSettings,
+  open: (address: string) => ByteStream,
+): Connector {
+  return {
+    nowMs: () => performance.now(),
+    defer: (action) => void setImmediate(action),
+    newCall: (handler, options, onTimeout) =>
+      new ClientCall(handler, options, settings.maxMessageBytes, onTimeout),
+    connect(timeoutMs, done) {
+      let isCancelled = false;
+      const connection = new SocketConnection(open(address), address, settings, timeoutMs, (failure) => {
+        if (!isCancelled) done(failure?.detail ?? connection);
+      });
+      return () => {
+        isCancelled = true;
+        connection.close("the connection is not needed any more");
+      };
+    },
+  };
+}

@@ -1,0 +1,137 @@
+/** Reports why a member cannot connect to another one, and tells the others where it is, in case their name servers do not. */
+import { nullIfExpected } from "../base/errors.ts";
+import { nextPoll } from "../engine/node/clock.ts";
+import type { Node } from "../engine/node/node.ts";
+import { memberOf } from "../engine/raft/configuration.ts";
+import type { Member, MemberId } from "../engine/raft/entry.ts";
+import type { DialFailure } from "../net/dialing/outcome.ts";
+import { splitAddress } from "../net/grpc/client/client-socket.ts";
+import { callOnce, probe } from "../net/probe.ts";
+import type { ServerStatus } from "../net/wire/wire.ts";
+import type { ServerProcess } from "./options.ts";
+
+const LOOK_MS = 250;
+const ANNOUNCE_MS = 2000;
+/** The search for a duplicate delays the return of a member whose old address is silent. */
+const DUPLICATE_MS = 500;
+
+/** How long a failure must last to be logged. A closed or silent port is usual during a restart. */
+const PATIENCE_MS: Readonly<Record<DialFailure["cause"], number>> = {
+  noAddress: 1000,
+  wrongMember: 1000,
+  tls: 1000,
+  refused: 10_000,
+  silent: 10_000,
+};
+
+type Caller = Pick<ServerProcess, "authenticator" | "addresses">;
+type Watcher = Caller & Pick<ServerProcess, "log" | "processId">;
+
+interface Seen {
+  failingSinceMs: number | null;
+  /** Since the member last answered. */
+  readonly loggedCauses: Set<string>;
+  hasLookupProblem: boolean;
+  /** The connection after which this member has last announced itself. */
+  announcedAfter: object | null;
+}
+
+/** Returns the other members that this one cannot connect to. */
+export function peerFailures(
+  { authenticator, addresses }: Caller,
+  node: Pick<Node, "status">,
+): ServerStatus["peerFailures"] {
+  return othersOf(node).flatMap((member) => {
+    const failure = authenticator.dialer.network.peers.at(addresses.reached(member))?.failure;
+    return failure ? [{ id: member.id, cause: failure.cause, detail: failure.detail }] : [];
+  });
+}
+
+export class PeerWatch {
+  readonly #server: Watcher;
+  readonly #node: Pick<Node, "status">;
+  readonly #clusterId: string;
+  readonly #seen = new Map<MemberId, Seen>();
+
+  constructor(server: Watcher, node: Pick<Node, "status">, clusterId: string) {
+    this.#server = server;
+    this.#node = node;
+    this.#clusterId = clusterId;
+  }
+
+  /** Resolves when `stop` is aborted. */
+  async run(stop: AbortSignal): Promise<void> {
+    const { clock } = this.#server.authenticator.dialer.network;
+    while (!stop.aborted) {
+      const others = othersOf(this.#node);
+      for (const member of others) this.#look(member);
+      await nextPoll(clock, others.length === 0 ? 4 * LOOK_MS : LOOK_MS);
+    }
+  }
+
+  #look(member: Member): void {
+    const { authenticator, addresses } = this.#server;
+    const address = addresses.reached(member);
+    const { failure = null, verified = null } = authenticator.dialer.network.peers.at(address) ?? {};
+    const seen = this.#seen.getOrInsertComputed(member.id, () => ({
+      failingSinceMs: null,
+      loggedCauses: new Set(),
+      hasLookupProblem: false,
+      announcedAfter: null,
+    }));
+    this.#reportFailure(member.id, address, failure, seen);
+    this.#reportLookups(member.id, splitAddress(address).host, seen);
+    if (failure !== null || verified === seen.announcedAfter) return;
+    seen.announcedAfter = verified;
+    void this.#announce(address);
+  }
+
+  #reportFailure(to: MemberId, address: string, failure: DialFailure | null, seen: Seen): void {
+    const { authenticator, log } = this.#server;
+    if (failure === null) {
+      if (seen.loggedCauses.size > 0) log.info("connected to a member again", { to, address });
+      seen.loggedCauses.clear();
+      seen.failingSinceMs = null;
+      return;
+    }
+    const { cause, detail } = failure;
+    const nowMs = authenticator.dialer.network.clock.nowMs();
+    seen.failingSinceMs ??= nowMs;
+    if (seen.loggedCauses.has(cause) || nowMs - seen.failingSinceMs < PATIENCE_MS[cause]) return;
+    seen.loggedCauses.add(cause);
+    log.warn("cannot connect to a member", { to, address, cause, detail });
+  }
+
+  #reportLookups(to: MemberId, host: string, seen: Seen): void {
+    const { authenticator, log } = this.#server;
+    const { resolver } = authenticator.dialer.network;
+    const detail = resolver.problemOf(host);
+    const [ip] = resolver.known(host);
+    if (ip === undefined || seen.hasLookupProblem === (detail !== null)) return;
+    seen.hasLookupProblem = detail !== null;
+    if (detail === null) log.info("DNS knows a member's name again", { to, host });
+    else log.warn("DNS fails for a member's name, so its last address is used", { to, ip, detail });
+  }
+
+  /**
+   * In etcd it suffices that one of two members can find the other. Here each connects for its own calls, so a member with a new IP
+   * address would wait until the name servers of the others have it (N5). Earlier releases do not know the call.
+   */
+  async #announce(address: string): Promise<void> {
+    const { authenticator, addresses, processId } = this.#server;
+    const { dialer, asServer } = authenticator;
+    const { id, configuration } = this.#node.status();
+    const self = memberOf(configuration, id);
+    const own = self && addresses.advertised(self);
+    if (own === null || dialer.network.resolver.isAddress(splitAddress(own).host)) return;
+    const clusterId = this.#clusterId;
+    const listed = await probe(dialer, own, id, clusterId, DUPLICATE_MS);
+    if (listed.kind === "answered" && listed.status.processId !== processId) return;
+    await callOnce(asServer, address, "Announce", { clusterId, id }, ANNOUNCE_MS).catch(nullIfExpected);
+  }
+}
+
+function othersOf(node: Pick<Node, "status">): readonly Member[] {
+  const { id, configuration } = node.status();
+  return configuration.filter((member) => member.id !== id);
+}

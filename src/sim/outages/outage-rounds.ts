@@ -1,0 +1,100 @@
+/**
+ * Checks liveness among names and changing addresses: while a majority with intact files can reach each other, its members serve within a
+ * bound, and none exits. As in TigerBeetle's simulator, the other faults stay, because healing everything hides what waits for them.
+ */
+import { check } from "../checks/violation.ts";
+import type { NetworkFault } from "../faults/fault-kinds.ts";
+import type { Clients } from "../lifecycle/clients.ts";
+import type { Machine } from "../lifecycle/machine.ts";
+import type { Site } from "../lifecycle/site.ts";
+import { PHASE } from "../trace.ts";
+import { NETWORK_FAULT_ACTIONS, unplug, type Scene } from "./network-faults.ts";
+
+/** For an attempt to connect that has just begun, a slow lookup, and a few elections. */
+const SERVICE_MS = 10_000;
+/** For all members to connect to each other, and to save the addresses. */
+const SETTLING_MS = 5000;
+
+type Faults = readonly [NetworkFault, ...NetworkFault[]];
+
+/** Rejects with Violation. */
+export async function runOutageRound(site: Site, clients: Clients, kinds: Faults): Promise<void> {
+  const { random, faults, record } = site.environment;
+  clients.areWriting = false;
+  await site.sleep(SETTLING_MS);
+  record({ subject: PHASE, what: "names, addresses and connections fail" });
+  const order = await leaderFirst(site);
+  if (kinds.includes("connectionsForgotten") && random.chance(0.3))
+    await checkForgottenConnections(site, clients, order.at(-1) ?? site.machines[0]);
+  const candidates = random.chance(0.5) ? order : random.shuffle(order);
+  const minority = candidates.slice(0, random.pick([0, 1, order.length >> 1]));
+  const [first = site.machines[0], ...others] = candidates.slice(minority.length);
+  const scene: Scene = { site, majority: [first, ...others], hasMoves: false };
+  const events = Array.from({ length: random.int(1, 3) }, () => async (): Promise<void> => {
+    const kind = random.pick(kinds);
+    site.record(kind);
+    faults.count(kind);
+    await NETWORK_FAULT_ACTIONS[kind](scene);
+  });
+  const losses = minority.map((machine) => async (): Promise<void> => disable(site, machine));
+  clients.areWriting = random.chance(0.7);
+  for (const machine of site.machines) machine.lastError = "";
+  for (const event of random.shuffle([...events, ...losses])) {
+    await event();
+    await site.sleep(random.pick([0, 300, 1500]));
+  }
+  await checkService(scene, clients);
+  await heal(site, clients);
+  faults.count("recovered");
+}
+
+async function leaderFirst(site: Site): Promise<readonly Machine[]> {
+  const statuses = await Promise.all(site.machines.map((machine) => site.statusOf(machine)));
+  const leaders = site.machines.filter((_, at) => statuses[at]?.role === "leader");
+  return [...new Set([...leaders, ...site.machines])];
+}
+
+/** The very next call succeeds, in less time than the deadline of a message between members. */
+async function checkForgottenConnections(site: Site, clients: Clients, follower: Machine): Promise<void> {
+  site.record(`a firewall forgets the connections of ${follower.host}`);
+  site.network.forget(follower.host);
+  check("A majority serves", await clients.put(follower), () => {
+    return `a put at ${follower.host} fails after a firewall has forgotten its connections`;
+  });
+}
+
+function disable(site: Site, machine: Machine): void {
+  const { random, faults } = site.environment;
+  const kind = random.pick(["memberDown", "powerCut", "memberCutOff", "memberPaused"] as const);
+  site.record(`${kind} at ${machine.host}`);
+  if (kind === "memberPaused") return machine.pause();
+  faults.count(kind);
+  if (kind === "memberDown") return machine.kill();
+  site.cutOff.add(machine.host);
+  if (kind === "powerCut") unplug(site, machine);
+}
+
+async function checkService({ site, majority }: Scene, clients: Clients): Promise<void> {
+  const serving = await Promise.all(majority.map((each) => site.until(() => clients.put(each), SERVICE_MS)));
+  for (const { host, lastError } of [...majority, site.spare])
+    check("A majority serves", lastError === "", () => `${host} has exited with intact files: ${lastError}`);
+  check("A majority serves", !serving.includes(false), () => {
+    return `${majority[serving.indexOf(false)]?.host} accepts no write for ${SERVICE_MS / 1000} s`;
+  });
+}
+
+async function heal(site: Site, clients: Clients): Promise<void> {
+  site.record("ends all faults");
+  site.network.addresses.records.clear();
+  site.network.addresses.faults.clear();
+  site.cutOff.clear();
+  site.spare.kill();
+  for (const machine of site.machines) {
+    machine.resume();
+    machine.start();
+  }
+  for (const machine of site.machines) {
+    const serves = async (): Promise<boolean> => (await clients.readAll(machine)) && clients.put(machine);
+    await site.require(`${machine.host} serves all writes`, serves);
+  }
+}

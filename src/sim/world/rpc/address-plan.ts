@@ -1,0 +1,59 @@
+/**
+ * The IP addresses of the simulated machines, and their name server. A host that ends in ".test" is a name, and any other is an IP address.
+ * Until it moves, the machine "m0" has the address "m0". Its name is "m0.test".
+ */
+import { pause, type Clock } from "../../../engine/node/clock.ts";
+import type { NameSource } from "../../../net/dialing/resolver.ts";
+
+export type NameFault = "silent" | "slow" | "unknown";
+
+/** The machine of the operator and the clients, which always gets the present addresses. */
+export const OPERATOR = "operator";
+
+const DOMAIN = ".test";
+const LOOKUP_MS = 2;
+const SLOW_MS = 3000;
+/** As in net/dialing/system-names.ts. */
+const RESEND_MS = 1000;
+const RESENDS = 10;
+
+export function nameOf(host: string): string {
+  return host + DOMAIN;
+}
+
+export class AddressPlan {
+  /** By machine: what the name server answers instead of its present address. */
+  readonly records: Map<string, readonly string[]> = new Map();
+  /** By the machine that asks. */
+  readonly faults: Map<string, NameFault> = new Map();
+  /** The addresses of the machines that have moved. */
+  readonly moved: Map<string, string> = new Map();
+
+  ipOf(host: string): string {
+    return this.moved.get(host) ?? host;
+  }
+
+  /** Returns null for an address that no machine has. Unused addresses begin with "ip". */
+  hostAt(ip: string): string | null {
+    for (const [host, present] of this.moved) if (present === ip) return host;
+    return this.moved.has(ip) || ip.startsWith("ip") ? null : ip;
+  }
+
+  /** Returns the lookups of a process on this machine. */
+  sourceFor(asker: string, clock: Clock): NameSource {
+    return {
+      isAddress: (host) => !host.endsWith(DOMAIN),
+      lookUp: async (name) => {
+        for (let sent = 0; this.faults.get(asker) === "silent"; sent++) {
+          if (sent === RESENDS) return "no answer from the name server";
+          await pause(clock, RESEND_MS);
+        }
+        const fault = this.faults.get(asker);
+        const host = name.slice(0, -DOMAIN.length);
+        const addresses = (asker === OPERATOR ? null : this.records.get(host)) ?? [this.ipOf(host)];
+        await pause(clock, fault === "slow" ? SLOW_MS : LOOKUP_MS);
+        return fault === "unknown" ? "the name does not exist" : addresses;
+      },
+    };
+  }
+}

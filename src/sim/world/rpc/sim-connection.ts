@@ -1,0 +1,234 @@
+/** A client's connection and its calls, without sockets and HTTP/2. Its latency is constant, so its messages stay in order. */
+import { ByteChain } from "../../../base/byte-chain.ts";
+import type { Clock, Timer } from "../../../engine/node/clock.ts";
+import type { CallOptions, ClientCall, ResponseHandler } from "../../../net/grpc/client/client-call.ts";
+import { splitAddress } from "../../../net/grpc/client/client-socket.ts";
+import type { ClientConnection, ConnectDone, ConnectionUser } from "../../../net/grpc/client/connector.ts";
+import type { SharedContent } from "../../../net/grpc/http2/stream.ts";
+import { PREFIX_BYTES } from "../../../net/grpc/message.ts";
+import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
+import { RPC } from "../../../net/methods.ts";
+import type { Endpoint, OpenPort, RpcNetwork } from "./rpc-network.ts";
+import { ServedCall } from "./served-call.ts";
+import { ServedStream } from "./served-stream.ts";
+
+/** TCP's keepalive closes a connection whose packets are dropped for so long (net/grpc/tcp-socket.ts). */
+const DEAD_CONNECTION_MS = 40_000;
+
+const REFUSED = new GrpcError(STATUS.unavailable, "connection refused");
+const RESET = new GrpcError(STATUS.unavailable, "the connection was closed");
+const TIMED_OUT = new GrpcError(STATUS.deadlineExceeded, "the deadline has passed");
+const CANCELLED = new GrpcError(STATUS.cancelled, "the call was cancelled");
+
+const STREAMS: ReadonlySet<string> = new Set([RPC.Watch.Watch.path, RPC.Maintenance.Snapshot.path]);
+
+/** Stands in for a ClientCall with one request. */
+export class SimCall {
+  isOver = false;
+  sentAtMs = Infinity;
+  onEnd: () => void = () => {};
+  readonly handler: ResponseHandler;
+  readonly options: CallOptions;
+  readonly #timer: Timer;
+  #request: Buffer | null = null;
+  #transmit: ((request: Buffer) => void) | null = null;
+
+  constructor(clock: Clock, handler: ResponseHandler, options: CallOptions, onTimeout: () => void) {
+    this.handler = handler;
+    this.options = options;
+    this.#timer = clock.setTimer(options.timeoutMs, () => {
+      onTimeout();
+      this.fail(TIMED_OUT);
+    });
+  }
+
+  send(content: SharedContent): void {
+    this.#request = bytesOf(content).subarray(PREFIX_BYTES);
+    if (!this.isOver) this.#transmit?.(this.#request);
+  }
+
+  start(nowMs: number, transmit: (request: Buffer) => void): void {
+    this.sentAtMs = nowMs;
+    this.#transmit = transmit;
+    if (this.#request !== null) transmit(this.#request);
+  }
+
+  cancel(): void {
+    this.fail(CANCELLED);
+  }
+
+  fail(error: GrpcError): void {
+    this.end(error);
+  }
+
+  end(error: GrpcError | null): void {
+    if (this.isOver) return;
+    this.isOver = true;
+    this.#timer.cancel();
+    this.onEnd();
+    this.handler.ended({ error, isUnprocessed: error === REFUSED || this.#transmit === null });
+  }
+
+  hold(): void {}
+
+  allowMore(): void {}
+}
+
+export class SimConnection implements ClientConnection {
+  readonly address: string;
+  /** As the server sees it. */
+  readonly remoteAddress: string;
+  readonly hasLargeRequest = false;
+  canOpen = true;
+  isClosed = false;
+  receivedAtMs = 0;
+  awaitsAnswer = false;
+  onClose: () => void = () => {};
+  readonly #network: RpcNetwork;
+  readonly #owner: Endpoint;
+  /** The machine that has the IP address; null: none has. */
+  readonly #host: string | null;
+  readonly #port: OpenPort | null;
+  readonly #latencyUs: number;
+  readonly #madeAtUs: number;
+  readonly #calls = new Set<SimCall>();
+  readonly #reset = (): void => this.#toClient(() => this.close());
+  #user: ConnectionUser | null = null;
+  /** After a dropped message, nothing more arrives. */
+  #hasGap = false;
+
+  constructor(network: RpcNetwork, owner: Endpoint, address: string, ip: string) {
+    this.address = address;
+    this.remoteAddress = network.addresses.ipOf(owner.host);
+    this.#network = network;
+    this.#owner = owner;
+    this.#host = network.addresses.hostAt(ip);
+    this.#port = network.ports.get(`${this.#host}:${splitAddress(address).port}`) ?? null;
+    this.#latencyUs = network.latencyUs();
+    this.#madeAtUs = network.environment.timeline.nowUs;
+  }
+
+  /** Makes the handshake. */
+  open(timeoutMs: number, done: ConnectDone): this {
+    const settle: ConnectDone = (failure) => {
+      timer.cancel();
+      this.onClose = () => {};
+      if (failure !== null) this.close();
+      done(failure);
+    };
+    const timer = this.#owner.clock.setTimer(timeoutMs, () =>
+      settle({ cause: "silent", detail: "no handshake in time" }),
+    );
+    this.onClose = () => settle({ cause: "refused", detail: REFUSED.message });
+    if (this.#port === null) this.#reset();
+    this.#port?.onClose.add(this.#reset);
+    this.#toServer(() => this.#toClient(() => settle(null)));
+    return this;
+  }
+
+  assign(user: ConnectionUser): void {
+    this.#user = user;
+  }
+
+  start(given: ClientCall, path: string): void {
+    const call = given as unknown as SimCall;
+    let stream: ServedStream | null = null;
+    this.awaitsAnswer = true;
+    this.#calls.add(call);
+    call.onEnd = () => {
+      this.#calls.delete(call);
+      if (STREAMS.has(path)) this.#port?.clock.input(this.#latencyUs, () => stream?.cancel());
+      if (!this.canOpen && this.#calls.size === 0) this.close();
+    };
+    call.start(this.#owner.clock.nowMs(), (message) => {
+      this.#network.onMessage(this.#owner.host);
+      this.#toServer((port) => (stream = this.#serve(port, call, path, message)));
+    });
+  }
+
+  multiplex(): boolean {
+    return false;
+  }
+
+  ping(): void {
+    this.#toServer(() => this.#toClient(() => {}));
+  }
+
+  drain(): void {
+    if (!this.canOpen) return;
+    this.canOpen = false;
+    this.#user?.onDraining();
+    if (this.#calls.size === 0) this.close();
+  }
+
+  close(): void {
+    if (this.isClosed) return;
+    this.isClosed = true;
+    this.#port?.onClose.delete(this.#reset);
+    this.drain();
+    for (const call of this.#calls) call.fail(RESET);
+    this.onClose();
+  }
+
+  /** Runs at the server. Returns null for a unary call. */
+  #serve(port: OpenPort, call: SimCall, path: string, message: Buffer): ServedStream | null {
+    const reply = (action: () => void): void => {
+      this.#network.onMessage(this.#owner.host);
+      this.#toClient(() => void (call.isOver || action()));
+    };
+    const answer = (outcome: Buffer | GrpcError): void =>
+      reply(() => {
+        if (outcome === REFUSED) this.drain();
+        if (outcome instanceof GrpcError) return call.end(outcome);
+        if (!STREAMS.has(path)) call.handler.message(outcome);
+        call.end(null);
+      });
+    const { timeoutMs, hidesTimeout = false } = call.options;
+    const metadata = [...(this.#user?.metadata ?? []), ...(call.options.metadata ?? [])];
+    const request = { path, message, metadata, timeoutMs: hidesTimeout ? null : timeoutMs };
+    if (this.#network.ports.get(port.address) !== port) {
+      answer(REFUSED);
+      return null;
+    }
+    if (!STREAMS.has(path)) {
+      new ServedCall(port.clock, this, request, answer).serve(port.options);
+      return null;
+    }
+    const stream = new ServedStream(port.clock, this, request, answer);
+    stream.onMessage = (response) => reply(() => call.handler.message(response));
+    stream.serve(port.options, path !== RPC.Watch.Watch.path);
+    return stream;
+  }
+
+  #toServer(arrive: (port: OpenPort) => void): void {
+    const port = this.#port;
+    if (this.#carries()) port?.clock.input(this.#latencyUs, () => void (this.#carries() && arrive(port)));
+  }
+
+  #toClient(arrive: () => void): void {
+    if (!this.#carries()) return;
+    const { clock } = this.#owner;
+    clock.input(this.#latencyUs, () => {
+      if (this.isClosed) return;
+      this.receivedAtMs = clock.nowMs();
+      this.awaitsAnswer = false;
+      arrive();
+    });
+  }
+
+  /** Returns whether a message passes now. */
+  #carries(): boolean {
+    if (this.#hasGap) return false;
+    this.#hasGap = this.#host === null || this.#network.drops(this.#owner.host, this.#host, this.#madeAtUs);
+    if (this.#hasGap) this.#owner.clock.setTimer(DEAD_CONNECTION_MS, () => this.close());
+    return !this.#hasGap;
+  }
+}
+
+function bytesOf(content: SharedContent): Buffer {
+  if (!(content instanceof ByteChain))
+    return Buffer.from(typeof content === "function" ? content() : content);
+  const bytes = Buffer.alloc(content.length);
+  content.copy(bytes, 0, 0, content.length);
+  return bytes;
+}

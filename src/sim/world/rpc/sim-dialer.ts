@@ -1,0 +1,46 @@
+import { NO_CREDENTIALS } from "../../../net/credentials.ts";
+import { Dialer } from "../../../net/dialer.ts";
+import type { Network } from "../../../net/dialing/network.ts";
+import { Peers } from "../../../net/dialing/peer.ts";
+import { Resolver } from "../../../net/dialing/resolver.ts";
+import type { ClientCall } from "../../../net/grpc/client/client-call.ts";
+import type { PeerUrls } from "../../../net/peer-urls.ts";
+import type { Endpoint, RpcNetwork } from "./rpc-network.ts";
+import { SimCall, SimConnection } from "./sim-connection.ts";
+
+/** As in net/grpc/server/client-hold.ts. */
+const HOLD_HANDSHAKE_MS = 4000;
+
+/** The real dialer, with simulated connections and lookups. */
+export class SimDialer extends Dialer {
+  constructor(network: RpcNetwork, owner: Endpoint, urls: PeerUrls | null) {
+    super(null, urls, NO_CREDENTIALS, networkOf(network, owner));
+  }
+}
+
+function networkOf(network: RpcNetwork, owner: Endpoint): Network {
+  const { host, clock } = owner;
+  return {
+    clock,
+    resolver: new Resolver(network.addresses.sourceFor(host, clock), clock),
+    peers: new Peers(clock),
+    connect: ({ address }, ip, _, timeoutMs, done) =>
+      new SimConnection(network, owner, address, ip).open(timeoutMs, done),
+    hold({ address }, ip, onEnd) {
+      let isHeld = true;
+      const connection = new SimConnection(network, owner, address, ip);
+      connection.open(HOLD_HANDSHAKE_MS, (failure) => {
+        if (failure === null) connection.onClose = () => void (isHeld && onEnd("closed"));
+        else if (isHeld) onEnd(failure.cause === "refused" ? "refused" : "failed");
+      });
+      return () => {
+        isHeld = false;
+        connection.close();
+      };
+    },
+    newCall(handler, options, _, onTimeout) {
+      const call = new SimCall(clock, handler, options, () => onTimeout(call)) as unknown as ClientCall;
+      return call;
+    },
+  };
+}

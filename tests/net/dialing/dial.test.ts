@@ -1,0 +1,130 @@
+import { expect, test } from "bun:test";
+import { RpcClient } from "../../../src/net/rpc-client.ts";
+import { peerFailures, PeerWatch } from "../../../src/server/peer-watch.ts";
+import { watchOwnAddress } from "../../../src/server/start/own-address.ts";
+import { ScriptedPeers } from "../../server/start/scripted-peers.ts";
+
+/** Member 0, whose members have names. The name of member 1 has these addresses. */
+function named(...ips: readonly string[]) {
+  const peers = new ScriptedPeers();
+  peers.own.configuration = [0, 1, 2].map((id) => ({ id, address: `m${id}.test:2380`, voter: true }));
+  peers.answers.ping = (_, host) => ({ error: `m${host}` });
+  const { records, faults } = peers.network.addresses;
+  records.set("m1", ips);
+  const clientOf = (id: number) =>
+    new RpcClient(
+      "KeyValueStore",
+      `m${id}.test:2380`,
+      peers.server.authenticator.dialer.to({ clusterId: "c", id }),
+    );
+  const first = clientOf(1);
+  /** Resolves to the machine that answers, or to the error. */
+  const call = (maxMs: number, client = first) =>
+    peers.outcomeOf(
+      client.call("ping", {}, 60_000).then(({ error }) => error),
+      maxMs,
+    );
+  return { peers, records, faults, clientOf, call };
+}
+
+test("N2: the member is found behind addresses that are dead, closed, empty or of other members and clusters", async () => {
+  const { peers, call } = named("ip1", "m9", "m2", "m3", "m4", "m1");
+  peers.set(3, { id: 1, clusterId: "other" });
+  peers.set(4, { id: 1, clusterId: "" });
+  expect([await call(200), peers.requestsOf("ping")]).toEqual(["m1", [{ host: 1 }]]);
+});
+
+test.each([
+  ["m2", "wrongMember", "at m2, server 2 of this cluster answers"],
+  ["m9", "refused", "at m9, connection refused"],
+  ["ip1", "silent", "at ip1, no handshake in time"],
+  ["", "noAddress", "the DNS lookup of m1.test fails: the name does not exist"],
+])(
+  "N3: a name that leads to %p has the cause %s, which is logged once, and ends",
+  async (ip, cause, detail) => {
+    const { peers, records, faults, call } = named(ip);
+    if (ip === "") faults.set("m0", "unknown");
+    void new PeerWatch(peers.running, peers.node, "c").run(peers.stop);
+    expect(await call(2000)).toEndWith(detail);
+    await peers.pass(30_000);
+    expect(peerFailures(peers.running, peers.node)).toEqual([{ id: 1, cause, detail }]);
+    expect(peers.lines).toEqual([expect.stringContaining(detail)]);
+    records.clear();
+    faults.clear();
+    expect([await call(10), peerFailures(peers.running, peers.node)]).toEqual(["m1", []]);
+    await peers.pass(500);
+    expect(peers.linesWith("connected to a member again")).toHaveLength(1);
+  },
+);
+
+test("N2: a process without files gets calls, but only until the name leads to the member", async () => {
+  const { peers, records, call } = named("m4");
+  peers.set(4, { clusterId: "" });
+  expect(await call(10)).toBe("m4");
+  records.clear();
+  await peers.pass(1500);
+  expect(await call(1)).toBe("m1");
+});
+
+test("N1: a new connection does not wait for a silent name server, which is logged", async () => {
+  const { peers, faults, clientOf, call } = named("m1");
+  void new PeerWatch(peers.running, peers.node, "c").run(peers.stop);
+  await call(10);
+  faults.set("m0", "silent");
+  await peers.pass(60_000);
+  expect(await call(2, clientOf(1))).toBe("m1");
+  await peers.pass(3000);
+  expect(peers.linesWith("DNS fails")).toHaveLength(1);
+});
+
+test("N3: a forgotten connection ends within a second, and the others before they are used", async () => {
+  const { peers, clientOf, call } = named("m1");
+  const other = clientOf(1);
+  expect([await call(10), await call(10, other)]).toEqual(["m1", "m1"]);
+  peers.network.forget("m1");
+  expect(await call(1000)).toEndWith("the connection was closed");
+  await peers.pass(260);
+  expect([await call(2), await call(2, other)]).toEqual(["m1", "m1"]);
+  peers.network.forget("m1");
+  await peers.pass(3000);
+  expect(await call(2)).toBe("m1");
+});
+
+test("N3: a slow call keeps its connection, but not after another process of the member has answered", async () => {
+  const { peers, clientOf, call } = named("m1");
+  peers.answers.GetState = () => new Promise(() => {});
+  const slow = clientOf(1).call("GetState", {}, 60_000);
+  expect([await peers.outcomeOf(slow, 30_000), peers.requestsOf("Status").length]).toEqual(["pending", 1]);
+  peers.set(1, { processId: "next" });
+  await call(10);
+  await expect(slow).rejects.toMatchObject({ code: "unknownOutcome" });
+});
+
+test("N5: members with each other's addresses are found while their names are stale", async () => {
+  const { peers, records, clientOf, call } = named("m2");
+  records.set("m2", ["m1"]);
+  await call(10);
+  await call(10, clientOf(2));
+  await peers.pass(200);
+  expect(await call(10)).toBe("m1");
+});
+
+test.each([
+  ["this", 1],
+  ["original", 0],
+])("N5: with the process %p at its name, a member announces itself %d times", async (processId, times) => {
+  const { peers, call } = named("m1");
+  peers.set(0, { processId });
+  void new PeerWatch(peers.running, peers.node, "c").run(peers.stop);
+  await call(10);
+  await peers.pass(10_000);
+  expect(peers.requestsOf("Announce")).toHaveLength(times);
+});
+
+test("N2: a member that finds itself at the name of another one warns once, and goes on", async () => {
+  const { peers, records } = named("m0");
+  records.set("m0", ["m1"]);
+  peers.set(0, { processId: "this" });
+  expect(await peers.outcomeOf(watchOwnAddress(peers.running, peers.stop), 60_000)).toBe("pending");
+  expect(peers.linesWith("DNS may be out of date")).toHaveLength(1);
+});
