@@ -28,7 +28,7 @@ ARCHIVES := $(PLATFORMS:%=dist/release/raftkv-$(VERSION)-%.tar.gz)
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help install build release run generate verify lint fix tools test test-long mutants soak torture chaos differ upgrade compare scale sweep ceiling cost conformance kubernetes npm clean
+.PHONY: help install build release run generate verify lint fix tools test test-long mutants soak torture chaos outages differ upgrade compare scale sweep ceiling cost conformance kubernetes npm clean
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -99,6 +99,9 @@ torture: build ## Kill real servers, let their disks fail and make the mistakes 
 chaos: build ## Run real clusters under faults and check what clients saw, for an hour; needs Go
 	$(BUN) tests/chaos/sdk.ts $(ARGS)
 	$(BUN) tests/chaos/chaos.ts $(ARGS)
+
+outages: build ## Compare the pauses of etcd and RaftKV in everyday events, for 15 minutes; ARGS="--seeds 7"; needs root and Go
+	$(BUN) tests/outages/outages.ts $(ARGS)
 
 differ: build ## Compare random calls with etcd while members are killed; ARGS="-for 10m -seed 7"; needs Go
 	$(BUN) tests/conformance/differ.ts $(ARGS)

@@ -23,6 +23,13 @@ export async function realEtcd(): Promise<string> {
   return path;
 }
 
+/** Resolves to etcd's tool for data files. Needs Go. */
+export async function realEtcdutl(): Promise<string> {
+  const path = join(TOOLS, "etcdutl");
+  await $`go build -C ${join(ROOT, "tests")} -buildvcs=false -o ${path} go.etcd.io/etcd/etcdutl/v3`;
+  return path;
+}
+
 function make(target: string): string {
   const { success, stdout, stderr } = Bun.spawnSync(["make", "-s", target], {
     cwd: ROOT,
