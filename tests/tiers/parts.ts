@@ -34,6 +34,12 @@ export const LONG_PARTS: readonly Part[] = [
       "bun tests/chaos/sdk.ts --seconds 30 --seed 1 && bun tests/chaos/chaos.ts --seconds 30 --seed 1 --patient",
     tools: [...NETWORKS, "go"],
   },
+  {
+    name: "outages",
+    minutes: 1,
+    command: "make outages ARGS='--seeds 6,17,23 --no-times'",
+    tools: [...NETWORKS, "go", "strace"],
+  },
   { name: "upgrade", minutes: 1, command: "make upgrade RELEASES=afa4fc6c" },
   { name: "package", minutes: 6, command: "make npm" },
   { name: "simulation", minutes: 2, command: "dist/raftkv simulate --seeds 100 --from 1" },
@@ -87,6 +93,7 @@ const REAL_FAULTS: readonly Part[] = [
     command: "bun tests/chaos/chaos.ts --runs 3",
     tools: [...NETWORKS, "go"],
   },
+  { name: "outages", minutes: 15, command: "make outages", tools: [...NETWORKS, "go", "strace"] },
   { name: "narrow-links", minutes: 2, command: "bun tests/chaos/narrow-links.ts", tools: NETWORKS },
 ];
 
