@@ -25,6 +25,7 @@ import { readLogFile, scanLogFile } from "../engine/storage/log/log-file.ts";
 import { NewerFormatError } from "../engine/storage/refusal.ts";
 import { serverFiles, valueFileName } from "../engine/storage/server-files.ts";
 import { readServer } from "../engine/storage/recovery/server-recovery.ts";
+import { readStoppedServer } from "../engine/storage/recovery/stopped-server.ts";
 import { decodeStateFile, type ServerState } from "../engine/storage/state-file.ts";
 import { closeSegments, loadCheckpoint } from "../engine/storage/snapshot/checkpoint-loading.ts";
 import { readSnapshotFile } from "../engine/storage/snapshot/snapshot-file.ts";
@@ -109,6 +110,8 @@ export interface ServerInspection {
   readonly serverId: MemberId;
   readonly files: readonly FileInspection[];
   readonly start: StartOutcome;
+  /** The last entry that --force-new-cluster would keep; null if it would refuse the files, or the server runs. */
+  readonly lastEntry: SnapshotPosition | null;
 }
 
 export const HIDDEN = "(hidden)";
@@ -129,7 +132,8 @@ export async function inspectServer(
     const before = await readState();
     const files = await inspectFiles(fs, stateDir, serverId);
     const start: StartOutcome = isRunning ? { kind: "running" } : await predictStart(fs, stateDir, serverId);
-    const inspection = { serverId, files, start };
+    const lastEntry = isRunning ? null : await lastEntryOf(fs, stateDir, serverId).catch(nullIfExpected);
+    const inspection = { serverId, files, start, lastEntry };
     if (attempt === MAX_ATTEMPTS || isSound(inspection)) return inspection;
     // The process table does not show members with etcd's flags, or in containers.
     if (!isRunning && before.equals(await readState())) return inspection;
@@ -345,6 +349,12 @@ async function inspectFile(path: string, read: () => Promise<FileContent>): Prom
   } catch (error) {
     return { path, content: null, damage: faultOf(error) };
   }
+}
+
+async function lastEntryOf(fs: FileSystem, stateDir: string, serverId: MemberId): Promise<SnapshotPosition> {
+  const { last, segments } = await readStoppedServer(fs, stateDir, serverId, true);
+  await closeSegments(segments);
+  return last;
 }
 
 async function predictStart(fs: FileSystem, stateDir: string, serverId: MemberId): Promise<StartOutcome> {

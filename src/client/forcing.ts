@@ -4,6 +4,8 @@
  * A service manager starts a server with the same flags every time. If the flag acted at each start, it would take the server out of
  * the cluster that has since grown around it. So it acts only if the previous start did not have it (B6). An empty file records that:
  * it is durable before the server serves, and a start without the flag deletes it.
+ *
+ * A refusal lasts in the same way, with its reason in that file. A retry would otherwise succeed as soon as the other members are down.
  */
 import { randomUUID } from "node:crypto";
 import { dirname } from "node:path";
@@ -14,11 +16,9 @@ import type { MemberId } from "../engine/raft/entry.ts";
 import { makeDirectoryDurably } from "../engine/storage/fs/durable-files.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { forceServerStorage, type FormerCluster } from "../engine/storage/recovery/forced-cluster.ts";
-import { probeAll } from "../net/probe.ts";
+import { askOthers, objectionTo } from "./health/force-guard.ts";
 import type { Addresses } from "./addresses.ts";
 import { removeFile } from "../engine/storage/fs/removal.ts";
-
-const STATUS_TIMEOUT_MS = 1000;
 
 const LOST_WRITES =
   "forced a new cluster of one member. Writes that only the lost members had are gone, even if they were acknowledged. " +
@@ -27,6 +27,9 @@ const LOST_WRITES =
 const UNBUMPED_RISK =
   "the revisions of lost writes will be used again for other writes. Watchers and caches that know them, such as those of " +
   "Kubernetes, miss changes without an error. Restart all clients, or force with --bump-revision 1000000000 --mark-compacted";
+
+const LEFT_OUT =
+  "a transaction is left out, even if it was acknowledged. Later writes may have other revisions, and later transactions other outcomes";
 
 export interface ForcedStart {
   /** What is added to the revision. */
@@ -55,6 +58,29 @@ export class ForceMark {
     return this.#fs.exists(this.#path);
   }
 
+  /** Resolves to why the flag was refused; "" if it was not. */
+  async refusal(): Promise<string> {
+    return this.isSet ? Buffer.from((await this.#fs.readFile(this.#path)) ?? []).toString() : "";
+  }
+
+  /** Rejects with RaftKvError "failedPrecondition" if the flag was refused at an earlier start. */
+  async repeatRefusal(): Promise<void> {
+    const why = await this.refusal();
+    if (why !== "")
+      throw this.#refused(`it waits for an operator, because an earlier start found that ${why}`);
+  }
+
+  /** Records the refusal, and rejects with it. */
+  async refuse(why: string): Promise<never> {
+    await this.set(why);
+    throw this.#refused(why);
+  }
+
+  #refused(why: string): RaftKvError {
+    const how = `To force a cluster here all the same, stop the other members, delete ${this.#path}, and start again`;
+    return new RaftKvError("failedPrecondition", `--force-new-cluster is refused: ${why}. ${how}`);
+  }
+
   /** Returns whether the flag is new. Logs that it is ignored otherwise. */
   admitsFlag(log: Logger): boolean {
     if (!this.#fs.exists(this.#path)) return true;
@@ -63,9 +89,10 @@ export class ForceMark {
     return false;
   }
 
-  async set(): Promise<void> {
+  async set(refusal: string = ""): Promise<void> {
     await makeDirectoryDurably(this.#fs, dirname(this.#path));
-    await this.#fs.writeFile(this.#path, new Uint8Array());
+    await this.#fs.writeFile(this.#path, Buffer.from(refusal));
+    await this.#fs.syncFile(this.#path);
     await this.#fs.syncDirectory(dirname(this.#path));
   }
 
@@ -77,24 +104,21 @@ export class ForceMark {
   }
 }
 
-/** Rejects as forceServerStore, and with RaftKvError "failedPrecondition" while another member leads the cluster. */
+/** Rejects as forceServerStorage, and with RaftKvError "failedPrecondition" if health/force-guard.ts objects. Sets `mark` then, and after a success. */
 export async function forceNewCluster(
   { fs, stateDirectory, id, addresses, authenticator }: SurvivingServer,
+  mark: ForceMark,
   bump: number,
   log: Logger,
   clusterId: string = randomUUID(),
 ): Promise<void> {
-  const check = async ({ clusterId, others }: FormerCluster): Promise<void> => {
-    const statuses = await probeAll({ authenticator, addresses }, others, clusterId, STATUS_TIMEOUT_MS);
-    const leader = others.find((_, at) => statuses[at]?.role === "leader");
-    if (leader === undefined) return;
-    const why = `server ${leader.id} at ${addresses.reached(leader)} leads the cluster, so two clusters would accept writes`;
-    throw new RaftKvError(
-      "failedPrecondition",
-      `--force-new-cluster is refused: ${why}. Remove the flag, or stop the other members first`,
-    );
+  const check = async (former: FormerCluster): Promise<void> => {
+    const answers = await askOthers({ id, addresses, authenticator }, former);
+    const objection = objectionTo(id, former.last, answers);
+    if (objection !== null) await mark.refuse(objection);
   };
   const forced = await forceServerStorage(fs, stateDirectory, id, { clusterId, bump, check });
+  await mark.set();
   const { former, last, keys, revision, endedAlarms } = forced;
   log.warn(LOST_WRITES, {
     survivor: id,
@@ -110,6 +134,9 @@ export async function forceNewCluster(
     log.warn("the loss of the last writes of this server is accepted, and its log is set aside", {
       lost: forced.lostEnd,
     });
+  if (forced.stateDamage !== null)
+    log.warn("the state file was damaged, so its copy has named the files", { why: forced.stateDamage });
+  for (const why of forced.leftOut) log.warn(LEFT_OUT, { why });
   if (forced.wasCatchingUp) log.warn("this server had not caught up yet, so it may lack old writes, too");
   if (bump === 0) log.warn(UNBUMPED_RISK);
 }

@@ -11,14 +11,14 @@ import { openServerStorage } from "../engine/storage/server-storage.ts";
 import type { Recovered } from "../engine/storage/storage.ts";
 import { createServer } from "./start/creation.ts";
 import { ForceMark } from "../client/forcing.ts";
-import { createOrForce } from "./start/forcing.ts";
+import { createOrForce, heedRefusal } from "./start/forcing.ts";
 import { usersAtStart } from "./start/saved-users.ts";
 import type { ServerProcess } from "./options.ts";
 import { freeDiskBytes } from "./disk-sizes.ts";
 import { pinnedFileSystem, type PinnedFileSystem } from "../engine/storage/fs/pinned-file-system.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { countRebuilds } from "../engine/storage/rebuild/damaged-files.ts";
-import { unmarkDamaged, hasDamagedState } from "../engine/storage/rebuild/damage.ts";
+import { unmarkDamaged } from "../engine/storage/rebuild/damage.ts";
 import { removeFile } from "../engine/storage/fs/removal.ts";
 import { rebuild, replaceRetired } from "./start/rebuilding.ts";
 import { chooseStart, gatherFacts } from "./start/start-plan.ts";
@@ -57,6 +57,7 @@ export async function openFiles(server: ServerProcess): Promise<MemberFiles> {
     stateDirectory,
     process: server,
   };
+  await heedRefusal(fs, options);
   const facts = await gatherFacts(fs, options);
   const step = chooseStart(facts);
   if (step === "refuse") throw facts.isForked ? new OtherHistoryError(id) : secondClusterError(files);
@@ -64,7 +65,6 @@ export async function openFiles(server: ServerProcess): Promise<MemberFiles> {
   if (step === "rejoin") await replaceRetired(damaged);
   const isCopy = (step === "resume" || step === "rebuild") && (await startFromCopy(damaged));
   if (step === "rebuild") await rebuild(damaged);
-  if (step === "force" && (await hasDamagedState(fs, files))) await rebuild(damaged, true);
   if (step === "force" && facts.isRetired)
     server.log.warn(
       "forcing a cluster from retired files: the files with which this member has rejoined have later writes",

@@ -14,7 +14,7 @@ const CALLS = {
 
 export interface DiskError {
   readonly calls: keyof typeof CALLS;
-  readonly code: "EIO" | "EROFS";
+  readonly code: "EIO" | "EROFS" | "ENOSPC";
   /** As the process sees them. */
   readonly paths: readonly string[];
 }

@@ -34,6 +34,8 @@ export class DamagedValue extends RaftKvError {
   search: Search;
   /** Whether a copy has arrived, or the version is freed. */
   isGone = false;
+  /** Whether it is lost, and no other member applies the log, so that no entry has to wait for it. */
+  isGivenUp = false;
   readonly #waiting = new Set<() => void>();
 
   /** `why` names the file. */
@@ -54,6 +56,10 @@ export class DamagedValue extends RaftKvError {
     return this.search === "lost" || this.search === "unreadable";
   }
 
+  get subject(): string {
+    return `the value of key ${shown(this.value.key)} at revision ${this.value.modRevision}`;
+  }
+
   /** For a client that gets no value. */
   get explanation(): string {
     if (this.value.key === "" && this.value.modRevision === 1)
@@ -62,7 +68,7 @@ export class DamagedValue extends RaftKvError {
       const stamps = `the times and authors of the revisions up to ${this.value.modRevision} are damaged in part`;
       return `${stamps}, and ${this.search === "lost" ? "no member has a copy" : "no member has sent a copy yet"}`;
     }
-    const value = `the value of key ${shown(this.value.key)} at revision ${this.value.modRevision}`;
+    const value = this.subject;
     if (this.search === "unreadable")
       return `${value} is in a file that cannot be read: the members' logs name the cause`;
     const what = `${value} is damaged`;

@@ -200,6 +200,14 @@ export class KvStateMachine {
     return this.#finish(command, result);
   }
 
+  /** Ends a transaction whose comparison waits for a value, without any effect. Never for a member of a cluster: the others apply it. */
+  leaveOut(): void {
+    assert(this.#awaited?.isGivenUp === true, "the entry waits for a value that is given up");
+    this.#awaited = null;
+    this.#running = null;
+    this.#appliedIndex += 1;
+  }
+
   /** Skips the entry at `index`, which has no command and must be the next one. */
   skip(index: number): void {
     this.#expect(index);

@@ -38,9 +38,9 @@ export async function settleForcing(
   const { fs, stateDirectory, logger } = local;
   const mark = new ForceMark(fs, stateDirectory, "frontend");
   if (forced === null) await mark.clear();
-  else if (mark.admitsFlag(logger)) {
-    await forceSurvivor(local, config, forced, graceMs);
-    await mark.set();
+  else {
+    await mark.repeatRefusal();
+    if (mark.admitsFlag(logger)) await forceSurvivor(local, config, mark, forced, graceMs);
   }
   await recordSurvivor(local, graceMs);
 }
@@ -48,11 +48,13 @@ export async function settleForcing(
 async function forceSurvivor(
   local: LocalServers,
   config: Config,
+  mark: ForceMark,
   { bump }: ForcedStart,
   graceMs: number,
 ): Promise<void> {
   const { fs, stateDirectory, logger } = local;
   if ((await serversWithFiles(fs, stateDirectory)).length === 0) {
+    await mark.set();
     return logger.warn(`--force-new-cluster is ignored, because ${stateDirectory} has no data`);
   }
   await local.processes.endAll(graceMs);
@@ -60,6 +62,7 @@ async function forceSurvivor(
   for (const reason of unreadable) logger.warn("the files of a server are not used", { reason });
   await forceNewCluster(
     { fs, stateDirectory, id, addresses: new Addresses(config, []), authenticator: local.authenticator },
+    mark,
     bump,
     logger,
   );

@@ -6,13 +6,16 @@ import { nextPoll, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Member } from "../../engine/raft/entry.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
+import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
+import { hasDamagedState } from "../../engine/storage/rebuild/damage.ts";
+import { takeLock } from "../../engine/storage/server-storage.ts";
 import { probe } from "../../net/probe.ts";
 import { ForceMark, forceNewCluster, type ForcedStart } from "../../client/forcing.ts";
 import { checkPeer, sendClaim } from "../../api/peer/peer-check.ts";
 import type { Addresses } from "../../client/addresses.ts";
 import { createServer } from "./creation.ts";
 import type { NewServer } from "./new-server.ts";
-import type { Creation } from "../options.ts";
+import type { Creation, ServerOptions } from "../options.ts";
 
 const POLL_MS = 1000;
 /** A leader asks at every so many polls. */
@@ -21,6 +24,22 @@ const STATUS_TIMEOUT_MS = 1000;
 
 /** These begin with an empty directory. A conversion of other files has data to survive with. */
 const WITHOUT_OWN_DATA: ReadonlySet<Creation["kind"]> = new Set(["bootstrap", "join", "rejoin"]);
+
+/**
+ * Repeats an earlier refusal of the flag. A start without the flag ends the refusal here, because a damaged member may never get to open
+ * its files. Rejects with RaftKvError "failedPrecondition".
+ */
+export async function heedRefusal(
+  fs: FileSystem,
+  { stateDirectory, id, forced }: Pick<ServerOptions, "stateDirectory" | "id" | "forced">,
+): Promise<void> {
+  const mark = new ForceMark(fs, stateDirectory, id);
+  if (forced !== null) return mark.repeatRefusal();
+  const files = serverFiles(stateDirectory, id);
+  if ((await mark.refusal()) === "" || !fs.exists(files.lock)) return;
+  const lock = await takeLock(fs, files, id);
+  await mark.clear().finally(() => lock.release());
+}
 
 /** Prepares the files for a start with --force-new-cluster. Rejects as createServer and forceNewCluster. */
 export async function createOrForce(
@@ -32,16 +51,17 @@ export async function createOrForce(
   const { fs, stateDirectory, id, log } = server;
   const mark = new ForceMark(fs, stateDirectory, id);
   const bringsNoData = creation !== null && WITHOUT_OWN_DATA.has(creation.kind);
-  if (bringsNoData && !fs.exists(serverFiles(stateDirectory, id).stateFile)) {
+  const files = serverFiles(stateDirectory, id);
+  const isDamaged = await hasDamagedState(fs, files);
+  if (bringsNoData && !isDamaged && !fs.exists(files.stateFile)) {
     // The flags of a new member may be a copy of the survivor's.
     log.warn(`--force-new-cluster is ignored, because ${stateDirectory} has no data`);
     await mark.set();
     return createServer(server, creation, stop);
   }
-  if (creation !== null) await createServer(server, creation, stop);
+  if (creation !== null && !(bringsNoData && isDamaged)) await createServer(server, creation, stop);
   if (!mark.admitsFlag(log)) return;
-  await forceNewCluster(server, bump, log, server.system.randomId());
-  await mark.set();
+  await forceNewCluster(server, mark, bump, log, server.system.randomId());
 }
 
 interface OldMember {

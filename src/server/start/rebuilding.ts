@@ -77,8 +77,8 @@ export async function replaceRetired(server: DamagedServer): Promise<void> {
   );
 }
 
-/** Resolves to false if the files have no damage. Rejects with the damage if no other member can have the data, or `isAlone`. */
-export async function rebuild(server: DamagedServer, isAlone: boolean = false): Promise<boolean> {
+/** Resolves to false if the files have no damage. Rejects with the damage if no other member can have the data. */
+export async function rebuild(server: DamagedServer): Promise<boolean> {
   const { fs, files, id, process } = server;
   const damage = await findDamage(fs, files, id);
   if (damage === null) return false;
@@ -92,7 +92,6 @@ export async function rebuild(server: DamagedServer, isAlone: boolean = false): 
     const cuts = (await pendingCopy(server)) === null ? [cutLostEnd] : [];
     for (const repair of [correctStateFile, restoreStateFile, ...cuts])
       if (left !== null && (await repair(fs, files))) left = await findDamage(fs, files, id);
-    if (left !== null && isAlone) throw left.error;
     if (left !== null) await rebuildFromOthers(server, left);
     const room = ((await freeDiskBytes(server.system, files.directory)) ?? Infinity) * DAMAGED_COPY_SHARE;
     const kept = await keepDamagedFile(fs, files, { ...damaged, bytes: damaged.bytes.subarray(0, room) });

@@ -2,6 +2,7 @@
  * Decides how a member starts, from its flags and its files. The first row that fits counts:
  *
  *   flags                          files       step
+ *   --force-new-cluster, refused   any         none      the start fails before this decision (forcing.ts)
  *   --force-new-cluster, new       any         force     (forcing.ts)
  *   data of etcd                   any         create    by a conversion
  *   any                            none        create    by bootstrap, join or rejoin (creation.ts); without such a flag, the start fails

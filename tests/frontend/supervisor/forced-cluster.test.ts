@@ -1,4 +1,6 @@
 import { expect, test } from "bun:test";
+import { rmSync } from "node:fs";
+import { ForceMark } from "../../../src/client/forcing.ts";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
 import { forceServerStorage } from "../../../src/engine/storage/recovery/forced-cluster.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
@@ -50,4 +52,25 @@ test("B5: a frontend without the flag completes a change that was interrupted, o
   });
   await (await supervised.supervisor()).adopt();
   await expectOnlySurvivor(supervised, "new");
+});
+
+test.each(["destroyed", "deleted"])(
+  "B5: a frontend forces the most complete server, whose state file is %s",
+  async (how) => {
+    await using supervised = await stoppedCluster();
+    const stateFile = `${supervised.stateDirectory}/server_1.json`;
+    if (how === "deleted") rmSync(stateFile);
+    else await Bun.write(stateFile, "{");
+    const forced = await (await supervised.supervisor()).adopt({ bump: 0 });
+    await expectOnlySurvivor(supervised, forced?.clusterId);
+  },
+);
+
+test("B6: a frontend repeats a refusal until it has started without the flag", async () => {
+  await using supervised = await stoppedCluster();
+  await new ForceMark(fs, supervised.stateDirectory, "frontend").set("server 3 leads the cluster");
+  await expect((await supervised.supervisor()).adopt({ bump: 0 })).rejects.toThrow("waits for an operator");
+  await (await supervised.supervisor()).adopt();
+  const forced = await (await supervised.supervisor()).adopt({ bump: 0 });
+  await expectOnlySurvivor(supervised, forced?.clusterId);
 });

@@ -114,18 +114,15 @@ test("P4: a waiting member says why once, serves its files only while there are 
   expect(await peers.outcomeOf(rebuilt, 2000)).toBe(true);
 });
 
-test.each(["is alone", "is forced", "is stopped"])(
-  "P4: a member that %s ends with its damage",
-  async (how) => {
-    const { peers, server, garble } = await stopped(how === "is alone" ? voters(0) : voters(0, 1, 2), {
-      contacts: ["m1:2380"],
-    });
-    await garble();
-    peers.down(1, 2);
-    if (how === "is stopped") peers.clock.setTimer(10, () => peers.stopping.abort());
-    expect(await peers.outcomeOf(rebuild(server, how === "is forced"), 100)).toStartWith(LOG);
-  },
-);
+test.each(["is alone", "is stopped"])("P4: a member that %s ends with its damage", async (how) => {
+  const { peers, server, garble } = await stopped(how === "is alone" ? voters(0) : voters(0, 1, 2), {
+    contacts: ["m1:2380"],
+  });
+  await garble();
+  peers.down(1, 2);
+  if (how === "is stopped") peers.clock.setTimer(10, () => peers.stopping.abort());
+  expect(await peers.outcomeOf(rebuild(server), 100)).toStartWith(LOG);
+});
 
 test("a member whose files name no member asks those of its flags", async () => {
   const { peers, server, garble, supply } = await stopped([], { contacts: ["m1:2380"] });

@@ -4,7 +4,7 @@ import { createServerStorage } from "../../../src/engine/storage/server-storage.
 import { readIdentities } from "../../../src/engine/storage/state-file.ts";
 import { ForceMark } from "../../../src/client/forcing.ts";
 import type { RaftStatus } from "../../../src/engine/raft/raft.ts";
-import { createOrForce, untilClusterReplaced } from "../../../src/server/start/forcing.ts";
+import { createOrForce, heedRefusal, untilClusterReplaced } from "../../../src/server/start/forcing.ts";
 import type { NewServer } from "../../../src/server/start/new-server.ts";
 import { freePorts } from "../../harness/free-ports.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
@@ -21,6 +21,7 @@ async function memberOfThree(basePort: number): Promise<NewServer> {
 
 /** Resolves to the id of the cluster after a start with the flag. */
 async function force(server: NewServer): Promise<string | undefined> {
+  await heedRefusal(server.fs, { ...server, forced: { bump: 0 } });
   await createOrForce({ ...server, log: server.system.createLogger("server") }, null, { bump: 0 }, NEVER);
   return (await readIdentities(server.fs, STATE_DIR))[0]?.clusterId;
 }
@@ -47,16 +48,31 @@ test("B6: a server that got its files with the flag is not forced at its next st
   expect(await force(server)).toBe("first");
 });
 
-test("B6: the flag is refused while another member leads the cluster", async () => {
+test("B6: the flag is refused while another member leads the cluster, and then until a start without it", async () => {
   const basePort = await freePorts(3);
   const server = await memberOfThree(basePort);
   const other = await FakeMember.start(basePort + 2, { id: 2, clusterId: "old", role: "leader" });
   try {
     await expect(force(server)).rejects.toThrow(/is refused: server 2 at .* leads the cluster/);
     other.status = { ...other.status, role: "follower" };
+    await expect(force(server)).rejects.toThrow("waits for an operator");
+    await heedRefusal(server.fs, { ...server, forced: null });
     expect(await force(server)).not.toBe("old");
   } finally {
     await other.close();
+  }
+});
+
+test("B6: a force heeds a member that only another one lists", async () => {
+  const basePort = await freePorts(4);
+  const members = initialConfiguration([0, 1, 2, 3], (id) => `127.0.0.1:${basePort + id}`);
+  const status = { clusterId: "old", members, lastLogTerm: 0 };
+  const known = await FakeMember.start(basePort + 1, { ...status, id: 1 });
+  const added = await FakeMember.start(basePort + 3, { ...status, id: 3, lastLogIndex: 5 });
+  try {
+    await expect(force(await memberOfThree(basePort))).rejects.toThrow(/server 3 .* more complete log/);
+  } finally {
+    await Promise.all([known.close(), added.close()]);
   }
 });
 

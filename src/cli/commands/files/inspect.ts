@@ -155,7 +155,10 @@ function describeDirectory({ stateDir, cluster, faults, servers, sound }: Direct
     .join("\n\n");
 }
 
-function serverLines({ serverId, files, start }: ServerInspection, stateDir: string): readonly string[] {
+function serverLines(
+  { serverId, files, start, lastEntry }: ServerInspection,
+  stateDir: string,
+): readonly string[] {
   const rows = files.map(({ path, content, damage }): readonly Cell[] => {
     const name = path.slice(stateDir.length + 1);
     return content === null
@@ -166,6 +169,7 @@ function serverLines({ serverId, files, start }: ServerInspection, stateDir: str
     ...(rows.length === 0 ? [] : renderTable(["FILE", "CONTENT", "CHECK"], rows).split("\n")),
     ...files.flatMap(({ damage }) => (damage === null ? [] : [faultLine(damage)])),
     ...(start.kind === "starts" ? start.repairs.map((repair) => `would repair: ${repair}`) : []),
+    ...(lastEntry === null ? [] : [`as a survivor: term ${lastEntry.term}, index ${lastEntry.index}`]),
   ];
   return [`server ${serverId}: ${startText(start)}`, ...details.map((line) => `  ${line}`)];
 }

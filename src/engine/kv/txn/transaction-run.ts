@@ -278,6 +278,11 @@ function* sortedByValue(run: Run, operation: RangeOperation): Steps<OperationRes
     try {
       return yield* readRange(run.store, operation, writerOf(run).reachedRevision, run.pace);
     } catch (error) {
+      if (error instanceof DamagedValue && error.isGivenUp) {
+        // The order changes only the answer. This result has the lost value, so no answer is made of it.
+        const unsorted: RangeOperation = { ...operation, sortBy: "key", limit: 0, keysOnly: false };
+        return yield* readRange(run.store, unsorted, writerOf(run).reachedRevision, run.pace);
+      }
       yield awaitedBy(run, error);
     }
   }

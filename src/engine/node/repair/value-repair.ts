@@ -26,6 +26,10 @@ const OVERDUE_MS = 5000;
 /** A member that lacks a revision and applies nothing for so long needs a snapshot, which the damage may hold up. */
 const STANDSTILL_MS = 10_000;
 
+const BLOCKED_ADVICE =
+  "No member has a copy. Put the file back, or restore a backup. To go on without the value, and at worst without that entry, stop all " +
+  "members, and start one with --force-new-cluster --bump-revision 1000000000 --mark-compacted";
+
 interface Attempts {
   readonly firstMs: number;
   nextMs: number;
@@ -55,6 +59,8 @@ export class ValueRepair {
   /** What each member had applied at its last answer, and since when. */
   readonly #progress = new Map<MemberId, { readonly index: LogIndex; readonly sinceMs: number }>();
   #round: readonly DamagedValue[] | null = null;
+  /** The last value that was reported to block the log. */
+  #blocking: DamagedValue | null = null;
   #timer: Timer | null = null;
   #isStopped = false;
 
@@ -215,6 +221,11 @@ export class ValueRepair {
     const ahead = [...replies].flatMap(([id, { appliedIndex }]) =>
       appliedIndex > machine.appliedIndex ? [id] : [],
     );
+    if (isLost && ahead.length === 0 && this.#blocking !== damaged) {
+      this.#blocking = damaged;
+      const what = `entry ${machine.appliedIndex + 1} and all later writes wait for ${damaged.subject}. ${BLOCKED_ADVICE}`;
+      onEvent({ kind: "valueMissing", what, why: withoutAdvice(damaged.message) });
+    }
     if (ahead.length === 0) return;
     // A member that is down may never return, and a majority can give the state without it.
     const voters = votersOf(raft.status().configuration);

@@ -40,11 +40,22 @@ export class SpareCopies {
   /** Returns "unknown", and searches in the background, until a copy is found or all files have been read. */
   lookUp(name: ValueName): Copy {
     const id = idOf(name);
-    const known = this.#found.get(id) ?? (this.#absent.has(id) ? "none" : null);
+    const known = this.#known(id);
     if (known !== null) return known;
     this.#queued.set(id, name);
     if (!this.#isSearching) void this.#searchQueued();
     return "unknown";
+  }
+
+  /** Like `lookUp`, but waits for the search. "unknown" then means that a file cannot be read. */
+  async find(name: ValueName): Promise<Copy> {
+    this.#queued.set(idOf(name), name);
+    if (this.#known(idOf(name)) === null) await this.#searchQueued();
+    return this.#known(idOf(name)) ?? "unknown";
+  }
+
+  #known(id: string): Copy | null {
+    return this.#found.get(id) ?? (this.#absent.has(id) ? "none" : null);
   }
 
   async #searchQueued(): Promise<void> {

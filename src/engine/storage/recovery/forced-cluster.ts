@@ -28,6 +28,7 @@ import {
   type ServerFiles,
   OTHER_HISTORY_MARK,
   RETIRED_MARK,
+  STATE_COPY,
 } from "../server-files.ts";
 import { requireServer } from "./server-recovery.ts";
 import { takeLock } from "../server-storage.ts";
@@ -39,6 +40,7 @@ import { saveUsers } from "../users-file.ts";
 import { ValueFiles } from "../values/value-files.ts";
 import { forcedIds } from "../member-ids.ts";
 import { raisedTo } from "../raised-format.ts";
+import { correctStateFile } from "../rebuild/damage.ts";
 import { beginSetAside } from "../rebuild/set-aside.ts";
 import { clearLeftOvers, unnamedFiles } from "./left-overs.ts";
 import { removeFile } from "../fs/removal.ts";
@@ -48,6 +50,8 @@ export interface FormerCluster {
   readonly clusterId: string;
   /** Without this server. */
   readonly others: Configuration;
+  /** The end of this server's log. */
+  readonly last: SnapshotPosition;
 }
 
 export interface Forcing {
@@ -64,6 +68,9 @@ export interface ForcedCluster {
   readonly last: SnapshotPosition;
   /** See StoppedServer. */
   readonly lostEnd: string | null;
+  readonly stateDamage: string | null;
+  /** The transactions that needed a lost value, one line for each. */
+  readonly leftOut: readonly string[];
   /** Whether the server was still catching up after it had started with an empty disk. */
   readonly wasCatchingUp: boolean;
   readonly keys: number;
@@ -80,10 +87,12 @@ export async function forceServerStorage(
   forcing: Forcing,
 ): Promise<ForcedCluster> {
   const files = serverFiles(stateDir, id);
-  await requireServer(fs, files, id);
+  const hasCopy = fs.exists(`${files.directory}/${STATE_COPY}`);
+  if (!hasCopy) await requireServer(fs, files, id);
   const lock = await takeLock(fs, files, id);
   let valueFiles: ValueFiles | null = null;
   try {
+    await correctStateFile(fs, files);
     await migrateFormat1(fs, files, id);
     const server = await readStoppedServer(fs, stateDir, id, true);
     valueFiles = new ValueFiles(fs, files.directory, server.segments);
@@ -100,17 +109,17 @@ async function force(
   valueFiles: ValueFiles,
   { clusterId, bump, check }: Forcing,
 ): Promise<ForcedCluster> {
-  const { files, last, lostEnd, configurations } = server;
+  const { files, last, lostEnd, stateDamage, configurations } = server;
   const { serverId, formerClusters = [] } = server.identity;
   const members = [{ id: serverId, address: ownMember(server).address, voter: true }];
   const others = (configurations[0] ?? []).filter(({ id }) => id !== serverId);
-  const former = { clusterId: server.identity.clusterId, others };
+  const former = { clusterId: server.identity.clusterId, others, last };
   await check(former);
   // New segments take the numbers of left-over ones.
   await clearLeftOvers(fs, files, server.leftOvers);
   await removeFile(fs, `${files.directory}/${RETIRED_MARK}`, "noData");
   await removeFile(fs, `${files.directory}/${OTHER_HISTORY_MARK}`, "noData");
-  const old = await applyWholeLog(fs, server, (segments) => valueFiles.spill(segments));
+  const { state: old, leftOut } = await applyWholeLog(fs, server, (segments) => valueFiles.spill(segments));
   const state = forcedState(old, serverId, clusterId, bump);
   // One entry further, as after an election: the checkpoint gets a name of its own, also if the log is empty.
   const position = { index: state.appliedIndex, term: server.hardState.currentTerm + 1 };
@@ -135,7 +144,17 @@ async function force(
   await fs.syncDirectory(files.directory);
   const { size: keys, revision } = state.store;
   const wasCatchingUp = server.hardState.abstainsUntil !== null;
-  return { former, last, lostEnd, wasCatchingUp, keys, revision, endedAlarms: old.clusterInfo.alarms };
+  return {
+    former,
+    last,
+    lostEnd,
+    stateDamage,
+    leftOut,
+    wasCatchingUp,
+    keys,
+    revision,
+    endedAlarms: old.clusterInfo.alarms,
+  };
 }
 
 /** A server whose removal is in its log is found in an earlier configuration. */

@@ -2,11 +2,10 @@
  * Reads what a stopped server has when its cluster can no longer tell which entries are committed. Its whole log counts then: a
  * follower learns of a commit only after the client has, so any entry may have been acknowledged.
  */
-import { RaftKvError } from "../../../base/errors.ts";
+import { expectedError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
 import { AuthState } from "../../kv/auth/auth-state.ts";
 import { ClusterInfo } from "../../kv/cluster-info.ts";
 import { tooOld } from "../../kv/cluster-version.ts";
-import { decodeCommand } from "../../kv/commands/command-codec.ts";
 import type { KvState } from "../../kv/state/kv-state.ts";
 import { RETRY_WINDOW_CAPACITY } from "../../kv/log-rules.ts";
 import { RetryWindow } from "../../kv/retries/retry-window.ts";
@@ -20,9 +19,19 @@ import { ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { closeSegments } from "../snapshot/checkpoint-loading.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readFormat1Server } from "../legacy/format1-server.ts";
-import { unusable } from "../refusal.ts";
-import { serverFiles, stateFileServer, type ServerFiles } from "../server-files.ts";
-import { readWithoutSegments, withSegments } from "./server-recovery.ts";
+import { unusable, withoutAdvice } from "../refusal.ts";
+import {
+  listServers,
+  serverFiles,
+  snapshotIndexOf,
+  STATE_COPY,
+  stateFileServer,
+  type ServerFiles,
+} from "../server-files.ts";
+import { readWithoutSegments, withSegments, type ServerContent } from "./server-recovery.ts";
+import { applyAlone } from "./lone-replay.ts";
+import { SpareCopies } from "../rebuild/spare-copies.ts";
+import { hasDamagedState } from "../rebuild/damage.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { latestUsers } from "../users-file.ts";
 import type { OpenSegment } from "../values/value-files.ts";
@@ -42,12 +51,14 @@ export interface StoppedServer {
   readonly last: SnapshotPosition;
   /** Describes the entries that the log has lost after `last`; null if it has lost none. */
   readonly lostEnd: string | null;
+  /** What is wrong with the state file, whose copy has named the files instead; null if it is intact. */
+  readonly stateDamage: string | null;
   readonly leftOvers: LeftOvers;
   /** All that the server knows, the latest first. */
   readonly configurations: readonly Configuration[];
 }
 
-/** Reads files of any format, and changes nothing. Rejects as readServer, except for a log that has lost its end. */
+/** Reads files of any format, and changes nothing. Rejects as readServer, except for a lost end of the log and a damaged state file. */
 export async function readStoppedServer(
   fs: FileSystem,
   stateDir: string,
@@ -55,9 +66,7 @@ export async function readStoppedServer(
   repairsValues: boolean = false,
 ): Promise<StoppedServer> {
   const files = serverFiles(stateDir, id);
-  const content =
-    (await readFormat1Server(fs, files, id)) ??
-    (await withSegments(fs, files, await readWithoutSegments(fs, files), undefined, repairsValues));
+  const content = (await readFormat1Server(fs, files, id)) ?? (await readContent(fs, files, repairsValues));
   const { state, snapshot } = content;
   const base = snapshot?.info.position ?? ORIGIN;
   const [log, segments] = "log" in content ? [content.log.entries, content.segments] : [content.entries, []];
@@ -78,26 +87,59 @@ export async function readStoppedServer(
     last: { index, term },
     leftOvers: "log" in content ? content.leftOvers : { names: [], areCovered: true },
     lostEnd: "log" in content ? (content.log.lostEnd?.what ?? null) : null,
+    stateDamage: "log" in content ? content.stateDamage : null,
     configurations: configurations.filter(({ length }) => length > 0).toReversed(),
   };
 }
 
 /**
+ * Uses the copy of the state file if only that fits the other files. The copy may lack a vote, but neither a new cluster nor a backup
+ * needs one. It is never written back, so the server cannot vote with it in its old cluster.
+ */
+async function readContent(
+  fs: FileSystem,
+  files: ServerFiles,
+  repairsValues: boolean,
+): Promise<ServerContent & Pick<StoppedServer, "stateDamage">> {
+  const read = async (stateFile: string): Promise<ServerContent> =>
+    withSegments(fs, files, await readWithoutSegments(fs, { ...files, stateFile }), undefined, repairsValues);
+  const found = await read(files.stateFile).catch(expectedError);
+  if (!(found instanceof RaftKvError)) return { ...found, stateDamage: null };
+  if (found.code !== "corruption" && fs.exists(files.stateFile)) throw found;
+  const copied = await read(`${files.directory}/${STATE_COPY}`).catch(nullIfExpected);
+  if (copied === null) throw found;
+  // An outdated copy names files that are gone, which looks like a lost end. An interrupted force leaves a checkpoint at the next index.
+  if (copied.leftOvers.names.some((name) => (snapshotIndexOf(name) ?? 0) > copied.log.last.index + 1)) {
+    await closeSegments(copied.segments);
+    throw found;
+  }
+  const leftOvers = { ...copied.leftOvers, areCovered: copied.leftOvers.names.length === 0 };
+  return { ...copied, leftOvers, stateDamage: withoutAdvice(found.message) };
+}
+
+export interface AppliedLog {
+  readonly state: KvState;
+  /** See `applyAlone`. */
+  readonly leftOut: readonly string[];
+}
+
+/**
  * Returns the state after the last entry. It takes over the state of the snapshot. `spill` may move new values to the disk. Rejects
- * with RaftKvError if a value that an entry needs is damaged, or this program is too old for an entry.
+ * as `applyAlone`, and with RaftKvError if this program is too old for an entry.
  */
 export async function applyWholeLog(
   fs: FileSystem,
   { files, identity, snapshot, entries }: StoppedServer,
   spill: (segments: SegmentSet) => Promise<void> = async () => {},
-): Promise<KvState> {
+): Promise<AppliedLog> {
   const state = snapshot?.state ?? emptyState(identity);
   const machine = new KvStateMachine();
   machine.restore(state);
+  const spares = new SpareCopies(fs, files, false);
+  const leftOut: string[] = [];
   for (const entry of entries) {
-    const { index, payload } = entry;
-    if (payload.kind === "command") machine.apply(index, decodeCommand(payload.command));
-    else machine.skip(index);
+    const loss = await applyAlone(machine, entry, spares);
+    if (loss !== null) leftOut.push(loss);
     machine.record(entry);
     const unsupported = tooOld(machine.clusterInfo.version);
     if (unsupported !== null) throw unsupported;
@@ -106,13 +148,14 @@ export async function applyWholeLog(
   // A server may apply and save a change of the users before its own log has it. A damaged file only repeats the log.
   const saved = await latestUsers(fs, files.stateDir, identity.clusterId).catch(() => machine.auth);
   const auth = saved.revision > machine.auth.revision ? saved : machine.auth;
-  return {
+  const applied: KvState = {
     ...state,
     appliedIndex: machine.appliedIndex,
     auth,
     clusterInfo: machine.clusterInfo,
     lineage: machine.lineage,
   };
+  return { state: applied, leftOut };
 }
 
 function emptyState({ firstVersion }: Identity): KvState {
@@ -138,10 +181,19 @@ export interface Survivor {
 
 /**
  * Finds the server of a directory whose log is the most complete (Raft §5.4.1). Rejects with RaftKvError "failedPrecondition" if there
- * is none or they belong to different clusters, and "corruption" if all of several are damaged.
+ * is none or they belong to different clusters, and "corruption" if all of several are damaged. A server with damaged values is
+ * the last choice.
  */
-export async function findSurvivor(fs: FileSystem, stateDir: string): Promise<Survivor> {
-  const ids = await serversIn(fs, stateDir);
+export async function findSurvivor(
+  fs: FileSystem,
+  stateDir: string,
+  acceptsDamagedValues: boolean = false,
+): Promise<Survivor> {
+  const ids: MemberId[] = [];
+  for (const id of await listServers(fs, stateDir)) {
+    const files = serverFiles(stateDir, id);
+    if (fs.exists(files.stateFile) || (await hasDamagedState(fs, files))) ids.push(id);
+  }
   if (ids[0] === undefined)
     throw unusable(stateDir, "no server has its files here: there is no server_N.json");
   if (ids.length === 1) return { id: ids[0], unreadable: [] };
@@ -149,7 +201,7 @@ export async function findSurvivor(fs: FileSystem, stateDir: string): Promise<Su
   const unreadable: string[] = [];
   for (const id of ids) {
     try {
-      const { identity, last, segments } = await readStoppedServer(fs, stateDir, id);
+      const { identity, last, segments } = await readStoppedServer(fs, stateDir, id, acceptsDamagedValues);
       await closeSegments(segments);
       found.push({ identity, last });
     } catch (error) {
@@ -161,6 +213,7 @@ export async function findSurvivor(fs: FileSystem, stateDir: string): Promise<Su
   const [best, ...others] = found
     .filter(({ identity }) => !former.has(identity.clusterId))
     .toSorted((a, b) => b.last.term - a.last.term || b.last.index - a.last.index);
+  if (best === undefined && !acceptsDamagedValues) return findSurvivor(fs, stateDir, true);
   if (best === undefined)
     throw new RaftKvError("corruption", `no server has intact files: ${unreadable.join(" ")}`);
   if (others.some(({ identity }) => identity.clusterId !== best.identity.clusterId)) {

@@ -19,6 +19,7 @@ export interface DirectoryBackup extends AsyncDisposable {
   readonly keys: number;
   /** See StoppedServer. */
   readonly lostEnd: string | null;
+  readonly stateDamage: string | null;
   /** Yields the bytes of the backup. Throws RaftKvError "corruption" at a damaged segment. */
   chunks(): AsyncGenerator<Uint8Array>;
 }
@@ -34,12 +35,16 @@ export async function openDirectoryBackup(
   const close = (): Promise<void> => closeSegments(server.segments).finally(() => lock.release());
   return orClose({ close }, async () => {
     if (server.last.index === 0) throw unusable(server.files.stateFile, `server ${id} has no data yet`);
-    const state = await applyWholeLog(fs, server);
+    const { state } = await applyWholeLog(fs, server);
+    // Only a forced cluster can go on with a lost value.
+    const [lost] = state.store.segments.damaged.missing.values();
+    if (lost !== undefined) throw lost;
     return {
       clusterId: server.identity.clusterId,
       position: server.last,
       keys: state.store.size,
       lostEnd: server.lostEnd,
+      stateDamage: server.stateDamage,
       chunks: () => chunksOf(fs, server, state),
       [Symbol.asyncDispose]: close,
     };

@@ -96,6 +96,27 @@ describe("B5: a forced cluster", () => {
     expect(readable((await Member.start(disk.mount())).machine)).toEqual(expected);
   });
 
+  test("is made with the copy of a damaged state file, but not with an outdated copy", async () => {
+    const fs = new MemoryDisk().mount();
+    const path = `${FILES.directory}/state-copy.json`;
+    const member = await Member.create(fs);
+    await member.write(RAISE);
+    const outdated = Buffer.from((await fs.readFile(path)) ?? []);
+    await member.write(writes("abc", "1"));
+    await member.write(writes("d", "2"));
+    await member.checkpoint();
+    await member.storage.close();
+    const latest = Buffer.from((await fs.readFile(path)) ?? []);
+    await fs.writeFile(FILES.stateFile, Buffer.from("{"));
+    await fs.writeFile(path, outdated);
+    await expect(forceServerStorage(fs, STATE_DIR, 1, FORCING)).rejects.toThrow("not JSON");
+    await fs.writeFile(path, latest);
+    const refusing = { ...FORCING, check: () => Promise.reject(new Error("refused")) };
+    await expect(forceServerStorage(fs, STATE_DIR, 1, refusing)).rejects.toThrow("refused");
+    expect(await fs.readFile(FILES.stateFile)).toHaveLength(1);
+    expect(await forceServerStorage(fs, STATE_DIR, 1, FORCING)).toMatchObject({ keys: 4 });
+  });
+
   test("P1: after a power loss or a full disk at each step, the server starts, and can be forced again", async () => {
     const { disk: original, expected } = await survivor();
     const operations: FileOperation[] = [];
@@ -269,6 +290,8 @@ test("the survivor of a directory is the intact server with the latest term, and
     await storage.close();
   }
   await fs.writeFile(`${STATE_DIR}/server_3.json`, Buffer.from("{"));
+  expect(await findSurvivor(fs, STATE_DIR)).toEqual({ id: 3, unreadable: [] });
+  await fs.writeFile(`${STATE_DIR}/server_3/state-copy.json`, Buffer.from("{"));
   expect(await findSurvivor(fs, STATE_DIR)).toEqual({
     id: 2,
     unreadable: [expect.stringContaining("server_3.json")],

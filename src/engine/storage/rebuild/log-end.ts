@@ -1,0 +1,40 @@
+/** Finds out where the log of another member ends, also if its files are damaged. */
+import { endsBefore, ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { STATE_COPY } from "../server-files.ts";
+import { decodeStateFile, type ServerState } from "../state-file.ts";
+import { firstRecordOf } from "../text-record.ts";
+import { nullIfExpected } from "../../../base/errors.ts";
+import { chunksOf, STATE_FILE, type FileSource } from "./file-source.ts";
+import { readFragment } from "./log-fragment.ts";
+
+/** Resolves to the last readable entry; null if nothing names the files of the log. Rejects as `source`. */
+export async function readLogEnd(source: FileSource): Promise<SnapshotPosition | null> {
+  let end: SnapshotPosition | null = null;
+  // Either may be damaged, or older than the other one.
+  for (const name of [STATE_FILE, STATE_COPY]) {
+    const state = await wholeFile(source, name)
+      .then((bytes) => decodeStateFile(name, bytes))
+      .catch(nullIfExpected);
+    if (state !== null) end = later(end ?? ORIGIN, await endOfNamed(source, state));
+  }
+  return end;
+}
+
+async function endOfNamed(source: FileSource, { snapshot, log }: ServerState): Promise<SnapshotPosition> {
+  const header = snapshot === null ? null : firstRecordOf(await source(snapshot, 0));
+  const { position = ORIGIN }: { position?: SnapshotPosition } = JSON.parse(header ?? "{}");
+  for (const name of log.toReversed()) {
+    const { lastIndex: index, terms } = readFragment(name, await wholeFile(source, name));
+    const term = terms.get(index);
+    if (term !== undefined) return later(position, { index, term });
+  }
+  return position;
+}
+
+function later(a: SnapshotPosition, b: SnapshotPosition): SnapshotPosition {
+  return endsBefore(a, b) ? b : a;
+}
+
+async function wholeFile(source: FileSource, name: string): Promise<Buffer> {
+  return Buffer.concat(await Array.fromAsync(chunksOf(source, name)));
+}

@@ -1,0 +1,54 @@
+/** Applies the log of a stopped server, which can ask no other member for a copy of a damaged value (B5). */
+import { decodeCommand } from "../../kv/commands/command-codec.ts";
+import type { DamagedValue } from "../../kv/damaged-values.ts";
+import type { KvStateMachine } from "../../kv/state-machine.ts";
+import type { Entry } from "../../raft/entry.ts";
+import type { SpareCopies } from "../rebuild/spare-copies.ts";
+
+/**
+ * Applies the next entry. It has the effect that it has at a running member (G11), except that it never waits: a transaction that compares
+ * a lost value for order is left out. Resolves to a line that says so, or else to null. Rejects with DamagedValue if a file that may
+ * have the value cannot be read.
+ */
+export async function applyAlone(
+  machine: KvStateMachine,
+  { index, payload }: Entry,
+  spares: SpareCopies,
+): Promise<string | null> {
+  if (payload.kind !== "command") {
+    machine.skip(index);
+    return null;
+  }
+  const { damaged } = machine.store.segments;
+  damaged.onFound = () => {};
+  try {
+    let result = machine.begin(index, decodeCommand(payload.command));
+    for (; result === null; result = machine.resume()) {
+      const { awaited } = machine;
+      if (awaited === null) continue;
+      if (awaited.isGivenUp) {
+        machine.leaveOut();
+        return `the transaction in entry ${index} compares ${awaited.subject}, which is lost`;
+      }
+      await mendOrGiveUp(machine, awaited, spares);
+    }
+    return null;
+  } finally {
+    damaged.onFound = null;
+  }
+}
+
+async function mendOrGiveUp(
+  machine: KvStateMachine,
+  damaged: DamagedValue,
+  spares: SpareCopies,
+): Promise<void> {
+  const { segments } = machine.store;
+  const remains = segments.recoverableStateOf(damaged.id);
+  const spare = await spares.find(damaged.value);
+  for (const bytes of [remains, spare]) if (bytes instanceof Uint8Array) segments.mend(damaged, bytes);
+  if (damaged.isGone) return;
+  if (remains === null || spare === "unknown") throw damaged;
+  damaged.search = "lost";
+  damaged.isGivenUp = true;
+}
