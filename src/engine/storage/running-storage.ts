@@ -76,7 +76,7 @@ export class RunningStorage implements Storage {
   readonly #parts: Omit<StorageParts, "snapshot">;
   readonly #scrubber: Scrubber;
   #snapshot: (Snapshot & { readonly name: string }) | null;
-  /** The last snapshot of this server's own state that was finished. */
+  /** The last snapshot of this server's own state that was finished, until it is in use. */
   #prepared: Finished | null = null;
   /** The last snapshot from a leader that was begun. */
   #received: IncomingSnapshotFile | null = null;
@@ -205,28 +205,50 @@ export class RunningStorage implements Storage {
   }
 
   async openSnapshot(): Promise<SnapshotSource | null> {
-    const { fs, directory, valueFiles } = this.#parts;
     for (let snapshot = this.#snapshot; snapshot !== null; snapshot = this.#snapshot) {
-      const path = `${directory}/${snapshot.name}`;
-      const release = valueFiles.hold(snapshot.numbers);
       try {
-        const files = [{ path, sum: snapshot.file }, ...this.#segmentFilesOf(snapshot)];
-        return new SnapshotStream(
-          fs,
-          snapshot.info,
-          await openPart(fs, path, 0),
-          files,
-          release,
-          (file, error) => void valueFiles.reportDamage(file, error),
-          () => this.fileScrubber.checkpointDamaged(path),
-        );
+        return await this.#openStream(snapshot, `${this.#parts.directory}/${snapshot.name}`);
       } catch (error) {
-        await release();
         // Unless a newer snapshot has replaced it meanwhile, it must be there.
         if (this.#snapshot === snapshot) throw error;
       }
     }
     return null;
+  }
+
+  async openPreparedSnapshot(): Promise<SnapshotSource | null> {
+    const { fs, directory } = this.#parts;
+    const prepared = this.#prepared;
+    if (prepared === null) return null;
+    // The write "compact" may wait before or after it renames the file.
+    const renamed = `${directory}/${snapshotName(prepared.info.position.index, this.#snapshot?.name)}`;
+    const path = fs.exists(prepared.path) ? prepared.path : renamed;
+    try {
+      return await this.#openStream(prepared, path);
+    } catch (error) {
+      if (fs.exists(path)) throw error;
+      return null;
+    }
+  }
+
+  async #openStream(snapshot: Snapshot, path: string): Promise<SnapshotSource> {
+    const { fs, valueFiles } = this.#parts;
+    const release = valueFiles.hold(snapshot.numbers);
+    try {
+      const files = [{ path, sum: snapshot.file }, ...this.#segmentFilesOf(snapshot)];
+      return new SnapshotStream(
+        fs,
+        snapshot.info,
+        await openPart(fs, path, 0),
+        files,
+        release,
+        (file, error) => void valueFiles.reportDamage(file, error),
+        () => this.fileScrubber.checkpointDamaged(path),
+      );
+    } catch (error) {
+      await release();
+      throw error;
+    }
   }
 
   async close(keepsValues = false): Promise<void> {
@@ -330,6 +352,7 @@ export class RunningStorage implements Storage {
     await retryingFs.syncDirectory(directory);
     await save({ snapshot: name, segments: segments === null ? undefined : numbers });
     this.#snapshot = { ...snapshot, name };
+    if (this.#prepared === finished) this.#prepared = null;
     valueFiles.named(numbers);
     // Deleting many segments takes long, and the log must not wait for that. A file that stays is deleted with the next ones.
     void release().catch(() => {});

@@ -109,6 +109,8 @@ export interface Storage {
   receiveSnapshot(info: SnapshotInfo): Promise<IncomingSnapshot>;
   /** Opens the snapshot in use; null if there is none. It stays readable until it is closed. */
   openSnapshot(): Promise<SnapshotSource | null>;
+  /** Opens the finished snapshot that waits for the write "compact"; null if there is none. */
+  openPreparedSnapshot(): Promise<SnapshotSource | null>;
   /** `keepsValues`: they stay readable until the process ends, for calls that are still being answered. */
   close(keepsValues?: boolean): Promise<void>;
 }

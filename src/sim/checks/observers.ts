@@ -193,6 +193,7 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
         checks.snapshotContains(id, info.position, configuration),
       ),
     saveCommitted: (...args) => storage.saveCommitted(...args),
+    openPreparedSnapshot: () => storage.openPreparedSnapshot(),
     openSnapshot: () => storage.openSnapshot(),
     close: (keepsValues) => storage.close(keepsValues),
   };

@@ -69,6 +69,7 @@ export const TARGETED_FAULTS = [
   "damageEndAfterPowerLoss",
   "removeNeededVoter",
   "skipForwardedWrite",
+  "fillDiskAtCheckpoint",
 ] as const;
 
 export type TargetedFault = (typeof TARGETED_FAULTS)[number];

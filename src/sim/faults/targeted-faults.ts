@@ -10,6 +10,7 @@
  *   there is no disk space for a snapshot                       nothing of it is left (see idle-servers.ts)
  *   the leader's disk fills up                                  a server with free space takes over; if none can, the
  *                                                               leader still serves reads (P6)
+ *   it fills during a checkpoint that followers need            they get that checkpoint, and one takes over (P6)
  *   the store fills all disks                                   deleting and compacting make room again (I8)
  *   a follower loses its disk, or its latest state file,        it is rebuilt or rejoins, and votes again (P9)
  *     or the end of its log is damaged, also after a power loss
@@ -62,7 +63,7 @@ import {
 } from "./targeted/leaders.ts";
 import { reachLimits } from "./targeted/limits.ts";
 import { fillWithStore } from "./targeted/full-store.ts";
-import { fillLeadersDisk, takeSnapshotOnFullDisk } from "./targeted/full-disks.ts";
+import { fillDiskAtCheckpoint, fillLeadersDisk, takeSnapshotOnFullDisk } from "./targeted/full-disks.ts";
 import { repeatForgottenCalls } from "./targeted/forgotten-calls.ts";
 import { skipForwardedWrite } from "./targeted/skipped-write.ts";
 
@@ -114,6 +115,7 @@ const INJECTORS: Readonly<Record<TargetedFault, (healed: HealedCluster) => void>
   damageEndAfterPowerLoss,
   removeNeededVoter,
   skipForwardedWrite,
+  fillDiskAtCheckpoint,
 };
 
 /** Runs those that the settings name, or else those that the seed draws. Throws a Violation when one is not handled as promised. */
@@ -153,5 +155,6 @@ function* drawFaults(random: Random): Generator<TargetedFault> {
       "damageEndAfterPowerLoss",
       "removeNeededVoter",
       "skipForwardedWrite",
+      "fillDiskAtCheckpoint",
     ]);
 }

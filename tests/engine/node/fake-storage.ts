@@ -178,6 +178,10 @@ export class FakeStorage implements Storage {
     };
   }
 
+  async openPreparedSnapshot(): Promise<SnapshotSource | null> {
+    return null;
+  }
+
   async openSnapshot(): Promise<SnapshotSource | null> {
     if (this.snapshot === null) return null;
     const { info, bytes } = this.snapshot;

@@ -41,6 +41,17 @@ export const fullDiskMutants: readonly Mutant[] = [
     focus: targeting("fillLeadersDisk"),
   },
   {
+    name: "full-leader-keeps-snapshot",
+    seed: 1,
+    rule: "P6",
+    what: "A leader does not send the snapshot that its full disk keeps it from using.",
+    file: "src/engine/node/snapshots/snapshot-sender.ts",
+    find: "await this.#sendPrepared(transfer)",
+    replace: "null",
+    caughtBy: "blocks writes",
+    focus: targeting("fillDiskAtCheckpoint"),
+  },
+  {
     name: "full-forever",
     seed: 1357,
     rule: "P6",

@@ -92,8 +92,7 @@ export class SnapshotSender {
     if (!this.#mayContinue(request)) return null;
     const source = await this.#node.storage.openSnapshot();
     try {
-      const { index, term } = request.snapshot;
-      const isSaved = source?.info.position.index === index && source.info.position.term === term;
+      const isSaved = source !== null && isRequested(source, request);
       // The core switches to a new snapshot slightly before the storage does. If they disagree, the core asks again. But a full disk
       // stays behind, and this leader can give way only when the others have its log (P6).
       if (isSaved ? this.#node.storage.snapshotFile?.hasKeys === false : this.#node.diskSpace.isFull) {
@@ -105,17 +104,28 @@ export class SnapshotSender {
         });
         if (sent !== "unavailable") return sent === "done" ? replyOf(request.term, true) : null;
       }
-      if (!isSaved) return null;
-      this.#node.onEvent({ kind: "snapshotSending", to, index });
-      return await this.#sendChunks(transfer, source);
+      if (isSaved) return await this.#sendChunks(transfer, source);
+      return this.#node.diskSpace.isFull ? await this.#sendPrepared(transfer) : null;
     } finally {
       await source?.close();
+    }
+  }
+
+  /** Sends the snapshot whose files are complete, but which the state file cannot name while the disk is full. */
+  async #sendPrepared(transfer: Transfer): Promise<InstallSnapshotReply | null> {
+    const source = await this.#node.storage.openPreparedSnapshot();
+    if (source === null) return null;
+    try {
+      return isRequested(source, transfer.request) ? await this.#sendChunks(transfer, source) : null;
+    } finally {
+      await source.close();
     }
   }
 
   async #sendChunks(transfer: Transfer, source: SnapshotSource): Promise<InstallSnapshotReply | null> {
     const { to, request } = transfer;
     const { term, leaderId, snapshot } = request;
+    this.#node.onEvent({ kind: "snapshotSending", to, index: snapshot.index });
     const { info } = source;
     const { clock, snapshots } = this.#node;
     const maxChunkBytes = this.#chunkBytes();
@@ -201,6 +211,10 @@ export class SnapshotSender {
     if (delayMs <= 0) return;
     await this.#waits.until<void>((done) => this.#node.clock.setTimer(delayMs, () => done()));
   }
+}
+
+function isRequested({ info: { position } }: SnapshotSource, { snapshot }: InstallSnapshot): boolean {
+  return position.index === snapshot.index && position.term === snapshot.term;
 }
 
 /** Returns the size of the chunk after one of `bytes` that took `ms`. */

@@ -1,9 +1,14 @@
 /** Another program fills the leader's disk for a while (P6). */
 import { votersOf } from "../../../engine/raft/configuration.ts";
 import { majority } from "../../../engine/raft/quorum.ts";
+import { LOG_PATIENCE } from "../../../engine/raft/reachability.ts";
+import { ELECTION_TIMEOUT_US } from "../../checks/raft/timeouts.ts";
 import { check } from "../../checks/violation.ts";
 import { CONVERGENCE_US, type HealedCluster, type NodeOfServer } from "../healed-cluster.ts";
 import { BUSY_THINK_TIME_US, FAULT_US } from "./durations.ts";
+
+/** More than most seeds keep in their logs after a snapshot. */
+const MISSED_PUTS = 40;
 
 export function takeSnapshotOnFullDisk(healed: HealedCluster): void {
   const { random } = healed.cluster;
@@ -49,6 +54,44 @@ export function fillLeadersDisk(healed: HealedCluster): void {
   leader.disk.freeSpace();
   for (const client of healed.clients) client.stop();
   healed.converge("after the disk had free space again");
+}
+
+/** The disk fills before the state file names a new snapshot. No majority can take over until followers have received that snapshot. */
+export function fillDiskAtCheckpoint(healed: HealedCluster): void {
+  const { leader, cluster } = healed;
+  const others = healed.voters.filter(({ server }) => server !== leader?.server);
+  const needed = majority(votersOf(healed.configuration).length);
+  if (leader === null || others.length < needed) return;
+  const { server, node } = leader;
+  const put = (): void => {
+    const value = `missed at ${cluster.timeline.nowUs}`;
+    healed.outcomeOf(node.execute({ kind: "put", key: "end", value, request: null, routed: null }));
+  };
+  healed.beginPhase(`the disk of server ${server.id} fills during a checkpoint that followers need`);
+  for (const follower of others.slice(needed - 1)) healed.isolate(follower.server);
+  healed.run((LOG_PATIENCE + 2) * ELECTION_TIMEOUT_US);
+  for (let puts = 0; puts < MISSED_PUTS; puts++) put();
+  healed.outcomeOf(Promise.allSettled([node.maintenance.takeSnapshot()]));
+  put();
+  const { snapshotIndex } = node.status();
+  void Promise.allSettled([node.maintenance.takeSnapshot()]);
+  healed.runUntil(CONVERGENCE_US, () => node.status().snapshotIndex > snapshotIndex);
+  server.disk.fill(0);
+  cluster.network.heal();
+  const staysFull = (isDone: () => boolean) => (): boolean => {
+    server.disk.refill();
+    return isDone();
+  };
+  healed.runUntil(
+    FAULT_US,
+    staysFull(() => node.status().diskFull),
+  );
+  const acceptsWrites = (): boolean => !node.status().diskFull || others.some(isConfirmedLeader);
+  check("Full disk", healed.runUntil(CONVERGENCE_US + healed.catchUpUs, staysFull(acceptsWrites)), () => {
+    return `server ${server.id} blocks writes with a snapshot that it cannot save: ${healed.describe()}`;
+  });
+  server.disk.freeSpace();
+  healed.converge("after a disk was full during a checkpoint");
 }
 
 /** Returns whether the server leads and has applied everything that was committed before. */
