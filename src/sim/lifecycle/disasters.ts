@@ -1,11 +1,14 @@
 /** The ways in which an operator makes a new cluster of an old one, with the flags left in afterwards. */
 import { takeSnapshotOf } from "../../backup/leader-snapshot.ts";
 import { nullIfExpected } from "../../base/errors.ts";
+import { STATE_COPY, stateFileServer } from "../../engine/storage/server-files.ts";
+import { compact, nested, request } from "../world/clients/etcd-messages.ts";
 import type { Machine } from "./machine.ts";
 import type { Site } from "./site.ts";
 import { Volume } from "./volume.ts";
 
-const SYNC_MS = 500;
+export const SYNC_MS = 500;
+const COMPARED = "a value that a transaction compares";
 const BACKUP_PATH = "/backup";
 /** Longer than the timeout of a client. */
 const CALLS_END_MS = 3000;
@@ -19,6 +22,7 @@ export async function forceCluster(
   const survivor = environment.random.pick(machines);
   if (survivor.flags.forceNewCluster) return;
   const others = machines.filter((machine) => machine !== survivor);
+  await site.call(survivor, request("KV/Put", [1, "compared"], [2, COMPARED]));
   // Later writes may be only at the other members.
   const kept = [...ledger.acknowledged];
   await site.require(`${survivor.host} has all writes`, () => hasRead(survivor));
@@ -27,9 +31,12 @@ export async function forceCluster(
   site.record(`forces a new cluster at ${survivor.host}`);
   environment.faults.count("forcedCluster");
   await abandon(site, kept);
+  if (environment.random.chance(0.5)) destroyStateFile(site, survivor);
   survivor.flags.forceNewCluster = true;
   survivor.start();
   await site.adopt(survivor);
+  if (environment.random.chance(0.5)) await forcePastLostValue(site, survivor);
+  await site.require(`${survivor.host} has kept all writes`, () => hasRead(survivor));
   for (const machine of others) {
     machine.lastError = "";
     machine.start();
@@ -37,6 +44,42 @@ export async function forceCluster(
   await site.require("the old members stop", () => others.every(({ lastError }) => lastError !== ""));
   for (const machine of others) emptyVolume(site, machine);
   await site.grow([survivor]);
+}
+
+/** Does nothing if the member was killed before it had written the copy of that file. */
+function destroyStateFile(site: Site, { host, drive }: Machine): void {
+  const files = drive.volume.files();
+  const state = files.find(({ path }) => stateFileServer(path) !== null);
+  const copy = files.find(({ path }) => path === state?.path.replace(".json", `/${STATE_COPY}`));
+  if (state === undefined || copy === undefined || Buffer.compare(state.file.read(), copy.file.read()) !== 0)
+    return;
+  site.record(`finds the state file of ${host} destroyed`);
+  if (site.environment.random.chance(0.5)) state.parent.remove(state.name);
+  else state.file.truncate(0);
+}
+
+/** The only member loses a value that a transaction in its log compares for order. A second force must get past that entry (B5). */
+async function forcePastLostValue(site: Site, machine: Machine): Promise<void> {
+  const isGreater = nested(1, [1, 1], [2, 3], [3, "compared"], [7, "a"]);
+  await site.call(machine, request("KV/Txn", isGreater, nested(2, nested(2, [1, "churn"]))));
+  await site.call(machine, request("KV/DeleteRange", [1, "compared"]));
+  machine.kill();
+  site.record(`finds a value lost that the log of ${machine.host} needs`);
+  for (const { name, file } of machine.drive.volume.files()) {
+    const offset = name.endsWith(".values") ? Buffer.from(file.read()).lastIndexOf(COMPARED) : -1;
+    if (offset >= 0) file.overwrite(offset, Buffer.from("?"));
+  }
+  forceAgain(machine);
+  await site.adopt(machine);
+  const answer = await site.call(machine, request("KV/Put", [1, "churn"]));
+  if (site.isGenuine(answer)) await site.call(machine, compact(Number(answer.messages(1)[0]?.bigInteger(3))));
+}
+
+/** Deletes the record of the flag, as the member's message says, and starts the member. */
+export function forceAgain(machine: Machine): void {
+  for (const { name, parent } of machine.drive.volume.files())
+    if (name.endsWith(".forced")) parent.remove(name);
+  machine.start();
 }
 
 /** Restores a backup at all members. The flag stays, so every later start is a second restore, which must change nothing. */

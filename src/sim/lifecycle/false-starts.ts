@@ -1,13 +1,18 @@
 /** Starts that would create a second cluster beside a healthy one. Each resolves when the mistake is taken back, or rejects with Violation. */
+import { defined } from "../../base/assert.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import { check } from "../checks/violation.ts";
+import { request } from "../world/clients/etcd-messages.ts";
+import { forceAgain, SYNC_MS } from "./disasters.ts";
 import type { Site } from "./site.ts";
 import { Volume } from "./volume.ts";
 
 /** Longer than a member listens for its cluster before it bootstraps alone. */
 const BOOTSTRAP_MS = 4000;
+/** Time for the service manager to start a member twice. */
+const RETRIES_MS = 5000;
 
-/** Starts a member with --force-new-cluster while another one leads. */
+/** Starts a member with --force-new-cluster while another one leads. The flag stays while the other members go down (B6). */
 export async function forceBesideLeader(site: Site): Promise<void> {
   const { random, faults } = site.environment;
   const machine = random.pick(site.machines);
@@ -20,9 +25,27 @@ export async function forceBesideLeader(site: Site): Promise<void> {
   machine.start();
   await site.require(`${machine.host} serves or exits`, () => machine.isServing || machine.lastError !== "");
   check("One cluster", !machine.isServing, () => `${machine.host} has forced a cluster beside a leader`);
+  const others = site.machines.filter((each) => each !== machine);
+  const ahead = defined(others[0], "a follower has a leader");
+  await site.require(`${ahead.host} has a later write`, async () =>
+    site.isGenuine(await site.call(ahead, request("KV/Put", [1, "churn"]))),
+  );
+  await site.sleep(SYNC_MS);
+  for (const other of others) other.kill();
+  await site.sleep(RETRIES_MS);
+  check("One cluster", !machine.isServing, () => `${machine.host} has forced a cluster after a refusal`);
+
+  machine.kill();
+  ahead.start();
+  await site.require(`${ahead.host} serves`, () => ahead.isServing);
+  machine.lastError = "";
+  forceAgain(machine);
+  await site.require(`${machine.host} serves or exits`, () => machine.isServing || machine.lastError !== "");
+  check("One cluster", !machine.isServing, () => `${machine.host} has forced a cluster beside a longer log`);
+  machine.kill();
   machine.flags.forceNewCluster = false;
-  machine.start();
-  await site.adopt(machine);
+  for (const each of site.machines) each.start();
+  for (const each of site.machines) await site.adopt(each);
 }
 
 /** After an outage of all machines, a majority starts without its volumes. The members with data return later (P9, P19). */
