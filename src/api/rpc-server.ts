@@ -1,4 +1,7 @@
 import { defined } from "../base/assert.ts";
+import { createLogger } from "../base/observability/logger.ts";
+import { OS_NETWORK } from "../net/dialing/os-network.ts";
+import { listenByName } from "../net/dialing/own-hosts.ts";
 import type { HttpHandler } from "../net/grpc/http1/http1.ts";
 import type { Caller } from "../net/grpc/server/connection-limit.ts";
 import type { Method, ServerCall } from "../net/grpc/server/server-call.ts";
@@ -73,7 +76,15 @@ const DRAINED_GRACE_MS = 100;
 export type GrpcPort = Pick<GrpcServer, "serve" | "listen" | "drain" | "close">;
 export type GrpcServerFactory = (options: GrpcServerOptions) => GrpcPort;
 
-export const newGrpcServer: GrpcServerFactory = (options) => new GrpcServer(options);
+class NamedGrpcServer extends GrpcServer {
+  override listen(hosts: readonly string[], port: number): Promise<number> {
+    return listenByName(OS_NETWORK, hosts, createLogger("server"), (addresses) =>
+      super.listen(addresses, port),
+    );
+  }
+}
+
+export const newGrpcServer: GrpcServerFactory = (options) => new NamedGrpcServer(options);
 
 export interface RpcServerOptions {
   /** Default: HTTP/2 over sockets. */

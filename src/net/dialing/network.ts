@@ -1,4 +1,4 @@
-/** What a process needs to call other processes. Everything in this folder but os-network.ts and its lookups also runs in the simulator. */
+/** What a process needs to call other processes. os-network.ts has the real network, and the simulator has its own. */
 import type { Clock } from "../../engine/node/clock.ts";
 import type { ClientCall } from "../grpc/client/client-call.ts";
 import type { ClientTls } from "../grpc/client/client-socket.ts";

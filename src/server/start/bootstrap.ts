@@ -41,7 +41,7 @@ import { holdingPort, type NewServer, checkDisk } from "./new-server.ts";
 import { fetchSecret } from "../shared-secret.ts";
 import { SUPPORTED_VERSION, reportedVersion, LONG_IDS_VERSION } from "../../engine/kv/cluster-version.ts";
 import { isStranger } from "../../net/meant-cluster.ts";
-import { ClaimListener } from "./claims.ts";
+import { ClaimListener, isMisdirected } from "./claims.ts";
 import type { Identity } from "../../engine/storage/identity.ts";
 import type { Origin, NewCluster } from "../options.ts";
 import { NoFilesError } from "../../engine/storage/refusal.ts";
@@ -172,7 +172,12 @@ class WaitingServer {
       ...(backup?.state.auth.isEnabled === true ? ["new token key"] : []),
     ].join(", ");
     this.#cluster = cluster;
-    this.#claims = server.options?.autoRejoins === true ? new ClaimListener(server.system.clock) : null;
+    this.#claims =
+      server.options?.autoRejoins === true
+        ? new ClaimListener(server.system.clock, (claim) =>
+            isMisdirected(server, memberOf(members, server.id), claim),
+          )
+        : null;
     this.#backup = backup;
     this.#log = server.system.createLogger("server", String(server.id));
   }

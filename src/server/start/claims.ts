@@ -17,6 +17,10 @@ import { CLAIMED_MARK, type ServerFiles } from "../../engine/storage/server-file
 import type { ClaimArgs, Recipient } from "../../net/wire/wire.ts";
 import { invalid } from "../../base/received.ts";
 import type { Identity } from "../../engine/storage/identity.ts";
+import { memberOf } from "../../engine/raft/configuration.ts";
+import type { Member } from "../../engine/raft/entry.ts";
+import { splitAddress } from "../../net/grpc/client/client-socket.ts";
+import type { ServerProcess } from "../options.ts";
 import type { Incidents } from "../recording/incidents.ts";
 import { saveCommand } from "../../client/health/command-text.ts";
 
@@ -38,14 +42,34 @@ export class ClaimedError extends RaftKvError {
   }
 }
 
+type Receiver = Pick<ServerProcess, "addresses" | "authenticator">;
+
+/** Returns whether a claim is for a host name that is not that of `self`. A stale name has led it to an IP address that was reused (N2). */
+export function isMisdirected(
+  { addresses, authenticator }: Receiver,
+  self: Member | null,
+  claim: ClaimArgs,
+): boolean {
+  const claimed = memberOf(claim.members, claim.id);
+  if (self === null || claimed === null) return false;
+  const hostOf = (member: Member): string => splitAddress(addresses.advertised(member)).host;
+  return (
+    !authenticator.dialer.network.resolver.isAddress(hostOf(claimed)) && hostOf(claimed) !== hostOf(self)
+  );
+}
+
 /** Collects the calls of a running cluster at a server that is about to bootstrap. */
 export class ClaimListener {
   readonly #clock: Clock;
+  readonly #isMisdirected: (claim: ClaimArgs) => boolean;
+  /** The cluster whose calls are meant for another machine. */
+  #stranger: string | null = null;
   #sinceMs: number | null = null;
   #calledBy: string | null = null;
   #claim: ClaimArgs | null = null;
 
-  constructor(clock: Clock) {
+  constructor(clock: Clock, isForOther: (claim: ClaimArgs) => boolean) {
+    this.#isMisdirected = isForOther;
     this.#clock = clock;
   }
 
@@ -58,7 +82,8 @@ export class ClaimListener {
       const { id, members } = claim;
       if (members.length < 2 || !members.some((member) => member.id === id))
         throw invalid("a claim lists the claimed member and its sender");
-      this.#claim = claim;
+      if (this.#isMisdirected(claim)) this.#stranger = claim.clusterId;
+      else this.#claim = claim;
       return {};
     };
     return { AppendEntries: called, RequestVote: called, Claim };
@@ -77,7 +102,7 @@ export class ClaimListener {
   isUncalled(): boolean {
     this.#sinceMs ??= this.#clock.nowMs();
     const waitedMs = this.#clock.nowMs() - this.#sinceMs;
-    if (this.#calledBy === null) return waitedMs >= LISTEN_MS;
+    if (this.#calledBy === null || this.#calledBy === this.#stranger) return waitedMs >= LISTEN_MS;
     if (waitedMs < CLAIM_MS) return false;
     const how = "add its other members to --initial-cluster or --peers";
     throw new RaftKvError(
@@ -87,7 +112,7 @@ export class ClaimListener {
   }
 }
 
-interface ClaimedMember {
+interface ClaimedMember extends Receiver {
   readonly fs: FileSystem;
   readonly files: ServerFiles;
   readonly identity: Identity;
@@ -108,16 +133,19 @@ export function claimHandler({
   incidents,
   autoRejoins,
   end,
+  ...receiver
 }: ClaimedMember): (claim: ClaimArgs, sender: string) => Promise<void> {
   const report = connectionLog(
     log,
-    "another cluster lists a member at this address: check the data directory and its mount",
+    "another cluster lists a member at this address: check the data directory and its mount, and DNS",
   );
   return async ({ clusterId, id, members }, sender) => {
     if (clusterId === identity.clusterId && members.length === 0)
       log.error("a duplicate of this member was running at another address, and stops", { sender });
     if (clusterId === identity.clusterId || identity.formerClusters?.includes(clusterId) === true) return;
     report(sender, `server ${id} of cluster ${clusterId}`);
+    const self = memberOf(node.status().configuration, identity.serverId);
+    if (isMisdirected(receiver, self, { clusterId, id, members })) return;
     incidents.claimed({ clusterId, id, members });
     if (!autoRejoins || identity.yieldsToClaims !== true || node.status().configuration.length !== 1) return;
     await fs.writeFile(`${files.directory}/${CLAIMED_MARK}`, new Uint8Array()).catch(nullIfExpected);

@@ -14,6 +14,11 @@ import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 
 const CLAIM = { clusterId: "c", id: 0, members: voters(0, 1, 2) };
 
+const MISDIRECTED = {
+  ...CLAIM,
+  members: CLAIM.members.with(0, { id: 0, address: "other.test:2380", voter: true }),
+};
+
 function bootstrapping(autoRejoins: boolean) {
   const peers = new ScriptedPeers({ autoRejoins });
   const created = bootstrap(peers.server, { members: voters(0), sharedFlags: "flags" }, peers.stop);
@@ -26,6 +31,25 @@ function bootstrapping(autoRejoins: boolean) {
   };
   return { peers, created, call };
 }
+
+test("N2: a new single member at a reused IP address ignores the calls for its former owner", async () => {
+  const { peers, created, call } = bootstrapping(true);
+  await call("RequestVote", { clusterId: "c" });
+  await call("Claim", MISDIRECTED);
+  expect(await peers.outcomeOf(created, 3200)).toBeUndefined();
+});
+
+test("P19: a new single member yields to a claim for its own name", async () => {
+  const peers = new ScriptedPeers({ autoRejoins: true });
+  const created = bootstrap(
+    peers.server,
+    { members: MISDIRECTED.members.slice(0, 1), sharedFlags: "flags" },
+    peers.stop,
+  );
+  await peers.pass(10);
+  void callOnce(peers.server.authenticator.asServer, "m0:2380", "Claim", MISDIRECTED, 1000);
+  expect(await peers.outcomeOf(created, 3200)).toContain("lists server 0 at this address");
+});
 
 test.each([true, false])(
   "P19: a single member with --auto-rejoin (%p) listens for three seconds, and yields to later claims",
@@ -105,6 +129,7 @@ test.each<[string, Partial<Identity>, boolean, number[], number, boolean]>([
   peers.own.configuration = voters(...ids);
   await fs.makeDirectory(files.directory);
   const handle = claimHandler({
+    ...peers.running,
     fs,
     files,
     identity,
@@ -115,7 +140,9 @@ test.each<[string, Partial<Identity>, boolean, number[], number, boolean]>([
     end,
   });
   await handle(CLAIM, "m1");
-  expect([peers.lines.length, endings]).toEqual([
+  const logged = peers.lines.length;
+  await handle(MISDIRECTED, "m1");
+  expect([logged, endings]).toEqual([
     lines,
     ends ? [[true, expect.stringContaining("remove --auto-rejoin")]] : [],
   ]);
@@ -126,7 +153,7 @@ test.each<[string, Partial<Identity>, boolean, number[], number, boolean]>([
 test.each([[[]], [[1]], [[0, 2]]])(
   "P19: a claim of member 1 that lists the members %j is refused",
   async (ids) => {
-    const listener = new ClaimListener(new VirtualClock());
+    const listener = new ClaimListener(new VirtualClock(), () => false);
     const claim = (members: readonly number[]) =>
       listener
         .handlers()

@@ -55,6 +55,17 @@ export const outageMutants: readonly Mutant[] = [
     caughtBy: "has exited",
   },
   {
+    name: "stranger-claimed",
+    seed: 1,
+    rule: "N2",
+    what: "A new member of another cluster at a reused IP address takes the place of the member that had it.",
+    file: "src/server/start/claims.ts",
+    find: "if (self === null || claimed === null) return false;",
+    replace: "return false;",
+    focus: among(3, "addressReused"),
+    caughtBy: "has exited",
+  },
+  {
     name: "only-first-address",
     seed: 1,
     rule: "N1",

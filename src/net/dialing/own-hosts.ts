@@ -1,0 +1,48 @@
+/** Lets a server listen on a host name without a lookup by Bun, which would block the whole process. */
+import { networkInterfaces } from "node:os";
+import { describeError, RaftKvError } from "../../base/errors.ts";
+import { isLoopback } from "../../base/loopback.ts";
+import type { Logger } from "../../base/observability/logger.ts";
+import { pause } from "../../engine/node/clock.ts";
+import type { Network } from "./network.ts";
+
+/** DNS may need this long for the address of a machine that has just started. */
+const STALE_MS = 30_000;
+const RETRY_MS = 500;
+
+/** Calls `listen` with addresses in place of names, again while a name does not lead to this machine. Rejects with RaftKvError "io". */
+export async function listenByName(
+  { resolver, clock }: Pick<Network, "resolver" | "clock">,
+  hosts: readonly string[],
+  log: Logger,
+  listen: (addresses: readonly string[]) => Promise<number>,
+): Promise<number> {
+  const [name, ...further] = hosts;
+  if (name === undefined || resolver.isAddress(name)) return listen(hosts);
+  const giveUpAtMs = clock.nowMs() + STALE_MS;
+  for (let attempt = 1; ; attempt++) {
+    const addresses = await resolver.resolve(name);
+    const own = [...new Set(addresses.filter(isOfThisMachine))];
+    if (own.length > 0) return listen([...own, ...further]);
+    // The system may allow an address that no interface has, such as a virtual IP.
+    const outcome =
+      addresses.length > 0
+        ? await listen([...addresses, ...further]).catch(describeError)
+        : resolver.problemOf(name);
+    if (typeof outcome === "number") return outcome;
+    if (clock.nowMs() >= giveUpAtMs) throw new RaftKvError("io", `cannot listen on ${name}: ${outcome}`);
+    if (attempt === 1)
+      log.warn("waiting until DNS has an address of this machine", { name, detail: outcome });
+    await pause(clock, RETRY_MS);
+  }
+}
+
+function isOfThisMachine(ip: string): boolean {
+  if (isLoopback(ip)) return true;
+  try {
+    return Object.values(networkInterfaces()).some((each) => each?.some(({ address }) => address === ip));
+  } catch {
+    // A sandbox may forbid the question, as systemd's RestrictAddressFamilies does.
+    return false;
+  }
+}
