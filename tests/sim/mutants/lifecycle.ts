@@ -343,7 +343,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "replaced-files-vanish",
-    seed: 1,
+    seed: 2,
     rule: "P20",
     what: "A checkpoint deletes files that a running copy has listed.",
     file: "src/engine/storage/copies/lingering-files.ts",
@@ -353,7 +353,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "copy-votes-at-once",
-    seed: 1,
+    seed: 5,
     rule: "P21",
     what: "A copy votes for a log that lacks what another voter has.",
     file: "src/server/start/copies/copied-member.ts",
@@ -363,7 +363,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "lost-state-needs-leader",
-    seed: 1,
+    seed: 3,
     rule: "P21",
     what: "A member without its state file can only rejoin.",
     file: "src/server/start/rebuilding.ts",
