@@ -27,7 +27,7 @@ export async function damageMajority(site: Site, clients: Clients): Promise<void
   faults.count("mixedDamage");
   destroyStateFile(site, complete);
   for (const machine of damaged) cutLog(site, machine);
-  for (const machine of [...damaged, ...behind]) if (random.chance(0.3)) destroyStateFile(site, machine);
+  for (const machine of [...damaged, ...behind]) if (random.chance(0.5)) destroyStateFile(site, machine);
   for (const machine of random.shuffle(machines)) {
     machine.start();
     await site.sleep(random.pick([0, 3000]));

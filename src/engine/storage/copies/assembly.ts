@@ -20,14 +20,20 @@ import { latestConfiguration } from "../recovery/server-recovery.ts";
 import { isLogFile, isValueFile, logFileName, snapshotIndexOf, valueFileName } from "../server-files.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
 import type { ServerState } from "../state-file.ts";
+import type { SnapshotContent } from "../storage.ts";
 
 export interface Assembly {
   /** Names the files that were found. */
   readonly state: ServerState;
+  readonly snapshot: SnapshotContent | null;
+  /** Those after the checkpoint. */
+  readonly entries: readonly Entry[];
   readonly last: SnapshotPosition;
   readonly configuration: Configuration;
   /** Where the last entry ends in the last log file, in bytes. */
   readonly end: number;
+  /** Whether a part of a record follows. */
+  readonly isTorn: boolean;
   /** Whether the last log file has entries after a run of NULs: a tool has read the padding, and then what was appended meanwhile. */
   readonly hasHole: boolean;
   /** The earliest entry after `last` that another file proves to have existed; Infinity if there is none. */
@@ -41,10 +47,8 @@ interface Directory {
   readonly state: ServerState;
 }
 
-interface Chain extends Pick<Assembly, "last" | "end" | "hasHole"> {
+interface Chain extends Pick<Assembly, "entries" | "last" | "end" | "isTorn" | "hasHole"> {
   readonly names: readonly string[];
-  /** Those after the checkpoint. */
-  readonly entries: readonly Entry[];
 }
 
 /** Yields an assembly for each complete checkpoint: that of `state`, then the newest first. Throws for unreadable and foreign files. */
@@ -85,6 +89,8 @@ async function assemble(directory: Directory, name: string | null): Promise<Asse
   const raisedAt = raisedAtAfter(raisedTo(version, base.index), entries);
   return {
     ...chain,
+    snapshot,
+    entries,
     state: { ...state, snapshot: name, log, segments, raisedAt },
     configuration: latestConfiguration({ identity, snapshot, log: { base, entries } }),
     gapAt: Math.min(...names.map(provenIndexOf).filter((index) => index > chain.last.index)),
@@ -98,7 +104,7 @@ function provenIndexOf(name: string): LogIndex {
 
 /** Resolves to the log files that continue `base` without a gap. Rejects with damage that reading a growing file does not explain. */
 async function logAfter({ fs, path, names, state }: Directory, base: SnapshotPosition): Promise<Chain> {
-  let chain: Chain = { names: [], entries: [], last: base, end: 0, hasHole: false };
+  let chain: Chain = { names: [], entries: [], last: base, end: 0, isTorn: false, hasHole: false };
   let name = names.findLast((each) => isLogFile(each) && provenIndexOf(each) <= base.index);
   while (name !== undefined && names.includes(name) && !chain.names.includes(name)) {
     const bytes = await readNamed(fs, `${path}/${name}`);
@@ -119,6 +125,7 @@ async function logAfter({ fs, path, names, state }: Directory, base: SnapshotPos
       entries: chain.entries.concat(entries.slice(known)),
       last: { index, term },
       end,
+      isTorn: (bytes[end] ?? 0) !== 0,
       hasHole: damage !== null,
     };
     if (tornBytes > 0) break;

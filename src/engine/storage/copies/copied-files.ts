@@ -56,13 +56,19 @@ export async function assembleCopy(
 }
 
 /** Returns whether the log ends before the mark because it was read earlier. */
-function mayBeShort(fs: FileSystem, directory: string, copy: CopiedFiles, { state }: Assembly): boolean {
+function mayBeShort(
+  fs: FileSystem,
+  directory: string,
+  copy: CopiedFiles,
+  { state, isTorn }: Assembly,
+): boolean {
   if (copy.wasStopped) return false;
   if (copy.kind === "copy") return true;
-  // A chown must not hide damage, such as a deleted file, a later change of the log, or the loss of a disk's cache.
+  // A chown must not hide damage, such as a lost block, a deleted file, a later change of the log, or the loss of a disk's cache.
   const name = state.log.at(-1) ?? "";
   const modifiedMs = (each: string): number => fs.stampOf(`${directory}/${each}`)?.modifiedMs ?? 0;
   return (
+    !isTorn &&
     copy.mark.bootId === fs.bootId() &&
     copy.state.log.every((each) => fs.exists(`${directory}/${each}`) || each < name) &&
     modifiedMs(name) <= modifiedMs(END_MARK)

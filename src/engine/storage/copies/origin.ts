@@ -13,8 +13,8 @@ import type { FileSystem } from "../fs/file-system.ts";
 import { END_MARK, LOCK_NAME } from "../server-files.ts";
 import { checksumText } from "../text-record.ts";
 
-/** A tool writes a small file within this time of creating it. */
-const COPYING_MS = 20;
+/** A tool writes a small file within this time of creating it, also on a busy machine. */
+const COPYING_MS = 250;
 
 export interface Provenance {
   readonly kind: "original" | "copy" | "touched";

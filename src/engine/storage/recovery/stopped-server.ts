@@ -16,7 +16,7 @@ import type { Configuration } from "../../raft/configuration.ts";
 import type { Entry, MemberId } from "../../raft/entry.ts";
 import type { HardState } from "../../raft/hard-state.ts";
 import { ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
-import { closeSegments } from "../snapshot/checkpoint-loading.ts";
+import { closeSegments, loadCheckpoint } from "../snapshot/checkpoint-loading.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readFormat1Server } from "../legacy/format1-server.ts";
 import { unusable, withoutAdvice } from "../refusal.ts";
@@ -28,15 +28,16 @@ import {
   stateFileServer,
   type ServerFiles,
 } from "../server-files.ts";
-import { readWithoutSegments, withSegments, type ServerContent } from "./server-recovery.ts";
+import { readWithoutSegments, VERIFIED_BYTES, withSegments, type ServerContent } from "./server-recovery.ts";
 import { applyAlone } from "./lone-replay.ts";
 import { SpareCopies } from "../rebuild/spare-copies.ts";
 import { hasDamagedState } from "../rebuild/damage.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { latestUsers } from "../users-file.ts";
 import type { OpenSegment } from "../values/value-files.ts";
-import type { LeftOvers } from "./left-overs.ts";
+import { unnamedFiles, type LeftOvers } from "./left-overs.ts";
 import type { Identity } from "../identity.ts";
+import { assembleCopy, findCopy } from "../copies/copied-files.ts";
 
 export interface StoppedServer {
   readonly files: ServerFiles;
@@ -92,20 +93,51 @@ export async function readStoppedServer(
   };
 }
 
+interface Content extends Omit<ServerContent, "log" | "repairs">, Pick<StoppedServer, "stateDamage"> {
+  readonly log: Pick<ServerContent["log"], "entries" | "last" | "lostEnd">;
+}
+
+/** Resolves to null unless the files are a copy of a running member (P20). */
+async function readCopy(fs: FileSystem, files: ServerFiles, repairsValues: boolean): Promise<Content | null> {
+  const copy = await findCopy(fs, files);
+  const assembly = copy && (await assembleCopy(fs, files, copy));
+  if (assembly === null) return null;
+  const { state, snapshot, entries, last } = assembly;
+  const names = await unnamedFiles(fs, files, state);
+  const currentTerm = Math.max(state.hardState.currentTerm, last.term);
+  return {
+    state: { ...state, hardState: { ...state.hardState, currentTerm } },
+    snapshot,
+    segments:
+      snapshot === null
+        ? []
+        : await loadCheckpoint(
+            fs,
+            files.directory,
+            snapshot,
+            state.segments ?? [],
+            VERIFIED_BYTES,
+            repairsValues,
+            true,
+          ),
+    log: { entries, last, lostEnd: null },
+    leftOvers: { names, areCovered: names.length === 0 },
+    stateDamage: null,
+  };
+}
+
 /**
  * Uses the copy of the state file if only that fits the other files. The copy may lack a vote, but neither a new cluster nor a backup
  * needs one. It is never written back, so the server cannot vote with it in its old cluster.
  */
-async function readContent(
-  fs: FileSystem,
-  files: ServerFiles,
-  repairsValues: boolean,
-): Promise<ServerContent & Pick<StoppedServer, "stateDamage">> {
+async function readContent(fs: FileSystem, files: ServerFiles, repairsValues: boolean): Promise<Content> {
   const read = async (stateFile: string): Promise<ServerContent> =>
     withSegments(fs, files, await readWithoutSegments(fs, { ...files, stateFile }), undefined, repairsValues);
   const found = await read(files.stateFile).catch(expectedError);
   if (!(found instanceof RaftKvError)) return { ...found, stateDamage: null };
   if (found.code !== "corruption" && fs.exists(files.stateFile)) throw found;
+  const assembled = await readCopy(fs, files, repairsValues);
+  if (assembled !== null) return assembled;
   const copied = await read(`${files.directory}/${STATE_COPY}`).catch(nullIfExpected);
   if (copied === null) throw found;
   // An outdated copy names files that are gone, which looks like a lost end. An interrupted force leaves a checkpoint at the next index.

@@ -58,6 +58,7 @@ test.each([
   [`truncate -s 900 data/${LOG}; rm data/server_1/lock`, "original"],
   [`rm data/${LOG}; cp -a backup/${LOG} data/${LOG}`, "original"],
   [`truncate -s 900 data/${LOG}; chmod -R g+w data`, "touched"],
+  [`truncate -s 1024 data/${LOG}; touch -r backup/${LOG} data/${LOG}; chmod -R g+w data`, "touched"],
   [`rm -r data; mv backup data; rm data/${LOG}`, "copy"],
   [`rm -r data; mv backup data; printf '!!' | dd of=data/${LOG} bs=1 seek=700 conv=notrunc`, "copy"],
 ])("P17: after `%s`, the log stays damaged", async (script, kind) => {
@@ -70,6 +71,6 @@ test("P17: the copy of a member that has stopped must reach its mark", async () 
 });
 
 test("P20: a mark of release 0.4 is a copy if it was not written after its creation", async () => {
-  expect((await after("true")).withoutOrigin).toBe("original");
+  expect((await after("sleep 0.3; touch data/server_1/synced-end")).withoutOrigin).toBe("original");
   expect((await after("rm -r data; cp -a backup data")).withoutOrigin).toBe("copy");
 });

@@ -1,0 +1,71 @@
+import { expect, test } from "bun:test";
+import { defined } from "../../../../src/base/assert.ts";
+import { adoptAssembly, assembleCopy, findCopy } from "../../../../src/engine/storage/copies/copied-files.ts";
+import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
+import { forceServerStorage } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
+import { END_MARK, isLogFile, STATE_COPY } from "../../../../src/engine/storage/server-files.ts";
+import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
+import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
+import { read } from "../recovery/damaged-server.ts";
+import { append, compact, group, IDENTITY, puts, readServer, term } from "../sample-log.ts";
+import { FILES, STATE_DIR } from "../sample-member.ts";
+import { prepareSnapshot } from "../sample-snapshot.ts";
+
+/** Resolves to a disk with 20 entries, whose state file and mark were read after a checkpoint at entry 40. */
+async function copiedDisk(): Promise<MemoryDisk> {
+  const disk = new MemoryDisk();
+  const fs = disk.mount();
+  await createServerStorage(fs, STATE_DIR, IDENTITY);
+  const { storage } = await openServerStorage(fs, STATE_DIR, 1, { maxLogFileBytes: 200 });
+  await storage.persist(group(term(1), append(...puts(1, 20, 1))));
+  const copy = disk.durableCopy();
+  await storage.persist(group(null, append(...puts(21, 20, 1))));
+  await prepareSnapshot(storage, { index: 40, term: 1 }, puts(1, 40, 1));
+  await storage.persist(group(null, compact(40, 1)));
+  for (const path of [FILES.stateFile, `${FILES.directory}/${STATE_COPY}`, `${FILES.directory}/${END_MARK}`])
+    await copy.mount().writeFile(path, await read(fs, path));
+  copy.crash(() => true);
+  return copy;
+}
+
+function inNewPlace(fs: FileSystem): FileSystem {
+  fs.stampOf = () => ({ id: "new", createdMs: 1, modifiedMs: 1, changedMs: 1 });
+  return fs;
+}
+
+/** Resolves to false if the copy is damaged. */
+async function adopt(fs: FileSystem): Promise<boolean> {
+  const copy = await findCopy(inNewPlace(fs), FILES);
+  const assembly = copy && (await assembleCopy(fs, FILES, copy));
+  if (assembly !== null) await adoptAssembly(fs, FILES, assembly, term(1));
+  return assembly !== null;
+}
+
+test("P20: a crash at any step leaves a copy that starts with its entries", async () => {
+  for (let step = 0, isDone = false; !isDone; step++) {
+    expect(step).toBeLessThan(200);
+    const disk = await copiedDisk();
+    const dying = disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null));
+    isDone = await adopt(dying).catch(() => false);
+    disk.crash();
+    await adopt(disk.mount());
+    expect((await readServer(disk.mount(), STATE_DIR)).log.entries).toEqual(puts(1, 20, 1));
+  }
+});
+
+test("P20: a copy with a gap in its log is damaged", async () => {
+  const fs = (await copiedDisk()).mount();
+  const names = defined(await fs.listDirectory(FILES.directory), "the directory exists");
+  await fs.removeFile(`${FILES.directory}/${names.filter(isLogFile)[1]}`);
+  expect(await adopt(fs)).toBe(false);
+});
+
+test("P20, B5: a cluster can be forced from a copy, but not from an original with the same files", async () => {
+  const fs = (await copiedDisk()).mount();
+  const force = () =>
+    forceServerStorage(fs, STATE_DIR, 1, { clusterId: "b", bump: 0, check: async () => {} });
+  await expect(force()).rejects.toMatchObject({ code: "corruption" });
+  inNewPlace(fs);
+  expect(await force()).toMatchObject({ keys: 20 });
+  expect((await readServer(fs, STATE_DIR)).identity.clusterId).toBe("b");
+});
