@@ -23,7 +23,7 @@ export const outageMutants: readonly Mutant[] = [
   },
   {
     name: "restart-needs-dns",
-    seed: 1,
+    seed: 4,
     rule: "N1",
     what: "A member that starts ignores the saved addresses.",
     file: "src/server/peer-hint.ts",
@@ -56,7 +56,7 @@ export const outageMutants: readonly Mutant[] = [
   },
   {
     name: "stranger-claimed",
-    seed: 1,
+    seed: 3,
     rule: "N2",
     what: "A new member of another cluster at a reused IP address takes the place of the member that had it.",
     file: "src/server/start/claims.ts",
@@ -67,7 +67,7 @@ export const outageMutants: readonly Mutant[] = [
   },
   {
     name: "only-first-address",
-    seed: 1,
+    seed: 2,
     rule: "N1",
     what: "Only the first address of a name is tried.",
     file: "src/net/dialing/dial.ts",
