@@ -312,6 +312,17 @@ export const lifecycleMutants: readonly Mutant[] = [
     focus: among(3, "majorityUnmounted"),
   },
   {
+    name: "second-cluster-passes-check",
+    seed: 40,
+    rule: "P19",
+    what: "A member serves a second cluster, and check does not tell.",
+    file: "src/server/start/claims.ts",
+    find: "incidents.claimed({ clusterId, id, members });",
+    replace: "",
+    focus: among(3, "missingVolume"),
+    caughtBy: "which serves a second cluster",
+  },
+  {
     name: "majority-bootstraps",
     seed: 9,
     rule: "P9",
