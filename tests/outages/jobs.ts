@@ -4,6 +4,8 @@ import { join } from "node:path";
 import type { Job, Outcome } from "./run/worker.ts";
 
 const ISOLATED = [
+  // Linux shares the CPU between sessions first, so that a job with busy members does not starve other jobs.
+  ["setsid"],
   ["setpriv", "--pdeathsig=KILL"],
   ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"],
   ["sh", "-ec", 'ip link set lo up; mount -t tmpfs none /run; exec "$@"', "sh"],

@@ -235,6 +235,8 @@ export class Site {
     return this.deployment.launch(n, {
       program,
       dataDirectory,
+      // As under systemd, each member has a session, and so a share of the CPU, of its own.
+      prefix: ["setsid"],
       flags: [
         ...this.clusterFlags(n),
         ...(this.#certificates?.flags(n) ?? []),
