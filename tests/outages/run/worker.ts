@@ -119,6 +119,7 @@ async function runSchedule(job: Job): Promise<readonly Outcome[]> {
     outcomes.push(outcome);
     isReusable = outcome.stuck === null && outcome.lostWrites === 0 && !hasProxies;
   }
+  await site?.close();
   return outcomes;
 }
 
