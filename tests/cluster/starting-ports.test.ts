@@ -83,3 +83,26 @@ for (const tls of [false, true]) {
     },
   );
 }
+
+longTest(
+  "P22: a held call gets the rights that the cluster gives it, and disabled JSON is not held",
+  async () => {
+    await using cluster = await Deployment.create({ style: "etcd" });
+    await cluster.bootstrap(peers);
+    await cluster.call(0, "auth/user/add", { name: "root", password: "p" });
+    await cluster.call(0, "auth/user/grant", { user: "root", role: "root" });
+    await cluster.call(0, "auth/enable", {});
+    await cluster.stop([1, 2]);
+    await rm(cluster.dataDirectory(2), { recursive: true });
+    cluster.launch(2, { peers, flags: ["--auto-rejoin", "--enable-grpc-gateway=false"] });
+    expect(await request(await firstConnection(cluster, 2), "/v3/kv/put", PUT)).toStartWith("404");
+    await cluster.stop([2]);
+    cluster.launch(2, { peers, flags: ["--auto-rejoin"] });
+    const session = await firstConnection(cluster, 2);
+    const put = request(session, "/v3/kv/put", PUT);
+    const login = request(session, "/v3/auth/authenticate", { name: "root", password: "p" });
+    await cluster.start(1, { peers });
+    expect(await put).toContain("user name is empty");
+    expect(await login).toStartWith("200");
+  },
+);

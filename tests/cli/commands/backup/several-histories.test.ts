@@ -41,9 +41,12 @@ longTest(
     ]);
     await cluster.call(0, "kv/put", { key: btoa("before") });
     expect(await checkUntil(() => true)).not.toContain("--from-cluster");
-    await cluster.stop([0]);
-    await rm(cluster.dataDirectory(0), { recursive: true });
-    await cluster.start(0);
+    // As after etcdutl, the next cluster has the keys, but no checksum of the archived log.
+    await cluster.start(1);
+    await cluster.call(1, "kv/put", { key: btoa("before") });
+    await shell(`raftkv snapshot save old.db --address ${cluster.clientAddress(1)}`);
+    await cluster.stop([1]);
+    await restore("old.db");
     await cluster.call(0, "kv/put", { key: btoa("after") });
 
     const output = await checkUntil((text) => text.includes("--from-cluster"));

@@ -252,7 +252,8 @@ longTest("K7: an emptied cluster fails the check until it is restored, or the lo
   await operator.runPrinted(advice, "backup forget");
   await cluster.stop([0]);
   await cluster.start(0);
-  await operator.findsNothing();
+  // This is reported only without "clusterEmptied".
+  await operator.finds("backupAmbiguous");
 
   const restore = [EXECUTABLE, ...printed(advice, "raftkv snapshot restore").slice(1)];
   expect(await cluster.spawn("restore", restore).ended).toMatchObject({ code: 0 });
