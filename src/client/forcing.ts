@@ -135,7 +135,9 @@ export async function forceNewCluster(
       lost: forced.lostEnd,
     });
   if (forced.stateDamage !== null)
-    log.warn("the state file was damaged, so its copy has named the files", { why: forced.stateDamage });
+    log.warn("the state file was not used, because it does not fit the other files", {
+      why: forced.stateDamage,
+    });
   for (const why of forced.leftOut) log.warn(LEFT_OUT, { why });
   if (forced.wasCatchingUp) log.warn("this server had not caught up yet, so it may lack old writes, too");
   if (bump === 0) log.warn(UNBUMPED_RISK);

@@ -1,5 +1,5 @@
 /** The runbook for a lost majority, and the mistakes that are near to it. */
-import { readFileSync, rmSync, writeFileSync } from "node:fs";
+import { cpSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { $ } from "bun";
 import { expect, setDefaultTimeout } from "bun:test";
 import { overwrite, zeroBlock } from "../harness/blocks.ts";
@@ -189,5 +189,33 @@ longTest(
     await expect(cluster.call(0, "kv/range", { key })).rejects.toThrow("is damaged");
     await cluster.call(0, "kv/put", { key, value: key });
     expect(await cluster.call(0, "kv/range", { key })).toMatchObject({ kvs: [{ value: key }] });
+  },
+);
+
+longTest.each(["older", "newer"])(
+  "B5: a copy of a running member is forced, with a state file that is %s than the rest",
+  async (age) => {
+    await using cluster = await Deployment.create({ style: "etcd" });
+    const dataDirectory = `${cluster.directory}/copy`;
+    let state = Buffer.alloc(0);
+    const copy = (isState: boolean): void => {
+      cluster.pause(0);
+      if (isState) state = readFileSync(fileOf(cluster, 0, ".json"));
+      else cpSync(cluster.dataDirectory(0), dataDirectory, { recursive: true });
+      cluster.resume(0);
+    };
+    // With two voters, m0 has every acknowledged write on its disk.
+    await cluster.bootstrap([0, 1]);
+    await write(cluster, 0, 50);
+    copy(age === "older");
+    await write(cluster, 50, 60);
+    await cluster.server(0).call("TakeSnapshot", { anyServer: true }, 30_000);
+    await write(cluster, 60, 100);
+    copy(age === "newer");
+    for (const name of ["server_0.json", "server_0/state-copy.json"])
+      writeFileSync(`${dataDirectory}/${name}`, state);
+    await cluster.kill([0, 1]);
+    await cluster.start(0, { ...FORCE, dataDirectory });
+    expect(await keysAt(cluster, 0)).toHaveLength(age === "older" ? 100 : 50);
   },
 );

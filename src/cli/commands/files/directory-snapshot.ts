@@ -30,7 +30,7 @@ export async function saveDirectory(
     backup.lostEnd === null
       ? `the file has the whole log of server ${serverId}, but no write that only other servers have`
       : `the file lacks the last writes of server ${serverId}: ${backup.lostEnd}`,
-    ...(backup.stateDamage === null ? [] : [`the copy of the state file was used: ${backup.stateDamage}`]),
+    ...(backup.stateDamage === null ? [] : [`the state file was not used: ${backup.stateDamage}`]),
     ...unreadable.map((reason) => `a server was left out: ${reason}`),
     ...fileWarnings,
   ];

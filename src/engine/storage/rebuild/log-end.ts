@@ -1,6 +1,6 @@
 /** Finds out where the log of another member ends, also if its files are damaged. */
 import { endsBefore, ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
-import { STATE_COPY } from "../server-files.ts";
+import { logFileName, STATE_COPY } from "../server-files.ts";
 import { decodeStateFile, type ServerState } from "../state-file.ts";
 import { firstRecordOf } from "../text-record.ts";
 import { nullIfExpected } from "../../../base/errors.ts";
@@ -17,10 +17,19 @@ export async function readLogEnd(source: FileSource): Promise<SnapshotPosition |
       .catch(nullIfExpected);
     if (state !== null) end = later(end ?? ORIGIN, await endOfNamed(source, state));
   }
+  // Both may be older than the last log file.
+  while (end !== null) {
+    const next = await endOfNamed(source, { snapshot: null, log: [logFileName(end.index + 1)] });
+    if (!endsBefore(end, next)) break;
+    end = next;
+  }
   return end;
 }
 
-async function endOfNamed(source: FileSource, { snapshot, log }: ServerState): Promise<SnapshotPosition> {
+async function endOfNamed(
+  source: FileSource,
+  { snapshot, log }: Pick<ServerState, "snapshot" | "log">,
+): Promise<SnapshotPosition> {
   const header = snapshot === null ? null : firstRecordOf(await source(snapshot, 0));
   const { position = ORIGIN }: { position?: SnapshotPosition } = JSON.parse(header ?? "{}");
   for (const name of log.toReversed()) {

@@ -15,7 +15,7 @@ import { findLeftOvers, type LeftOvers, describeLeftOvers } from "./left-overs.t
 import type { Configuration } from "../../raft/configuration.ts";
 
 /** A start checks the newest values. Reading all would take as long as the store is large: the scrubber does that later. */
-export const VERIFIED_BYTES = 64 * 1024 * 1024;
+const VERIFIED_BYTES = 64 * 1024 * 1024;
 
 /** Everything that a server's files hold. */
 export interface ServerContent {

@@ -2,7 +2,7 @@
  * Reads what a stopped server has when its cluster can no longer tell which entries are committed. Its whole log counts then: a
  * follower learns of a commit only after the client has, so any entry may have been acknowledged.
  */
-import { expectedError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
+import { RaftKvError } from "../../../base/errors.ts";
 import { AuthState } from "../../kv/auth/auth-state.ts";
 import { ClusterInfo } from "../../kv/cluster-info.ts";
 import { tooOld } from "../../kv/cluster-version.ts";
@@ -16,28 +16,20 @@ import type { Configuration } from "../../raft/configuration.ts";
 import type { Entry, MemberId } from "../../raft/entry.ts";
 import type { HardState } from "../../raft/hard-state.ts";
 import { ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
-import { closeSegments, loadCheckpoint } from "../snapshot/checkpoint-loading.ts";
+import { closeSegments } from "../snapshot/checkpoint-loading.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readFormat1Server } from "../legacy/format1-server.ts";
-import { unusable, withoutAdvice } from "../refusal.ts";
-import {
-  listServers,
-  serverFiles,
-  snapshotIndexOf,
-  STATE_COPY,
-  stateFileServer,
-  type ServerFiles,
-} from "../server-files.ts";
-import { readWithoutSegments, VERIFIED_BYTES, withSegments, type ServerContent } from "./server-recovery.ts";
+import { unusable } from "../refusal.ts";
+import { listServers, serverFiles, stateFileServer, type ServerFiles } from "../server-files.ts";
+import { readSurvivingFiles } from "./surviving-files.ts";
 import { applyAlone } from "./lone-replay.ts";
 import { SpareCopies } from "../rebuild/spare-copies.ts";
 import { hasDamagedState } from "../rebuild/damage.ts";
 import type { SnapshotContent } from "../storage.ts";
 import { latestUsers } from "../users-file.ts";
 import type { OpenSegment } from "../values/value-files.ts";
-import { unnamedFiles, type LeftOvers } from "./left-overs.ts";
+import type { LeftOvers } from "./left-overs.ts";
 import type { Identity } from "../identity.ts";
-import { assembleCopy, findCopy } from "../copies/copied-files.ts";
 
 export interface StoppedServer {
   readonly files: ServerFiles;
@@ -52,14 +44,14 @@ export interface StoppedServer {
   readonly last: SnapshotPosition;
   /** Describes the entries that the log has lost after `last`; null if it has lost none. */
   readonly lostEnd: string | null;
-  /** What is wrong with the state file, whose copy has named the files instead; null if it is intact. */
+  /** See SurvivingFiles. */
   readonly stateDamage: string | null;
   readonly leftOvers: LeftOvers;
   /** All that the server knows, the latest first. */
   readonly configurations: readonly Configuration[];
 }
 
-/** Reads files of any format, and changes nothing. Rejects as readServer, except for a lost end of the log and a damaged state file. */
+/** Reads files of any format, and changes nothing. Rejects as readSurvivingFiles. */
 export async function readStoppedServer(
   fs: FileSystem,
   stateDir: string,
@@ -67,7 +59,8 @@ export async function readStoppedServer(
   repairsValues: boolean = false,
 ): Promise<StoppedServer> {
   const files = serverFiles(stateDir, id);
-  const content = (await readFormat1Server(fs, files, id)) ?? (await readContent(fs, files, repairsValues));
+  const content =
+    (await readFormat1Server(fs, files, id)) ?? (await readSurvivingFiles(fs, files, repairsValues));
   const { state, snapshot } = content;
   const base = snapshot?.info.position ?? ORIGIN;
   const [log, segments] = "log" in content ? [content.log.entries, content.segments] : [content.entries, []];
@@ -91,62 +84,6 @@ export async function readStoppedServer(
     stateDamage: "log" in content ? content.stateDamage : null,
     configurations: configurations.filter(({ length }) => length > 0).toReversed(),
   };
-}
-
-interface Content extends Omit<ServerContent, "log" | "repairs">, Pick<StoppedServer, "stateDamage"> {
-  readonly log: Pick<ServerContent["log"], "entries" | "last" | "lostEnd">;
-}
-
-/** Resolves to null unless the files are a copy of a running member (P20). */
-async function readCopy(fs: FileSystem, files: ServerFiles, repairsValues: boolean): Promise<Content | null> {
-  const copy = await findCopy(fs, files);
-  const assembly = copy && (await assembleCopy(fs, files, copy));
-  if (assembly === null) return null;
-  const { state, snapshot, entries, last } = assembly;
-  const names = await unnamedFiles(fs, files, state);
-  const currentTerm = Math.max(state.hardState.currentTerm, last.term);
-  return {
-    state: { ...state, hardState: { ...state.hardState, currentTerm } },
-    snapshot,
-    segments:
-      snapshot === null
-        ? []
-        : await loadCheckpoint(
-            fs,
-            files.directory,
-            snapshot,
-            state.segments ?? [],
-            VERIFIED_BYTES,
-            repairsValues,
-            true,
-          ),
-    log: { entries, last, lostEnd: null },
-    leftOvers: { names, areCovered: names.length === 0 },
-    stateDamage: null,
-  };
-}
-
-/**
- * Uses the copy of the state file if only that fits the other files. The copy may lack a vote, but neither a new cluster nor a backup
- * needs one. It is never written back, so the server cannot vote with it in its old cluster.
- */
-async function readContent(fs: FileSystem, files: ServerFiles, repairsValues: boolean): Promise<Content> {
-  const read = async (stateFile: string): Promise<ServerContent> =>
-    withSegments(fs, files, await readWithoutSegments(fs, { ...files, stateFile }), undefined, repairsValues);
-  const found = await read(files.stateFile).catch(expectedError);
-  if (!(found instanceof RaftKvError)) return { ...found, stateDamage: null };
-  if (found.code !== "corruption" && fs.exists(files.stateFile)) throw found;
-  const assembled = await readCopy(fs, files, repairsValues);
-  if (assembled !== null) return assembled;
-  const copied = await read(`${files.directory}/${STATE_COPY}`).catch(nullIfExpected);
-  if (copied === null) throw found;
-  // An outdated copy names files that are gone, which looks like a lost end. An interrupted force leaves a checkpoint at the next index.
-  if (copied.leftOvers.names.some((name) => (snapshotIndexOf(name) ?? 0) > copied.log.last.index + 1)) {
-    await closeSegments(copied.segments);
-    throw found;
-  }
-  const leftOvers = { ...copied.leftOvers, areCovered: copied.leftOvers.names.length === 0 };
-  return { ...copied, leftOvers, stateDamage: withoutAdvice(found.message) };
 }
 
 export interface AppliedLog {

@@ -96,7 +96,7 @@ describe("B5: a forced cluster", () => {
     expect(readable((await Member.start(disk.mount())).machine)).toEqual(expected);
   });
 
-  test("is made with the copy of a damaged state file, but not with an outdated copy", async () => {
+  test("is made with the copy of a damaged state file, also with an outdated one", async () => {
     const fs = new MemoryDisk().mount();
     const path = `${FILES.directory}/state-copy.json`;
     const member = await Member.create(fs);
@@ -106,11 +106,8 @@ describe("B5: a forced cluster", () => {
     await member.write(writes("d", "2"));
     await member.checkpoint();
     await member.storage.close();
-    const latest = Buffer.from((await fs.readFile(path)) ?? []);
     await fs.writeFile(FILES.stateFile, Buffer.from("{"));
     await fs.writeFile(path, outdated);
-    await expect(forceServerStorage(fs, STATE_DIR, 1, FORCING)).rejects.toThrow("not JSON");
-    await fs.writeFile(path, latest);
     const refusing = { ...FORCING, check: () => Promise.reject(new Error("refused")) };
     await expect(forceServerStorage(fs, STATE_DIR, 1, refusing)).rejects.toThrow("refused");
     expect(await fs.readFile(FILES.stateFile)).toHaveLength(1);

@@ -1,0 +1,93 @@
+/**
+ * Reads the files of a stopped server, also if its state file does not describe them: it is damaged, or the directory was copied under
+ * writes. The result may lack a vote, which neither a new cluster nor a backup needs. Changes nothing, so the server cannot vote with it.
+ */
+import { expectedError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
+import { endsBefore, ORIGIN } from "../../raft/snapshot-position.ts";
+import { assemblies, type Assembly } from "../copies/assembly.ts";
+import { assembleCopy, findCopy } from "../copies/copied-files.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import { hasDamagedState } from "../rebuild/damage.ts";
+import { withoutAdvice } from "../refusal.ts";
+import { snapshotIndexOf, STATE_COPY, type ServerFiles } from "../server-files.ts";
+import { closeSegments } from "../snapshot/checkpoint-loading.ts";
+import { readStateCopy } from "../state-file.ts";
+import { refuseCorrupt } from "./corrupt-mark.ts";
+import { unnamedFiles } from "./left-overs.ts";
+import { readSyncedEnd } from "./log-recovery.ts";
+import { readWithoutSegments, withSegments, type ServerContent } from "./server-recovery.ts";
+
+type Content = Omit<ServerContent, "segments">;
+
+export interface SurvivingFiles extends ServerContent {
+  /** Why the state file was not used; null if it was. */
+  readonly stateDamage: string | null;
+}
+
+/** Rejects as `readServer` with the state file, if nothing else fits the files either. Accepts a lost end of the log. */
+export async function readSurvivingFiles(
+  fs: FileSystem,
+  files: ServerFiles,
+  repairsValues: boolean,
+): Promise<SurvivingFiles> {
+  const load = async (content: Content, stateDamage: string | null): Promise<SurvivingFiles> => ({
+    ...(await withSegments(fs, files, content, undefined, repairsValues)),
+    stateDamage,
+  });
+  refuseCorrupt(fs, files, files.serverId);
+  const found = await readWithoutSegments(fs, files)
+    .then((content) => load(content, null))
+    .catch(expectedError);
+  if (!(found instanceof RaftKvError)) {
+    const { lostEnd, last } = found.log;
+    const longer = lostEnd && (await readAssembled(fs, files).catch(nullIfExpected));
+    if (lostEnd === null || longer === null || !endsBefore(last, longer.log.last)) return found;
+    await closeSegments(found.segments);
+    return load(longer, lostEnd.what);
+  }
+  if (found.code !== "corruption" && fs.exists(files.stateFile)) throw found;
+  const other = (await readAssembled(fs, files)) ?? (await readByStateCopy(fs, files));
+  if (other === null) throw found;
+  const leftOvers = { names: other.leftOvers.names, areCovered: other.leftOvers.names.length === 0 };
+  return load({ ...other, leftOvers }, withoutAdvice(found.message));
+}
+
+async function findAssembly(fs: FileSystem, files: ServerFiles): Promise<Assembly | null> {
+  const copy = await findCopy(fs, files);
+  if (copy !== null) return assembleCopy(fs, files, copy);
+  const state = (await hasDamagedState(fs, files)) ? await readStateCopy(fs, files.directory) : null;
+  if (state?.identity.serverId !== files.serverId) return null;
+  for await (const found of assemblies(fs, files.directory, state))
+    if (!found.hasHole && found.gapAt === Infinity) return found;
+  return null;
+}
+
+async function readAssembled(fs: FileSystem, files: ServerFiles): Promise<Content | null> {
+  const assembly = await findAssembly(fs, files);
+  if (assembly === null) return null;
+  const { directory } = files;
+  const { state, snapshot, last, end, entries } = assembly;
+  const synced = (await readSyncedEnd(fs, directory, state)) ?? ORIGIN;
+  const what = `${directory}: the log is readable up to entry ${last.index}, but was synced up to entry ${synced.index}`;
+  const lostEnd = endsBefore(last, synced) ? { what, acknowledged: null, canBeCut: false } : null;
+  const base = snapshot?.info.position ?? ORIGIN;
+  const currentTerm = Math.max(state.hardState.currentTerm, last.term);
+  return {
+    state: { ...state, hardState: { ...state.hardState, currentTerm } },
+    snapshot,
+    log: { base, last, entries, end, lostEnd, logFiles: [], tornBytes: 0, paddingBytes: 0 },
+    leftOvers: { names: await unnamedFiles(fs, files, state), areCovered: false },
+    repairs: [],
+  };
+}
+
+/** Unlike an assembly, this accepts a damaged end of the log, and short files of values. */
+async function readByStateCopy(fs: FileSystem, files: ServerFiles): Promise<Content | null> {
+  const stateFile = `${files.directory}/${STATE_COPY}`;
+  const content = await readWithoutSegments(fs, { ...files, stateFile }).catch(nullIfExpected);
+  // An outdated copy names files that are gone, which looks like a lost end. An interrupted force leaves a checkpoint at the next index.
+  const isOutdated = content?.leftOvers.names.some(
+    (name) => (snapshotIndexOf(name) ?? 0) > content.log.last.index + 1,
+  );
+  return isOutdated === true ? null : content;
+}
