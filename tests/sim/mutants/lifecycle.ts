@@ -384,7 +384,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "lost-state-hides-lost-end",
-    seed: 1,
+    seed: 6,
     rule: "P21",
     what: "A new state file accepts a log that ends before its mark.",
     file: "src/engine/storage/rebuild/lost-state.ts",
