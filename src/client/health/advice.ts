@@ -102,8 +102,30 @@ export function majorityAdvice({ members }: Situation): string {
     (members.some(isHiddenByNetwork) ? "Repair the connections first. " : "") +
     `Bringing the other members back with their files loses nothing. If their files are lost for good, ${force}. ` +
     "That loses the history, and the acknowledged writes that only the others had. " +
-    'An archive or a damaged member may have more: see "A lost majority" in the manual first.'
+    unrankedAdvice(members, survivor) +
+    'An archive or a stopped member may have more: see "A lost majority" in the manual first.'
   );
+}
+
+/** A member that waits with damaged files reports no log, and may have the best one. */
+function unrankedAdvice(members: readonly MemberStatus[], survivor: ServerStatus | null): string {
+  const waiting = members.filter(({ waitsFor, supervised }) => waitsFor && !supervised).map(({ id }) => id);
+  if (waiting.length === 0 || survivor?.lastLogTerm === undefined) return "";
+  const end = `term ${survivor.lastLogTerm}, index ${survivor.lastLogIndex}`;
+  return `But if "raftkv inspect" shows a survivor beyond ${end} in the directory of server ${waiting.join(" or ")}, force that one instead. `;
+}
+
+/** Returns the sentences for a member with damaged files, in case no other member can ever supply the data. */
+export function damagedAdvice(stateDirectory: string, stateFile: string): string {
+  return (
+    `If they are lost for good, stop all members, compare the survivor that ${quotedCommand("raftkv", "inspect", stateDirectory)} shows with theirs, ` +
+    `and start the one with the highest term and index once with "${FORCE_FLAGS}". That loses the history, and the writes that it lacks. ${salvageAdvice(stateFile)}`
+  );
+}
+
+export function salvageAdvice(stateFile: string): string {
+  const salvage = quotedCommand("raftkv", "salvage", stateFile, "salvaged.jsonl");
+  return `As a last resort, ${salvage} exports the keys that it can still read, without users and history`;
 }
 
 /** Returns the sentences for a member whose files must not be used again. */

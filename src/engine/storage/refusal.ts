@@ -31,6 +31,13 @@ export class NoFilesError extends RaftKvError {
   }
 }
 
+/** Another member has forced a new cluster without this one. server/start/next-step.ts adds what to do. */
+export class LeftBehindError extends RaftKvError {
+  constructor(message: string) {
+    super("failedPrecondition", message);
+  }
+}
+
 /** A file of a later release. It has its own class, because --json reports the code "failedPrecondition" for it. */
 export class NewerFormatError extends RaftKvError {
   constructor(message: string) {

@@ -1,7 +1,7 @@
 /** What --force-new-cluster (client/forcing.ts) means for the start of the survivor, and for members that it has left behind. */
 import type { Logger } from "../../base/observability/logger.ts";
 import type { Authenticator } from "../../auth/identity.ts";
-import { RaftKvError, nullIfExpected } from "../../base/errors.ts";
+import { nullIfExpected } from "../../base/errors.ts";
 import { nextPoll, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Member } from "../../engine/raft/entry.ts";
@@ -16,6 +16,7 @@ import type { Addresses } from "../../client/addresses.ts";
 import { createServer } from "./creation.ts";
 import type { NewServer } from "./new-server.ts";
 import type { Creation, ServerOptions } from "../options.ts";
+import { LeftBehindError } from "../../engine/storage/refusal.ts";
 
 const POLL_MS = 1000;
 /** A leader asks at every so many polls. */
@@ -101,9 +102,8 @@ async function refuseSurvivor(
     await sendClaim({ authenticator, addresses }, clusterId, node.status().configuration, member);
     return;
   }
-  throw new RaftKvError(
-    "failedPrecondition",
+  throw new LeftBehindError(
     `the server at ${address} has replaced cluster ${clusterId} with --force-new-cluster, so this member stops. Its files may have ` +
-      'writes that the new cluster lacks: "raftkv snapshot save --data-dir" saves them. Then add it again with an empty directory',
+      "writes that the new cluster lacks",
   );
 }

@@ -5,6 +5,7 @@ import {
   discardAdvice,
   majorityAdvice,
   replacementAdvice,
+  salvageAdvice,
   type Situation,
 } from "../../client/health/advice.ts";
 import { quotedCommand, saveCommand, type CallFlags } from "../../client/health/command-text.ts";
@@ -13,7 +14,7 @@ import { withNames } from "../../client/member-names.ts";
 import type { Configuration } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import { CorruptStateError, OtherHistoryError } from "../../engine/storage/recovery/corrupt-mark.ts";
-import { NoFilesError } from "../../engine/storage/refusal.ts";
+import { LeftBehindError, NoFilesError } from "../../engine/storage/refusal.ts";
 import { listServers, serverFiles } from "../../engine/storage/server-files.ts";
 import { readIdentities } from "../../engine/storage/state-file.ts";
 import type { Dialer } from "../../net/dialer.ts";
@@ -100,6 +101,8 @@ async function nextStep(server: ServerProcess, error: unknown, known: Configurat
   const { id, stateDirectory, stop } = server.options;
   if (stop.aborted || error instanceof NeedsRebuildError) return null;
   if (error instanceof NoFilesError) return noFilesAdvice(await situationOf(server, known), id);
+  if (error instanceof LeftBehindError)
+    return `${await savingAdvice(server)} Then add it again with an empty directory: see "A lost majority" in the manual`;
   if (error instanceof CorruptStateError || error instanceof OtherHistoryError) {
     const situation = await situationOf(server, known);
     const discard = situation === null ? NO_ANSWER : discardAdvice(situation, id);
@@ -107,8 +110,7 @@ async function nextStep(server: ServerProcess, error: unknown, known: Configurat
   }
   const { stateFile } = serverFiles(stateDirectory, id);
   if (!isDamage(error) || !server.system.fileSystem().exists(stateFile)) return null;
-  const salvage = quotedCommand("raftkv", "salvage", stateFile, "salvaged.jsonl");
-  return `As a last resort, ${salvage} exports the keys that it can still read, without users and history`;
+  return salvageAdvice(stateFile);
 }
 
 /** In a directory with several members, `snapshot save` may choose another one. */

@@ -51,6 +51,7 @@ import type { Assembly } from "../../engine/storage/copies/assembly.ts";
 import { replaceLostState } from "../../engine/storage/rebuild/lost-state.ts";
 import { adoptCopy, pendingCopy } from "./copies/copied-member.ts";
 import { callRoll } from "./copies/roll-call.ts";
+import { damagedAdvice } from "../../client/health/advice.ts";
 
 const STATUS_TIMEOUT_MS = 2000;
 /** The pause between two attempts doubles, because each may read the logs of all members. */
@@ -60,8 +61,7 @@ const FIND_LEADER_MS = 2000;
 const RETIRED =
   "the files of this member are retired. It rejoins as soon as a majority of the voters runs without it: start all members";
 const WAITING =
-  "the files of this member are damaged, and stay as they are until other members can supply the data. Start all members. " +
-  'If they are lost for good, see "A lost majority" in the manual, or raftkv salvage';
+  "the files of this member are damaged, and stay as they are until other members can supply the data. Start all members.";
 
 export interface DamagedServer extends NewServer {
   readonly files: ServerFiles;
@@ -125,6 +125,7 @@ async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise
   if (clusterId === null || contacts.length === 0) throw damage.error;
   process.log.warn(`the files of this member are ${fault}: rebuilding them`, { why: causeOf(damage) });
   const authority = { ...NO_USERS, isEnabled: await mayNeedLogin(server, recoverable, contacts) };
+  const message = isRetired ? RETIRED : `${WAITING} ${damagedAdvice(files.stateDir, files.stateFile)}`;
   let reason = "";
   let copy = isRetired ? null : await pendingCopy(server);
   const keepTrying = async (): Promise<void> => {
@@ -135,7 +136,7 @@ async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise
       if (failure === null) return;
       if (!isRetired && copy === null && (await attemptLostState(server, recoverable, clusterId))) return;
       const obstacle = unanswered || failure;
-      if (obstacle !== reason) process.log.error(isRetired ? RETIRED : WAITING, { reason: obstacle });
+      if (obstacle !== reason) process.log.error(message, { reason: obstacle });
       reason = obstacle;
       const pauseMs = backoffMs(BACKOFF, attempts);
       await Promise.race([pause(server.system.clock, pauseMs), once(process.options.stop, "abort")]);

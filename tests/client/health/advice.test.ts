@@ -57,3 +57,12 @@ test("advised commands have the connection flags of their program, and no passwo
     `"etcdctl compact 7 --endpoints https://b:1 --cacert 'my tls/ca.crt' --user root"`,
   ]);
 });
+
+test("a member that waits with damaged files is not passed over as the survivor", () => {
+  const all = members(null, { lastLogIndex: 96, lastLogTerm: 2 }, null);
+  const waiting = Array.from(all, (each) =>
+    each.id === 0 ? { ...each, waitsFor: "has damaged files" } : each,
+  );
+  expect(textOf(waiting)).toContain("beyond term 2, index 96 in the directory of server 0,");
+  expect(textOf(all)).not.toContain("inspect");
+});

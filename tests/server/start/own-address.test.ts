@@ -110,6 +110,8 @@ test.each([
     );
     peers.own.leaderId = null;
     peers.answers.CheckPeer = () => ({ formerClusters: ["c"] });
-    expect(await peers.outcomeOf(watching, 1000)).toMatch(/has replaced cluster c.*snapshot save/);
+    expect(await peers.outcomeOf(watching, 1000)).toMatch(
+      /has replaced cluster c.*writes that the new cluster lacks/,
+    );
   },
 );

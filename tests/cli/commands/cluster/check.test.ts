@@ -263,3 +263,26 @@ longTest("K7: an emptied cluster fails the check until it is restored, or the lo
   await waitFor("the agent reports", async () => (await operator.run("status")).includes("has every write"));
   await operator.findsNothing();
 });
+
+longTest(
+  "a damaged member that waits alone prints its force, and one that is left behind its backup",
+  async () => {
+    await using cluster = await Deployment.create({ style: "etcd" });
+    const operator = await bootstrapped(cluster, [0]);
+    await cluster.stop(ALL);
+    await Bun.write(serverFiles(cluster.dataDirectory(0), 0).stateFile, "destroyed");
+    const damaged = cluster.launch(0, { peers: ALL });
+    await waitFor("the member waits", () => damaged.output().includes("As a last resort"));
+    const advice = damaged.output().replaceAll(String.raw`\"`, '"');
+    await cluster.stop([0]);
+    const run = (start: string) =>
+      cluster.spawn("tool", [EXECUTABLE, ...printed(advice, start).slice(1)]).ended;
+    expect((await run("raftkv inspect")).output).toContain("as a survivor");
+    await run("raftkv salvage");
+    expect(await Bun.file(`${cluster.directory}/salvaged.jsonl`).text()).toContain("kept");
+    await cluster.start(0, { peers: ALL, flags: printed(advice, "--force") });
+    expect(await operator.run("get", "key")).toBe("kept");
+    const { output } = await cluster.launch(1, { peers: ALL }).ended;
+    await operator.runPrinted(output.replaceAll(String.raw`\"`, '"'), "snapshot save");
+  },
+);
