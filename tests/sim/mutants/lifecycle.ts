@@ -103,8 +103,8 @@ export const lifecycleMutants: readonly Mutant[] = [
     rule: "P19",
     what: "A first member without files ignores the cluster that calls it.",
     file: "src/server/start/bootstrap.ts",
-    find: "server.options?.autoRejoins === true ?",
-    replace: "false ?",
+    find: "server.options?.autoRejoins === true",
+    replace: "false",
     focus: among(3, "missingVolume"),
   },
   {
