@@ -249,7 +249,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "force-beside-leader",
-    seed: 2,
+    seed: 3,
     rule: "B6",
     what: "--force-new-cluster succeeds while another member leads.",
     file: "src/client/forcing.ts",
@@ -259,7 +259,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "refused-force-strikes",
-    seed: 2,
+    seed: 3,
     rule: "B6",
     what: "A refused --force-new-cluster succeeds when it is retried.",
     file: "src/client/forcing.ts",
@@ -270,7 +270,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "force-beside-longer-log",
-    seed: 2,
+    seed: 3,
     rule: "B6",
     what: "--force-new-cluster ignores a running member with a longer log.",
     file: "src/client/health/force-guard.ts",
@@ -281,7 +281,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "force-needs-state-file",
-    seed: 6,
+    seed: 5,
     rule: "B5",
     what: "--force-new-cluster refuses a member whose state file is destroyed.",
     file: "src/engine/storage/recovery/surviving-files.ts",
@@ -292,7 +292,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "lost-value-blocks-force",
-    seed: 6,
+    seed: 5,
     rule: "B5",
     what: "--force-new-cluster refuses a log that needs a lost value.",
     file: "src/engine/storage/recovery/lone-replay.ts",
