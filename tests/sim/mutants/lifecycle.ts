@@ -344,7 +344,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "copy-taken-for-damage",
-    seed: 1,
+    seed: 3,
     rule: "P20",
     what: "The log of a copy must reach its mark.",
     file: "src/engine/storage/copies/copied-files.ts",
@@ -354,7 +354,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "replaced-files-vanish",
-    seed: 2,
+    seed: 3,
     rule: "P20",
     what: "A checkpoint deletes files that a running copy has listed.",
     file: "src/engine/storage/copies/lingering-files.ts",
@@ -364,7 +364,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "copy-votes-at-once",
-    seed: 5,
+    seed: 7,
     rule: "P21",
     what: "A copy votes for a log that lacks what another voter has.",
     file: "src/server/start/copies/copied-member.ts",
@@ -374,7 +374,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "lost-state-needs-leader",
-    seed: 3,
+    seed: 6,
     rule: "P21",
     what: "A member without its state file can only rejoin.",
     file: "src/server/start/rebuilding.ts",
