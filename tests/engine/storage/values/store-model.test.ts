@@ -328,11 +328,13 @@ function responseOf(command: Command, result: CommandResult): string {
   return result.long === undefined ? result.answer.response : textOf(result.long);
 }
 
-test("W3, T1, S5: the store on disk gives the answers of a plain model", async () => {
-  for (let seed = 1; seed <= SEEDS; seed++) {
-    await new Run(seed).live().catch((error: Error) => {
-      throw new Error(`seed ${seed}`, { cause: error });
-    });
-  }
+// One test for each seed, because `make mutants` takes a test with six seconds of CPU time for an endless loop.
+test.each(Array.from({ length: SEEDS }, (_, at) => at + 1))(
+  "W3, T1, S5: the store on disk gives the answers of a plain model (seed %d)",
+  (seed) => new Run(seed).live(),
+  1_800_000,
+);
+
+test("the seeds above have reached every rare case", () => {
   expect(Object.entries(seen).filter(([, count]) => count === 0)).toEqual([]);
-}, 1_800_000);
+});
