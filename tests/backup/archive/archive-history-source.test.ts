@@ -251,3 +251,13 @@ test("a revision before a damaged first base is read from the history of the nex
   await using past = await open(store);
   expect([await valuesAt(past, 1), await valuesAt(past, 3)]).toEqual(["", "v1 v2"]);
 });
+
+test("the history of a base fills a gap back to its compacted revision, and no further", async () => {
+  const { store } = memoryArchive();
+  const cluster = new SampleCluster(store);
+  await cluster.write(...puts(1)).base();
+  await cluster.write(...puts(2, 3, 4), { kind: "compact", revision: 4, ...NO_IDS }).base();
+  await using past = await open(store);
+  expect(await valuesAt(past, 4)).toBe("v1 v2 v3");
+  await expect(valuesAt(past, 3)).rejects.toThrow("cannot be restored");
+});

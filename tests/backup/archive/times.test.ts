@@ -1,11 +1,12 @@
 import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
-import { readHistoryCatalogue, writeNote } from "../../../src/backup/archive/archive-objects.ts";
+import { readHistoryCatalogue, writeLog, writeNote } from "../../../src/backup/archive/archive-objects.ts";
 import { ArchiveHistorySource } from "../../../src/backup/archive/archive-history-source.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
 import type { ArchiveReading } from "../../../src/backup/archive/replay.ts";
 import { alter, memoryArchive, put, SampleCluster, START_MS, tenPuts } from "./sample-archive.ts";
 import { entriesAt } from "../../../src/backup/archive/times.ts";
+import { noop } from "../../engine/storage/sample-log.ts";
 
 const YEARS_MS = 1.6e11;
 
@@ -117,4 +118,16 @@ test("after a jump, the archive ends with its last entry, and is in doubt at a g
   await reading.store.delete(reading.logs[7] ?? "");
   expect(await entriesAtSecond(reading, 8)).toMatchObject({ first: 8, last: 10, isCertain: false });
   expect(await entriesAtSecond(reading, 10)).toMatchObject({ first: 10, last: 10, isCertain: true });
+});
+
+test("a later object without times does not hide a step back in an object of release 0.3", async () => {
+  const reading = await jumped(3, -3_600_000, 12);
+  await writeLog(reading.store, {
+    clusterId: "one",
+    entries: [noop(14, 2)],
+    revision: 14,
+    firstTimeMs: 0,
+    timeMs: START_MS + 13_000,
+  });
+  expect(await restored(reading, 5)).toContain("revisions 5 to 7");
 });

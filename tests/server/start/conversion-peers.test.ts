@@ -15,7 +15,8 @@ import {
   FIRST_POSITION,
 } from "../../../src/etcd-files/converted-cluster.ts";
 import { openEtcdDirectory, type EtcdDirectory } from "../../../src/etcd-files/data-directory.ts";
-import { callOnce } from "../../../src/net/probe.ts";
+import { STATUS } from "../../../src/net/grpc/status.ts";
+import { askStatus, callOnce } from "../../../src/net/probe.ts";
 import { convert, requireRecognition } from "../../../src/server/start/conversion.ts";
 import { encodeUsers } from "../../../src/server/start/first-users.ts";
 import { temporaryDirectory } from "../../cli/temporary-directory.ts";
@@ -215,4 +216,18 @@ test("a database that etcd has locked is not converted", async () => {
   spyOn(files, "stat").mockResolvedValue({ dev: 0x801n, ino: 77n } as never);
   spyOn(files, "readFile").mockResolvedValue("1: FLOCK ADVISORY WRITE 9 08:01:77 0 EOF" as never);
   expect(await member.run()).toContain("etcd is running");
+});
+
+test("a member that still reads etcd's files says so to its peers", async () => {
+  await using member = await converting("b");
+  const { server, etcd } = member;
+  let answer: unknown;
+  etcd.requireUnchanged = async () => {
+    answer ??= await askStatus(server.authenticator.dialer, "m0:2380", 1000);
+  };
+  expect(await member.run()).toBe("converted");
+  expect(answer).toMatchObject({
+    cause: { status: STATUS.unavailable },
+    message: expect.stringContaining("is reading etcd's files"),
+  });
 });

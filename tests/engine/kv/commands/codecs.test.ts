@@ -7,6 +7,7 @@ import {
   decodeCommand,
   decodeForApplying,
   encodeCommand,
+  revokedLeaseOf,
 } from "../../../../src/engine/kv/commands/command-codec.ts";
 import type { CommandContent } from "../../../../src/engine/kv/commands/command.ts";
 import { encodeResult, encodeVersion } from "../../../../src/engine/kv/txn/result-codec.ts";
@@ -162,3 +163,9 @@ test.each([1, 100])(
     expect([decodeForApplying(bytes), decodeForApplying(bytes)]).toEqual([command, command]);
   },
 );
+
+test("only a revocation names a revoked lease", () => {
+  const common = { lease: 7n, request: null, routed: null };
+  expect(revokedLeaseOf(encodeCommand({ kind: "revokeLease", ...common }))).toBe(7n);
+  expect(revokedLeaseOf(encodeCommand({ kind: "grantLease", ttlSeconds: 5, ...common }))).toBeNull();
+});

@@ -8,6 +8,7 @@ import { EMPTY_STEP, type StandbyStep } from "../../../../src/engine/kv/standby/
 import { usersText } from "../../../../src/engine/kv/standby/users.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { ChangeList } from "../../../../src/engine/watch/change-list.ts";
+import { Stamped } from "../history/stamped.ts";
 import { entriesOf } from "../machines.ts";
 import { changesFrom } from "../stores.ts";
 
@@ -172,4 +173,18 @@ test("the users of a restored source get a later revision, and only a new passwo
     [10, 9, "9"],
     [11, 11, "9"],
   ]);
+});
+
+test("the agent is not the author of any revision that it copies", () => {
+  const machine = new Stamped(4);
+  const steps: Partial<StandbyStep>[] = [
+    { action: "claim" },
+    { action: "load", ...all(set("a", "1", 2, 2, 1)), revision: 2 },
+    all(set("a", "2", 2, 3, 2), set("a", "3", 2, 4, 3)),
+  ];
+  for (const [at, fields] of steps.entries()) {
+    const step = { ...EMPTY_STEP, agent: 7, sequence: at + 1, ...fields };
+    machine.run({ kind: "standby", step }, 1000, "10.0.0.1 agent");
+  }
+  expect([3, 4].map((revision) => machine.store.stamps.at(revision)?.author)).toEqual(["", ""]);
 });

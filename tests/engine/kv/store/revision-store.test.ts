@@ -1,4 +1,4 @@
-import { describe, expect, test } from "bun:test";
+import { describe, expect, spyOn, test } from "bun:test";
 import * as fc from "fast-check";
 import { keysWithPrefix, singleKey, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { NO_LEASE } from "../../../../src/engine/kv/key-version.ts";
@@ -286,4 +286,39 @@ test("B8: the versions from before the compacted revision come in the order of t
     "e@4",
     "a@5",
   ]);
+});
+
+test("skip pointers shorten later reads of an old version, until a compaction frees them", () => {
+  const store = new RevisionStore();
+  for (let revision = 2; revision <= 500; revision++) change(store, ["k", `${revision}`]);
+  using lookups = spyOn(store.versions, "wide");
+  const costOfRead = (): number => {
+    lookups.mockClear();
+    expect(at(store, 10)).toBe("k10");
+    return lookups.mock.calls.length;
+  };
+  const first = costOfRead();
+  expect(costOfRead()).toBeLessThan(first / 10);
+  store.compact(5);
+  expect(costOfRead()).toBe(first);
+});
+
+/** Returns how many steps it takes to collect segments in which every tenth record is live. */
+function collectionSteps(msPerRecord: number): number {
+  const store = new RevisionStore();
+  let nowMs = 0;
+  store.segments.tuning = {
+    ...store.segments.tuning,
+    segmentBytes: 16_384,
+    nowMs: () => (nowMs += msPerRecord),
+  };
+  for (let n = 0; n < 2000; n++) change(store, [n % 10 === 0 ? `k${n}` : "overwritten", "v"]);
+  store.compact(store.revision);
+  using steps = spyOn(store.segments, "collect");
+  tidy(store);
+  return steps.mock.calls.length;
+}
+
+test("a step of a collection moves many records, unless its time is over", () => {
+  expect(collectionSteps(0)).toBeLessThan(collectionSteps(1000) / 2);
 });

@@ -23,3 +23,15 @@ test("a mark has the time of its own entry while the next entry runs in steps", 
   while (machine.isApplying) machine.resume();
   expect(feed.present).toMatchObject({ index: 101, timeMs: 5000, keys: 0 });
 });
+
+test("the newest 4096 marks are kept, one for each index", () => {
+  const { machine, context } = new Context();
+  const feed = new LogFeed(context);
+  for (let index = 1; index <= 4097; index++) {
+    machine.put("k", "v", 1000 + index);
+    feed.mark();
+    feed.mark();
+  }
+  expect(feed.markAt(1)).toBeNull();
+  expect(feed.markAt(2)).toMatchObject({ index: 2, timeMs: 1002 });
+});

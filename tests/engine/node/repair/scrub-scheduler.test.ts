@@ -1,4 +1,4 @@
-import { expect, spyOn, test } from "bun:test";
+import { expect, mock, spyOn, test } from "bun:test";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { ScrubScheduler } from "../../../../src/engine/node/repair/scrub-scheduler.ts";
 import { FakeContext } from "../fake-context.ts";
@@ -28,4 +28,15 @@ test("a check is repeated after a lack of space, and damage stops the node", asy
   const [node, damage] = [new FakeContext(), new RaftKvError("corruption", "damaged")];
   expect(await scrubTimes(node, [new RaftKvError("diskFull", "full"), damage])).toEqual([10_000, 10_500]);
   expect(node.failures).toEqual([damage]);
+});
+
+test("a damaged file is reported, and wakes the node for its repair", async () => {
+  const node = new FakeContext();
+  const fileScrubber = { onDamage: mock() };
+  Object.assign(node.storage, { fileScrubber });
+  const scheduler = new ScrubScheduler(node.context);
+  fileScrubber.onDamage({ path: "log" });
+  await node.pass(250);
+  expect([node.events, node.wakes]).toEqual([["fileDamaged"], 1]);
+  await scheduler.stop();
 });

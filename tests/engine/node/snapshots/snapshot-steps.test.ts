@@ -199,3 +199,40 @@ test("the event loop gets a turn after each section, however fast the disk is", 
   await server.turn(10);
   expect(server.storage.prepared).toBe("unfinished");
 });
+
+const MIB = 2 ** 20;
+
+/** Returns a server that takes checkpoints only for lack of disk space. */
+function serverWith(availableBytes: number, logBytes: number): Server {
+  const server = new Server();
+  Object.assign(server.snapshots, {
+    entries: Infinity,
+    bytes: Infinity,
+    keepEntries: 4096,
+    keepsWhenQuiet: true,
+  });
+  server.diskSpace.availableBytes = availableBytes;
+  server.storage.logBytes = logBytes;
+  applyAll(server.machine, [RAISE]);
+  return server;
+}
+
+test.each([
+  ["is dropped if it exceeds half of the space on a tight disk", 2 * MIB, MIB + 1, [7]],
+  ["stays up to half of the space on a tight disk", 2 * MIB, MIB, []],
+  ["stays if the disk is not tight", 256 * MIB, 200 * MIB, []],
+])("I8: the log %s", async (_, availableBytes, logBytes, discarded) => {
+  const server = serverWith(availableBytes, logBytes);
+  await server.turn(6);
+  expect(server.discarded).toEqual(discarded);
+});
+
+test.each([
+  [1, 50],
+  [0, 5000],
+])("I8: with %d new entries, a tight disk gets its next checkpoint after %d ms", async (entries, pauseMs) => {
+  const server = serverWith(MIB, MIB);
+  expect(await server.turn(6, pauseMs - 1)).toBe(1);
+  expect(await server.turn(entries, 1)).toBe(1);
+  expect(await server.turn(0)).toBe(2);
+});

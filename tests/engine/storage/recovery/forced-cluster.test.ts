@@ -295,3 +295,18 @@ test("the survivor of a directory is the intact server with the latest term, and
   });
   await expect(findSurvivor(fs, "/missing")).rejects.toThrow("no server has its files here");
 });
+
+test("P1: a forced checkpoint without new segments is durable before the state file names it", async () => {
+  const disk = new MemoryDisk();
+  const member = await Member.create(disk.mount());
+  for (const command of [RAISE, writes("abc", "1")]) await member.write(command);
+  await member.checkpoint();
+  const expected = readable(member.machine);
+  disk.crash(() => true);
+  const fs = disk.mount(({ target }) => (target === FILES.stateFile ? { kind: "die", when: "after" } : null));
+  await expect(forceServerStorage(fs, STATE_DIR, 1, FORCING)).rejects.toMatchObject({ code: "io" });
+  disk.crash(({ path }) => path.endsWith(FILES.stateFile));
+  const { recovered } = await openServerStorage(disk.durableCopy().mount(), STATE_DIR, 1);
+  expect(recovered.identity.clusterId).toBe("forced");
+  expect(readable((await Member.start(disk.mount())).machine)).toEqual(expected);
+});

@@ -189,3 +189,14 @@ test("P17: a crash at any step of cutting a lost end leaves a member that abstai
     expect([step, (await readServer(disk.mount(), STATE_DIR)).hardState.abstainsUntil]).toEqual([step, END]);
   }
 });
+
+test("P17: a last log file that may not be read is no lost end, so forcing does not drop it", async () => {
+  const { disk, fs } = await ended("kill");
+  const refusing = disk.mount(({ name, path }) =>
+    name === "readFile" && path === FIRST ? { kind: "refuse", message: "EACCES: permission denied" } : null,
+  );
+  await expect(readServer(refusing, STATE_DIR)).rejects.toMatchObject({ code: "io" });
+  const forcing = { clusterId: "forced", bump: 0, check: async () => {} };
+  await expect(forceServerStorage(refusing, STATE_DIR, 1, forcing)).rejects.toMatchObject({ code: "io" });
+  expect((await readServer(fs, STATE_DIR)).log.entries).toEqual(puts(1, 10, 2));
+});
