@@ -1,10 +1,8 @@
 import type { ScratchFile } from "../backup/archive/scratch-file.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import type { Clock } from "../engine/node/clock.ts";
+import type { PortState } from "../net/dialing/port-probe.ts";
 import type { Side } from "./link.ts";
-
-/** "refused": the machine says that nothing listens. "unknown": it does not answer. */
-export type PortState = "open" | "refused" | "unknown";
 
 /** What following and taking over need of their process. The simulator has its own. */
 export interface FollowParts {

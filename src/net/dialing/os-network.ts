@@ -39,7 +39,7 @@ export const OS_NAMES: NameService = {
 };
 
 /** Returns a lookup for `node:net` and the libraries that use it. */
-export function nodeLookup(addressesOf: NameService["addressesOf"] = OS_NAMES.addressesOf): LookupFunction {
+export function nodeLookup(): LookupFunction {
   return (host, { all }, done) => {
     const answer = (addresses: readonly string[]): void => {
       const found = addresses.map((address) => ({ address, family: isIP(address) }));
@@ -48,7 +48,7 @@ export function nodeLookup(addressesOf: NameService["addressesOf"] = OS_NAMES.ad
         done(Object.assign(new Error(resolver.problemOf(host) ?? host), { code: "ENOTFOUND" }), []);
       else done(null, all === true ? found : first.address, first.family);
     };
-    void addressesOf(host).then(answer);
+    void OS_NAMES.addressesOf(host).then(answer);
   };
 }
 

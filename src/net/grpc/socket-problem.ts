@@ -1,3 +1,6 @@
+import { isIP } from "node:net";
+import { isLoopback } from "../../base/loopback.ts";
+
 export const UNTRUSTED = "the certificate is not signed by a trusted CA";
 const NOT_ACCEPTED = "the other side does not trust the certificate of this process";
 
@@ -22,6 +25,24 @@ export function socketProblem({ message }: Error): string {
 
 /** A connection has failed in TLS, or because of a certificate. */
 export class TlsError extends Error {}
+
+/**
+ * Explains an error of `Bun.connect`, which also reports ECONNREFUSED for a machine or a network that cannot be reached. `isSent`: the
+ * error came after that function had returned. Only then can it be from another machine.
+ */
+export function connectError(
+  cause: NodeJS.ErrnoException,
+  host: string,
+  isSent: boolean,
+): NodeJS.ErrnoException {
+  const explained = (message: string, code: string | undefined = cause.code): Error =>
+    Object.assign(new Error(message, { cause }), { code });
+  if (cause.code === "ENOENT") return explained("the socket does not exist");
+  if (cause.code !== "ECONNREFUSED") return explained(`the system reports ${cause.code ?? cause.message}`);
+  if (isLoopback(host) || isIP(host) === 0) return explained("the port is closed");
+  if (isSent) return explained("the port is closed, or the machine is unreachable");
+  return explained("this machine has no route there, or no free socket", "ENETUNREACH");
+}
 
 /** ENOENT: a Unix socket is gone. */
 const REFUSALS: ReadonlySet<unknown> = new Set(["ECONNREFUSED", "ECONNRESET", "EPIPE", "ENOENT"]);

@@ -5,6 +5,7 @@
 import type { X509Certificate } from "node:crypto";
 import { EventEmitter } from "node:events";
 import type { Socket, SocketHandler, TCPSocketListener, TLSOptions } from "bun";
+import { connectError } from "./socket-problem.ts";
 
 /** An open connection, such as a TLS socket. It emits "data", "drain", "end", "error" and "close" as a `Duplex` does. */
 export interface ByteStream extends EventEmitter {
@@ -174,6 +175,12 @@ export interface Encryption {
 /** Returns a connection at once. What is written before it is made follows then. */
 export function connectTcp(host: string, port: number, tls?: Encryption): ByteStream {
   const connection = new TcpSocket(null);
+  let isSent = false;
+  // Bun reports some errors at once, when the caller has no listeners yet.
+  const fail = (error: Error): void => {
+    const explained = connectError(error, host, isSent);
+    setImmediate(() => connection.failed(explained));
+  };
   const handler: SocketHandler<TcpSocket> = {
     ...HANDLER,
     ...tls?.handler,
@@ -182,13 +189,14 @@ export function connectTcp(host: string, port: number, tls?: Encryption): ByteSt
       connection.opened(socket);
       if (tls === undefined) connection.connected();
     },
-    connectError: (_, error) => connection.failed(error),
+    connectError: (_, error) => fail(error),
   };
   const options = { allowHalfOpen: true, data: connection, socket: handler, tls: tls?.options ?? false };
   const connecting = isSocketPath(host)
     ? Bun.connect({ ...options, unix: host })
     : Bun.connect({ ...options, hostname: host, port });
-  connecting.catch((error: Error) => connection.failed(error));
+  isSent = true;
+  connecting.catch(fail);
   return connection;
 }
 

@@ -1,17 +1,15 @@
 /** How the commands of "raftkv follow" reach the source and the standby. */
 import { randomBytes, randomInt } from "node:crypto";
-import { connect } from "node:net";
 import { ScratchFile } from "../../../backup/archive/scratch-file.ts";
 import { limitSize } from "../../../base/config/amounts.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
 import { Dialer } from "../../../net/dialer.ts";
-import { nodeLookup, OS_NETWORK } from "../../../net/dialing/os-network.ts";
-import { pinnedAddress, splitAddress } from "../../../net/grpc/client/client-socket.ts";
+import { probePort } from "../../../net/dialing/port-probe.ts";
 import { systemClock } from "../../../net/system-clock.ts";
 import { clientTls } from "../../../net/tls.ts";
 import type { Side } from "../../../standby/link.ts";
-import type { FollowParts, PortState } from "../../../standby/parts.ts";
+import type { FollowParts } from "../../../standby/parts.ts";
 import { dialerOf, type ConnectionOptions } from "../../shared/client-command.ts";
 import { argument, option, type CommonValues, type ValuesOf } from "../../shared/command.ts";
 import { destinationOf, tlsFilesOf } from "../../shared/connection/destination.ts";
@@ -20,7 +18,6 @@ import { UsageError } from "../../shared/result.ts";
 import { directoryPath, filePath, reachableAddresses, utf8Text } from "../../shared/values.ts";
 
 const STEP_BYTES = 512 * 1024;
-const PROBE_MS = 1000;
 
 /** Its text is kept, because "https://" asks for TLS. */
 export const SOURCE = argument(
@@ -161,21 +158,4 @@ export async function followParts(
     newAgentId: () => randomInt(1, 2 ** 48),
     newSecret: () => randomBytes(32).toString("base64url"),
   };
-}
-
-function probePort(address: string): Promise<PortState> {
-  const { promise, resolve } = Promise.withResolvers<PortState>();
-  const timer = setTimeout(() => resolve("unknown"), PROBE_MS);
-  // A refusal at a former address would not show that the member has stopped.
-  const lookup = nodeLookup((host) => OS_NETWORK.resolver.resolveAfresh(host));
-  const socket = connect({ ...splitAddress(pinnedAddress(address)), lookup }, () => resolve("open"));
-  socket.on("error", (error) => {
-    // A name can have several addresses.
-    const errors: readonly NodeJS.ErrnoException[] = error instanceof AggregateError ? error.errors : [error];
-    resolve(errors.every(({ code }) => code === "ECONNREFUSED") ? "refused" : "unknown");
-  });
-  return promise.finally(() => {
-    clearTimeout(timer);
-    socket.destroy();
-  });
 }
