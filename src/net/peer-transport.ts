@@ -217,7 +217,7 @@ export class PeerTransport implements Transport {
   #connect(id: MemberId, address: string): Peer {
     const dialer = this.#dialer.to({ clusterId: this.#clusterId, id });
     const newClient = (pace?: PaceListener): RpcClient<"KeyValueStore"> =>
-      new RpcClient("KeyValueStore", address, dialer, this.#observer?.trafficOf(id), pace);
+      new RpcClient("KeyValueStore", address, dialer, this.#observer?.trafficOf(id), { pace });
     const pace: PaceListener = {
       progressed: () => (peer.progressedAtMs = performance.now()),
       slow: (bytesPerSecond) => this.#observer?.slow(id, bytesPerSecond),

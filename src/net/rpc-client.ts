@@ -3,7 +3,7 @@ import { RaftKvError } from "../base/errors.ts";
 import { type Dialer, PLAIN_DIALER } from "./dialer.ts";
 import type { CallEnd, ResponseHandler, UnaryDone } from "./grpc/client/client-call.ts";
 import type { GrpcClient } from "./grpc/client/client.ts";
-import type { PaceListener } from "./grpc/http2/pacer.ts";
+import type { ConnectionSettings } from "./grpc/client/socket-connection.ts";
 import type { Traffic } from "./grpc/http2/stream.ts";
 import type { Metadata } from "./grpc/metadata.ts";
 import { STATUS } from "./grpc/status.ts";
@@ -38,7 +38,7 @@ export class RpcClient<S extends ServiceName> {
     address: string,
     dialer: Dialer = PLAIN_DIALER,
     traffic: Traffic = { sentBytes: 0, receivedBytes: 0 },
-    pace?: PaceListener,
+    settings: Pick<ConnectionSettings, "pace" | "silenceMs"> = {},
   ) {
     this.#traffic = traffic;
     this.address = address;
@@ -47,7 +47,7 @@ export class RpcClient<S extends ServiceName> {
     this.grpc = dialer.newClient(address, {
       // The answer to a range may have any size.
       maxMessageBytes: Infinity,
-      pace,
+      ...settings,
       // A proof of the secret is for the port that gets it.
       metadata: dialer.credentials,
     });

@@ -56,7 +56,7 @@ export class GrpcLink implements LeaderLink {
     this.#connect = (address, id) => ({
       id,
       writes: new RpcClient("KeyValueStore", address, dialer.to({ clusterId, id }), observer?.trafficOf(id), {
-        slow: (bytesPerSecond) => observer?.slow(id, bytesPerSecond),
+        pace: { slow: (bytesPerSecond) => observer?.slow(id, bytesPerSecond) },
       }),
       leaderRequests: new RpcClient(
         "KeyValueStore",

@@ -117,8 +117,7 @@ test("R12: a request outlasts its timeout while the peer reads it, and ends when
     if (steps === silenceAt) proxy.treat("forward", { kind: "hold" });
   };
   const client = new RpcClient("KeyValueStore", `127.0.0.1:${proxy.port}`, undefined, undefined, {
-    progressed,
-    slow() {},
+    pace: { progressed, slow() {} },
   });
   const append = (): Promise<unknown> =>
     client.call("AppendEntries", { clusterId: "c".repeat(150_000) }, 600);

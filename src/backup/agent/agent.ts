@@ -1,4 +1,5 @@
 /** The agent of a continuous backup. It archives whichever cluster runs at its addresses, each history into a folder of its own. */
+import { answersOf, askAll } from "../../base/ask-all.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { ofMajority } from "../../net/meant-cluster.ts";
 import { ClusterBackup } from "./cluster-backup.ts";
@@ -20,6 +21,8 @@ export class Agent {
   /** The last one is that of the present cluster. The others still upload what they have read. */
   readonly #backups = new Set<ClusterBackup>();
   readonly #refuted = new Set<string>();
+  /** The clusters that others have replaced, since the agent last returned to one. */
+  readonly #left = new Set<string>();
   #stopped: Promise<void> | null = null;
 
   constructor(parts: AgentParts) {
@@ -78,6 +81,8 @@ export class Agent {
       const retired = successor === null ? null : this.#retire(backup, clusterId, successor);
       // The next listing must show where this history ends.
       if (successor === clusterId) await Promise.race([retired, backup.untilParked()]);
+      if (successor !== clusterId) this.#left.add(clusterId);
+      if (successor !== null && this.#left.has(successor)) this.#left.clear();
       clusterId = successor;
     }
     await this.#condition.until(() => false);
@@ -132,6 +137,18 @@ export class Agent {
     while (!this.#condition.hasEnded()) {
       await this.#condition.pause(REFRESH_EVERY_MS);
       if (!this.#condition.hasEnded()) await this.#parts.sources.refresh();
+      if (!this.#condition.hasEnded() && this.#left.size > 0) await this.#returnIfBack();
+    }
+  }
+
+  /** While all members are down, one stale name can lead to another cluster, which would then serve the agent for good (N2). */
+  async #returnIfBack(): Promise<void> {
+    const given = this.#parts.sources.all.filter(({ isGiven }) => isGiven);
+    const outcomes = await askAll(given, (source) => source.call("ReadLog", {}, SEARCH_TIMEOUT_MS));
+    const current = answersOf(outcomes).filter(({ isCurrent }) => isCurrent);
+    for (const [clusterId, { length }] of Map.groupBy(current, (reply) => reply.clusterId)) {
+      if (this.#left.has(clusterId) && 2 * length > given.length)
+        [...this.#backups].at(-1)?.leaveFor(clusterId);
     }
   }
 }

@@ -142,6 +142,10 @@ export class ClusterBackup {
     return reader.successor;
   }
 
+  leaveFor(successor: string): void {
+    this.#reader.part(successor);
+  }
+
   /** Archives every write that was acknowledged before the call. Resolves to what follows the archive's name if that is not certain. */
   async finish(timeoutMs: number): Promise<string | null> {
     const { clock, wallMs } = this.#parts;

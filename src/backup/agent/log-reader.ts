@@ -104,9 +104,9 @@ export class LogReader {
     return member.appliedIndex >= appliedIndex && this.#agreesWith(member);
   }
 
-  /** Ends the reading, because the cluster has another history. */
-  part(): void {
-    this.successor ??= this.#clusterId;
+  /** Ends the reading, because the cluster has another history, or another cluster has its addresses. */
+  part(successor: string = this.#clusterId): void {
+    this.successor ??= successor;
     this.#condition.changed();
   }
 

@@ -9,6 +9,8 @@ import { RpcClient, type RequestOf, type ResponseOf } from "../../net/rpc-client
 import type { ServiceRpcs, BackupTarget, LogReply } from "../../net/wire/wire.ts";
 
 const SEARCH_TIMEOUT_MS = 2000;
+/** A read on a connection that a firewall has forgotten would otherwise hold up the archive until its timeout. */
+const SILENCE_MS = 3000;
 /** A login costs a member a hash of the password. */
 const LOGIN_PAUSE_MS = 1000;
 
@@ -97,9 +99,12 @@ export class RemoteSources implements Sources {
 
   async #isFrontend(address: string): Promise<boolean> {
     const frontEnd = new RpcClient("FrontEnd", address, this.#dialer);
-    const { memberId, members } = await frontEnd
+    const { memberId, members, clusterId } = await frontEnd
       .call("Status", {}, SEARCH_TIMEOUT_MS)
       .finally(() => frontEnd.close());
+    // This connection was new, so it shows where the name leads now.
+    const before = this.#found.get(address)?.clusterId ?? this.#followed;
+    if (before !== "" && before !== clusterId) this.#disconnect(address);
     if (memberId !== undefined) return false;
     this.#found.set(address, { memberIds: members.map(({ id }) => id), clusterId: null });
     this.#list();
@@ -147,7 +152,11 @@ export class RemoteSources implements Sources {
           const args = to === null || method === "ReportArchived" ? request : { ...request, to };
           const reply = await this.#call(address, method, args, timeoutMs);
           // The name may have been stale, and only a new connection looks it up again.
-          if (method === "ReadLog" && (reply as LogReply).clusterId !== this.#followed)
+          if (
+            method === "ReadLog" &&
+            this.#followed !== "" &&
+            (reply as LogReply).clusterId !== this.#followed
+          )
             this.#disconnect(address);
           // A script can replace a member between two refreshes.
           if (method === "ReadLog" && this.#found.get(address)?.clusterId !== null)
@@ -202,7 +211,8 @@ export class RemoteSources implements Sources {
 
   #clientOf(address: string): RpcClient<"Backup"> {
     const client =
-      this.#clients.get(address) ?? new RpcClient("Backup", address, this.#dialer, this.#traffic);
+      this.#clients.get(address) ??
+      new RpcClient("Backup", address, this.#dialer, this.#traffic, { silenceMs: SILENCE_MS });
     this.#clients.set(address, client);
     return client;
   }

@@ -63,7 +63,7 @@ export interface RunningAgent {
 }
 
 export class BackedCluster {
-  readonly clock = new VirtualClock();
+  readonly clock: VirtualClock;
   readonly store: FaultyStore;
   readonly members = new Map<number, Member>();
   /** Members that the others cannot reach, but the agent can. */
@@ -81,7 +81,8 @@ export class BackedCluster {
   /** They use real files, so the virtual time waits for them. */
   #proofs: Promise<unknown> = Promise.resolve();
 
-  constructor(seed = 0) {
+  constructor(seed = 0, clock = new VirtualClock()) {
+    this.clock = clock;
     this.store = new FaultyStore(seed);
   }
 
@@ -181,7 +182,7 @@ export class BackedCluster {
     const clock = new Process(this.clock);
     const logAt = (level: string) => (message: string) => void this.lines.push(`${level}: ${message}`);
     const log = { debug: logAt("debug"), info: logAt("info"), warn: logAt("warn"), error: logAt("error") };
-    const sources = { all: IDS.map((id) => this.#sourceOf(id, clock)), refresh: async () => {} };
+    const sources = { all: IDS.map((id) => this.sourceOf(id, clock)), refresh: async () => {} };
     const agentId = `agent-${(this.#agents += 1)}`;
     const agent = new Agent({
       store: this.#storeOf(clock),
@@ -294,7 +295,7 @@ export class BackedCluster {
   }
 
   /** Messages are encoded, as on the wire. A call to a member that is killed meanwhile gets no answer. */
-  #sourceOf(id: number, clock: Clock): Source {
+  sourceOf(id: number, clock: Clock): Source {
     const call = (method: string, request: object, timeoutMs: number): Promise<unknown> =>
       new Promise((resolve, reject) => {
         const rpc = defined(services.Backup[method], method);

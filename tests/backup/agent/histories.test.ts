@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import { tmpdir } from "node:os";
 import { dirname } from "node:path";
 import { generateIdentity } from "age-encryption";
+import type { Source } from "../../../src/backup/agent/sources.ts";
 import { readCatalogue, writeNote, writeHash } from "../../../src/backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
 import { ArchiveKey, MissingKey } from "../../../src/backup/objects/encryption.ts";
@@ -342,3 +343,33 @@ test("an object tells whether the keys have changed since it was written", async
   ).toEqual([false, true, true]);
   await expect(new EnvelopeStore(raw).hasOtherKeys("x")).rejects.toBeInstanceOf(MissingKey);
 });
+
+test.each([
+  ["returns", [0], "c"],
+  ["does not return", [0, 1], "other"],
+])(
+  "N2: the agent %s to its cluster after an outage in which the names %j led to another one",
+  async (_, stale, last) => {
+    const cluster = new BackedCluster();
+    const other = new BackedCluster(0, cluster.clock);
+    await cluster.create("c");
+    await other.create("other");
+    let isStale = false;
+    const named = IDS.map((id): Source => ({
+      isGiven: true,
+      call: (...call) =>
+        (isStale && stale.includes(id) ? other : cluster).sourceOf(id, cluster.clock).call(...call),
+    }));
+    cluster.startAgent(undefined, undefined, { sources: { all: named, refresh: async () => {} } });
+    await cluster.untilArchived();
+    for (const id of IDS) cluster.kill(id);
+    isStale = true;
+    await other.untilArchived();
+    await restart(cluster);
+    await cluster.pass(6000);
+    const followed = last === "c" ? cluster : other;
+    await followed.write(100);
+    await followed.untilArchived();
+    expect(cluster.lines.filter((line) => line === "info: archiving")).toHaveLength(last === "c" ? 3 : 2);
+  },
+);

@@ -147,3 +147,15 @@ test("without a login, a refused call fails at once", async () => {
   await expect(first().call("ReadLog", {}, 1)).rejects.toThrow("denied");
   expect(call).toHaveBeenCalledTimes(1);
 });
+
+test("N2: a connection is replaced when its name has come to lead to another cluster", async () => {
+  let named = "ours";
+  const { sources } = scripted((method) => (method === "Status" ? { memberId: 0, clusterId: named } : {}));
+  const closed = spyOn(RpcClient.prototype, "close");
+  await sources.refresh();
+  await sources.refresh();
+  expect(closed).toHaveBeenCalledTimes(2);
+  named = "next";
+  await sources.refresh();
+  expect(closed).toHaveBeenCalledTimes(4);
+});
