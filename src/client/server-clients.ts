@@ -91,7 +91,8 @@ export class ServerClients {
     const failure = this.#dialer.network.peers.at(this.client(id)?.address ?? "")?.failure;
     if (!failure) return {};
     const { cause, detail, found } = failure;
-    const other = found && { otherServer: `server ${found.id} of cluster ${found.clusterId}` };
+    const isStranger = found !== undefined && found.clusterId !== this.#clusterId;
+    const other = isStranger && { otherServer: `server ${found.id} of cluster ${found.clusterId}` };
     return { failure: { id, cause, detail }, ...other };
   }
 

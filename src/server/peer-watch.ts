@@ -14,6 +14,10 @@ const LOOK_MS = 250;
 const ANNOUNCE_MS = 2000;
 /** The search for a duplicate delays the return of a member whose old address is silent. */
 const DUPLICATE_MS = 500;
+/** While connections last, no other lookup would show that DNS is back. */
+const LOOKUP_AGAIN_MS = 15_000;
+/** A slow name server would otherwise fail and recover with each lookup. */
+const STEADY_MS = 30_000;
 
 /** How long a failure must last to be logged. A closed or silent port is usual during a restart. */
 const PATIENCE_MS: Readonly<Record<DialFailure["cause"], number>> = {
@@ -31,7 +35,8 @@ interface Seen {
   failingSinceMs: number | null;
   /** Since the member last answered. */
   readonly loggedCauses: Set<string>;
-  hasLookupProblem: boolean;
+  /** null: lookups of its name work, as far as the log says. */
+  lookups: { failedAtMs: number; retriedAtMs: number } | null;
   /** The connection after which this member has last announced itself. */
   announcedAfter: object | null;
 }
@@ -76,7 +81,7 @@ export class PeerWatch {
     const seen = this.#seen.getOrInsertComputed(member.id, () => ({
       failingSinceMs: null,
       loggedCauses: new Set(),
-      hasLookupProblem: false,
+      lookups: null,
       announcedAfter: null,
     }));
     this.#reportFailure(member.id, address, failure, seen);
@@ -104,13 +109,23 @@ export class PeerWatch {
 
   #reportLookups(to: MemberId, host: string, seen: Seen): void {
     const { authenticator, log } = this.#server;
-    const { resolver } = authenticator.dialer.network;
+    const { resolver, clock } = authenticator.dialer.network;
     const detail = resolver.problemOf(host);
     const [ip] = resolver.known(host);
-    if (ip === undefined || seen.hasLookupProblem === (detail !== null)) return;
-    seen.hasLookupProblem = detail !== null;
-    if (detail === null) log.info("DNS knows a member's name again", { to, host });
-    else log.warn("DNS fails for a member's name, so its last address is used", { to, ip, detail });
+    const nowMs = clock.nowMs();
+    if (seen.lookups === null) {
+      if (ip === undefined || detail === null) return;
+      seen.lookups = { failedAtMs: nowMs, retriedAtMs: nowMs };
+      log.warn("DNS fails for a member's name, so its last address is used", { to, ip, detail });
+    }
+    if (detail !== null) seen.lookups.failedAtMs = nowMs;
+    if (nowMs - seen.lookups.failedAtMs >= STEADY_MS) {
+      seen.lookups = null;
+      log.info("DNS knows a member's name again", { to, host });
+    } else if (nowMs - seen.lookups.retriedAtMs >= LOOKUP_AGAIN_MS) {
+      seen.lookups.retriedAtMs = nowMs;
+      resolver.refresh(host, () => {});
+    }
   }
 
   /**

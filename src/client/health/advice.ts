@@ -42,7 +42,8 @@ export function absenceText(situation: Situation, member: MemberStatus): string 
   const { id, address, supervised, waitsFor, otherServer } = member;
   const { members, flags } = situation;
   if (waitsFor) return `runs, but does not serve: it ${waitsFor}.`;
-  if (member.failure && isHiddenByNetwork(member))
+  const isUnstarted = latestOf(members)?.unstarted.some((each) => each.id === id);
+  if (!isUnstarted && member.failure && isHiddenByNetwork(member))
     return `cannot be reached at ${address}, but may be running: ${failureText(member.failure, address)}`;
   const replacement = replacementAdvice(situation, member);
   if (otherServer) {
@@ -50,8 +51,8 @@ export function absenceText(situation: Situation, member: MemberStatus): string 
       replacement === null ? "" : ` If its own files are lost, move those away, and ${replacement}`;
     return `is not at ${address}: ${otherServer} answers there. If the address and its record in DNS are right, stop that process, whose writes this cluster lacks, and start the member with its own data directory.${ifLost}`;
   }
-  if (latestOf(members)?.unstarted.some((each) => each.id === id))
-    return `was added at ${address}, and has never started. Start it with "--initial-cluster-state existing", or run ${raftkv(flags, "member", "remove", id)}. It has no data to lose.`;
+  if (isUnstarted)
+    return `was added at ${address}, and has never started.${isHiddenByNetwork(member) ? causeSentence(member) : ""} Start it with "--initial-cluster-state existing", or run ${raftkv(flags, "member", "remove", id)}. It has no data to lose.`;
   const start = supervised ? `run ${raftkv(flags, "start-server", id)}` : "read its log, and start it again";
   const ifLost = replacement === null ? "" : ` If its files are lost, ${replacement}`;
   return `does not respond at ${address}.${causeSentence(member)} If its process has ended, ${start}.${ifLost}`;

@@ -8,22 +8,23 @@ type PeerFailure = ServerStatus["peerFailures"][number];
 const SETTLING_MS = 5000;
 
 /** Returns whether a member without a status may well be running. */
-export function isHiddenByNetwork({ failure }: MemberStatus): boolean {
+export function isHiddenByNetwork({ failure, otherServer }: MemberStatus): boolean {
+  if (failure?.cause === "wrongMember") return !otherServer;
   return failure?.cause === "noAddress" || failure?.cause === "tls";
 }
 
 /** Returns a space and a sentence about a member without a status, or nothing if no attempt to connect has ended yet. */
 export function causeSentence({ failure }: MemberStatus): string {
   if (!failure) return "";
-  return ` Its port is ${failure.cause === "refused" ? "closed" : "silent"} (${failure.detail}).`;
+  return ` Connecting fails: ${failure.detail}.`;
 }
 
 /** Returns the cause of a failure and its remedy, as the end of a sentence. */
 export function failureText({ cause, detail }: PeerFailure, address: string): string {
   const lookup = quotedCommand("getent", "hosts", address.replace(/:\d+$/, ""));
   const remedies: Readonly<Record<string, string>> = {
-    noAddress: `Repair DNS, or add the name to /etc/hosts: ${lookup} must print its address on every machine.`,
-    wrongMember: "Correct its address or its record in DNS.",
+    noAddress: `Repair DNS, or add the name to /etc/hosts: ${lookup} must print its address on every machine. In Kubernetes, a name exists only while its pod does.`,
+    wrongMember: "Correct its address or its record in DNS, unless two data directories are swapped.",
     tls: "Check the certificates, CAs and clocks of both.",
   };
   return `${detail}. ${remedies[cause] ?? "Check the network and the firewalls between them."}`;

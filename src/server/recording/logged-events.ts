@@ -23,11 +23,12 @@ export function journalledLogger(log: Logger, journal: Journal): Logger {
       log[level](message, fields);
       const [, kind = otherwise] = KINDS.find(([pattern]) => pattern.test(message)) ?? [];
       if (kind === null) return;
-      // Each link, limit and file has its own summary.
-      const { to, what, path, measure, prefix, user } = fields;
+      // Each link, limit and file has its own summary, and so has each cause for which a link fails.
+      const { to, cause, what, path, measure, prefix, user } = fields;
       const topic = [
         message,
         to,
+        to === undefined ? "" : cause,
         what,
         path,
         ...(kind === "limitReached" ? [measure, prefix, user] : []),

@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { ServerClients } from "../../../src/client/server-clients.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { peerFailures, PeerWatch } from "../../../src/server/peer-watch.ts";
 import { watchOwnAddress } from "../../../src/server/start/own-address.ts";
@@ -127,4 +128,29 @@ test("N2: a member that finds itself at the name of another one warns once, and 
   peers.set(0, { processId: "this" });
   expect(await peers.outcomeOf(watchOwnAddress(peers.running, peers.stop), 60_000)).toBe("pending");
   expect(peers.linesWith("DNS may be out of date")).toHaveLength(1);
+});
+
+test("N1: an unsteady name server is logged once, and so is its recovery, also without a new connection", async () => {
+  const { peers, faults, clientOf, call } = named("m1");
+  void new PeerWatch(peers.running, peers.node, "c").run(peers.stop);
+  for (let round = 0; round < 6; round++) {
+    if (round % 2 === 0) faults.clear();
+    else faults.set("m0", "unknown");
+    await call(10, clientOf(1));
+    await peers.pass(2000);
+  }
+  faults.clear();
+  await peers.pass(60_000);
+  expect(peers.lines).toEqual([expect.stringContaining("DNS fails"), expect.stringContaining("DNS knows")]);
+});
+
+test("N2: a member of the same cluster behind a stale name is not reported as a stranger", async () => {
+  const { peers } = named("m2");
+  const cluster = { clusterId: "c", members: peers.own.configuration };
+  const clients = new ServerClients(cluster, peers.server.authenticator.dialer);
+  expect(await peers.outcomeOf(clients.answer(1, 500), 500)).toEqual({
+    id: 1,
+    status: null,
+    instead: { failure: { id: 1, cause: "wrongMember", detail: "at m2, server 2 of this cluster answers" } },
+  });
 });

@@ -1,4 +1,4 @@
-/** S3, STS and the instance metadata service on one port of loopback, as far as the tests need them. It checks no signatures. */
+/** S3, STS and the instance metadata service on one port, as far as the tests need them. It checks no signatures. */
 import { hash } from "node:crypto";
 import { once } from "node:events";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
@@ -25,12 +25,15 @@ export class S3StandIn implements Disposable {
   url = "";
   #close = (): void => {};
 
-  static async start(tls?: { readonly key: string; readonly cert: string }): Promise<S3StandIn> {
+  static async start(
+    tls?: { readonly key: string; readonly cert: string },
+    ip: string = "127.0.0.1",
+  ): Promise<S3StandIn> {
     const standIn = new S3StandIn();
     const server = tls === undefined ? createServer() : createTlsServer(tls);
     server.on("request", (request, response) => void standIn.#handle(request, response));
-    await once(server.listen(0, "127.0.0.1"), "listening");
-    standIn.url = `http${tls === undefined ? "" : "s"}://127.0.0.1:${(server.address() as AddressInfo).port}`;
+    await once(server.listen(0, ip), "listening");
+    standIn.url = `http${tls === undefined ? "" : "s"}://${ip}:${(server.address() as AddressInfo).port}`;
     standIn.#close = () => server.close().closeAllConnections();
     return standIn;
   }
