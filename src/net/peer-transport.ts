@@ -196,6 +196,15 @@ export class PeerTransport implements Transport {
     return this.#dialer.failSoon(() => onEnd("failed"));
   }
 
+  reachPeers(): number {
+    let reached = 0;
+    for (const { urgent } of this.#peers.values()) {
+      urgent.grpc.prepare();
+      if (this.#dialer.network.peers.at(urgent.address)?.isReachable === true) reached += 1;
+    }
+    return reached;
+  }
+
   close(): void {
     this.#timer?.cancel();
     for (const [id, peer] of this.#peers) this.#disconnect(id, peer);
@@ -205,7 +214,7 @@ export class PeerTransport implements Transport {
   #stayConnected(): void {
     const { clock } = this.#dialer.network;
     this.#timer?.cancel();
-    for (const { urgent } of this.#peers.values()) urgent.grpc.prepare();
+    this.reachPeers();
     if (this.#peers.size > 0)
       this.#timer = clock.setTimer(untilPollMs(clock, RECONNECT_MS), () => this.#stayConnected());
   }

@@ -119,6 +119,7 @@ export class PeerMetrics {
       close: () => transport.close(),
       flush: () => transport.flush?.(),
       hold: (to, onEnd) => transport.hold(to, onEnd),
+      reachPeers: () => transport.reachPeers?.() ?? 0,
       sinceProgressMs: (to) => transport.sinceProgressMs?.(to) ?? null,
       send: (to, request, settle) => {
         const peer = this.#peerOf(to);

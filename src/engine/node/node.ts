@@ -24,6 +24,7 @@ import { DiskStall } from "./checks/disk-stall.ts";
 import { HistoryGuard } from "./checks/history-guard.ts";
 import { LeaderFitness } from "./checks/leader-fitness.ts";
 import { LeaderWatch } from "./checks/leader-watch.ts";
+import { ReturnWatch } from "./checks/return-watch.ts";
 import { Chores } from "./chores.ts";
 import type { Batch } from "../raft/batch.ts";
 import { LogFeed } from "./feed/log-feed.ts";
@@ -113,6 +114,7 @@ export class Node {
       parts.onEvent({ kind: isStalled ? "diskStalled" : "diskResponds" });
     });
     this.#leaderWatch = new LeaderWatch({ ...this.#context, catchUp: () => this.#catchUp() });
+    const returnWatch = new ReturnWatch(this.#context);
     this.#ticker = new Ticker(
       clock,
       tickMs,
@@ -122,6 +124,7 @@ export class Node {
         this.health.tick();
         this.#tickCore();
         this.#leaderWatch.tick();
+        returnWatch.tick();
         fitness.tick();
         this.maintenance.tick();
         admission.tick();

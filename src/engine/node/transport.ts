@@ -26,5 +26,7 @@ export interface Transport {
   hold(to: MemberId, onEnd: (end: ConnectionEnd) => void): () => void;
   /** Returns how long ago `to` last read a part of a large request; null if it never has. */
   sinceProgressMs?(to: MemberId): number | null;
+  /** Connects to the other members without the usual pause between attempts. Returns how many are reachable now. */
+  reachPeers?(): number;
   close(): void;
 }

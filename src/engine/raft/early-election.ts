@@ -1,5 +1,6 @@
 /**
- * The rules of an election that begins before the election timeout, because the leader's process is evidently gone (E12).
+ * The rules of an election that begins before the election timeout, because the leader's process is evidently gone (E12), or because
+ * members without a leader have found each other (E15).
  *
  * All followers learn of a crash at the same moment, so random timeouts cannot keep them apart. An order does: a server
  * grants a pre-vote only to a rival that precedes it, and then gives up its own attempt. The first server of the order

@@ -36,6 +36,13 @@ export function handleLeaderGone(state: RaftState, id: MemberId, term: Term): vo
   stand(state);
 }
 
+/** Starts an election at once, unless there is a leader. Members find each other at the same moment, so the order of an early election applies. */
+export function handleMemberReturned(state: RaftState): void {
+  if (state.leaderId !== null || state.role.kind === "candidate") return;
+  beginEarlyElection(state);
+  stand(state);
+}
+
 /** A pre-candidate asks again at every tick, because the other servers may get their evidence later. */
 function tickEarlyElection(state: RaftState): boolean {
   const { earlyElection, role } = state;

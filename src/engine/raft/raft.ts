@@ -28,6 +28,7 @@ import type { Configuration, ConfigurationChange } from "./configuration.ts";
 import {
   announceCandidacy,
   handleLeaderGone,
+  handleMemberReturned,
   handleRequestVote,
   handleRequestVoteReply,
   handleTimeoutNow,
@@ -160,6 +161,11 @@ export class Raft {
   /** Reports evidence that the process which led `term` as server `id` has ended. False evidence is harmless (E12). */
   leaderGone(id: MemberId, term: Term): void {
     handleLeaderGone(this.#state, id, term);
+  }
+
+  /** Reports that another member has become reachable. Without a leader, this server stands for election at once (E15). */
+  memberReturned(): void {
+    handleMemberReturned(this.#state);
   }
 
   /** On a follower that knows its leader, the ticks since the leader's last request. */

@@ -20,7 +20,7 @@ const MAX_PATIENCE_MS = 1000;
 const MIN_DEAD_MS = 350;
 const IDLE_MS = 2000;
 /** A process that has not said who it is may become another member, or the name may move on. */
-const UNVERIFIED_MS = 1000;
+const UNVERIFIED_MS = 400;
 
 interface Watched extends Dialed {
   readonly madeAtMs: number;
@@ -53,6 +53,12 @@ export class Peer {
     return this.#watched.size > 0;
   }
 
+  /** Whether a connection is open where the member has last answered, and no attempt has failed since. */
+  get isReachable(): boolean {
+    const ip = this.verified?.ip ?? null;
+    return this.failure === null && this.#watched.values().some((each) => isVerifiedAt(each, ip));
+  }
+
   /** Returns the IP address at which the member has last answered when `address` was called. */
   lastIp(address: string): string | null {
     return this.verified?.connection.address === address ? this.verified.ip : null;
@@ -61,8 +67,7 @@ export class Peer {
   /** Returns the IP addresses to try, the best first. `willGreet`: a wrong guess does no harm. */
   candidates(address: string, resolved: readonly string[], willGreet: boolean): readonly string[] {
     const last = this.lastIp(address);
-    const isInUse = this.failure === null && this.#watched.values().some((each) => isVerifiedAt(each, last));
-    const best = last !== null && (isInUse || resolved.includes(last)) ? [last] : [];
+    const best = last !== null && (this.isReachable || resolved.includes(last)) ? [last] : [];
     const guesses = willGreet ? [this.suggestedIp, last] : [];
     return [...best, ...resolved, ...guesses.filter((ip) => ip !== null)];
   }

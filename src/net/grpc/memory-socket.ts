@@ -5,7 +5,7 @@ import type { ByteStream } from "./tcp-socket.ts";
 
 type Origin = Pick<ByteStream, "remoteAddress" | "remotePort" | "certificate">;
 
-export class MemorySocket extends EventEmitter implements ByteStream {
+class MemorySocket extends EventEmitter implements ByteStream {
   destroyed = false;
   readonly isInternal = true;
   readonly remoteAddress: string | undefined;

@@ -123,8 +123,8 @@ export const lifecycleMutants: readonly Mutant[] = [
     rule: "P19",
     what: "Members at swapped addresses neither work nor exit.",
     file: "src/server/start/own-address.ts",
-    find: "if (owner === undefined) return;",
-    replace: "return;",
+    find: "if (owner === undefined) return null;",
+    replace: "return null;",
     focus: among(3, "swappedVolumes"),
   },
   {
@@ -328,8 +328,8 @@ export const lifecycleMutants: readonly Mutant[] = [
     rule: "P9",
     what: "A cluster is created although one of its first members is silent.",
     file: "src/server/start/bootstrap.ts",
-    find: "missing.length === 0",
-    replace: "2 * missing.length <= polled.length",
+    find: "isLowest && missing.length === 0",
+    replace: "isLowest && 2 * missing.length <= polled.length",
     focus: among(3, "majorityUnmounted"),
   },
   {

@@ -54,6 +54,7 @@ export class HistoryGuard {
       flush: () => transport.flush?.(),
       setPeers: (peers) => transport.setPeers(peers),
       hold: (to, onEnd) => transport.hold(to, onEnd),
+      reachPeers: () => transport.reachPeers?.() ?? 0,
       sinceProgressMs: (to) => transport.sinceProgressMs?.(to) ?? null,
       close: () => transport.close(),
     };

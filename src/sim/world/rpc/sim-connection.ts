@@ -14,6 +14,8 @@ import { ServedStream } from "./served-stream.ts";
 
 /** TCP's keepalive closes a connection whose packets are dropped for so long (net/grpc/tcp-socket.ts). */
 const DEAD_CONNECTION_MS = 40_000;
+/** TCP repeats its first packet. */
+const SYN_MS = 1000;
 
 const REFUSED = new GrpcError(STATUS.unavailable, "connection refused");
 const RESET = new GrpcError(STATUS.unavailable, "the connection was closed");
@@ -86,11 +88,12 @@ export class SimConnection implements ClientConnection {
   onClose: () => void = () => {};
   readonly #network: RpcNetwork;
   readonly #owner: Endpoint;
+  readonly #ip: string;
   /** The machine that has the IP address; null: none has. */
-  readonly #host: string | null;
-  readonly #port: OpenPort | null;
+  #host: string | null = null;
+  #port: OpenPort | null = null;
   readonly #latencyUs: number;
-  readonly #madeAtUs: number;
+  #madeAtUs = 0;
   readonly #calls = new Set<SimCall>();
   readonly #reset = (): void => this.#toClient(() => this.close());
   #user: ConnectionUser | null = null;
@@ -102,10 +105,8 @@ export class SimConnection implements ClientConnection {
     this.remoteAddress = network.addresses.ipOf(owner.host);
     this.#network = network;
     this.#owner = owner;
-    this.#host = network.addresses.hostAt(ip);
-    this.#port = network.ports.get(`${this.#host}:${splitAddress(address).port}`) ?? null;
+    this.#ip = ip;
     this.#latencyUs = network.latencyUs();
-    this.#madeAtUs = network.environment.timeline.nowUs;
   }
 
   /** Makes the handshake. */
@@ -120,10 +121,21 @@ export class SimConnection implements ClientConnection {
       settle({ cause: "silent", detail: "no handshake in time" }),
     );
     this.onClose = () => settle({ cause: "refused", detail: REFUSED.message });
+    this.#knock(() => settle(null));
+    return this;
+  }
+
+  #knock(onReady: () => void): void {
+    if (this.isClosed) return;
+    const { addresses, ports, environment, isCut } = this.#network;
+    this.#host = addresses.hostAt(this.#ip);
+    if (this.#host === null || isCut(this.#owner.host, this.#host))
+      return void this.#owner.clock.setTimer(SYN_MS, () => this.#knock(onReady));
+    this.#madeAtUs = environment.timeline.nowUs;
+    this.#port = ports.get(`${this.#host}:${splitAddress(this.address).port}`) ?? null;
     if (this.#port === null) this.#reset();
     this.#port?.onClose.add(this.#reset);
-    this.#toServer(() => this.#toClient(() => settle(null)));
-    return this;
+    this.#toServer(() => this.#toClient(onReady));
   }
 
   assign(user: ConnectionUser): void {

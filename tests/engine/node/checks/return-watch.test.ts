@@ -1,0 +1,37 @@
+import { expect, test } from "bun:test";
+import { defaultConfig } from "../../../../src/base/config/config.ts";
+import type { Site } from "../../../../src/sim/lifecycle/site.ts";
+import { atSite } from "../../../server/recording/simulated-site.ts";
+
+const raft = { tickMs: 50, heartbeatMs: 100, electionTimeoutMinMs: 4000, electionTimeoutMaxMs: 8000 };
+
+async function leaderOf(site: Site) {
+  const statuses = await Promise.all(site.machines.map((machine) => site.statusOf(machine)));
+  const { id, term } = statuses.find((status) => status?.role === "leader") ?? {};
+  return id === undefined ? null : { id, term };
+}
+
+test.each([0, 1, 2])(
+  "E15: a majority that returns elects without a timeout, and a late member deposes no leader (seed %d)",
+  (seed) =>
+    atSite(seed, async (site) => {
+      await site.create();
+      for (const machine of site.machines) {
+        machine.kill();
+        machine.config = { ...defaultConfig(), raft };
+      }
+      for (const machine of site.machines.slice(1)) machine.start();
+      await site.sleep(1000);
+      const leader = await leaderOf(site);
+      expect(leader).not.toBeNull();
+      site.machines[0].start();
+      await site.sleep(1000);
+      expect(await leaderOf(site)).toEqual(leader);
+
+      for (const { host } of site.machines) site.cutOff.add(host);
+      await site.sleep(20_000);
+      site.cutOff.clear();
+      await site.sleep(1500);
+      expect(await leaderOf(site)).not.toBeNull();
+    }),
+);
