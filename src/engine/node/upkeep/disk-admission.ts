@@ -11,8 +11,10 @@ import { needsSpace, possiblePuts } from "../../kv/commands/declarations.ts";
 import {
   COPIES,
   IN_FLIGHT_SHARE,
+  SMALL_ADDITION_BYTES,
   SMALL_UPDATE_BYTES,
   SUCCESSOR_BYTES,
+  UPDATES_ONLY,
   updateShareOf,
 } from "./disk-policy.ts";
 
@@ -83,19 +85,18 @@ export class DiskAdmission {
     return this.#drawsOnReserve(decoded, command.length) ? null : "diskFull";
   }
 
-  /** Returns whether a command is a small update for which the reserve has space, and counts it if so. */
+  /** Returns whether a command is a small put for which the reserve has space, and counts it if so. */
   #drawsOnReserve(command: Command, bytes: number): boolean {
     const { machine, diskSpace, clock } = this.#node;
     const { store } = machine;
     const puts = possiblePuts(command);
     if (puts.length === 0 || bytes > SMALL_UPDATE_BYTES) return false;
     const isOfCompactor = bytes <= COMPACTOR.maxBytes && puts.every(({ key }) => key === COMPACTOR.key);
-    if (!isOfCompactor && puts.some(({ key }) => store.get(key) === null)) return false;
-    const leftBytes = Math.min(
-      diskSpace.updateBytes,
-      updateShareOf(store.segments.size) - this.#updatedBytes,
-    );
-    if (COPIES * bytes <= leftBytes) {
+    const addsKeys = !isOfCompactor && puts.some(({ key }) => store.get(key) === null);
+    if (addsKeys && bytes > SMALL_ADDITION_BYTES) return false;
+    const shareBytes = updateShareOf(store.segments.size);
+    const leftBytes = Math.min(diskSpace.updateBytes, shareBytes - this.#updatedBytes);
+    if (COPIES * bytes <= leftBytes - (addsKeys ? UPDATES_ONLY * shareBytes : 0)) {
       this.#updatedBytes += COPIES * bytes;
       return true;
     }

@@ -14,6 +14,10 @@ export const IN_FLIGHT_SHARE = 1 / 4;
 export const SUCCESSOR_BYTES = 8 * MIB;
 /** Programs often update a key before they delete it, as Kubernetes does. Updates up to this size may use the reserve. */
 export const SMALL_UPDATE_BYTES = 64 * 1024;
+/** So may new keys up to this size, such as locks, so that a disk which is full for a moment stops little. */
+export const SMALL_ADDITION_BYTES = 1024;
+/** New keys leave this much of the reserve's part for small updates. */
+export const UPDATES_ONLY = 3 / 4;
 /** The history may always be this large, so that a disk which another program has filled does not end the watches. */
 export const MIN_HISTORY_BYTES = 16 * MIB;
 /** The share of the free space that the copy of a damaged file may take. */

@@ -4,6 +4,8 @@ import { defined } from "../../../../src/base/assert.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { ledByServer0, put, type NodeCluster } from "../node-cluster.ts";
 
+/** A new key with this value may not use the reserve. */
+const LARGE = "v".repeat(1024);
 const COMPACT: Command = { kind: "compact", revision: 1, request: null, routed: null };
 
 async function setRoom(cluster: NodeCluster, ...rooms: readonly number[]): Promise<void> {
@@ -29,12 +31,12 @@ test.each([
   const cluster = await ledByServer0(rooms.length);
   await setRoom(cluster, ...rooms);
   await cluster.clock.advance(3000);
-  expect(await outcomeOf(cluster, 0, put("k", "v"))).toBe(kind);
+  expect(await outcomeOf(cluster, 0, put("k", LARGE))).toBe(kind);
   expect(await outcomeOf(cluster, 0, COMPACT)).toBe("done");
   // The leader first, or it would transfer leadership.
   await setRoom(cluster, Infinity);
   await setRoom(cluster, ...rooms.map(() => Infinity));
-  expect(await outcomeOf(cluster, 0, put("k", "v"))).toBe("done");
+  expect(await outcomeOf(cluster, 0, put("k", LARGE))).toBe("done");
   expect(cluster.count("becameLeader")).toBe(1);
 });
 
@@ -43,7 +45,7 @@ test("I8: the room of a silent follower does not count", async () => {
   await setRoom(cluster, Infinity, 0, Infinity);
   cluster.isolate(2);
   await cluster.clock.advance(1000);
-  expect(await outcomeOf(cluster, 0, put("k", "v"))).toBe("diskFull");
+  expect(await outcomeOf(cluster, 0, put("k", LARGE))).toBe("diskFull");
 });
 
 test("I8: a leader without room refuses no put for good, and transfers leadership to the most room", async () => {
@@ -66,6 +68,16 @@ test("I8: small updates take a bounded part of the followers' reserves, anew aft
     expect(updates).toBe(8);
     await setRoom(cluster, Infinity, Infinity, Infinity);
   }
+});
+
+test("I8: small new keys take a quarter of the part for updates, which go on afterwards", async () => {
+  const cluster = await ledByServer0(3);
+  await setRoom(cluster, 0, 0, 0);
+  let added = 0;
+  while (added < 600 && (await outcomeOf(cluster, 0, put(`k${added}`, "v".repeat(950)))) === "done")
+    added += 1;
+  expect(added).toBeWithin(128, 138);
+  expect(await outcomeOf(cluster, 0, put("k0", "v".repeat(60_000)))).toBe("done");
 });
 
 test("I8: when updates have used their part, only Kubernetes' compactor writes, now and then", async () => {
