@@ -10,10 +10,12 @@ import { callOnce, probe } from "../net/probe.ts";
 import type { ServerStatus } from "../net/wire/wire.ts";
 import type { ServerProcess } from "./options.ts";
 
-const LOOK_MS = 250;
+const LOOK_MS = 500;
+/** Without a leader, the cluster may be waiting for this member to announce itself. */
+const LEADERLESS_LOOK_MS = 50;
 const ANNOUNCE_MS = 2000;
 /** The search for a duplicate delays the return of a member whose old address is silent. */
-const DUPLICATE_MS = 500;
+const DUPLICATE_MS = 200;
 /** While connections last, no other lookup would show that DNS is back. */
 const LOOKUP_AGAIN_MS = 15_000;
 /** A slow name server would otherwise fail and recover with each lookup. */
@@ -68,9 +70,8 @@ export class PeerWatch {
   async run(stop: AbortSignal): Promise<void> {
     const { clock } = this.#server.authenticator.dialer.network;
     while (!stop.aborted) {
-      const others = othersOf(this.#node);
-      for (const member of others) this.#look(member);
-      await nextPoll(clock, others.length === 0 ? 4 * LOOK_MS : LOOK_MS);
+      for (const member of othersOf(this.#node)) this.#look(member);
+      await nextPoll(clock, this.#node.status().leaderId === null ? LEADERLESS_LOOK_MS : LOOK_MS);
     }
   }
 

@@ -11,29 +11,35 @@ import type { Transport } from "../transport.ts";
 const START_MS = 150;
 
 interface Parts extends Pick<NodeContext, "raft" | "tickMs" | "wake"> {
-  readonly raftOptions: Pick<RaftOptions, "electionTimeoutMinTicks">;
+  readonly raftOptions: Pick<RaftOptions, "electionTimeoutMinTicks" | "heartbeatTicks">;
   readonly transport: Pick<Transport, "reachPeers">;
 }
 
 export class ReturnWatch {
   readonly #parts: Parts;
   #term: Term;
-  /** At the last look. Infinity: there was a leader. */
+  #hasVoted: boolean;
+  /** At the last look. Infinity: there was a leader or a candidate. */
   #reached = 0;
   #waitTicks: number;
 
   constructor(parts: Parts) {
     this.#parts = parts;
     this.#term = parts.raft.status().currentTerm;
+    this.#hasVoted = parts.raft.hasVoted;
     this.#waitTicks = Math.floor(START_MS / parts.tickMs);
   }
 
   tick(): void {
     const { raft, raftOptions, transport, wake } = this.#parts;
     const { leaderId, currentTerm } = raft.status();
-    // A new term means that a candidate is collecting its votes.
-    if (currentTerm !== this.#term) this.#waitTicks = raftOptions.electionTimeoutMinTicks;
-    this.#term = currentTerm;
+    if (currentTerm !== this.#term) this.#awaitCandidate(currentTerm);
+    if (raft.hasVoted && !this.#hasVoted) {
+      // The candidate gets its time, because disks may be slow.
+      this.#waitTicks = raftOptions.electionTimeoutMinTicks;
+      this.#reached = Infinity;
+    }
+    this.#hasVoted = raft.hasVoted;
     this.#waitTicks = Math.max(0, this.#waitTicks - 1);
     if (leaderId !== null) this.#reached = Infinity;
     if (leaderId !== null || this.#waitTicks > 0) return;
@@ -42,5 +48,13 @@ export class ReturnWatch {
     if (this.#reached <= before) return;
     raft.memberReturned();
     wake();
+  }
+
+  /** A candidate without this member's vote has an older log, and may get no other vote either. So this member stands soon. */
+  #awaitCandidate(term: Term): void {
+    this.#term = term;
+    this.#hasVoted = false;
+    this.#waitTicks = 3 * this.#parts.raftOptions.heartbeatTicks;
+    this.#reached = 0;
   }
 }

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { defaultConfig } from "../../../../src/base/config/config.ts";
+import { callOnce } from "../../../../src/net/probe.ts";
 import type { Site } from "../../../../src/sim/lifecycle/site.ts";
 import { atSite } from "../../../server/recording/simulated-site.ts";
 
@@ -35,3 +36,19 @@ test.each([0, 1, 2])(
       expect(await leaderOf(site)).not.toBeNull();
     }),
 );
+
+test("E15: a candidate with an older log that deposes the leader costs no timeout", () =>
+  atSite(0, async (site) => {
+    await site.create();
+    for (const machine of site.machines) {
+      machine.kill();
+      machine.config = { ...defaultConfig(), raft };
+    }
+    for (const machine of site.machines.slice(1)) machine.start();
+    await site.sleep(5000);
+    const request = { clusterId: site.clusterId, term: 50, candidateId: 0, lastLogIndex: 0, lastLogTerm: 0 };
+    for (const { address } of site.machines.slice(1))
+      await callOnce(site.authenticator.asServer, address, "RequestVote", request, 1000);
+    await site.sleep(1000);
+    expect(await leaderOf(site)).toMatchObject({ term: 51 });
+  }));
