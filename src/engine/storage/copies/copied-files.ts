@@ -11,6 +11,7 @@ import type { FileSystem } from "../fs/file-system.ts";
 import { cutFile, removeFile } from "../fs/removal.ts";
 import { COMMIT_HINT, readCommitHint, STOP_MARK } from "../log/commit-files.ts";
 import { EndMark, readMarkFields, type MarkFields } from "../log/end-mark.ts";
+import { hasDamagedState } from "../rebuild/damage.ts";
 import { localSource, readLatestState } from "../rebuild/file-source.ts";
 import { setAside } from "../rebuild/set-aside.ts";
 import { unnamedFiles } from "../recovery/left-overs.ts";
@@ -34,6 +35,8 @@ export async function findCopy(fs: FileSystem, files: ServerFiles): Promise<Copi
   const mark = await readMarkFields(fs, files.directory, state.identity.clusterId);
   if (mark === null) return null;
   const provenance = provenanceOf(fs, files.directory, mark.origin);
+  // Copying over the old files does not damage the state file, so this was a chown.
+  if (provenance.kind === "touched" && (await hasDamagedState(fs, files))) return null;
   return provenance.kind === "original"
     ? null
     : { ...provenance, state, mark, wasStopped: mark.bootId === "" };

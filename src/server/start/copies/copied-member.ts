@@ -1,6 +1,7 @@
 /**
  * Starts a member from a copy of its files (P20). It asks all voters what the original may have promised since (roll-call.ts). If some
- * stay silent, a copy whose files fit together starts like a snapshot of the volume. Any other one goes on asking in rebuilding.ts.
+ * stay silent, a copy starts with the risks of a snapshot of the volume: at once if a running majority has the entries up to its mark, or
+ * else later if its files fit together. Any other one goes on asking in rebuilding.ts.
  */
 import { readFileHandler } from "../../../api/peer/member-files.ts";
 import { NO_USERS } from "../../../auth/guard.ts";
@@ -9,7 +10,12 @@ import { votersOf } from "../../../engine/raft/configuration.ts";
 import { hardStateAfterLostEnd, hardStateAfterLostVotes } from "../../../engine/raft/hard-state.ts";
 import { endsBefore } from "../../../engine/raft/snapshot-position.ts";
 import type { Assembly } from "../../../engine/storage/copies/assembly.ts";
-import { adoptAssembly, assembleCopy, findCopy } from "../../../engine/storage/copies/copied-files.ts";
+import {
+  adoptAssembly,
+  assembleCopy,
+  findCopy,
+  type CopiedFiles,
+} from "../../../engine/storage/copies/copied-files.ts";
 import { findDamage } from "../../../engine/storage/rebuild/damage.ts";
 import { readRecoverableState } from "../../../engine/storage/rebuild/recoverable-state.ts";
 import type { ServerFiles } from "../../../engine/storage/server-files.ts";
@@ -24,6 +30,9 @@ const ROLL_CALL_MS = 5000;
 const RETRY_MS = 100;
 const IS_COPY =
   "the files of this member are a copy: they lack whatever the original has written since the copy began";
+const IS_SHORT =
+  "the log of this copy lacks entries that the original had synced. Writes during the copying explain that. If the original was not " +
+  "running, or a file vanished during the copying, earlier writes are missing, and only other members or a backup can have them";
 
 interface CopiedServer extends NewServer {
   readonly files: ServerFiles;
@@ -45,8 +54,11 @@ export async function startFromCopy(server: CopiedServer): Promise<boolean> {
         ...(assembly && { lastLogIndex: assembly.last.index }),
         syncedIndex: copy.mark.index,
       });
-    if (assembly !== null) await awaitVoters(server, assembly);
-    return assembly !== null;
+    if (assembly === null) return false;
+    if (endsBefore(assembly.last, copy.mark))
+      process.log.warn(IS_SHORT, { lastLogIndex: assembly.last.index, syncedIndex: copy.mark.index });
+    await awaitVoters(server, assembly, copy);
+    return true;
   } finally {
     await lock.release();
   }
@@ -58,7 +70,7 @@ export async function pendingCopy({ fs, files }: CopiedServer): Promise<Assembly
   return copy && assembleCopy(fs, files, copy);
 }
 
-/** Resolves to whether the roll call was complete, and the copy is now the member's files. The caller holds the lock. */
+/** Resolves to whether the roll call has a bound, and the copy is now the member's files. The caller holds the lock. */
 export async function adoptCopy(
   { fs, files, id }: CopiedServer,
   assembly: Assembly,
@@ -73,7 +85,7 @@ export async function adoptCopy(
   return true;
 }
 
-async function awaitVoters(server: CopiedServer, assembly: Assembly): Promise<void> {
+async function awaitVoters(server: CopiedServer, assembly: Assembly, copy: CopiedFiles): Promise<void> {
   const { fs, files, id, addresses, process } = server;
   const { clock } = server.system;
   const { configuration, state, last } = assembly;
@@ -81,7 +93,10 @@ async function awaitVoters(server: CopiedServer, assembly: Assembly): Promise<vo
   const keepAsking = async (): Promise<void> => {
     for (const endMs = clock.nowMs() + ROLL_CALL_MS; ; await pause(clock, RETRY_MS)) {
       const roll = await callRoll(server, clusterId, configuration);
-      if (await adoptCopy(server, assembly, roll)) return;
+      // Files that were only touched may be a damaged original, which takes no such risk.
+      const majorityBound = copy.kind === "copy" ? roll.majorityBound : null;
+      const isEnough = !roll.hasLeader && majorityBound !== null && !endsBefore(majorityBound, copy.mark);
+      if (await adoptCopy(server, assembly, isEnough ? { ...roll, bound: majorityBound } : roll)) return;
       if (roll.hasLeader || clock.nowMs() > endMs || process.options.stop.aborted) return;
     }
   };

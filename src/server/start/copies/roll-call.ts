@@ -17,6 +17,7 @@
 import { remoteSource } from "../../../api/peer/member-files.ts";
 import type { Configuration } from "../../../engine/raft/configuration.ts";
 import type { Member, Term } from "../../../engine/raft/entry.ts";
+import { majority } from "../../../engine/raft/quorum.ts";
 import { endsBefore, ORIGIN, type SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
 import { COPY_END, readFrom, readLatestState } from "../../../engine/storage/rebuild/file-source.ts";
 import { firstRecordOf } from "../../../engine/storage/text-record.ts";
@@ -25,6 +26,8 @@ import type { ServerStatus } from "../../../net/wire/wire.ts";
 import type { NewServer } from "../new-server.ts";
 
 const ANSWER_TIMEOUT_MS = 2000;
+/** A voter counts as running after this time. Until then, the silent ones may be starting together with it. */
+const STARTING_MS = 1000;
 
 export interface RollCall {
   /** The other voters that have not answered. */
@@ -33,6 +36,8 @@ export interface RollCall {
   readonly highestTerm: Term;
   /** The last entry that any other voter may have acknowledged; null if one of them cannot tell. */
   readonly bound: SnapshotPosition | null;
+  /** The same for the voters that have answered; null unless those that run and vote are a majority with this member. */
+  readonly majorityBound: SnapshotPosition | null;
 }
 
 interface Answer extends Pick<RollCall, "bound"> {
@@ -60,11 +65,14 @@ export async function callRoll(
   };
   await Promise.all(configuration.map(visit));
   const bounds = answers.flatMap(({ bound }) => bound ?? []);
+  const latest = bounds.reduce(later, ORIGIN);
+  const voting = answers.filter(({ status, bound }) => isVoting(status) && bound !== null);
   return {
     absent: absent.toSorted((a, b) => a.id - b.id),
     hasLeader: answers.some(({ status }) => status?.role === "leader"),
     highestTerm: Math.max(0, ...answers.map(({ term }) => term), ...bounds.map(({ term }) => term)),
-    bound: bounds.length === asked.size - 1 ? bounds.reduce(later, ORIGIN) : null,
+    bound: bounds.length === asked.size - 1 ? latest : null,
+    majorityBound: voting.length + 1 >= majority(asked.size) ? latest : null,
   };
 }
 
@@ -87,6 +95,10 @@ async function ask(
   const { currentTerm, hasLostEnd, abstainsUntil } = state.hardState;
   const lost = hasLostEnd === true ? abstainsUntil : null;
   return { term: currentTerm, status, bound: last && later(last, lost ?? ORIGIN) };
+}
+
+function isVoting(status: ServerStatus | null): boolean {
+  return status !== null && !status.abstains && (status.uptimeMs ?? Infinity) >= STARTING_MS;
 }
 
 function later(a: SnapshotPosition, b: SnapshotPosition): SnapshotPosition {

@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import { defined } from "../../../../src/base/assert.ts";
 import { adoptAssembly, assembleCopy, findCopy } from "../../../../src/engine/storage/copies/copied-files.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
+import { EndMark } from "../../../../src/engine/storage/log/end-mark.ts";
 import { forceServerStorage } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
 import { END_MARK, isLogFile, STATE_COPY } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
@@ -68,4 +69,14 @@ test("P20, B5: a cluster can be forced from a copy, but not from an original wit
   inNewPlace(fs);
   expect(await force()).toMatchObject({ keys: 20 });
   expect((await readServer(fs, STATE_DIR)).identity.clusterId).toBe("b");
+});
+
+test("P20: a chown does not make a copy of a member that has lost its state file", async () => {
+  const fs = (await copiedDisk()).mount();
+  await (await EndMark.open(fs, FILES.directory, IDENTITY.clusterId, { index: 20, term: 1 })).close();
+  const stampOf = fs.stampOf.bind(fs);
+  fs.stampOf = (path) => ({ ...defined(stampOf(path), "the file exists"), changedMs: 12_345 });
+  expect(await findCopy(fs, FILES)).toMatchObject({ kind: "touched" });
+  await fs.removeFile(FILES.stateFile);
+  expect(await findCopy(fs, FILES)).toBeNull();
 });

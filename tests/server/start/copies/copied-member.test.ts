@@ -71,6 +71,7 @@ for (const [what, peers, tool, isInPlace] of [
     for (const n of peers) {
       await expectKeys(cluster, n, keys);
       expect(cluster.process(n).output()).toContain("the files of this member are a copy");
+      if (!isInPlace) expect(cluster.process(n).output()).toContain("the log of this copy lacks entries");
       expect(cluster.process(n).output()).not.toContain("has lost its end: this member");
     }
     const events = await cluster.run("events", "--json", "--address", cluster.clientAddress(0));

@@ -82,3 +82,41 @@ test("P20: three copies elect, also if they start long after each other", () =>
     expect(await serve(site, clients, m0, m2)).toBe(false);
     for (const machine of [m1, m0, m2]) expect(await serve(site, clients, machine)).toBe(true);
   }));
+
+test.each(["fit together", "are of different moments"])(
+  "P20: a copy whose files %s soon completes a majority, and later writes stay",
+  (files) =>
+    withOneBehind(async (site, clients, m0, m1) => {
+      const copy = m1.drive.volume.copy().root;
+      expect(await serve(site, clients, m0, m1)).toBe(true);
+      const timeStart = async (): Promise<number> => {
+        await site.sleep(3000);
+        const startMs = site.clock.nowMs();
+        expect(await serve(site, clients, m0, m1)).toBe(true);
+        return site.clock.nowMs() - startMs;
+      };
+      m1.kill();
+      const ordinaryMs = await timeStart();
+      m1.kill();
+      if (files === "fit together") putCopyBack(site, m1, copy);
+      else copyUnderWrites(site, m1);
+      expect(await timeStart()).toBeLessThan(ordinaryMs + 1000);
+      expect(await clients.readAll(m1)).toBe(true);
+    }),
+);
+
+test("P20: when all members start together, a copy waits for the only one with all writes", () =>
+  withOneBehind(async (site, clients, m0, m1, m2) => {
+    expect(await serve(site, clients, m0, m1, m2)).toBe(true);
+    const copy = m1.drive.volume.copy().root;
+    await requireAllWrites(site, clients);
+    m2.kill();
+    await site.require("a write", () => clients.put(m0));
+    m0.kill();
+    putCopyBack(site, m1, copy);
+    m1.start();
+    m2.start();
+    await site.sleep(800);
+    m0.start();
+    await requireAllWrites(site, clients);
+  }));
