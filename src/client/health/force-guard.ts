@@ -13,7 +13,9 @@ import type { ServerStatus } from "../../net/wire/wire.ts";
 import type { Addresses } from "../addresses.ts";
 
 /** A member that takes longer counts as lost. */
-const ANSWER_TIMEOUT_MS = 3000;
+const ANSWER_TIMEOUT_MS = 10_000;
+/** An attempt that fails sooner was refused. One at a silent port ends after a second. */
+const SILENCE_MS = 900;
 
 /** What another member has told. */
 export interface Answer {
@@ -83,11 +85,23 @@ export async function askOthers(caller: Caller, former: FormerCluster): Promise<
     const addresses = [...new Set(listed).difference(asked)];
     if (addresses.length === 0) return [];
     for (const address of addresses) asked.add(address);
-    const outcomes = await Promise.all(addresses.map((address) => ask(caller, former, address)));
+    const outcomes = await Promise.all(addresses.map((address) => askPatiently(caller, former, address)));
     const answers = outcomes.filter((answer) => answer !== null);
     return [...answers, ...(await askAll(answers.flatMap(({ status }) => status?.members ?? [])))];
   };
   return askAll(former.others);
+}
+
+/** As `ask`, but repeats it while the address is silent: the member may be paused, or its machine busy. */
+async function askPatiently(caller: Caller, former: FormerCluster, address: string): Promise<Answer | null> {
+  const { clock } = caller.authenticator.dialer.network;
+  const endMs = clock.nowMs() + ANSWER_TIMEOUT_MS;
+  while (clock.nowMs() < endMs) {
+    const askedMs = clock.nowMs();
+    const answer = await ask(caller, former, address);
+    if (answer !== null || clock.nowMs() - askedMs < SILENCE_MS) return answer;
+  }
+  return null;
 }
 
 /** Resolves to null unless a server with data of the cluster answers. */

@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { createServer, type Socket } from "node:net";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
 import { createServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import { readIdentities } from "../../../src/engine/storage/state-file.ts";
@@ -73,6 +74,26 @@ test("B6: a force heeds a member that only another one lists", async () => {
     await expect(force(await memberOfThree(basePort))).rejects.toThrow(/server 3 .* more complete log/);
   } finally {
     await Promise.all([known.close(), added.close()]);
+  }
+});
+
+test("B6: a force heeds a member that leaves its first connections unanswered", async () => {
+  const basePort = await freePorts(3);
+  const accepted = Promise.withResolvers<void>();
+  const sockets: Socket[] = [];
+  const silent = createServer((socket) => {
+    // One for the status, and one for the files.
+    if (sockets.push(socket.on("error", () => {})) === 2) accepted.resolve();
+  }).listen(basePort + 2, "127.0.0.1");
+  const outcome = force(await memberOfThree(basePort)).catch(String);
+  await accepted.promise;
+  silent.close();
+  const other = await FakeMember.start(basePort + 2, { id: 2, clusterId: "old", role: "leader" });
+  try {
+    expect(await outcome).toContain("leads the cluster");
+  } finally {
+    for (const socket of sockets) socket.destroy();
+    await other.close();
   }
 });
 
