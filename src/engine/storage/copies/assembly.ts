@@ -21,6 +21,7 @@ import { isLogFile, isValueFile, logFileName, snapshotIndexOf, valueFileName } f
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
 import type { ServerState } from "../state-file.ts";
 import type { SnapshotContent } from "../storage.ts";
+import { firstRecordOf } from "../text-record.ts";
 
 export interface Assembly {
   /** Names the files that were found. */
@@ -87,14 +88,27 @@ async function assemble(directory: Directory, name: string | null): Promise<Asse
   if (segments === null) return null;
   const version = snapshot?.state.clusterInfo.version ?? identity.firstVersion ?? FIRST_VERSION;
   const raisedAt = raisedAtAfter(raisedTo(version, base.index), entries);
+  const forced = await forcedCheckpoint(directory, chain.last);
+  const proven = names.filter((each) => each !== forced).map(provenIndexOf);
   return {
     ...chain,
     snapshot,
     entries,
     state: { ...state, snapshot: name, log, segments, raisedAt },
     configuration: latestConfiguration({ identity, snapshot, log: { base, entries } }),
-    gapAt: Math.min(...names.map(provenIndexOf).filter((index) => index > chain.last.index)),
+    gapAt: Math.min(...proven.filter((index) => index > chain.last.index)),
   };
+}
+
+/** Resolves to the name of the checkpoint that an interrupted --force-new-cluster may have left after `last`, or to null. */
+async function forcedCheckpoint(
+  { fs, path, names, state }: Directory,
+  last: SnapshotPosition,
+): Promise<string | null> {
+  const name = names.find((each) => snapshotIndexOf(each) === last.index + 1);
+  if (name === undefined || name === state.snapshot) return null;
+  const { clusterId } = JSON.parse(firstRecordOf(await readNamed(fs, `${path}/${name}`)) ?? "{}");
+  return clusterId === state.identity.clusterId ? null : name;
 }
 
 /** Returns the last entry that existed when a log file or a checkpoint was begun; 0 for other files. */

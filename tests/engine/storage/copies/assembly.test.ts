@@ -80,3 +80,20 @@ test("P20: a chown does not make a copy of a member that has lost its state file
   await fs.removeFile(FILES.stateFile);
   expect(await findCopy(fs, FILES)).toBeNull();
 });
+
+test.each([true, false])(
+  "P20, B5: the force of a copy can be repeated after a crash (cache kept: %p)",
+  async (isKept) => {
+    const force = (fs: FileSystem, clusterId: string) =>
+      forceServerStorage(inNewPlace(fs), STATE_DIR, 1, { clusterId, bump: 0, check: async () => {} });
+    for (let step = 0, isDone = false; !isDone; step++) {
+      expect(step).toBeLessThan(400);
+      const disk = await copiedDisk();
+      const dying = disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null));
+      isDone = (await force(dying, "b").catch(() => null)) !== null;
+      disk.crash(() => isKept);
+      expect(await force(disk.mount(), "c")).toMatchObject({ keys: 20 });
+      expect((await readServer(disk.mount(), STATE_DIR)).identity.clusterId).toBe("c");
+    }
+  },
+);
