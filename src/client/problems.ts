@@ -11,6 +11,7 @@ import { archivesOf, archiveWarnings } from "./health/archives.ts";
 import { standbyNotes, standbyProblems } from "./health/standby.ts";
 import {
   absenceText,
+  canVote,
   discardAdvice,
   latestOf,
   majorityAdvice,
@@ -250,12 +251,26 @@ export function turnsClientsAway(problems: readonly Problem[]): boolean {
 function withoutLeader(situation: Situation): Problem {
   const spare = spareVoters(situation.members);
   if (spare >= 0) return NO_LEADER;
+  const slow = situation.members.find((member) => maySlowlyLead(member, situation));
+  if (slow !== undefined) {
+    const text = `No leader has answered in time, but a voter still follows server ${slow.id}. The members may only be slow: check their load and their network, and ask again.`;
+    return problem("noLeader", null, text);
+  }
   const missing = `${-spare} more ${spare === -1 ? "server" : "servers"}`;
   return problem(
     "noMajority",
     null,
     `There is no majority. Writes need ${missing}. ${majorityAdvice(situation)}`,
   );
+}
+
+/** A leader without a majority steps down (E8), and a voter soon gives up a leader that it does not hear. */
+function maySlowlyLead(
+  { id, server, failure, waitsFor, otherServer }: MemberStatus,
+  { members }: Situation,
+): boolean {
+  if (server !== null || waitsFor || otherServer || (failure && failure.cause !== "silent")) return false;
+  return members.some((each) => canVote(each) && each.server?.leaderId === id);
 }
 
 /** What one address of a command has answered. */

@@ -42,7 +42,21 @@ test.each<[string, readonly MemberStatus[]]>([
   ["mixedVersions", members({}, { version: "0.2.0" }, {})],
   ["mixedVersions", members({}, { supportedVersion: 3 }, {})],
   ["noLeader, unreachable 0", members(null, {}, {})],
-  ["noMajority, unreachable 0, unreachable 1", members(null, null, {})],
+  ["noLeader, unreachable 0, unreachable 1", members(null, null, {})],
+  [
+    "noMajority, unreachable 0, unreachable 1",
+    members(null, null, {}).map((each) => ({
+      ...each,
+      failure: { id: each.id, cause: "refused", detail: "" },
+    })),
+  ],
+  [
+    "noMajority, unreachable 0, unreachable 1",
+    members(null, null, {}).map((each) => ({
+      ...each,
+      server: each.server && serverStatus({ id: 2, role: "follower" }),
+    })),
+  ],
 ])("the problems of a cluster are: %s", (expected, all) => {
   expect(
     clusterProblems(all)
