@@ -1,5 +1,5 @@
 /** What the members know of the archives of continuous backups (K7). An archive of which they know nothing is a problem. */
-import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
+import { ACCEPTED_LOSS, type ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
 import { LINEAGE_VERSION } from "../../engine/kv/cluster-version.ts";
 import { NO_FLAGS, raftkv, type CallFlags } from "./command-text.ts";
@@ -22,9 +22,11 @@ export function archivesOf(members: readonly MemberStatus[]): readonly ArchiveSt
     ({ archives = [], backupLagMs }) =>
       archives.length > 0 || backupLagMs === undefined ? archives : [unnamed(backupLagMs)],
   );
+  // Release 0.4 takes such a record for an archive.
+  const real = told.filter(({ name }) => !name.startsWith(ACCEPTED_LOSS));
   // Agents are upgraded after the members, and `check` must pass between two of those.
   const isUpgraded = servers.every(({ clusterVersion = 0 }) => clusterVersion >= LINEAGE_VERSION);
-  return Array.from(Map.groupBy(told, ({ name }) => name).values(), (all) => {
+  return Array.from(Map.groupBy(real, ({ name }) => name).values(), (all) => {
     const informed = preferring(
       preferring(all, (each) => !isSilent(each)),
       ({ mayLagMore }) => !mayLagMore,

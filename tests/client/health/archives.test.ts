@@ -26,3 +26,9 @@ test.each([[{ proofAgeMs: 9000 }], [{}]])(
     ]);
   },
 );
+
+test("K7: an accepted loss that a member of release 0.4 lists is no archive", () => {
+  const archive = { name: "a", lagMs: 0, mayLagMore: false, intervalMs: 0, fault: "" };
+  const archives = [archive, { ...archive, name: "accepted-loss:c.1" }];
+  expect(archivesOf(members({ archives: [archive] }, { archives }))).toEqual([archive]);
+});

@@ -26,7 +26,8 @@ export const backupForgetCommand = clientCommand({
     const { clusterId, members } = await values.frontend.call("Status", {});
     if (archive !== null && archivesOf(members).some(({ lostHistory }) => lostHistory === archive)) {
       await callBackup(values, "ForgetArchive", { clusterId, archive });
-      return done(`accepted that this cluster lacks the data of ${archive}; its objects stay`, {
+      const next = 'Until they are moved, a restore needs --from-cluster, and "raftkv check" says so';
+      return done(`accepted that this cluster lacks the data of ${archive}; its objects stay. ${next}`, {
         ok: true,
         lostHistory: archive,
       });
