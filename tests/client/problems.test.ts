@@ -45,17 +45,19 @@ test.each<[string, readonly MemberStatus[]]>([
   ["noLeader, unreachable 0, unreachable 1", members(null, null, {})],
   [
     "noMajority, unreachable 0, unreachable 1",
-    members(null, null, {}).map((each) => ({
-      ...each,
-      failure: { id: each.id, cause: "refused", detail: "" },
-    })),
+    members(null, null, {}).map((each) =>
+      Object.assign(each, {
+        failure: { id: each.id, cause: "refused", detail: "" },
+      }),
+    ),
   ],
   [
     "noMajority, unreachable 0, unreachable 1",
-    members(null, null, {}).map((each) => ({
-      ...each,
-      server: each.server && serverStatus({ id: 2, role: "follower" }),
-    })),
+    members(null, null, {}).map((each) =>
+      Object.assign(each, {
+        server: each.server && serverStatus({ id: 2, role: "follower" }),
+      }),
+    ),
   ],
 ])("the problems of a cluster are: %s", (expected, all) => {
   expect(

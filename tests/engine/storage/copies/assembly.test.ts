@@ -7,6 +7,7 @@ import { forceServerStorage } from "../../../../src/engine/storage/recovery/forc
 import { END_MARK, isLogFile, STATE_COPY } from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
+import { longTest } from "../../../long-test.ts";
 import { read } from "../recovery/damaged-server.ts";
 import { append, compact, group, IDENTITY, puts, readServer, term } from "../sample-log.ts";
 import { FILES, STATE_DIR } from "../sample-member.ts";
@@ -81,18 +82,20 @@ test("P20: a chown does not make a copy of a member that has lost its state file
   expect(await findCopy(fs, FILES)).toBeNull();
 });
 
-test.each([true, false])(
+function forceCopy(fs: FileSystem, clusterId: string): Promise<unknown> {
+  return forceServerStorage(inNewPlace(fs), STATE_DIR, 1, { clusterId, bump: 0, check: async () => {} });
+}
+
+longTest.each([true, false])(
   "P20, B5: the force of a copy can be repeated after a crash (cache kept: %p)",
   async (isKept) => {
-    const force = (fs: FileSystem, clusterId: string) =>
-      forceServerStorage(inNewPlace(fs), STATE_DIR, 1, { clusterId, bump: 0, check: async () => {} });
     for (let step = 0, isDone = false; !isDone; step++) {
       expect(step).toBeLessThan(400);
       const disk = await copiedDisk();
       const dying = disk.mount(({ number }) => (number === step ? { kind: "die", when: "after" } : null));
-      isDone = (await force(dying, "b").catch(() => null)) !== null;
+      isDone = (await forceCopy(dying, "b").catch(() => null)) !== null;
       disk.crash(() => isKept);
-      expect(await force(disk.mount(), "c")).toMatchObject({ keys: 20 });
+      expect(await forceCopy(disk.mount(), "c")).toMatchObject({ keys: 20 });
       expect((await readServer(disk.mount(), STATE_DIR)).identity.clusterId).toBe("c");
     }
   },
