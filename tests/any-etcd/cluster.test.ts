@@ -151,7 +151,11 @@ onlyRaftKv.test("a server at the address of two members answers only for itself"
     "",
     () => cluster.deployment.address(1),
     60_000,
-    NO_AUTHENTICATOR.asServer,
+    // As an earlier release, which does not ask who answers before it sends.
+    Object.assign(
+      NO_AUTHENTICATOR.dialer.with(() => []),
+      { to: () => NO_AUTHENTICATOR.asServer },
+    ),
   );
   transport.setPeers([0, 1].map((id) => ({ id, address: "", voter: true })));
   for (const request of requests) {

@@ -107,7 +107,7 @@ test("P9: an added member joins once, and not again after it has lost its files"
   await rm(members.dataDirectory(1), { recursive: true });
   expect(await members.launch(1, { peers: [0, 1], flags: [EXISTING] }).ended).toEqual({
     code: 1,
-    output: expect.stringContaining("lost its files"),
+    output: expect.stringContaining("has run before, but has no files"),
   });
 
   await post(url, "cluster/member/remove", { ID: 2 });

@@ -287,7 +287,7 @@ export const WITHOUT_MEANING: readonly WithoutMeaning[] = [
     gates: ["LeaseCheckpoint", "LeaseCheckpointPersist"],
   },
   {
-    reason: "elections always begin with a pre-vote, and need no tuning at the start",
+    reason: "elections always begin with a pre-vote, as soon as a majority has started",
     switches: ["initial-election-tick-advance", "pre-vote"],
   },
   { reason: "changes of members are always checked", switches: ["strict-reconfig-check"] },

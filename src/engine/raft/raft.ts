@@ -168,11 +168,6 @@ export class Raft {
     handleMemberReturned(this.#state);
   }
 
-  /** In the current term. */
-  get hasVoted(): boolean {
-    return this.#state.votedFor !== null;
-  }
-
   /** On a follower that knows its leader, the ticks since the leader's last request. */
   get silentTicks(): number {
     return this.#state.electionElapsedTicks;

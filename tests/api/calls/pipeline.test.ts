@@ -81,7 +81,9 @@ test("each multiplexed call is admitted anew, so an open stream keeps no right t
   server.add("KeyValueStore", { ReadIndex } as unknown as Handlers<"KeyValueStore">);
   const connection = memoryConnection({});
   server.serve(connection.server);
-  const dialer = Object.assign(new Dialer(null), { open: () => connection.client });
+  const dialer = Object.assign(new Dialer(null), {
+    newClient: () => new GrpcClient("member:1", { maxMessageBytes: Infinity, open: () => connection.client }),
+  });
   const client = new RpcClient("KeyValueStore", "member:1", dialer);
   for (let calls = 0; calls < 10; calls++) expect((await client.call("ReadIndex", {}, 60_000)).index).toBe(7);
   // Two ordinary calls come before the stream is open.

@@ -206,9 +206,9 @@ export const electionMutants: readonly Mutant[] = [
     rule: "E12",
     what: "A follower that takes its leader for dead raises its term without asking for pre-votes.",
     file: "src/engine/raft/election.ts",
-    find: "  beginEarlyElection(state);\n  stand(state);",
+    find: "leaderId: id });\n  beginEarlyElection(state);\n  stand(state);",
     replace:
-      "  beginEarlyElection(state);\n  if (state.isVoter && !state.abstains && !state.diskFull) becomeCandidate(state);",
+      "leaderId: id });\n  beginEarlyElection(state);\n  if (state.isVoter && !state.abstains && !state.diskFull) becomeCandidate(state);",
   },
   {
     name: "half-is-a-majority",

@@ -26,20 +26,20 @@ export class ReturnWatch {
   constructor(parts: Parts) {
     this.#parts = parts;
     this.#term = parts.raft.status().currentTerm;
-    this.#hasVoted = parts.raft.hasVoted;
+    this.#hasVoted = parts.raft.status().votedFor !== null;
     this.#waitTicks = Math.floor(START_MS / parts.tickMs);
   }
 
   tick(): void {
     const { raft, raftOptions, transport, wake } = this.#parts;
-    const { leaderId, currentTerm } = raft.status();
+    const { leaderId, currentTerm, votedFor } = raft.status();
     if (currentTerm !== this.#term) this.#awaitCandidate(currentTerm);
-    if (raft.hasVoted && !this.#hasVoted) {
+    if (votedFor !== null && !this.#hasVoted) {
       // The candidate gets its time, because disks may be slow.
       this.#waitTicks = raftOptions.electionTimeoutMinTicks;
       this.#reached = Infinity;
     }
-    this.#hasVoted = raft.hasVoted;
+    this.#hasVoted = votedFor !== null;
     this.#waitTicks = Math.max(0, this.#waitTicks - 1);
     if (leaderId !== null) this.#reached = Infinity;
     if (leaderId !== null || this.#waitTicks > 0) return;

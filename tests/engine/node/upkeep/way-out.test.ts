@@ -101,7 +101,7 @@ test("I8: the calls of Kubernetes get a member out of a disk without a free byte
   while ((await execute(put(`pod-${stored}`, VALUE))) === "done") stored += 1;
   disk.capacityBytes = disk.usedBytes;
   await clock.advance(1000);
-  expect(await execute(ifVersion("new", 0, setting("new", "v")))).toBe("diskFull");
+  expect(await execute(ifVersion("new", 0, setting("new", "v".repeat(1024))))).toBe("diskFull");
   expect(await execute(put("pod-0", VALUE))).toBe("diskFull");
   expect(await execute(ifVersion("pod-0", 1, setting("pod-0", "terminating")))).toBe("done");
   expect(node.get("pod-0")).toBe("terminating");

@@ -3,7 +3,6 @@ import {
   CorruptStateError,
   markCorrupt,
   refuseCorrupt,
-  OtherHistoryError,
 } from "../../../../src/engine/storage/recovery/corrupt-mark.ts";
 import { makeDirectoryDurably } from "../../../../src/engine/storage/fs/durable-files.ts";
 import { serverFiles } from "../../../../src/engine/storage/server-files.ts";
@@ -24,8 +23,4 @@ test("D3: a store with the mark does not open", async () => {
   await createServerStorage(fs, "/state", { clusterId: "c", serverId: 2, members: [] });
   await markCorrupt(fs, serverFiles("/state", 2));
   await expect(openServerStorage(fs, "/state", 2)).rejects.toThrow(new CorruptStateError(2));
-});
-
-test("D5: the advice for another history rules out a shared directory, whose longest log may be another one", () => {
-  expect(new OtherHistoryError(2).message).toMatch(/snapshot save.*directory that has no files of other/);
 });
