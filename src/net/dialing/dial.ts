@@ -96,15 +96,24 @@ export class Dial {
 
   #try(ip: string): void {
     const { route, settings, timeoutMs, wanted } = this.#plan;
-    const beganAtMs = this.#network.clock.nowMs();
+    const { clock } = this.#network;
+    const beganAtMs = clock.nowMs();
+    let readyAtMs = beganAtMs;
     const settle = (outcome: Greeted | DialFailure): void =>
       this.#settle(
         ip,
         "cause" in outcome
           ? outcome
-          : { ...outcome, connection, ip: route.offer === null ? ip : null, beganAtMs },
+          : {
+              ...outcome,
+              connection,
+              ip: route.offer === null ? ip : null,
+              beganAtMs,
+              roundTripMs: clock.nowMs() - readyAtMs,
+            },
       );
     const connection = this.#network.connect(route, ip, settings, timeoutMs, (failure) => {
+      readyAtMs = clock.nowMs();
       if (failure !== null || wanted === null || !connection.canOpen) settle(failure ?? { processId: null });
       else greet(this.#network, connection, wanted, timeoutMs, settle);
     });

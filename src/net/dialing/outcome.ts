@@ -24,4 +24,6 @@ export interface Dialed extends Greeted {
   /** null for an offered connection. */
   readonly ip: string | null;
   readonly beganAtMs: number;
+  /** Of the greeting. The handshake before it may have waited for a lost packet, or a paused process. */
+  readonly roundTripMs: number;
 }

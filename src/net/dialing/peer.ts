@@ -13,7 +13,7 @@ import { untilPollMs, type Clock } from "../../engine/node/clock.ts";
 import type { Dialed, DialFailure, MemberIdentity } from "./outcome.ts";
 
 const CHECK_MS = 250;
-/** A PING may take as long as the connection took to be made, within these limits. */
+/** A PING may take twice as long as the greeting, within these limits. */
 const MIN_PATIENCE_MS = 120;
 const MAX_PATIENCE_MS = 1000;
 /** TCP repeats a lost packet after 200 ms. */
@@ -130,8 +130,8 @@ function isVerifiedAt({ ip, processId, connection }: Watched, wanted: string | n
   return ip === wanted && processId !== null && !connection.isClosed;
 }
 
-function patienceOf({ beganAtMs, madeAtMs }: Watched): number {
-  return Math.min(Math.max(madeAtMs - beganAtMs, MIN_PATIENCE_MS), MAX_PATIENCE_MS);
+function patienceOf({ roundTripMs }: Watched): number {
+  return Math.min(Math.max(2 * roundTripMs, MIN_PATIENCE_MS), MAX_PATIENCE_MS);
 }
 
 function ping(watched: Watched, nowMs: number): void {
