@@ -35,7 +35,9 @@ export async function forceCluster(
   survivor.flags.forceNewCluster = true;
   survivor.start();
   await site.adopt(survivor);
-  if (environment.random.chance(0.5)) await forcePastLostValue(site, survivor);
+  // Backup runs read every value whenever a member applies an entry, so a lost one would end that member.
+  const mayLoseValue = environment.settings.lifecycle?.includes("forcedCluster") === true;
+  if (mayLoseValue && environment.random.chance(0.5)) await forcePastLostValue(site, survivor);
   await site.require(`${survivor.host} has kept all writes`, () => hasRead(survivor));
   for (const machine of others) {
     machine.lastError = "";
