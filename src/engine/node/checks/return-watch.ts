@@ -2,6 +2,7 @@
  * Begins an election when another member becomes reachable while there is no leader, as after a start or a partition (E15). The election
  * timeout gives a slow leader its time, and there is none to wait for. If one exists after all, its followers deny the pre-vote.
  */
+import { votersOf } from "../../raft/configuration.ts";
 import type { Term } from "../../raft/entry.ts";
 import type { RaftOptions } from "../../raft/options.ts";
 import type { NodeContext } from "../node-parts.ts";
@@ -21,6 +22,8 @@ export class ReturnWatch {
   #hasVoted: boolean;
   /** At the last look. Infinity: there was a leader or a candidate. */
   #reached = 0;
+  /** Only one candidate is overtaken until there is a leader: with slow disks, members would overtake each other for ever. */
+  #mayOvertake = true;
   #waitTicks: number;
 
   constructor(parts: Parts) {
@@ -32,7 +35,7 @@ export class ReturnWatch {
 
   tick(): void {
     const { raft, raftOptions, transport, wake } = this.#parts;
-    const { leaderId, currentTerm, votedFor } = raft.status();
+    const { leaderId, currentTerm, votedFor, configuration } = raft.status();
     if (currentTerm !== this.#term) this.#awaitCandidate(currentTerm);
     if (votedFor !== null && !this.#hasVoted) {
       // The candidate gets its time, because disks may be slow.
@@ -41,11 +44,15 @@ export class ReturnWatch {
     }
     this.#hasVoted = votedFor !== null;
     this.#waitTicks = Math.max(0, this.#waitTicks - 1);
-    if (leaderId !== null) this.#reached = Infinity;
+    if (leaderId !== null) {
+      this.#reached = Infinity;
+      this.#mayOvertake = true;
+    }
     if (leaderId !== null || this.#waitTicks > 0) return;
     const before = this.#reached;
     this.#reached = transport.reachPeers?.() ?? 0;
-    if (this.#reached <= before) return;
+    // In an early election, a member that cannot win would deny the pre-votes of those that can.
+    if (this.#reached <= before || 2 * (this.#reached + 1) <= votersOf(configuration).length) return;
     raft.memberReturned();
     wake();
   }
@@ -55,6 +62,7 @@ export class ReturnWatch {
     this.#term = term;
     this.#hasVoted = false;
     this.#waitTicks = 3 * this.#parts.raftOptions.heartbeatTicks;
-    this.#reached = 0;
+    this.#reached = this.#mayOvertake ? 0 : Infinity;
+    this.#mayOvertake = false;
   }
 }

@@ -14,7 +14,7 @@ export const IN_FLIGHT_SHARE = 1 / 4;
 export const SUCCESSOR_BYTES = 8 * MIB;
 /** Programs often update a key before they delete it, as Kubernetes does. Updates up to this size may use the reserve. */
 export const SMALL_UPDATE_BYTES = 64 * 1024;
-/** So may new keys up to this size, such as locks, so that a disk which is full for a moment stops little. */
+/** So may new keys up to this size, so that a disk which is full for a moment stops little. */
 export const SMALL_ADDITION_BYTES = 1024;
 /** New keys leave this much of the reserve's part for small updates. */
 export const UPDATES_ONLY = 3 / 4;

@@ -1,5 +1,7 @@
 import { expect, test } from "bun:test";
 import { defaultConfig } from "../../../../src/base/config/config.ts";
+import { ReturnWatch } from "../../../../src/engine/node/checks/return-watch.ts";
+import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
 import { callOnce } from "../../../../src/net/probe.ts";
 import type { Site } from "../../../../src/sim/lifecycle/site.ts";
 import { atSite } from "../../../server/recording/simulated-site.ts";
@@ -52,3 +54,21 @@ test("E15: a candidate with an older log that deposes the leader costs no timeou
     await site.sleep(1000);
     expect(await leaderOf(site)).toMatchObject({ term: 51 });
   }));
+
+test("E15: a member stands early only with a majority in reach, and overtakes one candidate", () => {
+  const configuration = initialConfiguration([0, 1, 2, 3, 4]);
+  const state = { leaderId: null, currentTerm: 1, votedFor: null, configuration, reached: 0, stood: 0 };
+  const watch = new ReturnWatch({
+    raft: { status: () => state, memberReturned: () => (state.stood += 1) } as never,
+    raftOptions: { electionTimeoutMinTicks: 20, heartbeatTicks: 2 },
+    transport: { reachPeers: () => state.reached },
+    tickMs: 50,
+    wake: () => {},
+  });
+  const stood = [{ reached: 1 }, { reached: 2 }, { currentTerm: 2 }, { currentTerm: 3 }].map((change) => {
+    Object.assign(state, change);
+    for (let tick = 0; tick < 10; tick++) watch.tick();
+    return state.stood;
+  });
+  expect(stood).toEqual([0, 1, 2, 2]);
+});
