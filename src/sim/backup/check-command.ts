@@ -47,6 +47,14 @@ export async function runCheck(
     // The crashes that the run has injected are reported for an hour.
   ).filter(({ kind }) => kind !== "crashing");
   site.record(`check reports ${problems.map(({ kind }) => kind).join(", ") || "nothing"}`);
+  for (const [at, machine] of site.machines.entries()) {
+    if (!problems.some(({ kind, serverId }) => kind === "restoreUndone" && serverId === members[at]?.id))
+      continue;
+    site.record(`restarts ${machine.host} without --restore, as check advises`);
+    delete machine.flags.restore;
+    await machine.stop();
+    machine.start();
+  }
   // The operator keeps all histories, and restores with the id that this warning names.
   const faults = problems.filter(({ kind }) => kind !== "backupAmbiguous");
   if (faults.length > 0) return faults.map(({ text }) => text);
