@@ -3,6 +3,7 @@
  *
  *   RAFTKV_MUTANT=<name> bun --preload ./tests/sim/mutant-loader.ts tests/sim/mutant-run.ts <first seed> <last seed>
  */
+import { writeSync } from "node:fs";
 import { simulate } from "../../src/sim/simulation.ts";
 import type { Finding } from "./mutant-hunt.ts";
 import { mutantNamed } from "./mutants/all.ts";
@@ -20,4 +21,6 @@ function run(first: number, last: number): Finding | null {
   return null;
 }
 
-process.stdout.write(JSON.stringify(run(Number(process.argv[2]), Number(process.argv[3]))));
+writeSync(1, JSON.stringify(run(Number(process.argv[2]), Number(process.argv[3]))));
+// A handler that the bug has broken throws again in the next turn, which would void the finding of a later seed.
+process.exit(0);

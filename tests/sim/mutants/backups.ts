@@ -64,7 +64,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "silent-agent-accepted",
-    seed: 1,
+    seed: 2,
     rule: "K7",
     what: "An archive whose agent is dead is no problem.",
     file: "src/client/health/archives.ts",
@@ -136,7 +136,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "forked-members-pass-check",
-    seed: 1,
+    seed: 5,
     rule: "D6",
     what: "A member follows a leader with another history, and `check` ignores the comparison.",
     file: "src/client/problems.ts",
@@ -166,7 +166,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "stuck-member-passes-check",
-    seed: 2,
+    seed: 5,
     rule: "D6",
     what: "A member with another history refuses entries for ever, and `check` ignores its failed read.",
     file: "src/client/problems.ts",

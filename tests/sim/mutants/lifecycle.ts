@@ -51,7 +51,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "rejoin-deletes-files",
-    seed: 1,
+    seed: 50,
     rule: "P15",
     what: "A member with damaged files supplies no values from them, and deletes them when it rejoins.",
     file: "src/engine/storage/rebuild/rebuild.ts",
@@ -69,7 +69,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "rebuild-without-reserve",
-    seed: 8,
+    seed: 9,
     rule: "I8",
     what: "A rebuild on a full disk does not draw on the reserve.",
     file: "src/server/files.ts",
@@ -79,7 +79,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "directory-not-pinned",
-    seed: 1,
+    seed: 2,
     rule: "P16",
     what: "A member goes on after a volume was mounted over its directory.",
     file: "src/engine/storage/fs/pinned-file-system.ts",
@@ -99,7 +99,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "second-cluster-served",
-    seed: 3,
+    seed: 1,
     rule: "P19",
     what: "A first member without files ignores the cluster that calls it.",
     file: "src/server/start/bootstrap.ts",
@@ -149,7 +149,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "lost-end-votes",
-    seed: 5,
+    seed: 4,
     rule: "P17",
     what: "A member that has lost the end of its log votes for a shorter one.",
     file: "src/engine/raft/state.ts",
@@ -169,7 +169,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "waiting-member-unguarded",
-    seed: 4,
+    seed: 1,
     rule: "P4",
     what: "A member that waits for its rebuild answers without a login.",
     file: "src/server/start/new-server.ts",
@@ -179,7 +179,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "first-member-feels-alone",
-    seed: 3,
+    seed: 10,
     rule: "P14",
     what: "A damaged member that began alone asks no other member.",
     file: "src/server/start/rebuilding.ts",
@@ -239,7 +239,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "rebuild-clears-vote",
-    seed: 4,
+    seed: 5,
     rule: "P14",
     what: "A rebuild forgets the vote of the present term.",
     file: "src/engine/storage/rebuild/rebuild.ts",
@@ -249,7 +249,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "force-beside-leader",
-    seed: 3,
+    seed: 5,
     rule: "B6",
     what: "--force-new-cluster succeeds while another member leads.",
     file: "src/client/forcing.ts",
@@ -259,7 +259,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "refused-force-strikes",
-    seed: 3,
+    seed: 5,
     rule: "B6",
     what: "A refused --force-new-cluster succeeds when it is retried.",
     file: "src/client/forcing.ts",
@@ -270,7 +270,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "force-beside-longer-log",
-    seed: 3,
+    seed: 5,
     rule: "B6",
     what: "--force-new-cluster ignores a running member with a longer log.",
     file: "src/client/health/force-guard.ts",
@@ -292,7 +292,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "lost-value-blocks-force",
-    seed: 5,
+    seed: 10,
     rule: "B5",
     what: "--force-new-cluster refuses a log that needs a lost value.",
     file: "src/engine/storage/recovery/lone-replay.ts",
@@ -303,7 +303,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "claimed-cluster-stays",
-    seed: 3,
+    seed: 12,
     rule: "P19",
     what: "A member keeps its second cluster when the first one returns.",
     file: "src/server/start/bootstrap.ts",
@@ -313,7 +313,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "second-cluster-passes-check",
-    seed: 40,
+    seed: 6,
     rule: "P19",
     what: "A member serves a second cluster, and check does not tell.",
     file: "src/server/start/claims.ts",
@@ -324,7 +324,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "majority-bootstraps",
-    seed: 9,
+    seed: 3,
     rule: "P9",
     what: "A cluster is created although one of its first members is silent.",
     file: "src/server/start/bootstrap.ts",
@@ -384,7 +384,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "lost-state-hides-lost-end",
-    seed: 6,
+    seed: 3,
     rule: "P21",
     what: "A new state file accepts a log that ends before its mark.",
     file: "src/engine/storage/rebuild/lost-state.ts",

@@ -23,7 +23,7 @@ export const outageMutants: readonly Mutant[] = [
   },
   {
     name: "restart-needs-dns",
-    seed: 4,
+    seed: 3,
     rule: "N1",
     what: "A member that starts ignores the saved addresses.",
     file: "src/server/peer-hint.ts",
@@ -56,7 +56,7 @@ export const outageMutants: readonly Mutant[] = [
   },
   {
     name: "stranger-claimed",
-    seed: 3,
+    seed: 16,
     rule: "N2",
     what: "A new member of another cluster at a reused IP address takes the place of the member that had it.",
     file: "src/server/start/claims.ts",
@@ -67,7 +67,7 @@ export const outageMutants: readonly Mutant[] = [
   },
   {
     name: "only-first-address",
-    seed: 2,
+    seed: 1,
     rule: "N1",
     what: "Only the first address of a name is tried.",
     file: "src/net/dialing/dial.ts",

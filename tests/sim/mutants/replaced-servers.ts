@@ -56,7 +56,7 @@ export const rejoinMutants: readonly Mutant[] = [
   },
   {
     name: "replaced-in-old-term",
-    seed: 6073,
+    seed: 41,
     rule: "P9",
     what: "A replaced server starts in a term that is not above those of all others.",
     file: "src/server/legacy/rejoin-by-term.ts",

@@ -15,7 +15,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "claim-keeps-staged-parts",
-    seed: 3,
+    seed: 7,
     rule: "Y2",
     what: "The parts of an interrupted load stay for the next agent.",
     file: "src/engine/kv/standby/take-step.ts",
@@ -95,7 +95,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "lost-revisions-reused",
-    seed: 1,
+    seed: 3,
     rule: "Y5",
     what: "A standby whose source is lost opens without a bump of its revision.",
     file: "src/standby/takeover/exits.ts",
@@ -105,7 +105,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "lagging-standby-is-current",
-    seed: 2,
+    seed: 4,
     rule: "Y3",
     what: "A standby reports writes as copied that it has only seen at the source.",
     file: "src/standby/session.ts",
