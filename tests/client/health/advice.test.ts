@@ -26,8 +26,8 @@ test.each<[string, string, readonly MemberStatus[]]>([
 
 test("the force is advised at the member with the most complete log", () => {
   const [longer, later] = [
-    { lastLogIndex: 9, lastLogTerm: 1 },
-    { lastLogIndex: 8, lastLogTerm: 2 },
+    { leaderId: undefined as never, lastLogIndex: 9, lastLogTerm: 1 },
+    { leaderId: undefined as never, lastLogIndex: 8, lastLogTerm: 2 },
   ];
   expect(textOf(members(null, longer, later, null, null))).toContain("start server 2,");
 });
