@@ -36,7 +36,7 @@ export interface RollCall {
   readonly highestTerm: Term;
   /** The last entry that any other voter may have acknowledged; null if one of them cannot tell. */
   readonly bound: SnapshotPosition | null;
-  /** The same for the voters that have answered; null unless those that run and vote are a majority with this member. */
+  /** The last entry that a responding voter may have acknowledged; null unless the running voters and this member form a majority. */
   readonly majorityBound: SnapshotPosition | null;
 }
 
