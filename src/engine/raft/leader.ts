@@ -217,6 +217,7 @@ export function handleAppendEntriesReply(
   const finished = progress.finish(request);
   if (reply.term < state.currentTerm) return;
   progress.lastContactTick = state.nowTick;
+  progress.hasMissedRequest = false;
   if (state.role.kind === "leader") state.role.reads.replied(progress, request.round);
   progress.hasDiskSpace = !reply.diskFull;
   progress.isWatched = reply.isWatched === true;

@@ -41,6 +41,8 @@ export class Progress {
    * When it last replied in this term, at first when the term began. -Infinity: a new member that has never replied.
    */
   lastContactTick: number;
+  /** Whether a request was lost since then. */
+  hasMissedRequest = false;
   /** When the leader began to replicate to it. */
   readonly firstTick: number;
   /** Requests with a lower commit index went to a former member with this id, whose removal was committed since. */

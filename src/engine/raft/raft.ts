@@ -226,6 +226,8 @@ export class Raft {
 
   /** Reports that `request` will get no reply. For every request the driver calls either this or handleReply. */
   handleLost(to: MemberId, request: Request): void {
+    const progress = "term" in request ? this.#state.progressOf(to, request.term) : null;
+    if (progress !== null) progress.hasMissedRequest = true;
     if (request.kind === "appendEntries") handleAppendEntriesLost(this.#state, to, request);
     else if (request.kind === "installSnapshot") handleInstallSnapshotLost(this.#state, to, request);
   }

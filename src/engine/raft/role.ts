@@ -40,6 +40,8 @@ export interface Leader {
 /** A leadership transfer (transfer.ts). */
 export interface Transfer {
   readonly to: MemberId;
+  /** Whether the caller has chosen `to`. Otherwise any successor will do. */
+  readonly isNamed: boolean;
   readonly startTick: number;
   /** The last TimeoutNow that `to` was sent; null before the first one. */
   request: TimeoutNow | null;

@@ -76,6 +76,7 @@ export function handleInstallSnapshotReply(
   if (!wasOutstanding && request.snapshot.index < progress.firstCommit) return;
   if (reply.term < state.currentTerm) return;
   progress.lastContactTick = state.nowTick;
+  progress.hasMissedRequest = false;
   if (reply.success) recordMatch(state, progress, request.snapshot.index);
   else if (wasOutstanding) progress.paused = true;
 }

@@ -44,7 +44,13 @@ export function transferLeadership(state: RaftState, to: MemberId | null): Trans
   if (successor === null) return { kind: "refused", why: "noSuccessor" };
   const why = refusal(state, leader, successor);
   if (why !== null) return { kind: "refused", why };
-  leader.transfer ??= { to: successor, startTick: state.nowTick, request: null, isDue: true };
+  leader.transfer ??= {
+    to: successor,
+    isNamed: to !== null,
+    startTick: state.nowTick,
+    request: null,
+    isDue: true,
+  };
   return { kind: "accepted", to: successor };
 }
 
@@ -75,14 +81,21 @@ export function continueTransfer(state: RaftState, leader: Leader): void {
   if (removed && leader.transfer === null && transferLeadership(state, null).kind === "refused") {
     state.stepDown(state.currentTerm, "removed");
   }
-  const { transfer } = leader;
-  if (transfer === null) return;
+  if (leader.transfer === null) return;
+  const transfer = (leader.transfer = withLiveSuccessor(state, leader, leader.transfer));
   const { lastIndex } = state.log;
   const isReady =
     state.commitIndex === lastIndex && leader.progress.get(transfer.to)?.matchIndex === lastIndex;
   if (!isReady || !transfer.isDue) return;
   sendTimeoutNow(state, transfer);
   if (removed) state.stepDown(state.currentTerm, "removed");
+}
+
+/** A server that has just stopped still counts as reachable, and writes would wait for it until the transfer is given up. */
+function withLiveSuccessor(state: RaftState, leader: Leader, transfer: Transfer): Transfer {
+  if (transfer.isNamed || leader.progress.get(transfer.to)?.hasMissedRequest !== true) return transfer;
+  const live = successors(state, leader).find(([, { hasMissedRequest }]) => !hasMissedRequest);
+  return live === undefined ? transfer : { ...transfer, to: live[0], request: null, isDue: true };
 }
 
 /** Returns whether a committed change has removed this server from the cluster. */

@@ -161,3 +161,13 @@ test("a repeated TimeoutNow is reported once, and a higher term in its reply dep
     "becameFollower",
   ]);
 });
+
+test.each([
+  ["its own choice gives way to another voter", null, [2]],
+  ["the operator's choice stays", 1, []],
+])("when the successor has just stopped, %s", (_, named, next) => {
+  const leader = new TestServer().lead();
+  expect(leader.transfer(named)).toEqual({ kind: "accepted", to: 1 });
+  for (const [to, request] of calls(leader.takeSent())) leader.lose(to, request);
+  expect(calls(leader.takeSent()).map(([to]) => to)).toEqual(next);
+});
