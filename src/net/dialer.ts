@@ -108,6 +108,7 @@ export class Dialer {
       wanted,
       candidates: (resolved) => peer?.candidates(choice.address, resolved, wanted !== null) ?? resolved,
       onFound: (member, ip) => peers.suggest(member, ip),
+      onStrangeCertificate: (ip) => peers.suggestToAll(ip),
       done: (outcome) => {
         silence?.cancel();
         if ("cause" in outcome) {

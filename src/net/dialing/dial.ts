@@ -25,6 +25,8 @@ export interface DialPlan {
   readonly candidates: (resolved: readonly string[]) => readonly string[];
   /** Called for each wrong member. */
   readonly onFound: (member: MemberIdentity, ip: string) => void;
+  /** Called for each address that fails in TLS, as that of another member does. */
+  readonly onStrangeCertificate: (ip: string) => void;
   /** Called once, in a later turn, unless the attempt is cancelled. */
   readonly done: (outcome: Dialed | DialFailure) => void;
 }
@@ -126,6 +128,7 @@ export class Dial {
     this.#tried.set(ip, outcome);
     if ("cause" in outcome) {
       if (outcome.found !== undefined && !this.#hasOneAddress) this.#plan.onFound(outcome.found, ip);
+      if (outcome.cause === "tls" && !this.#hasOneAddress) this.#plan.onStrangeCertificate(ip);
     } else if (this.#plan.wanted === null || (outcome.processId !== null && outcome.connection.canOpen)) {
       return this.#end(outcome);
     }

@@ -37,6 +37,8 @@ export class Peer {
   verified: Dialed | null = null;
   /** Where the member was seen although its name does not lead there. */
   suggestedIp: string | null = null;
+  /** Where the name of a member has led to another certificate, since this member last answered. It may be there. */
+  readonly strayIps: Set<string> = new Set();
   /** Called when connections to the member have turned out to be dead. */
   readonly onDead: Set<() => void> = new Set();
   readonly #clock: Clock;
@@ -68,7 +70,8 @@ export class Peer {
   candidates(address: string, resolved: readonly string[], willGreet: boolean): readonly string[] {
     const last = this.lastIp(address);
     const best = last !== null && (this.isReachable || resolved.includes(last)) ? [last] : [];
-    const guesses = willGreet ? [this.suggestedIp, last] : [];
+    const strays = this.failure?.cause === "tls" ? this.strayIps : [];
+    const guesses = willGreet ? [this.suggestedIp, last, ...strays] : [];
     return [...best, ...resolved, ...guesses.filter((ip) => ip !== null)];
   }
 
@@ -84,6 +87,7 @@ export class Peer {
     this.#onWatched();
     if (dialed.processId === null) return;
     this.verified = watched;
+    this.strayIps.clear();
     for (const other of this.#watched) {
       if (other.processId !== null && other.processId !== dialed.processId)
         this.#close(other, "the member has restarted");
@@ -167,6 +171,12 @@ export class Peers {
   suggest(member: MemberIdentity, ip: string): void {
     const peer = this.#byIdentity.get(keyOf(member));
     if (peer !== undefined) peer.suggestedIp = ip;
+  }
+
+  /** As `suggest`, for an address that may be that of any member which is missing. */
+  suggestToAll(ip: string): void {
+    for (const peer of this.#byAddress.values())
+      if (!peer.isReachable && peer.strayIps.size < this.#byAddress.size) peer.strayIps.add(ip);
   }
 
   #planCheck(): void {

@@ -154,3 +154,19 @@ test("N2: a member of the same cluster behind a stale name is not reported as a 
     instead: { failure: { id: 1, cause: "wrongMember", detail: "at m2, server 2 of this cluster answers" } },
   });
 });
+
+test("N5: members that have swapped their IP addresses are found although their certificates stop the greeting", async () => {
+  const { peers, records, clientOf, call } = named("m2");
+  records.set("m2", ["m1"]);
+  const { network } = peers.server.authenticator.dialer;
+  const connect = network.connect.bind(network);
+  network.connect = (route, ip, settings, timeoutMs, done) =>
+    connect(route, ip, settings, timeoutMs, (failure) =>
+      done(route.address.startsWith(ip) ? failure : { cause: "tls", detail: "another name" }),
+    );
+  const second = clientOf(2);
+  expect(await call(500)).toEndWith("another name");
+  await call(500, second);
+  await peers.pass(500);
+  expect([await call(500), await call(500, second)]).toEqual(["m1", "m2"]);
+});

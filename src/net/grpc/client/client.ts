@@ -25,9 +25,9 @@ const CONNECT_TIMEOUT: Backoff = { firstMs: 1000, maxMs: 4000 };
 
 /**
  * Pauses after failed attempts to connect; each is twice as long as the last. They are short, so that a server that
- * was restarted serves its cluster again at once.
+ * was restarted gets the next heartbeat.
  */
-const BACKOFF: Backoff = { firstMs: 50, maxMs: 200 };
+const BACKOFF: Backoff = { firstMs: 50, maxMs: 80 };
 
 export class GrpcClient {
   /** "host:port". */
