@@ -9,6 +9,8 @@ import { Volume } from "./volume.ts";
 
 /** A copy pauses only for so long in all. Replaced files stay longer. */
 const COPYING_MS = 6000;
+/** On a quick network, that time would have more puts than a run has events for. */
+const MAX_PUTS = 300;
 const CHUNK_BYTES = 1024;
 /** Shorter than the roll call of a copy. */
 const START_GAP_MS = 500;
@@ -26,9 +28,10 @@ export async function restoreFileCopies(site: Site, clients: Clients): Promise<v
   for (const machine of copied) {
     site.record(`copies the files of ${machine.host}`);
     const endMs = site.clock.nowMs() + COPYING_MS;
+    let puts = 0;
     const meanwhile = async (): Promise<void> => {
       for (let left = random.pick([0, 0, 0, 1, 8]); left > 0 && site.clock.nowMs() < endMs; left--)
-        await clients.put(machine);
+        if (puts++ < MAX_PUTS) await clients.put(machine);
     };
     copies.set(machine, await copyDirectory(site, machine.drive.volume.root, meanwhile));
   }
