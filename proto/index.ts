@@ -122,6 +122,8 @@ export interface Messages {
   readonly "raft.SharedEvents": raft.SharedEvents;
   readonly "raft.SourceMember": raft.SourceMember;
   readonly "raft.StandbyNotes": raft.StandbyNotes;
+  readonly "raft.SourceCost": raft.SourceCost;
+  readonly "raft.SourcePosition": raft.SourcePosition;
   readonly "raft.StandbyState": raft.StandbyState;
   readonly "raft.ReadStandbyArgs": raft.ReadStandbyArgs;
   readonly "raft.StepArgs": raft.StepArgs;

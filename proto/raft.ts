@@ -1023,6 +1023,35 @@ export interface StandbyNotes {
   readonly advertised: readonly string[];
   readonly formerRevision: number;
   readonly usersDigest: string;
+  readonly cost: SourceCost | null;
+  readonly position: SourcePosition | null;
+  readonly revisionBytes: number;
+  readonly heldBecause: string;
+  readonly awaitsUsers: boolean;
+  readonly hasFrozenUsers: boolean;
+  readonly sessionFault: string;
+}
+
+export interface SourceCost {
+  readonly calls: number;
+  readonly bytes: number;
+  readonly logEntries: number;
+  readonly snapshots: number;
+  readonly callsMs: number;
+  readonly readsMs: number;
+  readonly logEntriesMs: number;
+  readonly snapshotsMs: number;
+  readonly sessionsMs: number;
+  readonly unusedSnapshots: number;
+  readonly failedSessions: number;
+}
+
+export interface SourcePosition {
+  readonly member: string;
+  readonly term: number;
+  readonly index: number;
+  readonly bytes: number;
+  readonly revision: number;
 }
 
 export interface StandbyState {

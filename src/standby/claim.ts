@@ -2,21 +2,38 @@
 import { Condition } from "../backup/agent/condition.ts";
 import { defined } from "../base/assert.ts";
 import { expectedError, nullIfExpected, RaftKvError } from "../base/errors.ts";
+import type { Revision } from "../engine/kv/key-version.ts";
+import { leaseItem } from "../engine/kv/standby/items.ts";
 import { EMPTY_STEP, encodeStep, type StandbyStep } from "../engine/kv/standby/standby-step.ts";
 import { codecOf } from "../net/wire/definition.ts";
 import type { StandbyNotes, StandbyState } from "../net/wire/wire.ts";
 import { rpc } from "../sdk/rpcs.ts";
-import { CALL_MS, LONG_CALL_MS } from "./link.ts";
+import { CALL_MS, LONG_CALL_MS, type Link } from "./calling/link.ts";
 import type { FollowParts } from "./parts.ts";
+import { nextPhase, phaseNotes, phaseOf, type Observation, type Phase, type PhaseNotes } from "./phase.ts";
 import type { StandbyClient } from "./standby-client.ts";
 
 const TAKE_STEP = rpc("raft.Standby", "TakeStep");
 const REPORT_MS = 1000;
 /** While the members apply staged parts, they answer no other step. */
 const MS_PER_PART = 1000;
+const SEIZE_ATTEMPTS = 10;
+/** Ending this lease changes nothing. */
+const UNUSED_LEASE = 0x52414654_524f4f4dn;
 
 type Step = Partial<Omit<StandbyStep, "agent" | "sequence" | "notes">>;
-type Notes = Partial<StandbyNotes>;
+type Facts = Omit<StandbyNotes, keyof PhaseNotes | "cost">;
+type Notes = Partial<Facts>;
+
+/** A claim with a connection to the source. */
+export interface Connected<C = Claim> {
+  readonly parts: FollowParts;
+  readonly source: Link;
+  readonly claim: C;
+}
+
+/** For what only looks. */
+export type Looking = Connected<Pick<Claim, "state" | "notes">>;
 
 export function notesOf(state: StandbyState | null): StandbyNotes {
   return state?.notes ?? codecOf("raft.StandbyNotes").decode(Buffer.alloc(0));
@@ -26,12 +43,13 @@ export class Claim implements Disposable {
   readonly standby: StandbyClient;
   readonly agent: number;
   /** The next step saves them. */
-  notes: StandbyNotes = notesOf(null);
+  notes: Facts = notesOf(null);
   /** Why the claim has ended; null: it holds. */
   failure: RaftKvError | null = null;
   readonly #parts: FollowParts;
   readonly #reports: Condition;
   #state: StandbyState | null = null;
+  #phase: Phase = { name: "loading" };
   /** What the standby's time of day is ahead of the clock. */
   #offsetMs = 0;
   #lastStep: Promise<unknown> = Promise.resolve();
@@ -52,10 +70,31 @@ export class Claim implements Disposable {
   ): Promise<Claim> {
     const claim = new Claim(parts, standby);
     await claim.step({ action: "claim", formerAgent: former?.agent ?? 0 });
-    claim.notes = notesOf(claim.state);
-    await claim.save({ isIdle: false, isLoading: false, ...notes });
+    const saved = notesOf(claim.state);
+    claim.notes = saved;
+    claim.#phase = phaseOf(claim.state);
+    // Members of release 0.4 do not return it.
+    if (saved.cost) parts.source.budget.resume(saved.cost, Math.max(0, claim.timeMs - saved.reportedMs));
+    await claim.save({ isIdle: false, ...notes }, { kind: "loadGivenUp" });
     void claim.#keepReporting().catch(nullIfExpected);
     return claim;
+  }
+
+  /** As `take`, for the command of a person. An agent takes a new claim for each of its attempts, which can come between the read and this claim. */
+  static async seize(parts: FollowParts, standby: StandbyClient): Promise<Claim> {
+    for (let attempts = 1; ; attempts++) {
+      const former = await standby.require();
+      try {
+        return await Claim.take(parts, standby, former);
+      } catch (error) {
+        if (attempts === SEIZE_ATTEMPTS || (await standby.require()).agent === former.agent) throw error;
+      }
+    }
+  }
+
+  /** The next step saves it. */
+  get phase(): Phase {
+    return this.#phase;
   }
 
   /** After the last step. */
@@ -72,14 +111,30 @@ export class Claim implements Disposable {
     this.notes = { ...this.notes, ...notes };
   }
 
-  save(notes: Notes = {}): Promise<void> {
+  observe(observation: Observation | undefined): void {
+    if (observation) this.#phase = nextPhase(this.#phase, observation);
+  }
+
+  /** Notes that the source has this revision. */
+  saw(sourceRevision: Revision): void {
+    if (sourceRevision > this.notes.sourceRevision) this.note({ sourceRevision });
+    if (sourceRevision > this.state.revision) this.observe({ kind: "changed" });
+  }
+
+  save(notes: Notes = {}, observation?: Observation): Promise<void> {
     this.note(notes);
+    this.observe(observation);
     return this.step({});
   }
 
-  /** Takes a step after those before. `outcome` is noted together with it. Rejects with RaftKvError. */
-  step(step: Step, outcome: Notes = {}): Promise<void> {
-    const taken = this.#lastStep.then(() => this.#take(step, outcome));
+  /** Rejects with RaftKvError if the standby takes no data. Then the source is asked for none. */
+  requireRoom(): Promise<void> {
+    return this.step({ items: leaseItem({ id: UNUSED_LEASE, ttlSeconds: 0 }) });
+  }
+
+  /** Takes a step after those before. `outcome` and `observation` count only together with it. Rejects with RaftKvError. */
+  step(step: Step, outcome: Notes = {}, observation?: Observation): Promise<void> {
+    const taken = this.#lastStep.then(() => this.#take(step, outcome, observation));
     this.#lastStep = taken.catch((error: unknown) => (this.failure ??= expectedError(error)));
     return taken;
   }
@@ -99,9 +154,9 @@ export class Claim implements Disposable {
   }
 
   /** Lets another agent step in at once. Resolves to whether the notes were saved. */
-  async release(notes: Notes = {}): Promise<boolean> {
+  async release(notes: Notes = {}, observation: Observation = { kind: "loadGivenUp" }): Promise<boolean> {
     this.#reports.end();
-    const saving = this.save({ ...notes, isIdle: true, isLoading: false });
+    const saving = this.save({ ...notes, isIdle: true }, observation);
     this.#lastStep = this.#lastStep.then(() => this[Symbol.dispose]());
     return (await saving.catch(nullIfExpected)) !== null;
   }
@@ -111,12 +166,15 @@ export class Claim implements Disposable {
     this.failure ??= new RaftKvError("unavailable", "the command was interrupted");
   }
 
-  async #take(step: Step, outcome: Notes): Promise<void> {
+  async #take(step: Step, outcome: Notes, observation: Observation | undefined): Promise<void> {
     if (this.failure !== null) throw this.failure;
     const { agent, standby } = this;
-    const { clock, patienceMs } = this.#parts;
+    const { clock, patienceMs, source } = this.#parts;
+    const phase = phaseNotes(observation ? nextPhase(this.#phase, observation) : this.#phase);
+    // A claim keeps the former notes.
+    const cost = step.action === "claim" ? null : source.budget.save();
     const notes = codecOf("raft.StandbyNotes")
-      .encode({ ...this.notes, ...outcome, reportedMs: this.timeMs })
+      .encode({ ...this.notes, ...outcome, ...phase, cost, reportedMs: this.timeMs })
       .toString("base64");
     const sequence = (this.#state?.sequence ?? 0) + 1;
     const request = {
@@ -134,6 +192,7 @@ export class Claim implements Disposable {
     this.#state = state;
     this.#offsetMs = state.timeMs - clock.nowMs();
     this.note(outcome);
+    this.observe(observation);
   }
 
   async #keepReporting(): Promise<void> {

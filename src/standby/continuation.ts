@@ -1,67 +1,83 @@
 /** Finds out whether a new connection to the source continues the history of the standby (Y3). A restore of etcd can keep its cluster id. */
-import { createHash } from "node:crypto";
 import type { Revision } from "../engine/kv/key-version.ts";
-import { latestRevision, STATUS_CALL } from "./calls.ts";
-import { changesAfter, Compacted } from "./changes.ts";
+import { itemsIn } from "../engine/kv/standby/items.ts";
+import { RPCS } from "../sdk/rpcs.ts";
+import { isCompacted, latestRevision } from "./calling/calls.ts";
+import { changesAfter, Compacted } from "./calling/changes.ts";
 import type { Claim } from "./claim.ts";
-import { lookEqual } from "./comparison.ts";
-import { hasText, isTooLarge, type Link } from "./link.ts";
+import { Comparison } from "./comparison.ts";
+import type { Link } from "./calling/link.ts";
+import { hasSameLeader, positionOf } from "./calling/position.ts";
 
 /** So many of the last revisions must have the same changes. */
 const OVERLAP = 64;
+/** Larger changes prove as much with fewer revisions. */
+const OVERLAP_MS = 500;
 
 /** "compacted": the standby's revision is gone. "parted": it is another history. "different": the same changes have led to other keys. */
 export type Continuation = "continued" | "compacted" | "parted" | "different";
 
+interface ChangedKey {
+  readonly key: Buffer;
+  readonly revision: Revision;
+}
+
 /** Rejects with RaftKvError. */
-export async function continuationOf(source: Link, { standby, state, notes }: Claim): Promise<Continuation> {
-  const { revision } = state;
-  if (source.clusterId !== notes.sourceClusterId || (await latestRevision(source)) < revision)
-    return "parted";
-  let after = Math.max(1, revision - OVERLAP, state.compactedRevision);
-  while (after < revision) {
-    try {
-      const theirs = await digestOf(source, after, revision);
-      if (theirs !== (await standby.atMember((link) => digestOf(link, after, revision)))) return "parted";
-      break;
-    } catch (error) {
-      if (!(error instanceof Compacted)) throw error;
-      after = Math.max(after + 1, error.revision);
-    }
-  }
-  // A short overlap proves little, so then all keys are compared.
-  const isShort = revision - after < OVERLAP;
+export async function continuationOf(source: Link, claim: Claim): Promise<Continuation> {
+  const { standby, state, notes } = claim;
+  const latest = await latestRevision(source);
+  if (source.clusterId !== notes.sourceClusterId || latest < state.revision) return "parted";
+  const now = await positionOf(source);
+  const overlap = await overlapOf(source, claim);
+  if (overlap === "differs") return "parted";
+  const comparison = new Comparison(source, standby);
   try {
-    if (await lookEqual(source, standby, revision, isShort ? Infinity : undefined)) return "continued";
+    const needsAllKeys = overlap === "short" && !hasSameLeader(notes.position, now);
+    if (await comparison.isEqual(state.revision, needsAllKeys ? "all" : "first")) return "continued";
+    return overlap === "short" ? "parted" : "different";
   } catch (error) {
-    if (hasText(error, "mvcc: required revision has been compacted"))
-      return (await hasShorterLog(source, notes.surplusEntries)) ? "parted" : "compacted";
+    if (!isCompacted(error)) throw error;
+    const hasGoneBack = now.index - latest < notes.surplusEntries || now.term < (notes.position?.term ?? 0);
+    return hasGoneBack ? "parted" : "compacted";
+  }
+}
+
+/** Reads single keys, because a watch of these revisions would make etcd decode all later ones, too. */
+async function overlapOf(source: Link, claim: Claim): Promise<"long" | "short" | "differs"> {
+  const changed = await lastChangedKeys(claim);
+  const endMs = claim.timeMs + OVERLAP_MS;
+  try {
+    for (const [count, { key, revision }] of changed.entries()) {
+      const request = { key, revision, serializable: true };
+      const [theirs, own] = await Promise.all([
+        source.read(request),
+        claim.standby.call(RPCS.range, request),
+      ]);
+      if (!Bun.deepEquals(theirs, own.kvs)) return "differs";
+      if (count >= OVERLAP / 8 && claim.timeMs > endMs) break;
+    }
+  } catch (error) {
+    if (isCompacted(error)) return "short";
     throw error;
   }
-  return isShort ? "parted" : "different";
+  return changed.length < OVERLAP ? "short" : "long";
 }
 
-/** The revision is read first, so writes in between only add to the surplus. */
-async function hasShorterLog(source: Link, surplusEntries: number): Promise<boolean> {
-  const revision = await latestRevision(source);
-  return Number((await source.call(STATUS_CALL, {})).raftIndex) - revision < surplusEntries;
-}
-
-async function digestOf(
-  link: Link,
-  after: Revision,
-  last: Revision,
-  inFragments: boolean = false,
-): Promise<string> {
-  const hash = createHash("sha256");
-  try {
-    for await (const { revision, items } of changesAfter(link, after, inFragments)) {
-      for (const item of items) hash.update(item);
-      if (revision >= last) break;
+/** Resolves to one key of each of the standby's last revisions, the newest first. */
+export function lastChangedKeys({ standby, state }: Claim): Promise<readonly ChangedKey[]> {
+  const after = Math.max(1, state.revision - OVERLAP, state.compactedRevision);
+  return standby.atMember(async (link) => {
+    const changed: ChangedKey[] = [];
+    if (after >= state.revision) return changed;
+    try {
+      for await (const { revision, items } of changesAfter(link, after, true)) {
+        const [item] = itemsIn(items.at(-1) ?? Buffer.alloc(0));
+        if (item && "key" in item) changed.unshift({ key: Buffer.from(item.key, "latin1"), revision });
+        if (revision >= state.revision) break;
+      }
+    } catch (error) {
+      if (!(error instanceof Compacted)) throw error;
     }
-  } catch (error) {
-    if (inFragments || !isTooLarge(error)) throw error;
-    return digestOf(link, after, last, true);
-  }
-  return hash.digest("hex");
+    return changed;
+  });
 }

@@ -1,92 +1,63 @@
 /**
- * Decides whether a snapshot may replace the data of a standby without a person (Y4). It may if both have a common past, as after a restore.
- * A source that has lost its data has none, although it may have its old cluster id, and clients may have written to it since.
+ * Decides whether a snapshot continues a standby whose revision the source has compacted (Y4). What the snapshot still has from before that
+ * revision must be what the standby has. A source that has lost writes has older versions, or others in their place.
  */
 import { crc32 } from "node:zlib";
-import type { Revision } from "../engine/kv/key-version.ts";
 import type { RecordHead } from "../engine/kv/store/value-segment.ts";
-import { pause, type Clock } from "../engine/node/clock.ts";
-import { versionsIn } from "../etcd-files/import-keys.ts";
 import { RPCS } from "../sdk/rpcs.ts";
-import { countKeys, ALL_KEYS } from "./calls.ts";
+import { ALL_KEYS } from "./calling/calls.ts";
 import type { Claim } from "./claim.ts";
-import { type Link, LONG_CALL_MS } from "./link.ts";
+import { lastChangedKeys } from "./continuation.ts";
+import { LONG_CALL_MS } from "./calling/link.ts";
 import type { SourceSnapshot } from "./snapshot.ts";
 
-const MAX_SAMPLES = 256;
-const STEP_MS = 50;
+/** On each side of the standby's revision. */
+const SAMPLES = 256;
 
-interface Sample extends Pick<RecordHead, "createRevision" | "modRevision" | "valueChecksum"> {
-  readonly key: Buffer;
+interface Sample extends Pick<RecordHead, "createRevision" | "modRevision" | "version" | "valueChecksum"> {
+  readonly key: string;
 }
 
 /** Rejects with RaftKvError. */
-export async function isKin(
-  snapshot: SourceSnapshot,
-  source: Link,
-  claim: Claim,
-  clock: Clock,
-): Promise<boolean> {
-  const { standby, state, notes } = claim;
-  const { revision, compactedRevision } = state;
-  /** The last revision at which both have made the same change. */
-  let sameChange = 0;
-  let [isContradicted, hasSurvivor] = [false, false];
-  for (const { key, createRevision, modRevision, valueChecksum } of await samplesOf(
-    snapshot,
-    revision,
-    clock,
-  )) {
-    const at = Math.min(revision, Math.max(modRevision, compactedRevision));
-    const [own] = (await standby.call(RPCS.range, { key, revision: at, serializable: true })).kvs;
-    hasSurvivor ||= Number(own?.create_revision) === createRevision;
-    const ownRevision = Number(own?.mod_revision ?? Infinity);
-    if (own !== undefined && ownRevision === modRevision && crc32(own.value) === valueChecksum)
-      sameChange = modRevision;
-    else if (at === modRevision || ownRevision === modRevision) isContradicted = true;
-    else isContradicted ||= at < modRevision && Number(own?.create_revision) !== createRevision;
+export async function isKin(snapshot: SourceSnapshot, claim: Claim): Promise<boolean> {
+  const { standby, state } = claim;
+  const samples = await samplesOf(snapshot, claim);
+  for (const { key, createRevision, modRevision, version, valueChecksum } of samples) {
+    const [own] = (await standby.call(RPCS.range, { key: Buffer.from(key, "latin1"), serializable: true }))
+      .kvs;
+    if (own === undefined || Number(own.create_revision) !== createRevision) return false;
+    const isSame = Number(own.mod_revision) === modRevision && crc32(own.value) === valueChecksum;
+    if (!(modRevision > state.revision ? version > own.version : isSame)) return false;
   }
-  // A program begins alike in every empty store, so the common past must grow with the history that is at stake.
-  if (sameChange >= Math.max(Math.sqrt(revision), notes.wasUnrelated ? revision / 2 : 0)) return true;
-  if (isContradicted || notes.hasParted) return false;
-  if (hasSurvivor || (await countKeys(standby, revision)) === 0) return true;
+  if (samples.length > 0) return true;
   // A compaction can remove all evidence, but hardly from a store that keeps its keys for long.
-  const old = { ...ALL_KEYS, max_create_revision: Math.ceil(revision / 2) + 1, limit: 1, serializable: true };
-  return (
-    (await standby.call(RPCS.range, old, LONG_CALL_MS)).kvs.length === 0 && (await countKeys(source, 0)) > 0
-  );
+  const old = {
+    ...ALL_KEYS,
+    max_create_revision: Math.ceil(state.revision / 2) + 1,
+    limit: 1,
+    serializable: true,
+  };
+  return (await standby.call(RPCS.range, old, LONG_CALL_MS)).kvs.length === 0;
 }
 
-/** Resolves to evenly spread versions of the keys that were created up to a revision. */
-async function samplesOf(
-  { bolt }: SourceSnapshot,
-  revision: Revision,
-  clock: Clock,
-): Promise<readonly Sample[]> {
-  let samples: Sample[] = [];
-  let [count, stride, stepEndMs] = [0, 1, clock.nowMs() + STEP_MS];
-  for (const [{ key, version, createRevision, modRevision, valueChecksum }] of versionsIn(bolt)) {
-    // Of two changes of a key in one revision, a read shows the second.
-    const twin =
-      samples.at(-1)?.modRevision === modRevision
-        ? samples.findLastIndex((each) => each.key.equals(key))
-        : -1;
-    if (samples[twin]?.modRevision === modRevision) samples.splice(twin, 1);
-    // Later versions are weak evidence, and must not displace the others.
-    if (
-      modRevision > revision &&
-      samples.length === MAX_SAMPLES &&
-      samples.at(-1)?.modRevision !== modRevision
-    )
-      break;
-    const isWanted = version > 0 && createRevision <= revision && count++ % stride === 0;
-    if (isWanted && samples.length === MAX_SAMPLES && modRevision <= revision)
-      [samples, stride] = [samples.filter((_, at) => at % 2 === 0), 2 * stride];
-    if (isWanted && samples.length < MAX_SAMPLES)
-      samples.push({ key: Buffer.from(key), createRevision, modRevision, valueChecksum });
-    if (clock.nowMs() < stepEndMs) continue;
-    await pause(clock, 0);
-    stepEndMs = clock.nowMs() + STEP_MS;
+/** Resolves to versions of keys that the standby must have: those nearest to its revision, and those of the keys that it has changed last. */
+async function samplesOf(snapshot: SourceSnapshot, claim: Claim): Promise<readonly Sample[]> {
+  const { revision } = claim.state;
+  const changed = new Set((await lastChangedKeys(claim)).map(({ key }) => key.toString("latin1")));
+  const samples = new Map<string, Sample>();
+  const nearest = new Set<string>();
+  let later = 0;
+  for await (const [head] of snapshot.versions()) {
+    const { createRevision, modRevision, version, valueChecksum } = head;
+    const key = head.key.toString("latin1");
+    // etcd removes compacted versions slowly, so a key may still have several.
+    if (modRevision <= revision) samples.delete(key);
+    if (version === 0 || createRevision > revision || samples.has(key)) continue;
+    if (modRevision > revision && later++ >= SAMPLES && !changed.has(key)) continue;
+    samples.set(key, { key, createRevision, modRevision, version, valueChecksum });
+    if (modRevision <= revision && !changed.has(key)) nearest.add(key);
+    const [oldest = ""] = nearest;
+    if (nearest.size > SAMPLES && nearest.delete(oldest)) samples.delete(oldest);
   }
-  return samples;
+  return [...samples.values()];
 }

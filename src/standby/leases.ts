@@ -2,9 +2,9 @@
 import { type LeaseId, NO_LEASE } from "../engine/kv/key-version.ts";
 import { itemsIn, leaseItem } from "../engine/kv/standby/items.ts";
 import { rpc } from "../sdk/rpcs.ts";
-import { latestRevision } from "./calls.ts";
+import { latestRevision } from "./calling/calls.ts";
 import type { Claim } from "./claim.ts";
-import { LONG_CALL_MS, type Link } from "./link.ts";
+import { LONG_CALL_MS, type Link } from "./calling/link.ts";
 
 const LEASES = rpc("etcdserverpb.Lease", "LeaseLeases");
 const TIME_TO_LIVE = rpc("etcdserverpb.Lease", "LeaseTimeToLive");
@@ -25,13 +25,14 @@ export async function sourceLeases(source: Link, known: Ttls): Promise<Ttls> {
   );
 }
 
-/** Resolves to items for the leases of these versions, so that a backup of their revisions has the true TTLs. */
+/** Resolves to items for the leases of these versions, so that a backup of their revisions has the true TTLs. It never waits for the budget. */
 export async function leasesOf(source: Link, versions: readonly Buffer[]): Promise<readonly Buffer[]> {
   const ids = new Set<LeaseId>();
   for (const bytes of versions)
     for (const item of itemsIn(bytes)) if ("lease" in item && item.lease !== NO_LEASE) ids.add(item.lease);
   if (ids.size === 0) return [];
-  return Array.from(await ttlsOf(source, [...ids], new Map()), ([id, ttlSeconds]) =>
+  const asked = [...ids].slice(0, source.budget?.freeCalls);
+  return Array.from(await ttlsOf(source, asked, new Map()), ([id, ttlSeconds]) =>
     leaseItem({ id, ttlSeconds }),
   );
 }

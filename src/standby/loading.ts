@@ -1,100 +1,101 @@
-/** Gives a standby a snapshot of its source, unless that could destroy the better copy. */
-import { RaftKvError } from "../base/errors.ts";
-import { countKeys, latestRevision } from "./calls.ts";
-import { Claim } from "./claim.ts";
+/** Brings a standby up to date with a snapshot of its source, unless that could destroy the better copy. */
+import type { RaftKvError } from "../base/errors.ts";
+import { countKeys, latestRevision, refusal } from "./calling/calls.ts";
+import { Claim, type Connected } from "./claim.ts";
 import { isKin } from "./kinship.ts";
-import type { Link } from "./link.ts";
+import { advertisedAddresses } from "./members.ts";
 import type { FollowParts } from "./parts.ts";
+import { phaseOf } from "./phase.ts";
+import { positionOf } from "./calling/position.ts";
+import type { Session } from "./session.ts";
 import { SourceSnapshot } from "./snapshot.ts";
-import { usersMarkOf } from "./users.ts";
-import { StandbyClient } from "./standby-client.ts";
 import { connectSource } from "./source.ts";
-import { refusal, requireStandby } from "./takeover/plan.ts";
-import { advertisedAddresses } from "./takeover/source-members.ts";
+import { StandbyClient } from "./standby-client.ts";
+import { checksNoRights, copyUsersFrom, usersMarkOf } from "./users.ts";
 
 const REASONS = {
   first: "the standby was empty",
   asked: "the operator asked for it",
   compacted: "the source compacted revisions that the standby had not got",
-  parted: "the source has another history than before, as after a restore",
 } as const;
-
-type LoadReason = keyof typeof REASONS;
 
 export function keptData(why: string): RaftKvError {
   const choices =
     'To use that, stop the source, and run "raftkv follow takeover --source-is-lost". To replace it, run "raftkv follow run --reload"';
-  return new RaftKvError("failedPrecondition", `${why}, so the standby keeps its data. ${choices}`);
+  return refusal(`${why}, so the standby keeps its data. ${choices}`);
 }
 
-/** Rejects with RaftKvError. */
-export async function load(
-  parts: FollowParts,
-  source: Link,
-  claim: Claim,
-  reason: LoadReason,
-): Promise<void> {
-  const { log, clock } = parts;
-  const [loadReason, formerRevision] = [REASONS[reason], claim.state.revision];
-  const hasData = formerRevision > 1 || (await countKeys(claim.standby, 0)) > 0;
-  const isGuarded = hasData && reason !== "asked";
-  const unrelated = (why: string): RaftKvError => {
-    claim.note({ wasUnrelated: true });
-    return keptData(why);
-  };
-  const [currentMs, sourceRevision] = [claim.timeMs, await latestRevision(source)];
-  if (isGuarded && sourceRevision === 1) throw unrelated("the source has come back empty");
-  if (hasData && sourceRevision === 1)
-    throw new RaftKvError("failedPrecondition", "the source is empty: to follow it, create a new standby");
-  if (isGuarded && claim.notes.differentRevision > 0) throw keptData("a comparison has found a difference");
-  const [usersMark, advertised] = [await usersMarkOf(source), await advertisedAddresses(source)];
-  await using snapshot = await SourceSnapshot.download(source, parts);
-  if (isGuarded && !(await isKin(snapshot, source, claim, clock)))
-    throw unrelated(
-      "the source has too little in common with the standby: it has lost its data, or is another cluster",
-    );
-  log[reason === "first" ? "info" : "warn"](`loading a new snapshot: ${loadReason}`, {
+/** Holds the standby, and returns the error that says so. */
+export function hold(claim: Claim, why: string): RaftKvError {
+  const error = keptData(why);
+  claim.observe({ kind: "parted", reason: error.message });
+  return error;
+}
+
+/** Copies the missing revisions from a snapshot, which costs etcd far less than a watch that is behind. Rejects with RaftKvError. */
+export async function catchUp(session: Session): Promise<void> {
+  const { parts, claim } = session;
+  parts.log.info("the standby is far behind, so it catches up from a snapshot");
+  const usersMark = (await usersMarkOf(session)) ?? "";
+  await using snapshot = await SourceSnapshot.download(session);
+  await copyUsersFrom(session, snapshot, usersMark);
+  if (snapshot.compactedRevision > claim.state.revision)
+    throw session.source.failure("it has just compacted revisions that the standby lacks");
+  for await (const batch of snapshot.changesAfter(claim.state.revision)) await session.copy(batch);
+  parts.source.budget.snapshotUsed();
+}
+
+/** Replaces the standby's data. Rejects with RaftKvError. */
+export async function load(connected: Connected, reason: keyof typeof REASONS): Promise<void> {
+  const { parts, source, claim } = connected;
+  const [loadReason, formerRevision, currentMs] = [REASONS[reason], claim.state.revision, claim.timeMs];
+  const position = await positionOf(source);
+  const usersMark = (await usersMarkOf(connected)) ?? "";
+  const advertised = await advertisedAddresses(source);
+  await using snapshot = await SourceSnapshot.download(connected);
+  const keepsUsers = (await checksNoRights(connected)) || (claim.notes.hasFrozenUsers && reason !== "asked");
+  if (reason === "compacted" && !(await isKin(snapshot, claim)))
+    throw hold(claim, "the source does not continue the standby: it has lost writes, or is another cluster");
+  parts.log[reason === "first" ? "info" : "warn"](`loading a new snapshot: ${loadReason}`, {
     bytes: snapshot.bolt.file.size,
   });
-  await claim.save({ isLoading: true, loadReason, fault: "" });
-  const { users, usersDigest } = await snapshot.users(parts);
+  await claim.save({ loadReason, fault: "" }, { kind: "loadBegun" });
+  const { users, usersDigest } = await snapshot.users();
   const staged = await claim.stage(snapshot.items());
   const { revision, compactedRevision } = snapshot;
   const unproven = { equalMs: 0, equalRevision: 0, differentRevision: 0, compareByMs: 0 };
   const origin = {
     source: parts.source.addresses,
     advertised,
+    position,
     sourceClusterId: source.clusterId,
     sourceRevision: revision,
-    surplusEntries: -revision,
+    surplusEntries: position.index - position.revision,
     formerRevision: Math.max(claim.notes.formerRevision, claim.notes.sourceRevision),
   };
+  const ofUsers = keepsUsers ? {} : { usersDigest, usersMark, hasFrozenUsers: false, awaitsUsers: false };
   await claim.step(
-    { action: "load", ...staged, users, revision, compactedRevision },
-    {
-      ...unproven,
-      ...origin,
-      usersDigest,
-      usersMark,
-      currentMs,
-      isLoading: false,
-      hasParted: false,
-      wasUnrelated: false,
-      sealedMs: 0,
-    },
+    { action: "load", ...staged, users: keepsUsers ? "" : users, revision, compactedRevision },
+    { ...unproven, ...origin, ...ofUsers, currentMs },
+    { kind: "loaded" },
   );
-  log.info("the snapshot is loaded", { revision, formerRevision });
+  parts.source.budget.snapshotUsed();
+  parts.source.budget.caughtUp();
+  parts.log.info("the snapshot is loaded", { revision, formerRevision });
 }
 
 /** Replaces the data of a standby, also by that of an unrelated cluster. Resolves to its new revision. Rejects with RaftKvError. */
 export async function reload(parts: FollowParts): Promise<number> {
   using standby = new StandbyClient(parts);
   using source = await connectSource(parts.source, parts.clock);
-  const state = await requireStandby(standby);
+  const state = await standby.require();
   if (state.isOpen) throw refusal("the cluster at --address has taken over, and is no standby any more");
-  if (state.notes?.isTakingOver && state.notes.sealedMs > 0)
-    throw refusal("a takeover has begun: finish it, or use --abort");
-  const claim = await Claim.take(parts, standby, state);
-  await load(parts, source, claim, "asked").finally(() => claim.release());
+  if (phaseOf(state).name === "sealed") throw refusal("a takeover has begun: finish it, or use --abort");
+  const hasData = state.revision > 1 || (await countKeys(standby, 0)) > 0;
+  if (hasData && (await latestRevision(source)) === 1)
+    throw refusal("the source is empty: to follow it, create a new standby");
+  const claim = await Claim.seize(parts, standby);
+  await claim.requireRoom();
+  await load({ parts, source, claim }, "asked").finally(() => claim.release());
   return claim.state.revision;
 }

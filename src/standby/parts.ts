@@ -2,19 +2,19 @@ import type { ScratchFile } from "../backup/archive/scratch-file.ts";
 import type { Logger } from "../base/observability/logger.ts";
 import type { Clock } from "../engine/node/clock.ts";
 import type { PortState } from "../net/dialing/port-probe.ts";
-import type { Side } from "./link.ts";
+import type { Budget } from "./calling/budget.ts";
+import type { Side } from "./calling/link.ts";
 
 /** What following and taking over need of their process. The simulator has its own. */
 export interface FollowParts {
-  readonly source: Side;
+  readonly source: Side & { readonly budget: Budget };
   readonly standby: Side;
   readonly clock: Clock;
   readonly log: Logger;
   /** How long a call to the standby is repeated. */
   readonly patienceMs: number;
-  /** The pause between two comparisons, and how fast one reads. */
+  /** The pause between two comparisons. */
   readonly compareEveryMs: number;
-  readonly compareBytesPerSecond: number;
   /** A step has about so many bytes. */
   readonly stepBytes: number;
   readonly createScratch: () => Promise<ScratchFile>;

@@ -1,44 +1,68 @@
 /** Copies new revisions over one connection to a source that is known to continue the standby. */
 import { Condition } from "../backup/agent/condition.ts";
-import { nullIfExpected } from "../base/errors.ts";
+import { expectedError, nullIfExpected } from "../base/errors.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
-import { latestRevision, STATUS_CALL } from "./calls.ts";
-import { changesAfter, type Changes } from "./changes.ts";
-import type { Claim } from "./claim.ts";
-import { isTooLarge, type Link } from "./link.ts";
-import type { FollowParts } from "./parts.ts";
+import type { SourcePosition } from "../net/wire/wire.ts";
+import { Backlog } from "./backlog.ts";
+import { latestRevision } from "./calling/calls.ts";
+import { bytesOf, changesAfter, type Changes } from "./calling/changes.ts";
+import type { Claim, Connected } from "./claim.ts";
 import { leasesOf } from "./leases.ts";
+import { isTooLarge, MAX_MESSAGE_BYTES, type Link } from "./calling/link.ts";
+import type { FollowParts } from "./parts.ts";
+import { backlogBytes, positionOf } from "./calling/position.ts";
 
 const MEASURE_MS = 1000;
 /** Between two steps that are not full. Fewer steps cost the standby less. */
 const GATHER_MS = 20;
-const QUEUED_STEPS = 4;
+/** The mean size of a revision is that of about so many. */
+const MEAN_OF = 64;
 
-export class Session {
+export type Task = (session: Session) => Promise<void>;
+
+export class Session implements Connected {
   readonly parts: FollowParts;
   readonly source: Link;
   readonly claim: Claim;
   readonly #condition: Condition;
-  readonly #queue: (Changes & { readonly bytes: number })[] = [];
-  #queuedBytes = 0;
+  readonly #backlog: Backlog;
+  /** The last revision that the watch has delivered. */
+  #received: Revision;
+  #revisionBytes = 0;
 
-  constructor(parts: FollowParts, source: Link, claim: Claim) {
+  /** The watch delivers the revisions after `start`. */
+  constructor({ parts, source, claim }: Connected, start: Revision = claim.state.revision) {
     this.parts = parts;
     this.source = source;
     this.claim = claim;
     this.#condition = new Condition(parts.clock);
+    this.#backlog = new Backlog(parts);
+    this.#received = start;
   }
 
-  /** Runs until a task ends, and settles as that one does. Then the link is closed, and no task takes another step. */
-  async run(...others: readonly ((session: Session) => Promise<void>)[]): Promise<void> {
-    const tasks = [this.#read(), this.#apply(), this.#measureLag(), ...others.map((task) => task(this))];
+  /**
+   * Only the watch runs beside `prepare`, which brings the standby to `start` at least. Then all tasks run until one ends, and this settles as that
+   * one does. Afterwards the link is closed, and no task takes another step.
+   */
+  async run(prepare: Task, ...others: readonly Task[]): Promise<void> {
+    await using backlog = this.#backlog;
+    const prepared = prepare(this);
+    const later = [() => this.#apply(), () => this.#measureLag(), ...others];
+    const tasks = [this.#read(), ...later.map((task) => prepared.then(() => task(this)))];
     try {
       await Promise.race(tasks);
+    } catch (error) {
+      this.claim.note({ sessionFault: expectedError(error).message });
+      throw error;
     } finally {
       this.#condition.end();
       this.source[Symbol.dispose]();
       await Promise.all(tasks.map((task) => task.catch(nullIfExpected)));
-      await this.#drain().catch(nullIfExpected);
+      // It may have the last copy of the source's last revisions.
+      const drain = async (): Promise<void> => {
+        while (backlog.steps > 0) await this.copy(backlog.take());
+      };
+      await drain().catch(nullIfExpected);
     }
   }
 
@@ -54,15 +78,23 @@ export class Session {
 
   /** Resolves to the latest revision of the source. */
   async sourceRevision(): Promise<Revision> {
-    const own = this.claim.state.revision;
     const revision = await latestRevision(this.source);
-    if (revision < own) throw this.source.failure("its revision has gone back");
-    this.#saw(revision);
+    this.claim.saw(revision);
     return revision;
   }
 
-  #saw(sourceRevision: Revision): void {
-    if (sourceRevision > this.claim.notes.sourceRevision) this.claim.note({ sourceRevision, sealedMs: 0 });
+  /** Gives the standby those of the revisions that it lacks. */
+  async copy(batch: readonly Changes[]): Promise<void> {
+    const { claim } = this;
+    const lacking = batch.filter(({ revision }) => revision > claim.state.revision);
+    if (lacking.length === 0) return;
+    if (claim.state.loads === 0 || lacking[0]?.revision !== claim.state.revision + 1)
+      throw this.source.failure(`revision ${claim.state.revision + 1} has not arrived`);
+    const versions = lacking.flatMap(({ items }) => items);
+    // The revisions must not be lost with a source that has just failed.
+    const leases = (await leasesOf(this.source, versions).catch(nullIfExpected)) ?? [];
+    await claim.step(await claim.stage([...leases, ...versions]));
+    this.#condition.changed();
   }
 
   async #until(holds: () => boolean, timeoutMs?: number): Promise<boolean> {
@@ -72,65 +104,64 @@ export class Session {
   }
 
   async #read(): Promise<void> {
-    const hasRoom = (): boolean => this.#queuedBytes < QUEUED_STEPS * this.parts.stepBytes;
-    let last = this.claim.state.revision;
-    for (const inFragments of [false, true]) {
-      try {
-        for await (const { revision, items } of changesAfter(this.source, last, inFragments)) {
-          this.#saw(revision);
-          if (revision !== last + 1)
-            throw this.source.failure(`its watch went from revision ${last} to ${revision}`);
-          last = revision;
-          const bytes = items.reduce((sum, { length }) => sum + length, 0);
-          this.#queuedBytes += bytes;
-          if (this.#queue.push({ revision, items, bytes }) === 1) this.#condition.changed();
-          if (!hasRoom()) await this.#until(hasRoom);
-        }
-      } catch (error) {
-        if (inFragments || !isTooLarge(error)) throw error;
+    try {
+      for await (const changes of changesAfter(this.source, this.#received, false)) {
+        this.claim.saw(changes.revision);
+        if (changes.revision !== this.#received + 1)
+          throw this.source.failure(`its watch went from revision ${this.#received} to ${changes.revision}`);
+        this.#received = changes.revision;
+        this.#revisionBytes += (bytesOf(changes) - this.#revisionBytes) / MEAN_OF;
+        await this.#backlog.add(changes);
+        this.#condition.changed();
       }
+    } catch (error) {
+      // The next session then finds the standby far behind.
+      if (isTooLarge(error)) this.claim.note({ revisionBytes: (this.#revisionBytes = MAX_MESSAGE_BYTES) });
+      throw error;
     }
   }
 
   async #apply(): Promise<void> {
-    const { claim, parts } = this;
     for (;;) {
-      await this.#until(() => this.#queue.length > 0);
-      let [count, bytes] = [0, 0];
-      for (const next of this.#queue) {
-        if (count > 0 && bytes + next.bytes > parts.stepBytes) break;
-        [count, bytes] = [count + 1, bytes + next.bytes];
-      }
-      const versions = this.#queue.splice(0, count).flatMap(({ items }) => items);
-      // The revisions must not be lost with a source that has just failed.
-      const leases = (await leasesOf(this.source, versions).catch(nullIfExpected)) ?? [];
-      await claim.step(await claim.stage([...leases, ...versions]));
-      this.#queuedBytes -= bytes;
-      this.#condition.changed();
-      if (this.#queuedBytes < parts.stepBytes) await this.pause(GATHER_MS);
+      await this.#until(() => this.#backlog.steps > 0);
+      await this.copy(this.#backlog.take());
+      if (this.#backlog.steps < 2) await this.pause(GATHER_MS);
     }
-  }
-
-  /** The queue may have the last copy of the source's last revisions. */
-  async #drain(): Promise<void> {
-    const versions = this.#queue.splice(0).flatMap(({ items }) => items);
-    if (versions.length > 0) await this.claim.step(await this.claim.stage(versions));
   }
 
   /** Its reads also end the session at a member that has lost its leader. */
   async #measureLag(): Promise<void> {
-    const { claim } = this;
-    const seen: { readonly timeMs: number; readonly revision: Revision }[] = [];
+    const { claim, source } = this;
+    const seen: { readonly currentMs: number; readonly position: SourcePosition }[] = [];
     for (;;) {
-      const { raftIndex } = await this.source.call(STATUS_CALL, {});
-      const [timeMs, revision] = [claim.timeMs, await this.sourceRevision()];
-      seen.push({ timeMs, revision });
-      claim.note({ surplusEntries: Number(raftIndex) - revision });
-      const isCurrent = await this.reaches(revision, MEASURE_MS);
-      const reached = seen.splice(0, seen.findLastIndex((each) => each.revision <= claim.state.revision) + 1);
-      const currentMs = reached.at(-1)?.timeMs ?? claim.notes.currentMs;
-      await claim.save({ currentMs, lagMs: Math.max(0, claim.timeMs - currentMs), fault: "" });
+      const [timeMs, own] = [claim.timeMs, claim.state.revision];
+      const now = await positionOf(source);
+      if (now.revision < own) throw source.failure("its revision has gone back");
+      claim.saw(now.revision);
+      this.#requireWatchKeepsUp(
+        seen.find(({ position }) => position.revision > this.#received)?.position,
+        now,
+      );
+      seen.push({ currentMs: timeMs, position: now });
+      const isCurrent = await this.reaches(now.revision, MEASURE_MS);
+      const count = seen.findLastIndex(({ position }) => position.revision <= claim.state.revision) + 1;
+      claim.note({ ...seen.splice(0, count).at(-1) });
+      if (isCurrent) this.parts.source.budget.caughtUp();
+      await claim.save({
+        lagMs: Math.max(0, claim.timeMs - claim.notes.currentMs),
+        surplusEntries: now.index - now.revision,
+        revisionBytes: Math.ceil(this.#revisionBytes),
+        fault: "",
+        sessionFault: "",
+      });
       if (isCurrent) await this.pause(MEASURE_MS);
     }
+  }
+
+  #requireWatchKeepsUp(missed: SourcePosition | undefined, now: SourcePosition): void {
+    if (missed === undefined) return;
+    const bytes = backlogBytes(missed, now, now.revision - missed.revision, this.#revisionBytes);
+    if (bytes > this.parts.source.budget.allowance.backlogBytes)
+      throw this.source.failure("it writes faster than its changes arrive here");
   }
 }

@@ -7,6 +7,7 @@ import type { Revision } from "../engine/kv/key-version.ts";
 import { leaseItem, versionItem } from "../engine/kv/standby/items.ts";
 import { usersText } from "../engine/kv/standby/users.ts";
 import { KEY_VALUE } from "../engine/kv/txn/etcd-fields.ts";
+import { pause } from "../engine/node/clock.ts";
 import { BoltReader } from "../etcd-files/bbolt/reader.ts";
 import { versionsIn } from "../etcd-files/import-keys.ts";
 import { importUsers } from "../etcd-files/import-users.ts";
@@ -15,11 +16,26 @@ import { compactedRevisionIn } from "../etcd-files/items.ts";
 import { raftkvContent } from "../etcd-files/raftkv-bucket.ts";
 import { SNAPSHOT_HASH_BYTES } from "../etcd-files/schema.ts";
 import { rpc } from "../sdk/rpcs.ts";
-import type { Link } from "./link.ts";
+import type { SnapshotUse } from "./calling/budget.ts";
+import { requireRoot, STATUS_CALL } from "./calling/calls.ts";
+import type { Changes } from "./calling/changes.ts";
+import type { Connected } from "./claim.ts";
+import type { Link } from "./calling/link.ts";
 import type { FollowParts } from "./parts.ts";
-import { USER_LIST } from "./calls.ts";
 
 const SNAPSHOT = rpc("etcdserverpb.Maintenance", "Snapshot");
+const STEP_MS = 20;
+
+type Version = ReturnType<typeof versionsIn> extends Iterable<infer Each> ? Each : never;
+
+/** Resolves to how long the budget has no snapshot. */
+export async function snapshotWaitMs({ parts, source }: Connected, use: SnapshotUse): Promise<number> {
+  return parts.source.budget.snapshotWaitMs(await sizeOf(source), use);
+}
+
+async function sizeOf(source: Link): Promise<number> {
+  return Number((await source.call(STATUS_CALL, {})).dbSize);
+}
 
 /** Everything fails with RaftKvError. */
 export class SourceSnapshot implements AsyncDisposable {
@@ -27,20 +43,28 @@ export class SourceSnapshot implements AsyncDisposable {
   readonly compactedRevision: Revision;
   /** That of the snapshot, once `items` has ended. */
   revision: Revision;
+  readonly #parts: FollowParts;
 
-  private constructor(bolt: BoltReader) {
+  private constructor(bolt: BoltReader, parts: FollowParts) {
+    this.#parts = parts;
     checkSchema(bolt);
     this.bolt = bolt;
     this.compactedRevision = compactedRevisionIn(bolt);
     this.revision = Math.max(1, this.compactedRevision);
   }
 
-  static async download(source: Link, { createScratch }: FollowParts): Promise<SourceSnapshot> {
-    await source.call(USER_LIST, {});
-    const file = await createScratch();
+  static async download({ parts, source, claim }: Connected): Promise<SourceSnapshot> {
+    await requireRoot(source);
+    parts.source.budget.snapshotBegun(await sizeOf(source));
+    // The agent may not survive the download.
+    await claim.save();
+    const file = await parts.createScratch();
     try {
       await fill(file, source);
-      return new SourceSnapshot(new BoltReader(`the snapshot of the source at ${source.address}`, file));
+      return new SourceSnapshot(
+        new BoltReader(`the snapshot of the source at ${source.address}`, file),
+        parts,
+      );
     } catch (error) {
       await file.close();
       throw error;
@@ -48,7 +72,7 @@ export class SourceSnapshot implements AsyncDisposable {
   }
 
   /** Resolves to the field `users` of a step, and to its note. */
-  async users({ newSecret }: FollowParts): Promise<{ readonly users: string; readonly usersDigest: string }> {
+  async users(): Promise<{ readonly users: string; readonly usersDigest: string }> {
     const imported = importUsers(this.bolt);
     // etcd's buckets have no place for some hashes of RaftKV.
     const own = (await raftkvContent(this.bolt))?.state.auth;
@@ -56,29 +80,64 @@ export class SourceSnapshot implements AsyncDisposable {
     const textWith = (key: string): string =>
       usersText(new AuthState({ revision, users, roles, tokenKey: isEnabled ? key : null }));
     return {
-      users: textWith(newSecret()),
+      users: textWith(this.#parts.newSecret()),
       usersDigest: createHash("sha256").update(textWith("key")).digest("base64"),
     };
   }
 
   *items(): Generator<Buffer, void, void> {
     for (const lease of leasesIn(this.bolt)) yield leaseItem(lease);
-    for (const [{ key, version, modRevision }, item] of versionsIn(this.bolt)) {
-      this.revision = Math.max(this.revision, modRevision);
-      yield versionItem(
-        version > 0
-          ? item.value
-          : encodeMessage([
-              [KEY_VALUE.key, key],
-              [KEY_VALUE.mod_revision, modRevision],
-            ]),
-      );
+    for (const version of versionsIn(this.bolt)) {
+      this.revision = Math.max(this.revision, version[0].modRevision);
+      yield itemOf(version);
     }
+  }
+
+  /** In the order of their revisions. It pauses for the watch. */
+  async *versions(): AsyncGenerator<Version, void> {
+    const { clock } = this.#parts;
+    let endMs = clock.nowMs() + STEP_MS;
+    for (const version of versionsIn(this.bolt)) {
+      yield version;
+      if (clock.nowMs() < endMs) continue;
+      await pause(clock, 0);
+      endMs = clock.nowMs() + STEP_MS;
+    }
+  }
+
+  /** Yields the revisions after `last`, as many at a time as a step takes. */
+  async *changesAfter(last: Revision): AsyncGenerator<readonly Changes[], void> {
+    let [batch, bytes] = [[] as Changes[], 0];
+    for await (const version of this.versions()) {
+      const revision = version[0].modRevision;
+      if (revision <= last) continue;
+      const item = itemOf(version);
+      if (batch.at(-1)?.revision !== revision) {
+        if (bytes + item.length > this.#parts.stepBytes) {
+          yield batch;
+          [batch, bytes] = [[], 0];
+        }
+        batch.push({ revision, items: [] });
+      }
+      batch.at(-1)?.items.push(item);
+      bytes += item.length;
+    }
+    yield batch;
   }
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.bolt.file.close();
   }
+}
+
+function itemOf([{ key, version, modRevision }, item]: Version): Buffer {
+  if (version > 0) return versionItem(item.value);
+  return versionItem(
+    encodeMessage([
+      [KEY_VALUE.key, key],
+      [KEY_VALUE.mod_revision, modRevision],
+    ]),
+  );
 }
 
 async function fill(file: ScratchFile, source: Link): Promise<void> {

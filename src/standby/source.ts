@@ -1,24 +1,53 @@
-/** Finds the member of the source that an agent reads from. */
+/** Finds the member of the source that a command reads from, and decides whether it is the source of this standby. */
+import type { Condition } from "../backup/agent/condition.ts";
 import { askAll } from "../base/ask-all.ts";
-import { RaftKvError } from "../base/errors.ts";
+import { nullIfExpected, RaftKvError } from "../base/errors.ts";
 import { pause, type Clock } from "../engine/node/clock.ts";
 import { ofMajority } from "../net/meant-cluster.ts";
-import { latestRevision, USER_LIST } from "./calls.ts";
-import { isPassing, Link, type Side } from "./link.ts";
+import type { StandbyState } from "../net/wire/wire.ts";
+import { rpc } from "../sdk/rpcs.ts";
+import { latestRevision, refusal } from "./calling/calls.ts";
+import { notesOf } from "./claim.ts";
+import { isPassing, isUnimplemented, Link, type Side } from "./calling/link.ts";
+import { advertisedAddresses, answererAt } from "./members.ts";
+import type { FollowParts } from "./parts.ts";
+import { isTakingOver, phaseOf } from "./phase.ts";
 
-import type { Condition } from "../backup/agent/condition.ts";
-
+const LIST_LIMITS = rpc("raft.Limits", "ListLimits");
 /** How long the other addresses may take after the first has answered. */
 const STRAGGLER_MS = 200;
 
-/** Resolves to the first address that has a leader, and grants the rights of root. Gives up when `until` ends. Rejects with RaftKvError. */
+/** Resolves to the first address that has a leader. Gives up when `until` ends. Rejects with RaftKvError. */
 export async function connectSource(side: Side, clock: Clock, until: Condition | null = null): Promise<Link> {
+  try {
+    return await connectToAny(side, clock, until);
+  } catch (error) {
+    const addresses = side.remembered?.addresses.filter((address) => !side.addresses.includes(address)) ?? [];
+    if (addresses.length === 0) throw error;
+    const link = await connectToAny({ ...side, addresses }, clock, until).catch(nullIfExpected);
+    if (link !== null && link.clusterId === side.remembered?.clusterId) return link;
+    link?.[Symbol.dispose]();
+    throw error;
+  }
+}
+
+/** A fence fails the health check of a load balancer. So during a takeover, the members are also called at their own addresses. */
+export function sourceSideOf(
+  { source }: FollowParts,
+  state: StandbyState,
+  mayBeFenced: boolean = isTakingOver(phaseOf(state)),
+): Side {
+  const { sourceClusterId: clusterId, advertised: addresses } = notesOf(state);
+  return mayBeFenced ? { ...source, remembered: { clusterId, addresses } } : source;
+}
+
+async function connectToAny(side: Side, clock: Clock, until: Condition | null): Promise<Link> {
   const links = side.addresses.map((address) => new Link(side, address));
   const ready = new Set<Link>();
   const first = Promise.withResolvers<void>();
   const asking = askAll(links, async (link) => {
     await latestRevision(link);
-    await link.call(USER_LIST, {});
+    await readLimits(side, link);
     ready.add(link);
     first.resolve();
     return link;
@@ -51,4 +80,72 @@ export async function connectSource(side: Side, clock: Clock, until: Condition |
   throw (
     errors.find((error): boolean => !isPassing(error)) ?? new RaftKvError("unavailable", `${why}. ${advice}`)
   );
+}
+
+/** Finds out whether the source is RaftKV, and gives its rate limits to the budget. */
+export async function readLimits({ budget, logins }: Side, link: Link): Promise<void> {
+  try {
+    const { limits } = await link.call(LIST_LIMITS, { local: true });
+    const users = new Set(["", "root", ...(await logins()).map(({ name }) => name)]);
+    link.isRaftKv = true;
+    if (budget)
+      budget.limits = limits.flatMap(({ limit }) =>
+        limit && !limit.dryRun && users.has(limit.user) ? limit : [],
+      );
+  } catch (error) {
+    if (!isUnimplemented(error)) throw error;
+  }
+}
+
+/**
+ * "stranger": another cluster. "copy": it has the id of the source, but none of its members, which still seem to be there.
+ * "elsewhere": it looks like the source, but is at a new address while the former one is open.
+ */
+type Identity = "source" | "stranger" | "copy" | "elsewhere";
+
+/** Rejects with SideError. */
+async function identityOf(parts: FollowParts, link: Link, state: StandbyState): Promise<Identity> {
+  const { sourceClusterId, source, advertised } = notesOf(state);
+  const isAnyOpen = async (addresses: readonly string[]): Promise<boolean> =>
+    (await Promise.all(addresses.map(parts.probePort))).includes("open");
+  if (link.clusterId !== sourceClusterId) return "stranger";
+  if (advertised.includes(link.address)) return "source";
+  if (!(await advertisedAddresses(link)).some((address) => advertised.includes(address))) {
+    const former = advertised.filter((address) => !parts.standby.addresses.includes(address));
+    if (former.some((address) => parts.source.addresses.includes(address)) || (await isAnyOpen(former)))
+      return "copy";
+  }
+  return source.includes(link.address) || !(await isAnyOpen(source)) ? "source" : "elsewhere";
+}
+
+/** Rejects with RaftKvError unless the link leads to the source, or to what is `tolerated`. */
+export async function requireSource(
+  parts: FollowParts,
+  link: Link,
+  state: StandbyState,
+  ...tolerated: readonly Identity[]
+): Promise<void> {
+  const identity = await identityOf(parts, link, state);
+  if (identity === "source" || tolerated.includes(identity)) return;
+  const { source, advertised } = notesOf(state);
+  const advice = 'Check SOURCE, or replace the standby\'s data with "raftkv follow run --reload"';
+  throw refusal(
+    {
+      stranger: `the source at ${link.address} is not the cluster that the standby has followed at ${source.join()}. ${advice}`,
+      copy: `${link.address} may be a copy: it has no member of the source at ${advertised.join()}. ${advice}`,
+      elsewhere: `the standby follows the source at ${source.join()}, not at ${link.address}: give that as SOURCE`,
+    }[identity],
+  );
+}
+
+/** Resolves to a text if the source of a standby that has taken over runs again; otherwise to null. */
+export async function runningSource(side: Side, state: StandbyState): Promise<string | null> {
+  const { sourceClusterId, source, advertised, isSourceLost } = notesOf(state);
+  const addresses = [...new Set([...source, ...advertised])];
+  const answerers = await Promise.all(addresses.map((address) => answererAt(side, address, "call")));
+  const running = addresses.filter((_, at) => answerers[at]?.clusterId === sourceClusterId);
+  const harm = isSourceLost ? "take writes" : "renew leases that have ended here, and serve old keys";
+  return running.length === 0
+    ? null
+    : `its former source runs again at ${running.join(", ")}, and can ${harm}: stop it`;
 }

@@ -1,9 +1,10 @@
 /** Calls the standby. All its calls may be repeated, so they go to one member after the other. */
 import { RaftKvError } from "../base/errors.ts";
 import { pause } from "../engine/node/clock.ts";
-import type { StandbyReply } from "../net/wire/wire.ts";
+import type { StandbyReply, StandbyState } from "../net/wire/wire.ts";
 import { rpc, type Rpc } from "../sdk/rpcs.ts";
-import { CALL_MS, isPassing, isUnimplemented, Link, LONG_CALL_MS } from "./link.ts";
+import { refusal, STATUS_CALL } from "./calling/calls.ts";
+import { CALL_MS, isPassing, isUnimplemented, Link, LONG_CALL_MS } from "./calling/link.ts";
 import type { FollowParts } from "./parts.ts";
 
 const READ = rpc("raft.Standby", "ReadStandby");
@@ -24,6 +25,19 @@ export class StandbyClient implements Disposable {
 
   read(withLeases: boolean = false): Promise<StandbyReply> {
     return this.call(READ, { withLeases }, withLeases ? LONG_CALL_MS : CALL_MS);
+  }
+
+  /** Rejects with RaftKvError if the cluster has never been a standby. */
+  async require(): Promise<StandbyState> {
+    const { state } = await this.read();
+    if (state === null)
+      throw refusal('the cluster at --address is no standby: begin with "raftkv follow run"');
+    return state;
+  }
+
+  /** Resolves to its cluster id in etcd's API, in hexadecimal. */
+  async etcdClusterId(): Promise<string> {
+    return (await this.call(STATUS_CALL, {})).header?.cluster_id.toString(16) ?? "";
   }
 
   call<Request, Response extends object>(

@@ -1,17 +1,21 @@
-/** What an agent does beside copying revisions. Each task limits its cost to the source. */
+/** What an agent does beside copying revisions. */
+import { isCompacted } from "./calling/calls.ts";
 import { Comparison } from "./comparison.ts";
+import { alarmsOf, fenceOf } from "./calling/fence.ts";
 import { correctLeases, sourceLeases, type Ttls } from "./leases.ts";
-import { hasText } from "./link.ts";
+import { advertisedAddresses } from "./members.ts";
+import { isTakingOver } from "./phase.ts";
 import type { Session } from "./session.ts";
-import { copyUsers } from "./users.ts";
-import { advertisedAddresses } from "./takeover/source-members.ts";
+import { readLimits } from "./source.ts";
+import { copyUsers, endFence } from "./users.ts";
 
 const LEASES_MS = 1000;
 /** The TTLs of so many leases are asked for in every round. */
 const FEW_LEASES = 100;
+const FENCE_MS = 250;
 const USERS_MS = 2000;
 /** A task rests this many times as long as it has worked. */
-export const REST_FACTOR = 10;
+const REST_FACTOR = 10;
 /** A comparison may begin so much later than planned, or stand still for so long. */
 const COMPARE_SLACK_MS = 60_000;
 
@@ -52,9 +56,7 @@ export function keepLeases(session: Session): Promise<void> {
 }
 
 export function keepUsers(session: Session): Promise<void> {
-  return repeat(session, USERS_MS, (isThorough) =>
-    copyUsers(session.parts, session.source, session.claim, isThorough),
-  );
+  return repeat(session, USERS_MS, (isThorough) => copyUsers(session, isThorough ? "thorough" : "quick"));
 }
 
 /** SOURCE may name only some members, and the source is lost only when all are. */
@@ -62,6 +64,17 @@ export function keepMembers(session: Session): Promise<void> {
   const { source, claim } = session;
   return repeat(session, USERS_MS, async () => {
     claim.note({ advertised: await advertisedAddresses(source) });
+    if (source.isRaftKv) await readLimits(session.parts.source, source);
+  });
+}
+
+/** Ends an interrupted takeover whose fence somebody has lifted. */
+export function keepFence(session: Session): Promise<void> {
+  const { source, claim } = session;
+  return repeat(session, FENCE_MS, async () => {
+    if (!isTakingOver(claim.phase) || (await alarmsOf(source)).includes(fenceOf(claim.standby.clusterId)))
+      return;
+    await endFence(session);
   });
 }
 
@@ -79,21 +92,19 @@ export async function keepComparing(session: Session): Promise<void> {
 /** Compares all keys, and notes the verdict. If the revision is compacted meanwhile, the remaining keys are compared at a later one. */
 export async function compare(session: Session): Promise<void> {
   const { claim, source } = session;
-  const { clock, log, compareBytesPerSecond } = session.parts;
-  const comparison = new Comparison();
+  const { clock, log } = session.parts;
+  const comparison = new Comparison(source, claim.standby);
   const [equalMs, startMs] = [claim.timeMs, clock.nowMs()];
   let { revision } = claim.state;
   while (!comparison.isOver) {
-    const dueInMs = startMs + (1000 * comparison.bytes) / compareBytesPerSecond - clock.nowMs();
-    if (dueInMs > 0) await session.pause(dueInMs);
     try {
-      await comparison.advance(source, claim.standby, revision);
+      await comparison.advance(revision);
       // A comparison that begins again and again earns no more time.
       const allowedMs = Math.ceil(clock.nowMs() - startMs + COMPARE_SLACK_MS);
       const dueMs = claim.notes.equalMs === 0 ? equalMs : claim.notes.equalMs + session.parts.compareEveryMs;
       claim.note({ compareByMs: Math.max(claim.notes.compareByMs, Math.ceil(dueMs) + 2 * allowedMs) });
     } catch (error) {
-      if (!hasText(error, "mvcc: required revision has been compacted")) throw error;
+      if (!isCompacted(error)) throw error;
       await session.reaches(revision + 1);
       ({ revision } = claim.state);
     }

@@ -1,93 +1,124 @@
-/** Copies users and roles. They have no events, so the source is asked whether they have changed. */
-import { createHash } from "node:crypto";
-import { rpc, RPCS } from "../sdk/rpcs.ts";
-import type { Claim } from "./claim.ts";
-import { hasText, isUnimplemented, type Link } from "./link.ts";
-import type { FollowParts } from "./parts.ts";
-import { SourceSnapshot } from "./snapshot.ts";
-import { USER_LIST } from "./calls.ts";
+/**
+ * Copies users and roles. They have no events, and etcd writes every question about them to its log. So their revision is read from its metrics,
+ * and only a snapshot has the hashes of their passwords.
+ */
+import { rpc } from "../sdk/rpcs.ts";
+import { asksForLogin, USER_LIST, type Callee } from "./calling/calls.ts";
+import type { Connected, Looking } from "./claim.ts";
+import { hasOnlyMembersFrom } from "./members.ts";
+import { isTakingOver } from "./phase.ts";
+import { snapshotWaitMs, SourceSnapshot } from "./snapshot.ts";
+import { alarmsOf } from "./calling/fence.ts";
 
-const USER_GET = rpc("etcdserverpb.Auth", "UserGet");
-const ROLE_LIST = rpc("etcdserverpb.Auth", "RoleList");
-const ROLE_GET = rpc("etcdserverpb.Auth", "RoleGet");
 const AUTH_STATUS = rpc("etcdserverpb.Auth", "AuthStatus");
+/** Members of etcd 3.4 panic when they apply AuthStatus, and again at each restart. */
+const AUTH_STATUS_MINOR = 5;
+/** Before etcd 3.6, anybody may change users and roles behind a fence. */
+const SAFE_FENCE_MINOR = 6;
 
-const WITHOUT_PASSWORDS = "without passwords ";
+export const FROZEN_USERS =
+  "users or roles have changed while the source was fenced and checked no rights, so the standby keeps its own";
 
-/** Returns whether a password can change while the mark stays. */
-export function hidesPasswords(usersMark: string): boolean {
-  return usersMark.startsWith(WITHOUT_PASSWORDS);
+/**
+ * Resolves to a text that changes with the users and roles; to null if only a snapshot would tell.
+ * `mayLog`: whether the question is worth an entry in the source's log. Rejects with SideError.
+ */
+export async function usersMarkOf(connected: Looking, mayLog: boolean = true): Promise<string | null> {
+  const { parts, source, claim } = connected;
+  const revision = source.isRaftKv ? null : await source.metric("etcd_debugging_auth_revision");
+  if (revision !== null) {
+    // Disabling authentication changes the revision, but enabling it does not.
+    const isEnabled = claim.notes.usersMark === `true ${revision}` || (await asksForLogin(source));
+    return `${isEnabled} ${revision}`;
+  }
+  const mayAsk = source.isRaftKv || (mayLog && (await hasOnlyMembersFrom(parts, source, AUTH_STATUS_MINOR)));
+  if (!mayAsk) return null;
+  const { enabled, authRevision } = await source.call(AUTH_STATUS, {});
+  return `${enabled} ${authRevision}`;
 }
 
-/** Resolves to a text that changes with the users and roles. Rejects with SideError. */
-export async function usersMarkOf(source: Link): Promise<string> {
-  try {
-    const { enabled, authRevision } = await source.call(AUTH_STATUS, {});
-    return `${enabled} ${authRevision}`;
-  } catch (error) {
-    if (!isUnimplemented(error)) throw error;
-    return listedMarkOf(source).catch((cause: unknown) => {
-      const isGone = hasText(cause, "user name not found") || hasText(cause, "role name not found");
-      throw isGone ? source.failure("its users have changed while they were listed") : cause;
-    });
+/** Resolves to whether the source is known to have users that the standby is still to get. */
+export async function lacksUsers(connected: Looking): Promise<boolean> {
+  const { usersMark, hasFrozenUsers } = connected.claim.notes;
+  return !hasFrozenUsers && ((await usersMarkOf(connected)) ?? usersMark) !== usersMark;
+}
+
+/** A source that was rolled back can reach the same mark with other users, unless it has never had any. */
+export function doubtUsers({ claim }: Connected): void {
+  if (claim.notes.usersMark !== "false 1") claim.note({ usersMark: "" });
+}
+
+/**
+ * Copies the users if they have changed. If the source does not tell that cheaply, `effort` decides: "thorough" takes a snapshot of a source that
+ * is known to have users, and "final" of any. Rejects with RaftKvError.
+ */
+export async function copyUsers(connected: Connected, effort: "quick" | "thorough" | "final"): Promise<void> {
+  const { source, claim } = connected;
+  if (claim.notes.hasFrozenUsers) return;
+  const hadUsers = await hasUsers(claim.standby);
+  let usersMark = await usersMarkOf(connected, hadUsers || effort === "final");
+  if (usersMark === claim.notes.usersMark) return;
+  if (usersMark === null) {
+    if (effort !== "final" && !(hadUsers ? effort === "thorough" : await asksForLogin(source))) return;
+    usersMark = await usersMarkOf(connected);
+  }
+  // First, because the download may fail.
+  if (usersMark !== null) await claim.save({}, { kind: "changed" });
+  if ((await snapshotWaitMs(connected, "users")) <= 0) {
+    await using snapshot = await SourceSnapshot.download(connected);
+    await copyUsersFrom(connected, snapshot, usersMark ?? "");
+    connected.parts.source.budget.snapshotUsed();
+  } else if (usersMark !== null && claim.notes.usersMark !== "") {
+    claim.note({ awaitsUsers: true });
   }
 }
 
-/** etcd 3.4 has no AuthStatus. */
-async function listedMarkOf(source: Link): Promise<string> {
-  const hash = createHash("sha256");
-  const { users } = await source.call(USER_LIST, {});
-  for (const name of users)
-    hash.update(JSON.stringify([name, (await source.call(USER_GET, { name })).roles]));
-  for (const role of (await source.call(ROLE_LIST, {})).roles)
-    hash.update(JSON.stringify({ role, permissions: (await source.call(ROLE_GET, { role })).perm }));
-  if (users.length === 0) return hash.digest("base64");
-  // Only the answer to a login tells whether authentication is enabled.
-  const answer = await source.callOnce(RPCS.authenticate, {}).catch((error: unknown) => error);
-  const isEnabled = hasText(answer, "authentication failed, invalid user ID or password");
-  if (!isEnabled && !hasText(answer, "authentication is not enabled")) throw answer;
-  return `${WITHOUT_PASSWORDS}${isEnabled} ${hash.digest("base64")}`;
-}
-
-/** `isThorough`: also where only a snapshot shows whether a password has changed. Rejects with RaftKvError. */
-export async function copyUsers(
-  parts: FollowParts,
-  source: Link,
-  claim: Claim,
-  isThorough: boolean,
-): Promise<void> {
-  const usersMark = await usersMarkOf(source);
-  const hasChanged = usersMark !== claim.notes.usersMark;
-  if (!hasChanged && !(isThorough && hidesPasswords(usersMark))) return;
-  await copyFromSnapshot(parts, source, claim, usersMark);
-}
-
-/** As `copyUsers`, without trust in the mark: a source that was rolled back can reach it again with other users. */
-export async function proveUsers(parts: FollowParts, source: Link, claim: Claim): Promise<void> {
-  const [{ users }, { roles }] = [await source.call(USER_LIST, {}), await source.call(ROLE_LIST, {})];
-  const hasAny = users.length + roles.length + (await claim.standby.call(USER_LIST, {})).users.length > 0;
-  await (hasAny
-    ? copyFromSnapshot(parts, source, claim, await usersMarkOf(source))
-    : copyUsers(parts, source, claim, false));
-}
-
-async function copyFromSnapshot(
-  parts: FollowParts,
-  source: Link,
-  claim: Claim,
+/** `usersMark` was read before the snapshot. */
+export async function copyUsersFrom(
+  connected: Connected,
+  snapshot: SourceSnapshot,
   usersMark: string,
 ): Promise<void> {
-  // First, because the download may fail.
-  if (usersMark !== claim.notes.usersMark) await claim.save({ sealedMs: 0 });
-  await using snapshot = await SourceSnapshot.download(source, parts);
-  const { users, usersDigest } = await snapshot.users(parts);
-  if (usersDigest === claim.notes.usersDigest) return claim.save({ usersMark });
-  await claim.step({ users }, { usersMark, usersDigest });
-  parts.log.info("the users and roles of the source are copied");
+  const { parts, claim } = connected;
+  const { users, usersDigest } = await snapshot.users();
+  if (usersDigest === claim.notes.usersDigest) {
+    await claim.save({ usersMark, awaitsUsers: false });
+  } else if (claim.notes.hasFrozenUsers || (await checksNoRights(connected))) {
+    await claim.save({ hasFrozenUsers: true });
+    parts.log.warn(FROZEN_USERS);
+  } else {
+    await claim.step({ users }, { usersMark, usersDigest, awaitsUsers: false });
+    parts.log.info("the users and roles of the source are copied");
+  }
 }
 
-/** Without any key, only the users show that a source was wiped. */
-export async function hasLostOnlyUsers(source: Link, { standby, state }: Claim): Promise<boolean> {
-  if (state.revision > 1 || (await source.call(USER_LIST, {})).users.length > 0) return false;
-  return (await standby.call(USER_LIST, {})).users.length > 0;
+/** Resolves to whether a fence lets callers change users who otherwise may not. */
+export async function fenceSuspendsRights(
+  { parts, source }: Omit<Connected, "claim">,
+  standby: Callee,
+): Promise<boolean> {
+  if (source.isRaftKv || !(await standby.call(AUTH_STATUS, {})).enabled) return false;
+  return !(await hasOnlyMembersFrom(parts, source, SAFE_FENCE_MINOR));
+}
+
+/** Resolves to whether such a fence may stand now. */
+export async function checksNoRights(connected: Connected): Promise<boolean> {
+  const { source, claim } = connected;
+  const mayBeFenced = isTakingOver(claim.phase) || (await alarmsOf(source)).length > 0;
+  return mayBeFenced && claim.state.loads > 0 && fenceSuspendsRights(connected, claim.standby);
+}
+
+/** Leaves the phases of a takeover. Users that have changed until now may have done so behind the fence. */
+export async function endFence(connected: Connected): Promise<void> {
+  const { claim } = connected;
+  if (!isTakingOver(claim.phase)) return;
+  await claim.save({}, { kind: "changed" });
+  const isSuspect =
+    (await fenceSuspendsRights(connected, claim.standby)) &&
+    (await usersMarkOf(connected)) !== claim.notes.usersMark;
+  await claim.save(isSuspect ? { hasFrozenUsers: true } : {}, { kind: "unfenced" });
+}
+
+export async function hasUsers(side: Callee): Promise<boolean> {
+  return (await side.call(USER_LIST, {})).users.length > 0;
 }

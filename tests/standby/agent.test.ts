@@ -82,5 +82,5 @@ test("Y4: an older copy that SOURCE names beside the members does not replace th
       () => pair.witness.loads > loads || /keeps its data/.test(pair.witness.notes?.fault ?? ""),
     );
     expect(pair.witness.loads).toBe(loads);
-    expect(pair.witness.notes?.fault).toContain("is no known member of its source");
+    expect(pair.witness.notes?.fault).toContain("another history than before");
   }));

@@ -4,7 +4,6 @@ import { Claim } from "../../src/standby/claim.ts";
 import { correctLeases } from "../../src/standby/leases.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
-import { requireStandby } from "../../src/standby/takeover/plan.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
 import { following, run } from "./simulated-pair.ts";
 
@@ -17,7 +16,7 @@ test("a remembered TTL does not replace that of a lease whose id was granted aga
     const remembered = new Map([[1n, 600]]);
     const hasSucceeded = await run(pair, async (parts) => {
       const standby = new StandbyClient(parts);
-      using claim = await Claim.take(parts, standby, await requireStandby(standby));
+      using claim = await Claim.take(parts, standby, await standby.require());
       using link = await connectSource(parts.source, parts.clock);
       await correctLeases(link, claim, remembered);
     });

@@ -1665,6 +1665,51 @@ message StandbyNotes {
   int64 formerRevision = 25;
   // Of the users and roles that were copied last. Two histories can have the same usersMark.
   string usersDigest = 26;
+  // What the source has been asked for.
+  SourceCost cost = 27;
+  // Where the source was at currentMs.
+  SourcePosition position = 28;
+  // The mean size of the last revisions.
+  int64 revisionBytes = 29;
+  // Of hasParted.
+  string heldBecause = 30;
+  // The users of the source have changed, and their snapshot waits for the budget.
+  bool awaitsUsers = 31;
+  // They have changed behind a fence that checks no rights, so none are copied until --reload.
+  bool hasFrozenUsers = 32;
+  // The fault that has ended the last session. It stays while the next snapshot waits.
+  string sessionFault = 33;
+}
+
+// See src/standby/budget.ts.
+message SourceCost {
+  // Totals. Snapshots count when they begin, and log entries are those that the calls have added at the source.
+  int64 calls = 1;
+  int64 bytes = 2;
+  int64 logEntries = 3;
+  int64 snapshots = 4;
+  // The debts at reportedMs.
+  int64 callsMs = 5;
+  int64 readsMs = 6;
+  int64 logEntriesMs = 7;
+  int64 snapshotsMs = 8;
+  int64 sessionsMs = 9;
+  // How many in a row have achieved nothing.
+  int64 unusedSnapshots = 10;
+  int64 failedSessions = 11;
+}
+
+// What one member of a source has told about itself.
+message SourcePosition {
+  // Its id in etcd's API, in hexadecimal.
+  string member = 1;
+  int64 term = 2;
+  // The last entry that it had applied.
+  int64 index = 3;
+  // What its database had in use.
+  int64 bytes = 4;
+  // Read after the other fields.
+  int64 revision = 5;
 }
 
 // See src/engine/kv/standby/standby-step.ts.

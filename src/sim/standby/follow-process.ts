@@ -3,7 +3,8 @@ import { Authenticator } from "../../auth/identity.ts";
 import { expectedError } from "../../base/errors.ts";
 import type { LogFields } from "../../base/observability/log-line.ts";
 import { pause } from "../../engine/node/clock.ts";
-import type { Side } from "../../standby/link.ts";
+import { Budget } from "../../standby/calling/budget.ts";
+import type { Side } from "../../standby/calling/link.ts";
 import type { FollowParts } from "../../standby/parts.ts";
 import { createScratch } from "../backup/sim-archive.ts";
 import type { Site } from "../lifecycle/site.ts";
@@ -52,14 +53,18 @@ function partsOf(source: Site, standby: Site, subject: string, clock: SimProcess
     logins: async () => [],
   });
   const log = (what: string, detail?: LogFields): void => record({ subject, what, detail });
+  const budget = new Budget(clock, {
+    readBytesPerSecond: random.pick([10_000, 1_000_000]),
+    maxRestMs: 5000,
+    backlogBytes: random.pick([8000, 1_000_000]),
+  });
   return {
-    source: sideOf("source", source),
+    source: { ...sideOf("source", source), budget },
     standby: sideOf("standby", standby),
     clock,
     log: { debug: () => {}, info: log, warn: log, error: log },
     patienceMs: 5000,
     compareEveryMs: random.pick([1000, 5000]),
-    compareBytesPerSecond: random.pick([10_000, 1_000_000]),
     stepBytes: random.pick([60, 200, 600]),
     createScratch: () => createScratch("memory"),
     probePort: async (address) => {

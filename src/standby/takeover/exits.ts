@@ -1,18 +1,18 @@
 /** The other ends of a takeover: the source takes writes again, or the standby opens without it. */
-import { pause } from "../../engine/node/clock.ts";
-import { PLACEHOLDER_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
-import { Claim, notesOf } from "../claim.ts";
-import { STATUS_CALL } from "../calls.ts";
-import type { FollowParts } from "../parts.ts";
-import { connectSource } from "../source.ts";
-import type { StandbyClient } from "../standby-client.ts";
-import { alarmsOf, fenceOf, setFence } from "./fence.ts";
-import { ALREADY_OPEN, refusal, requireItsSource, requireNoCopy, requireStandby, type Plan } from "./plan.ts";
-import { answering, rejecting } from "./source-members.ts";
 import { timeText } from "../../backup/archive/coverage-text.ts";
 import { expectedError, RaftKvError } from "../../base/errors.ts";
-
-const CLAIM_ATTEMPTS = 10;
+import { PLACEHOLDER_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
+import { pause } from "../../engine/node/clock.ts";
+import { refusal, STATUS_CALL } from "../calling/calls.ts";
+import { Claim, notesOf, type Connected } from "../claim.ts";
+import { alarmsOf, fenceOf, setFence } from "../calling/fence.ts";
+import { ANSWER_MS, answererAt } from "../members.ts";
+import type { FollowParts } from "../parts.ts";
+import { isTakingOver, phaseOf } from "../phase.ts";
+import { connectSource, requireSource, sourceSideOf } from "../source.ts";
+import type { StandbyClient } from "../standby-client.ts";
+import { endFence, fenceSuspendsRights } from "../users.ts";
+import { NOT_COPIED, planWhenOpen, UNCHECKED_RIGHTS, type Plan } from "./plan.ts";
 
 /** More revisions than a source makes in a day. */
 const BUMP = 1_000_000_000;
@@ -21,7 +21,7 @@ const REPORT_MS = 1500;
 
 /** Resolves to what was achieved. Rejects with RaftKvError. */
 export async function abortTakeover(parts: FollowParts, standby: StandbyClient): Promise<string> {
-  const state = await requireStandby(standby).catch((error: unknown) => {
+  const state = await standby.require().catch((error: unknown) => {
     const { code, message } = expectedError(error);
     throw new RaftKvError(
       code,
@@ -30,41 +30,52 @@ export async function abortTakeover(parts: FollowParts, standby: StandbyClient):
   });
   if (state.isOpen)
     throw refusal("the standby has taken over, and may have writes that the source lacks: the fence stays");
-  using source = await connectSource(parts.source, parts.clock);
-  requireItsSource(source, state);
-  await requireNoCopy(parts, source, state);
+  using source = await connectSource(sourceSideOf(parts, state, true), parts.clock);
+  await requireSource(parts, source, state, "elsewhere");
   const fence = fenceOf(standby.clusterId);
   const alarms = await alarmsOf(source);
   const isFull = (await source.call(STATUS_CALL, {})).errors.some((text) => text.includes("NOSPACE"));
-  if (notesOf(state).isTakingOver || alarms.includes(fence)) {
+  let warning = "";
+  if (isTakingOver(phaseOf(state)) || alarms.includes(fence)) {
+    using claim = await Claim.seize(parts, standby);
+    claim.observe({ kind: "fencing" });
     // No takeover can open the standby after this, unless it fences the source again.
-    using claim = await Claim.take(parts, standby, await requireStandby(standby), { sealedMs: 0 });
+    await claim.save({}, { kind: "changed" });
     await setFence(source, fence, false);
-    await claim.release({ isTakingOver: false, members: [] });
+    await endFence({ parts, source, claim });
+    warning = await usersWarning({ parts, source, claim });
+    await claim.release({ members: [] });
   }
   if (alarms.some((id) => id !== fence))
     throw refusal(
       "the source is not fenced for this standby any more, but another alarm CORRUPT still refuses its writes",
     );
-  if (alarms.length === 0) return "The source is not fenced.";
+  if (alarms.length === 0) return `The source is not fenced.${warning}`;
   return isFull
-    ? "The fence is lifted, but the source has the alarm NOSPACE, and refuses new data."
-    : "The fence is lifted: the source takes writes again.";
+    ? `The fence is lifted, but the source has the alarm NOSPACE, and refuses new data.${warning}`
+    : `The fence is lifted: the source takes writes again.${warning}`;
+}
+
+async function usersWarning(connected: Connected): Promise<string> {
+  const { claim } = connected;
+  if (!(await fenceSuspendsRights(connected, claim.standby))) return "";
+  return claim.notes.hasFrozenUsers
+    ? ` ${UNCHECKED_RIGHTS} That may have happened: check its users, roles and passwords now. The standby keeps its own until "raftkv follow run --reload".`
+    : ` ${UNCHECKED_RIGHTS} None has changed.`;
 }
 
 /** Rejects with RaftKvError if the source shows any life. */
 export async function planWithLostSource(parts: FollowParts, standby: StandbyClient): Promise<Plan> {
-  const before = await requireStandby(standby);
-  if (before.isOpen) return ALREADY_OPEN;
+  const before = await standby.require();
+  if (before.isOpen) return planWhenOpen(parts, before);
   if (before.loads === 0)
     throw refusal("the standby has no data: it has not finished loading its first snapshot");
   const { source, advertised } = notesOf(before);
   const isForeign = (address: string): boolean => !parts.standby.addresses.includes(address);
   const addresses = [...new Set([...parts.source.addresses, ...source, ...advertised])].filter(isForeign);
-  const ownId = (await standby.call(STATUS_CALL, {})).header?.cluster_id.toString(16) ?? "";
   const requireSilence = async (): Promise<void> => {
     const found = await Promise.all([
-      answering(parts, addresses, ownId),
+      answering(parts, standby, addresses),
       rejecting(parts, advertised.filter(isForeign)),
     ]);
     const alive = [...new Set(found.flat())];
@@ -74,10 +85,12 @@ export async function planWithLostSource(parts: FollowParts, standby: StandbyCli
       );
   };
   await Promise.all([requireSilence(), pause(parts.clock, REPORT_MS)]);
-  const state = await requireStandby(standby);
+  const state = await standby.require();
   const { currentMs, sourceRevision, formerRevision, differentRevision, equalMs } = notesOf(state);
   const reached = refusal('the source is not lost: "raftkv follow run" still reaches it');
   if (currentMs > before.timeMs) throw reached;
+  if (state.revision > before.revision && state.revision < sourceRevision)
+    throw refusal('"raftkv follow run" is still copying revisions that it has received: repeat the command');
   const ports = await Promise.all(addresses.map(parts.probePort));
   const doubtful = addresses.filter((_, at) => ports[at] !== "refused");
   const revision = Math.max(state.revision, sourceRevision, formerRevision) + BUMP;
@@ -89,27 +102,40 @@ export async function planWithLostSource(parts: FollowParts, standby: StandbyCli
     differentRevision > 0 && `The standby differed from the source at revision ${differentRevision}.`,
     equalMs === 0 && "The standby was never proven equal to the source.",
     doubtful.length > 0 && `The source may still run at ${doubtful.join(", ")}.`,
+    NOT_COPIED,
     "The source must never serve clients again: both clusters would take writes, and a lock could have two holders.",
     `The revision is bumped to ${revision}, and the history is compacted, so that watchers read their keys again.`,
   ];
   const run = async (): Promise<string> => {
     await requireSilence();
-    using claim = await claimBesideAgent(parts, standby);
+    using claim = await Claim.seize(parts, standby);
     if (claim.notes.currentMs > before.timeMs || claim.state.loads !== state.loads) throw reached;
-    await claim.step({ action: "open", revision }, { isTakingOver: false, isSourceLost: true, fault: "" });
+    await claim.step({ action: "open", revision }, { isSourceLost: true, fault: "" }, { kind: "opened" });
     return `The standby has taken over at revision ${revision}. Never start the source again.`;
   };
   return { lines: lines.filter((line) => line !== false), run };
 }
 
-/** An agent without its source takes a new claim for each attempt to connect, which can come between this read and this claim. */
-async function claimBesideAgent(parts: FollowParts, standby: StandbyClient): Promise<Claim> {
-  for (let attempts = 1; ; attempts++) {
-    const former = await requireStandby(standby);
-    try {
-      return await Claim.take(parts, standby, former);
-    } catch (error) {
-      if (attempts === CLAIM_ATTEMPTS || (await requireStandby(standby)).agent === former.agent) throw error;
-    }
-  }
+/** Resolves to those addresses at which a server other than the standby answers, if only with an error of its own. */
+export async function answering(
+  { source }: FollowParts,
+  standby: StandbyClient,
+  addresses: readonly string[],
+): Promise<readonly string[]> {
+  const ownId = await standby.etcdClusterId();
+  const answerers = await Promise.all(addresses.map((address) => answererAt(source, address, "callOnce")));
+  return addresses.filter((_, at) => (answerers[at]?.clusterId ?? ownId) !== ownId);
+}
+
+/** Resolves to those addresses of members at which a process ends a connection at once, as one does that lacks a certificate. */
+async function rejecting(
+  { source, clock, probePort }: FollowParts,
+  addresses: readonly string[],
+): Promise<readonly string[]> {
+  const rejections = addresses.map(async (address) => {
+    const endMs = clock.nowMs() + 0.9 * ANSWER_MS;
+    const hasFailed = (await answererAt(source, address, "callOnce")) === null;
+    return hasFailed && clock.nowMs() < endMs && (await probePort(address)) === "open" ? [address] : [];
+  });
+  return (await Promise.all(rejections)).flat();
 }

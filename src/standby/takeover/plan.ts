@@ -1,52 +1,173 @@
-import { RaftKvError } from "../../base/errors.ts";
+/** What a takeover checks, and tells the operator, before it changes any data or raises a fence. */
+import { timeText } from "../../backup/archive/coverage-text.ts";
+import { expectedError, RaftKvError } from "../../base/errors.ts";
+import { pause } from "../../engine/node/clock.ts";
 import type { StandbyState } from "../../net/wire/wire.ts";
-import { notesOf } from "../claim.ts";
-import type { Link } from "../link.ts";
+import { latestRevision, refusal, STATUS_CALL } from "../calling/calls.ts";
+import { Claim, notesOf, type Looking } from "../claim.ts";
+import { alarmsOf, fenceOf, hasOnlyFence } from "../calling/fence.ts";
+import type { Link } from "../calling/link.ts";
+import { advertisedMembers } from "../members.ts";
 import type { FollowParts } from "../parts.ts";
+import { phaseOf } from "../phase.ts";
+import { connectSource, requireSource, runningSource, sourceSideOf } from "../source.ts";
 import type { StandbyClient } from "../standby-client.ts";
-import { advertisedMembers } from "./source-members.ts";
+import { fenceSuspendsRights, FROZEN_USERS, lacksUsers } from "../users.ts";
+import { RESTART_MS, survey, type StopCheck } from "./stop-check.ts";
 
-/** Making a plan changes no data, and raises no fence. */
+/** A standby that needs longer for the source's present revision is behind. */
+export const CATCH_UP_MS = 3000;
+export const POLL_MS = 100;
+
+export const NOT_COPIED =
+  "Not copied: the cluster id, members, alarms, limits, compactions, the times and authors of revisions, logins, and settings such as the quota.";
+export const UNCHECKED_RIGHTS =
+  "Behind a fence, etcd 3.4 and 3.5 let anybody change users and roles, and so become root.";
+
+const STEPS = [
+  '1. Fence the source. From then on it refuses writes, with the error "corrupt cluster", and fails /health.',
+  "2. Copy its last revisions, leases and users. Change no users or members from now on.",
+  "3. Wait until you have stopped all its members. Until then, --abort lifts the fence.",
+  `4. Open the standby when you confirm the stop, or else after ${RESTART_MS / 1000} s. That cannot be undone.`,
+];
+
 export interface Plan {
   /** What the operator must agree to. Empty: nothing. */
   readonly lines: readonly string[];
-  /** Resolves to what was achieved. `tell` gets what the operator must know meanwhile. Rejects with RaftKvError. */
-  run(tell: (line: string) => void): Promise<string>;
+  /**
+   * Resolves to what was achieved. `tell` gets what the operator must know meanwhile. `ask`, if the operator can answer, resolves to
+   * whether they agree. Rejects with RaftKvError.
+   */
+  run(tell: (line: string) => void, ask?: (question: string) => Promise<boolean>): Promise<string>;
 }
 
-export function refusal(why: string): RaftKvError {
-  return new RaftKvError("failedPrecondition", why);
+export interface Planner {
+  readonly parts: FollowParts;
+  readonly standby: StandbyClient;
+  readonly stops: StopCheck;
 }
 
-export async function requireStandby(standby: StandbyClient): Promise<StandbyState> {
-  const { state } = await standby.read();
-  if (state === null) throw refusal('the cluster at --address is no standby: begin with "raftkv follow run"');
-  return state;
+/** Rejects with RaftKvError if the source has returned. */
+export async function planWhenOpen(parts: FollowParts, state: StandbyState): Promise<Plan> {
+  const problem = await runningSource(parts.source, state);
+  if (problem !== null) throw refusal(`the standby has already taken over, but ${problem}`);
+  return { lines: [], run: async () => "The standby has already taken over." };
 }
 
-export function requireItsSource(source: Link, state: StandbyState): void {
-  const { sourceClusterId, source: addresses } = notesOf(state);
-  if (source.clusterId !== sourceClusterId)
-    throw refusal(
-      `the source at ${source.address} is not the cluster that the standby has followed at ${addresses.join(",")}`,
-    );
+/** Rejects with RaftKvError if the standby must not take over. */
+export async function planTakeover(
+  planner: Planner,
+  state: StandbyState,
+): Promise<{ readonly lines: readonly string[]; readonly hasSource: boolean }> {
+  const { parts, standby } = planner;
+  requireIntact(state);
+  const alarm = (await standby.call(STATUS_CALL, {})).errors.find((text) => text.includes("alarm"));
+  if (alarm !== undefined) throw refusal(`the standby would refuse writes: ${alarm}`);
+  const found = await connectSource(sourceSideOf(parts, state), parts.clock).catch(expectedError);
+  if (found instanceof RaftKvError)
+    return { lines: await linesWithoutSource(planner, state, found), hasSource: false };
+  using source = found;
+  return { lines: await linesWithSource(planner, state, source), hasSource: true };
 }
 
-/**
- * A copy of the source has its cluster id and its history, but its members advertise other addresses. So do those of a source that has
- * moved: then the former ones are closed, and SOURCE does not name them.
- */
-export async function requireNoCopy(parts: FollowParts, source: Link, state: StandbyState): Promise<void> {
-  const { advertised } = notesOf(state);
-  if (advertised.length === 0 || advertised.includes(source.address)) return;
-  const present = (await advertisedMembers(source)).flatMap(({ clientAddresses }) => clientAddresses);
-  if (present.some((address) => advertised.includes(address))) return;
-  const former = advertised.filter((address) => !parts.standby.addresses.includes(address));
-  const isNamed = former.some((address) => parts.source.addresses.includes(address));
-  if (isNamed || (await Promise.all(former.map(parts.probePort))).includes("open"))
-    throw refusal(
-      `${source.address} may be a copy: it has no member of the source at ${former.join(",")}. Check SOURCE, or replace the standby's data with "raftkv follow run --reload"`,
-    );
+async function linesWithSource(
+  planner: Planner,
+  state: StandbyState,
+  source: Link,
+): Promise<readonly string[]> {
+  const { parts, standby, stops } = planner;
+  const { members: earlier, equalMs, hasFrozenUsers } = notesOf(state);
+  await requireSource(parts, source, state);
+  const fence = fenceOf(standby.clusterId);
+  const [isFenced, revision] = [(await alarmsOf(source)).includes(fence), await latestRevision(source)];
+  // A later attempt may find the source stopped, and must know of this.
+  if (phaseOf(state).name === "sealed") {
+    const claim = { state, notes: notesOf(state) };
+    if (!isFenced || (await hasChanged({ parts, source, claim })))
+      await (
+        await Claim.seize(parts, standby)
+      ).release({ sourceRevision: Math.max(revision, state.revision) }, { kind: "changed" });
+  }
+  await hasOnlyFence(source, fence);
+  if (revision < state.revision)
+    throw refusal(`the standby differs: the source has gone back to revision ${revision}`);
+  if (hasFrozenUsers && !isFenced)
+    throw refusal(`${FROZEN_USERS}. Check those of the source, and then run "raftkv follow run --reload"`);
+  // Behind its own fence, a takeover catches up by itself.
+  if (!isFenced) await requireRevision(planner, revision);
+  const members = await survey(parts, source, earlier);
+  const lines = [
+    `The source has revision ${revision}${isFenced ? ", and is fenced already" : ", and so has the standby"}.`,
+    equalMs > 0 ? `They were last proven equal at ${timeText(equalMs)}.` : "They will be compared first.",
+    ...STEPS,
+    ...stops.describe(members),
+    members.every(({ clientAddresses }) => clientAddresses.length === 0) &&
+      'No member answers at its own address. If SOURCE is a load balancer, the fence will fail its health check: then only "raftkv follow fence MEMBER --abort" lifts it, on a machine that reaches a member.',
+    NOT_COPIED,
+    (await fenceSuspendsRights({ parts, source }, standby)) &&
+      `${UNCHECKED_RIGHTS} No such change is copied, but after --abort the source keeps it.`,
+  ];
+  return lines.filter((line) => line !== false);
 }
 
-export const ALREADY_OPEN: Plan = { lines: [], run: async () => "The standby has already taken over." };
+async function linesWithoutSource(
+  { parts, stops }: Planner,
+  state: StandbyState,
+  error: RaftKvError,
+): Promise<readonly string[]> {
+  const { members, advertised } = notesOf(state);
+  const { name, atMs = 0 } = phaseOf(state);
+  if (error.code !== "unavailable") throw error;
+  if (name !== "sealed") {
+    const isListening = (await Promise.all(advertised.map(parts.probePort))).includes("open");
+    const advice = isListening
+      ? `Its members are at ${advertised.join(",")}`
+      : "The standby may lack the last changes, so start the source again. If it is gone for good, use --source-is-lost";
+    throw new RaftKvError(error.code, `${error.message}. ${advice}`);
+  }
+  // A majority that runs could take writes unseen.
+  if (2 * (await stops.doubts(members)).filter((doubt) => doubt === "runs").length > members.length)
+    throw error;
+  return [
+    `The source does not answer. At ${timeText(atMs)} it was fenced, and the standby had all of it, up to revision ${state.revision}.`,
+    "If somebody has lifted the fence since, writes may be missing: then start the source again first.",
+    "The standby opens when all members of the source are known to be stopped. That cannot be undone.",
+    ...stops.describe(members),
+    NOT_COPIED,
+  ];
+}
+
+async function requireRevision({ parts: { clock }, standby }: Planner, wanted: number): Promise<void> {
+  for (const endMs = clock.nowMs() + CATCH_UP_MS; ; await pause(clock, POLL_MS)) {
+    const { revision } = await standby.require();
+    if (revision >= wanted) return;
+    if (clock.nowMs() > endMs) throw behind(revision, wanted);
+  }
+}
+
+/** Compares the source with the fingerprint that a seal stands for. The fence stops no change of users or members. */
+export async function hasChanged(seen: Looking): Promise<boolean> {
+  const { source, claim } = seen;
+  if ((await latestRevision(source)) !== claim.state.revision) return true;
+  return (await lacksUsers(seen)) || hasNewMember(seen);
+}
+
+export async function hasNewMember({ source, claim }: Looking): Promise<boolean> {
+  return (await advertisedMembers(source)).some(
+    ({ id }) => !claim.notes.members.some((each) => each.id === id),
+  );
+}
+
+export function requireIntact(state: StandbyState): void {
+  const { differentRevision } = notesOf(state);
+  if (phaseOf(state).name === "loading")
+    throw refusal("the standby is behind: it has not finished loading a snapshot");
+  if (differentRevision > 0)
+    throw refusal(`the standby differs from the source at revision ${differentRevision}`);
+}
+
+export function behind(own: number, source: number): RaftKvError {
+  return refusal(
+    `the standby is behind: it has revision ${own}, and the source ${source}. See "raftkv follow status"`,
+  );
+}

@@ -3,7 +3,6 @@ import { lagMsOf, standbyProblems } from "../../../client/health/standby.ts";
 import { systemClock } from "../../../net/system-clock.ts";
 import { notesOf } from "../../../standby/claim.ts";
 import { StandbyClient } from "../../../standby/standby-client.ts";
-import { requireStandby } from "../../../standby/takeover/plan.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command } from "../../shared/command.ts";
 import { done } from "../../shared/result.ts";
@@ -24,7 +23,7 @@ export const followStatusCommand = command({
       clock: systemClock,
       patienceMs: values.timeout,
     });
-    const found = await requireStandby(standby);
+    const found = await standby.require();
     const { revision, loads, isOpen } = found;
     const { source, sourceRevision, equalMs, equalRevision, loadReason, isTakingOver, isLoading } =
       notesOf(found);

@@ -11,8 +11,9 @@ import {
   setFence,
   FENCE_IS_OFF,
   refusesWrites,
-} from "../../../standby/takeover/fence.ts";
-import { refusal, type Plan } from "../../../standby/takeover/plan.ts";
+} from "../../../standby/calling/fence.ts";
+import { refusal } from "../../../standby/calling/calls.ts";
+import type { Plan } from "../../../standby/takeover/plan.ts";
 import { Takeover } from "../../../standby/takeover/takeover.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command, flag, option } from "../../shared/command.ts";
@@ -37,7 +38,7 @@ export const followTakeoverCommand = command({
     stopped: option(
       "NAMES",
       freeText,
-      "Members of the source that you know to be stopped, but that cannot be reached; with commas",
+      "Members of the source that you have stopped for good, with commas. It spares the wait for a restart, and covers those that cannot be reached",
     ),
     "source-is-lost": flag(
       "Open the standby without the source, and bump its revision. The last writes may be missing",
@@ -117,7 +118,12 @@ function jobOf(plan: Plan, isAgreed: boolean, interrupt: () => void = () => {}):
         if (!process.stdin.isTTY) throw refusal("nothing was changed: go on with --yes");
         await askAtTerminal("Go on?", signal);
       }
-      const outcome = await plan.run((line) => void printRemark(line));
+      const ask = (question: string): Promise<boolean> =>
+        askAtTerminal(question, signal).then(
+          () => true,
+          () => false,
+        );
+      const outcome = await plan.run((line) => void printRemark(line), isAgreed ? undefined : ask);
       return done(outcome, { plan: plan.lines, outcome });
     },
   };

@@ -4,11 +4,13 @@ import { ScratchFile } from "../../../backup/archive/scratch-file.ts";
 import { limitSize } from "../../../base/config/amounts.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
+import { fetchFrom } from "../../../client/http-call.ts";
 import { Dialer } from "../../../net/dialer.ts";
 import { probePort } from "../../../net/dialing/port-probe.ts";
 import { systemClock } from "../../../net/system-clock.ts";
 import { clientTls } from "../../../net/tls.ts";
-import type { Side } from "../../../standby/link.ts";
+import { Budget } from "../../../standby/calling/budget.ts";
+import type { Side } from "../../../standby/calling/link.ts";
 import type { FollowParts } from "../../../standby/parts.ts";
 import { dialerOf, type ConnectionOptions } from "../../shared/client-command.ts";
 import { argument, option, type CommonValues, type ValuesOf } from "../../shared/command.ts";
@@ -18,6 +20,7 @@ import { UsageError } from "../../shared/result.ts";
 import { directoryPath, filePath, reachableAddresses, utf8Text } from "../../shared/values.ts";
 
 const STEP_BYTES = 512 * 1024;
+const ALLOWANCE = { maxRestMs: 3_600_000, backlogBytes: 8 * 1024 * 1024 };
 
 /** Its text is kept, because "https://" asks for TLS. */
 export const SOURCE = argument(
@@ -60,7 +63,7 @@ export const COPY_OPTIONS = {
   "temp-dir": option(
     "DIRECTORY",
     directoryPath,
-    "Has room for a snapshot of the source. If not given, TMPDIR or /var/tmp",
+    "Has room for a snapshot of the source, and up to 1 GiB of its changes. If not given, TMPDIR or /var/tmp",
   ),
 };
 
@@ -82,7 +85,8 @@ export async function sourceSide(values: SourceValues): Promise<Side> {
       files && clientTls({ files, allowsPlain: false, allowsWeak, onProblem: () => {} }),
     );
     const logins = loginsOf(user === null ? null : await sourceLogin(user, file), file);
-    return { name: "source", addresses: reachableAddresses.read(source) ?? [], dialer, logins };
+    const metrics = (address: string): Promise<string> => fetchFrom(address, "/metrics", files);
+    return { name: "source", addresses: reachableAddresses.read(source) ?? [], dialer, logins, metrics };
   } catch (error) {
     if (error instanceof UsageError) throw new UsageError(error.message.replaceAll("--", "--source-"));
     throw ofSide("source", error);
@@ -143,15 +147,18 @@ export async function followParts(
   // /tmp is often in memory.
   const directory = values["temp-dir"] ?? (process.env["TMPDIR"] || "/var/tmp");
   const createScratch = (): Promise<ScratchFile> => ScratchFile.create(directory);
+  const budget = new Budget(systemClock, {
+    ...ALLOWANCE,
+    readBytesPerSecond: values["compare-rate"] || Infinity,
+  });
   return {
-    source,
+    source: { ...source, budget },
     // The standby has the users of the source.
     standby: { ...standby, logins: async () => [...(await standby.logins()), ...(await source.logins())] },
     clock: systemClock,
     log: createLogger("follow"),
     patienceMs: values.timeout,
     compareEveryMs,
-    compareBytesPerSecond: values["compare-rate"] || Infinity,
     stepBytes: STEP_BYTES,
     createScratch,
     probePort,

@@ -1,21 +1,28 @@
 /** One connection to the source or to the standby. It is never made again: the next process at the address may have another history. */
-import { RaftKvError, type ErrorCode } from "../base/errors.ts";
-import type { Dialer } from "../net/dialer.ts";
-import type { CallOptions, ClientCall } from "../net/grpc/client/client-call.ts";
-import { ClientStream } from "../net/grpc/client/client-stream.ts";
-import type { GrpcClient } from "../net/grpc/client/client.ts";
-import { frameMessage } from "../net/grpc/message.ts";
-import { callUnary } from "../net/grpc/server/unary-call.ts";
-import { GrpcError, STATUS } from "../net/grpc/status.ts";
-import type { EtcdErrorText } from "../net/wire/etcd-errors.ts";
-import { RPCS, type Rpc } from "../sdk/rpcs.ts";
+import { Condition } from "../../backup/agent/condition.ts";
+import { RaftKvError, type ErrorCode } from "../../base/errors.ts";
+import type { Dialer } from "../../net/dialer.ts";
+import type { CallOptions, ClientCall } from "../../net/grpc/client/client-call.ts";
+import { ClientStream } from "../../net/grpc/client/client-stream.ts";
+import type { GrpcClient } from "../../net/grpc/client/client.ts";
+import { frameMessage } from "../../net/grpc/message.ts";
+import { callUnary } from "../../net/grpc/server/unary-call.ts";
+import { GrpcError, STATUS } from "../../net/grpc/status.ts";
+import type { EtcdErrorText } from "../../net/wire/etcd-errors.ts";
+import { RPCS, type Rpc } from "../../sdk/rpcs.ts";
+import type { Budget, KeySpan } from "./budget.ts";
 
 export const CALL_MS = 3000;
 /** For calls that carry data, or count all keys. */
 export const LONG_CALL_MS = 30_000;
-const MAX_MESSAGE_BYTES = 32 * 1024 * 1024;
+export const MAX_MESSAGE_BYTES = 32 * 1024 * 1024;
 const WINDOW_BYTES = 4 * 1024 * 1024;
 const SILENCE_MS = 5000;
+
+/** What a key costs the source besides its bytes. */
+const KEY_COST_BYTES = 256;
+/** The calls of `raftkv follow` that etcd writes to its log, unless they are logins without a name. RaftKV writes only the last two. */
+const LOGGED = /\.Auth\/|\/Alarm$|\/LeaseRevoke$/;
 
 const LACKS_RIGHTS = /user name (is empty|not found)|revision of auth store is old|authentication failed/;
 const REFUSALS: ReadonlySet<number> = new Set([
@@ -40,6 +47,18 @@ export interface Side {
   readonly dialer: Dialer;
   /** Resolves to the logins that are tried, in turn, when a call lacks rights. */
   readonly logins: () => Promise<readonly { readonly name: string; readonly password: string }[]>;
+  /** The following are only for a source. */
+  readonly budget?: Budget;
+  /** Resolves to the text of /metrics at an address; to "" if it cannot be read. */
+  readonly metrics?: (address: string) => Promise<string>;
+  /** Where its members were when it was last seen. They are tried if `addresses` fail. */
+  readonly remembered?: { readonly clusterId: string; readonly addresses: readonly string[] };
+}
+
+type KeyValue = ReturnType<typeof RPCS.range.responseDeserialize>["kvs"][number];
+
+export function costOf({ key, value }: KeyValue): number {
+  return KEY_COST_BYTES + key.length + value.length;
 }
 
 /** Its code is "unavailable" if another attempt or another member may succeed. */
@@ -89,7 +108,12 @@ export class Link implements Disposable {
   readonly address: string;
   /** That of etcd's API, in hexadecimal; "" before the first answer. */
   clusterId = "";
+  isRaftKv = false;
+  /** Whether no member has an older minor version than this one; null: not asked yet. */
+  isOldest: boolean | null = null;
+  readonly budget: Budget | null;
   readonly #side: Side;
+  readonly #waits: Condition;
   readonly #client: GrpcClient;
   readonly #calls = new Set<ClientCall>();
   #connections = 0;
@@ -99,6 +123,8 @@ export class Link implements Disposable {
   constructor(side: Side, address: string) {
     this.#side = side;
     this.address = address;
+    this.budget = side.budget ?? null;
+    this.#waits = new Condition(side.dialer.network.clock);
     this.#client = side.dialer.newClient(address, {
       maxMessageBytes: MAX_MESSAGE_BYTES,
       streamWindowBytes: WINDOW_BYTES,
@@ -126,17 +152,41 @@ export class Link implements Disposable {
     }
   }
 
+  /** Reads keys for a comparison, at the pace of the budget. */
+  async read(
+    request: KeySpan & { readonly revision: number; readonly limit?: number },
+  ): Promise<readonly KeyValue[]> {
+    await this.#wait(this.budget?.readWaitMs);
+    const { kvs } = await this.call(RPCS.range, { ...request, serializable: true }, LONG_CALL_MS);
+    this.budget?.compared(
+      request,
+      kvs.reduce((sum, each) => sum + costOf(each), 0),
+    );
+    return kvs;
+  }
+
+  /** Resolves to null if the server does not show this metric. */
+  async metric(name: string): Promise<number | null> {
+    await this.#wait(this.budget?.call(false));
+    const text = (await this.#side.metrics?.(this.address)) ?? "";
+    this.budget?.received(text.length);
+    const value = Number(new RegExp(`^${name} (.+)$`, "m").exec(text)?.[1]);
+    return Number.isNaN(value) ? null : value;
+  }
+
   /** Yields the encoded responses to one request. It uses the login of the calls before. */
   async *stream<Request>(
     rpc: Rpc<Request, unknown>,
     request: NoInfer<Request>,
   ): AsyncGenerator<Buffer, void> {
-    const stream = new ClientStream(this.#client, rpc.path, this.#options(Infinity));
+    await this.#wait(this.budget?.call(false));
+    const stream = new ClientStream(this.#client, rpc.path, this.#options(Infinity, rpc.path));
     this.#calls.add(stream.call);
     try {
       stream.call.send(frameMessage(rpc.requestSerialize(request)), rpc.path !== RPCS.watch.path);
       for await (const message of stream) {
         this.#requireSame();
+        this.budget?.received(message.length);
         yield message;
       }
     } catch (error) {
@@ -160,6 +210,7 @@ export class Link implements Disposable {
 
   [Symbol.dispose](): void {
     this.#connections = Infinity;
+    this.#waits.end();
     for (const call of this.#calls) call.cancel();
     this.#client.close();
   }
@@ -170,25 +221,40 @@ export class Link implements Disposable {
     request: Request,
     timeoutMs: number = CALL_MS,
   ): Promise<Response> {
-    this.#requireSame();
+    const encoded = rpc.requestSerialize(request);
+    const message = frameMessage(encoded);
+    await this.#wait(this.budget?.call(this.#isLogged(rpc.path, encoded)));
     const { promise, resolve, reject } = Promise.withResolvers<Buffer>();
-    const message = frameMessage(rpc.requestSerialize(request));
-    const call = callUnary(this.#client, rpc.path, message, this.#options(timeoutMs), (answer, { error }) =>
+    const options = this.#options(timeoutMs, rpc.path);
+    const call = callUnary(this.#client, rpc.path, message, options, (answer, { error }) =>
       error === null ? resolve(answer as Buffer) : reject(new SideError(this.#side, this.address, error)),
     );
     this.#calls.add(call);
-    const response = rpc.responseDeserialize(await promise.finally(() => this.#calls.delete(call)));
+    const answer = await promise.finally(() => this.#calls.delete(call));
+    this.budget?.received(answer.length);
+    const response = rpc.responseDeserialize(answer);
     this.#requireSame();
     this.requireCluster((response as { header?: { cluster_id: bigint } }).header?.cluster_id ?? 0n);
     return response;
+  }
+
+  #isLogged(path: string, request: Uint8Array): boolean {
+    if (this.isRaftKv && path.includes(".Auth/")) return false;
+    return LOGGED.test(path) && (path !== RPCS.authenticate.path || request.length > 0);
+  }
+
+  async #wait(ms: number = 0): Promise<void> {
+    if (ms > 0) await this.#waits.pause(ms);
+    this.#requireSame();
   }
 
   #requireSame(): void {
     if (this.#connections > 1) throw this.failure("the connection has ended");
   }
 
-  #options(timeoutMs: number): CallOptions {
-    const token = this.#token;
+  #options(timeoutMs: number, path: string): CallOptions {
+    // etcd refuses a login that comes with an invalid token.
+    const token = path === RPCS.authenticate.path ? null : this.#token;
     return {
       timeoutMs,
       metadata: token === null ? this.#side.dialer.credentials(this.address) : [["token", token]],
@@ -196,7 +262,6 @@ export class Link implements Disposable {
   }
 
   async #logIn(): Promise<void> {
-    // etcd refuses a login that comes with an invalid token.
     this.#token = null;
     const logins = await this.#side.logins();
     for (const login of logins) {

@@ -1,18 +1,28 @@
 /** Reads the revisions of a cluster from one watch of all keys. */
-import { RaftKvError } from "../base/errors.ts";
-import { bytesTag, MessageCursor } from "../base/protobuf/message-cursor.ts";
-import type { Revision } from "../engine/kv/key-version.ts";
-import { versionItem } from "../engine/kv/standby/items.ts";
-import { EVENT, HEADER, KEY_VALUE, RESPONSE_HEADER, WATCH_RESPONSE } from "../engine/kv/txn/etcd-fields.ts";
-import { fieldOf, idOf, numberAt } from "../etcd-files/items.ts";
-import { RPCS } from "../sdk/rpcs.ts";
-import { ALL_KEYS, STATUS_CALL } from "./calls.ts";
-import { hasText, type Link } from "./link.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
+import type { Revision } from "../../engine/kv/key-version.ts";
+import { versionItem } from "../../engine/kv/standby/items.ts";
+import {
+  EVENT,
+  HEADER,
+  KEY_VALUE,
+  RESPONSE_HEADER,
+  WATCH_RESPONSE,
+} from "../../engine/kv/txn/etcd-fields.ts";
+import { fieldOf, idOf, numberAt } from "../../etcd-files/items.ts";
+import { RPCS } from "../../sdk/rpcs.ts";
+import { ALL_KEYS, isCompacted, STATUS_CALL, versionOf } from "./calls.ts";
+import type { Link } from "./link.ts";
 
 /** All changes of one revision, in their order. */
 export interface Changes {
   readonly revision: Revision;
   readonly items: Buffer[];
+}
+
+export function bytesOf({ items }: Changes): number {
+  return items.reduce((sum, { length }) => sum + length, 0);
 }
 
 export class Compacted extends RaftKvError {
@@ -26,7 +36,7 @@ export class Compacted extends RaftKvError {
 
 /**
  * Yields the revisions after `last`. Ends only by throwing: Compacted, or SideError.
- * `inFragments` limits the size of a message. It is not the rule, because etcd takes quadratic time to split many events.
+ * `inFragments` limits the size of a message. It is not for a source: etcd takes quadratic time to split many events.
  */
 export async function* changesAfter(
   link: Link,
@@ -34,22 +44,21 @@ export async function* changesAfter(
   inFragments: boolean,
 ): AsyncGenerator<Changes, never> {
   const isLossy = losesCompactedDeletions((await link.call(STATUS_CALL, {})).version);
-  // The watch begins one revision early, so it fails if `last` is compacted.
-  const request = { create_request: { ...ALL_KEYS, start_revision: last, fragment: inFragments } };
+  const request = { create_request: { ...ALL_KEYS, start_revision: last + 1, fragment: inFragments } };
   let open = null as Changes | null;
   for await (const response of link.stream(RPCS.watch, request)) {
     const latest = checkedRevisionOf(link, response);
     for (const cursor = new MessageCursor(response); cursor.find(bytesTag(WATCH_RESPONSE.events));) {
       const version = fieldOf(cursor.view(), bytesTag(EVENT.kv))?.view() ?? Buffer.alloc(0);
       const revision = numberAt(version, KEY_VALUE.mod_revision);
-      if (open === null && isLossy && revision > last && revision < latest)
+      if (open === null && isLossy && (revision === last + 1 || revision < latest))
         await requireUncompacted(link, revision);
-      if (open !== null && open.revision !== revision && open.revision > last) yield open;
+      if (open !== null && open.revision !== revision) yield open;
       if (open?.revision !== revision) open = { revision, items: [] };
-      if (revision > last) open.items.push(versionItem(version));
+      open.items.push(versionItem(version));
     }
     if (open === null || numberAt(response, WATCH_RESPONSE.fragment) !== 0) continue;
-    if (open.revision > last) yield open;
+    yield open;
     open = null;
   }
   throw link.failure("the watch has ended");
@@ -66,13 +75,13 @@ function checkedRevisionOf(link: Link, response: Buffer): Revision {
 
 /** In these versions, a watch that catches up from exactly the compacted revision silently lacks its deletions. */
 function losesCompactedDeletions(version: string): boolean {
-  const [, minor = 0, patch = 0] = version.split(".").map((part) => Number.parseInt(part));
+  const { minor, patch } = versionOf(version);
   return minor < 4 || (minor === 4 && patch < 36) || (minor === 5 && patch < 18);
 }
 
 async function requireUncompacted(link: Link, revision: Revision): Promise<void> {
   const request = { key: ALL_KEYS.key, revision: revision - 1, serializable: true };
   await link.call(RPCS.range, request).catch((error: unknown) => {
-    throw hasText(error, "mvcc: required revision has been compacted") ? new Compacted(revision) : error;
+    throw isCompacted(error) ? new Compacted(revision) : error;
   });
 }

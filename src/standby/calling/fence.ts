@@ -5,8 +5,8 @@
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../base/errors.ts";
 import { rpc, RPCS } from "../../sdk/rpcs.ts";
-import { latestRevision, STATUS_CALL, type Callee } from "../calls.ts";
-import { hasText } from "../link.ts";
+import { latestRevision, STATUS_CALL, type Callee } from "./calls.ts";
+import { hasText } from "./link.ts";
 
 const ALARM = rpc("etcdserverpb.Maintenance", "Alarm");
 /** "RAFT", in the upper half of the id. */

@@ -1,0 +1,24 @@
+import type { TlsFiles } from "../net/grpc/tls/tls-credentials.ts";
+
+const TIMEOUT_MS = 1000;
+
+/** Resolves to the text of the answer to a GET, or to a POST of `body`, whatever its status; to "" if there is none. */
+export function fetchFrom(
+  address: string,
+  path: string,
+  tlsFiles: TlsFiles | null,
+  body?: string,
+): Promise<string> {
+  const files = Object.entries(tlsFiles ?? {});
+  const tls = Object.fromEntries(
+    files.flatMap(([name, file]) => (typeof file === "string" ? [[name, Bun.file(file)]] : [])),
+  );
+  return fetch(`${tlsFiles === null ? "http" : "https"}://${address}${path}`, {
+    ...(body !== undefined && { method: "POST", body }),
+    tls,
+    redirect: "error",
+    signal: AbortSignal.timeout(TIMEOUT_MS),
+  })
+    .then((response) => response.text())
+    .catch(() => "");
+}

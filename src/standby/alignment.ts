@@ -1,0 +1,78 @@
+/** Decides how a new connection to the source brings the standby up to date, if it may. */
+import { RaftKvError } from "../base/errors.ts";
+import type { Revision } from "../engine/kv/key-version.ts";
+import { latestRevision, refusal } from "./calling/calls.ts";
+import type { Connected } from "./claim.ts";
+import { continuationOf } from "./continuation.ts";
+import { catchUp, hold, keptData, load } from "./loading.ts";
+import { backlogBytes, hasSameLeader, positionOf } from "./calling/position.ts";
+import type { Task } from "./session.ts";
+import { snapshotWaitMs } from "./snapshot.ts";
+import { requireSource } from "./source.ts";
+import { copyUsers, doubtUsers, hasUsers } from "./users.ts";
+
+const PARTED = "the source has another history than before, as after a restore";
+
+/** See Session. */
+interface Alignment {
+  readonly start: Revision;
+  readonly prepare: Task;
+}
+
+/** Rejects with RaftKvError. */
+export async function align(connected: Connected): Promise<Alignment> {
+  const { parts, source, claim } = connected;
+  if (claim.state.loads === 0) return bySnapshot(connected, (session) => load(session, "first"));
+  await requireSource(parts, source, claim.state, "elsewhere", "stranger");
+  const latest = await latestRevision(source);
+  if (latest !== claim.state.revision) await claim.save({}, { kind: "changed" });
+  const verdict = await continuationOf(source, claim);
+  if (latest === 1 && (verdict !== "continued" || (await hasLostUsers(connected))))
+    throw hold(claim, "the source has come back empty");
+  if (verdict === "parted") throw hold(claim, PARTED);
+  if (verdict === "different") {
+    claim.note({ differentRevision: claim.state.revision, differentMember: source.address });
+    throw hold(claim, `the source at ${source.address} has the same changes, but other keys`);
+  }
+  claim.saw(latest);
+  return verdict === "compacted" ? afterCompaction(connected) : continuing(connected);
+}
+
+async function afterCompaction(connected: Connected): Promise<Alignment> {
+  const { parts, source, claim } = connected;
+  const { name, reason } = claim.phase;
+  if (name === "held") throw reason ? refusal(reason) : hold(claim, PARTED);
+  if (claim.notes.differentRevision > 0) throw keptData("a comparison has found a difference");
+  // A cluster that was restored for a drill has a common past with the standby, too.
+  await requireSource(parts, source, claim.state);
+  return bySnapshot(connected, (session) => load(session, "compacted"));
+}
+
+async function continuing(connected: Connected): Promise<Alignment> {
+  const { parts, source, claim } = connected;
+  const { position, revisionBytes } = claim.notes;
+  const [own, now] = [claim.state.revision, await positionOf(source)];
+  claim.observe({ kind: "continued" });
+  claim.note({ source: parts.source.addresses });
+  if (claim.phase.name === "following" && !hasSameLeader(position, now)) doubtUsers(connected);
+  const bytes = backlogBytes(position, now, now.revision - own, revisionBytes);
+  if (bytes > parts.source.budget.allowance.backlogBytes) return bySnapshot(connected, catchUp);
+  // The users come first, so that a right that has been revoked shows nothing of the missed revisions.
+  return { start: own, prepare: (session) => copyUsers(session, "quick") };
+}
+
+async function bySnapshot(connected: Connected, prepare: Task): Promise<Alignment> {
+  const waitMs = await snapshotWaitMs(connected, "keys");
+  if (waitMs <= 0) return { start: await latestRevision(connected.source), prepare };
+  const wait = `it needs a snapshot, and spares the source for another ${Math.ceil(waitMs / 1000)} s`;
+  const { sessionFault } = connected.claim.notes;
+  throw new RaftKvError(
+    "unavailable",
+    sessionFault ? `${wait}. The last attempt has ended with: ${sessionFault}` : wait,
+  );
+}
+
+/** Without any key, only the users show that a source was wiped. */
+async function hasLostUsers({ source, claim }: Connected): Promise<boolean> {
+  return (await hasUsers(claim.standby)) && !(await hasUsers(source));
+}

@@ -1,0 +1,73 @@
+/** The members of a source. Each is known by its id: it may advertise localhost, or an address that leads elsewhere from here. */
+import { formatAddress, isLocalAddress, parseUrl } from "../base/config/peers.ts";
+import { expectedError, RaftKvError } from "../base/errors.ts";
+import type { SourceMember } from "../net/wire/wire.ts";
+import { RPCS } from "../sdk/rpcs.ts";
+import { STATUS_CALL, versionOf } from "./calling/calls.ts";
+import { isPassing, Link, type Side } from "./calling/link.ts";
+import type { FollowParts } from "./parts.ts";
+
+export const ANSWER_MS = 1000;
+
+/** All are "" if the server has refused to tell. */
+interface Answerer {
+  readonly clusterId: string;
+  readonly id: string;
+  readonly version: string;
+}
+
+/** Resolves to the members, without the addresses that several have, or that would mean this machine instead of theirs. */
+export async function advertisedMembers(source: Link): Promise<readonly SourceMember[]> {
+  const { members } = await source.call(RPCS.members, {});
+  const all = members.flatMap(({ clientURLs, peerURLs }) => addressesOf([...clientURLs, ...peerURLs]));
+  const isOwn = (address: string): boolean =>
+    all.indexOf(address) === all.lastIndexOf(address) &&
+    (isLocalAddress(source.address) || !isLocalAddress(address));
+  return members.map(({ ID, name, clientURLs, peerURLs }) => ({
+    id: ID.toString(16),
+    name: name || ID.toString(16),
+    clientAddresses: addressesOf(clientURLs).filter(isOwn),
+    peerAddresses: addressesOf(peerURLs).filter(isOwn),
+  }));
+}
+
+export async function advertisedAddresses(source: Link): Promise<readonly string[]> {
+  return (await advertisedMembers(source)).flatMap(({ clientAddresses }) => clientAddresses);
+}
+
+function addressesOf(urls: readonly string[]): readonly string[] {
+  return [...new Set(urls.flatMap((url) => parseUrl(url) ?? []).map(formatAddress))];
+}
+
+/** Resolves to null if no server answers at the address. "callOnce" does not log in. */
+export async function answererAt(
+  side: Side,
+  address: string,
+  how: "call" | "callOnce",
+): Promise<Answerer | null> {
+  using link = new Link(side, address);
+  const status = await link[how](STATUS_CALL, {}, ANSWER_MS).catch(expectedError);
+  if (status instanceof RaftKvError) return isPassing(status) ? null : { clusterId: "", id: "", version: "" };
+  return {
+    clusterId: link.clusterId,
+    id: status.header?.member_id.toString(16) ?? "",
+    version: status.version,
+  };
+}
+
+/** Resolves to whether every member runs etcd 3.`minor` or later. One that does not tell may be one minor version behind the others. */
+export async function hasOnlyMembersFrom(
+  { source: side }: Pick<FollowParts, "source">,
+  source: Link,
+  minor: number,
+): Promise<boolean> {
+  const { version, header } = await source.call(STATUS_CALL, {});
+  if (versionOf(version).minor !== minor) return versionOf(version).minor > minor;
+  const isAsNew = async ({ id, clientAddresses }: SourceMember): Promise<boolean> => {
+    if (id === header?.member_id.toString(16)) return true;
+    const answers = await Promise.all(clientAddresses.map((address) => answererAt(side, address, "call")));
+    return answers.some((answer) => answer?.id === id && versionOf(answer.version).minor >= minor);
+  };
+  source.isOldest ??= (await Promise.all((await advertisedMembers(source)).map(isAsNew))).every(Boolean);
+  return source.isOldest;
+}

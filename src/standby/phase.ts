@@ -1,0 +1,82 @@
+/**
+ * The phase of a standby, and the only function that changes it.
+ *
+ *   loading    it has no data yet, or a snapshot is replacing its data
+ *   following  it copies each revision
+ *   held       its source has another history, so it keeps its data until --reload
+ *   fenced     a takeover has begun, so the source may refuse writes
+ *   sealed     it has all of the fenced source: its cluster id, revision, users and members are those in the notes
+ *   open       it has taken over
+ */
+import type { StandbyNotes, StandbyState } from "../net/wire/wire.ts";
+
+export interface Phase {
+  readonly name: "loading" | "following" | "held" | "fenced" | "sealed" | "open";
+  /** Of "held". */
+  readonly reason?: string;
+  /** Of "sealed": when the fence was last seen. */
+  readonly atMs?: number;
+}
+
+export type Observation =
+  | { readonly kind: "loadBegun" | "loadGivenUp" | "loaded" }
+  /** The source has the standby's history. */
+  | { readonly kind: "continued" }
+  | { readonly kind: "parted"; readonly reason: string }
+  | { readonly kind: "fencing" | "unfenced" | "opened" }
+  /** The fence stands, and the standby has everything. */
+  | { readonly kind: "copied"; readonly atMs: number }
+  /** The source may have something that the standby lacks. */
+  | { readonly kind: "changed" };
+
+/** Any other observation leaves the phase as it is. Only an operator who calls the source lost opens a standby that is not sealed. */
+const TRANSITIONS: Record<Phase["name"], Partial<Record<Observation["kind"], Phase["name"]>>> = {
+  loading: { loaded: "following", loadGivenUp: "following", parted: "held" },
+  following: { loadBegun: "loading", parted: "held", fencing: "fenced", opened: "open" },
+  held: { loaded: "following", continued: "following", parted: "held", opened: "open" },
+  fenced: { copied: "sealed", unfenced: "following", parted: "held", opened: "open" },
+  sealed: {
+    copied: "sealed",
+    changed: "fenced",
+    loadBegun: "fenced",
+    unfenced: "following",
+    parted: "held",
+    opened: "open",
+  },
+  open: {},
+};
+
+export function nextPhase(phase: Phase, { kind, ...details }: Observation): Phase {
+  const name = TRANSITIONS[phase.name][kind];
+  return name === undefined ? phase : { name, ...details };
+}
+
+export function isTakingOver({ name }: Phase): boolean {
+  return name === "fenced" || name === "sealed";
+}
+
+/** The fields in which every release saves the phase. */
+export type PhaseNotes = Pick<
+  StandbyNotes,
+  "isLoading" | "hasParted" | "wasUnrelated" | "heldBecause" | "isTakingOver" | "sealedMs"
+>;
+
+export function phaseOf({ isOpen, loads, notes }: StandbyState): Phase {
+  if (isOpen) return { name: "open" };
+  if (notes === null || loads === 0) return { name: "loading" };
+  if (notes.hasParted || notes.wasUnrelated) return { name: "held", reason: notes.heldBecause };
+  if (notes.sealedMs > 0) return { name: "sealed", atMs: notes.sealedMs };
+  if (notes.isTakingOver) return { name: "fenced" };
+  return { name: notes.isLoading ? "loading" : "following" };
+}
+
+export function phaseNotes(phase: Phase): PhaseNotes {
+  return {
+    isLoading: phase.name === "loading",
+    hasParted: phase.name === "held",
+    wasUnrelated: phase.name === "held",
+    heldBecause: phase.reason ?? "",
+    isTakingOver: isTakingOver(phase),
+    sealedMs: phase.atMs ?? 0,
+  };
+}

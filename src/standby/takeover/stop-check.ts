@@ -1,0 +1,165 @@
+/**
+ * Finds out whether the members of a source are stopped (Y5). A port that refuses connections proves that only if connections from here get
+ * to the member, so the ports are tried while the source still runs.
+ */
+import { isLocalAddress } from "../../base/config/peers.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import type { PortState } from "../../net/dialing/port-probe.ts";
+import type { SourceMember } from "../../net/wire/wire.ts";
+import type { Link } from "../calling/link.ts";
+import { advertisedMembers, answererAt } from "../members.ts";
+import type { FollowParts } from "../parts.ts";
+
+/** etcd closes its client ports first, renews leases on open streams for about 7 s, and closes its peer port last. */
+const DRAINING_MS = 15_000;
+/** Longer than systemd, Docker and the kubelet wait before their first restarts. */
+export const RESTART_MS = 30_000;
+/** The kubelet doubles its wait with each restart. */
+const RETURN_FACTOR = 3;
+
+/** Resolves to the members with the addresses that will show their end. What `earlier` has seen still counts. */
+export async function survey(
+  parts: FollowParts,
+  source: Link,
+  earlier: readonly SourceMember[],
+): Promise<readonly SourceMember[]> {
+  const advertised = await advertisedMembers(source);
+  const seen = await Promise.all(advertised.map((member) => seenOf(parts, member)));
+  const arePeersVisible =
+    2 * seen.filter(({ peerAddresses }) => peerAddresses.length > 0).length > seen.length;
+  const members = advertised.map((member, at) => {
+    const found = [seen[at], earlier.find(({ id }) => id === member.id)].flatMap((each) => each ?? []);
+    const clientAddresses = [...new Set(found.flatMap((each) => each.clientAddresses))];
+    const peerAddresses = [...new Set(found.flatMap((each) => each.peerAddresses))];
+    const merged = { id: member.id, name: member.name, clientAddresses, peerAddresses };
+    // A member that is down already is taken to be as visible as the majority.
+    return clientAddresses.length + peerAddresses.length > 0 || !arePeersVisible ? merged : member;
+  });
+  return [...members, ...earlier.filter(({ id }) => !members.some((each) => each.id === id))];
+}
+
+async function seenOf({ source, probePort }: FollowParts, member: SourceMember): Promise<SourceMember> {
+  const [answers, ports] = await Promise.all([
+    Promise.all(member.clientAddresses.map((address) => answererAt(source, address, "call"))),
+    Promise.all(member.peerAddresses.map(probePort)),
+  ]);
+  return {
+    ...member,
+    clientAddresses: member.clientAddresses.filter((_, at) => answers[at]?.id === member.id),
+    peerAddresses: member.peerAddresses.filter((_, at) => ports[at] === "open"),
+  };
+}
+
+/** No peer calls a lone member, so its peer URL is often the default, and any process of this machine may have that port. */
+function watchedAddresses(member: SourceMember, all: readonly SourceMember[]): readonly string[] {
+  const peers = member.peerAddresses.filter((address) => all.length > 1 || !isLocalAddress(address));
+  return [...new Set([...member.clientAddresses, ...peers])];
+}
+
+export const DOUBTS = {
+  runs: "still accepts connections",
+  draining: "may still serve open streams",
+  unseen: "cannot be reached, so it needs --stopped",
+  recent: "is down, but may be restarted",
+} as const;
+
+/** null: the member is stopped. */
+export type Doubt = keyof typeof DOUBTS | null;
+
+export class StopCheck {
+  /** Gets what the operator must know. */
+  tell: (line: string) => void = () => {};
+  readonly #parts: FollowParts;
+  readonly #vouched: readonly string[];
+  /** By member id. */
+  readonly #closedSinceMs = new Map<string, number>();
+  /** The ids of the members that have run since the operator last spoke. */
+  readonly #seenRunning = new Set<string>();
+  #isConfirmed = false;
+  #restartMs = RESTART_MS;
+
+  /** `vouched`: the names or ids of the members that the operator knows to be stopped. */
+  constructor(parts: FollowParts, vouched: readonly string[]) {
+    this.#parts = parts;
+    this.#vouched = vouched;
+  }
+
+  /** The operator says that the members which are down now stay down. */
+  confirm(): void {
+    this.#isConfirmed = true;
+    this.#seenRunning.clear();
+  }
+
+  /** Returns the lines of a plan. Throws RaftKvError if a vouched name is not among the members. */
+  describe(members: readonly SourceMember[]): readonly string[] {
+    const unknown = this.#vouched.find(
+      (each) => !members.some(({ id, name }) => each === id || each === name),
+    );
+    if (unknown !== undefined) {
+      const names = members.map(({ name }) => name).join(", ");
+      throw new RaftKvError(
+        "invalidArgument",
+        `--stopped: the source has no member "${unknown}", only ${names}`,
+      );
+    }
+    return members.map((member) => {
+      if (this.#isVouchedFor(member))
+        return `Member ${member.name} counts as stopped on your word, unless it accepts connections.`;
+      const addresses = watchedAddresses(member, members).join(" and ");
+      return addresses === ""
+        ? `Member ${member.name} cannot be seen from here. When you have stopped it, repeat the command with --stopped ${member.name}.`
+        : `Member ${member.name} counts as stopped when connections to ${addresses} are refused.`;
+    });
+  }
+
+  doubts(members: readonly SourceMember[]): Promise<readonly Doubt[]> {
+    return Promise.all(members.map((member) => this.#doubtOf(member, watchedAddresses(member, members))));
+  }
+
+  #isVouchedFor({ id, name }: SourceMember): boolean {
+    return this.#vouched.includes(id) || this.#vouched.includes(name);
+  }
+
+  async #doubtOf(member: SourceMember, addresses: readonly string[]): Promise<Doubt> {
+    const { clock, probePort } = this.#parts;
+    const ports = await Promise.all(addresses.map((address) => this.#portOf(member, address)));
+    if (ports.includes("open")) return this.#sawOpen(member, ports.includes("refused"));
+    // The operator's word counts only where nothing can be seen.
+    if (!areRefused(ports) && !this.#isVouchedFor(member)) {
+      this.#closedSinceMs.delete(member.id);
+      return "unseen";
+    }
+    const closedMs = clock.nowMs() - this.#closedSinceMs.getOrInsert(member.id, clock.nowMs());
+    if (!(this.#isConfirmed || this.#isVouchedFor(member)) || this.#seenRunning.has(member.id))
+      return closedMs < this.#restartMs ? "recent" : null;
+    const hasEnded = areRefused(ports) && areRefused(await Promise.all(member.peerAddresses.map(probePort)));
+    return hasEnded || closedMs >= DRAINING_MS ? null : "draining";
+  }
+
+  #sawOpen({ id, name }: SourceMember, isPartlyClosed: boolean): Doubt {
+    const closedSinceMs = this.#closedSinceMs.get(id);
+    if (closedSinceMs === undefined && isPartlyClosed) return "draining";
+    if (closedSinceMs !== undefined) {
+      const downMs = this.#parts.clock.nowMs() - closedSinceMs;
+      this.#restartMs = Math.max(this.#restartMs, RETURN_FACTOR * downMs);
+      this.tell(
+        `Member ${name} has returned after ${Math.ceil(downMs / 1000)} s. Stop whatever restarts it.`,
+      );
+    }
+    this.#closedSinceMs.delete(id);
+    this.#seenRunning.add(id);
+    return "runs";
+  }
+
+  /** Another server at the member's address says nothing of the member: its name may have been moved. */
+  async #portOf({ id, clientAddresses }: SourceMember, address: string): Promise<PortState> {
+    const port = await this.#parts.probePort(address);
+    if (port !== "open" || !clientAddresses.includes(address)) return port;
+    const answerer = await answererAt(this.#parts.source, address, "callOnce");
+    return (answerer?.id || id) === id ? "open" : "unknown";
+  }
+}
+
+function areRefused(ports: readonly PortState[]): boolean {
+  return ports.length > 0 && ports.every((port) => port === "refused");
+}
