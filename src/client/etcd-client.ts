@@ -1,7 +1,7 @@
 import { defined } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
-import { etcdSchema } from "../net/wire/etcd-schema.ts";
+import { etcdSchema, methodIn } from "../net/wire/etcd-schema.ts";
 import { callingUser } from "./frontend-client.ts";
 import { FrontendConnection, type RpcDefinition } from "./frontend-connection.ts";
 import type { Messages, Services } from "../../proto/index.ts";
@@ -89,9 +89,9 @@ export class EtcdClient implements Disposable {
 function definitionOf(name: string): RpcDefinition {
   const [service = "", method = ""] = name.split("/");
   const fullName = `etcdserverpb.${service}`;
-  const rpc = etcdSchema().lookupService(fullName).methods[method];
-  const request = MessageCodec.of(defined(rpc?.resolvedRequestType, `no RPC ${name}`), OPTIONS);
-  const response = MessageCodec.of(defined(rpc?.resolvedResponseType, `no RPC ${name}`), OPTIONS);
+  const rpc = methodIn(etcdSchema(), fullName, method);
+  const request = MessageCodec.of(defined(rpc.resolvedRequestType, `no RPC ${name}`), OPTIONS);
+  const response = MessageCodec.of(defined(rpc.resolvedResponseType, `no RPC ${name}`), OPTIONS);
   return {
     path: `/${fullName}/${method}`,
     requestSerialize: (message) => request.encode(message),

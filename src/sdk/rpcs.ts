@@ -1,9 +1,9 @@
 /** The calls of the client, with their codecs. */
-import protobuf from "protobufjs";
+import type protobuf from "protobufjs";
 import type { Services } from "../../proto/index.ts";
-import raftText from "../../proto/raft.proto" with { type: "text" };
+import { RAFT_SCHEMA } from "../../proto/schemas.ts";
 import { defined } from "../base/assert.ts";
-import { etcdSchema } from "../net/wire/etcd-schema.ts";
+import { etcdSchema, methodIn, schemaIn } from "../net/wire/etcd-schema.ts";
 import { MessageCodec, type CodecOptions } from "../net/wire/message-codec.ts";
 
 const SCALARS = { uint32: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" } as const;
@@ -32,7 +32,7 @@ type RpcOf<Types> = Types extends { request: infer Request; response: infer Resp
   ? Rpc<Sent<Request>, Response>
   : never;
 
-let raftSchema: protobuf.Root | null = null;
+let raftSchema: protobuf.Namespace | null = null;
 
 /** The schema is parsed at the first call, because members load this module, too. */
 export function rpc<Service extends keyof Services, Name extends keyof Services[Service] & string>(
@@ -41,10 +41,8 @@ export function rpc<Service extends keyof Services, Name extends keyof Services[
 ): RpcOf<Services[Service][Name]> {
   const isNative = service.startsWith("raft.");
   const codecOf = (side: "resolvedRequestType" | "resolvedResponseType"): MessageCodec => {
-    const schema = isNative
-      ? (raftSchema ??= protobuf.parse(raftText, { keepCase: true }).root)
-      : etcdSchema();
-    const type = schema.resolveAll().lookupService(service).methods[name]?.[side];
+    const schema = isNative ? (raftSchema ??= schemaIn(RAFT_SCHEMA)) : etcdSchema();
+    const type = methodIn(schema, service, name)[side];
     return MessageCodec.of(defined(type, `no RPC ${name}`), isNative ? RAFT_OPTIONS : ETCD_OPTIONS);
   };
   let [request, response]: [MessageCodec?, MessageCodec?] = [];

@@ -18,7 +18,7 @@ import type { ByteStream } from "../../net/grpc/tcp-socket.ts";
 import { TurnQueue } from "../../net/grpc/server/turn-queue.ts";
 import { METHODS } from "../../net/methods.ts";
 import { schema } from "../../net/wire/definition.ts";
-import { etcdSchema } from "../../net/wire/etcd-schema.ts";
+import { etcdSchema, methodIn } from "../../net/wire/etcd-schema.ts";
 import { encodeJson } from "./json-request.ts";
 import { JsonResponses } from "./json-response.ts";
 import { takeClient } from "./gateway-clients.ts";
@@ -250,9 +250,7 @@ class Body {
 function methodOf(name: string): protobuf.Method {
   const [service = "", method = ""] = name.split("/");
   const root = name.startsWith("raft.") ? schema : etcdSchema();
-  const found = defined(root.lookupService(service).methods[method], `proto/ has no ${name}`);
-  found.resolve();
-  return found;
+  return methodIn(root.resolveAll(), service, method);
 }
 
 /** Returns the requests of a body, each with its prefix. Throws GrpcError if one of them is invalid. */

@@ -1,8 +1,8 @@
 import protobuf from "protobufjs";
-import { defined } from "../../base/assert.ts";
 import type { ByteChain } from "../../base/byte-chain.ts";
 import { fillPrefix, PREFIX_BYTES } from "../grpc/message.ts";
-import protoText from "../../../proto/raft.proto" with { type: "text" };
+import { RAFT_SCHEMA } from "../../../proto/schemas.ts";
+import { schemaIn } from "./etcd-schema.ts";
 import { MAX_WRITES } from "./arguments.ts";
 import { firstWrites } from "../../engine/kv/commands/write-codec.ts";
 import { AS_CURSOR, MessageCodec } from "./message-codec.ts";
@@ -33,7 +33,7 @@ export type ServiceName = keyof ServiceRpcs;
 export const MAX_MESSAGE_BYTES = 16 * 1024 * 1024;
 
 /** The messages and services of raft.proto. */
-export const schema: protobuf.Root = loadSchema();
+export const schema: protobuf.Namespace = loadSchema();
 
 export const services = Object.fromEntries(
   (schema.lookup("raft") as protobuf.Namespace).nestedArray
@@ -48,8 +48,8 @@ export function codecOf<Name extends keyof Messages & `raft.${string}`>(
   return MessageCodec.of(schema.lookupType(name));
 }
 
-function loadSchema(): protobuf.Root {
-  const { root } = protobuf.parse(protoText, { keepCase: true });
+function loadSchema(): protobuf.Namespace {
+  const root = schemaIn(RAFT_SCHEMA);
   for (const name of [...BYTES_FIELDS, CURSOR_FIELD]) (root.lookup(name) as protobuf.Field).type = "bytes";
   root.lookup(CURSOR_FIELD)?.setOption(AS_CURSOR, true);
   return root;
@@ -60,22 +60,27 @@ function serviceOf({ methodsArray }: protobuf.Service): RpcDefinitions {
 }
 
 function definitionOf(method: protobuf.Method): RpcDefinition {
-  method.resolve();
-  const { name, parent, resolvedRequestType, resolvedResponseType } = method;
-  const request = MessageCodec.of(defined(resolvedRequestType, `${name} has no request`));
-  const response = MessageCodec.of(defined(resolvedResponseType, `${name} has no response`));
+  const { name, parent } = method;
+  const request = lazyCodec(method.requestType);
+  const response = lazyCodec(method.responseType);
   const sharesCommands = name === "AppendEntries" || name === "Forward";
   return {
     path: `/raft.${parent?.name}/${name}`,
-    requestSerialize: (message) => request.encode(message),
-    requestDeserialize: (bytes) => request.decode(bytes),
-    responseSerialize: (message) => response.encode(message),
-    responseDeserialize: (bytes) => response.decode(bytes),
-    frameRequest: (message) => fillPrefix(request.encode(message, PREFIX_BYTES)),
+    requestSerialize: (message) => request().encode(message),
+    requestDeserialize: (bytes) => request().decode(bytes),
+    responseSerialize: (message) => response().encode(message),
+    responseDeserialize: (bytes) => response().decode(bytes),
+    frameRequest: (message) => fillPrefix(request().encode(message, PREFIX_BYTES)),
     shareRequest: (message) =>
-      sharesCommands ? request.frameShared(message) : fillPrefix(request.encode(message, PREFIX_BYTES)),
-    frameResponse: (message) => fillPrefix(response.encode(message, PREFIX_BYTES)),
+      sharesCommands ? request().frameShared(message) : fillPrefix(request().encode(message, PREFIX_BYTES)),
+    frameResponse: (message) => fillPrefix(response().encode(message, PREFIX_BYTES)),
   };
+}
+
+/** A start needs few of the codecs. */
+function lazyCodec(type: string): () => MessageCodec {
+  let codec: MessageCodec | undefined;
+  return () => (codec ??= MessageCodec.of(schema.lookupType(`raft.${type}`)));
 }
 
 /**

@@ -3,7 +3,7 @@ import type { Messages } from "../../../proto/index.ts";
 import { defined } from "../../base/assert.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import type { MessageCursor } from "../../base/protobuf/message-cursor.ts";
-import { etcdSchema } from "./etcd-schema.ts";
+import { etcdSchema, methodIn } from "./etcd-schema.ts";
 import { MessageCodec, type CodecOptions } from "./message-codec.ts";
 import type { Outgoing } from "./wire.ts";
 
@@ -68,10 +68,10 @@ export function fieldIn<Type extends keyof Etcd, Name extends keyof Etcd[Type]>(
   return (cursor) => codecOf(type).readFirst(cursor, name);
 }
 
-/** Returns a decoder for the requests of a method. The schema is parsed when the first one arrives. */
+/** Returns a decoder for the requests of a method. The schema is loaded when the first one arrives. */
 export function requestIn(service: string, method: string): Decode<object> {
   const load = (): MessageCodec => {
-    const type = etcdSchema().lookupService(service).methods[method]?.resolvedRequestType;
+    const type = methodIn(etcdSchema(), service, method).resolvedRequestType;
     return MessageCodec.of(defined(type, `no RPC ${service}.${method}`), OPTIONS);
   };
   let codec: MessageCodec | undefined;

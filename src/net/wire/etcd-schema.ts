@@ -1,19 +1,22 @@
 import protobuf from "protobufjs";
-import authText from "../../../proto/etcd/auth.proto" with { type: "text" };
-import electionText from "../../../proto/etcd/election.proto" with { type: "text" };
-import kvText from "../../../proto/etcd/kv.proto" with { type: "text" };
-import lockText from "../../../proto/etcd/lock.proto" with { type: "text" };
-import rpcText from "../../../proto/etcd/rpc.proto" with { type: "text" };
+import { ETCD_SCHEMA } from "../../../proto/schemas.ts";
+import { defined } from "../../base/assert.ts";
 
-let schema: protobuf.Root | null = null;
+let schema: protobuf.Namespace | null = null;
 
-/** Returns the definitions in proto/etcd. The first call parses them, which takes longer than most commands. */
-export function etcdSchema(): protobuf.Root {
-  if (schema !== null) return schema;
-  schema = new protobuf.Root();
-  for (const text of [authText, kvText, rpcText, lockText, electionText]) {
-    protobuf.parse(text, schema, { keepCase: true });
-  }
-  schema.resolveAll();
-  return schema;
+/** Returns the definitions in proto/etcd. Fields and methods are not resolved yet, which would slow down every start. */
+export function etcdSchema(): protobuf.Namespace {
+  return (schema ??= schemaIn(ETCD_SCHEMA));
+}
+
+/** `json` is from proto/schemas.ts. */
+export function schemaIn(json: string): protobuf.Namespace {
+  return new protobuf.Root().addJSON(JSON.parse(json));
+}
+
+/** Returns a method with its types. `service` is "package.Service". */
+export function methodIn(root: protobuf.Namespace, service: string, name: string): protobuf.Method {
+  const method = defined(root.lookupService(service).methods[name], `proto/ has no ${service}/${name}`);
+  method.resolve();
+  return method;
 }
