@@ -8,7 +8,7 @@ import { expectedError, RaftKvError } from "../base/errors.ts";
 import { REFUSALS } from "../net/wire/etcd-errors.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
 import { align } from "./alignment.ts";
-import { refusal, requireRoot } from "./calling/calls.ts";
+import { refusal, requireRoot, STATUS_CALL } from "./calling/calls.ts";
 import { Claim, notesOf } from "./claim.ts";
 import { fenceOf } from "./calling/fence.ts";
 import { hasText, isPassing, type Link } from "./calling/link.ts";
@@ -53,6 +53,8 @@ export class Agent {
     const isKnown = [...followed, ...advertised].some((address) => parts.source.addresses.includes(address));
     // An agent that is restarted in a loop must not log in each time.
     if (isKnown && cost && (cost.sessionsMs > 0 || cost.logEntriesMs > LOGINS_MS)) return;
+    // A standby with an alarm or a full disk asks its source for nothing.
+    if (isKnown && (await this.#standby.call(STATUS_CALL, {})).errors.length > 0) return;
     using source = await connectSource(parts.source, parts.clock).catch((error: unknown) => {
       if (isPassing(error) && isKnown) return null;
       throw error;

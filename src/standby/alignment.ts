@@ -2,6 +2,7 @@
 import { RaftKvError } from "../base/errors.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import { latestRevision, refusal } from "./calling/calls.ts";
+import { alarmsOf, fenceOf } from "./calling/fence.ts";
 import type { Connected } from "./claim.ts";
 import { continuationOf } from "./continuation.ts";
 import { catchUp, hold, keptData, load } from "./loading.ts";
@@ -27,7 +28,9 @@ export async function align(connected: Connected): Promise<Alignment> {
   const latest = await latestRevision(source);
   if (latest !== claim.state.revision) await claim.save({}, { kind: "changed" });
   const verdict = await continuationOf(source, claim);
-  if (latest === 1 && (verdict !== "continued" || (await hasLostUsers(connected))))
+  // A cluster that was restored for a drill must neither hold nor replace the standby.
+  if (verdict !== "continued") await requireSource(parts, source, claim.state, "stranger");
+  if (verdict === "continued" ? await hasLostUsers(connected) : latest === 1)
     throw hold(claim, "the source has come back empty");
   if (verdict === "parted") throw hold(claim, PARTED);
   if (verdict === "different") {
@@ -39,12 +42,10 @@ export async function align(connected: Connected): Promise<Alignment> {
 }
 
 async function afterCompaction(connected: Connected): Promise<Alignment> {
-  const { parts, source, claim } = connected;
+  const { claim } = connected;
   const { name, reason } = claim.phase;
   if (name === "held") throw reason ? refusal(reason) : hold(claim, PARTED);
   if (claim.notes.differentRevision > 0) throw keptData("a comparison has found a difference");
-  // A cluster that was restored for a drill has a common past with the standby, too.
-  await requireSource(parts, source, claim.state);
   return bySnapshot(connected, (session) => load(session, "compacted"));
 }
 
@@ -53,6 +54,8 @@ async function continuing(connected: Connected): Promise<Alignment> {
   const { position, revisionBytes } = claim.notes;
   const [own, now] = [claim.state.revision, await positionOf(source)];
   claim.observe({ kind: "continued" });
+  // A standby that was held has forgotten its takeover.
+  if ((await alarmsOf(source)).includes(fenceOf(claim.standby.clusterId))) claim.observe({ kind: "fencing" });
   claim.note({ source: parts.source.addresses });
   if (claim.phase.name === "following" && !hasSameLeader(position, now)) doubtUsers(connected);
   const bytes = backlogBytes(position, now, now.revision - own, revisionBytes);
@@ -74,5 +77,5 @@ async function bySnapshot(connected: Connected, prepare: Task): Promise<Alignmen
 
 /** Without any key, only the users show that a source was wiped. */
 async function hasLostUsers({ source, claim }: Connected): Promise<boolean> {
-  return (await hasUsers(claim.standby)) && !(await hasUsers(source));
+  return claim.state.revision === 1 && (await hasUsers(claim.standby)) && !(await hasUsers(source));
 }

@@ -11,8 +11,10 @@ import { hasSameLeader, positionOf } from "./calling/position.ts";
 
 /** So many of the last revisions must have the same changes. */
 const OVERLAP = 64;
-/** Larger changes prove as much with fewer revisions. */
-const OVERLAP_MS = 500;
+/** Of each revision. Two transactions can have a key in common, such as a counter. */
+const KEYS_PER_REVISION = 4;
+/** Large values or a rate limit end the overlap early. A restore needs an election, so it gets more time after one. */
+const OVERLAP_MS = { sameLeader: 500, otherLeader: 2000 } as const;
 
 /** "compacted": the standby's revision is gone. "parted": it is another history. "different": the same changes have led to other keys. */
 export type Continuation = "continued" | "compacted" | "parted" | "different";
@@ -28,11 +30,12 @@ export async function continuationOf(source: Link, claim: Claim): Promise<Contin
   const latest = await latestRevision(source);
   if (source.clusterId !== notes.sourceClusterId || latest < state.revision) return "parted";
   const now = await positionOf(source);
-  const overlap = await overlapOf(source, claim);
+  const isSuspect = claim.phase.name === "held" || !hasSameLeader(notes.position, now);
+  const overlap = await overlapOf(source, claim, OVERLAP_MS[isSuspect ? "otherLeader" : "sameLeader"]);
   if (overlap === "differs") return "parted";
   const comparison = new Comparison(source, standby);
   try {
-    const needsAllKeys = overlap === "short" && !hasSameLeader(notes.position, now);
+    const needsAllKeys = overlap === "short" && isSuspect;
     if (await comparison.isEqual(state.revision, needsAllKeys ? "all" : "first")) return "continued";
     return overlap === "short" ? "parted" : "different";
   } catch (error) {
@@ -43,27 +46,34 @@ export async function continuationOf(source: Link, claim: Claim): Promise<Contin
 }
 
 /** Reads single keys, because a watch of these revisions would make etcd decode all later ones, too. */
-async function overlapOf(source: Link, claim: Claim): Promise<"long" | "short" | "differs"> {
+async function overlapOf(source: Link, claim: Claim, ms: number): Promise<"long" | "short" | "differs"> {
   const changed = await lastChangedKeys(claim);
-  const endMs = claim.timeMs + OVERLAP_MS;
-  try {
-    for (const [count, { key, revision }] of changed.entries()) {
-      const request = { key, revision, serializable: true };
-      const [theirs, own] = await Promise.all([
-        source.read(request),
-        claim.standby.call(RPCS.range, request),
-      ]);
-      if (!Bun.deepEquals(theirs, own.kvs)) return "differs";
-      if (count >= OVERLAP / 8 && claim.timeMs > endMs) break;
-    }
-  } catch (error) {
-    if (isCompacted(error)) return "short";
-    throw error;
+  const endMs = claim.timeMs + ms;
+  let isCut = false;
+  for (const [count, { key, revision }] of changed.entries()) {
+    const isSame: boolean | null = isCut ? null : await isSameAt(source, claim, { key, revision });
+    isCut = isSame === null;
+    // What is left of a compacted change is its outcome.
+    const outcome = isSame ?? (await isSameAt(source, claim, { key, revision: claim.state.revision }));
+    if (outcome === false) return "differs";
+    if (outcome === null || (count >= OVERLAP / 8 && claim.timeMs > endMs)) break;
   }
-  return changed.length < OVERLAP ? "short" : "long";
+  return isCut || new Set(changed.map(({ revision }) => revision)).size < OVERLAP ? "short" : "long";
 }
 
-/** Resolves to one key of each of the standby's last revisions, the newest first. */
+/** Resolves to null if the revision is compacted. */
+async function isSameAt(source: Link, { standby }: Claim, changed: ChangedKey): Promise<boolean | null> {
+  const request = { ...changed, serializable: true };
+  try {
+    const [theirs, own] = await Promise.all([source.read(request), standby.call(RPCS.range, request)]);
+    return Bun.deepEquals(theirs, own.kvs);
+  } catch (error) {
+    if (isCompacted(error)) return null;
+    throw error;
+  }
+}
+
+/** Resolves to some keys of each of the standby's last revisions, the newest first. */
 export function lastChangedKeys({ standby, state }: Claim): Promise<readonly ChangedKey[]> {
   const after = Math.max(1, state.revision - OVERLAP, state.compactedRevision);
   return standby.atMember(async (link) => {
@@ -71,8 +81,8 @@ export function lastChangedKeys({ standby, state }: Claim): Promise<readonly Cha
     if (after >= state.revision) return changed;
     try {
       for await (const { revision, items } of changesAfter(link, after, true)) {
-        const [item] = itemsIn(items.at(-1) ?? Buffer.alloc(0));
-        if (item && "key" in item) changed.unshift({ key: Buffer.from(item.key, "latin1"), revision });
+        for (const item of itemsIn(Buffer.concat(items.slice(-KEYS_PER_REVISION))))
+          if ("key" in item) changed.unshift({ key: Buffer.from(item.key, "latin1"), revision });
         if (revision >= state.revision) break;
       }
     } catch (error) {

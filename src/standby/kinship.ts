@@ -5,7 +5,7 @@
 import { crc32 } from "node:zlib";
 import type { RecordHead } from "../engine/kv/store/value-segment.ts";
 import { RPCS } from "../sdk/rpcs.ts";
-import { ALL_KEYS } from "./calling/calls.ts";
+import { ALL_KEYS, countKeys } from "./calling/calls.ts";
 import type { Claim } from "./claim.ts";
 import { lastChangedKeys } from "./continuation.ts";
 import { LONG_CALL_MS } from "./calling/link.ts";
@@ -27,9 +27,12 @@ export async function isKin(snapshot: SourceSnapshot, claim: Claim): Promise<boo
       .kvs;
     if (own === undefined || Number(own.create_revision) !== createRevision) return false;
     const isSame = Number(own.mod_revision) === modRevision && crc32(own.value) === valueChecksum;
-    if (!(modRevision > state.revision ? version > own.version : isSame)) return false;
+    // Each put needs a revision, so a surplus of puts has taken the place of lost writes.
+    const [puts, revisions] = [version - Number(own.version), modRevision - state.revision];
+    if (!(revisions > 0 ? puts > 0 && puts <= revisions : isSame)) return false;
   }
   if (samples.length > 0) return true;
+  if (!(await hasKeys(snapshot))) return (await countKeys(standby, 0)) === 0;
   // A compaction can remove all evidence, but hardly from a store that keeps its keys for long.
   const old = {
     ...ALL_KEYS,
@@ -38,6 +41,11 @@ export async function isKin(snapshot: SourceSnapshot, claim: Claim): Promise<boo
     serializable: true,
   };
   return (await standby.call(RPCS.range, old, LONG_CALL_MS)).kvs.length === 0;
+}
+
+async function hasKeys(snapshot: SourceSnapshot): Promise<boolean> {
+  for await (const [{ version }] of snapshot.versions()) if (version > 0) return true;
+  return false;
 }
 
 /** Resolves to versions of keys that the standby must have: those nearest to its revision, and those of the keys that it has changed last. */

@@ -95,7 +95,11 @@ export async function reload(parts: FollowParts): Promise<number> {
   if (hasData && (await latestRevision(source)) === 1)
     throw refusal("the source is empty: to follow it, create a new standby");
   const claim = await Claim.seize(parts, standby);
-  await claim.requireRoom();
-  await load({ parts, source, claim }, "asked").finally(() => claim.release());
+  try {
+    await claim.requireRoom();
+    await load({ parts, source, claim }, "asked");
+  } finally {
+    await claim.release();
+  }
   return claim.state.revision;
 }

@@ -3,10 +3,13 @@ import { emptyVolume } from "../../src/sim/lifecycle/disasters.ts";
 import type { Site } from "../../src/sim/lifecycle/site.ts";
 import { SitePair } from "../../src/sim/standby/site-pair.ts";
 import { nested, request } from "../../src/sim/world/clients/etcd-messages.ts";
+import { align } from "../../src/standby/alignment.ts";
 import { reload } from "../../src/standby/loading.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
+import { after, ask, change } from "./histories.ts";
 import {
   following,
+  interruptTakeover,
   lookalikeOf,
   prepareRollback,
   replaceAgent,
@@ -83,4 +86,41 @@ test("Y4: an older copy that SOURCE names beside the members does not replace th
     );
     expect(pair.witness.loads).toBe(loads);
     expect(pair.witness.notes?.fault).toContain("another history than before");
+  }));
+
+test("a standby that was held during a takeover reports the fence again", () =>
+  after({ common: "a=1" }, async (pair) => {
+    await interruptTakeover(pair);
+    await ask(pair, ({ claim }) => claim.release({}, { kind: "parted", reason: "another cluster" }));
+    await pair.catchUp();
+    expect(pair.witness.notes).toMatchObject({ hasParted: false, isTakingOver: true, sealedMs: 0 });
+  }));
+
+test("another history at a mistaken address does not hold the standby", () =>
+  after({ common: "a=1", lost: "b=1" }, async (pair) => {
+    const address = lookalikeOf(pair.source);
+    const warnings = await replaceAgent(pair, (parts) => withSource(parts, address));
+    await pair.source.require("the agent fails", () => warnings.length > 0);
+    expect(pair.witness.notes?.hasParted).toBeFalse();
+    expect(pair.witness.notes?.fault).toContain(`not at ${address}`);
+  }));
+
+test("Y4: a held standby stays held when a compaction has removed the evidence", () =>
+  after({ common: "a=1", lost: "b=1" }, async (pair) => {
+    pair.startAgent();
+    await pair.source.require("the standby is held", () => pair.witness.notes?.hasParted === true);
+    await pair.endAgents();
+    await change(pair, "x=1 -x compact");
+    expect(await ask(pair, align)).toContain("keeps its data");
+  }));
+
+test("Y4: a standby without keys keeps its users when an emptied source with the same id has got a key", () =>
+  after({ common: "" }, async (pair) => {
+    const rollBack = prepareRollback(pair);
+    await addUser(pair.source, "kept");
+    await pair.catchUp();
+    await pair.endAgents();
+    await rollBack();
+    await change(pair, "a=1");
+    expect(await ask(pair, align)).toContain("the source has come back empty");
   }));

@@ -6,14 +6,19 @@ import { Site } from "../../../src/sim/lifecycle/site.ts";
 import { settingsOf } from "../../../src/sim/settings.ts";
 import { Timeline } from "../../../src/sim/world/timeline.ts";
 
-/** Runs a story about three whole members in virtual time. */
-export async function atSite(seed: number, story: (site: Site) => Promise<void>, settings = settingsOf(1)) {
+/** Runs a story about whole members in virtual time. */
+export async function atSite(
+  seed: number,
+  story: (site: Site) => Promise<void>,
+  settings = settingsOf(1),
+  members = 3,
+) {
   const timeline = new Timeline();
   const { promise, resolve, reject: fail } = Promise.withResolvers<void>();
   const faults = new FaultCounter(timeline);
   const site = new Site(
     { timeline, faults, fail, settings, random: new Random(seed, 2), record: () => {} },
-    3,
+    members,
   );
   story(site).then(resolve, fail);
   for (drainMicrotasks(); Bun.peek.status(promise) === "pending"; drainMicrotasks())

@@ -1,0 +1,77 @@
+/** Stories in which a source of one member changes while no agent runs. */
+import type { Field } from "../../src/base/protobuf/message-writer.ts";
+import { settingsOf } from "../../src/sim/settings.ts";
+import { SitePair } from "../../src/sim/standby/site-pair.ts";
+import {
+  compact,
+  headerOf,
+  nested,
+  request,
+  type EtcdRequest,
+} from "../../src/sim/world/clients/etcd-messages.ts";
+import { Claim, type Connected } from "../../src/standby/claim.ts";
+import { connectSource } from "../../src/standby/source.ts";
+import { StandbyClient } from "../../src/standby/standby-client.ts";
+import { atSite } from "../server/recording/simulated-site.ts";
+import { prepareRollback, refusalOf } from "./simulated-pair.ts";
+
+/** Each has changes, separated by spaces: "a=1" puts, "a=1,b=2" is a transaction, "-a" deletes, and "compact" compacts. */
+export interface History {
+  readonly common: string;
+  /** The standby gets these, and then the source is rolled back. */
+  readonly lost?: string;
+  /** The standby does not get these. */
+  readonly later?: string;
+}
+
+/** Returns puts of so many keys. */
+export function puts(prefix: string, count: number): string {
+  return Array.from({ length: count }, (_, at) => `${prefix}${at}=1`).join(" ");
+}
+
+export function after({ common, lost, later }: History, story: (pair: SitePair) => Promise<void>) {
+  return atSite(
+    1,
+    async (source) => {
+      const pair = new SitePair(source, { done: 0, unknown: 0, failed: 0 });
+      await Promise.all([source.create(), pair.standby.create()]);
+      await change(pair, common);
+      const rollBack = prepareRollback(pair);
+      await change(pair, lost);
+      await pair.catchUp();
+      await pair.endAgents();
+      if (lost !== undefined) await rollBack();
+      await change(pair, later);
+      await story(pair);
+    },
+    settingsOf(1),
+    1,
+  );
+}
+
+export async function change({ source }: SitePair, changes = ""): Promise<void> {
+  const send = async (sent: EtcdRequest) => {
+    const answer = await source.call(source.machines[0], sent);
+    if (typeof answer === "string") throw new Error(answer);
+    return headerOf(answer).revision;
+  };
+  for (const text of changes.split(" ").filter(Boolean))
+    await send(text === "compact" ? compact(await send(request("KV/Range", [1, "any"]))) : requestOf(text));
+}
+
+function requestOf(text: string): EtcdRequest {
+  if (text.startsWith("-")) return request("KV/DeleteRange", [1, text.slice(1)]);
+  const pairs = text.split(",").map((pair) => pair.split("=").map((part, at): Field => [at + 1, part]));
+  return request("KV/Txn", ...pairs.map((pair) => nested(2, nested(2, ...pair))));
+}
+
+/** Resolves to the answer, or to the text of the error. */
+export async function ask(pair: SitePair, question: (connected: Connected) => Promise<unknown>) {
+  let answer: unknown;
+  const refusal = await refusalOf(pair, async (parts) => {
+    using claim = await Claim.seize(parts, new StandbyClient(parts));
+    using source = await connectSource(parts.source, parts.clock);
+    answer = await question({ parts, source, claim });
+  });
+  return refusal || answer;
+}

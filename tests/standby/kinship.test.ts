@@ -1,0 +1,34 @@
+import { expect, test } from "bun:test";
+import { isKin } from "../../src/standby/kinship.ts";
+import { SourceSnapshot } from "../../src/standby/snapshot.ts";
+import { after, ask, puts, type History } from "./histories.ts";
+
+/** More keys than are sampled, in three revisions. */
+const MANY = ["k", "l", "m"].map((prefix) => puts(prefix, 100).replaceAll(" ", ",")).join(" ");
+const QUEUE = "a=1 -a b=1 -b c=1";
+
+test.each<[string, boolean, History]>([
+  ["has kept a key", true, { common: "a=1 b=1", later: "-b c=1" }],
+  ["has overwritten its only key in each revision", true, { common: "a=1", later: "a=2 a=3" }],
+  ["has created a key again", true, { common: "a=1 b=1", later: "-b b=1" }],
+  ["has many keys", true, { common: MANY, later: "k1=2 -m99" }],
+  ["keeps no key for long", true, { common: QUEUE, later: "-c d=1" }],
+  ["never had a key at the standby's revision", true, { common: "a=1 -a", later: "b=1 -b" }],
+  ["has no key left", false, { common: "", lost: QUEUE, later: "x=1 -x x=1 -x x=1 -x" }],
+  ["has none of the old keys", false, { common: "", lost: "a=1 b=1", later: "x=1 -x y=1" }],
+  ["has another key in place of a lost one", false, { common: "a=1", lost: "b=1", later: "c=1 c=2" }],
+  ["has another value at the same revision", false, { common: "a=1", lost: "b=1", later: "b=2 c=1" }],
+  ["has lost an update", false, { common: "a=1", lost: "a=2", later: "x=1 -x" }],
+  ["has lost an update of its oldest key", false, { common: `a=1 ${MANY}`, lost: "a=2", later: "x=1 -x" }],
+  ["has lost a deletion", false, { common: "a=1 b=1", lost: "-b", later: "x=1 -x" }],
+  ["has too few versions of a key", false, { common: "a=1", lost: "a=2", later: "x=1 -x a=3" }],
+  ["has too many versions of a key", false, { common: "a=1", lost: "b=1", later: "a=2 a=3" }],
+])("Y4: a compacted source that %s may replace the standby: %p", (_, expected, history) =>
+  after({ ...history, later: `${history.later} compact` }, async (pair) => {
+    const answer = await ask(pair, async (connected) => {
+      await using snapshot = await SourceSnapshot.download(connected);
+      return await isKin(snapshot, connected.claim);
+    });
+    expect(answer).toBe(expected);
+  }),
+);
