@@ -36,6 +36,7 @@ export type Property =
   | "Standby is true"
   | "Standby is passive"
   | "Standby catches up"
+  | "Source is spared"
   | "Takeover is safe"
   | "Linearizable reads"
   | "Linearizability"

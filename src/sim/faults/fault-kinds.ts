@@ -148,6 +148,9 @@ export const FOLLOW_FAULTS = [
   "rejoinDuringLoad",
   "stagedPartDamaged",
   "compactionMissed",
+  "farBehind",
+  "followerLoops",
+  "standbyFull",
   "sourceRestored",
   "sourceRolledBack",
   "sourceEmptied",
@@ -161,6 +164,8 @@ export const TAKEOVER_FAULTS = [
   "changedBehindFence",
   "sourceReturned",
   "stopOnlySeeming",
+  "sourceRestarted",
+  "fenceOutOfSight",
   "sourceLost",
 ] as const;
 /** Any of these makes a lifecycle run a standby run, which has no others. */

@@ -85,11 +85,12 @@ export function forceAgain(machine: Machine): void {
 }
 
 /** Restores a backup at all members. The flag stays, so every later start is a second restore, which must change nothing. */
-export async function restoreCluster(site: Site): Promise<void> {
+export async function restoreCluster(site: Site, afterBackup?: () => Promise<void>): Promise<void> {
   const { machines, ledger, environment } = site;
   const kept = [...ledger.acknowledged];
   const backup = await takeBackup(site, machines[0]).catch(nullIfExpected);
   if (backup === null) return;
+  if (afterBackup) await afterBackup();
   site.record("restores a backup");
   environment.faults.count("repeatedRestore");
   await abandon(site, kept);

@@ -1,9 +1,11 @@
 /** A source, its standby, and the agents between them. */
 import { Agent } from "../../standby/agent.ts";
+import { Budget, type Allowance } from "../../standby/calling/budget.ts";
 import { check } from "../checks/violation.ts";
 import type { Outcomes } from "../lifecycle/clients.ts";
 import { Site } from "../lifecycle/site.ts";
 import { FollowProcess, type FollowCommand } from "./follow-process.ts";
+import { SourceMeter } from "./source-meter.ts";
 import { Witness } from "./witness.ts";
 import { Workload } from "./workload.ts";
 import { reload } from "../../standby/loading.ts";
@@ -12,9 +14,11 @@ export class SitePair {
   readonly source: Site;
   readonly standby: Site;
   readonly witness: Witness;
+  readonly meter: SourceMeter;
   readonly workload: Workload;
   /** Whether the source has changed its history since the standby last caught up. */
   hasParted = false;
+  #mayReload = false;
   readonly #processes: FollowProcess[] = [];
   readonly #agents: Agent[] = [];
 
@@ -22,6 +26,7 @@ export class SitePair {
     this.source = source;
     this.standby = new Site(source.environment, source.machines.length, source);
     this.witness = new Witness(source, this.standby);
+    this.meter = new SourceMeter(source, this.witness);
     this.workload = new Workload(source, this.standby, this.witness, outcomes);
   }
 
@@ -29,10 +34,13 @@ export class SitePair {
     return new FollowProcess(this.source, this.standby, name, command);
   }
 
-  startAgent(reloads: boolean = false): void {
+  startAgent(reloads: boolean = false, allowance: Partial<Allowance> = {}): void {
+    this.#mayReload ||= reloads;
     const process = this.start(`agent${this.#processes.length}`, async (parts) => {
       if (reloads) await reload(parts);
-      const agent = new Agent(parts);
+      const budget = new Budget(parts.clock, { ...parts.source.budget.allowance, ...allowance });
+      this.meter.agents.set(parts.clock, budget.allowance.backlogBytes);
+      const agent = new Agent({ ...parts, source: { ...parts.source, budget } });
       await agent.begin();
       this.#agents.push(agent);
       await agent.run();
@@ -44,13 +52,25 @@ export class SitePair {
     const { random, fail } = this.source.environment;
     for (const agent of this.#agents.splice(0)) if (random.chance(0.5)) agent.stop().catch(fail);
     await this.source.sleep(random.int(0, 200));
+    this.killAgents();
+  }
+
+  killAgents(): void {
+    this.#mayReload = false;
+    this.#agents.length = 0;
     this.source.record("kills the agents");
     for (const process of this.#processes.splice(0)) process.kill();
   }
 
   /** Starts an agent if none runs, as a service manager does. */
-  keepAgent(): void {
-    if (this.#processes.every(({ hasEnded }) => hasEnded)) this.startAgent();
+  keepAgent(allowance?: Partial<Allowance>): void {
+    if (this.#processes.every(({ hasEnded }) => hasEnded)) this.startAgent(false, allowance);
+  }
+
+  /** As `catchUp`, and afterwards no --reload is in progress. */
+  async settle(): Promise<void> {
+    if (this.#mayReload) await this.endAgents();
+    await this.catchUp();
   }
 
   /** Rejects with Violation. */

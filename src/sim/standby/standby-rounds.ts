@@ -1,7 +1,6 @@
 /** The rounds of a standby run: faults hit the agents and both sides. After their remedies, the standby must catch up. */
 import { nullIfExpected } from "../../base/errors.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
-import { check } from "../checks/violation.ts";
 import { FOLLOW_FAULTS, type FollowFault } from "../faults/fault-kinds.ts";
 import type { Outcomes } from "../lifecycle/clients.ts";
 import { emptyVolume, restoreCluster } from "../lifecycle/disasters.ts";
@@ -9,6 +8,8 @@ import type { Machine } from "../lifecycle/machine.ts";
 import type { Site } from "../lifecycle/site.ts";
 import type { Random } from "../../base/random.ts";
 import { FOLLOW_HOST } from "./follow-process.ts";
+import { fallFarBehind, fillStandby, restartInLoop } from "./burdens.ts";
+import { empty, loseWrites, rollBack } from "./lost-writes.ts";
 import { SitePair } from "./site-pair.ts";
 import { Takeovers } from "./takeovers.ts";
 
@@ -28,6 +29,8 @@ export class StandbyRounds {
     const { random, settings, faults, fail } = source.environment;
     const kinds = FOLLOW_FAULTS.filter((kind) => settings.lifecycle?.includes(kind));
     await Promise.all([source.create(), standby.create()]);
+    // After a missed compaction, only a key that has survived shows that the history is the same.
+    await source.require("the source has a key", () => workload.putKept());
     await workload.write();
     workload.probe().catch(fail);
     for (let round = 0; round < rounds; round++) {
@@ -105,56 +108,13 @@ export class StandbyRounds {
       await this.#pair.workload.write();
       await this.#pair.workload.compact();
     },
-    sourceRestored: () => this.#part(() => restoreCluster(this.#pair.source)),
-    sourceRolledBack: async () => {
-      const { source, workload } = this.#pair;
-      const copies = new Map(source.machines.map((machine) => [machine, machine.drive.volume.copy()]));
-      await workload.write();
-      await this.#part(() => {
-        for (const [machine, copy] of copies) {
-          machine.kill();
-          machine.drive.mount(copy);
-        }
-      });
-    },
-    sourceEmptied: async () => {
-      const pair = this.#pair;
-      const { source, witness, workload } = pair;
-      await source.require("the source has a key", () => workload.putKept());
-      // An agent with --reload may replace anything.
-      await pair.endAgents();
-      await pair.catchUp();
-      const { loads } = witness;
-      const initialCluster = source.machines.map(({ address }) => address);
-      await this.#part(() => {
-        for (const machine of source.machines) {
-          emptyVolume(source, machine);
-          machine.flags = { initialCluster, state: "new", autoRejoin: false, forceNewCluster: false };
-        }
-      });
-      pair.keepAgent();
-      await source.sleep(5000);
-      check(
-        "Standby is true",
-        witness.loads === loads,
-        () => "a source that lost its data has replaced the standby's",
-      );
-    },
+    farBehind: () => fallFarBehind(this.#pair),
+    followerLoops: () => restartInLoop(this.#pair),
+    standbyFull: () => fillStandby(this.#pair),
+    sourceRestored: () => loseWrites(this.#pair, restoreCluster),
+    sourceRolledBack: () => loseWrites(this.#pair, rollBack),
+    sourceEmptied: () => loseWrites(this.#pair, empty),
   };
-
-  /** Gives the source another history. The agent may return only when that has passed the standby's revision. */
-  async #part(replace: () => Promise<void> | void): Promise<void> {
-    const pair = this.#pair;
-    const { source, workload } = pair;
-    if (this.#random.chance(0.5)) await pair.endAgents();
-    pair.witness.acknowledged = [];
-    await replace();
-    [pair.hasParted, workload.kept] = [true, []];
-    for (const machine of source.machines) machine.start();
-    for (const machine of source.machines) await source.adopt(machine);
-    await workload.write();
-    await workload.write();
-  }
 
   async #underWrites(strike: () => Promise<void> | void): Promise<void> {
     const { source, workload } = this.#pair;

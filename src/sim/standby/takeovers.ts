@@ -1,4 +1,5 @@
 /** The end of a standby run: takeovers that fail, and then one that must succeed. */
+import { CORRUPT } from "../../engine/kv/cluster-info.ts";
 import { reload } from "../../standby/loading.ts";
 import { StandbyClient } from "../../standby/standby-client.ts";
 import { connectSource } from "../../standby/source.ts";
@@ -7,26 +8,38 @@ import { fenceOf, setFence } from "../../standby/calling/fence.ts";
 import { Takeover } from "../../standby/takeover/takeover.ts";
 import { check } from "../checks/violation.ts";
 import type { TakeoverFault } from "../faults/fault-kinds.ts";
+import type { Machine } from "../lifecycle/machine.ts";
+import { request } from "../world/clients/etcd-messages.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
-import type { FollowCommand, FollowProcess } from "./follow-process.ts";
+import { FOLLOW_HOST, type FollowCommand, type FollowProcess } from "./follow-process.ts";
 import type { SitePair } from "./site-pair.ts";
 
 /** The probability of the faults after which a run goes on as before. Few seeds have a takeover. */
 const OFTEN = 0.75;
 const NOTICE_MS = 10_000;
+/** How long a supervisor may wait before a restart. */
+const RESTART_MS = [1000, 1000, 5000, 25_000] as const;
+const OUT_OF_SIGHT_MS = 18_000;
 
 const abort: FollowCommand = (parts) => abortTakeover(parts, new StandbyClient(parts));
 
-const takeOverLost: FollowCommand = async (parts) => {
-  const plan = await planWithLostSource(parts, new StandbyClient(parts));
-  await plan.run(parts.log.info);
-};
+const onlyPlan: FollowCommand = (parts) => new Takeover(parts, new StandbyClient(parts), []).plan();
 
 export class Takeovers {
   readonly #pair: SitePair;
   #running: FollowProcess | null = null;
   /** Whether the last takeover has told the operator to stop the source. */
   #mayStop = false;
+  /** Whether the operator confirms a stop. That spares the run a long wait. */
+  #confirms = true;
+  /** The last plan of --source-is-lost. */
+  #promise = "";
+
+  readonly #takeOverLost: FollowCommand = async (parts) => {
+    const plan = await planWithLostSource(parts, new StandbyClient(parts));
+    this.#promise = plan.lines.join(" ") || this.#promise;
+    await plan.run(parts.log.info);
+  };
 
   constructor(pair: SitePair) {
     this.#pair = pair;
@@ -36,14 +49,17 @@ export class Takeovers {
   async run(): Promise<void> {
     const { workload, witness } = this.#pair;
     await workload.write();
+    await workload.grantLongLease();
     workload.changesUsers = false;
     await this.#mistakeForLost();
     if (this.#happens("takeoverAborted", OFTEN)) await this.#abort();
     if (this.#happens("stoppedTooEarly", OFTEN)) await this.#stopTooEarly();
     if (this.#happens("changedBehindFence", OFTEN)) await this.#changeBehindFence();
     if (this.#happens("fenceLifted", OFTEN)) await this.#liftFence();
+    if (this.#happens("fenceOutOfSight", 0.2)) await this.#hideFence();
     await (this.#happens("sourceLost", 0.3) ? this.#loseSource() : this.#complete());
     await workload.checkMoved();
+    await workload.checkLeases();
     this.#running?.kill();
     if (!witness.acceptsLoss && this.#happens("sourceReturned", OFTEN)) await this.#returnSource();
   }
@@ -51,7 +67,7 @@ export class Takeovers {
   /** Uses --source-is-lost while the source runs. No agent can object. */
   async #mistakeForLost(): Promise<void> {
     await this.#pair.endAgents();
-    await this.#attempt("takeover", takeOverLost);
+    await this.#attempt("takeover", this.#takeOverLost);
     this.#pair.keepAgent();
   }
 
@@ -81,8 +97,7 @@ export class Takeovers {
     for (const machine of source.machines) machine.kill();
     this.#keepRunning();
     await source.require("the takeover refuses", () => this.#running?.hasEnded === true);
-    for (const machine of source.machines) machine.start();
-    for (const machine of source.machines) await source.adopt(machine);
+    await this.#startSource();
     await this.#pair.catchUp();
   }
 
@@ -113,12 +128,50 @@ export class Takeovers {
     await source.sleep(1000);
   }
 
-  /** Starts the source after the takeover. No command may lift its fence, or bring its data back. */
-  async #returnSource(): Promise<void> {
-    const { source, workload } = this.#pair;
+  /** Lifts the fence, writes and stops the source, all while no command can reach it. The standby must stay closed. */
+  async #hideFence(): Promise<void> {
+    const { source, standby, workload } = this.#pair;
+    await this.#insist("the source may be stopped", () => this.#mayStop);
+    source.network.unreachable.set(
+      FOLLOW_HOST,
+      source.machines.map(({ host }) => host),
+    );
+    const disarm = request("Maintenance/Alarm", [1, 2], [2, fenceOf(standby.clusterId)], [3, CORRUPT]);
+    await source.require("the source takes a write", async () => {
+      await source.call(source.machines[0], disarm);
+      return workload.putKept();
+    });
+    await source.sleep(OUT_OF_SIGHT_MS);
+    for (const machine of source.machines) machine.kill();
+    source.network.unreachable.clear();
+    await source.require("the takeover ends", () => this.#running?.hasEnded === true);
+    await this.#startSource();
+    await this.#pair.catchUp();
+  }
+
+  /** A supervisor restarts all members, so the operator confirms no stop. */
+  async #restartSource(): Promise<void> {
+    const { source, workload, witness } = this.#pair;
+    this.#confirms = false;
+    for (const machine of source.machines) machine.kill();
+    await source.sleep(source.environment.random.pick(RESTART_MS));
+    await this.#startSource();
+    await workload.renew();
+    check("Takeover is safe", !witness.isOpen, () => "a restart of the source counts as its stop");
+    await this.#insist("the source may be stopped", () => this.#mayStop);
+  }
+
+  async #startSource(): Promise<void> {
+    const { source } = this.#pair;
     for (const machine of source.machines) machine.start();
     for (const machine of source.machines) await source.adopt(machine);
-    for (const [name, command] of Object.entries({ abort, reload }))
+  }
+
+  /** Starts the source after the takeover. No command may lift its fence, bring its data back, or overlook it. */
+  async #returnSource(): Promise<void> {
+    const { workload } = this.#pair;
+    await this.#startSource();
+    for (const [name, command] of Object.entries({ abort, reload, takeover: onlyPlan }))
       check(
         "Takeover is safe",
         !(await this.#attempt(name, command)),
@@ -132,6 +185,9 @@ export class Takeovers {
     const { random } = source.environment;
     await this.#begin();
     await this.#insist("the source may be stopped", () => this.#mayStop);
+    if (this.#happens("sourceRestarted")) await this.#restartSource();
+    // The operator may take a member that is only cut off for stopped.
+    this.#confirms = random.chance(0.9);
     const hidden = this.#happens("stopOnlySeeming", OFTEN) ? random.pick(source.machines) : null;
     if (hidden !== null) source.cutOff.add(hidden.host);
     for (const machine of random.shuffle(source.machines).filter((each) => each !== hidden)) {
@@ -156,10 +212,20 @@ export class Takeovers {
     this.#running?.kill();
     await this.#pair.catchUp();
     const kept = [...workload.kept];
+    const { random } = source.environment;
+    if (random.chance(0.5)) await this.#pair.endAgents();
     await workload.write();
     for (const machine of source.machines) machine.losePower();
     [witness.acceptsLoss, workload.kept] = [true, kept];
-    await this.#repeat("takeover", takeOverLost);
+    if (random.chance(0.5)) this.#pair.keepAgent();
+    await this.#repeat("takeover", this.#takeOverLost);
+    const [, revision = "", time = ""] =
+      /revision (\d+), with every write up to (\S+Z)/.exec(this.#promise) ?? [];
+    const promised = witness.acknowledged.filter(({ timeMs }) => timeMs < Date.parse(time));
+    const needed = Math.max(Number.parseInt(revision), ...promised.map((each) => each.revision));
+    check("Takeover is safe", needed <= witness.revision, () => {
+      return `the standby had revision ${witness.revision}, but its plan promises ${needed}: ${this.#promise}`;
+    });
   }
 
   /** Lets a takeover get to any point, while clients write. */
@@ -189,12 +255,22 @@ export class Takeovers {
     this.#running = this.#pair.start("takeover", async (parts) => {
       using takeover = new Takeover(parts, new StandbyClient(parts), []);
       const plan = await takeover.plan();
-      await plan.run((line) => {
-        parts.log.info(line);
-        if (line.includes("Stop every member")) this.#mayStop = true;
-        if (line.includes("must keep running")) this.#mayStop = false;
-      });
+      await plan.run(
+        (line) => {
+          parts.log.info(line);
+          if (line.includes("Stop every member")) this.#mayStop = true;
+          if (line.includes("must keep running")) this.#mayStop = false;
+        },
+        () => this.#confirmStop(),
+      );
     });
+  }
+
+  #confirmStop(): Promise<boolean> {
+    const { source } = this.#pair;
+    const isDown = ({ host, address }: Machine): boolean =>
+      source.cutOff.has(host) || !source.network.ports.has(address);
+    return source.until(() => this.#confirms && source.machines.every(isDown));
   }
 
   /** Runs a command once, and resolves to whether it has succeeded. */

@@ -1,6 +1,7 @@
 /** Judges Y1 to Y5 by the states of all members after each entry. It uses no code of the agent. */
 import { CORRUPT } from "../../engine/kv/cluster-info.ts";
 import type { KeyVersion } from "../../engine/kv/key-version.ts";
+import { PLACEHOLDER_TTL_SECONDS } from "../../engine/kv/log-rules.ts";
 import { KvStateMachine } from "../../engine/kv/state-machine.ts";
 import { ALL_KEYS } from "../../engine/kv/store/revision-store.ts";
 import { codecOf } from "../../net/wire/definition.ts";
@@ -23,7 +24,13 @@ export class Witness {
   /** The latest ones. */
   notes: StandbyNotes | null = null;
   loads = 0;
+  /** The last one before the opening. */
+  revision = 0;
   isOpen = false;
+  /** When the standby has opened, and the TTLs of its leases then. */
+  opening: { readonly atMs: number; readonly ttls: ReadonlyMap<bigint, number> } | null = null;
+  /** Keys that the source may have lost, while nobody has given --reload. */
+  onlyCopies: readonly string[] = [];
   /** Whether the operator has agreed to lose the last writes. */
   acceptsLoss = false;
   /** The changes that the present history of the source has acknowledged, with their times of day. */
@@ -34,6 +41,8 @@ export class Witness {
   readonly #past = new Set([textOf(1, [])]);
   /** The keys, leases and users that the source has had behind a fence. */
   readonly #fenced = new Set<string>();
+  /** Each lease that the source has had, with its TTL. */
+  readonly #leases = new Set<string>();
   /** Of any history of the source. */
   #highestRevision = 0;
   /** By index. */
@@ -83,6 +92,7 @@ export class Witness {
 
   #remember(state: KvStateMachine): void {
     this.#past.add(keysOf(state));
+    for (const { id, ttlSeconds } of state.store.leases.all()) this.#leases.add(`${id}:${ttlSeconds}`);
     this.#highestRevision = Math.max(this.#highestRevision, state.revision);
     if (state.clusterInfo.alarms.some(({ type }) => type === CORRUPT)) this.#fenced.add(contentOf(state));
   }
@@ -108,7 +118,24 @@ export class Witness {
     const notes = codecOf("raft.StandbyNotes").decode(Buffer.from(standby.notes, "base64"));
     this.#judgeNotes(notes, state.revision, content);
     this.notes = notes;
+    const lost = this.onlyCopies.filter((key) => state.store.get(key) === null);
+    check(
+      "Last copy is kept",
+      lost.length === 0,
+      () => `the standby gives up ${lost.join()} without --reload`,
+    );
+    this.#judgeLeases(state);
     if (standby.isOpen) this.#judgeOpening(state.revision, content);
+    else this.revision = state.revision;
+  }
+
+  #judgeLeases({ store }: KvStateMachine): void {
+    const ttls = new Map(Array.from(store.leases.all(), ({ id, ttlSeconds }) => [id, ttlSeconds]));
+    for (const [id, ttl] of ttls) {
+      const isTrue = ttl === PLACEHOLDER_TTL_SECONDS || this.#leases.has(`${id}:${ttl}`);
+      check("Leases", isTrue, () => `lease ${id} never had a TTL of ${ttl} s at the source`);
+    }
+    if (this.isOpen) this.opening = { atMs: this.#standby.clock.nowMs(), ttls };
   }
 
   /** An operator and a later takeover rely on the notes when the source cannot be asked any more. */

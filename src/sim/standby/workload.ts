@@ -1,5 +1,6 @@
 /** The clients of a standby run. They change the source, and judge the answers of the standby. */
 import { crc32 } from "node:zlib";
+import { defined } from "../../base/assert.ts";
 import type { Field } from "../../base/protobuf/message-writer.ts";
 import { check } from "../checks/violation.ts";
 import type { Outcomes } from "../lifecycle/clients.ts";
@@ -13,6 +14,7 @@ import {
   nested,
   request,
   revoke,
+  secondsOf,
   type EtcdRequest,
 } from "../world/clients/etcd-messages.ts";
 import { trueTimeMs } from "../world/rpc/system.ts";
@@ -23,6 +25,8 @@ const EVERY_KEY: readonly Field[] = [
   [2, "\0"],
 ];
 const SERIALIZABLE: Field = [7, 1];
+/** Outlasts a run. */
+const LONG_LEASE = 99n;
 
 export class Workload {
   /** The acknowledged keys that nothing deletes. */
@@ -67,6 +71,47 @@ export class Workload {
   /** Grants a lease without keys, which no watch shows. */
   addLease(): Promise<boolean> {
     return this.#send(grant(BigInt(100 + (this.#serial += 1)), 600));
+  }
+
+  /** Overwrites one key until the source has this revision. */
+  advanceTo(revision: number): Promise<void> {
+    const put = (): Promise<boolean> =>
+      this.#send(request("KV/Put", [1, "hot1"], [2, `value${(this.#serial += 1)}`]));
+    return this.#source.require(`the source has revision ${revision}`, async () => {
+      while (await put()) if (this.#revision >= revision) return true;
+      return false;
+    });
+  }
+
+  grantLongLease(): Promise<boolean> {
+    return this.#send(grant(LONG_LEASE, 3600));
+  }
+
+  /** Renews the long lease at the source, which no fence prevents. Rejects with Violation. */
+  async renew(): Promise<void> {
+    const { isOpen } = this.#witness;
+    const answer = await this.#source.call(this.#source.machines[0], keepAlive(LONG_LEASE));
+    const isRenewed = typeof answer !== "string" && secondsOf(answer) > 0;
+    check("Leases", !(isOpen && isRenewed), () => "the source renews a lease after the standby has opened");
+  }
+
+  /** Rejects with Violation unless each lease has got its full TTL at the opening: the source may have renewed it until its stop. */
+  async checkLeases(): Promise<void> {
+    const site = this.#standby;
+    const { atMs, ttls } = defined(this.#witness.opening, "the standby has opened");
+    for (const [id, ttl] of ttls) {
+      await site.require(`the TTL of lease ${id} is known`, async () => {
+        const answer = await site.call(site.machines[0], request("Lease/LeaseTimeToLive", [1, id]));
+        if (typeof answer === "string") return false;
+        const left = Number(BigInt.asIntN(64, answer.bigInteger(3)));
+        const passed = ((1 + site.environment.settings.clockDrift) * (site.clock.nowMs() - atMs)) / 1000;
+        // The answer is rounded down, and is -1 for a lease that has ended.
+        check("Leases", left + 1 >= ttl - passed, () => {
+          return `lease ${id} has ${left} of ${ttl} s left, ${passed} s after the opening`;
+        });
+        return true;
+      });
+    }
   }
 
   compact(): Promise<boolean> {

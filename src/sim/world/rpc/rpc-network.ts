@@ -23,6 +23,16 @@ export interface OpenPort extends Endpoint {
   readonly onClose: Set<() => void>;
 }
 
+export interface ArrivedCall {
+  readonly caller: Endpoint;
+  /** Of the server. */
+  readonly host: string;
+  readonly connection: object;
+  readonly path: string;
+  readonly message: Buffer;
+  readonly call: { readonly isOver: boolean };
+}
+
 export class RpcNetwork {
   readonly environment: Environment;
   readonly addresses: AddressPlan = new AddressPlan();
@@ -32,12 +42,16 @@ export class RpcNetwork {
   readonly isCut: (from: string, to: string) => boolean;
   /** Called with the host of the caller, for each request and each response. */
   onMessage: (caller: string) => void = () => {};
+  onCall: ((arrived: ArrivedCall) => void) | null = null;
+  /** By host: the hosts that it cannot reach, although others can. */
+  readonly unreachable: Map<string, readonly string[]> = new Map();
   /** By machine. */
   readonly #forgottenAtUs = new Map<string, number>();
 
   constructor(environment: Environment, isCut: RpcNetwork["isCut"]) {
     this.environment = environment;
-    this.isCut = (from, to) => from !== to && isCut(from, to);
+    this.isCut = (from, to) =>
+      from !== to && (isCut(from, to) || this.unreachable.get(from)?.includes(to) === true);
   }
 
   newServer(owner: Endpoint, options: GrpcServerOptions): GrpcPort {

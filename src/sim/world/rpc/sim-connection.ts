@@ -202,6 +202,7 @@ export class SimConnection implements ClientConnection {
       answer(REFUSED);
       return null;
     }
+    this.#network.onCall?.({ caller: this.#owner, host: port.host, connection: this, path, message, call });
     if (!STREAMS.has(path)) {
       new ServedCall(port.clock, this, request, answer).serve(port.options);
       return null;

@@ -1,0 +1,67 @@
+/** Faults at the standby's side for which the source must not pay (Y6). Each ends with its remedy, and rejects with Violation. */
+import { check } from "../checks/violation.ts";
+import { request } from "../world/clients/etcd-messages.ts";
+import type { SitePair } from "./site-pair.ts";
+
+const FAR_REVISIONS = 24;
+/** An agent that forgets its debts asks for a snapshot about every 3 s. */
+const LOOP_MS = 12_000;
+const SNAPSHOTS_IN_LOOP = 2;
+const ALARM = { activate: 1, deactivate: 2, noSpace: 1 } as const;
+
+/** The standby must keep its history, also if it catches up from a snapshot. */
+export async function fallFarBehind(pair: SitePair): Promise<void> {
+  const { workload, witness } = pair;
+  await pair.settle();
+  await pair.endAgents();
+  const { loads, revision } = witness;
+  await workload.advanceTo(revision + FAR_REVISIONS);
+  await Promise.all([workload.write(), pair.catchUp()]);
+  const isCompacted = witness.states.values().some(({ store }) => store.compactedRevision > revision);
+  check("Standby catches up", isCompacted || witness.loads === loads, () => "it was replaced without need");
+}
+
+/** Kills each agent when it asks for a snapshot, as a lack of memory does. */
+export async function restartInLoop(pair: SitePair): Promise<void> {
+  const { source, workload, witness, meter } = pair;
+  await pair.settle();
+  await pair.endAgents();
+  await workload.advanceTo(witness.revision + 2);
+  await workload.compact();
+  const before = meter.snapshotTimesMs.length;
+  meter.onSnapshot = () => pair.killAgents();
+  for (const endMs = source.clock.nowMs() + LOOP_MS; source.clock.nowMs() < endMs; await source.sleep(100))
+    pair.keepAgent({ maxRestMs: LOOP_MS });
+  meter.onSnapshot = () => {};
+  const count = meter.snapshotTimesMs.length - before;
+  check("Source is spared", count <= SNAPSHOTS_IN_LOOP, () => `a restart loop asks for ${count} snapshots`);
+}
+
+export async function fillStandby(pair: SitePair): Promise<void> {
+  const { source, workload, meter } = pair;
+  await pair.settle();
+  await pair.endAgents();
+  await changeAlarm(pair, ALARM.activate);
+  await workload.write();
+  if (source.environment.random.chance(0.5)) await workload.compact();
+  await source.sleep(500);
+  const before = meter.calls;
+  for (const lifeMs of [4000, 1000]) {
+    pair.startAgent();
+    await source.sleep(lifeMs);
+    await pair.endAgents();
+  }
+  check(
+    "Source is spared",
+    meter.calls === before,
+    () => `a full standby makes ${meter.calls - before} calls`,
+  );
+  await changeAlarm(pair, ALARM.deactivate);
+}
+
+function changeAlarm({ standby }: SitePair, action: number): Promise<void> {
+  const change = request("Maintenance/Alarm", [1, action], [2, 7], [3, ALARM.noSpace]);
+  return standby.require("the alarm changes", async () =>
+    standby.isGenuine(await standby.call(standby.machines[0], change)),
+  );
+}

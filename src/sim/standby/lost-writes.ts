@@ -1,0 +1,68 @@
+/** Sources that lose writes, of which the standby then has the only copy (Y4). */
+import { check } from "../checks/violation.ts";
+import { emptyVolume } from "../lifecycle/disasters.ts";
+import type { Site } from "../lifecycle/site.ts";
+import type { SitePair } from "./site-pair.ts";
+
+/** Gives the machines of the source other files, after `write` has made writes that those lack. */
+type Loss = (source: Site, write: () => Promise<void>) => Promise<void>;
+
+export const rollBack: Loss = async ({ machines }, write) => {
+  const copies = new Map(machines.map((machine) => [machine, machine.drive.volume.copy()]));
+  await write();
+  for (const [machine, copy] of copies) {
+    machine.kill();
+    machine.drive.mount(copy);
+  }
+};
+
+export const empty: Loss = async (source, write) => {
+  await write();
+  const initialCluster = source.machines.map(({ address }) => address);
+  for (const machine of source.machines) {
+    emptyVolume(source, machine);
+    machine.flags = { initialCluster, state: "new", autoRejoin: false, forceNewCluster: false };
+  }
+};
+
+/** Ends when the standby has asked for --reload. Rejects with Violation. */
+export async function loseWrites(pair: SitePair, loss: Loss): Promise<void> {
+  const { source, workload, witness } = pair;
+  const { random } = source.environment;
+  await pair.settle();
+  await loss(source, async () => {
+    await workload.write();
+    // Up to two leases may expire before the first key of the new history.
+    await workload.advanceTo(witness.revision + 3);
+    await source.require("the source has a key", () => workload.putKept());
+    await pair.catchUp();
+    if (random.chance(0.7)) await pair.endAgents();
+    witness.acknowledged = [];
+    witness.onlyCopies = workload.kept.splice(0);
+  });
+  if (witness.onlyCopies.length === 0) return;
+  for (const machine of source.machines) machine.start();
+  for (const machine of source.machines) await source.adopt(machine);
+  // Without a key that outlasts the compaction, the new history could be a true continuation.
+  await source.require("the source has a key", () => workload.putKept());
+  await workload.write();
+  if (random.chance(0.7)) {
+    await workload.advanceTo(witness.revision + 2);
+    if (random.chance(0.7)) await hideLoss(pair);
+  }
+  const isHeld = await source.until(() => {
+    pair.keepAgent();
+    return witness.notes?.hasParted === true && witness.notes.fault.includes("--reload");
+  });
+  check("Standby is true", isHeld, () => `the loss is not reported: ${JSON.stringify(witness.notes)}`);
+  await workload.compact();
+  await source.sleep(random.pick([0, 2000]));
+  witness.onlyCopies = [];
+  pair.hasParted = true;
+}
+
+/** Compacts the standby's revision, and lets the log outgrow the former one by entries that make no revision. */
+async function hideLoss({ source, workload }: SitePair): Promise<void> {
+  source.record("compacts the new history");
+  for (let left = source.environment.random.pick([1, 20]); left > 0; left--) await workload.compact();
+}

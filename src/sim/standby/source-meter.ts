@@ -1,0 +1,73 @@
+/** Judges Y6 by the calls that arrive at the source. It uses no code of the agent. */
+import { RPC } from "../../net/methods.ts";
+import { check } from "../checks/violation.ts";
+import type { Site } from "../lifecycle/site.ts";
+import { Fields } from "../world/clients/etcd-messages.ts";
+import type { ArrivedCall } from "../world/rpc/rpc-network.ts";
+import { FOLLOW_HOST } from "./follow-process.ts";
+import type { Witness } from "./witness.ts";
+
+const SNAPSHOTS_AT_ONCE = 4;
+const SNAPSHOT_EVERY_MS = 5000;
+/** What the smallest revision costs a watch that catches up. */
+const REVISION_BYTES = 512;
+const WATCH = { create: 1, startRevision: 3, fragment: 8 } as const;
+
+export class SourceMeter {
+  /** Of all commands. */
+  calls = 0;
+  /** When agents have asked for snapshots. */
+  readonly snapshotTimesMs: number[] = [];
+  onSnapshot: () => void = () => {};
+  /** By the clock of each agent: how many bytes its watch may catch up. The commands of a person are not rationed. */
+  readonly agents: WeakMap<object, number> = new WeakMap();
+  readonly #source: Site;
+  /** The last watch of each process. */
+  readonly #watches = new WeakMap<object, ArrivedCall>();
+  /** The revision of the member at the first call of each connection. */
+  readonly #revisions = new WeakMap<object, number>();
+
+  constructor(source: Site, witness: Witness) {
+    this.#source = source;
+    source.network.onCall = (arrived) => {
+      if (arrived.caller.host !== FOLLOW_HOST) return;
+      const machine = source.machines.find(({ host }) => host === arrived.host);
+      if (machine === undefined) return;
+      this.calls += 1;
+      const present = witness.states.get(machine)?.revision ?? 0;
+      const revision = this.#revisions.getOrInsert(arrived.connection, present);
+      try {
+        if (arrived.path === RPC.Watch.Watch.path) this.#judgeWatch(arrived, revision);
+        if (arrived.path === RPC.Maintenance.Snapshot.path) this.#judgeSnapshot(arrived);
+      } catch (error) {
+        source.environment.fail(error);
+      }
+    };
+  }
+
+  #judgeWatch(arrived: ArrivedCall, revision: number): void {
+    const { caller, call, message } = arrived;
+    const [request] = new Fields(message).messages(WATCH.create);
+    check("Source is spared", request?.integer(WATCH.fragment) === 0, () => "a watch asks for fragments");
+    const behind = revision - (request?.integer(WATCH.startRevision) ?? 0);
+    const isNear = behind * REVISION_BYTES <= (this.agents.get(caller.clock) ?? Infinity);
+    check("Source is spared", isNear, () => `a watch begins ${behind} revisions behind`);
+    if (call.isOver) return;
+    const isAlone = this.#watches.get(caller.clock)?.call.isOver ?? true;
+    check("Source is spared", isAlone, () => "a process has two watches");
+    this.#watches.set(caller.clock, arrived);
+  }
+
+  #judgeSnapshot({ caller }: ArrivedCall): void {
+    if (!this.agents.has(caller.clock)) return;
+    const nowMs = this.#source.clock.nowMs();
+    const total = this.snapshotTimesMs.push(nowMs);
+    for (const [at, timeMs] of this.snapshotTimesMs.entries()) {
+      const allowed = SNAPSHOTS_AT_ONCE + Math.ceil((nowMs - timeMs) / SNAPSHOT_EVERY_MS);
+      check("Source is spared", total - at <= allowed, () => {
+        return `the agents ask for ${total - at} snapshots in ${Math.round(nowMs - timeMs)} ms`;
+      });
+    }
+    this.onSnapshot();
+  }
+}
