@@ -28,13 +28,13 @@ const AREAS: Readonly<Record<string, Area>> = {
       "src/engine/kv/state/lineage.ts",
       "src/engine/node/checks/{history-guard,log-history}.ts",
       "src/backup/agent/continuation.ts",
-      "src/standby/continuation.ts",
+      "src/standby/{continuation,kinship,phase}.ts",
     ],
     tests: [
       "engine/kv/state/lineage",
       "engine/node/checks/*history*",
       "backup/agent/*",
-      "standby/{continuation,stories}",
+      "standby/{continuation,kinship,phase,agent,stories}",
     ],
   },
   archive: {

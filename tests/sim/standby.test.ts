@@ -5,7 +5,7 @@ import { simulate } from "../../src/sim/simulation.ts";
 /** Only a run that hangs takes this long. */
 setDefaultTimeout(1_200_000);
 
-test("Y1 to Y5: a simulated standby follows and takes over, in the same way every time", () => {
+test("Y1 to Y6: a simulated standby follows and takes over, in the same way every time", () => {
   const seed = 22;
   const settings = { ...settingsOf(seed), servers: 1, faultPhaseUs: 1_000_000 };
   expect(settings.lifecycle).toContain("takeoverKilled");
