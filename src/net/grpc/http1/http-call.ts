@@ -1,24 +1,119 @@
-import type { TlsFiles } from "../tls/tls-credentials.ts";
+/** A request over HTTP/2 that is not gRPC, from a browser or a health check, for example. */
+import { EventEmitter } from "node:events";
+import { CHUNK_BYTES } from "./http1-request.ts";
+import { sendPieces, type HttpHandler } from "./http1.ts";
+import { ERROR, StreamError } from "../http2/frame.ts";
+import type { FixedFields } from "../http2/hpack/header-encoder.ts";
+import { HeaderField } from "../http2/hpack/header-table.ts";
+import { checkTrailers, valueOf, type RequestHead } from "../http2/request-head.ts";
+import type { Stream, StreamListener } from "../http2/stream.ts";
+import type { ByteStream } from "../tcp-socket.ts";
 
-const TIMEOUT_MS = 1000;
+const NO_FIELDS: FixedFields = [];
 
-/** Resolves to the text of the answer to a GET, or to a POST of `body`, whatever its status; to "" if there is none. */
-export function fetchFrom(
-  address: string,
-  path: string,
-  tlsFiles: TlsFiles | null,
-  body?: string,
-): Promise<string> {
-  const files = Object.entries(tlsFiles ?? {});
-  const tls = Object.fromEntries(
-    files.flatMap(([name, file]) => (typeof file === "string" ? [[name, Bun.file(file)]] : [])),
-  );
-  return fetch(`${tlsFiles === null ? "http" : "https"}://${address}${path}`, {
-    ...(body !== undefined && { method: "POST", body }),
-    tls,
-    redirect: "error",
-    signal: AbortSignal.timeout(TIMEOUT_MS),
-  })
-    .then((response) => response.text())
-    .catch(() => "");
+/** Answers the request when all of it has arrived. */
+export class HttpCall extends EventEmitter implements StreamListener {
+  readonly #connection: ByteStream;
+  readonly #stream: Stream;
+  readonly #head: RequestHead;
+  readonly #handle: HttpHandler;
+  readonly #maxBodyBytes: number;
+  readonly #body: Buffer[] = [];
+  #bodyBytes = 0;
+
+  constructor(
+    connection: ByteStream,
+    stream: Stream,
+    head: RequestHead,
+    handle: HttpHandler,
+    maxBodyBytes: number,
+  ) {
+    super();
+    this.#connection = connection;
+    this.#stream = stream;
+    this.#head = head;
+    this.#handle = handle;
+    this.#maxBodyBytes = maxBodyBytes;
+  }
+
+  get destroyed(): boolean {
+    return this.#stream.isClosed;
+  }
+
+  headers(fields: readonly HeaderField[], isLast: boolean): void {
+    checkTrailers(fields, isLast);
+    this.ended();
+  }
+
+  data(bytes: Buffer, start: number, end: number, isLast: boolean): void {
+    this.#bodyBytes += end - start;
+    if (this.#bodyBytes <= this.#maxBodyBytes) {
+      this.#stream.hold(end - start + CHUNK_BYTES);
+      this.#body.push(Buffer.from(bytes.subarray(start, end)));
+    }
+    if (isLast) this.ended();
+    else this.#stream.allow();
+  }
+
+  drained(): void {
+    this.emit("drain");
+  }
+
+  closed(): void {
+    this.emit("close");
+  }
+
+  /** The client has sent everything. */
+  ended(): void {
+    const length = valueOf(this.#head.fields, "content-length");
+    if (length !== null && Number(length) !== this.#bodyBytes) {
+      throw new StreamError(
+        ERROR.protocol,
+        `content-length is ${length}, but the body has ${this.#bodyBytes}`,
+      );
+    }
+    void this.#answer();
+  }
+
+  async #answer(): Promise<void> {
+    const { method, path: target, fields } = this.#head;
+    this.#stream.beginWork();
+    const header = (name: string): string | null => {
+      return valueOf(fields, name) ?? (name === "host" ? valueOf(fields, ":authority") : null);
+    };
+    const request = {
+      method,
+      target,
+      header,
+      body: Buffer.concat(this.#body),
+      connection: this.#connection,
+      exchange: this,
+      hold: (bytes: number) => this.#stream.hold(bytes),
+    };
+    const isTooLarge = this.#bodyBytes > this.#maxBodyBytes;
+    const response = isTooLarge ? new Response(null, { status: 413 }) : await this.#handle(request);
+    if (response.headers.has("transfer-encoding")) {
+      response.headers.delete("transfer-encoding");
+      this.#sendHeaders(response, false);
+      const isComplete = await sendPieces(response, this, (piece) => {
+        this.#stream.sendData(piece);
+        return this.#stream.queue.length === 0;
+      });
+      if (isComplete) this.#stream.sendData(NO_BODY, true);
+      else this.#stream.reset(ERROR.internal, "the answer has failed");
+    } else {
+      const body = method === "HEAD" ? NO_BODY : Buffer.from(await response.arrayBuffer());
+      this.#sendHeaders(response, body.length === 0);
+      if (body.length > 0) this.#stream.sendData(body, true);
+    }
+    this.#stream.finishWork();
+  }
+
+  #sendHeaders({ status, headers }: Response, isLast: boolean): void {
+    const fields = [new HeaderField(":status", String(status))];
+    for (const [name, value] of headers.entries()) fields.push(new HeaderField(name, value));
+    this.#stream.sendHeaders(NO_FIELDS, fields, isLast);
+  }
 }
+
+const NO_BODY = Buffer.alloc(0);
