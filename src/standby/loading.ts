@@ -96,7 +96,6 @@ export async function reload(parts: FollowParts): Promise<number> {
     throw refusal("the source is empty: to follow it, create a new standby");
   const claim = await Claim.seize(parts, standby);
   try {
-    await claim.requireRoom();
     await load({ parts, source, claim }, "asked");
   } finally {
     await claim.release();

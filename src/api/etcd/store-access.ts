@@ -158,6 +158,14 @@ export class StoreAccess {
     };
   }
 
+  /** For an answerer of `atLeader`: proposes a command without routing ids, and resolves when it is applied. Rejects with GrpcError. */
+  async writeAsLeader(content: CommandContent): Promise<void> {
+    const outcome = await this.#node.execute({ ...content, request: null, routed: null } as Command);
+    if (outcome.kind === "unknown") throw etcdError("request timed out");
+    if (outcome.kind !== "done") throw outcome.kind === "diskFull" ? DISKS_FULL : NOT_PROPOSED;
+    answerOf(outcome.result);
+  }
+
   /** Resolves to the response when this member has applied the command. Rejects with GrpcError, also if the caller lacks a right. */
   async write(call: Caller, content: CommandContent): Promise<Buffer> {
     return this.apply(call, content, ({ revision, response }, long) =>

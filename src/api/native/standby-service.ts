@@ -1,6 +1,7 @@
 /** The service Standby of raft.proto. Like etcd's services, it fails with gRPC statuses. */
 import { RaftKvError } from "../../base/errors.ts";
 import { MessageCursor } from "../../base/protobuf/message-cursor.ts";
+import { NO_SPACE } from "../../engine/kv/cluster-info.ts";
 import { leaseItem } from "../../engine/kv/standby/items.ts";
 import { addsData, decodeStep, type StandbyStep } from "../../engine/kv/standby/standby-step.ts";
 import { everyItem } from "../../engine/kv/standby/take-step.ts";
@@ -8,6 +9,8 @@ import { parseUsers } from "../../engine/kv/standby/users.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import type { Steps } from "../../engine/kv/steps.ts";
 import type { StoreReader } from "../../engine/kv/store/store-reader.ts";
+import { alarmMemberOf } from "../../engine/node/checks/corruption-alarms.ts";
+import type { Node } from "../../engine/node/node.ts";
 import type { Capacity } from "../../engine/node/upkeep/capacity.ts";
 import { CHANGE_BYTES } from "../../engine/node/upkeep/compactor.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
@@ -19,6 +22,7 @@ import type { AuthContext } from "../etcd/auth/auth-service.ts";
 import { inSteps } from "../etcd/long-range.ts";
 
 interface StandbyContext extends AuthContext {
+  readonly node: Pick<Node, "status">;
   readonly capacity: Capacity;
   readonly clusterId: string;
   readonly timeOfDay?: () => number;
@@ -37,6 +41,7 @@ export function standbyService(context: StandbyContext): readonly ServedMethod[]
         throw new RaftKvError("failedPrecondition", "this is another cluster");
       const step = decodeStep(new MessageCursor(request.step));
       await admit(context, step, call);
+      if (addsData(step) && context.capacity.hasRoomFor(step)) await endQuotaAlarms(context, call);
       await access.write(call, { kind: "standby", step });
       await access.saved(context.usersSaved());
       return reply();
@@ -96,6 +101,15 @@ async function admit(context: StandbyContext, step: StandbyStep, call: ServerCal
       "failedPrecondition",
       `each member needs ${diskBytes} more bytes of free disk space`,
     );
+}
+
+/** Ends the alarms NOSPACE that name a member of a standby. The state machine refuses all data until then, also that of a load. */
+async function endQuotaAlarms({ machine, node, access }: StandbyContext, call: ServerCall): Promise<void> {
+  const { isStandby, isOutOfSpace, alarms } = machine.clusterInfo;
+  if (!isStandby || !isOutOfSpace) return;
+  const members = new Set(node.status().configuration.map(({ id }) => alarmMemberOf(id)));
+  for (const alarm of alarms.filter(({ type, member }) => type === NO_SPACE && members.has(member)))
+    await access.write(call, { kind: "clusterInfo", change: { kind: "alarm", alarm, isActive: false } });
 }
 
 function* leaseItems(store: StoreReader): Steps<Buffer> {

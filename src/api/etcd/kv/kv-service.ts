@@ -16,6 +16,7 @@ import type {
   Transaction,
 } from "../../../engine/kv/txn/transaction.ts";
 import { ClientPin } from "../../../engine/watch/client-pin.ts";
+import { fieldsIn } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, REFUSALS, type Reason } from "../../../net/wire/etcd-errors.ts";
 import type { LongMessage, ServerCall } from "../../../net/grpc/server/server-call.ts";
 import { GrpcError, STATUS, DATA_LOSS_TRAILER } from "../../../net/grpc/status.ts";
@@ -37,7 +38,7 @@ import { nearestInteger } from "../../../base/protobuf/message-cursor.ts";
 import { HeaderField } from "../../../net/grpc/http2/hpack/header-table.ts";
 
 export function kvService(context: EtcdContext): readonly ServedMethod[] {
-  const { Range, Put, DeleteRange, Txn, Compact } = RPC.KV;
+  const { Range, Put, DeleteRange, Txn } = RPC.KV;
   return [
     serveUnary(context, Range, (operation, call) => range(context, operation, call)),
     rangeStream(context),
@@ -53,10 +54,25 @@ export function kvService(context: EtcdContext): readonly ServedMethod[] {
       return change(context, call, { kind: "operation", operation });
     }),
     serveUnary(context, Txn, (operation, call, bytes) => transaction(context, operation, call, bytes)),
-    serveUnary(context, Compact, ({ revision }, call) =>
-      change(context, call, { kind: "compact", revision: nearestInteger(revision) }),
-    ),
+    compactMethod(context),
   ];
+}
+
+/** The state machine of a standby refuses routed compactions, so there the leader proposes a client's compaction as its own. */
+function compactMethod(context: EtcdContext): ServedMethod {
+  const { access, headers, machine, rights } = context;
+  const compactAsLeader = async (request: Buffer): Promise<Buffer> => {
+    const { revision } = decoded(request, fieldsIn("CompactionRequest"));
+    await access.writeAsLeader({ kind: "compact", revision: nearestInteger(revision) });
+    return Buffer.alloc(0);
+  };
+  const askLeader = access.atLeader(RPC.KV.Compact.path, compactAsLeader, { isChange: true });
+  return serveUnary(context, RPC.KV.Compact, async ({ revision }, call, bytes) => {
+    const content = { kind: "compact", revision: nearestInteger(revision) } as const;
+    if (!machine.clusterInfo.isStandby) return change(context, call, content);
+    await askLeader(call, bytes, rights.needsOf(content));
+    return headers.field(machine.revision);
+  });
 }
 
 function change(

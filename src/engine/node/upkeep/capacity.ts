@@ -5,6 +5,7 @@
 import type { Config } from "../../../base/config/config.ts";
 import { NO_SPACE } from "../../kv/cluster-info.ts";
 import type { Command } from "../../kv/commands/command.ts";
+import type { StandbyStep } from "../../kv/standby/standby-step.ts";
 import type { KvStateMachine } from "../../kv/state-machine.ts";
 import { MAX_KEY_BUFFERS } from "../../kv/store/key-table.ts";
 import type { MemberId } from "../../raft/entry.ts";
@@ -87,6 +88,19 @@ export class Capacity {
     return this.#diskRoom?.history ?? Infinity;
   }
 
+  /** What the keys of a standby leave of the quota for its history; negative if they exceed it. Infinity at other clusters. */
+  get standbyRoomBytes(): number {
+    const { store, clusterInfo } = this.#machine;
+    const { quotaBytes } = this.#config.space;
+    if (quotaBytes === null || !clusterInfo.isStandby) return Infinity;
+    return quotaBytes - (store.byteLength - store.history.byteLength);
+  }
+
+  /** Returns whether the quota admits a step with data. The history gives way, and a load replaces the keys. */
+  hasRoomFor({ action }: StandbyStep): boolean {
+    return action !== "apply" || this.standbyRoomBytes >= 0;
+  }
+
   /** How much of the quota or of the index's limit the store takes, whichever share is higher. */
   get usedShare(): number {
     const { byteLength, memoryBytes } = this.#machine.store;
@@ -119,6 +133,7 @@ export class Capacity {
     // During the alarm the state machine refuses, which also recognises repetitions.
     if ((quotaBytes === null && shortage === null) || clusterInfo.isOutOfSpace || !needsSpace(command))
       return null;
+    if (command.kind === "standby") return this.hasRoomFor(command.step) ? null : "quota";
     const puts = possiblePuts(command);
     let bytes = 0;
     for (const put of puts) bytes += put.key.length + ((put.valueBytes ?? put.value)?.length ?? 0);

@@ -58,11 +58,15 @@ export class Compactor implements HistoryOptions {
     return Math.min(this.#wanted("revisions"), Math.max(fitting, (MIN_HISTORY_SHARE * max) / CHANGE_BYTES));
   }
 
-  /** How large the history may be now. It leaves as much of the disk free as it takes. */
+  /**
+   * How large the history may be now. It leaves as much of the disk free as it takes. At a standby that also holds for the quota,
+   * because the compactions of its source are not copied, and its clients need room after the takeover.
+   */
   get bytes(): number {
     return Math.min(
       this.#wanted("bytes"),
       Math.max(MIN_HISTORY_BYTES, this.#capacity.availableHistoryBytes / 2),
+      Math.max(1, this.#capacity.standbyRoomBytes / 2),
     );
   }
 
