@@ -11,3 +11,11 @@ test.each([
   const directory = /^WorkingDirectory=(.+)$/m.exec(service)?.[1] ?? "";
   expect(unit.split("\n")).toContain(`RequiresMountsFor=${join(directory, data)}`);
 });
+
+test("the release has every unit", async () => {
+  const root = join(import.meta.dir, "../..");
+  const units = [...new Bun.Glob("src/release/*.service").scanSync(root)];
+  const makefile = await Bun.file(join(root, "Makefile")).text();
+  expect(units).toContain("src/release/raftkv-follow.service");
+  expect(units.filter((unit) => !makefile.includes(unit))).toEqual([]);
+});
