@@ -460,6 +460,7 @@ export interface ServerStatus {
   readonly forked: readonly Member[];
   readonly indexFull?: boolean;
   readonly standby?: StandbyState;
+  readonly takenOver?: StandbyState;
   readonly diskShort?: boolean;
   readonly snapshotBytes?: number;
   readonly repairs?: number;

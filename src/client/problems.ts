@@ -36,9 +36,11 @@ const KINDS = {
   certificateExpired: { severity: "error", title: "Certificate expired" },
   standby: { severity: "error", title: "Standby" },
   sourceFenced: { severity: "error", title: "Takeover unfinished" },
+  sourceRuns: { severity: "error", title: "Former source runs" },
   standbyDiffers: { severity: "warning", title: "Standby differs" },
   standbyBehind: { severity: "warning", title: "Standby behind" },
   standbyUnproven: { severity: "warning", title: "Standby unproven" },
+  standbyUsers: { severity: "warning", title: "Standby lacks users" },
   clusterEmptied: { severity: "warning", title: "Data missing" },
   otherCluster: { severity: "warning", title: "Two clusters" },
   restoreUndone: { severity: "warning", title: "Not restored" },
@@ -100,6 +102,7 @@ export type ServerHealth = Pick<
   | "diskFailing"
   | "damagedValues"
   | "standby"
+  | "takenOver"
 >;
 
 /** Deleting keys helps against these. The most severe one says how. */
@@ -292,13 +295,15 @@ export function strangerProblem(main: ServedCluster, stranger: ServedCluster, fl
 }
 
 function alarmProblems(
-  { alarms = [], diverged = [], forked = [] }: ServerHealth,
+  { alarms = [], diverged = [], forked = [], standby }: ServerHealth,
   named: Naming,
   situation: Situation,
 ): readonly Problem[] {
   const disarm = etcdctl(situation.flags, "alarm", "disarm");
-  const corrupt = `The alarm CORRUPT refuses all writes: the data of the members differs, or a client has raised it. If no member differs, run ${disarm}. Otherwise see "The alarm CORRUPT" in the manual.`;
-  const noSpace = `The alarm NOSPACE refuses puts and new leases. Delete keys and compact, or raise the quota. Then run ${disarm}.`;
+  const corrupt = `The alarm CORRUPT refuses all writes: the data of the members differs, or a client has raised it. If no member differs, run ${disarm}. Otherwise see "The alarm CORRUPT" in the manual. Do not disarm the fence of "raftkv follow": repeat that command with --abort.`;
+  const noSpace = standby
+    ? 'The alarm NOSPACE stops the standby. Raise its quota, or delete keys at the source and run "raftkv follow run --reload". The agent then ends the alarm.'
+    : `The alarm NOSPACE refuses puts and new leases. Delete keys and compact, or raise the quota. Then run ${disarm}.`;
   return [
     ...(alarms.includes("CORRUPT") ? [problem("corrupt", null, corrupt)] : []),
     ...(alarms.includes("NOSPACE") ? [problem("noSpace", null, noSpace)] : []),
@@ -380,7 +385,7 @@ function ownProblems(
     .map(([, kind, text]) => problem(kind, id, `${named(id)} ${text}`));
 }
 
-function problem(kind: ProblemKind, serverId: number | null, text: string): Problem {
+export function problem(kind: ProblemKind, serverId: number | null, text: string): Problem {
   return { kind, ...KINDS[kind], serverId, text };
 }
 

@@ -8,15 +8,10 @@
  *   sealed     it has all of the fenced source: its cluster id, revision, users and members are those in the notes
  *   open       it has taken over
  */
-import type { StandbyNotes, StandbyState } from "../net/wire/wire.ts";
+import { phaseOf, type Phase } from "../client/health/standby-phase.ts";
+import type { StandbyNotes } from "../net/wire/wire.ts";
 
-export interface Phase {
-  readonly name: "loading" | "following" | "held" | "fenced" | "sealed" | "open";
-  /** Of "held". */
-  readonly reason?: string;
-  /** Of "sealed": when the fence was last seen. */
-  readonly atMs?: number;
-}
+export { phaseOf, type Phase };
 
 export type Observation =
   | { readonly kind: "loadBegun" | "loadGivenUp" | "loaded" }
@@ -60,15 +55,6 @@ export type PhaseNotes = Pick<
   StandbyNotes,
   "isLoading" | "hasParted" | "wasUnrelated" | "heldBecause" | "isTakingOver" | "sealedMs"
 >;
-
-export function phaseOf({ isOpen, loads, notes }: StandbyState): Phase {
-  if (isOpen) return { name: "open" };
-  if (notes === null || loads === 0) return { name: "loading" };
-  if (notes.hasParted || notes.wasUnrelated) return { name: "held", reason: notes.heldBecause };
-  if (notes.sealedMs > 0) return { name: "sealed", atMs: notes.sealedMs };
-  if (notes.isTakingOver) return { name: "fenced" };
-  return { name: notes.isLoading ? "loading" : "following" };
-}
 
 export function phaseNotes(phase: Phase): PhaseNotes {
   return {

@@ -140,11 +140,18 @@ export async function requireSource(
 
 /** Resolves to a text if the source of a standby that has taken over runs again; otherwise to null. */
 export async function runningSource(side: Side, state: StandbyState): Promise<string | null> {
-  const { sourceClusterId, source, advertised, isSourceLost } = notesOf(state);
+  const { sourceClusterId, source, advertised } = notesOf(state);
   const addresses = [...new Set([...source, ...advertised])];
   const answerers = await Promise.all(addresses.map((address) => answererAt(side, address, "call")));
   const running = addresses.filter((_, at) => answerers[at]?.clusterId === sourceClusterId);
-  const harm = isSourceLost ? "take writes" : "renew leases that have ended here, and serve old keys";
+  return runningSourceText(state, running);
+}
+
+/** `running`: the addresses that answer with the cluster id of the source. Returns null if there are none. */
+export function runningSourceText(state: StandbyState, running: readonly string[]): string | null {
+  const harm = notesOf(state).isSourceLost
+    ? "take writes"
+    : "renew leases that have ended here, and serve old keys";
   return running.length === 0
     ? null
     : `its former source runs again at ${running.join(", ")}, and can ${harm}: stop it`;

@@ -7,12 +7,16 @@ import { pause, type Clock } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import type { Repairs } from "../../engine/node/repair/repairs.ts";
 import { serverProblems, type ServerHealth } from "../../client/problems.ts";
+import type { StandbyState } from "../../net/wire/wire.ts";
 import type { HealthSource } from "./probes.ts";
 import { standbyState } from "../native/standby-service.ts";
 
 /** A read is repeated for so long, so that a change of leaders fails no probe. */
 const READ_MS = 5000;
 const RETRY_MS = 50;
+
+/** The machines of a former source go away, and each look at a silent address delays `raftkv check`. */
+const TAKEN_OVER_MS = 7 * 24 * 3_600_000;
 
 const TIMED_OUT = "etcdserver: request timed out";
 
@@ -24,7 +28,7 @@ export function serverHealth(
   timeOfDayMs: number = 0,
 ): ServerHealth {
   const { clusterInfo } = machine;
-  const standby = clusterInfo.isStandby ? standbyState(machine, timeOfDayMs) : null;
+  const standby = standbyState(machine, timeOfDayMs);
   const { id, leaderId, diskFull, abstains, configuration } = node.status();
   const outvoted = clusterInfo.alarms.filter(({ type, isAutomatic }) => type === CORRUPT && isAutomatic);
   const forked = configuration.filter(
@@ -43,7 +47,7 @@ export function serverHealth(
       outvoted.some(({ member }) => member === alarmMemberOf(each.id)),
     ),
     forked,
-    ...(standby === null ? {} : { standby }),
+    ...(standby === null ? {} : standbyFields(standby)),
     ...(node.health.isDiskShort ? { diskShort: true } : {}),
     ...(capacity.keyShortage === null ? {} : { indexFull: true }),
     ...(node.health.damagedValues === 0 ? {} : { damagedValues: node.health.damagedValues }),
@@ -51,6 +55,11 @@ export function serverHealth(
       ? { repairs: repairs.total, diskFailing: repairs.areRepeated }
       : {}),
   };
+}
+
+function standbyFields(standby: StandbyState): Pick<ServerHealth, "standby" | "takenOver"> {
+  if (!standby.isOpen) return { standby };
+  return standby.timeMs - (standby.notes?.reportedMs ?? 0) < TAKEN_OVER_MS ? { takenOver: standby } : {};
 }
 
 export function memberHealth(node: Node, health: () => ServerHealth, clock: Clock): HealthSource {

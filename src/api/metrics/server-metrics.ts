@@ -16,8 +16,9 @@ import { hexIdOf, type ClusterIds } from "../../engine/storage/member-ids.ts";
 import type { ArchiveStatus } from "../../engine/node/feed/archive-progress.ts";
 import { archiveWarnings } from "../../client/health/archives.ts";
 import { lagMsOf, standbyProblems } from "../../client/health/standby.ts";
+import { phaseOf, PHASES } from "../../client/health/standby-phase.ts";
 import { standbyState } from "../native/standby-service.ts";
-import type { StandbyState } from "../../net/wire/wire.ts";
+import type { SourceCost, StandbyState } from "../../net/wire/wire.ts";
 
 /** The services that count limited calls, watches and leases. */
 interface Services {
@@ -156,7 +157,13 @@ function archiveMetrics(archives: readonly ArchiveStatus[]): readonly Metric[] {
 
 function standbyMetrics(state: StandbyState | null): readonly Metric[] {
   if (state === null || state.isOpen) return [];
-  const { equalMs = 0, differentRevision = 0 } = state.notes ?? {};
+  const {
+    equalMs = 0,
+    differentRevision = 0,
+    awaitsUsers = false,
+    hasFrozenUsers = false,
+    cost,
+  } = state.notes ?? {};
   const lagMs = lagMsOf(state);
   return [
     gauge(
@@ -184,6 +191,30 @@ function standbyMetrics(state: StandbyState | null): readonly Metric[] {
       equalMs / 1000,
     ),
     counter("raftkv_standby_loads_total", "Snapshots of the source that were loaded.", state.loads),
+    gauge(
+      "raftkv_standby_phase",
+      "1 for the phase of the standby.",
+      PHASES.filter((phase) => phase !== "open").map((phase) => [
+        { phase },
+        Number(phase === phaseOf(state).name),
+      ]),
+    ),
+    gauge("raftkv_standby_users_waiting", "Whether changed users wait for the next snapshot.", awaitsUsers),
+    gauge("raftkv_standby_users_frozen", "Whether no users are copied until --reload.", hasFrozenUsers),
+    ...(cost ? sourceCostMetrics(cost) : []),
+  ];
+}
+
+function sourceCostMetrics({ calls, bytes, snapshots, logEntries }: SourceCost): readonly Metric[] {
+  return [
+    counter("raftkv_standby_source_calls_total", "Calls to the source.", calls),
+    counter("raftkv_standby_source_bytes_total", "Bytes received from the source.", bytes),
+    counter("raftkv_standby_source_snapshots_total", "Snapshots that the source was asked for.", snapshots),
+    counter(
+      "raftkv_standby_source_log_entries_total",
+      "Calls that the source writes to its log.",
+      logEntries,
+    ),
   ];
 }
 

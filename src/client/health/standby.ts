@@ -1,14 +1,20 @@
 /** What the notes of a standby mean for its operator. */
-import type { MemberStatus, StandbyState } from "../../net/wire/wire.ts";
+import { formatSize } from "../../base/config/amounts.ts";
+import type { MemberStatus, SourceCost, StandbyState } from "../../net/wire/wire.ts";
 import { NO_FLAGS, raftkv, type CallFlags } from "./command-text.ts";
+import { phaseOf } from "./standby-phase.ts";
 
 /** Above the time that an agent needs to get over an election, or to step in for another one. */
 const MAX_LAG_MS = 5000;
 /** An agent measures the lag every second. After this time without a measurement, the source may have any writes. */
 const MEASURED_MS = 2000;
 
+/** An agent of release 0.4 saves no reason. */
+const UNKNOWN_HOLD =
+  'the source has another history, so the standby keeps its data. To replace it, run "raftkv follow run --reload"';
+
 export interface StandbyProblem {
-  readonly kind: "standbyBehind" | "standbyDiffers" | "standbyUnproven" | "sourceFenced";
+  readonly kind: "standbyBehind" | "standbyDiffers" | "standbyUnproven" | "standbyUsers" | "sourceFenced";
   readonly text: string;
 }
 
@@ -19,12 +25,25 @@ export function lagMsOf({ notes, loads, timeMs }: StandbyState): number | null {
   return ageMs < notes.lagMs + MEASURED_MS && !notes.isIdle ? notes.lagMs : ageMs;
 }
 
+/** Returns why the standby is held, with the commands that end that; null if it is not held. */
+export function holdReasonOf(state: StandbyState): string | null {
+  const { name, reason } = phaseOf(state);
+  return name === "held" ? reason || UNKNOWN_HOLD : null;
+}
+
+export function costText({ calls, bytes, snapshots, logEntries }: SourceCost): string {
+  return `calls ${calls}, data ${formatSize(bytes)}, snapshots ${snapshots}, log entries ${logEntries}`;
+}
+
 export function standbyProblems(state: StandbyState, flags: CallFlags = NO_FLAGS): readonly StandbyProblem[] {
   const { notes, timeMs, isOpen } = state;
   if (isOpen) return [];
   const problems: StandbyProblem[] = [];
   const lagMs = lagMsOf(state);
-  if (lagMs === null || lagMs > MAX_LAG_MS || notes?.hasParted || notes?.isLoading) {
+  const heldBecause = holdReasonOf(state);
+  if (heldBecause !== null) {
+    problems.push({ kind: "standbyBehind", text: `The standby is held: ${heldBecause}.` });
+  } else if (lagMs === null || lagMs > MAX_LAG_MS || notes?.isLoading) {
     const what =
       lagMs === null ? "has no data yet" : `may lack the writes of the last ${Math.ceil(lagMs / 1000)} s`;
     problems.push({ kind: "standbyBehind", text: `The standby ${what}: ${causeOfLag(state)}.` });
@@ -39,6 +58,18 @@ export function standbyProblems(state: StandbyState, flags: CallFlags = NO_FLAGS
       kind: "standbyUnproven",
       text: `The standby has not been proven equal to its source ${when}.`,
     });
+  }
+  if (notes.hasFrozenUsers) {
+    const what =
+      "The standby's users and roles are frozen: those of the source have changed behind a fence that checks no rights";
+    problems.push({
+      kind: "standbyUsers",
+      text: `${what}. Check them at the source, and copy them with "raftkv follow run --reload".`,
+    });
+  } else if (notes.awaitsUsers) {
+    const text =
+      "The standby lacks a change of users or roles. It comes with the next snapshot, which waits to spare the source.";
+    problems.push({ kind: "standbyUsers", text });
   }
   if (notes.isTakingOver) {
     const takeover = raftkv(flags, "follow", "takeover", notes.source.join());
@@ -57,11 +88,15 @@ export function standbyNotes(members: readonly MemberStatus[]): readonly string[
     .flatMap(({ server }) => server ?? [])
     .toSorted((a, b) => b.lastApplied - a.lastApplied);
   if (!latest?.standby?.notes) return [];
-  const { source, equalMs } = latest.standby.notes;
+  const { source, equalMs, cost } = latest.standby.notes;
   const lagMs = lagMsOf(latest.standby);
   const lag = lagMs === null ? "" : ` Its lag is ${(lagMs / 1000).toFixed(1)} s.`;
   const proof = equalMs === 0 ? "" : ` Both were last proven equal at ${new Date(equalMs).toISOString()}.`;
-  return [`This cluster is a standby of ${source.join(", ")}, and takes no writes.${lag}${proof}`];
+  const phase = ` Its phase is "${phaseOf(latest.standby).name}".`;
+  const asked = cost ? ` Asked of the source: ${costText(cost)}.` : "";
+  return [
+    `This cluster is a standby of ${source.join(", ")}, and takes no writes.${phase}${lag}${proof}${asked}`,
+  ];
 }
 
 function causeOfLag({ notes, timeMs }: StandbyState): string {

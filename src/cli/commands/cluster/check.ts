@@ -5,6 +5,7 @@ import {
   backupLagOf,
   clusterNotes,
   clusterProblems,
+  problem,
   strangerProblem,
   type Problem,
 } from "../../../client/problems.ts";
@@ -23,6 +24,7 @@ import { compareAt } from "../../../client/health/member-calls.ts";
 import { systemClock } from "../../../net/system-clock.ts";
 import { clientCertificateNotes } from "../../../client/health/client-certificates.ts";
 import { callFlagsOf } from "../../shared/connection/call-flags.ts";
+import { formerSourceReport } from "../follow/former-source.ts";
 import { survey } from "./survey.ts";
 import type { CallFlags } from "../../../client/health/command-text.ts";
 
@@ -35,7 +37,7 @@ export const checkCommand = clientCommand({
   details:
     "Makes a linearizable read at each member, and compares their keys, users and leases. " +
     "Exits with 1 if anything needs attention: alarms, members that are down or behind, slow disks, space, memory, connections, " +
-    "certificates, clocks, mixed versions, repairs, a limit that refuses writes, or a backup that is behind. A rate that delays calls is only " +
+    "certificates, clocks, mixed versions, repairs, a limit that refuses writes, a backup or a standby that is behind, or a source that runs after a takeover. A rate that delays calls is only " +
     "a note, and so is a connected client whose certificate expires. With --stop, exits with 1 if that member should keep running.",
   options: {
     stop: option(
@@ -55,15 +57,23 @@ export const checkCommand = clientCommand({
     using frontend = new FrontendClient(address, timeout, dialer);
     if (stop !== null) return await stopAnswer(frontend, members, await serverOf(frontend, stop), flags);
     const leftMs = (): number => Math.max(1, Math.ceil(endMs - systemClock.nowMs()));
-    const [verdicts, clientNotes] = await Promise.all([
+    const takenOver = members.find(({ server }) => server?.takenOver)?.server?.takenOver;
+    const [verdicts, clientNotes, source] = await Promise.all([
       verdictsOf(frontend, members, leftMs),
       clientCertificateNotes(frontend, members, leftMs()),
+      takenOver ? formerSourceReport(takenOver, values) : { problems: [], notes: [] },
     ]);
     const problems = [
+      ...source.problems.map((text) => problem("sourceRuns", null, text)),
       ...strangers.map((stranger) => strangerProblem(main, stranger, callFlagsOf(values, stranger.address))),
       ...clusterProblems(members, arrivedMs, verdicts, flags),
     ];
-    return attention(members, problems, [...notes, ...clusterNotes(members, flags), ...clientNotes]);
+    return attention(members, problems, [
+      ...notes,
+      ...clusterNotes(members, flags),
+      ...clientNotes,
+      ...source.notes,
+    ]);
   },
 });
 

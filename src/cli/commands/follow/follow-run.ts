@@ -28,13 +28,13 @@ export const followRunCommand = command({
   name: "follow run",
   summary: "Keep a standby equal to a running etcd or RaftKV",
   details:
-    "Makes the empty cluster at --address a standby, copies every revision of SOURCE to it, and compares both. It only reads from the " +
-    "source, and needs the rights of root at both sides. Runs until it is stopped, or the standby has taken over. A second one waits, " +
+    "Makes the empty cluster at --address a standby, copies every revision of SOURCE to it, and compares both. It changes no data at the " +
+    "source, limits what it asks of it, and needs the rights of root at both sides. Runs until it is stopped, or the standby has taken over. A second one waits, " +
     "and steps in when the first fails.",
   arguments: { source: SOURCE },
   options: {
     "compare-every": option("TIME", retention, "The pause between two comparisons of all keys", "5m"),
-    reload: flag("Replace the standby's data, even if the source is unrelated, and exit"),
+    reload: flag("Replace the standby's data, even if it is held or full, and exit"),
     ...COPY_OPTIONS,
     "log-level": option("LEVEL", oneOf(LOG_LEVELS), "The least level that is logged", "info"),
   },

@@ -1,0 +1,50 @@
+/** Looks for the source of a cluster that has taken over, in commands that lack the credentials of that source. */
+import { PLAIN_DIALER } from "../../../net/dialer.ts";
+import { probePort } from "../../../net/dialing/port-probe.ts";
+import type { StandbyState } from "../../../net/wire/wire.ts";
+import type { Side } from "../../../standby/calling/link.ts";
+import { notesOf } from "../../../standby/claim.ts";
+import { answererAt } from "../../../standby/members.ts";
+import { runningSourceText } from "../../../standby/source.ts";
+
+/** How the command reaches the new cluster. */
+type Connection = Pick<Side, "addresses" | "dialer">;
+
+interface Report {
+  readonly problems: readonly string[];
+  readonly notes: readonly string[];
+}
+
+/** Only the cluster id of the source is a problem, because its addresses may have gone to any other server. */
+export async function formerSourceReport(state: StandbyState, own: Connection): Promise<Report> {
+  const { source, advertised, sourceClusterId } = notesOf(state);
+  const addresses = [...new Set([...source, ...advertised])];
+  const ids = await Promise.all(addresses.map((address) => clusterAt(address, own)));
+  const running = runningSourceText(
+    state,
+    addresses.filter((_, at) => ids[at] === sourceClusterId),
+  );
+  const unknown = addresses.filter((address, at) => ids[at] === "" && !own.addresses.includes(address));
+  const note =
+    `The server at ${unknown.join(", ")} does not tell its cluster, so it is not checked whether the former source runs there. ` +
+    'To check that, repeat "raftkv follow takeover" with the credentials of the source.';
+  return {
+    problems: running === null ? [] : [`This cluster has taken over, but ${running}.`],
+    notes: unknown.length === 0 ? [] : [note],
+  };
+}
+
+/** Resolves to null if nothing accepts a connection, and to "" if the server does not tell. Sends no password, token or secret. */
+async function clusterAt(address: string, own: Connection): Promise<string | null> {
+  if ((await probePort(address)) !== "open") return null;
+  const answers = await Promise.all(
+    [own.dialer.with(() => []), PLAIN_DIALER].map((dialer) =>
+      answererAt(
+        { name: "source", addresses: [address], dialer, logins: async () => [] },
+        address,
+        "callOnce",
+      ),
+    ),
+  );
+  return answers.find((answer) => answer?.clusterId)?.clusterId ?? "";
+}
