@@ -15,7 +15,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "claim-keeps-staged-parts",
-    seed: 7,
+    seed: 5,
     rule: "Y2",
     what: "The parts of an interrupted load stay for the next agent.",
     file: "src/engine/kv/standby/take-step.ts",
@@ -98,7 +98,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "lost-revisions-reused",
-    seed: 3,
+    seed: 5,
     rule: "Y5",
     what: "A standby whose source is lost opens without a bump of its revision.",
     file: "src/standby/takeover/exits.ts",
@@ -108,7 +108,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "lagging-standby-is-current",
-    seed: 4,
+    seed: 2,
     rule: "Y3",
     what: "A standby reports writes as copied that it has only seen at the source.",
     file: "src/standby/session.ts",
@@ -140,7 +140,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "restart-counts-as-stop",
-    seed: 1,
+    seed: 2,
     rule: "Y5",
     what: "A takeover does not wait for a supervisor to restart the source.",
     file: "src/standby/takeover/stop-check.ts",
@@ -151,7 +151,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "unseen-fence-is-trusted",
-    seed: 1,
+    seed: 5,
     rule: "Y5",
     what: "A takeover opens the standby although it has lost sight of its fence.",
     file: "src/standby/takeover/takeover.ts",
@@ -173,7 +173,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "plan-promises-lost-writes",
-    seed: 1,
+    seed: 8,
     rule: "Y5",
     what: "The plan of --source-is-lost names the present time instead of that of the last copied write.",
     file: "src/standby/takeover/exits.ts",
