@@ -62,6 +62,9 @@ longTest(
     const metrics = await (await fetch(`${standby.clientUrl(0)}/metrics`)).text();
     expect(metrics).toContain('raftkv_standby_phase{phase="following"} 1');
     expect(metrics).toContain("raftkv_standby_source_snapshots_total 1");
+    const { stdout: checked } = await raftkv("check");
+    expect(checked).toContain('Its phase is "following"');
+    expect(checked).not.toContain("not compared");
     const reports = async () => {
       const [status, check] = await Promise.all([raftkv("follow", "status"), raftkv("check")]);
       return [
