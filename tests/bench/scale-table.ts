@@ -16,7 +16,7 @@ export interface StepResult {
   readonly ResidentMB: number;
   readonly OnDiskMB: number;
   /** Without figures, the result of the step is its time. */
-  readonly LoadCounters?: readonly Figure[];
+  readonly Figures?: readonly Figure[];
 }
 
 export interface ProgramResults {
@@ -76,8 +76,8 @@ function median(values: readonly number[]): number {
   return values.toSorted((a, b) => a - b)[values.length >> 1] ?? NaN;
 }
 
-function figuresOf({ LoadCounters, Seconds }: StepResult): readonly Figure[] {
-  return LoadCounters ?? [{ Unit: "s", Value: Seconds, IsMoreBetter: false }];
+function figuresOf({ Figures, Seconds }: StepResult): readonly Figure[] {
+  return Figures ?? [{ Unit: "s", Value: Seconds, IsMoreBetter: false }];
 }
 
 function rounded(value: number): string {

@@ -15,10 +15,11 @@
  *   -only follow-lag              [-load 5s]
  *   -only follow-small
  *   -only follow-large            [-keys 250000]
+ *   -only follow-cost             [-keys 250000] [-load 5s]
  *
  * `make sweep` passes -sweep, which runs scale/sweep.go instead of the steps.
  *
- * ETCD_TOOLS=DIR names etcd and etcdutl. The members keep their files in TMPDIR. docs/performance.md describes the steps.
+ * ETCD_TOOLS=DIR names etcd, etcdctl and etcdutl. The members keep their files in TMPDIR. docs/performance.md describes the steps.
  */
 import { $ } from "bun";
 import { mkdtemp, rm, symlink } from "node:fs/promises";
@@ -74,12 +75,12 @@ async function build(name: string, folder: string): Promise<string> {
   return path;
 }
 
-/** Returns the directory of etcd and etcdutl. */
+/** Returns the directory of etcd, etcdctl and etcdutl. */
 async function etcdTools(): Promise<string> {
   const given = process.env["ETCD_TOOLS"];
   if (given !== undefined) return resolve(given);
   await realEtcd();
-  await $`go install -C ${join(import.meta.dir, "../conformance/go")} tool`.env({
+  await $`go install -C ${join(import.meta.dir, "../conformance/go")} tool ./etcdctl`.env({
     ...process.env,
     GOBIN: TOOLS,
   });
@@ -97,9 +98,10 @@ async function startScale(
   executable: string,
 ): Promise<{ readonly output: ReadableStream<Uint8Array>; readonly exited: Promise<number> }> {
   const directory = await mkdtemp(join(tmpdir(), "raftkv-scale-"));
+  const memory = await mkdtemp("/dev/shm/raftkv-scale-");
   const link = join(directory, "etcd");
   await symlink(executable, link);
-  const child = Bun.spawn([scale, ...parameters, link], {
+  const child = Bun.spawn([scale, "-memory", memory, ...parameters, link], {
     env: { ...process.env, TMPDIR: directory },
     stderr: "inherit",
   });
@@ -107,7 +109,7 @@ async function startScale(
   const stop = (): void => child.kill();
   process.on("SIGINT", stop).on("SIGTERM", stop);
   const exited = child.exited.finally(async () => {
-    await rm(directory, { recursive: true, force: true, maxRetries: 5 });
+    for (const path of [directory, memory]) await rm(path, { recursive: true, force: true, maxRetries: 5 });
     process.off("SIGINT", stop).off("SIGTERM", stop);
   });
   return { output: child.stdout, exited };

@@ -173,6 +173,13 @@ func (f *following) takeOver(size string) (pause goal, peakMB int) {
 	before := time.Since(lastWrite)
 	f.source.Kill()
 	stopped := time.Now()
+	// The first command has seen the members run, so it would wait for a supervisor to restart them.
+	takeover.Kill()
+	var names []string
+	for _, member := range f.source.Members {
+		names = append(names, member.Name)
+	}
+	takeover = f.start("takeover", "--yes", "--stopped", strings.Join(names, ","))
 	await(takeover, rest, func() bool {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()

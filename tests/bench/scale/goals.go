@@ -47,6 +47,7 @@ var goalSteps = []goalStep{
 	{"follow-lag", followLag},
 	{"follow-small", followSmall},
 	{"follow-large", followLarge},
+	{"follow-cost", followCost},
 }
 
 // smallValue is the size of a value where the cost of a call counts, which large values would hide.
