@@ -10,6 +10,10 @@ const LEASES = rpc("etcdserverpb.Lease", "LeaseLeases");
 const TIME_TO_LIVE = rpc("etcdserverpb.Lease", "LeaseTimeToLive");
 const PARALLEL_CALLS = 32;
 const STEP_LEASES = 32_768;
+/** On average, at most one known TTL is asked for again in this time. */
+const TURN_MS = 10;
+/** A prime that spreads consecutive ids over a period. */
+const SPREAD = 2_654_435_761n;
 
 /** The TTL of each lease, in seconds. */
 export type Ttls = Map<LeaseId, number>;
@@ -23,6 +27,25 @@ export async function sourceLeases(source: Link, known: Ttls): Promise<Ttls> {
     leases.map(({ ID }) => ID),
     known,
   );
+}
+
+/** Rejects with RaftKvError. */
+export async function standbyLeases({ standby }: Claim): Promise<Ttls> {
+  const ttls: Ttls = new Map();
+  for (const item of itemsIn((await standby.read(true)).leases))
+    if ("id" in item) ttls.set(item.id, item.ttlSeconds);
+  return ttls;
+}
+
+/** Removes the leases whose turn lies between two times of day. Each has one turn in a period, which a restart of the agent does not move. */
+export function forgetInTurn(known: Ttls, fromMs: number, toMs: number, minPeriodMs: number): void {
+  // It grows by doubling, because each change of the period moves all turns.
+  let periodMs = Math.max(TURN_MS, Math.ceil(minPeriodMs));
+  while (periodMs < known.size * TURN_MS) periodMs *= 2;
+  for (const id of known.keys()) {
+    const turnMs = Number((id * SPREAD) % BigInt(periodMs));
+    if (Math.floor((toMs - turnMs) / periodMs) > Math.floor((fromMs - turnMs) / periodMs)) known.delete(id);
+  }
 }
 
 /** Resolves to items for the leases of these versions, so that a backup of their revisions has the true TTLs. It never waits for the budget. */
@@ -54,9 +77,7 @@ async function ttlsOf(source: Link, ids: readonly LeaseId[], known: Ttls): Promi
 /** Resolves to whether the standby had exactly these leases already. Corrects outdated TTLs in `wanted`. Rejects with RaftKvError. */
 export async function correctLeases(source: Link, claim: Claim, wanted: Ttls): Promise<boolean> {
   const corrections = new Map(wanted);
-  for (const item of itemsIn((await claim.standby.read(true)).leases)) {
-    if (!("id" in item)) continue;
-    const { id, ttlSeconds } = item;
+  for (const [id, ttlSeconds] of await standbyLeases(claim)) {
     // The id may have been granted again since its TTL was asked for.
     if (wanted.has(id) && wanted.get(id) !== ttlSeconds)
       wanted.set(id, (await ttlsOf(source, [id], new Map())).get(id) ?? 0);

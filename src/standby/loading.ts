@@ -36,12 +36,14 @@ export function hold(claim: Claim, why: string): RaftKvError {
 export async function catchUp(session: Session): Promise<void> {
   const { parts, claim } = session;
   parts.log.info("the standby is far behind, so it catches up from a snapshot");
+  const position = await positionOf(session.source);
   const usersMark = (await usersMarkOf(session)) ?? "";
   await using snapshot = await SourceSnapshot.download(session);
   await copyUsersFrom(session, snapshot, usersMark);
   if (snapshot.compactedRevision > claim.state.revision)
     throw session.source.failure("it has just compacted revisions that the standby lacks");
   for await (const batch of snapshot.changesAfter(claim.state.revision)) await session.copy(batch);
+  claim.note({ position, revisionBytes: 0 });
   parts.source.budget.snapshotUsed();
 }
 

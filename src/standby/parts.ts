@@ -17,7 +17,8 @@ export interface FollowParts {
   readonly compareEveryMs: number;
   /** A step has about so many bytes. */
   readonly stepBytes: number;
-  readonly createScratch: () => Promise<ScratchFile>;
+  /** Rejects with RaftKvError if there is no free disk space for `bytes`. */
+  readonly createScratch: (bytes?: number) => Promise<ScratchFile>;
   readonly probePort: (address: string) => Promise<PortState>;
   /** Returns a random number above 0. */
   readonly newAgentId: () => number;

@@ -5,18 +5,17 @@ import type { Revision } from "../engine/kv/key-version.ts";
 import type { SourcePosition } from "../net/wire/wire.ts";
 import { Backlog } from "./backlog.ts";
 import { latestRevision } from "./calling/calls.ts";
-import { bytesOf, changesAfter, type Changes } from "./calling/changes.ts";
+import { changesAfter, type Changes } from "./calling/changes.ts";
 import type { Claim, Connected } from "./claim.ts";
 import { leasesOf } from "./leases.ts";
-import { isTooLarge, MAX_MESSAGE_BYTES, type Link } from "./calling/link.ts";
+import { isTooLarge, LONG_CALL_MS, MAX_MESSAGE_BYTES, type Link } from "./calling/link.ts";
 import type { FollowParts } from "./parts.ts";
-import { backlogBytes, positionOf } from "./calling/position.ts";
+import { memberPositionOf, positionOf } from "./calling/position.ts";
+import { WatchGuard } from "./calling/watch-guard.ts";
 
 const MEASURE_MS = 1000;
 /** Between two steps that are not full. Fewer steps cost the standby less. */
 const GATHER_MS = 20;
-/** The mean size of a revision is that of about so many. */
-const MEAN_OF = 64;
 
 export type Task = (session: Session) => Promise<void>;
 
@@ -26,9 +25,9 @@ export class Session implements Connected {
   readonly claim: Claim;
   readonly #condition: Condition;
   readonly #backlog: Backlog;
+  readonly #guard: WatchGuard;
   /** The last revision that the watch has delivered. */
   #received: Revision;
-  #revisionBytes = 0;
 
   /** The watch delivers the revisions after `start`. */
   constructor({ parts, source, claim }: Connected, start: Revision = claim.state.revision) {
@@ -37,6 +36,7 @@ export class Session implements Connected {
     this.claim = claim;
     this.#condition = new Condition(parts.clock);
     this.#backlog = new Backlog(parts);
+    this.#guard = new WatchGuard(parts.clock, parts.source.budget.allowance.backlogBytes);
     this.#received = start;
   }
 
@@ -48,7 +48,9 @@ export class Session implements Connected {
     await using backlog = this.#backlog;
     const prepared = prepare(this);
     const later = [() => this.#apply(), () => this.#measureLag(), ...others];
-    const tasks = [this.#read(), ...later.map((task) => prepared.then(() => task(this)))];
+    // A snapshot that is under way is finished even without the watch, so that it has not been asked for in vain.
+    const watching = [this.#read(), this.#guardWatch()].map((task) => task.finally(() => prepared));
+    const tasks = [...watching, ...later.map((task) => prepared.then(() => task(this)))];
     try {
       await Promise.race(tasks);
     } catch (error) {
@@ -110,15 +112,25 @@ export class Session implements Connected {
         if (changes.revision !== this.#received + 1)
           throw this.source.failure(`its watch went from revision ${this.#received} to ${changes.revision}`);
         this.#received = changes.revision;
-        this.#revisionBytes += (bytesOf(changes) - this.#revisionBytes) / MEAN_OF;
         await this.#backlog.add(changes);
         this.#condition.changed();
+        const fault = this.#guard.delivered(changes);
+        if (fault !== null) throw this.source.failure(fault);
       }
     } catch (error) {
       // The next session then finds the standby far behind.
-      if (isTooLarge(error)) this.claim.note({ revisionBytes: (this.#revisionBytes = MAX_MESSAGE_BYTES) });
+      if (isTooLarge(error))
+        this.claim.note({ revisionBytes: (this.#guard.revisionBytes = MAX_MESSAGE_BYTES) });
       throw error;
     }
+  }
+
+  /** Its calls may have to wait behind the chunks of a snapshot. */
+  #guardWatch(): Promise<void> {
+    return this.#guard.run(
+      () => memberPositionOf(this.source, LONG_CALL_MS),
+      (ms) => this.pause(ms),
+    );
   }
 
   async #apply(): Promise<void> {
@@ -138,10 +150,6 @@ export class Session implements Connected {
       const now = await positionOf(source);
       if (now.revision < own) throw source.failure("its revision has gone back");
       claim.saw(now.revision);
-      this.#requireWatchKeepsUp(
-        seen.find(({ position }) => position.revision > this.#received)?.position,
-        now,
-      );
       seen.push({ currentMs: timeMs, position: now });
       const isCurrent = await this.reaches(now.revision, MEASURE_MS);
       const count = seen.findLastIndex(({ position }) => position.revision <= claim.state.revision) + 1;
@@ -150,18 +158,11 @@ export class Session implements Connected {
       await claim.save({
         lagMs: Math.max(0, claim.timeMs - claim.notes.currentMs),
         surplusEntries: now.index - now.revision,
-        revisionBytes: Math.ceil(this.#revisionBytes),
+        revisionBytes: Math.ceil(this.#guard.revisionBytes),
         fault: "",
         sessionFault: "",
       });
       if (isCurrent) await this.pause(MEASURE_MS);
     }
-  }
-
-  #requireWatchKeepsUp(missed: SourcePosition | undefined, now: SourcePosition): void {
-    if (missed === undefined) return;
-    const bytes = backlogBytes(missed, now, now.revision - missed.revision, this.#revisionBytes);
-    if (bytes > this.parts.source.budget.allowance.backlogBytes)
-      throw this.source.failure("it writes faster than its changes arrive here");
   }
 }

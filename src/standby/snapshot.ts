@@ -34,7 +34,9 @@ export async function snapshotWaitMs({ parts, source }: Connected, use: Snapshot
 }
 
 async function sizeOf(source: Link): Promise<number> {
-  return Number((await source.call(STATUS_CALL, {})).dbSize);
+  const { dbSize, dbSizeInUse } = await source.call(STATUS_CALL, {});
+  // etcd sends its free pages, too.
+  return Number(source.isRaftKv ? dbSizeInUse : dbSize);
 }
 
 /** Everything fails with RaftKvError. */
@@ -54,12 +56,13 @@ export class SourceSnapshot implements AsyncDisposable {
   }
 
   static async download({ parts, source, claim }: Connected): Promise<SourceSnapshot> {
-    await requireRoot(source);
-    parts.source.budget.snapshotBegun(await sizeOf(source));
-    // The agent may not survive the download.
-    await claim.save();
-    const file = await parts.createScratch();
+    const bytes = await sizeOf(source);
+    const file = await parts.createScratch(bytes);
     try {
+      await requireRoot(source);
+      parts.source.budget.snapshotBegun(bytes);
+      // The agent may not survive the download.
+      await claim.save();
       await fill(file, source);
       return new SourceSnapshot(
         new BoltReader(`the snapshot of the source at ${source.address}`, file),

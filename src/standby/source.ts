@@ -83,10 +83,10 @@ async function connectToAny(side: Side, clock: Clock, until: Condition | null): 
 }
 
 /** Finds out whether the source is RaftKV, and gives its rate limits to the budget. */
-export async function readLimits({ budget, logins }: Side, link: Link): Promise<void> {
+export async function readLimits({ budget, logins, certificateName }: Side, link: Link): Promise<void> {
   try {
     const { limits } = await link.call(LIST_LIMITS, { local: true });
-    const users = new Set(["", "root", ...(await logins()).map(({ name }) => name)]);
+    const users = new Set(["", "root", certificateName, ...(await logins()).map(({ name }) => name)]);
     link.isRaftKv = true;
     if (budget)
       budget.limits = limits.flatMap(({ limit }) =>

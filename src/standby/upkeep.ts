@@ -1,8 +1,9 @@
 /** What an agent does beside copying revisions. */
+import { PLACEHOLDER_TTL_SECONDS } from "../engine/kv/log-rules.ts";
 import { isCompacted } from "./calling/calls.ts";
 import { Comparison } from "./comparison.ts";
 import { alarmsOf, fenceOf } from "./calling/fence.ts";
-import { correctLeases, sourceLeases, type Ttls } from "./leases.ts";
+import { correctLeases, forgetInTurn, sourceLeases, standbyLeases } from "./leases.ts";
 import { advertisedAddresses } from "./members.ts";
 import { isTakingOver } from "./phase.ts";
 import type { Session } from "./session.ts";
@@ -38,20 +39,27 @@ async function repeat(
   }
 }
 
-export function keepLeases(session: Session): Promise<void> {
-  let known: Ttls = new Map();
+export async function keepLeases(session: Session): Promise<void> {
+  const { source, claim, parts } = session;
+  let known = await standbyLeases(claim);
+  for (const [id, ttlSeconds] of known) if (ttlSeconds === PLACEHOLDER_TTL_SECONDS) known.delete(id);
+  let formerMs = claim.timeMs;
   let isLogged = false;
-  return repeat(session, LEASES_MS, async (isThorough) => {
+  return repeat(session, LEASES_MS, async () => {
     // A client can grant an id again, with another TTL.
-    known = await sourceLeases(session.source, isThorough || known.size <= FEW_LEASES ? new Map() : known);
+    const { timeMs } = claim;
+    if (known.size <= FEW_LEASES) known.clear();
+    else forgetInTurn(known, formerMs, timeMs, parts.compareEveryMs);
+    formerMs = timeMs;
+    known = await sourceLeases(source, known);
     if (known.size > FEW_LEASES && !isLogged) {
       isLogged = true;
-      session.parts.log.info(
-        `the source has more than ${FEW_LEASES} leases, so a reused id without keys keeps its old TTL for up to --compare-every`,
+      parts.log.info(
+        `the source has more than ${FEW_LEASES} leases, so a reused id without keys keeps its old TTL until its turn comes`,
         { leases: known.size },
       );
     }
-    await correctLeases(session.source, session.claim, known);
+    await correctLeases(source, claim, known);
   });
 }
 

@@ -41,7 +41,7 @@ test("a standby gets the users of a rolled-back source before its revisions", ()
     const { revision } = standbyState(pair);
     await replaceAgent(pair, (parts) => ({
       ...parts,
-      createScratch: () => source.sleep(2000).then(parts.createScratch),
+      createScratch: () => source.sleep(2000).then(() => parts.createScratch()),
     }));
     await source.require("the next revision", () => standbyState(pair).revision > revision);
     expect([hasUser(pair, "former"), hasUser(pair, "present")]).toEqual([false, true]);

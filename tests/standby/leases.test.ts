@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { grant } from "../../src/sim/world/clients/etcd-messages.ts";
 import { Claim } from "../../src/standby/claim.ts";
-import { correctLeases } from "../../src/standby/leases.ts";
+import { correctLeases, forgetInTurn } from "../../src/standby/leases.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
@@ -22,3 +22,17 @@ test("a remembered TTL does not replace that of a lease whose id was granted aga
     });
     expect([hasSucceeded, remembered.get(1n), pair.witness.areEqual]).toEqual([true, 900, true]);
   }));
+
+test("Y6: the TTLs of 50,000 leases are asked for in turn, at most 100 in a second", () => {
+  const known = new Map(
+    Array.from({ length: 50_000 }, (_, at) => [0x694d_0000_0000_0000n + BigInt(at), 600]),
+  );
+  const waiting = new Set(known.keys());
+  for (let fromMs = 1e12; fromMs < 1e12 + 600_000; fromMs += 60_000) {
+    const kept = new Map(known);
+    forgetInTurn(kept, fromMs, fromMs + 60_000, 300_000);
+    expect(known.size - kept.size).toBeLessThanOrEqual(6000);
+    for (const id of waiting) if (!kept.has(id)) waiting.delete(id);
+  }
+  expect(waiting.size).toBe(0);
+});

@@ -36,7 +36,7 @@ export interface KeySpan {
 export interface Allowance {
   /** For the reads that compare keys. */
   readonly readBytesPerSecond: number;
-  /** The most that one snapshot or session adds to its debt. */
+  /** The most that one read, snapshot or session adds to its debt. */
   readonly maxRestMs: number;
   /** A watch catches up at most so much. etcd decodes all of it under the lock that its writes need. */
   readonly backlogBytes: number;
@@ -115,7 +115,8 @@ export class Budget {
 
   compared(span: KeySpan, bytes: number): void {
     const rates = this.ratesOf(span);
-    this.#owe("readsMs", 1000 * Math.max(1 / rates.reads, bytes / rates.bytes));
+    const ms = 1000 * Math.max(1 / rates.reads, bytes / rates.bytes);
+    this.#owe("readsMs", Math.min(ms, this.allowance.maxRestMs));
   }
 
   /** Returns how long a snapshot of this size must wait. */

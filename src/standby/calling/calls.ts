@@ -13,10 +13,12 @@ export const USER_LIST = rpc("etcdserverpb.Auth", "UserList");
 
 export const ALL_KEYS = { key: Buffer.of(0), range_end: Buffer.of(0) } as const;
 
+/** No rate limit of RaftKV counts the read of a missing key that ends like this. */
+const UNLIMITED_KEY = Buffer.from("raftkv-follow/health");
+
 /** A linearizable read. The member then has every acknowledged change, also of leases, users, members and alarms. */
 export async function latestRevision(source: Callee): Promise<Revision> {
-  // No rate limit of RaftKV counts this key.
-  return revisionOf(await source.call(RPCS.range, { key: Buffer.from("health"), count_only: true }));
+  return revisionOf(await source.call(RPCS.range, { key: UNLIMITED_KEY, count_only: true }));
 }
 
 export async function countKeys(side: Callee, revision: Revision): Promise<number> {

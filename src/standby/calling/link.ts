@@ -49,6 +49,8 @@ export interface Side {
   readonly logins: () => Promise<readonly { readonly name: string; readonly password: string }[]>;
   /** The following are only for a source. */
   readonly budget?: Budget;
+  /** The common name of the client certificate, which is the user of calls without a login. */
+  readonly certificateName?: string;
   /** Resolves to the text of /metrics at an address; to "" if it cannot be read. */
   readonly metrics?: (address: string) => Promise<string>;
   /** Where its members were when it was last seen. They are tried if `addresses` fail. */

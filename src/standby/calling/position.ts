@@ -1,7 +1,7 @@
 /** How far the source has come, by figures that cost it nothing. */
 import type { SourcePosition } from "../../net/wire/wire.ts";
 import { latestRevision, STATUS_CALL } from "./calls.ts";
-import type { Link } from "./link.ts";
+import { CALL_MS, type Link } from "./link.ts";
 
 /** What a small revision costs a watch that catches up. */
 const MIN_REVISION_BYTES = 1024;
@@ -10,13 +10,18 @@ const CAUTION = 4;
 
 /** Rejects with SideError. */
 export async function positionOf(source: Link): Promise<SourcePosition> {
-  const { header, raftTerm, raftAppliedIndex, dbSizeInUse } = await source.call(STATUS_CALL, {});
+  return { ...(await memberPositionOf(source, CALL_MS)), revision: await latestRevision(source) };
+}
+
+/** As `positionOf`, but the member does not ask its leader. */
+export async function memberPositionOf(source: Link, timeoutMs: number): Promise<SourcePosition> {
+  const { header, raftTerm, raftAppliedIndex, dbSizeInUse } = await source.call(STATUS_CALL, {}, timeoutMs);
   return {
     member: header?.member_id.toString(16) ?? "",
     term: Number(raftTerm),
     index: Number(raftAppliedIndex),
     bytes: Number(dbSizeInUse),
-    revision: await latestRevision(source),
+    revision: Number(header?.revision ?? 0),
   };
 }
 

@@ -1,11 +1,13 @@
 /** How the commands of "raftkv follow" reach the source and the standby. */
-import { randomBytes, randomInt } from "node:crypto";
+import { randomBytes, randomInt, X509Certificate } from "node:crypto";
+import { readFile, statfs } from "node:fs/promises";
 import { ScratchFile } from "../../../backup/archive/scratch-file.ts";
 import { limitSize } from "../../../base/config/amounts.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
 import { fetchFrom } from "../../../client/http-call.ts";
 import { Dialer } from "../../../net/dialer.ts";
+import { commonNameOf } from "../../../net/grpc/tls/tls-admission.ts";
 import { probePort } from "../../../net/dialing/port-probe.ts";
 import { systemClock } from "../../../net/system-clock.ts";
 import { clientTls } from "../../../net/tls.ts";
@@ -86,7 +88,15 @@ export async function sourceSide(values: SourceValues): Promise<Side> {
     );
     const logins = loginsOf(user === null ? null : await sourceLogin(user, file), file);
     const metrics = (address: string): Promise<string> => fetchFrom(address, "/metrics", files);
-    return { name: "source", addresses: reachableAddresses.read(source) ?? [], dialer, logins, metrics };
+    const certificateName = files?.cert ? commonNameOf(new X509Certificate(await readFile(files.cert))) : "";
+    return {
+      name: "source",
+      addresses: reachableAddresses.read(source) ?? [],
+      dialer,
+      logins,
+      metrics,
+      certificateName,
+    };
   } catch (error) {
     if (error instanceof UsageError) throw new UsageError(error.message.replaceAll("--", "--source-"));
     throw ofSide("source", error);
@@ -146,7 +156,6 @@ export async function followParts(
   const [source, standby] = [await sourceSide(values), await standbySide(values)];
   // /tmp is often in memory.
   const directory = values["temp-dir"] ?? (process.env["TMPDIR"] || "/var/tmp");
-  const createScratch = (): Promise<ScratchFile> => ScratchFile.create(directory);
   const budget = new Budget(systemClock, {
     ...ALLOWANCE,
     readBytesPerSecond: values["compare-rate"] || Infinity,
@@ -160,9 +169,18 @@ export async function followParts(
     patienceMs: values.timeout,
     compareEveryMs,
     stepBytes: STEP_BYTES,
-    createScratch,
+    createScratch: (bytes = 0) => createScratch(directory, bytes),
     probePort,
     newAgentId: () => randomInt(1, 2 ** 48),
     newSecret: () => randomBytes(32).toString("base64url"),
   };
+}
+
+async function createScratch(directory: string, bytes: number): Promise<ScratchFile> {
+  const disk = await statfs(directory).catch(() => null);
+  // A file system without a limit reports no blocks.
+  const freeBytes = disk === null || disk.blocks === 0 ? Infinity : disk.bavail * disk.bsize;
+  if (bytes <= freeBytes) return ScratchFile.create(directory);
+  const why = `a snapshot of the source needs ${bytes} bytes, and ${directory} has ${freeBytes}`;
+  throw new RaftKvError("diskFull", `${why}: free disk space, or give another --temp-dir`);
 }

@@ -111,6 +111,7 @@ export class ServedCall {
     this.fail(new GrpcError(STATUS.deadlineExceeded, "the deadline has passed"));
   }
 
+  sendHeaders(): void {}
   countIn(): void {}
   beginWork(): void {}
   allowMore(): void {}

@@ -19,8 +19,6 @@ export class ServedStream extends ServedCall {
     this.send(content);
   }
 
-  sendHeaders(): void {}
-
   override sendLong({ byteLength, pieces, release }: LongMessage): void {
     this.send(prefixOf(byteLength));
     this.#add(pieces, release);

@@ -1,0 +1,62 @@
+import { expect, test } from "bun:test";
+import type { ScratchFile } from "../../src/backup/archive/scratch-file.ts";
+import { RaftKvError } from "../../src/base/errors.ts";
+import { createScratch } from "../../src/sim/backup/sim-archive.ts";
+import { Backlog } from "../../src/standby/backlog.ts";
+import type { Changes } from "../../src/standby/calling/changes.ts";
+
+/** Two fit into a step. */
+function revisions(count: number): Changes[] {
+  return Array.from({ length: count }, (_, at) => ({
+    revision: 2 ** 40 + at,
+    items: [Buffer.alloc(900, at), Buffer.alloc(100, at + 1)],
+  }));
+}
+
+function backlogIn(scratch: () => Promise<ScratchFile>): Backlog {
+  return new Backlog({ stepBytes: 2000, createScratch: scratch });
+}
+
+async function addAll(backlog: Backlog, count: number): Promise<void> {
+  for (const changes of revisions(count)) await backlog.add(changes);
+}
+
+function takeAll(backlog: Backlog): Changes[] {
+  return Array.from({ length: backlog.steps }, () => backlog.take()).flat();
+}
+
+test("all but eight steps wait in a file, and come back in order", async () => {
+  const file = await createScratch("memory");
+  const backlog = backlogIn(async () => file);
+  await addAll(backlog, 200);
+  expect(backlog.steps).toBe(100);
+  expect(file.size).toBeGreaterThan(92 * 2000);
+  expect(takeAll(backlog)).toEqual(revisions(200));
+});
+
+test("a short backlog needs no file, and a full disk loses no revision", async () => {
+  const backlog = backlogIn(() => Promise.reject(new RaftKvError("diskFull", "full")));
+  await expect(addAll(backlog, 200)).rejects.toThrow("full");
+  expect(takeAll(backlog)).toEqual(revisions(17));
+});
+
+test("steps can be taken while the file is created", async () => {
+  let taken: Changes[] = [];
+  const backlog = backlogIn(() => {
+    taken = takeAll(backlog);
+    return createScratch("memory");
+  });
+  await addAll(backlog, 20);
+  expect([...taken, ...takeAll(backlog)]).toEqual(revisions(20));
+});
+
+test("the file does not grow far beyond 1 GiB", async () => {
+  const file = await createScratch("memory");
+  file.size = 1024 ** 3;
+  await expect(
+    addAll(
+      backlogIn(async () => file),
+      20,
+    ),
+  ).rejects.toThrow("too slow");
+});

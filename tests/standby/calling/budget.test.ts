@@ -1,0 +1,93 @@
+import { expect, test } from "bun:test";
+import { codecOf } from "../../../src/net/wire/definition.ts";
+import type { Limit } from "../../../src/net/wire/wire.ts";
+import { Budget } from "../../../src/standby/calling/budget.ts";
+import { ALL_KEYS } from "../../../src/standby/calling/calls.ts";
+import { VirtualClock } from "../../engine/node/virtual-clock.ts";
+
+const HOUR_MS = 3_600_000;
+
+function agentBudget(clock: VirtualClock = new VirtualClock()): Budget {
+  const budget = new Budget(clock, { readBytesPerSecond: 1e6, maxRestMs: HOUR_MS, backlogBytes: 0 });
+  budget.isRationed = true;
+  return budget;
+}
+
+/** Returns the seconds at which an agent may begin snapshots, if it is restarted after each. */
+function snapshotTimes(count: number, bytes: number, areUsed: boolean): number[] {
+  const clock = new VirtualClock();
+  let saved = agentBudget().save();
+  return Array.from({ length: count }, () => {
+    const budget = agentBudget(clock);
+    budget.resume(saved, 0);
+    clock.stall(Math.max(0, budget.snapshotWaitMs(bytes, "keys")));
+    budget.snapshotBegun(bytes);
+    if (areUsed) budget.snapshotUsed();
+    saved = budget.save();
+    return clock.nowMs() / 1000;
+  });
+}
+
+test("Y6: after four snapshots, the source sends 1 MB of them in a second", () => {
+  expect(snapshotTimes(6, 102_400_000, true)).toEqual([0, 0, 0, 0, 100, 200]);
+});
+
+test("Y6: snapshots that achieve nothing slow down to one in an hour", () => {
+  expect(snapshotTimes(8, 1000, false)).toEqual([0, 0, 25, 105, 425, 1705, 5305, 8905]);
+});
+
+test("changes of users leave a snapshot for the keys", () => {
+  const budget = agentBudget();
+  while (budget.snapshotWaitMs(0, "users") <= 0) {
+    budget.snapshotBegun(0);
+    budget.snapshotUsed();
+  }
+  expect(budget.snapshotWaitMs(0, "keys")).toBe(0);
+});
+
+test.each([
+  ["calls", false, 1000, 1],
+  ["log entries", true, 30, 1000],
+])("%s wait after a burst, except those of a person", (_, isLogged, burst, eachMs) => {
+  const budget = agentBudget();
+  const waits = Array.from({ length: burst + 2 }, () => budget.call(isLogged));
+  expect(waits.filter((ms) => ms > 0)).toEqual([eachMs, 2 * eachMs]);
+  budget.isRationed = false;
+  expect(budget.call(isLogged)).toBeLessThanOrEqual(0);
+  expect(budget.save()).toMatchObject({ calls: burst + 3, logEntries: isLogged ? burst + 3 : 0 });
+});
+
+test("a new agent inherits the totals once, and what is left of the debts", () => {
+  const [former, next] = [agentBudget(), agentBudget()];
+  former.call(true);
+  next.call(false);
+  next.resume(former.save(), 400);
+  next.resume(next.save(), 0);
+  expect(next.save()).toMatchObject({ calls: 2, logEntries: 1, logEntriesMs: 600 });
+});
+
+test("sessions back off until one catches up", () => {
+  const clock = new VirtualClock();
+  const budget = agentBudget(clock);
+  for (let count = 0; count < 20; count++) {
+    clock.stall(budget.sessionWaitMs);
+    budget.sessionBegun();
+  }
+  expect(budget.sessionWaitMs).toBe(30_000);
+  budget.caughtUp();
+  expect(budget.sessionWaitMs).toBe(0);
+});
+
+test("a comparison takes a tenth of the limits that its keys touch", () => {
+  const budget = agentBudget();
+  const none: Limit = codecOf("raft.Limit").decode(Buffer.alloc(0));
+  budget.limits = [{ ...none, prefix: Buffer.from("b"), readBytesPerSecond: 1000 }];
+  const rateOf = (key: string, end?: string): number =>
+    budget.ratesOf({ key: Buffer.from(key), ...(end && { range_end: Buffer.from(end) }) }).bytes;
+  expect([rateOf("b1"), rateOf("a", "b\0"), rateOf("a", "\0")]).toEqual([100, 100, 100]);
+  expect([rateOf("a"), rateOf("a", "b"), rateOf("c", "\0")]).toEqual([1e6, 1e6, 1e6]);
+  budget.compared(ALL_KEYS, 200);
+  expect(budget.readWaitMs).toBe(2000);
+  budget.compared(ALL_KEYS, 1e6);
+  expect(budget.readWaitMs).toBe(2000 + HOUR_MS);
+});

@@ -1,0 +1,157 @@
+/** What the source is asked for when something goes wrong at the standby's side (Y6). */
+import { expect, test } from "bun:test";
+import { defined } from "../../src/base/assert.ts";
+import { RaftKvError } from "../../src/base/errors.ts";
+import type { Limit } from "../../src/engine/kv/limits.ts";
+import { SET_LIMIT } from "../../src/net/wire/limit-codec.ts";
+import type { SourceCost } from "../../src/net/wire/wire.ts";
+import type { Site } from "../../src/sim/lifecycle/site.ts";
+import type { SitePair } from "../../src/sim/standby/site-pair.ts";
+import {
+  grant,
+  nativeRequest,
+  request,
+  type EtcdRequest,
+} from "../../src/sim/world/clients/etcd-messages.ts";
+import { Budget } from "../../src/standby/calling/budget.ts";
+import type { FollowParts } from "../../src/standby/parts.ts";
+import { connectSource } from "../../src/standby/source.ts";
+import { atSite } from "../server/recording/simulated-site.ts";
+import { following, replaceAgent, run, standbyState } from "./simulated-pair.ts";
+
+const ALLOWANCE = { readBytesPerSecond: 1e6, maxRestMs: 3_600_000, backlogBytes: 20_000 };
+
+function startAgent(
+  pair: SitePair,
+  change: (parts: FollowParts) => Partial<FollowParts> = () => ({}),
+): Promise<unknown> {
+  return replaceAgent(pair, (parts) => ({
+    ...parts,
+    source: { ...parts.source, budget: new Budget(parts.clock, ALLOWANCE) },
+    stepBytes: 600,
+    ...change(parts),
+  }));
+}
+
+function costOf({ witness }: SitePair): SourceCost {
+  return defined(witness.notes?.cost, "an agent has run");
+}
+
+function call(site: Site, what: EtcdRequest): Promise<void> {
+  return site.require(what.method, async () => typeof (await site.call(site.machines[0], what)) !== "string");
+}
+
+async function putMany(source: Site, count: number): Promise<void> {
+  for (let at = 0; at < count; at++)
+    await call(source, request("KV/Put", [1, `app/${at}`], [2, "v".repeat(400)]));
+}
+
+async function behind(source: Site, revisions: number): Promise<SitePair> {
+  const pair = await following(source);
+  await pair.endAgents();
+  await putMany(source, revisions);
+  return pair;
+}
+
+test.each([
+  [2, 0],
+  [40, 1],
+])(
+  "a standby that is %d revisions behind catches up under writes with %d snapshots, and no load",
+  (revisions, snapshots) =>
+    atSite(1, async (source) => {
+      const pair = await behind(source, revisions);
+      const [before, { loads }] = [costOf(pair), pair.witness];
+      await startAgent(pair);
+      for (let count = 0; count < 30; count++) await source.sleep(300).then(() => putMany(source, 1));
+      await source.require("the standby catches up", () => pair.witness.areEqual);
+      expect([costOf(pair).snapshots - before.snapshots, pair.witness.loads]).toEqual([snapshots, loads]);
+    }),
+);
+
+test("an agent asks for no snapshot until it has disk space for one", () =>
+  atSite(1, async (source) => {
+    const pair = await behind(source, 40);
+    const { snapshots } = costOf(pair);
+    let freeBytes = 1000;
+    await startAgent(pair, ({ createScratch }) => ({
+      createScratch: (bytes = 0) =>
+        bytes > freeBytes ? Promise.reject(new RaftKvError("diskFull", "no disk space")) : createScratch(),
+    }));
+    await source.sleep(10_000);
+    expect([costOf(pair).snapshots, pair.witness.notes?.fault]).toEqual([snapshots, "no disk space"]);
+    freeBytes = Infinity;
+    await source.require("the standby catches up", () => pair.witness.areEqual);
+  }));
+
+test("a snapshot is used even if the watch fails during its download", () =>
+  atSite(1, async (source) => {
+    const pair = await behind(source, 40);
+    const { revision } = standbyState(pair);
+    await startAgent(pair, ({ createScratch }) => ({
+      createScratch: (bytes) =>
+        bytes === undefined
+          ? Promise.reject(new RaftKvError("diskFull", "no disk space for the backlog"))
+          : putMany(source, 20).then(() => createScratch()),
+    }));
+    await source.until(() => standbyState(pair).revision >= revision + 60);
+    expect(standbyState(pair).revision).toBe(revision + 60);
+  }));
+
+test("a new agent does not ask for all TTLs again", () =>
+  atSite(1, async (source) => {
+    const pair = await following(source);
+    await Promise.all(
+      Array.from({ length: 300 }, (_, at) => source.call(source.machines[0], grant(BigInt(at + 1), 900))),
+    );
+    await pair.catchUp();
+    await pair.endAgents();
+    const { calls } = costOf(pair);
+    await startAgent(pair, () => ({ compareEveryMs: 300_000 }));
+    await source.sleep(8000);
+    expect(costOf(pair).calls - calls).toBeWithin(10, 200);
+  }));
+
+test.each<Partial<Limit>>([
+  { name: "app/", readBytesPerSecond: 5000 },
+  { name: "", readBytesPerSecond: 5000 },
+  { name: "", readsPerSecond: 3 },
+])("an application does not wait for the agent under the limit %j", (limit) =>
+  atSite(1, async (source) => {
+    const pair = await behind(source, 40);
+    // Reads of this key are exempt only while it is missing.
+    await call(source, request("KV/Put", [1, "health"], [2, "good"]));
+    await pair.catchUp();
+    await pair.endAgents();
+    await call(
+      source,
+      nativeRequest(SET_LIMIT, { scope: "prefix" as const, name: "", isDryRun: false, ...limit }),
+    );
+    await startAgent(pair, () => ({ compareEveryMs: 1000 }));
+    const waits: number[] = [];
+    await run(pair, async ({ clock }) => {
+      for (; waits.length < 15; await source.sleep(700)) {
+        const startMs = clock.nowMs();
+        await call(source, request("KV/Range", [1, "app/1"], [7, 1]));
+        waits.push(clock.nowMs() - startMs);
+      }
+    });
+    expect(Math.max(...waits)).toBeWithin(0, 200);
+  }),
+);
+
+test("the limit of the user in the agent's certificate counts, and that of another user does not", () =>
+  atSite(1, async (source) => {
+    const pair = await following(source);
+    for (const name of ["agent", "other"])
+      await call(
+        source,
+        nativeRequest(SET_LIMIT, { scope: "user", name, isDryRun: false, readsPerSecond: 5 }),
+      );
+    let users: string[] = [];
+    await run(pair, async (parts) => {
+      using _ = await connectSource({ ...parts.source, certificateName: "agent" }, parts.clock);
+      users = parts.source.budget.limits.map(({ user }) => user);
+    });
+    expect(users).toEqual(["agent"]);
+  }));
