@@ -24,7 +24,10 @@ interface Alignment {
 export async function align(connected: Connected): Promise<Alignment> {
   const { parts, source, claim } = connected;
   if (claim.state.loads === 0) return bySnapshot(connected, (session) => load(session, "first"));
-  await requireSource(parts, source, claim.state, "elsewhere", "stranger");
+  const isMember = (address: string): boolean => claim.notes.advertised.includes(address);
+  // Another cluster beside the members is a mistake in SOURCE. In their place, it may be the restored source.
+  const isBeside = !isMember(source.address) && parts.source.addresses.some(isMember);
+  await requireSource(parts, source, claim.state, "elsewhere", isBeside ? "source" : "stranger");
   const latest = await latestRevision(source);
   if (latest !== claim.state.revision) await claim.save({}, { kind: "changed" });
   const verdict = await continuationOf(source, claim);

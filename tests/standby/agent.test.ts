@@ -5,6 +5,7 @@ import { SitePair } from "../../src/sim/standby/site-pair.ts";
 import { nested, request } from "../../src/sim/world/clients/etcd-messages.ts";
 import { align } from "../../src/standby/alignment.ts";
 import { reload } from "../../src/standby/loading.ts";
+import { connectSource } from "../../src/standby/source.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
 import { after, ask, change } from "./histories.ts";
 import {
@@ -124,3 +125,18 @@ test("Y4: a standby without keys keeps its users when an emptied source with the
     await change(pair, "a=1");
     expect(await ask(pair, align)).toContain("the source has come back empty");
   }));
+
+test.each([
+  ["at the address of a member holds", false, "held"],
+  ["that SOURCE names beside the members does not hold", true, "following"],
+])("another cluster %s the standby", (_, isBeside, phase) =>
+  after({ common: "a=1" }, async (pair) => {
+    const address = isBeside ? lookalikeOf(pair.source) : pair.source.machines[0].address;
+    const outcome = await ask(pair, async ({ parts, claim }) => {
+      await claim.save({ sourceClusterId: "other" });
+      using source = await connectSource(withSource(parts, address).source, parts.clock);
+      return await align({ parts, source, claim }).catch((error) => [error.message, claim.phase.name]);
+    });
+    expect(outcome).toEqual([expect.stringContaining("--reload"), phase]);
+  }),
+);
