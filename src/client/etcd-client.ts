@@ -2,8 +2,10 @@ import { defined } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
 import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
 import { etcdSchema, methodIn } from "../net/wire/etcd-schema.ts";
+import { STATUS } from "../net/grpc/status.ts";
+import { RPC } from "../net/methods.ts";
 import { callingUser } from "./frontend-client.ts";
-import { FrontendConnection, type RpcDefinition } from "./frontend-connection.ts";
+import { FrontendConnection, isUnknownCall, statusOf, type RpcDefinition } from "./frontend-connection.ts";
 import type { Messages, Services } from "../../proto/index.ts";
 import { MessageCodec, type CodecOptions } from "../net/wire/message-codec.ts";
 
@@ -51,6 +53,13 @@ type EtcdRpcs = Prefixed<"KV", Services["etcdserverpb.KV"]> &
 
 type EtcdResponse<M extends keyof EtcdRpcs> = Received<EtcdRpcs[M]["response"]>;
 
+/** Every release of RaftKV answers it without a login or a leader, and etcd does not know it. */
+const RAFTKV_PROBE: RpcDefinition = {
+  path: RPC.FrontEnd.WhoAmI.path,
+  requestSerialize: () => Buffer.alloc(0),
+  responseDeserialize: () => ({}),
+};
+
 /** Calls the API of etcd at a frontend, for a command. */
 export class EtcdClient implements Disposable {
   readonly #connection: FrontendConnection;
@@ -78,6 +87,27 @@ export class EtcdClient implements Disposable {
         cause: error.cause,
       });
     }
+  }
+
+  /**
+   * etcd writes AuthStatus to its log, and members of 3.4 panic on that entry. So etcd gets a login without a name instead, which RaftKV
+   * would record as a failed one. Rejects with RaftKvError.
+   */
+  async isAuthEnabled(): Promise<boolean> {
+    try {
+      await this.#connection.call(RAFTKV_PROBE, {});
+      return (await this.call("Auth/AuthStatus", {})).enabled;
+    } catch (error) {
+      if (!isUnknownCall(error)) throw error;
+    }
+    try {
+      await this.call("Auth/Authenticate", {});
+    } catch (error) {
+      const status = statusOf(error);
+      if (status === STATUS.failedPrecondition) return false;
+      if (status !== STATUS.invalidArgument) throw error;
+    }
+    return true;
   }
 
   [Symbol.dispose](): void {

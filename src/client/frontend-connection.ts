@@ -243,5 +243,10 @@ function whereToLook(path: string | null): string {
 
 /** Returns whether a call has failed because the other side does not have it, as one of an earlier release. */
 export function isUnknownCall(error: unknown): boolean {
-  return error instanceof RaftKvError && Object(error.cause).code === STATUS.unimplemented;
+  return statusOf(error) === STATUS.unimplemented;
+}
+
+/** Returns the gRPC status with which a call has failed, if it has one. */
+export function statusOf(error: unknown): unknown {
+  return error instanceof RaftKvError ? Object(error.cause).code : undefined;
 }

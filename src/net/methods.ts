@@ -37,7 +37,7 @@ export const RPC = {
     Status: rpc("open", NO_KEYS, "own", ["raftkv/Status"], { isSafeToRetry: true }),
     CompareMembers: rpc("open", NO_KEYS, "own", [], { untimed: true, isSafeToRetry: true }),
     ExpiringClients: rpc("cluster", NO_KEYS, "own", [], { isSafeToRetry: true }),
-    WhoAmI: rpc("open", NO_KEYS, "own", ["raftkv/WhoAmI"]),
+    WhoAmI: rpc("open", NO_KEYS, "own", ["raftkv/WhoAmI"], { isSafeToRetry: true }),
     AddMember: rpc("cluster", NO_KEYS, "own", [], { untimed: true }),
     PromoteMember: rpc("cluster", NO_KEYS, "own", []),
     RemoveMember: rpc("cluster", NO_KEYS, "own", []),

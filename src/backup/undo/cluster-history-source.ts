@@ -39,10 +39,15 @@ export class ClusterHistorySource implements HistorySource {
     } catch (error) {
       if (!isUnknownCall(error) || !("revision" in query)) throw error;
       // Earlier releases can read at a revision, too. Whether it is compacted shows at the read.
-      const { header } = await this.#etcd.call("Auth/AuthStatus", {});
-      const revision = Math.min(query.revision, Number(header.revision));
+      const revision = Math.min(query.revision, await this.#latestRevision());
       return { outcome: revision === query.revision ? "found" : "future", revision, timeMs: 0 };
     }
+  }
+
+  /** Needs the right to no key. etcd leaves the revision out of the first answer, which still brings its member up to date. */
+  async #latestRevision(): Promise<number> {
+    const { header } = await this.#etcd.call("Cluster/MemberList", { linearizable: true });
+    return Number(header.revision) || Number((await this.#etcd.call("KV/Txn", {})).header.revision);
   }
 
   async *keys(query: KeysQuery): AsyncGenerator<readonly StoredKey[]> {

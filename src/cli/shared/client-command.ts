@@ -170,7 +170,7 @@ async function logIn(
   user: GivenUser,
 ): Promise<Pick<Connection, "dialer" | "login">> {
   using client = new EtcdClient(addresses, timeout, dialer);
-  const { enabled } = await client.call("Auth/AuthStatus", {});
+  const enabled = await client.isAuthEnabled();
   if (!enabled) return { dialer, login: null };
   let { credentials } = dialer;
   const asUser = dialer.with((to) => credentials(to));

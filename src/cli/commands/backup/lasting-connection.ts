@@ -28,7 +28,7 @@ export async function lastingConnection(
     login = { ...login, password: (await currentPassword(user.passwordFile)) ?? login.password };
     using client = new EtcdClient(address, values.timeout, dialer);
     try {
-      const { enabled } = await client.call("Auth/AuthStatus", {});
+      const enabled = await client.isAuthEnabled();
       const token = enabled ? (await client.call("Auth/Authenticate", login)).token : null;
       credentials = token === null ? dialer.credentials : () => [["token", token]];
     } catch (error) {

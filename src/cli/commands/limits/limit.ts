@@ -86,7 +86,7 @@ export const limitSetCommand = withUserAsSubject(
       if (former !== null) lines.push(`this replaces: ${numbersText(former)}`);
       if (limit.scope === "user") {
         const { users } = await values.etcd.call("Auth/UserList", {});
-        const { enabled } = await values.etcd.call("Auth/AuthStatus", {});
+        const enabled = await values.etcd.isAuthEnabled();
         if (!enabled)
           lines.push(
             "authentication is disabled, so it holds only for clients whose certificate has this name",

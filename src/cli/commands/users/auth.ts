@@ -45,7 +45,7 @@ export const authStatusCommand = clientCommand({
   summary: "Show whether authentication is enabled",
   timeoutSeconds: 5,
   async run({ etcd }) {
-    const { enabled } = await etcd.call("Auth/AuthStatus", {});
+    const enabled = await etcd.isAuthEnabled();
     return done(`authentication is ${enabled ? "enabled" : "disabled"}`, { enabled });
   },
 });
