@@ -16,6 +16,8 @@ export function fetchFrom(
   return fetch(`${tlsFiles === null ? "http" : "https"}://${address}${path}`, {
     ...(body !== undefined && { method: "POST", body }),
     tls,
+    // The gRPC calls to the same port ignore HTTP_PROXY, too.
+    proxy: false,
     redirect: "error",
     signal: AbortSignal.timeout(TIMEOUT_MS),
   })

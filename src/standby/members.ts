@@ -5,7 +5,6 @@ import type { SourceMember } from "../net/wire/wire.ts";
 import { RPCS } from "../sdk/rpcs.ts";
 import { STATUS_CALL, versionOf } from "./calling/calls.ts";
 import { isPassing, Link, type Side } from "./calling/link.ts";
-import type { FollowParts } from "./parts.ts";
 
 export const ANSWER_MS = 1000;
 
@@ -56,11 +55,7 @@ export async function answererAt(
 }
 
 /** Resolves to whether every member runs etcd 3.`minor` or later. One that does not tell may be one minor version behind the others. */
-export async function hasOnlyMembersFrom(
-  { source: side }: Pick<FollowParts, "source">,
-  source: Link,
-  minor: number,
-): Promise<boolean> {
+export async function hasOnlyMembersFrom(side: Side, source: Link, minor: number): Promise<boolean> {
   const { version, header } = await source.call(STATUS_CALL, {});
   if (versionOf(version).minor !== minor) return versionOf(version).minor > minor;
   const isAsNew = async ({ id, clientAddresses }: SourceMember): Promise<boolean> => {

@@ -4,6 +4,7 @@
  */
 import { rpc } from "../sdk/rpcs.ts";
 import { asksForLogin, USER_LIST, type Callee } from "./calling/calls.ts";
+import type { Link, Side } from "./calling/link.ts";
 import type { Connected, Looking } from "./claim.ts";
 import { hasOnlyMembersFrom } from "./members.ts";
 import { isTakingOver } from "./phase.ts";
@@ -31,7 +32,8 @@ export async function usersMarkOf(connected: Looking, mayLog: boolean = true): P
     const isEnabled = claim.notes.usersMark === `true ${revision}` || (await asksForLogin(source));
     return `${isEnabled} ${revision}`;
   }
-  const mayAsk = source.isRaftKv || (mayLog && (await hasOnlyMembersFrom(parts, source, AUTH_STATUS_MINOR)));
+  const mayAsk =
+    source.isRaftKv || (mayLog && (await hasOnlyMembersFrom(parts.source, source, AUTH_STATUS_MINOR)));
   if (!mayAsk) return null;
   const { enabled, authRevision } = await source.call(AUTH_STATUS, {});
   return `${enabled} ${authRevision}`;
@@ -97,8 +99,12 @@ export async function fenceSuspendsRights(
   { parts, source }: Omit<Connected, "claim">,
   standby: Callee,
 ): Promise<boolean> {
-  if (source.isRaftKv || !(await standby.call(AUTH_STATUS, {})).enabled) return false;
-  return !(await hasOnlyMembersFrom(parts, source, SAFE_FENCE_MINOR));
+  return (await hasUnsafeFence(parts.source, source)) && (await standby.call(AUTH_STATUS, {})).enabled;
+}
+
+/** Resolves to whether a member may be so old that it checks no rights behind a fence. */
+export async function hasUnsafeFence(side: Side, source: Link): Promise<boolean> {
+  return !source.isRaftKv && !(await hasOnlyMembersFrom(side, source, SAFE_FENCE_MINOR));
 }
 
 /** Resolves to whether such a fence may stand now. */
@@ -113,10 +119,19 @@ export async function endFence(connected: Connected): Promise<void> {
   const { claim } = connected;
   if (!isTakingOver(claim.phase)) return;
   await claim.save({}, { kind: "changed" });
-  const isSuspect =
-    (await fenceSuspendsRights(connected, claim.standby)) &&
-    (await usersMarkOf(connected)) !== claim.notes.usersMark;
+  const isSuspect = (await fenceSuspendsRights(connected, claim.standby)) && !(await hasSameUsers(connected));
   await claim.save(isSuspect ? { hasFrozenUsers: true } : {}, { kind: "unfenced" });
+}
+
+/** Resolves to false also if only a snapshot would tell, and the budget has none. */
+async function hasSameUsers(connected: Connected): Promise<boolean> {
+  const { usersMark, usersDigest } = connected.claim.notes;
+  const mark = await usersMarkOf(connected);
+  if (mark !== null && usersMark !== "") return mark === usersMark;
+  if ((await snapshotWaitMs(connected, "users")) > 0) return false;
+  await using snapshot = await SourceSnapshot.download(connected);
+  connected.parts.source.budget.snapshotUsed();
+  return (await snapshot.users()).usersDigest === usersDigest;
 }
 
 export async function hasUsers(side: Callee): Promise<boolean> {

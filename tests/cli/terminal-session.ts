@@ -11,6 +11,7 @@ export async function raftkvAtTerminal(
   args: readonly string[],
   answers: readonly string[],
   cwd: string,
+  onShown: (shown: string) => void = () => {},
 ): Promise<TerminalSession> {
   const left = [...answers];
   const chunks: Uint8Array[] = [];
@@ -21,6 +22,7 @@ export async function raftkvAtTerminal(
     terminal: {
       data(terminal, chunk) {
         chunks.push(chunk);
+        onShown(text());
         if (text().endsWith(": ")) terminal.write(left.shift() ?? "\u0003");
       },
       exit: () => closed.resolve(),

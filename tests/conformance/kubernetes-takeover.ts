@@ -181,13 +181,16 @@ async function run(plane: ControlPlane): Promise<void> {
     await untilEqual(Number(acknowledged.at(-1)?.metadata.resourceVersion));
     passed("a standby follows etcd under writes");
 
-    const takeover = plane.run(1, "takeover", [EXECUTABLE, "follow", "takeover", ...sides, "--yes"]);
+    const command = [EXECUTABLE, "follow", "takeover", ...sides, "--yes"];
+    const takeover = plane.run(1, "takeover", command);
     await untilPrinted(takeover, /Stop every member of the source/);
     await Bun.sleep(OVER_A_SESSION_MS);
     ok(takeover.isRunning, `the takeover has not waited for etcd: ${takeover.output()}`);
     await Promise.all(MACHINES.map((n) => plane.stop([n])));
     const stoppedAtMs = performance.now();
-    await expectSuccess("the takeover", takeover);
+    // The wait for a restart of etcd would outlast the sessions.
+    const stopped = `--stopped=${MACHINES.map((n) => `control-${n}`).join()}`;
+    await expectSuccess("the confirmed takeover", plane.run(1, "confirmation", [...command, stopped]));
     await progress(1);
     passed(`writes and locks go on ${Math.round(performance.now() - stoppedAtMs)} ms after etcd has stopped`);
     await expectSuccess("the follower", follower);

@@ -1,4 +1,6 @@
 /** The executables that a member can run. Each is built unless it is up to date, and a failed build throws. */
+import { existsSync } from "node:fs";
+import { mkdir, mkdtempDisposable, rename } from "node:fs/promises";
 import { join } from "node:path";
 import { $ } from "bun";
 
@@ -15,11 +17,34 @@ export function earlierRelease(commit: string): string {
   return make(`dist/raftkv-${commit}`);
 }
 
-/** Resolves to the executable of etcd itself. Needs Go. */
-export async function realEtcd(): Promise<string> {
+/** 3.4.23 is old enough to panic on calls that it does not know. */
+const EARLIER_ETCDS = { "3.4": "3.4.23", "3.5": "3.5.21", "3.6": "3.6.5" } as const;
+
+export type EtcdVersion = keyof typeof EARLIER_ETCDS | "3.7";
+
+/** Resolves to the executable of etcd itself. Needs Go, or for 3.4 Debian 12. */
+export async function realEtcd(version: EtcdVersion = "3.7"): Promise<string> {
+  if (version !== "3.7") return earlierEtcd(EARLIER_ETCDS[version]);
   const path = join(TOOLS, "etcd");
   // Without -buildvcs=false, each commit of this repository would link etcd again.
   await $`go build -C ${join(ROOT, "tests/bench/compare/etcd")} -buildvcs=false -o ${path} .`;
+  return path;
+}
+
+async function earlierEtcd(release: string): Promise<string> {
+  const path = join(TOOLS, `etcd-${release}`);
+  if (existsSync(path)) return path;
+  await mkdir(TOOLS, { recursive: true });
+  // Several workers of a test run may get here at once.
+  await using scratch = await mkdtempDisposable(`${path}-`);
+  const server = "go.etcd.io/etcd/server/v3";
+  const download = "apt-get -qq download etcd-server";
+  // 3.4 is no Go module. Its package is only unpacked, because installing it starts a server.
+  const script = release.startsWith("3.4.")
+    ? `(${download} || (apt-get -qq update && ${download})) && dpkg -x etcd-server_${release}-*.deb .`
+    : `go mod init etcd && go get ${server}@v${release} && go build -buildvcs=false -o usr/bin/etcd ${server}`;
+  await $`sh -c ${script}`.cwd(scratch.path).quiet();
+  await rename(join(scratch.path, "usr/bin/etcd"), path);
   return path;
 }
 

@@ -1,16 +1,14 @@
 /** The commands on real processes. The source is RaftKV, or the executable that RAFTKV_TEST_SOURCE names. */
 import { expect } from "bun:test";
 import { cp, rm } from "node:fs/promises";
-import { createConnection, createServer } from "node:net";
 import { join } from "node:path";
-import { pipeline } from "node:stream";
-import { splitAddress } from "../../src/net/grpc/client/client-socket.ts";
 import { connect } from "../../src/sdk/index.ts";
 import { EXECUTABLE } from "../harness/programs.ts";
 import { Deployment } from "../harness/deployment.ts";
 import type { LoggedProcess } from "../harness/processes.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
+import { forward } from "./balancer.ts";
 
 async function post(members: Deployment, path: string, body: object) {
   return (
@@ -71,7 +69,8 @@ longTest(
     await said(second, "Stop every member");
     await kill(second);
     await kill(member);
-    expect([(await follow("takeover", "--yes").ended).code, (await agent.ended).code]).toEqual([0, 0]);
+    const confirmed = follow("takeover", "--yes", "--stopped", "m0");
+    expect([(await confirmed.ended).code, (await agent.ended).code]).toEqual([0, 0]);
     expect((await page("readyz")).status).toBe(200);
     expect((await follow("takeover", "--abort").ended).output).toContain("the fence stays");
 
@@ -136,7 +135,7 @@ longTest.each(["was seen empty, and begins alike", "has compacted all evidence"]
       for (const key of "z".repeat(20)) await put(source, key);
       await post(source, "kv/compaction", { revision: 21 });
     }
-    await said(follow("run"), "too little in common");
+    await said(follow("run"), "keeps its data");
     expect(await has(standby, "n")).toBeTrue();
     expect((await follow("run", "--reload").ended).code).toBe(0);
     expect([await has(standby, "n"), await has(standby, "z")]).toEqual([false, true]);
@@ -248,12 +247,3 @@ longTest("Y5: --abort at a copy of the source does not call the fenced source un
   expect((await raftkv("follow", "takeover", source.clientUrl(1), "--abort").ended).code).toBe(1);
   expect((await raftkv("follow", "status").ended).output).toContain("A takeover has begun");
 });
-
-/** Stands in for a load balancer. */
-function forward(from: string, to: string) {
-  const server = createServer((socket) =>
-    pipeline(socket, createConnection(splitAddress(to)), socket, () => {}),
-  );
-  server.listen(splitAddress(from));
-  return { [Symbol.dispose]: () => void server.close() };
-}

@@ -79,6 +79,12 @@ const COMPATIBILITY: readonly Part[] = [
     command: "bun tests/conformance/kubernetes-takeover.ts",
     tools: [...KUBERNETES, "haproxy"],
   },
+  {
+    name: "conformance/standby",
+    minutes: 15,
+    command: `RAFTKV_LONG_TESTS=1 RAFTKV_ALL_ETCDS=1 ${BUN_TEST} tests/standby/etcd`,
+    tools: ["go"],
+  },
   { name: "differ/calls", minutes: 20, command: "make differ ARGS='-for 20m'", tools: ["go"] },
   { name: "differ/standby", minutes: 10, command: "make differ ARGS='-follow -for 10m'", tools: ["go"] },
 ];

@@ -7,6 +7,7 @@ import { Pair, put, untilSaid, type Stage } from "./pair.ts";
 
 setDefaultTimeout(600_000);
 const { longTest } = needsProgram("go");
+const CONFIRMED = ["--yes", "--stopped", "m0"];
 
 async function recorded(stage: Stage) {
   const pair = await Pair.create(EXECUTABLE);
@@ -22,9 +23,9 @@ const read = ({ standby }: Pair, key: string, revision = 0) =>
   standby.call(0, "kv/range", { key: btoa(key), revision, serializable: true });
 
 async function takeOver(pair: Pair) {
-  const takeover = await pair.seal();
+  await pair.seal();
   await pair.source.kill([0]);
-  expect(await takeover.ended).toMatchObject({ code: 0 });
+  expect(await pair.follow("takeover", CONFIRMED).ended).toMatchObject({ code: 0 });
 }
 
 async function expectOpen(pair: Pair, revision: number, users = ["alice"]) {
@@ -81,7 +82,7 @@ longTest("O1: a standby that was fenced needs its source, and copies the rest", 
 longTest("O1: a standby that was sealed opens without its source", async () => {
   await using pair = await recorded("sealed");
   await pair.standby.start(0);
-  expect(await pair.follow("takeover", ["--yes"]).ended).toMatchObject({ code: 0 });
+  expect(await pair.follow("takeover", CONFIRMED).ended).toMatchObject({ code: 0 });
   await expectOpen(pair, 3);
 });
 

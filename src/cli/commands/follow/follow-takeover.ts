@@ -12,8 +12,11 @@ import {
   FENCE_IS_OFF,
   refusesWrites,
 } from "../../../standby/calling/fence.ts";
-import { refusal } from "../../../standby/calling/calls.ts";
-import type { Plan } from "../../../standby/takeover/plan.ts";
+import { asksForLogin, refusal, requireRoot } from "../../../standby/calling/calls.ts";
+import type { Link, Side } from "../../../standby/calling/link.ts";
+import { advertisedAddresses } from "../../../standby/members.ts";
+import { hasUnsafeFence } from "../../../standby/users.ts";
+import { UNCHECKED_RIGHTS, type Plan } from "../../../standby/takeover/plan.ts";
 import { Takeover } from "../../../standby/takeover/takeover.ts";
 import { connectionOptions } from "../../shared/client-command.ts";
 import { command, flag, option } from "../../shared/command.ts";
@@ -24,6 +27,7 @@ import { freeText } from "../../shared/values.ts";
 import { COPY_OPTIONS, followParts, SOURCE, SOURCE_OPTIONS, sourceSide } from "./sides.ts";
 
 const YES = flag("Go on without asking");
+const OWN_FENCE = fenceOf("");
 
 export const followTakeoverCommand = command({
   name: "follow takeover",
@@ -81,32 +85,48 @@ export const followFenceCommand = command({
   },
   examples: ["follow fence 10.0.0.1:2379"],
   async run(values) {
-    const source = await connectSource(await sourceSide(values), systemClock);
-    const own = fenceOf("");
-    if (!values.abort) {
-      await hasOnlyFence(source, own);
-      const lines = [
-        `The cluster at ${source.address} will refuse all writes until it is converted, or you use --abort.`,
-      ];
-      const raise = async (): Promise<string> => {
-        await setFence(source, own, true);
-        if (await refusesWrites(source)) return "The source is fenced.";
-        throw refusal(FENCE_IS_OFF);
-      };
-      return jobOf({ lines, run: raise }, values.yes);
-    }
-    const fences = (await alarmsOf(source)).filter(isFence);
-    const risk =
-      "The source is fenced for a standby. If that one has taken over, or does so later, both clusters take writes.";
-    const run = async (): Promise<string> => {
-      for (const fence of fences) await setFence(source, fence, false);
-      if ((await alarmsOf(source)).length > 0)
-        throw refusal("the source still has an alarm CORRUPT, and refuses writes");
-      return fences.length > 0 ? "The fence is lifted." : "The source is not fenced.";
-    };
-    return jobOf({ lines: fences.some((fence) => fence !== own) ? [risk] : [], run }, values.yes);
+    const side = await sourceSide(values);
+    const source = await connectSource(side, systemClock);
+    await requireRoot(source);
+    return jobOf(await (values.abort ? planLifting : planFence)(side, source), values.yes);
   },
 });
+
+async function planFence(side: Side, source: Link): Promise<Plan> {
+  await hasOnlyFence(source, OWN_FENCE);
+  const members = (await advertisedAddresses(source)).join() || "MEMBER";
+  const lines = [
+    `The cluster at ${source.address} will refuse all writes until it is converted, or you use --abort.`,
+    `It will fail /health, so a load balancer may drop it. Then call its members: "raftkv follow fence ${members} --abort".`,
+  ];
+  if ((await hasUnsafeFence(side, source)) && (await asksForLogin(source)))
+    lines.push(
+      `${UNCHECKED_RIGHTS} The conversion keeps such a change. If you do not trust all clients, stop them instead.`,
+    );
+  const run = async (): Promise<string> => {
+    await setFence(source, OWN_FENCE, true);
+    if (await refusesWrites(source)) return "The source is fenced.";
+    throw refusal(FENCE_IS_OFF);
+  };
+  return { lines, run };
+}
+
+async function planLifting(side: Side, source: Link): Promise<Plan> {
+  const fences = (await alarmsOf(source)).filter(isFence);
+  const risk =
+    "The source is fenced for a standby. If that one has taken over, or does so later, both clusters take writes.";
+  // Also without authentication, which may have been disabled behind the fence.
+  const warning = (await hasUnsafeFence(side, source))
+    ? ` ${UNCHECKED_RIGHTS} If it had users, check them now.`
+    : "";
+  const run = async (): Promise<string> => {
+    for (const fence of fences) await setFence(source, fence, false);
+    if ((await alarmsOf(source)).length > 0)
+      throw refusal("the source still has an alarm CORRUPT, and refuses writes");
+    return fences.length > 0 ? `The fence is lifted.${warning}` : "The source is not fenced.";
+  };
+  return { lines: fences.some((fence) => fence !== OWN_FENCE) ? [risk] : [], run };
+}
 
 function jobOf(plan: Plan, isAgreed: boolean, interrupt: () => void = () => {}): Job {
   return {

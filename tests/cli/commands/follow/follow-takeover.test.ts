@@ -38,7 +38,7 @@ longTest("follow fence asks first, and stops writes until --abort, also across a
   await expect(put(source)).rejects.toThrow("corrupt cluster");
   expect(await source.call(0, "kv/range", { key: btoa("k") })).toMatchObject({ count: "1" });
   expect(JSON.parse((await fence(source, "--yes", "--json")).stdout)).toEqual({
-    plan: [plan],
+    plan: [plan, expect.stringContaining(`follow fence ${source.clientAddress(0)} --abort`)],
     outcome: "The source is fenced.",
   });
 
@@ -73,7 +73,10 @@ test("follow fence fails if the source accepts the alarm and still takes writes,
   });
   const { port } = await startServer({
     "/etcdserverpb.KV/Range": succeed,
-    "/etcdserverpb.Auth/UserList": succeed,
+    "/etcdserverpb.Auth/Authenticate": unary((_request, call) =>
+      call.fail(etcdError("authentication is not enabled")),
+    ),
+    "/etcdserverpb.Cluster/MemberList": succeed,
     "/etcdserverpb.Maintenance/Status": succeed,
     "/etcdserverpb.Maintenance/Alarm": succeed,
     "/etcdserverpb.Lease/LeaseRevoke": unary((_request, call) =>

@@ -153,8 +153,7 @@ func (f *following) takeOver() {
 		f.send(f.authCall())
 	}
 	takeover := f.command("takeover", "takeover", "--yes")
-	commands := []*member{takeover, f.followers[0], f.followers[1]}
-	for _, m := range commands {
+	for _, m := range []*member{takeover, f.followers[0], f.followers[1]} {
 		m.mayEnd.Store(true)
 	}
 	f.during(f.lastingCall, func() {
@@ -172,10 +171,16 @@ func (f *following) takeOver() {
 	for _, v := range views {
 		wanted = append(wanted, v.read(source))
 	}
+	var stopped []string
 	for _, m := range f.source {
 		m.stop(syscall.SIGKILL)
+		stopped = append(stopped, m.Name)
 	}
-	for _, m := range commands {
+	takeover.stop(syscall.SIGKILL)
+	confirmation := f.command("confirmation", "takeover", "--yes", "--stopped", strings.Join(stopped, ","))
+	confirmation.mayEnd.Store(true)
+	confirmation.start()
+	for _, m := range []*member{confirmation, f.followers[0], f.followers[1]} {
 		m.awaitSuccess()
 	}
 	for _, m := range f.standby {

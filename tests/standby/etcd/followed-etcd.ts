@@ -1,0 +1,164 @@
+/** A real etcd and its standby. `make test-long` tries each story with one version at most, and `make soak` with all. */
+import { join } from "node:path";
+import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
+import { rpc, RPCS } from "../../../src/sdk/rpcs.ts";
+import { STATUS_CALL, USER_LIST, type Callee } from "../../../src/standby/calling/calls.ts";
+import { Link } from "../../../src/standby/calling/link.ts";
+import { Deployment } from "../../harness/deployment.ts";
+import { dialerWith } from "../../harness/issued-certificates.ts";
+import type { LoggedProcess } from "../../harness/processes.ts";
+import { EXECUTABLE, realEtcd, type EtcdVersion } from "../../harness/programs.ts";
+import { waitFor } from "../../harness/waiting.ts";
+import { forward } from "../balancer.ts";
+import { untilSaid } from "../releases/pair.ts";
+
+export const AUTH = "etcdserverpb.Auth";
+export const ETCD_FLAGS = ["--bcrypt-cost=4"];
+/** The ports from that of this member on are free for balancers. */
+const FIRST_BALANCER = 4;
+
+export function inSoak<Case>(all: Case[], otherwise: Case[] = []): Case[] {
+  return process.env["RAFTKV_ALL_ETCDS"] ? all : otherwise;
+}
+
+export function versions(...inCi: EtcdVersion[]): EtcdVersion[] {
+  return inSoak(["3.4", "3.5", "3.6", "3.7"], inCi);
+}
+
+export class FollowedEtcd implements AsyncDisposable {
+  readonly source: Deployment;
+  readonly standby: Deployment;
+  /** The argument SOURCE, and the flags for it. */
+  urls: string;
+  flags: readonly string[];
+  /** NAME=VALUE, for the commands. */
+  variables: readonly string[] = [];
+  #members: readonly number[] = [0];
+  #commands = 0;
+
+  private constructor(source: Deployment, standby: Deployment) {
+    this.source = source;
+    this.standby = standby;
+    this.urls = source.clientUrl(0);
+    this.flags = source.options.tls
+      ? ["--source-tls", join(source.directory, "root")]
+      : ["--source-user", "root:root"];
+  }
+
+  static async create(version: EtcdVersion, tls: boolean = false): Promise<FollowedEtcd> {
+    const source = await Deployment.create({ style: "etcd", program: await realEtcd(version), tls });
+    return new FollowedEtcd(source, await Deployment.create({ style: "etcd" }));
+  }
+
+  /** Starts both clusters, and gives the source the key "first". */
+  async start(members: readonly number[] = [0], flags: readonly string[] = []): Promise<void> {
+    this.#members = members;
+    this.urls = members.map((n) => this.source.clientUrl(n)).join();
+    await Promise.all([
+      this.source.bootstrap(members, { flags: [...ETCD_FLAGS, ...flags] }),
+      this.standby.start(0),
+    ]);
+    await waitFor("the first key", () => put(this.source, "first"));
+  }
+
+  /** Lets SOURCE name a balancer in front of each member. */
+  balance(passes: Parameters<typeof forward>[2]): Disposable {
+    const { source } = this;
+    const balancers = new DisposableStack();
+    for (const n of this.#members)
+      balancers.use(forward(source.clientAddress(FIRST_BALANCER + n), source.clientAddress(n), passes));
+    this.urls = this.#members.map((n) => source.clientUrl(FIRST_BALANCER + n)).join();
+    return balancers;
+  }
+
+  /** Adds root, and alice without a role. */
+  async enableUsers(): Promise<void> {
+    const root = clientOf(this.source);
+    for (const name of ["root", "alice"]) await addUser(this.source, name);
+    await root.call(rpc(AUTH, "RoleAdd"), { name: "root" });
+    await root.call(rpc(AUTH, "UserGrantRole"), { user: "root", role: "root" });
+    await root.call(rpc(AUTH, "AuthEnable"), {});
+  }
+
+  argumentsOf(verb: string): readonly string[] {
+    const source = verb === "status" ? [] : [this.urls, ...this.flags];
+    const standby =
+      verb === "fence" ? [] : ["--address", this.standby.clientAddress(0), "--user", "root:root"];
+    return ["follow", verb, ...source, ...standby];
+  }
+
+  follow(verb: string, ...flags: readonly string[]): LoggedProcess {
+    const command = ["env", ...this.variables, EXECUTABLE, ...this.argumentsOf(verb), ...flags];
+    return this.standby.spawn(`command-${this.#commands++}`, command);
+  }
+
+  /** Resolves to the first agent, when it has proven both sides equal. */
+  async startAgent(...flags: readonly string[]): Promise<LoggedProcess> {
+    const agent = this.follow("run", ...flags);
+    await untilSaid(agent, "the standby equals the source");
+    return agent;
+  }
+
+  /** Resolves when a new takeover waits for the source to stop. */
+  async seal(): Promise<LoggedProcess> {
+    const takeover = this.follow("takeover", "--yes");
+    await untilSaid(takeover, "still accepts connections");
+    return takeover;
+  }
+
+  confirmStop(): LoggedProcess {
+    return this.follow("takeover", "--yes", "--stopped", this.#members.map((n) => `m${n}`).join());
+  }
+
+  async untilKey(key: string): Promise<void> {
+    const request = { key: Buffer.from(key), serializable: true };
+    await poll(
+      `the key ${key}`,
+      async () => (await clientOf(this.standby).call(RPCS.range, request)).count > 0,
+    );
+  }
+
+  async untilUser(name: string): Promise<void> {
+    await poll(`the user ${name}`, async () =>
+      (await clientOf(this.standby).call(USER_LIST, {})).users.includes(name),
+    );
+  }
+
+  async logIndex(): Promise<number> {
+    return Number((await clientOf(this.source).call(STATUS_CALL, {})).raftIndex);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await Promise.all([this.source.close(), this.standby.close()]);
+  }
+}
+
+/** Slower than `waitFor`, because each attempt connects and logs in. */
+export function poll(what: string, probe: () => Promise<unknown>): Promise<unknown> {
+  return waitFor(what, () => Bun.sleep(200).then(probe));
+}
+
+/** Connects to member 0. A user's password is its name. */
+export function linkTo(cluster: Deployment, name: string = "root"): Link {
+  const dialer = cluster.options.tls ? dialerWith(join(cluster.directory, name)) : PLAIN_DIALER;
+  const logins = async () => [{ name, password: name }];
+  return new Link({ name: "source", addresses: [], dialer, logins }, cluster.clientAddress(0));
+}
+
+/** Connects for each call, so it outlives restarts. */
+export function clientOf(cluster: Deployment, name?: string): Callee {
+  return {
+    async call(method, request) {
+      using link = linkTo(cluster, name);
+      return await link.call(method, request, 30_000);
+    },
+  };
+}
+
+export function put(cluster: Deployment, key: string, lease: number = 0): Promise<unknown> {
+  return clientOf(cluster).call(RPCS.put, { key: Buffer.from(key), value: Buffer.from(key), lease });
+}
+
+export function addUser(cluster: Deployment, name: string): Promise<unknown> {
+  return clientOf(cluster).call(rpc(AUTH, "UserAdd"), { name, password: name });
+}
