@@ -63,7 +63,8 @@ func followCost(program, directory string) []goal {
 	syscall.Sync()
 
 	span := 4 * *loadFor
-	c.measure("no standby", func() { time.Sleep(span / 2) })
+	// Meanwhile etcd frees the memory of the filling, which would raise the bound.
+	c.measure("no standby", func() { time.Sleep(span) })
 	c.measure("`etcdctl snapshot save`", func() { c.saveSnapshots(span) })
 	c.measure("the standby is "+dataSize()+" behind", c.startAgent)
 	agentMB := c.follower.MemoryMB("VmHWM")
@@ -221,10 +222,11 @@ func costGoals(alone, saving sourceCost, situations []sourceCost) (goals []goal)
 	printCost(saving, saving, "")
 	for _, cost := range situations {
 		latency := cost.p99Ms / saving.p99Ms
-		memory := max(cost.anonymousMB/saving.anonymousMB, cost.residentMB/saving.residentMB)
+		// The resident memory also has the pages of the file that reads have mapped. A snapshot caches the same pages without mapping them.
+		memory := cost.anonymousMB / saving.anonymousMB
 		isMet := max(latency, memory) <= costBound
 		printCost(cost, saving, map[bool]string{true: "met", false: "**missed**"}[isMet])
-		what := "99th percentile and memory of the source, beside those during a snapshot, while " + cost.situation
+		what := "99th percentile and anonymous memory of the source, beside those during a snapshot, while " + cost.situation
 		goals = append(goals, goal{what, fmt.Sprint("≤ ", costBound), fmt.Sprintf("%.2f and %.2f", latency, memory), isMet})
 	}
 	fmt.Fprintln(os.Stderr)
