@@ -1,6 +1,6 @@
 /** The members of a source. Each is known by its id: it may advertise localhost, or an address that leads elsewhere from here. */
 import { formatAddress, isLocalAddress, parseUrl } from "../base/config/peers.ts";
-import { expectedError, RaftKvError } from "../base/errors.ts";
+import { expectedError, nullIfExpected, RaftKvError } from "../base/errors.ts";
 import type { SourceMember } from "../net/wire/wire.ts";
 import { RPCS } from "../sdk/rpcs.ts";
 import { STATUS_CALL, versionOf } from "./calling/calls.ts";
@@ -8,7 +8,7 @@ import { isPassing, Link, type Side } from "./calling/link.ts";
 
 export const ANSWER_MS = 1000;
 
-/** All are "" if the server has refused to tell. */
+/** Each is "" if the server has refused to tell. */
 interface Answerer {
   readonly clusterId: string;
   readonly id: string;
@@ -46,11 +46,27 @@ export async function answererAt(
 ): Promise<Answerer | null> {
   using link = new Link(side, address);
   const status = await link[how](STATUS_CALL, {}, ANSWER_MS).catch(expectedError);
-  if (status instanceof RaftKvError) return isPassing(status) ? null : { clusterId: "", id: "", version: "" };
+  if (status instanceof RaftKvError) return isPassing(status) ? null : await refuserAt(side, link);
+  return answererOf(status.header, status.version);
+}
+
+/** From etcd 3.6 on, Status needs a login. The refusal of a watch still names the cluster and the member. */
+async function refuserAt({ dialer }: Side, link: Link): Promise<Answerer> {
+  const timer = dialer.network.clock.setTimer(ANSWER_MS, () => link[Symbol.dispose]());
+  const answers = link.stream(RPCS.watch, { create_request: { key: Buffer.from("health") } });
+  const first = await answers.next().catch(nullIfExpected);
+  timer.cancel();
+  return answererOf(first?.value ? RPCS.watch.responseDeserialize(first.value).header : null, "");
+}
+
+function answererOf(
+  header: { readonly cluster_id: bigint; readonly member_id: bigint } | null,
+  version: string,
+): Answerer {
   return {
-    clusterId: link.clusterId,
-    id: status.header?.member_id.toString(16) ?? "",
-    version: status.version,
+    clusterId: header?.cluster_id.toString(16) ?? "",
+    id: header?.member_id.toString(16) ?? "",
+    version,
   };
 }
 

@@ -4,11 +4,12 @@ import { askAll } from "../base/ask-all.ts";
 import { nullIfExpected, RaftKvError } from "../base/errors.ts";
 import { pause, type Clock } from "../engine/node/clock.ts";
 import { ofMajority } from "../net/meant-cluster.ts";
+import { REFUSALS } from "../net/wire/etcd-errors.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
 import { rpc } from "../sdk/rpcs.ts";
 import { latestRevision, refusal } from "./calling/calls.ts";
 import { notesOf } from "./claim.ts";
-import { isPassing, isUnimplemented, Link, type Side } from "./calling/link.ts";
+import { hasText, isPassing, isUnimplemented, Link, type Side } from "./calling/link.ts";
 import { advertisedAddresses, answererAt } from "./members.ts";
 import type { FollowParts } from "./parts.ts";
 import { isTakingOver, phaseOf } from "./phase.ts";
@@ -77,8 +78,12 @@ async function connectToAny(side: Side, clock: Clock, until: Condition | null): 
   const errors = (await asking).map(({ answer }) => answer).filter((answer) => answer instanceof RaftKvError);
   const why = errors.map(({ message }) => message).join("; ");
   const advice = "Check that it runs and has a leader, and check SOURCE, --source-cacert and --source-cert";
+  // During a takeover, a name or a balancer may have been moved to the standby already.
+  const isMoved = (error: RaftKvError): boolean =>
+    side.remembered !== undefined && hasText(error, REFUSALS.standby);
   throw (
-    errors.find((error): boolean => !isPassing(error)) ?? new RaftKvError("unavailable", `${why}. ${advice}`)
+    errors.find((error): boolean => !isMoved(error) && !isPassing(error)) ??
+    new RaftKvError("unavailable", `${why}. ${advice}`)
   );
 }
 

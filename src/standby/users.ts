@@ -22,9 +22,9 @@ export const FROZEN_USERS =
 
 /**
  * Resolves to a text that changes with the users and roles; to null if only a snapshot would tell.
- * `mayLog`: whether the question is worth an entry in the source's log. Rejects with SideError.
+ * `mayLog`: whether the question is worth an entry in the log of a source without authentication. Rejects with SideError.
  */
-export async function usersMarkOf(connected: Looking, mayLog: boolean = true): Promise<string | null> {
+export async function usersMarkOf(connected: Looking, mayLog: boolean = false): Promise<string | null> {
   const { parts, source, claim } = connected;
   const revision = source.isRaftKv ? null : await source.metric("etcd_debugging_auth_revision");
   if (revision !== null) {
@@ -32,9 +32,10 @@ export async function usersMarkOf(connected: Looking, mayLog: boolean = true): P
     const isEnabled = claim.notes.usersMark === `true ${revision}` || (await asksForLogin(source));
     return `${isEnabled} ${revision}`;
   }
-  const mayAsk =
-    source.isRaftKv || (mayLog && (await hasOnlyMembersFrom(parts.source, source, AUTH_STATUS_MINOR)));
-  if (!mayAsk) return null;
+  if (!source.isRaftKv) {
+    if (!mayLog && !(await asksForLogin(source))) return null;
+    if (!(await hasOnlyMembersFrom(parts.source, source, AUTH_STATUS_MINOR))) return null;
+  }
   const { enabled, authRevision } = await source.call(AUTH_STATUS, {});
   return `${enabled} ${authRevision}`;
 }
@@ -42,7 +43,7 @@ export async function usersMarkOf(connected: Looking, mayLog: boolean = true): P
 /** Resolves to whether the source is known to have users that the standby is still to get. */
 export async function lacksUsers(connected: Looking): Promise<boolean> {
   const { usersMark, hasFrozenUsers } = connected.claim.notes;
-  return !hasFrozenUsers && ((await usersMarkOf(connected)) ?? usersMark) !== usersMark;
+  return !hasFrozenUsers && ((await usersMarkOf(connected, true)) ?? usersMark) !== usersMark;
 }
 
 /** A source that was rolled back can reach the same mark with other users, unless it has never had any. */
@@ -58,11 +59,11 @@ export async function copyUsers(connected: Connected, effort: "quick" | "thoroug
   const { source, claim } = connected;
   if (claim.notes.hasFrozenUsers) return;
   const hadUsers = await hasUsers(claim.standby);
-  let usersMark = await usersMarkOf(connected, hadUsers || effort === "final");
+  const usersMark = await usersMarkOf(connected, hadUsers || effort === "final");
   if (usersMark === claim.notes.usersMark) return;
-  if (usersMark === null) {
-    if (effort !== "final" && !(hadUsers ? effort === "thorough" : await asksForLogin(source))) return;
-    usersMark = await usersMarkOf(connected);
+  if (usersMark === null && effort !== "final") {
+    const isDue = hadUsers ? effort === "thorough" : await asksForLogin(source);
+    if (!isDue) return;
   }
   // First, because the download may fail.
   if (usersMark !== null) await claim.save({}, { kind: "changed" });
@@ -126,7 +127,7 @@ export async function endFence(connected: Connected): Promise<void> {
 /** Resolves to false also if only a snapshot would tell, and the budget has none. */
 async function hasSameUsers(connected: Connected): Promise<boolean> {
   const { usersMark, usersDigest } = connected.claim.notes;
-  const mark = await usersMarkOf(connected);
+  const mark = await usersMarkOf(connected, true);
   if (mark !== null && usersMark !== "") return mark === usersMark;
   if ((await snapshotWaitMs(connected, "users")) > 0) return false;
   await using snapshot = await SourceSnapshot.download(connected);

@@ -7,6 +7,7 @@ import { raftkvAtTerminal } from "../../cli/terminal-session.ts";
 import type { Deployment } from "../../harness/deployment.ts";
 import type { EtcdVersion } from "../../harness/programs.ts";
 import { needsProgram } from "../../needs.ts";
+import { forward } from "../balancer.ts";
 import { untilSaid } from "../releases/pair.ts";
 import {
   addUser,
@@ -221,3 +222,17 @@ longTest.each(inSoak<EtcdVersion>(["3.7"]))(
     );
   },
 );
+
+longTest("Y5: a standby with users opens although SOURCE already leads to it", async () => {
+  await using pair = await FollowedEtcd.create("3.7");
+  await pair.start();
+  await pair.enableUsers();
+  {
+    using _ = pair.balance("all");
+    await pair.startAgent();
+    await pair.seal();
+    await pair.source.kill([0]);
+  }
+  using _ = forward(new URL(pair.urls).host, pair.standby.clientAddress(0));
+  expect(await pair.confirmStop().ended).toEqual(ending(0, "has taken over"));
+});

@@ -51,7 +51,7 @@ longTest.each([
     await put(pair.source, "new", "value");
     pair.follow("run");
     await pair.untilProven();
-    expect((await pair.follow("status").ended).output).toMatch(/snapshots: +1;/);
+    expect((await pair.follow("status").ended).output).toMatch(/loads: +1;/);
     await takeOver(pair);
     expect(await read(pair, "new")).toMatchObject({ kvs: [{ value: btoa("value") }] });
     await expectOpen(pair, revision);
