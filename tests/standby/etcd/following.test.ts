@@ -87,7 +87,9 @@ const UPGRADES: readonly (readonly [EtcdVersion, EtcdVersion])[] = [
 
 longTest.each(
   inSoak(
-    UPGRADES.flatMap((step) => (["all", "only gRPC"] as const).map((passes) => [...step, passes] as const)),
+    UPGRADES.flatMap(([from, to]) =>
+      (["all", "only gRPC"] as const).map((passes) => [from, to, passes] as const),
+    ),
   ),
 )(
   "Y6: a standby follows a rolling upgrade from etcd %s to %s, behind balancers that pass %s",
