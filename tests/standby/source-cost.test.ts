@@ -62,7 +62,9 @@ test.each([
     atSite(1, async (source) => {
       const pair = await behind(source, revisions);
       const [before, { loads }] = [costOf(pair), pair.witness];
+      const { revision } = standbyState(pair);
       await startAgent(pair);
+      await source.require("the agent has chosen its way", () => standbyState(pair).revision > revision);
       for (let count = 0; count < 30; count++) await source.sleep(300).then(() => putMany(source, 1));
       await source.require("the standby catches up", () => pair.witness.areEqual);
       expect([costOf(pair).snapshots - before.snapshots, pair.witness.loads]).toEqual([snapshots, loads]);

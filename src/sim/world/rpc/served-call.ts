@@ -34,6 +34,7 @@ export class ServedCall {
   readonly record: CallRecord = new CallRecord();
   readonly memory = UNLIMITED_MEMORY;
   isOver = false;
+  onEnded: ServerCall["onEnded"] = null;
   protected handler: CallHandler | null = null;
   readonly #request: UnaryRequest;
   readonly #answer: (outcome: Buffer | GrpcError) => void;
@@ -119,7 +120,11 @@ export class ServedCall {
   hold(): void {}
 
   #end(outcome: Buffer | GrpcError): void {
-    if (!this.isOver) this.#answer(outcome);
+    if (this.isOver) return;
+    // Rate limits wait for the size of an answer.
+    if (!(outcome instanceof GrpcError)) this.record.onAnswer?.(outcome.length);
+    this.onEnded?.(outcome instanceof GrpcError ? outcome.status : STATUS.ok);
+    this.#answer(outcome);
     this.isOver = true;
   }
 
