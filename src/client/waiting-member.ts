@@ -1,5 +1,5 @@
 import type { TlsFiles } from "../net/grpc/tls/tls-credentials.ts";
-import { fetchFrom } from "./http-call.ts";
+import { fetchFrom } from "../net/dialing/http-fetch.ts";
 
 /**
  * Resolves to what the member at `address` waits for; null if it does not tell. Until its cluster exists, a member leaves gRPC on its

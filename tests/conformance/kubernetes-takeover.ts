@@ -186,11 +186,14 @@ async function run(plane: ControlPlane): Promise<void> {
     await untilPrinted(takeover, /Stop every member of the source/);
     await Bun.sleep(OVER_A_SESSION_MS);
     ok(takeover.isRunning, `the takeover has not waited for etcd: ${takeover.output()}`);
-    await Promise.all(MACHINES.map((n) => plane.stop([n])));
-    const stoppedAtMs = performance.now();
-    // The wait for a restart of etcd would outlast the sessions.
+    const stopping = Promise.all(MACHINES.map((n) => plane.stop([n])));
+    // The wait for a restart would outlast the sessions. etcd can drain for 14 s, so the confirmation does not wait for its end either.
+    await untilPrinted(takeover, /^Waiting: (?!.*still accepts)/m);
     const stopped = `--stopped=${MACHINES.map((n) => `control-${n}`).join()}`;
-    await expectSuccess("the confirmed takeover", plane.run(1, "confirmation", [...command, stopped]));
+    const confirmation = plane.run(1, "confirmation", [...command, stopped]);
+    await stopping;
+    const stoppedAtMs = performance.now();
+    await expectSuccess("the confirmed takeover", confirmation);
     await progress(1);
     passed(`writes and locks go on ${Math.round(performance.now() - stoppedAtMs)} ms after etcd has stopped`);
     await expectSuccess("the follower", follower);

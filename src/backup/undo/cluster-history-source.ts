@@ -44,10 +44,10 @@ export class ClusterHistorySource implements HistorySource {
     }
   }
 
-  /** Needs the right to no key. etcd leaves the revision out of the first answer, which still brings its member up to date. */
+  /** Needs the right to no key. An empty transaction is serializable, so the first call brings the member up to date. */
   async #latestRevision(): Promise<number> {
-    const { header } = await this.#etcd.call("Cluster/MemberList", { linearizable: true });
-    return Number(header.revision) || Number((await this.#etcd.call("KV/Txn", {})).header.revision);
+    await this.#etcd.call("Cluster/MemberList", { linearizable: true });
+    return Number((await this.#etcd.call("KV/Txn", {})).header.revision);
   }
 
   async *keys(query: KeysQuery): AsyncGenerator<readonly StoredKey[]> {

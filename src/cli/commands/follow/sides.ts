@@ -5,7 +5,7 @@ import { ScratchFile } from "../../../backup/archive/scratch-file.ts";
 import { limitSize } from "../../../base/config/amounts.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
-import { fetchFrom } from "../../../client/http-call.ts";
+import { fetchFrom } from "../../../net/dialing/http-fetch.ts";
 import { Dialer } from "../../../net/dialer.ts";
 import { commonNameOf } from "../../../net/grpc/tls/tls-admission.ts";
 import { probePort } from "../../../net/dialing/port-probe.ts";

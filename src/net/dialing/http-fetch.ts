@@ -1,4 +1,4 @@
-import type { TlsFiles } from "../net/grpc/tls/tls-credentials.ts";
+import type { TlsFiles } from "../grpc/tls/tls-credentials.ts";
 
 const TIMEOUT_MS = 1000;
 
