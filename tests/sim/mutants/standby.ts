@@ -15,7 +15,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "claim-keeps-staged-parts",
-    seed: 5,
+    seed: 3,
     rule: "Y2",
     what: "The parts of an interrupted load stay for the next agent.",
     file: "src/engine/kv/standby/take-step.ts",
@@ -173,7 +173,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "plan-promises-lost-writes",
-    seed: 8,
+    seed: 2,
     rule: "Y5",
     what: "The plan of --source-is-lost names the present time instead of that of the last copied write.",
     file: "src/standby/takeover/exits.ts",
@@ -229,7 +229,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "watch-far-behind",
-    seed: 1,
+    seed: 2,
     rule: "Y6",
     what: "An agent catches up any backlog by its watch.",
     file: "src/standby/alignment.ts",
