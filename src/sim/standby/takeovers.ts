@@ -1,4 +1,5 @@
 /** The end of a standby run: takeovers that fail, and then one that must succeed. */
+import { timeText } from "../../backup/archive/coverage-text.ts";
 import { CORRUPT } from "../../engine/kv/cluster-info.ts";
 import { reload } from "../../standby/loading.ts";
 import { StandbyClient } from "../../standby/standby-client.ts";
@@ -221,7 +222,7 @@ export class Takeovers {
     await this.#repeat("takeover", this.#takeOverLost);
     const [, revision = "", time = ""] =
       /revision (\d+), with every write up to (\S+Z)/.exec(this.#promise) ?? [];
-    const promised = witness.acknowledged.filter(({ timeMs }) => timeMs < Date.parse(time));
+    const promised = witness.acknowledged.filter(({ timeMs }) => timeText(timeMs) < time);
     const needed = Math.max(Number.parseInt(revision), ...promised.map((each) => each.revision));
     check("Takeover is safe", needed <= witness.revision, () => {
       return `the standby had revision ${witness.revision}, but its plan promises ${needed}: ${this.#promise}`;
