@@ -13,15 +13,36 @@ import type { SourceSnapshot } from "./snapshot.ts";
 
 /** On each side of the standby's revision. */
 const SAMPLES = 256;
+/** So many of the largest values fit into an answer. */
+const NEWER_KEYS = 16;
 
 interface Sample extends Pick<RecordHead, "createRevision" | "modRevision" | "version" | "valueChecksum"> {
   readonly key: string;
 }
 
+interface Evidence {
+  readonly samples: readonly Sample[];
+  /** The last of the standby's revisions that has left a trace in the snapshot. */
+  readonly common: number;
+}
+
+/** "unproven": nothing contradicts the standby, but one of its newest keys is gone, and may have been lost instead of deleted. */
+type Kinship = "kin" | "unproven" | "other";
+
 /** Rejects with RaftKvError. */
-export async function isKin(snapshot: SourceSnapshot, claim: Claim): Promise<boolean> {
-  const { standby, state } = claim;
-  const samples = await samplesOf(snapshot, claim);
+export async function kinshipOf(snapshot: SourceSnapshot, claim: Claim): Promise<Kinship> {
+  const { samples, common } = await samplesOf(snapshot, claim);
+  if (!(await fits(samples, snapshot, claim))) return "other";
+  const newer = { ...ALL_KEYS, min_create_revision: common + 1, serializable: true };
+  const { kvs, more } = await claim.standby.call(RPCS.range, { ...newer, limit: NEWER_KEYS }, LONG_CALL_MS);
+  return more || kvs.some(({ lease }) => lease === 0n) ? "unproven" : "kin";
+}
+
+async function fits(
+  samples: readonly Sample[],
+  snapshot: SourceSnapshot,
+  { standby, state }: Claim,
+): Promise<boolean> {
   for (const { key, createRevision, modRevision, version, valueChecksum } of samples) {
     const [own] = (await standby.call(RPCS.range, { key: Buffer.from(key, "latin1"), serializable: true }))
       .kvs;
@@ -49,23 +70,24 @@ async function hasKeys(snapshot: SourceSnapshot): Promise<boolean> {
 }
 
 /** Resolves to versions of keys that the standby must have: those nearest to its revision, and those of the keys that it has changed last. */
-async function samplesOf(snapshot: SourceSnapshot, claim: Claim): Promise<readonly Sample[]> {
+async function samplesOf(snapshot: SourceSnapshot, claim: Claim): Promise<Evidence> {
   const { revision } = claim.state;
   const changed = new Set((await lastChangedKeys(claim)).map(({ key }) => key.toString("latin1")));
   const samples = new Map<string, Sample>();
   const nearest = new Set<string>();
-  let later = 0;
+  let [later, common] = [0, 1];
   for await (const [head] of snapshot.versions()) {
     const { createRevision, modRevision, version, valueChecksum } = head;
     const key = head.key.toString("latin1");
     // etcd removes compacted versions slowly, so a key may still have several.
     if (modRevision <= revision) samples.delete(key);
     if (version === 0 || createRevision > revision || samples.has(key)) continue;
+    common = Math.max(common, modRevision > revision ? createRevision : modRevision);
     if (modRevision > revision && later++ >= SAMPLES && !changed.has(key)) continue;
     samples.set(key, { key, createRevision, modRevision, version, valueChecksum });
     if (modRevision <= revision && !changed.has(key)) nearest.add(key);
     const [oldest = ""] = nearest;
     if (nearest.size > SAMPLES && nearest.delete(oldest)) samples.delete(oldest);
   }
-  return [...samples.values()];
+  return { samples: [...samples.values()], common };
 }

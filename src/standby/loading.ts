@@ -2,11 +2,11 @@
 import type { RaftKvError } from "../base/errors.ts";
 import { countKeys, latestRevision, refusal } from "./calling/calls.ts";
 import { Claim, type Connected } from "./claim.ts";
-import { isKin } from "./kinship.ts";
+import { kinshipOf } from "./kinship.ts";
 import { advertisedAddresses } from "./members.ts";
 import type { FollowParts } from "./parts.ts";
 import { phaseOf } from "./phase.ts";
-import { positionOf } from "./calling/position.ts";
+import { hasSameLeader, positionOf } from "./calling/position.ts";
 import type { Session } from "./session.ts";
 import { SourceSnapshot } from "./snapshot.ts";
 import { connectSource } from "./source.ts";
@@ -18,6 +18,9 @@ const REASONS = {
   asked: "the operator asked for it",
   compacted: "the source compacted revisions that the standby had not got",
 } as const;
+
+export const UNPROVEN =
+  "the source lacks the standby's newest keys after an election, and has compacted what would show whether they were deleted or lost";
 
 export function keptData(why: string): RaftKvError {
   const choices =
@@ -56,7 +59,9 @@ export async function load(connected: Connected, reason: keyof typeof REASONS): 
   const advertised = await advertisedAddresses(source);
   await using snapshot = await SourceSnapshot.download(connected);
   const keepsUsers = (await checksNoRights(connected)) || (claim.notes.hasFrozenUsers && reason !== "asked");
-  if (reason === "compacted" && !(await isKin(snapshot, claim)))
+  const kinship = reason === "compacted" ? await kinshipOf(snapshot, claim) : "kin";
+  if (kinship === "unproven" && !hasSameLeader(claim.notes.position, position)) throw hold(claim, UNPROVEN);
+  if (kinship === "other")
     throw hold(claim, "the source does not continue the standby: it has lost writes, or is another cluster");
   parts.log[reason === "first" ? "info" : "warn"](`loading a new snapshot: ${loadReason}`, {
     bytes: snapshot.bolt.file.size,

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { isKin } from "../../src/standby/kinship.ts";
+import { kinshipOf } from "../../src/standby/kinship.ts";
 import { SourceSnapshot } from "../../src/standby/snapshot.ts";
 import { after, ask, puts, type History } from "./histories.ts";
 
@@ -23,12 +23,26 @@ test.each<[string, boolean, History]>([
   ["has lost a deletion", false, { common: "a=1 b=1", lost: "-b", later: "x=1 -x" }],
   ["has too few versions of a key", false, { common: "a=1", lost: "a=2", later: "x=1 -x a=3" }],
   ["has too many versions of a key", false, { common: "a=1", lost: "b=1", later: "a=2 a=3" }],
-])("Y4: a compacted source that %s may replace the standby: %p", (_, expected, history) =>
+])("Y4: a compacted source that %s fits the standby: %p", (_, expected, history) =>
   after({ ...history, later: `${history.later} compact` }, async (pair) => {
     const answer = await ask(pair, async (connected) => {
       await using snapshot = await SourceSnapshot.download(connected);
-      return await isKin(snapshot, connected.claim);
+      return (await kinshipOf(snapshot, connected.claim)) !== "other";
     });
     expect(answer).toBe(expected);
+  }),
+);
+
+test.each<[string, number, History]>([
+  ["has lost it", 1, { common: "a=1 b=1", lost: "c=1", later: "a=2 b=2 a=3 b=3" }],
+  ["has deleted it, without an election", 2, { common: "a=1 b=1 c=1", later: "-c a=2 b=2" }],
+])("Y4: the standby's newest key is gone from a compacted source that %s: %d loads", (_, loads, history) =>
+  after({ ...history, later: `${history.later} compact` }, async (pair) => {
+    pair.startAgent();
+    await pair.source.require(
+      "a verdict",
+      () => pair.witness.loads > 1 || pair.witness.notes?.hasParted === true,
+    );
+    expect(pair.witness.loads).toBe(loads);
   }),
 );

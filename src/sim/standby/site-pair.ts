@@ -8,7 +8,7 @@ import { FollowProcess, type FollowCommand } from "./follow-process.ts";
 import { SourceMeter } from "./source-meter.ts";
 import { Witness } from "./witness.ts";
 import { Workload } from "./workload.ts";
-import { reload } from "../../standby/loading.ts";
+import { reload, UNPROVEN } from "../../standby/loading.ts";
 
 export class SitePair {
   readonly source: Site;
@@ -81,7 +81,7 @@ export class SitePair {
       witness.notes?.fault === "" && witness.notes.currentMs > formerMs && witness.areEqual;
     const hasCaughtUp = await source.until(async () => {
       this.keepAgent();
-      if (this.hasParted && witness.notes?.fault.includes("--reload")) {
+      if (witness.notes?.fault.includes(this.hasParted ? "--reload" : UNPROVEN)) {
         await this.endAgents();
         this.startAgent(true);
         await source.until(isCurrent, 20_000);
