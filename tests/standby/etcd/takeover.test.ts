@@ -17,6 +17,7 @@ import {
   FollowedEtcd,
   inSoak,
   linkTo,
+  poll,
   put,
   versions,
 } from "./followed-etcd.ts";
@@ -173,7 +174,9 @@ longTest.each(versions())(
     void Array.fromAsync(watch).catch(() => (isServed = false));
     const takeover = await pair.seal();
     const stopping = source.stop([0, 1, 2]);
-    await untilSaid(takeover, "m0 may still serve open streams");
+    await poll("the client ports are closed", async () =>
+      /^Waiting: (?!.*still accepts)/m.test(takeover.output()),
+    );
     expect(await pair.confirmStop().ended).toEqual(ending(0, "has taken over"));
     expect(isServed).toBeFalse();
     expect(takeover.output()).not.toContain("has returned");
