@@ -30,6 +30,7 @@ import type { ConvertedMembers } from "../etcd-files/converted-cluster.ts";
 import type { EtcdDirectory } from "../etcd-files/data-directory.ts";
 import type { Audit } from "../api/journal/audit.ts";
 import type { Journal } from "../api/journal/journal.ts";
+import type { AutoJoin } from "./membership/platform.ts";
 import type { Incidents } from "./recording/incidents.ts";
 
 export interface Conversion extends ConvertedMembers {
@@ -94,6 +95,8 @@ interface RequiredOptions {
 interface FurtherOptions extends PortPolicy {
   /** Whether the server runs with --auto-rejoin, and so gives way to a cluster that lists its address (start/claims.ts). */
   readonly autoRejoins: boolean;
+  /** Set with --auto-join (membership/auto-join.ts). */
+  readonly autoJoin: AutoJoin | null;
   /** Whether the server runs with --restore, even if `creation` does not use it. */
   readonly asksForRestore: boolean;
   /** Decides only which flags its messages advise. */
@@ -159,6 +162,7 @@ export interface ServerProcess {
 export const DEFAULT_OPTIONS: FurtherOptions = {
   system: OS_SYSTEM,
   autoRejoins: false,
+  autoJoin: null,
   asksForRestore: false,
   hasEtcdFlags: false,
   forced: null,
