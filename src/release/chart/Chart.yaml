@@ -1,0 +1,7 @@
+apiVersion: v2
+name: raftkv
+description: A strongly consistent key-value store that serves the API of etcd
+type: application
+version: 0.4.0
+appVersion: 0.4.0
+keywords: [etcd, raft, key-value]
