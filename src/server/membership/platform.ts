@@ -27,6 +27,8 @@ export interface ClusterRecord {
   readonly clusterId: string;
   /** The clusters that a force, a restore or a fresh start has replaced. */
   readonly replaced: readonly string[];
+  /** The last order that has met a leader of this cluster, and so is void. */
+  readonly refused?: string;
   /** Changes with each swap. */
   readonly version: string;
 }

@@ -1,0 +1,62 @@
+/**
+ * An operator's order to replace a cluster that cannot elect a leader (B9):
+ *
+ *   ID[@TERM]:force:SURVIVOR[:LOST+LOST]   go on with the files of one member. LOST are members that need not answer
+ *   ID[@TERM]:restore                      begin with a backup
+ *   ID[@TERM]:empty                        begin without data
+ *
+ * It has no comma, at which `helm --set` would split it.
+ */
+
+/** In place of an ID: the installation has never had a cluster. */
+export const NO_CLUSTER = "none";
+export const ORDER_SYNTAX = "ID[@TERM]:force:SURVIVOR[:LOST+LOST], ID[@TERM]:restore or ID[@TERM]:empty";
+
+const ORDER = /^([^:@\s]+)(?:@(\d{1,15}))?:(?:(restore|empty)|force:([^:]+)(?::([^:]+))?)$/;
+
+export interface Target {
+  readonly clusterId: string;
+  /** A leader of a later term makes the order void. */
+  readonly term: number | null;
+}
+
+export interface ForceOrder extends Target {
+  readonly kind: "force";
+  readonly survivor: string;
+  readonly lost: readonly string[];
+}
+
+export type Order = ForceOrder | (Target & { readonly kind: "restore" | "empty" });
+
+/** Returns null for any other text. */
+export function parseOrder(text: string): Order | null {
+  const [, clusterId, term, kind, survivor = "", lost] = ORDER.exec(text) ?? [];
+  if (clusterId === undefined) return null;
+  const target = { clusterId, term: term === undefined ? null : Number(term) };
+  if (kind === "restore" || kind === "empty") return { ...target, kind };
+  return { ...target, kind: "force", survivor, lost: lost?.split("+") ?? [] };
+}
+
+export function orderText(order: Order): string {
+  return `${targetText(order)}:${order.kind === "force" ? `force:${survivorText(order)}` : order.kind}`;
+}
+
+/** Returns the value of --replace-cluster. */
+export function targetText({ clusterId, term }: Target): string {
+  return term === null ? clusterId : `${clusterId}@${term}`;
+}
+
+/** Returns the value of --survivor. */
+export function survivorText({ survivor, lost }: ForceOrder): string {
+  return lost.length === 0 ? survivor : `${survivor}:${lost.join("+")}`;
+}
+
+/** Returns the lowest TERM that an order for the cluster may have, after the order `refused` has met a leader. */
+export function firstValidTerm(clusterId: string, refused: string): number {
+  const order = parseOrder(refused);
+  return order?.clusterId === clusterId ? (order.term ?? 0) + 1 : 0;
+}
+
+export function isRefused({ clusterId, term }: Target, refused: string): boolean {
+  return (term ?? 0) < firstValidTerm(clusterId, refused);
+}
