@@ -25,6 +25,7 @@ RELEASES := 08cada9 c2b57a4 aa9af30c afa4fc6c
 
 PLATFORMS := linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl darwin-x64 darwin-arm64
 ARCHIVES := $(PLATFORMS:%=dist/release/raftkv-$(VERSION)-%.tar.gz)
+CHART := dist/release/raftkv-$(VERSION).tgz
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
@@ -35,9 +36,9 @@ help:
 
 build: dist/raftkv ## Build the executable dist/raftkv
 
-release: $(ARCHIVES) ## Build archives for Linux and macOS in dist/release, and test those that run here
+release: $(ARCHIVES) $(CHART) ## Build archives for Linux and macOS and the Helm chart in dist/release, and test those that run here
 	cd dist/release && shasum -a 256 $(notdir $^) >SHA256SUMS
-	$(BUN) tests/release/try-archives.ts $^ >dist/release/TESTED.txt
+	$(BUN) tests/release/try-archives.ts $(ARCHIVES) >dist/release/TESTED.txt
 	@cat dist/release/TESTED.txt
 
 run: build ## Start a cluster of three servers and a frontend on port 8001; Ctrl-C stops them
@@ -168,11 +169,18 @@ $(ARCHIVES): dist/release/raftkv-$(VERSION)-%.tar.gz: dist/raftkv $(MANUAL)
 	@dist/raftkv completion bash >$(FOLDER)/completions/raftkv
 	@dist/raftkv completion zsh >$(FOLDER)/completions/_raftkv
 	@dist/raftkv completion fish >$(FOLDER)/completions/raftkv.fish
-	@cp src/release/alerts.yaml $(FOLDER)
+	@cp src/release/chart/alerts.yaml $(FOLDER)
 	@tar -cf - $(MANUAL) | tar -xf - -C $(FOLDER)
 	@$(if $(filter linux-%64,$*),cp src/release/raftkv@.service src/release/raftkv-backup.service src/release/raftkv-follow.service src/release/Containerfile src/release/kubernetes.yaml $(FOLDER))
+	@$(if $(filter linux-%64,$*),cp -R src/release/chart $(FOLDER))
 	tar --owner=0 --group=0 -czf $@ -C $(@D) $(notdir $(FOLDER))
 	@rm -r $(FOLDER) $(FOLDER).json
+
+# The package of a chart is an archive of its folder, so a release needs no Helm.
+$(CHART): $(shell find src/release/chart)
+	@mkdir -p $(@D) $(BUILD)-chart && cp -R src/release/chart $(BUILD)-chart/raftkv
+	tar --owner=0 --group=0 -czf $@ -C $(BUILD)-chart raftkv
+	@rm -r $(BUILD)-chart
 
 # Without a lock file, bun install --frozen-lockfile installs any version and succeeds.
 $(MODULES_STAMP): package.json $(wildcard bun.lock) $(BUN_STAMP)

@@ -4,6 +4,7 @@ import { backupStatusCommand } from "./commands/backup/backup-status.ts";
 import { backupVerifyCommand } from "./commands/backup/backup-verify.ts";
 import { benchCommand } from "./commands/bench/bench.ts";
 import { certCaCommand, certClientCommand, certServerCommand } from "./commands/users/cert.ts";
+import { chartSecretsCommand } from "./commands/users/chart-secrets.ts";
 import { completionCommand } from "./commands/completion.ts";
 import { deleteCommand } from "./commands/keys/delete.ts";
 import { etcdCommand } from "./commands/serve/etcd.ts";
@@ -145,6 +146,7 @@ const ALL_COMMANDS: readonly CliCommand[] = [
   ...Object.values(COMMANDS).flat(),
   simulateWorkerCommand,
   backupProveCommand,
+  chartSecretsCommand,
 ];
 
 /** Runs what the arguments of the process ask for. Rejects with UsageError, and as the command does. */

@@ -31,6 +31,36 @@ spec:
   ports:
     - { name: client, port: 2379 }
 ---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: raftkv
+  labels:
+    app.kubernetes.io/name: raftkv
+---
+# Members read the wanted size, and keep the id of their cluster in the ConfigMap raftkv-cluster.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: raftkv
+  labels:
+    app.kubernetes.io/name: raftkv
+rules:
+  - { apiGroups: [apps], resources: [statefulsets], resourceNames: [raftkv], verbs: [get] }
+  - { apiGroups: [""], resources: [configmaps], resourceNames: [raftkv-cluster], verbs: [get, update] }
+  # A Role cannot limit this verb to a name.
+  - { apiGroups: [""], resources: [configmaps], verbs: [create] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: raftkv
+  labels:
+    app.kubernetes.io/name: raftkv
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: raftkv }
+subjects:
+  - { kind: ServiceAccount, name: raftkv }
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -51,7 +81,7 @@ metadata:
     app.kubernetes.io/name: raftkv
 spec:
   serviceName: raftkv-peers
-  # Must match --initial-cluster.
+  # After "kubectl scale", change this, too: "kubectl apply" resets the size.
   replicas: 3
   # The first member cannot become ready alone.
   podManagementPolicy: Parallel
@@ -65,7 +95,10 @@ spec:
       labels:
         app.kubernetes.io/name: raftkv
     spec:
-      automountServiceAccountToken: false
+      serviceAccountName: raftkv
+      automountServiceAccountToken: true
+      # A member beyond the wanted size keeps voting until it is removed.
+      terminationGracePeriodSeconds: 60
       # A service named etcd would otherwise set variables that begin with ETCD_, which are flags.
       enableServiceLinks: false
       securityContext:
@@ -96,10 +129,9 @@ spec:
             - --advertise-client-urls=https://$(POD_NAME).raftkv-peers.$(POD_NAMESPACE).svc:2379
             - --listen-peer-urls=https://0.0.0.0:2380
             - --initial-advertise-peer-urls=https://$(POD_NAME).raftkv-peers.$(POD_NAMESPACE).svc:2380
-            - --initial-cluster=raftkv-0=https://raftkv-0.raftkv-peers.$(POD_NAMESPACE).svc:2380,raftkv-1=https://raftkv-1.raftkv-peers.$(POD_NAMESPACE).svc:2380,raftkv-2=https://raftkv-2.raftkv-peers.$(POD_NAMESPACE).svc:2380
-            - --initial-cluster-token=raftkv.$(POD_NAMESPACE)
-            # A member that has lost its volume gets the data from the others.
-            - --auto-rejoin
+            - --initial-cluster=raftkv-{n}=https://raftkv-{n}.raftkv-peers.$(POD_NAMESPACE).svc:2380
+            # Members join and leave as the size changes. One that has lost its volume gets the data from the others.
+            - --stateful-set=raftkv
             # The kubelet has no certificate for its probes. This port serves no keys.
             - --listen-metrics-urls=http://0.0.0.0:2381
             - --cert-file=/run/raftkv-tls/tls.crt
@@ -118,11 +150,16 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: POD_NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+            # With these, commands in the pod need no flags.
+            - { name: ETCDCTL_ENDPOINTS, value: "$(POD_NAME).raftkv-peers.$(POD_NAMESPACE).svc:2380" }
+            - { name: ETCDCTL_CACERT, value: /run/raftkv-tls/ca.crt }
+            - { name: ETCDCTL_CERT, value: /run/raftkv-tls/tls.crt }
+            - { name: ETCDCTL_KEY, value: /run/raftkv-tls/tls.key }
           ports:
             - { name: client, containerPort: 2379 }
             - { name: peer, containerPort: 2380 }
             - { name: metrics, containerPort: 2381 }
-          # Before its ports open, a member reads its files, or waits for the others to bootstrap. This allows ten minutes.
+          # Before its ports open, a member reads its files. This allows ten minutes.
           startupProbe:
             httpGet: { path: /livez, port: metrics }
             periodSeconds: 2

@@ -48,9 +48,11 @@ export class Agent {
   async begin(): Promise<void> {
     const parts = this.#parts;
     const { state } = await this.#standby.read();
-    if (state?.isOpen === true) throw notEmpty("has taken over, and is no standby any more");
     const { source: followed, advertised, cost } = notesOf(state);
     const isKnown = [...followed, ...advertised].some((address) => parts.source.addresses.includes(address));
+    // A supervisor may start the agent again after the takeover. It then ends without an error, so that it does not loop.
+    if (isKnown && state?.isOpen === true) return;
+    if (state?.isOpen === true) throw notEmpty("has taken over, and is no standby any more");
     // An agent that is restarted in a loop must not log in each time.
     if (isKnown && cost && (cost.sessionsMs > 0 || cost.logEntriesMs > LOGINS_MS)) return;
     // A standby with an alarm or a full disk asks its source for nothing.

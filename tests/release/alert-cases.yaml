@@ -1,5 +1,5 @@
 # For `promtool test rules`: each alert is silent after 15 minutes of health, and fires after 20 minutes of its fault.
-rule_files: [../../src/release/alerts.yaml]
+rule_files: [../../src/release/chart/alerts.yaml]
 tests:
   - interval: 1m
     input_series:

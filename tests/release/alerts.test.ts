@@ -3,7 +3,7 @@ import { join } from "node:path";
 import { needsProgram } from "../needs.ts";
 
 const SOURCE = join(import.meta.dir, "../../src");
-const RULES = join(SOURCE, "release/alerts.yaml");
+const RULES = join(SOURCE, "release/chart/alerts.yaml");
 const CASES = join(import.meta.dir, "alert-cases.yaml");
 
 const { groups } = Bun.YAML.parse(await Bun.file(RULES).text()) as {

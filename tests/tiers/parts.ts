@@ -21,7 +21,7 @@ export const LONG_TESTS: Part = {
     `--test-name-pattern '${RegExp.escape(LONG_LABEL)}'`,
     testsWith("longTest|testSeeds|browserTests"),
   ].join(" "),
-  tools: [...NETWORKS, "chromium", "go", "openssl", "promtool", "strace"],
+  tools: [...NETWORKS, "chromium", "go", "helm", "openssl", "promtool", "strace"],
 };
 
 /** All seeds are fixed here, so that a failure is caused by the commit. */

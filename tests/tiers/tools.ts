@@ -25,6 +25,7 @@ const DEBIAN_PACKAGES = {
 const SERVER_PACKAGES = { promtool: "prometheus" } as const;
 
 const CONDA_PACKAGES = {
+  helm: "kubernetes-helm",
   "kube-apiserver": "kubernetes-server",
   kubectl: "kubernetes-client",
   minio: "minio-server",

@@ -103,9 +103,11 @@ backup:
   keep: 7d
   # A Secret with the AWS_ variables.
   extraEnvVarsSecret: ""
+  # An existing ServiceAccount, if the bucket accepts its identity instead.
+  serviceAccountName: ""
   # A Secret whose key archive.key encrypts the archive, as age-keygen writes it.
   keySecret: ""
-  # Further flags of "raftkv backup run".
+  # Further flags of "raftkv backup run", as --NAME=VALUE.
   extraArgs: []
   persistence:
     enabled: true
@@ -140,7 +142,7 @@ follow:
   passwordSecret: ""
   passwordKey: etcd-root-password
   user: root
-  # Further flags of "raftkv follow run".
+  # Further flags of "raftkv follow run", as --NAME=VALUE.
   extraArgs: []
   resources:
     requests: { cpu: 100m, memory: 128Mi }

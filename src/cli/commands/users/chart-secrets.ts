@@ -1,0 +1,23 @@
+import { KubernetesApi, podAccess } from "../../kubernetes/api.ts";
+import { createSecrets } from "../../kubernetes/secrets.ts";
+import { argument, command, flag, option } from "../../shared/command.ts";
+import { done } from "../../shared/result.ts";
+import { freeText, hostList } from "../../shared/values.ts";
+
+/** Admission webhooks can take this long. */
+const TIMEOUT_MS = 30_000;
+
+/** A Job of the chart runs it, so `raftkv --help` does not list it. */
+export const chartSecretsCommand = command({
+  name: "chart-secrets",
+  summary: "Create the missing Secrets of the Helm chart, from a pod",
+  arguments: { name: argument(freeText, "The name of the StatefulSet") },
+  options: {
+    hosts: option("HOSTS", hostList, "Create NAME-ca, NAME-client, and NAME-tls for these hosts"),
+    password: flag("Create NAME, with a password for root"),
+  },
+  async run(wanted) {
+    await createSecrets(new KubernetesApi({ ...podAccess(), timeoutMs: TIMEOUT_MS }), wanted);
+    return done("All Secrets exist.", { ok: true });
+  },
+});

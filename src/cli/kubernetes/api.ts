@@ -1,0 +1,137 @@
+/** Calls the API server of Kubernetes from a pod, with its service account and in its namespace. */
+import { readFile } from "node:fs/promises";
+import { isIP } from "node:net";
+import { join } from "node:path";
+import { formatAddress } from "../../base/config/peers.ts";
+import { describeError, RaftKvError } from "../../base/errors.ts";
+import { OS_NAMES } from "../../net/dialing/os-network.ts";
+
+const ACCOUNT_DIRECTORY = "/var/run/secrets/kubernetes.io/serviceaccount";
+const TIMEOUT_MS = 3000;
+const MAX_REASON_LENGTH = 400;
+
+const NOT_FOUND = 404;
+const CONFLICT = 409;
+
+const GROUPS = { configmaps: "api/v1", secrets: "api/v1", statefulsets: "apis/apps/v1" } as const;
+
+type Resource = keyof typeof GROUPS;
+export type Texts = Readonly<Record<string, string>>;
+
+/** The fields that RaftKV uses. */
+export interface ApiObject {
+  readonly metadata: {
+    readonly name: string;
+    readonly resourceVersion?: string;
+    readonly annotations?: Texts;
+  };
+  readonly spec?: { readonly replicas?: number };
+  readonly type?: string;
+  readonly data?: Texts;
+}
+
+export interface ApiAccess {
+  readonly host: string;
+  readonly port: number;
+  /** Has the files token, namespace and ca.crt. */
+  readonly directory: string;
+  readonly timeoutMs: number;
+}
+
+/** Throws RaftKvError outside a pod. */
+export function podAccess(variables: NodeJS.ProcessEnv = process.env): ApiAccess {
+  const { KUBERNETES_SERVICE_HOST: host, KUBERNETES_SERVICE_PORT: port } = variables;
+  if (host && port) return { host, port: Number(port), directory: ACCOUNT_DIRECTORY, timeoutMs: TIMEOUT_MS };
+  const why = "KUBERNETES_SERVICE_HOST or KUBERNETES_SERVICE_PORT is not set";
+  throw new RaftKvError("failedPrecondition", `this process must run in a pod of Kubernetes, but ${why}`);
+}
+
+/** All calls reject with RaftKvError "unavailable". A write that rejects may have taken effect. */
+export class KubernetesApi {
+  readonly #access: ApiAccess;
+  #failures = 0;
+
+  constructor(access: ApiAccess) {
+    this.#access = access;
+  }
+
+  /** Resolves to null if the object does not exist. */
+  get(resource: Resource, name: string): Promise<ApiObject | null> {
+    return this.#call("GET", resource, { metadata: { name } }, [NOT_FOUND]);
+  }
+
+  /** Resolves to false if the object exists. */
+  async create(resource: Resource, object: ApiObject): Promise<boolean> {
+    return (await this.#call("POST", resource, object, [CONFLICT])) !== null;
+  }
+
+  /** Resolves to false if the object is gone, or no longer has this resourceVersion. */
+  async replace(resource: Resource, object: ApiObject): Promise<boolean> {
+    return (await this.#call("PUT", resource, object, [NOT_FOUND, CONFLICT])) !== null;
+  }
+
+  /** Resolves to null for a status in `refusals`. */
+  async #call(
+    method: string,
+    resource: Resource,
+    object: ApiObject,
+    refusals: readonly number[],
+  ): Promise<ApiObject | null> {
+    const { name } = object.metadata;
+    try {
+      const response = await this.#send(method, resource, object);
+      const text = await response.text();
+      const isJson = response.headers.get("content-type")?.startsWith("application/json") === true;
+      const answer = (isJson ? JSON.parse(text) : {}) as Partial<ApiObject> & Partial<Status>;
+      if (response.ok && answer.metadata?.name === name) return answer as ApiObject;
+      // The 404 of a load balancer, or of an unknown path, does not show that the object is missing.
+      if (refusals.includes(response.status) && answer.details?.name === name) return null;
+      throw new Error(`status ${response.status}: ${answer.message?.slice(0, MAX_REASON_LENGTH) ?? "unexpected answer"}`);
+    } catch (cause) {
+      this.#failures += 1;
+      const what = `cannot ${method === "GET" ? "read" : "write"} ${resource}/${name} in Kubernetes`;
+      throw new RaftKvError("unavailable", `${what}: ${describeError(cause)}`, { cause });
+    }
+  }
+
+  async #send(method: string, resource: Resource, object: ApiObject): Promise<Response> {
+    const { host, port, directory, timeoutMs } = this.#access;
+    const signal = AbortSignal.timeout(timeoutMs);
+    // The kubelet replaces the token before it expires, so each call reads the files.
+    const read = async (name: string): Promise<string> => (await readFile(join(directory, name), "utf8")).trim();
+    const [token, namespace, ca] = await Promise.all([read("token"), read("namespace"), read("ca.crt")]);
+    const server = formatAddress({ host: await this.#ipAddress(), port });
+    const collection = `https://${server}/${GROUPS[resource]}/namespaces/${namespace}/${resource}`;
+    return fetch(method === "POST" ? collection : `${collection}/${encodeURIComponent(object.metadata.name)}`, {
+      method,
+      headers: {
+        host: formatAddress({ host, port }),
+        authorization: `Bearer ${token}`,
+        accept: "application/json",
+        "content-type": "application/json",
+      },
+      // On a reused connection that breaks, fetch may repeat a write, which then conflicts with itself.
+      ...(method !== "GET" && { body: JSON.stringify(object), keepalive: false }),
+      tls: { ca, rejectUnauthorized: true, ...(isIP(host) === 0 && { serverName: host }) },
+      proxy: false,
+      redirect: "error",
+      signal,
+    });
+  }
+
+  /** The kubelet gives an IP address, but some providers replace it by a name. A lookup by fetch could block the threads that sync the log. */
+  async #ipAddress(): Promise<string> {
+    const { host } = this.#access;
+    if (isIP(host) !== 0) return host;
+    const addresses = await OS_NAMES.addressesOf(host);
+    const address = addresses[this.#failures % addresses.length];
+    if (address === undefined) throw new Error(`${host} has no address`);
+    return address;
+  }
+}
+
+/** The answer to a call that has failed. */
+interface Status {
+  readonly message: string;
+  readonly details: { readonly name?: string };
+}

@@ -1,0 +1,65 @@
+/** Creates the Secrets of the Helm chart that are missing, and never changes one. Runs may be interrupted, and may overlap. */
+import { randomBytes } from "node:crypto";
+import { RaftKvError } from "../../base/errors.ts";
+import { createCa, createCertificate, type Certificate } from "../shared/certificates.ts";
+import type { KubernetesApi, Texts } from "./api.ts";
+
+/** Nothing renews these certificates. */
+const DAYS = 3650;
+
+export interface WantedSecrets {
+  readonly name: string;
+  /** Of the members' certificate; null: no certificates. */
+  readonly hosts: readonly string[] | null;
+  readonly password: boolean;
+}
+
+/** Rejects with RaftKvError. */
+export async function createSecrets(api: KubernetesApi, { name, hosts, password }: WantedSecrets): Promise<void> {
+  if (password && (await read(api, name)) === null)
+    await create(api, name, { "etcd-root-password": randomBytes(18).toString("hex") });
+  if (hosts !== null) await createCertificates(api, name, hosts);
+}
+
+async function createCertificates(api: KubernetesApi, name: string, hosts: readonly string[]): Promise<void> {
+  const subjects = [
+    { secret: `${name}-tls`, name: "raftkv-member", hosts, days: DAYS },
+    { secret: `${name}-client`, name: "root", hosts: [], days: DAYS },
+  ];
+  const found = await Promise.all(subjects.map(({ secret }) => read(api, secret)));
+  const missing = subjects.filter((_, at) => found[at] === null);
+  if (missing.length === 0) return;
+  const ca = await caIn(api, `${name}-ca`, missing.length === subjects.length);
+  for (const subject of missing) {
+    const { cert, key } = await createCertificate(ca, subject);
+    await create(api, subject.secret, { "ca.crt": ca.cert, "tls.crt": cert, "tls.key": key });
+  }
+}
+
+/** Signs only with the CA that Kubernetes has stored, because another run may have been first. */
+async function caIn(api: KubernetesApi, secret: string, mayCreate: boolean): Promise<Certificate> {
+  if (mayCreate) {
+    const { cert, key } = await createCa();
+    await create(api, secret, { "ca.crt": cert, "ca.key": key });
+  }
+  const { "ca.crt": cert, "ca.key": key } = (await read(api, secret)) ?? {};
+  if (cert && key) return { cert, key };
+  throw new RaftKvError(
+    "failedPrecondition",
+    `a certificate is missing, and so is its CA: put ca.crt and ca.key into the Secret ${secret}, or set tls.existingSecret`,
+  );
+}
+
+async function read(api: KubernetesApi, name: string): Promise<Texts | null> {
+  const secret = await api.get("secrets", name);
+  return secret && recoded(secret.data ?? {}, "base64", "utf8");
+}
+
+async function create(api: KubernetesApi, name: string, files: Texts): Promise<void> {
+  const type = "tls.crt" in files ? "kubernetes.io/tls" : "Opaque";
+  await api.create("secrets", { metadata: { name }, type, data: recoded(files, "utf8", "base64") });
+}
+
+function recoded(texts: Texts, from: BufferEncoding, to: BufferEncoding): Texts {
+  return Object.fromEntries(Object.entries(texts).map(([key, text]) => [key, Buffer.from(text, from).toString(to)]));
+}

@@ -1,0 +1,46 @@
+/** The platform of --stateful-set: the StatefulSet has the wanted size and the order, and the ConfigMap NAME-cluster is the record. */
+import { RaftKvError } from "../../base/errors.ts";
+import type { ClusterRecord, Platform } from "../../server/membership/platform.ts";
+import { KubernetesApi, podAccess, type ApiAccess, type ApiObject } from "./api.ts";
+
+/** Throws RaftKvError outside a pod. */
+export function statefulSetPlatform(name: string, access: ApiAccess = podAccess()): Platform {
+  const api = new KubernetesApi(access);
+  const recordName = `${name}-cluster`;
+  return {
+    async read() {
+      const set = await api.get("statefulsets", name);
+      const wantedSize = set?.spec?.replicas;
+      if (set === null || wantedSize === undefined)
+        throw new RaftKvError("unavailable", `the namespace of this pod has no StatefulSet ${name}`);
+      const record = await api.get("configmaps", recordName);
+      const { annotations = {} } = set.metadata;
+      return {
+        wantedSize,
+        record: record && recordOf(record),
+        order: annotations["raftkv/recover"] ?? "",
+        upgradeCommand: annotations["raftkv/upgrade-command"] ?? "",
+      };
+    },
+
+    swap(former, { clusterId, replaced, refused }) {
+      const data = { clusterId, replaced: replaced.join(","), ...(refused !== undefined && { refused }) };
+      // The record has no owner and no label, so that neither an uninstall nor pruning deletes it.
+      const metadata = { name: recordName };
+      if (former === null) return api.create("configmaps", { metadata, data });
+      return api.replace("configmaps", { metadata: { ...metadata, resourceVersion: former.version }, data });
+    },
+  };
+}
+
+function recordOf({ metadata: { name, resourceVersion }, data = {} }: ApiObject): ClusterRecord {
+  const { clusterId, replaced, refused } = data;
+  if (!clusterId || !resourceVersion)
+    throw new RaftKvError("unavailable", `the ConfigMap ${name} is no record of a cluster: it has no clusterId`);
+  return {
+    clusterId,
+    replaced: replaced ? replaced.split(",") : [],
+    ...(refused !== undefined && { refused }),
+    version: resourceVersion,
+  };
+}

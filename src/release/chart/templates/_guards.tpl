@@ -1,0 +1,73 @@
+{{/* What the chart refuses beyond its schema. Under "helm template", lookup finds nothing, so only the values are checked. */}}
+
+{{- define "raftkv.checkValues" -}}
+{{- $name := include "raftkv.name" . -}}
+{{- $rbac := .Values.auth.rbac -}}
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,44}$" $name) -}}
+  {{- fail (printf "the name %s must begin with a letter, and have at most 45 letters, digits and dashes: set fullnameOverride" $name) -}}
+{{- end -}}
+{{- if and .Values.tls.existingSecret .Values.tls.certManager.enabled -}}
+  {{- fail "tls.existingSecret and tls.certManager.enabled exclude each other" -}}
+{{- end -}}
+{{- if and $rbac.rootPassword $rbac.existingSecret -}}
+  {{- fail "auth.rbac.rootPassword and auth.rbac.existingSecret exclude each other" -}}
+{{- end -}}
+{{- if and .Values.backup.enabled (not .Values.backup.archive) (not .Values.backup.persistence.enabled) -}}
+  {{- fail "the backup needs backup.archive or backup.persistence.enabled" -}}
+{{- end -}}
+{{- if and .Values.restore.source (not (hasPrefix "s3://" .Values.restore.source)) (not .Values.restore.existingClaim) -}}
+  {{- fail "a path in restore.source needs restore.existingClaim" -}}
+{{- end -}}
+{{- if and (or .Values.restore.source .Values.restore.existingClaim) (not .Values.recover) -}}
+  {{- fail "the values of restore act only with an order: for a new installation, set recover=none:restore" -}}
+{{- end -}}
+{{- if .Values.follow.source -}}
+  {{- if or $rbac.create $rbac.rootPassword $rbac.existingSecret -}}
+    {{- fail "a standby gets the users of its source, so it takes no root password: give that of the source in follow.passwordSecret" -}}
+  {{- end -}}
+  {{- if not (or (include "raftkv.needsCertificate" .) .Values.follow.passwordSecret $rbac.allowNoneAuthentication) -}}
+    {{- fail "this standby would serve clients without a certificate or a password: set follow.passwordSecret, or auth.rbac.allowNoneAuthentication=true" -}}
+  {{- end -}}
+{{- end -}}
+{{- end }}
+
+{{/* Takes a list of the context and the StatefulSet that exists. */}}
+{{- define "raftkv.checkChange" -}}
+{{- $root := first . -}}
+{{- $live := last . -}}
+{{- if ne $live.spec.serviceName (include "raftkv.headless" $root) -}}
+  {{- fail (printf "the StatefulSet has the Service %s, which cannot change: a cluster from kubernetes.yaml needs the values of adopt.yaml" $live.spec.serviceName) -}}
+{{- end -}}
+{{- $neededCertificate := has "--client-cert-auth" ((first $live.spec.template.spec.containers).args | default list) -}}
+{{- if and $neededCertificate (not (include "raftkv.needsCertificate" $root)) (not $root.Values.auth.rbac.allowNoneAuthentication) -}}
+  {{- fail "clients would no longer need a certificate, and the chart gives no password to an existing cluster: run \"raftkv auth enable\" first, and confirm with auth.rbac.allowNoneAuthentication=true" -}}
+{{- end -}}
+{{- end }}
+
+{{/* Returns JSON: "size" is the number of pods, and "last" is the last known one above 0. */}}
+{{- define "raftkv.sizes" -}}
+{{- $name := include "raftkv.name" . -}}
+{{- $size := int .Values.replicaCount -}}
+{{- $last := 0 -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
+  {{- $notes := .metadata.annotations | default dict -}}
+  {{- $live := int .spec.replicas -}}
+  {{- $last = $live | default (get $notes "raftkv/last-size" | int) -}}
+  {{- $isNewOrder := and $.Values.recover (ne $.Values.recover (get $notes "raftkv/recover")) -}}
+  {{- $isSameCount := eq $size (get $notes "raftkv/replica-count" | default "3" | int) -}}
+  {{- $hasCluster := or $.Values.fromManifests (lookup "v1" "ConfigMap" $.Release.Namespace (print $name "-cluster")) -}}
+  {{- if $isNewOrder -}}
+    {{- /* The cluster is replaced, so any size is safe. */ -}}
+  {{- else if $isSameCount -}}
+    {{- /* Three voters stay after "kubectl scale" to 1 or 2, and need their pods back. */ -}}
+    {{- if not (and (has $live (list 1 2)) (ge $size 3)) }}{{ $size = $live }}{{ end -}}
+  {{- else if and $hasCluster (gt $size 0) (ge $last 3) -}}
+    {{- if lt $size 3 -}}
+      {{- fail (printf "a cluster of %d members does not shrink below 3: for a smaller one, restore its backup into a new installation" $last) -}}
+    {{- else if and (eq $live 0) (le (mul 2 $size) $last) -}}
+      {{- fail (printf "%d pods are no majority of the %d stopped members: set replicaCount=%d first" $size $last $last) -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{ dict "size" $size "last" ($size | default $last) | toJson }}
+{{- end }}
