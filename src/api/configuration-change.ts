@@ -38,7 +38,7 @@ export async function commitChange(
  * Keeps the id of a member from the next new one, which a repeated removal would hit. The record is in the log before the removal,
  * so nothing waits for it.
  */
-function reserveId({ node }: ChangeContext, id: MemberId): void {
+export function reserveId({ node }: Pick<ChangeContext, "node">, id: MemberId): void {
   if (memberOf(node.status().configuration, id) === null) return;
   const change = { kind: "member", id, attributes: {} } as const;
   void node.execute({ kind: "clusterInfo", change, request: null, routed: null });

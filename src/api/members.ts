@@ -36,6 +36,7 @@ export class Members {
   readonly #addresses: Addresses;
   readonly #schemes: Schemes;
   readonly #own: Partial<Description>;
+  #lastChange: Promise<unknown> = Promise.resolve();
 
   /** Without a name in `own`, servers are named after their ids. Without URLs, clients use the same port as peers. */
   constructor(
@@ -109,6 +110,13 @@ export class Members {
   /** Returns an id above those of all members, and of all former members with attributes. */
   unusedId(): MemberId {
     return Math.max(...this.#usedIds()) + 1;
+  }
+
+  /** Runs one change of the members at a time: two new members would otherwise get the same id. */
+  inTurn<T>(change: () => Promise<T>): Promise<T> {
+    const result = this.#lastChange.then(change);
+    this.#lastChange = result.catch(() => {});
+    return result;
   }
 
   /** Returns what this server still has to pass to the leader's `publish`; null: nothing. */

@@ -72,6 +72,7 @@ export const RPC = {
     Bootstrap: betweenMembers("queued"),
     ReadFile: betweenMembers("queued"),
     Reincarnate: betweenMembers("queued"),
+    Admit: betweenMembers("queued"),
     Claim: betweenMembers("queued"),
     Publish: betweenMembers("queued"),
     Announce: betweenMembers("queued"),

@@ -30,6 +30,7 @@ import type { ConvertedMembers } from "../etcd-files/converted-cluster.ts";
 import type { EtcdDirectory } from "../etcd-files/data-directory.ts";
 import type { Audit } from "../api/journal/audit.ts";
 import type { Journal } from "../api/journal/journal.ts";
+import type { ClientGate } from "./client-gate.ts";
 import type { AutoJoin } from "./membership/platform.ts";
 import type { Incidents } from "./recording/incidents.ts";
 
@@ -142,6 +143,7 @@ export interface ServerProcess {
   readonly system: System;
   readonly options: ServerOptions;
   readonly openPorts: OpenPorts;
+  readonly gate: ClientGate;
   /** Tells this process from a duplicate of it. */
   readonly processId: string;
   /** Ends the process with an error. */

@@ -46,6 +46,7 @@ export class Ports {
       const open = this.#openPorts.at(kind, position);
       const server: RpcServer = open.newServer({
         ...at,
+        guard: at.guard && process.gate.before(at.guard),
         maxRequestBytes: process.options.requestLimits.maxBytes,
         http:
           at.serves === "grpc"
@@ -109,13 +110,19 @@ export class Ports {
     await Promise.all(this.#all.map(({ server }) => server.drain()));
   }
 
+  /** Drains only the ports for clients. Other members and probes can still connect. */
+  async drainClients(): Promise<void> {
+    const forClients = this.#all.filter(({ isForClients, at }) => isForClients && at.serves !== "metrics");
+    await Promise.all(forClients.map(({ server }) => server.drain()));
+  }
+
   async close(): Promise<void> {
     await this.#openPorts.close();
   }
 }
 
 function httpOptions(
-  { options, metrics, certificates, system }: ServerProcess,
+  { options, metrics, certificates, system, gate }: ServerProcess,
   { identity }: MemberFiles,
   { node, machine, capacity }: Engine,
   { etcd }: Services,
@@ -127,7 +134,7 @@ function httpOptions(
     isEncrypted: tls?.allowsPlain === false,
     // As in etcd, a port for metrics has no list of hosts.
     sites: serves === "metrics" ? NO_SITES : options.sites,
-    ...memberHealth(node, () => serverHealth(node, machine, capacity), system.clock),
+    ...gate.health(memberHealth(node, () => serverHealth(node, machine, capacity), system.clock)),
     metrics: () => [...metrics.read(node, machine, capacity, etcd, identity), ...certificates.metrics()],
     servesJson: options.servesJson,
     pages: serves === "metrics" ? undefined : options.pages,

@@ -11,7 +11,7 @@ import { clusterSecretPath } from "../auth/cluster-secret.ts";
 import { Authenticator } from "../auth/identity.ts";
 import { serverAddress } from "../base/config/config.ts";
 import { Repairs } from "../engine/node/repair/repairs.ts";
-import { isDamage, isDiskFull } from "../base/errors.ts";
+import { isDamage, isDiskFull, RaftKvError } from "../base/errors.ts";
 import { nextPoll, pause, type Clock } from "../engine/node/clock.ts";
 import type { Node } from "../engine/node/node.ts";
 import { memberOf } from "../engine/raft/configuration.ts";
@@ -55,6 +55,9 @@ import { Journal } from "../api/journal/journal.ts";
 import { Recorder } from "./recording/recorder.ts";
 import { journalledLogger } from "./recording/logged-events.ts";
 import { Incidents } from "./recording/incidents.ts";
+import { LeftBehindError } from "../engine/storage/refusal.ts";
+import { ClientGate } from "./client-gate.ts";
+import { ServingMember } from "./membership/serving-member.ts";
 import { rejectWithNextStep } from "./start/next-step.ts";
 
 export interface RunningServer {
@@ -113,7 +116,9 @@ export async function startServer(options: ServerOptions, openPorts?: OpenPorts)
     : null;
   if (placeholderDb !== null) engine.onApplied(() => void placeholderDb.update());
   checkAddress(server, node);
+  const joined = options.autoJoin && new ServingMember(server, options.autoJoin, files, node, services.members);
   try {
+    if (joined !== null) await joined.prepare();
     await Promise.race([ended.promise, node.replay()]);
     await placeholderDb?.update();
     await ports.open();
@@ -139,6 +144,31 @@ export async function startServer(options: ServerOptions, openPorts?: OpenPorts)
     },
     stopping.signal,
   );
+  const shutDown = async (): Promise<void> => {
+    log.info("stopping");
+    recorder.end(null);
+    stopping.abort();
+    unwatchCertificates();
+    // Before the RPC server: the node transfers leadership, which takes messages from the others.
+    await node.stop(true, async (transfer) => {
+      // A new leader must connect before the ports close. A read completes when its first entry has arrived.
+      if (transfer.kind === "done") await Promise.race([node.read(), pause(clock, NEW_LEADER_MS)]);
+      await ports.drain();
+    });
+    await placeholderDb?.update();
+    services.stop();
+    await Promise.all([ports.close(), services.series.stop(), recorder.close()]);
+  };
+  let isAskedToStop = false;
+  let restarting: Promise<void> | null = null;
+  const restart = async (why: string | null): Promise<void> => {
+    if (why === null) return;
+    server.gate.close(why);
+    if (isAskedToStop || restarting !== null) return;
+    restarting = shutDown();
+    await restarting;
+    throw new NeedsRebuildError(new RaftKvError("failedPrecondition", why), "starting again to look for the cluster");
+  };
   recorder.start(engine.machine);
   engine.start();
   services.etcd.start();
@@ -151,7 +181,12 @@ export async function startServer(options: ServerOptions, openPorts?: OpenPorts)
   const membership = { clock, node, members, addresses: server.addresses, authenticator, log, clusterId };
   // A server that joined may have been added by a client of etcd. One that had other options before has published those.
   const mayDiffer = files.identity.members.length === 0 || machine.clusterInfo.members.has(id);
-  untilClusterReplaced(membership, stopping.signal).catch(ended.reject);
+  untilClusterReplaced(membership, stopping.signal).catch((error: unknown) =>
+    joined !== null && error instanceof LeftBehindError
+      ? joined.retire("replaced").then(restart).catch(ended.reject)
+      : ended.reject(error),
+  );
+  joined?.run(stopping.signal).then(restart).catch(ended.reject);
   watchOwnAddress({ ...membership, processId: server.processId }, stopping.signal).catch(ended.reject);
   watchDirectory(files, clock, stopping.signal).catch(ended.reject);
   keepPeerHint(server, files, node, stopping.signal).catch(ended.reject);
@@ -164,13 +199,14 @@ export async function startServer(options: ServerOptions, openPorts?: OpenPorts)
   if (openPorts.isHolding) {
     const released = new AbortController();
     const ready = published ?? caughtUp(membership, AbortSignal.any([stopping.signal, released.signal]));
-    void Promise.race([ready, pause(clock, FIRST_LEADER_MS)]).finally(() => {
+    const served = server.gate.isClosed ? ready.then(() => server.gate.untilOpen()) : ready;
+    void Promise.race([served, pause(clock, FIRST_LEADER_MS)]).finally(() => {
       released.abort();
       openPorts.release();
     });
   }
   if (options.stopsWhenRemoved) {
-    void removal(membership, stopping.signal).then(ended.resolve);
+    if (joined === null) void removal(membership, stopping.signal).then(ended.resolve);
     logFirstPeers(membership, stopping.signal).catch(ended.reject);
   }
   startOverIfOutgrown(server, files, node, stopping.signal, async () => {
@@ -193,19 +229,9 @@ export async function startServer(options: ServerOptions, openPorts?: OpenPorts)
     },
     isJoining: () => node.status().configuration.length === 0,
     async stop() {
-      log.info("stopping");
-      recorder.end(null);
-      stopping.abort();
-      unwatchCertificates();
-      // Before the RPC server: the node transfers leadership, which takes messages from the others.
-      await node.stop(true, async (transfer) => {
-        // A new leader must connect before the ports close. A read completes when its first entry has arrived.
-        if (transfer.kind === "done") await Promise.race([node.read(), pause(clock, NEW_LEADER_MS)]);
-        await ports.drain();
-      });
-      await placeholderDb?.update();
-      services.stop();
-      await Promise.all([ports.close(), services.series.stop(), recorder.close()]);
+      isAskedToStop = true;
+      if (joined !== null && restarting === null) await joined.stayForRemoval(() => ports.drainClients());
+      await (restarting ?? shutDown());
       ended.resolve();
     },
   };
@@ -227,6 +253,7 @@ export function newProcess(
   return {
     processId,
     openPorts,
+    gate: new ClientGate(),
     journal,
     incidents: new Incidents(journal, system),
     audit: new Audit(journal, clock),

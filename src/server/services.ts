@@ -31,6 +31,7 @@ import { rateLimits, type RateLimits } from "./rate-limits.ts";
 import { usageMeter } from "./usage-meter.ts";
 import { peerFailures } from "./peer-watch.ts";
 import { vitalsOf } from "./vitals.ts";
+import { whyUnwanted } from "./membership/serving-member.ts";
 import { guardRules } from "./port-guard.ts";
 import { claimHandler } from "./start/claims.ts";
 import { SeriesRecorder } from "../api/series/series-recorder.ts";
@@ -250,6 +251,7 @@ function nativeContext(
       identity,
       node,
     }),
+    whyUnwanted: (address) => whyUnwanted(server, identity.clusterId, address),
     readFile: readFileHandler(fs, serverFiles(stateDirectory, id), identity.clusterId),
     health: () => serverHealth(node, machine, capacity, metrics.repairs, system.timeOfDay()),
     usage: usageMeter(system, serverFiles(stateDirectory, id).directory, capacity),

@@ -13,6 +13,7 @@ import { discardSetAside, listSetAside, hasOnlyCollected } from "../engine/stora
 import { serverFiles, type ServerFiles } from "../engine/storage/server-files.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
+import { discardRemoved, listRemoved } from "./membership/own-files.ts";
 import type { ServerProcess } from "./options.ts";
 import { copyOf } from "../engine/kv/store/value-copy.ts";
 
@@ -51,7 +52,9 @@ export class SetAsideKeeper {
   async #step(stop: AbortSignal): Promise<number> {
     const { fs, diskSpace } = this.#member;
     const { log, system } = this.#process;
-    const all = await listSetAside(fs, this.#files);
+    const { autoJoin, stateDirectory } = this.#process.options;
+    const removed = autoJoin ? await listRemoved({ fs, stateDirectory }, this.#member.identity.clusterId) : [];
+    const all = [...removed, ...(await listSetAside(fs, this.#files))];
     if (all.length === 0) return RETRY_MS;
     const nowMs = system.clock.nowMs();
     for (const { stateDir } of all.filter((each) => !this.#seenMs.has(each.stateDir))) {
@@ -75,7 +78,8 @@ export class SetAsideKeeper {
     this.#isComplete = !abstains;
     this.#proven.clear();
     for (const aside of unwanted) {
-      await discardSetAside(fs, aside, "verifiedCopy");
+      if (removed.includes(aside)) await discardRemoved(fs, aside);
+      else await discardSetAside(fs, aside, "verifiedCopy");
       this.#seenMs.delete(aside.stateDir);
       log.info("deleted set-aside files, after reading every value of their replacement", {
         directory: aside.stateDir,

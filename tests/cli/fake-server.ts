@@ -35,6 +35,7 @@ export async function fakeServer(
     Publish: missing,
     Announce: missing,
     Reincarnate: missing,
+    Admit: missing,
     Claim: missing,
     CountErrors: missing,
     ShareEvents: missing,

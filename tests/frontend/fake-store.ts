@@ -71,6 +71,7 @@ export class FakeStore {
       Publish: never,
       Announce: never,
       Reincarnate: never,
+      Admit: never,
       Claim: never,
       CountErrors: never,
       ShareEvents: never,

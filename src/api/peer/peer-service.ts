@@ -19,13 +19,14 @@ import type { ForwardHandler } from "../../routing/forward-handler.ts";
 import { isDescription, type Members } from "../members.ts";
 import { notLeader, otherLeader, changeRefusal } from "../native/refusal.ts";
 import type { CallContext, Handlers } from "../rpc-server.ts";
+import { admit, type AdmissionContext } from "./admission.ts";
 import { sendClaim } from "./peer-check.ts";
 import type { Addresses } from "../../client/addresses.ts";
 import { memberOf } from "../../engine/raft/configuration.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { Identity } from "../../engine/storage/identity.ts";
 
-export interface PeerContext {
+export interface PeerContext extends AdmissionContext {
   readonly node: Node;
   readonly forwardHandler: ForwardHandler;
   readonly members: Members;
@@ -50,6 +51,7 @@ type PeerMethod =
   | "Bootstrap"
   | "ReadFile"
   | "Reincarnate"
+  | "Admit"
   | "Claim"
   | "Publish"
   | "Announce"
@@ -143,6 +145,13 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
       const refusal = changeRefusal(id, await outcome);
       if (refusal !== null) throw new RaftKvError("failedPrecondition", refusal.error);
       return { index, term, members };
+    },
+
+    Admit: async ({ clusterId, ...applicant }, call) => {
+      checkRecipient(identity, { clusterId });
+      if (clusterId === "") throw invalid("the request names no cluster");
+      await admit(context, applicant, call);
+      return {};
     },
 
     Claim: async (claim, call) => {

@@ -11,6 +11,8 @@ export interface MemberAttributes {
   readonly clientUrls: readonly ByteString[];
   /** Whether the member stays a non-voter after it has caught up. */
   readonly isLearner: boolean;
+  /** It has added itself with --auto-join, so a leader with that flag promotes it. Earlier releases keep the field, and ignore it. */
+  readonly isSelfJoined?: boolean;
 }
 
 export interface Alarm {

@@ -58,7 +58,7 @@ const WHY_ALL =
   "A new cluster needs all its members once, because one that does not answer may have the data of an existing cluster. " +
   "Start them, or leave them out of the first members and add them later";
 
-const EMPTY_ORIGIN: Origin = { token: null, backupPath: null, bump: 0 };
+export const EMPTY_ORIGIN: Origin = { token: null, backupPath: null, bump: 0 };
 
 /**
  * Creates the server's files as soon as all members are running, this server among them.
@@ -84,7 +84,7 @@ export async function bootstrap(server: NewServer, cluster: NewCluster, stop: Ab
 }
 
 /** The segments of a failed restore would fill the disk, and make the next attempt refuse the directory. */
-async function createOrLeaveNothing(
+export async function createOrLeaveNothing(
   { fs, stateDirectory, id }: NewServer,
   identity: Identity,
   beginning: Beginning,
@@ -262,6 +262,8 @@ class WaitingServer {
   /** Returns false if the server does not answer, or another one does. Throws if the cluster is running, or the flags differ. */
   #isWaiting(member: Member, status: ServerStatus | RaftKvError): boolean {
     if (status instanceof RaftKvError || isUnrelated(this.#server, this.#members, status)) return false;
+    // With --auto-join, a server looks for a running cluster before it bootstraps.
+    if (status.waitingAt !== undefined) return false;
     const { id, clusterId, peers } = status;
     if (clusterId !== "") throw this.#missedCluster(clusterId, member);
     const flags = this.#cluster.sharedFlags;

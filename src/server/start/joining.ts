@@ -119,7 +119,7 @@ async function askOnce(
   const leader = leaderOf(latest);
   if (leader === null) return `cluster ${clusterId} has no leader: start a majority of its servers`;
   await fetchSecret(server, addresses.reached(leader));
-  return confirm(server.authenticator, clusterId, leader.id, addresses.reached(leader));
+  return confirmLeader(server.authenticator, clusterId, leader.id, addresses.reached(leader));
 }
 
 function leaderOf({ members, leaderId }: ServerStatus): WireMember | null {
@@ -131,7 +131,7 @@ function leaderOf({ members, leaderId }: ServerStatus): WireMember | null {
  * A leader that has just been elected may not have committed the log up to its read index yet. Until then a removal
  * in it could still be undone.
  */
-async function confirm(
+export async function confirmLeader(
   authenticator: Authenticator,
   clusterId: string,
   leaderId: MemberId,

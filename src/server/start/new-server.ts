@@ -51,7 +51,8 @@ export interface NewServer extends TlsPorts {
   readonly authority?: Authority;
   /** For the calls that are answered meanwhile. */
   readonly options?: PortPolicy &
-    Pick<ServerOptions, "clientPorts" | "sites" | "version" | "autoRejoins" | "requestLimits" | "servesJson">;
+    Pick<ServerOptions, "clientPorts" | "sites" | "version" | "autoRejoins" | "requestLimits" | "servesJson"> &
+    Partial<Pick<ServerOptions, "autoJoin">>;
 }
 
 /**
@@ -82,7 +83,8 @@ export async function holdingPort<T>(
   }
 }
 
-async function serveWaiting(
+/** Opens the ports unless they are open, and answers on them as `holdingPort` does, until another server takes them over. */
+export async function serveWaiting(
   newServer: NewServer,
   ports: OpenPorts,
   handlers: PeerHandlers,

@@ -65,7 +65,7 @@ export interface DamagedCluster {
  * or the server has files; "io" when its port is in use or a file cannot be written; "diskFull".
  */
 export async function rejoin(server: NewServer, cluster: DamagedCluster): Promise<void> {
-  checkVoterCount(server.id, cluster.members.length);
+  if (!joinsAsLearner(server, cluster.members)) checkVoterCount(server.id, cluster.members.length);
   const { fs, stateDirectory, id } = server;
   const create = async (): Promise<void> => {
     const { identity, hardState } = await planRejoin(server, cluster);
@@ -87,7 +87,7 @@ export async function planRejoin(
     id,
     system: { clock },
   } = server;
-  checkVoterCount(id, cluster.members.length);
+  if (!joinsAsLearner(server, cluster.members)) checkVoterCount(id, cluster.members.length);
   for (const giveUpAtMs = clock.nowMs() + findLeaderMs; ; await pause(clock, RETRY_MS)) {
     const { voters, absent } = await askVoters(server, cluster);
     const version = Math.max(...voters.map((status) => reportedVersion(status.clusterVersion)));
@@ -107,6 +107,7 @@ export async function planRejoin(
       leader === undefined ? "the other members have no leader" : await reincarnate(server, leader);
     if (typeof state !== "string") return state;
     if (clock.nowMs() <= giveUpAtMs) continue;
+    if (joinsAsLearner(server, cluster.members)) throw refusal(id, state);
     for (const { members } of voters) checkVoters(id, members, cluster.members);
     throw refusal(id, state);
   }
@@ -138,7 +139,7 @@ async function askVoters(
 async function reincarnate(server: NewServer, leader: Voter): Promise<NewState | string> {
   const { id, authenticator } = server;
   const { clusterId, address } = leader;
-  checkVoters(id, leader.members, leader.members);
+  if (!joinsAsLearner(server, leader.members)) checkVoters(id, leader.members, leader.members);
   await checkDisk(server);
   await fetchSecret(server, address);
   await fetchUsers(server, clusterId, address);
@@ -194,6 +195,11 @@ async function planByTerm(
   const { hardState, membersFrom } = plan;
   const since = membersFrom === 0 ? {} : { membersFrom };
   return { identity: { clusterId, serverId: id, members, ...since, ...sharedIdentity(latest) }, hardState };
+}
+
+/** No majority has counted on a learner, so any number of voters can give it new files. With --auto-join, it gets its first ones so. */
+function joinsAsLearner({ id, options }: NewServer, members: Configuration): boolean {
+  return Boolean(options?.autoJoin) && memberOf(members, id)?.voter !== true;
 }
 
 /** Checks that every voter was asked, and that the server is still a member. */

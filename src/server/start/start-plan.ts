@@ -13,11 +13,27 @@
  *   any                            present     resume
  *
  * Opening the files checks them. If that finds damage, the decision is made again. Unreadable and foreign files end the start unchanged.
+ *
+ * With --auto-join, this table comes first, and is consulted until it says "resume" (membership/auto-join.ts). In all other cases the
+ * member waits. The record and the wanted size come from a platform (membership/platform.ts).
+ *
+ *   files                the others                                                  step
+ *   none                 a leader lists this address                                 rejoin      (rejoin.ts)
+ *   none                 a leader does not, and the member is wanted                 apply       to be added as a learner
+ *   none, first member   no record, and all wanted members answer as empty           found       creates pending files
+ *   none, a founder      no platform, and no cluster answers                         bootstrap   (bootstrap.ts)
+ *   pending              another cluster has got the record, or has a leader         putAway
+ *   pending              the record names them, or is as it was                      record      (membership/founding.ts)
+ *   removed, replaced    an empty member would rejoin or apply                       putAway     (membership/own-files.ts)
+ *   any other            the record, or without one a leader, shows no other cluster resume      by the table above
  */
 import { ForceMark } from "../../client/forcing.ts";
 import type { FileSystem } from "../../engine/storage/fs/file-system.ts";
 import { hasDamagedState, isMarkedDamaged, isMarkedRetired } from "../../engine/storage/rebuild/damage.ts";
 import { CLAIMED_MARK, OTHER_HISTORY_MARK, serverFiles } from "../../engine/storage/server-files.ts";
+import type { Member } from "../../engine/raft/entry.ts";
+import type { Mark, Standing } from "../membership/own-files.ts";
+import type { JoinFacts, SeenCluster } from "../membership/survey.ts";
 import type { ServerOptions } from "../options.ts";
 
 export interface StartFacts {
@@ -58,4 +74,93 @@ export async function gatherFacts(
     isRetired: isMarkedRetired(fs, files),
     isDamaged: isMarkedDamaged(fs, files) || (await hasDamagedState(fs, files)),
   };
+}
+
+export type Obstacle =
+  | "noPlatform"
+  | "notWanted"
+  | "notAllEmpty"
+  | "noCluster"
+  | "noLeader"
+  | "severalClusters"
+  | "removed"
+  | "otherCluster";
+
+export type JoinStep =
+  | { readonly kind: "resume"; readonly own: Mark }
+  | { readonly kind: "putAway" | "record"; readonly own: Mark }
+  | { readonly kind: "found" | "bootstrap" }
+  | { readonly kind: "apply"; readonly clusterId: string; readonly leader: string }
+  | { readonly kind: "rejoin"; readonly cluster: SeenCluster; readonly member: Member }
+  | { readonly kind: "wait"; readonly obstacle: Obstacle };
+
+export function chooseJoin(facts: JoinFacts): JoinStep {
+  if (facts.own === null) return withoutFiles(facts);
+  const own = { ...facts.own, standing: standingOf(facts.own, facts) };
+  if (own.standing === "pending") return withPendingFiles(own, facts);
+  if (own.standing !== "replaced" && isForeign(own, facts)) return wait("otherCluster");
+  if (own.standing !== "removed" && own.standing !== "replaced") return { kind: "resume", own };
+  const next = intoCluster(facts);
+  // Without a platform, only an operator removes a member, and it must not come back by itself.
+  if (own.standing === "removed" && !facts.hasPlatform && next.kind !== "rejoin") return wait("removed");
+  return next.kind === "wait" ? next : { kind: "putAway", own };
+}
+
+/** Returns what the record and the other members show of the own files. */
+export function standingOf(own: Mark, { view, clusters }: Pick<JoinFacts, "view" | "clusters">): Standing {
+  const replaced = [...(view?.record?.replaced ?? []), ...clusters.flatMap((each) => each.formerClusters)];
+  if (own.standing === "replaced" || replaced.includes(own.clusterId)) return "replaced";
+  return clusters.some(({ hasRemovedOwn }) => hasRemovedOwn) ? "removed" : own.standing;
+}
+
+function isForeign({ clusterId }: Mark, { view, clusters, hasPlatform, address }: JoinFacts): boolean {
+  if (clusterId === "") return false;
+  if (view?.record) return view.record.clusterId !== clusterId;
+  const led = clusters.filter(({ leader }) => leader !== null);
+  if (led.some((cluster) => cluster.clusterId === clusterId)) return false;
+  return led.some(({ members }) => hasPlatform || members.some((member) => member.address === address));
+}
+
+function withoutFiles(facts: JoinFacts): JoinStep {
+  const { view, clusters, hasPlatform, ordinal } = facts;
+  if (clusters.length > 0 || view?.record) return intoCluster(facts);
+  if (!hasPlatform) return facts.isFounder ? { kind: "bootstrap" } : wait("noCluster");
+  if (view === null) return wait("noPlatform");
+  if (!isWanted(facts)) return wait("notWanted");
+  if (facts.notEmpty.length > 0) return wait("notAllEmpty");
+  return ordinal === 0 ? { kind: "found" } : wait("noCluster");
+}
+
+function withPendingFiles(own: Mark, facts: JoinFacts): JoinStep {
+  const { view, clusters, notEmpty } = facts;
+  if (view === null) return wait("noPlatform");
+  if (view.record?.clusterId === own.clusterId) return { kind: "record", own };
+  const hasLostSwap = view.record !== null && view.record.clusterId !== own.replaces;
+  if (hasLostSwap || clusters.some(({ leader }) => leader !== null)) return { kind: "putAway", own };
+  if (!isWanted(facts)) return wait("notWanted");
+  // A volume may have returned since the files were created.
+  return own.replaces || notEmpty.length === 0 ? { kind: "record", own } : wait("notAllEmpty");
+}
+
+/** Returns the step with which a member without files gets into the cluster that exists. */
+function intoCluster(facts: JoinFacts): JoinStep {
+  const { view, clusters, own } = facts;
+  const [cluster, rival] = clusters
+    .filter(({ clusterId, leader }) => leader !== null && clusterId === (view?.record?.clusterId ?? clusterId))
+    .filter(({ clusterId }) => clusterId !== own?.clusterId || standingOf(own, facts) !== "replaced");
+  if (view !== null && !isWanted(facts)) return wait("notWanted");
+  if (!cluster?.leader) return wait("noLeader");
+  if (rival !== undefined) return wait("severalClusters");
+  const member = cluster.members.find(({ address }) => address === facts.address);
+  if (member !== undefined) return { kind: "rejoin", cluster, member };
+  if (facts.hasPlatform && view === null) return wait("noPlatform");
+  return { kind: "apply", clusterId: cluster.clusterId, leader: cluster.leader };
+}
+
+function isWanted({ view, ordinal }: JoinFacts): boolean {
+  return view !== null && ordinal !== null && ordinal < view.wantedSize;
+}
+
+function wait(obstacle: Obstacle): JoinStep {
+  return { kind: "wait", obstacle };
 }

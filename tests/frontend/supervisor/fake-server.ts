@@ -139,6 +139,7 @@ async function serve(): Promise<void> {
     Publish: unused,
     Announce: unused,
     Reincarnate: unused,
+    Admit: unused,
     Claim: unused,
     CountErrors: unused,
     ShareEvents: unused,

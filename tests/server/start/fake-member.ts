@@ -71,6 +71,7 @@ export class FakeMember {
       Publish: refuse,
       Announce: refuse,
       Reincarnate: refuse,
+      Admit: refuse,
       Claim: refuse,
       CountErrors: refuse,
       ShareEvents: refuse,

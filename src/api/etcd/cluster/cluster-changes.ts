@@ -42,18 +42,14 @@ export function clusterChanges(
 ): readonly ServedMethod[] {
   const { node, access, headers, clock } = context;
 
-  // One change at a time: two new members would otherwise get the same id.
-  let previous: Promise<unknown> = Promise.resolve();
-
   const change = (name: keyof typeof RPC.Cluster, make: Change): ServedMethod => {
     const { path } = RPC.Cluster[name];
     const answerer: Answerer = async (request, timeoutMs, author) => {
       const deadlineMs = clock.nowMs() + timeoutMs;
-      const fields = previous.then(() => {
+      const fields = context.members.inTurn(() => {
         if (clock.nowMs() >= deadlineMs) throw etcdError("request timed out");
         return make({ ...context, deadlineMs, author }, request);
       });
-      previous = fields.catch(() => {});
       return encodeFields(`${name}Response`, await fields);
     };
     const ask = access.atLeader(path, answerer, { isChange: true });

@@ -1,0 +1,85 @@
+/**
+ * Adds a server with --auto-join as a learner, at its own request (M7). The server then gets its files by a rejoin, so each volume has
+ * an incarnation of its own, and a repeated request is harmless (P18).
+ */
+import type { Authenticator } from "../../auth/identity.ts";
+import { RaftKvError } from "../../base/errors.ts";
+import { invalid } from "../../base/received.ts";
+import { INCARNATIONS_VERSION, reportedVersion, tooOld } from "../../engine/kv/cluster-version.ts";
+import type { Node } from "../../engine/node/node.ts";
+import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
+import type { MemberId } from "../../engine/raft/entry.ts";
+import { askStatus } from "../../net/probe.ts";
+import { peerAddressOf, UNSTARTED, type Members } from "../members.ts";
+import { changeRefusal } from "../native/refusal.ts";
+import type { CallContext } from "../rpc-server.ts";
+
+const PROBE_TIMEOUT_MS = 2000;
+
+export interface AdmissionContext {
+  readonly node: Node;
+  readonly members: Members;
+  readonly authenticator: Authenticator;
+  /** Resolves to why no member is wanted at an address; null if one is. */
+  readonly whyUnwanted: (address: string) => Promise<string | null>;
+}
+
+interface Applicant {
+  readonly name: string;
+  readonly peerUrl: string;
+}
+
+/** Resolves when the cluster lists a member at the applicant's address. Rejects with RaftKvError. */
+export async function admit(
+  context: AdmissionContext,
+  { name, peerUrl }: Applicant,
+  call: CallContext,
+): Promise<void> {
+  const { node, members, authenticator } = context;
+  // Without TLS and users, the guard of the port admits every caller.
+  if (!authenticator.isFromServer(call))
+    throw new RaftKvError(
+      "permissionDenied",
+      "a member that joins needs a peer certificate, or the same --secret-file as the other members",
+    );
+  const address = peerAddressOf([peerUrl]);
+  if (address === null || name === "") throw invalid("the name or the peer URL is not valid");
+  const objection = (await context.whyUnwanted(address)) ?? (await whyUnfit(context, address));
+  if (objection !== null) throw refusal(objection);
+  await members.inTurn(async () => {
+    // A new leader knows all used ids only when it has applied its log.
+    if ((await node.read()).kind !== "ready" || node.status().role !== "leader")
+      throw refusal("this member does not lead");
+    const listed = members.list();
+    if (listed.some((member) => member.address === address)) return;
+    const namesake = listed.find((member) => member.name === Buffer.from(name).toString("latin1"));
+    if (namesake !== undefined)
+      throw refusal(
+        `the cluster lists ${name} at ${namesake.address}: correct --initial-cluster, or run "etcdctl member update"`,
+      );
+    if (listed.length >= MAX_MEMBERS) throw refusal(`a cluster has at most ${MAX_MEMBERS} members`);
+    await addLearner(node, members.unusedId(), address, peerUrl);
+  });
+}
+
+/** Keeps a wrong address out of the configuration, from which only an operator could remove it. */
+async function whyUnfit({ node, authenticator }: AdmissionContext, address: string): Promise<string | null> {
+  if (node.clusterVersion < INCARNATIONS_VERSION) return "the cluster is being upgraded: upgrade all members";
+  const status = await askStatus(authenticator.dialer, address, PROBE_TIMEOUT_MS);
+  if (status instanceof RaftKvError) return `the leader cannot reach ${address}: ${status.message}`;
+  if (status.waitingAt !== address) return `the leader reaches another server at ${address}`;
+  return tooOld(node.clusterVersion, reportedVersion(status.supportedVersion), address)?.message ?? null;
+}
+
+async function addLearner(node: Node, id: MemberId, address: string, peerUrl: string): Promise<void> {
+  const attributes = { ...UNSTARTED, peerUrls: [peerUrl], isLearner: true, isSelfJoined: true };
+  const change = { kind: "member", id, attributes } as const;
+  const recorded = await node.execute({ kind: "clusterInfo", change, request: null, routed: null });
+  if (recorded.kind !== "done") throw refusal("the leader cannot commit the new member");
+  const refused = changeRefusal(id, await node.changeConfiguration({ kind: "add", id, address }));
+  if (refused !== null) throw refusal(refused.error);
+}
+
+function refusal(why: string): RaftKvError {
+  return new RaftKvError("failedPrecondition", why);
+}

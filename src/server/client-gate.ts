@@ -1,0 +1,62 @@
+/**
+ * Refuses clients while a member runs, but must not serve them. A failing readiness probe is not enough, because clients also use the
+ * names of single members. Other members and probes get their answers.
+ */
+import type { HealthSource } from "../api/http/probes.ts";
+import type { Guard } from "../auth/guard.ts";
+import { pathsWhere } from "../net/methods.ts";
+import { etcdError } from "../net/wire/etcd-errors.ts";
+
+const CLIENT_CALLS = pathsWhere(({ isNative, rights, service }) =>
+  isNative ? rights !== "open" && rights !== "raft" : service !== "Health",
+);
+
+interface Closure {
+  readonly why: string;
+  readonly ended: Promise<void>;
+}
+
+export class ClientGate {
+  /** Whether the member can be ready without a vote. */
+  servesAsLearner = false;
+  readonly #closures = new Set<Closure>();
+
+  get isClosed(): boolean {
+    return this.#closures.size > 0;
+  }
+
+  /** Refuses clients until the returned function is called. Probes report `why`. */
+  close(why: string): () => void {
+    const { promise: ended, resolve } = Promise.withResolvers<void>();
+    const closure = { why, ended };
+    this.#closures.add(closure);
+    return () => {
+      this.#closures.delete(closure);
+      resolve();
+    };
+  }
+
+  async untilOpen(): Promise<void> {
+    for (const { ended } of this.#closures) await ended;
+  }
+
+  /** Returns the guard of a port behind this gate. */
+  before(guard: Pick<Guard, "check">): Pick<Guard, "check"> {
+    return {
+      check: (call, path) => {
+        // After this error, clients know that nothing was done, and try another member.
+        if (this.isClosed && CLIENT_CALLS.has(path)) throw etcdError("no leader");
+        guard.check(call, path);
+      },
+    };
+  }
+
+  /** Returns the health that clients meet behind this gate. */
+  health(source: HealthSource): HealthSource {
+    return {
+      ...source,
+      read: async () => this.#closures.values().next().value?.why ?? source.read?.() ?? null,
+      isLearner: () => !this.servesAsLearner && source.isLearner?.() === true,
+    };
+  }
+}

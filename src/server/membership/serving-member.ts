@@ -1,0 +1,232 @@
+/**
+ * What a running member with --auto-join does besides serving. As the leader, it keeps the record and resizes the cluster. It starts
+ * again when its files may no longer run, so that auto-join.ts decides what becomes of them.
+ */
+import { reserveId } from "../../api/configuration-change.ts";
+import type { Members } from "../../api/members.ts";
+import { expectedError, nullIfExpected, RaftKvError } from "../../base/errors.ts";
+import { pause } from "../../engine/node/clock.ts";
+import type { Node } from "../../engine/node/node.ts";
+import { memberOf, votersOf } from "../../engine/raft/configuration.ts";
+import { probeAll } from "../../net/probe.ts";
+import type { MemberFiles } from "../files.ts";
+import type { ServerProcess } from "../options.ts";
+import { standingOf } from "../start/start-plan.ts";
+import { markFiles, markOf, type Mark, type Place } from "./own-files.ts";
+import type { AutoJoin, PlatformView } from "./platform.ts";
+import { isSurplus, isUnwanted, mayOpen, nextResize, type SizedMember, type WantedSize } from "./resizing.ts";
+import { askPeers, firstPeers, readInTime, type Observer, type SeenCluster } from "./survey.ts";
+
+const POLL_MS = 2000;
+/** While the member refuses clients. */
+const BUSY_POLL_MS = 500;
+const STATUS_TIMEOUT_MS = 1000;
+/** Kubernetes kills a pod 30 s after SIGTERM. */
+const STAY_MS = 20_000;
+/** A removed member learns of no further commit. So it gets this time to see the size, and to answer its calls in flight. */
+const DRAIN_MS = 3000;
+/** Under load, a learner is always a little behind. The core checks its pace before the promotion (M5). */
+const LAG_ENTRIES = 4096;
+
+const NEW = "this member serves when it has joined, and a new cluster when it has its voters";
+const LEAVING = "this member is leaving its cluster";
+
+export class ServingMember {
+  readonly #server: ServerProcess;
+  readonly #observer: Observer;
+  readonly #place: Place;
+  readonly #node: Node;
+  readonly #members: Members;
+  readonly #formerClusters: readonly string[];
+  #own: Mark;
+  /** Each opens the gate for clients; null: it is not closed for that reason. */
+  #endNew: (() => void) | null = null;
+  #endLeaving: (() => void) | null = null;
+  #size: { readonly wanted: WantedSize; readonly sinceMs: number } | null = null;
+
+  constructor(server: ServerProcess, autoJoin: AutoJoin, files: MemberFiles, node: Node, members: Members) {
+    const { authenticator, system, options } = server;
+    this.#server = server;
+    this.#observer = { autoJoin, authenticator, clock: system.clock };
+    this.#place = { fs: files.fs, stateDirectory: options.stateDirectory };
+    this.#node = node;
+    this.#members = members;
+    this.#formerClusters = files.identity.formerClusters ?? [];
+    this.#own = { clusterId: files.identity.clusterId, id: options.id, standing: "member" };
+  }
+
+  /** Closes the gate of a new member. Call it before the ports open. */
+  async prepare(): Promise<void> {
+    const { gate } = this.#server;
+    this.#own = await markOf(this.#place, this.#own.clusterId, this.#own.id);
+    if (this.#own.standing === "new") this.#endNew = gate.close(NEW);
+    gate.servesAsLearner = this.#observer.autoJoin.platform !== null;
+  }
+
+  /** Resolves to why the process must start again, or to null when `stop` is aborted. */
+  async run(stop: AbortSignal): Promise<string | null> {
+    while (!stop.aborted) {
+      const why = await this.#round().catch(nullIfExpected);
+      if (why !== null && !stop.aborted) return why;
+      await pause(this.#observer.clock, this.#server.gate.isClosed ? BUSY_POLL_MS : POLL_MS);
+    }
+    return null;
+  }
+
+  /** Refuses clients for good, and keeps the files from running again. Resolves to the reason. */
+  async retire(standing: "removed" | "replaced"): Promise<string> {
+    const why =
+      standing === "removed"
+        ? "this member has been removed from its cluster"
+        : `cluster ${this.#own.clusterId} has been replaced`;
+    this.#server.gate.close(why);
+    this.#own = { ...this.#own, standing };
+    await markFiles(this.#place, this.#own).catch(nullIfExpected);
+    return why;
+  }
+
+  /**
+   * Resolves when the member may stop after SIGTERM. One that the size leaves out goes on voting until the cluster has shrunk, because
+   * the removals may need it for their majority. `drain` sends its clients to other members.
+   */
+  async stayForRemoval(drain: () => Promise<void>): Promise<void> {
+    const { clock } = this.#observer;
+    const { log, gate } = this.#server;
+    const endMs = clock.nowMs() + STAY_MS;
+    if (!this.#isNeeded(this.#sizeOf(await this.#readView()))) return;
+    log.info("the wanted size has fallen: this member votes until the cluster has shrunk");
+    await drain();
+    gate.close(LEAVING);
+    for (; clock.nowMs() < endMs; await pause(clock, BUSY_POLL_MS)) {
+      const size = this.#size?.wanted ?? null;
+      if (this.#own.standing === "removed" || (size !== null && !this.#isNeeded(size))) return;
+    }
+    log.warn("this member stops before its removal. If the others have no leader then, scale back");
+  }
+
+  #isNeeded(size: WantedSize): boolean {
+    const { peers, self } = this.#observer.autoJoin;
+    const { configurationIndex, commitIndex } = this.#node.status();
+    if (!isUnwanted({ ordinal: peers.ordinalOf(self.address) }, size)) return false;
+    return configurationIndex > commitIndex || this.#listed().some((member) => isSurplus(member, size));
+  }
+
+  /** Resolves to why the process must start again; null if it need not. */
+  async #round(): Promise<string | null> {
+    const view = await this.#readView();
+    const clusters = this.#node.status().leaderId === null ? await this.#askOthers(view) : [];
+    const standing = standingOf(this.#own, { view, clusters });
+    if (standing === "removed" || standing === "replaced") return this.retire(standing);
+    if (view?.record && view.record.clusterId !== this.#own.clusterId)
+      return `the record names cluster ${view.record.clusterId}, not ${this.#own.clusterId}`;
+    if (this.#node.status().role === "leader") {
+      if (view?.record === null) await this.#restoreRecord().catch(nullIfExpected);
+      while (await this.#resize());
+    }
+    await this.#updateGate(this.#sizeOf(view));
+    return null;
+  }
+
+  /** The members that old files list may all be gone, so the first names of the pattern are asked, too. */
+  async #askOthers(view: PlatformView | null): Promise<readonly SeenCluster[]> {
+    const listed = this.#members.list().map(({ address }) => address);
+    const wanted = firstPeers(this.#observer.autoJoin, view?.wantedSize ?? 0).map(({ address }) => address);
+    return (await askPeers(this.#observer, this.#own, [...listed, ...wanted])).clusters;
+  }
+
+  /** Resolves to null if there is no platform, or it does not answer. */
+  async #readView(): Promise<PlatformView | null> {
+    const { autoJoin, clock } = this.#observer;
+    const answer = autoJoin.platform && (await readInTime(autoJoin.platform, clock).catch(expectedError));
+    const view = answer instanceof RaftKvError ? null : answer;
+    const wanted = this.#sizeOf(view);
+    if (wanted === this.#size?.wanted) return view;
+    this.#size = { wanted, sinceMs: clock.nowMs() };
+    if (answer instanceof RaftKvError)
+      this.#server.log.warn("the wanted size cannot be read, so the cluster keeps its members", {
+        reason: answer.message,
+      });
+    else if (this.#listed().some((member) => isUnwanted(member, wanted) && !isSurplus(member, wanted)))
+      this.#server.log.warn("a cluster never shrinks below three voters: scale back to 3", { wanted });
+    return view;
+  }
+
+  #sizeOf(view: PlatformView | null): WantedSize {
+    return this.#observer.autoJoin.platform === null ? Infinity : (view?.wantedSize ?? null);
+  }
+
+  /** Only a majority shows that these files are the cluster, and not a volume that was left behind. */
+  async #restoreRecord(): Promise<void> {
+    const { clusterId } = this.#own;
+    if ((await this.#node.read()).kind !== "ready") return;
+    if (await this.#observer.autoJoin.platform?.swap(null, { clusterId, replaced: this.#formerClusters }))
+      this.#server.log.info("recorded the running cluster", { clusterId });
+  }
+
+  async #updateGate(size: WantedSize): Promise<void> {
+    const self = this.#listed().find(({ id }) => id === this.#own.id);
+    if (self === undefined) return;
+    if (isSurplus(self, size)) {
+      this.#endLeaving ??= this.#server.gate.close(LEAVING);
+      return;
+    }
+    this.#endLeaving?.();
+    this.#endLeaving = null;
+    const { configuration, configurationIndex, commitIndex, abstains } = this.#node.status();
+    if (this.#own.standing !== "new" || abstains || configurationIndex > commitIndex) return;
+    if (!mayOpen(self.voter, votersOf(configuration).length, size)) return;
+    this.#own = { ...this.#own, standing: "member" };
+    await markFiles(this.#place, this.#own).catch(nullIfExpected);
+    this.#endNew?.();
+  }
+
+  /** Makes the next change, and resolves to whether it has. */
+  async #resize(): Promise<boolean> {
+    const { id, role, configuration, configurationIndex, commitIndex } = this.#node.status();
+    const listed = this.#listed();
+    // Spares the calls below if nothing would change even when all members have caught up.
+    if (role !== "leader" || nextResize(listed, id, this.#size?.wanted ?? null) === null) return false;
+    const statuses = await probeAll(this.#server, configuration, this.#own.clusterId, STATUS_TIMEOUT_MS);
+    const unstarted = this.#members.unstarted();
+    const members = Array.from(listed, (member, at) => {
+      const status = statuses[at];
+      const keepsUp = status?.abstains === false && !status.diskFull && status.lastLogIndex + LAG_ENTRIES >= commitIndex;
+      return { ...member, isCaughtUp: member.id === id || (keepsUp && memberOf(unstarted, member.id) === null) };
+    });
+    const size = this.#sizeOf(await this.#readView());
+    const change = nextResize(members, id, size);
+    if (change === null || this.#node.status().configurationIndex !== configurationIndex) return false;
+    const isDraining = this.#observer.clock.nowMs() < (this.#size?.sinceMs ?? 0) + DRAIN_MS;
+    if (change.kind === "remove" && isDraining) return false;
+    if (change.kind === "remove") reserveId({ node: this.#node }, change.id);
+    const outcome = await (change.kind === "transfer"
+      ? this.#node.transferLeadership(change.id)
+      : this.#node.changeConfiguration({ kind: change.kind, id: change.id }));
+    const fields = { change: change.kind, id: change.id, outcome };
+    this.#server.log.info(outcome.kind === "done" ? "resizing the cluster" : "resizing has to wait", fields);
+    return outcome.kind === "done";
+  }
+
+  /** Returns the members in the order of the configuration, as if all had caught up. */
+  #listed(): readonly SizedMember[] {
+    const { peers, platform } = this.#observer.autoJoin;
+    return this.#members.list().map(({ id, address, voter, isSelfJoined = false }) => {
+      const ordinal = platform === null ? null : peers.ordinalOf(address);
+      return { id, ordinal, voter, isSelfJoined: isSelfJoined || ordinal !== null, isCaughtUp: true };
+    });
+  }
+}
+
+/** Resolves to why the leader of a cluster adds no member at `address`; null if it does. Rejects if the platform does not answer. */
+export async function whyUnwanted(
+  { options: { autoJoin }, system }: ServerProcess,
+  clusterId: string,
+  address: string,
+): Promise<string | null> {
+  if (autoJoin === null) return 'it runs without --auto-join: add the member with "etcdctl member add"';
+  if (autoJoin.platform === null) return null;
+  const { wantedSize, record } = await readInTime(autoJoin.platform, system.clock);
+  if (record?.clusterId !== clusterId) return `the record does not name cluster ${clusterId}`;
+  const isWanted = (autoJoin.peers.ordinalOf(address) ?? Infinity) < wantedSize;
+  return isWanted ? null : `${address} is not among the ${wantedSize} wanted members`;
+}
