@@ -72,6 +72,9 @@ longTest(
     const confirmed = follow("takeover", "--yes", "--stopped", "m0");
     expect([(await confirmed.ended).code, (await agent.ended).code]).toEqual([0, 0]);
     expect((await page("readyz")).status).toBe(200);
+    expect((await follow("run").ended).code).toBe(0);
+    const other = await raftkv("follow", "run", standby.clientUrl(0)).ended;
+    expect(other).toMatchObject({ code: 1, output: expect.stringContaining("no standby any more") });
     expect((await follow("takeover", "--abort").ended).output).toContain("the fence stays");
 
     stack.use(forward(source.clientAddress(0), standby.clientAddress(0)));

@@ -21,8 +21,6 @@ imagePullSecrets:
 {{- $image := .Values.image -}}
 image: "{{ with $image.registry }}{{ . }}/{{ end }}{{ $image.repository }}:{{ $image.tag | default .Chart.AppVersion }}"
 imagePullPolicy: {{ $image.pullPolicy }}
-{{- /* The directory of the image has a config.ini, beside which commands ignore the ETCDCTL_ variables. */}}
-workingDir: /
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true

@@ -1,0 +1,88 @@
+import { $ } from "bun";
+import { expect, test } from "bun:test";
+import { podAccess } from "../../../src/cli/kubernetes/api.ts";
+import { statefulSetPlatform } from "../../../src/cli/kubernetes/stateful-set.ts";
+import { createCa } from "../../../src/cli/shared/certificates.ts";
+import { mockApi } from "./mock-api.ts";
+
+const FIRST = { clusterId: "a", replaced: [] };
+
+const unavailable = (text: string): object => ({ code: "unavailable", message: expect.stringContaining(text) });
+
+test("each read has the present size and order", async () => {
+  await using api = await mockApi();
+  const platform = statefulSetPlatform("kv", api.access);
+  expect(await platform.read()).toMatchObject({ wantedSize: 3, record: null, order: "", upgradeCommand: "" });
+  const annotations = { "raftkv/recover": "a:empty", "raftkv/upgrade-command": "helm" };
+  api.objects.set("statefulsets/kv", { metadata: { name: "kv", annotations }, spec: { replicas: 0 } });
+  expect(await platform.read()).toMatchObject({ wantedSize: 0, order: "a:empty", upgradeCommand: "helm" });
+  api.objects.clear();
+  await expect(platform.read()).rejects.toMatchObject(unavailable("no StatefulSet kv"));
+});
+
+test("only a swap from the present record succeeds", async () => {
+  await using api = await mockApi();
+  const platform = statefulSetPlatform("kv", api.access);
+  expect([await platform.swap(null, FIRST), await platform.swap(null, FIRST)]).toEqual([true, false]);
+  const { record } = await platform.read();
+  expect(record).toEqual({ ...FIRST, version: "1" });
+  const next = { clusterId: "c", replaced: ["a", "b"], refused: "c:empty" };
+  expect([await platform.swap(record, next), await platform.swap(record, FIRST)]).toEqual([true, false]);
+  expect((await platform.read()).record).toEqual({ ...next, version: "2" });
+  api.objects.delete("configmaps/kv-cluster");
+  expect(await platform.swap({ ...next, version: "2" }, FIRST)).toBeFalse();
+});
+
+test.each<readonly [string, () => Response]>([
+  ["the 404 of a load balancer", () => new Response("not found", { status: 404 })],
+  ["a missing right", () => Response.json({ details: { name: "kv-cluster" } }, { status: 403 })],
+  ["another object", () => Response.json({})],
+  ["a ConfigMap without an id", () => Response.json({ metadata: { name: "kv-cluster", resourceVersion: "1" } })],
+])("%s does not count as a missing record", async (_, other) => {
+  await using api = await mockApi();
+  api.deliver = (response) => (response.ok ? response : other());
+  await expect(statefulSetPlatform("kv", api.access).read()).rejects.toMatchObject(unavailable("kv-cluster"));
+});
+
+test.each<readonly [string, () => Response | Promise<Response>]>([
+  ["is missing", () => new Promise(() => {})],
+  ["never ends", () => new Response(new ReadableStream({ start: (stream) => stream.enqueue("{") }))],
+])("a swap rejects at its deadline if the answer %s", async (_, deliver) => {
+  await using api = await mockApi();
+  api.deliver = deliver;
+  const platform = statefulSetPlatform("kv", { ...api.access, timeoutMs: 100 });
+  await expect(platform.swap(null, FIRST)).rejects.toMatchObject(unavailable("timed out"));
+});
+
+test("a replaced token is used at once", async () => {
+  await using api = await mockApi();
+  const platform = statefulSetPlatform("kv", api.access);
+  api.token = "second";
+  await expect(platform.read()).rejects.toMatchObject(unavailable("Unauthorized"));
+  await Bun.write(`${api.access.directory}/token`, "second\n");
+  expect((await platform.read()).wantedSize).toBe(3);
+});
+
+test("the API server needs a certificate for its address or name, from the account's CA", async () => {
+  await using api = await mockApi("localhost");
+  await expect(statefulSetPlatform("kv", api.access).read()).rejects.toMatchObject(unavailable("ALTNAME"));
+  const byName = statefulSetPlatform("kv", { ...api.access, host: "localhost" });
+  expect((await byName.read()).wantedSize).toBe(3);
+  await Bun.write(`${api.access.directory}/ca.crt`, (await createCa()).cert);
+  await expect(byName.read()).rejects.toMatchObject(unavailable("certificate"));
+});
+
+test("the variables of a proxy are ignored", async () => {
+  await using api = await mockApi();
+  await using proxy = Bun.serve({ hostname: "127.0.0.1", port: 0, fetch: () => new Response("", { status: 502 }) });
+  const script = `
+    import { statefulSetPlatform } from "../../../src/cli/kubernetes/stateful-set.ts";
+    console.log((await statefulSetPlatform("kv", ${JSON.stringify(api.access)}).read()).wantedSize);`;
+  const variables = { HTTPS_PROXY: proxy.url.href, https_proxy: proxy.url.href };
+  expect(await $`${process.execPath} -e ${script}`.cwd(import.meta.dir).env(variables).text()).toBe("3\n");
+});
+
+test("the address of the API server has no default", () => {
+  expect(() => podAccess({})).toThrow("must run in a pod");
+  expect(podAccess({ KUBERNETES_SERVICE_HOST: "::1", KUBERNETES_SERVICE_PORT: "443" })).toMatchObject({ host: "::1", port: 443 });
+});

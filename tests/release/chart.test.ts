@@ -1,0 +1,176 @@
+/** What the chart renders and refuses. `make kubernetes` runs it. */
+import { $ } from "bun";
+import { expect, test } from "bun:test";
+import { cp } from "node:fs/promises";
+import { join } from "node:path";
+import { VERSION } from "../../src/cli/commands/version.ts";
+import { readFlags } from "../../src/cli/etcd/flags.ts";
+import { temporaryDirectory } from "../cli/temporary-directory.ts";
+import { needsProgram } from "../needs.ts";
+
+const ROOT = join(import.meta.dir, "../..");
+const CHART = join(ROOT, "src/release/chart");
+const PLAIN = "auth.client.secureTransport=false";
+const OPEN = "auth.rbac.allowNoneAuthentication=true";
+const FOLLOW = "follow.source={http://etcd:2379}";
+
+/** Only `make test-long` installs Helm. */
+const { longTest } = needsProgram("helm");
+
+interface Manifest {
+  readonly kind: string;
+  readonly metadata: { readonly name: string; readonly annotations?: Record<string, string> };
+  readonly spec: Record<string, unknown> & {
+    readonly template: { readonly spec: { readonly containers: readonly { readonly args: string[] }[] } };
+  };
+}
+
+const parse = (text: string): readonly Manifest[] => (Bun.YAML.parse(text) as Manifest[]).filter(Boolean);
+
+async function render(values: string, chart: string = CHART, ...flags: string[]): Promise<readonly Manifest[]> {
+  const result = await $`helm template raftkv ${chart} -n storage --set=${values} ${flags}`.nothrow().quiet();
+  if (result.exitCode !== 0) throw new Error(result.stderr.toString());
+  return parse(result.text());
+}
+
+function find(all: readonly Manifest[], kind: string = "StatefulSet", name: string = "raftkv"): Manifest {
+  const found = all.find((each) => each.kind === kind && each.metadata.name.replace(/-[\da-f]{8}$/, "") === name);
+  if (found === undefined) throw new Error(`no ${kind} ${name}`);
+  return found;
+}
+
+const argsOf = ({ spec }: Manifest, container: number = 0): string[] => spec.template.spec.containers[container]?.args ?? [];
+
+/** Renders a copy of the chart in which `lookup` finds what `before` has installed, scaled to `replicas`. */
+async function upgrade(before: string, replicas: number, values: string): Promise<Manifest> {
+  await using directory = await temporaryDirectory();
+  await cp(CHART, directory.path, { recursive: true });
+  for (const path of new Bun.Glob("templates/*").scanSync({ cwd: directory.path, absolute: true })) {
+    const text = await Bun.file(path).text();
+    await Bun.write(path, text.replaceAll(/lookup "\S+" "(\w+)" \S+/g, "get $$.Values.global.$1"));
+  }
+  const installed = await render(before);
+  const set = find(installed);
+  const live = {
+    StatefulSet: { raftkv: { ...set, spec: { ...set.spec, replicas } } },
+    ConfigMap: { "raftkv-cluster": { data: { clusterId: "a" } } },
+    Secret: { raftkv: installed.find(({ kind }) => kind === "Secret") ?? {} },
+  };
+  return find(await render(values, directory.path, `--set-json=global=${JSON.stringify(live)}`));
+}
+
+test("the chart has the version of the program", async () => {
+  expect(Bun.YAML.parse(await Bun.file(`${CHART}/Chart.yaml`).text())).toMatchObject({ version: VERSION, appVersion: VERSION });
+});
+
+longTest("the released package renders what the folder does, without a secret or a hook", async () => {
+  const path = `dist/release/raftkv-${VERSION}.tgz`;
+  await $`make ${path} && helm lint --strict ${path}`.cwd(ROOT).quiet();
+  const all = await render(PLAIN, join(ROOT, path));
+  expect(all).toEqual(await render(PLAIN));
+  expect(JSON.stringify(all)).not.toMatch(/"kind":"Secret"|helm\.sh\/hook/);
+});
+
+longTest.each([
+  ["", true, false],
+  ["auth.rbac.create=true", true, true],
+  ["tls.existingSecret=mine,auth.rbac.existingSecret=mine", true, true],
+  ["tls.certManager.enabled=true", true, false],
+  ["auth.client.enableAuthentication=false", false, true],
+  [PLAIN, false, true],
+  [`${PLAIN},${OPEN}`, false, false],
+  [`${PLAIN},${OPEN},auth.rbac.rootPassword=secret`, false, true],
+  [`${PLAIN},${FOLLOW},follow.passwordSecret=etcd`, false, false],
+])("with %p, clients need a certificate: %p, and root gets a password: %p", async (values, certificate, password) => {
+  expect(readFlags(argsOf(find(await render(values))), {}).flags).toMatchObject({
+    "peer-client-cert-auth": true,
+    "client-cert-auth": certificate,
+    "root-password-file": password ? expect.any(String) : null,
+  });
+});
+
+longTest.each([
+  ["replicas=3", "replicas"],
+  ["replicaCount=-1", "replicaCount"],
+  ["recover=restore", "recover"],
+  ["auth.rbac.password=x", "password"],
+  [`fullnameOverride=${"a".repeat(46)}`, "at most 45"],
+  ["tls.existingSecret=mine,tls.certManager.enabled=true", "exclude each other"],
+  ["backup.persistence.enabled=false", "needs backup.archive"],
+  ["restore.source=s3://b/p", "recover=none:restore"],
+  ["recover=none:restore,restore.source=file.db", "needs restore.existingClaim"],
+  [`${FOLLOW},auth.rbac.create=true`, "no root password"],
+  [`${FOLLOW},${PLAIN}`, "without a certificate or a password"],
+])("%s is refused", async (values, text) => {
+  await expect(render(values)).rejects.toThrow(text);
+});
+
+longTest("neither the size nor a restore changes the pods of members", async () => {
+  const all = await render("replicaCount=5,recover=a:restore,restore.existingClaim=old,restore.source=archive,restore.at=12000000");
+  expect(find(all).spec.template).toEqual(find(await render("")).spec.template);
+  expect(find(all).metadata.annotations).toMatchObject({ "raftkv/recover": "a:restore" });
+  expect(argsOf(find(all, "StatefulSet", "raftkv-backup"), 1)).toEqual(expect.arrayContaining(["/mnt/archive", "--order=a:restore", "--at=12000000"]));
+});
+
+longTest("a Job gets another name exactly when its spec changes", async () => {
+  const nameWith = async (values: string): Promise<string> => find(await render(values), "Job", "raftkv-secrets").metadata.name;
+  const name = await nameWith("");
+  expect(await nameWith("replicaCount=5")).toBe(name);
+  expect(await nameWith("image.tag=next")).not.toBe(name);
+});
+
+longTest.each([
+  ["", 7, "image.tag=next", 7],
+  ["replicaCount=1", 3, "replicaCount=1", 3],
+  ["", 0, "", 0],
+  ["", 1, "", 3],
+  ["", 7, "replicaCount=5", 5],
+  ["", 3, "replicaCount=0", 0],
+  ["replicaCount=2", 2, "replicaCount=1", 1],
+  ["replicaCount=5", 0, "replicaCount=3", 3],
+  ["", 3, "replicaCount=1,recover=a:restore", 1],
+  ["recover=a:restore", 5, "recover=a:restore", 5],
+  ["", 3, `${PLAIN},${OPEN}`, 3],
+  ["auth.rbac.rootPassword=a", 3, "auth.rbac.rootPassword=a", 3],
+])("installed with %p and scaled to %d, an upgrade with %p has %d pods", async (before, live, values, size) => {
+  expect((await upgrade(before, live, values)).spec["replicas"]).toBe(size);
+});
+
+longTest.each([
+  ["", 3, "replicaCount=1", "does not shrink below 3"],
+  ["replicaCount=7", 0, "replicaCount=3", "set replicaCount=7 first"],
+  ["", 3, PLAIN, "raftkv auth enable"],
+  ["fromManifests=true", 3, "", "adopt.yaml"],
+  ["auth.rbac.rootPassword=a", 3, "auth.rbac.rootPassword=b", "would not change the cluster"],
+])("installed with %p and scaled to %d, an upgrade with %p is refused", async (before, live, values, text) => {
+  await expect(upgrade(before, live, values)).rejects.toThrow(text);
+});
+
+longTest("adopt.yaml and kubernetes.yaml keep the objects of release 0.4, and their immutable fields", async () => {
+  const released = parse(await $`git show afa4fc6c:src/release/kubernetes.yaml`.cwd(ROOT).text());
+  const fixed = ({ spec }: Manifest): unknown[] =>
+    ["selector", "serviceName", "podManagementPolicy", "volumeClaimTemplates", "clusterIP"].map((key) => spec[key]);
+  const manifests = parse(await Bun.file(`${CHART}/../kubernetes.yaml`).text());
+  for (const all of [manifests, await render("", CHART, `--values=${CHART}/adopt.yaml`)])
+    expect(released.map(({ kind, metadata }) => fixed(find(all, kind, metadata.name)))).toEqual(released.map(fixed));
+});
+
+longTest("cert-manager replaces the Job", async () => {
+  const all = await render("tls.certManager.enabled=true,tls.extraHosts={10.0.0.1,kv.example.com}");
+  expect(all.map(({ kind }) => kind)).not.toContain("Job");
+  expect(find(all, "Certificate", "raftkv-tls").spec).toMatchObject({
+    issuerRef: { name: find(all, "Issuer", "raftkv-ca").metadata.name },
+    dnsNames: expect.arrayContaining(["*.raftkv-headless.storage.svc", "raftkv.storage.svc.cluster.local", "kv.example.com"]),
+    ipAddresses: ["127.0.0.1", "10.0.0.1"],
+  });
+});
+
+longTest("the alerts are those of alerts.yaml, for the metrics of this release", async () => {
+  const all = await render("metrics.serviceMonitor.enabled=true,metrics.prometheusRule.enabled=true");
+  expect(find(all, "ServiceMonitor").spec["endpoints"]).toMatchObject([{ port: "metrics" }]);
+  const rules = JSON.stringify(find(all, "PrometheusRule").spec);
+  const own = String.raw`namespace=\"storage\",job=\"raftkv-headless\"`;
+  expect(rules).toContain(`(up{${own}} and on (job, instance) last_over_time(etcd_server_has_leader{${own}}[7d]))`);
+  const unscoped: unknown = JSON.parse(rules.replaceAll(`{${own}}`, "").replaceAll(`${own},`, ""));
+  expect(unscoped).toEqual(Bun.YAML.parse(await Bun.file(`${CHART}/alerts.yaml`).text()));
+});
