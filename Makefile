@@ -171,7 +171,7 @@ $(ARCHIVES): dist/release/raftkv-$(VERSION)-%.tar.gz: dist/raftkv $(MANUAL)
 	@dist/raftkv completion fish >$(FOLDER)/completions/raftkv.fish
 	@cp src/release/chart/alerts.yaml $(FOLDER)
 	@tar -cf - $(MANUAL) | tar -xf - -C $(FOLDER)
-	@$(if $(filter linux-%64,$*),cp src/release/raftkv@.service src/release/raftkv-backup.service src/release/raftkv-follow.service src/release/Containerfile src/release/kubernetes.yaml $(FOLDER))
+	@$(if $(filter linux-%64,$*),cp src/release/raftkv@.service src/release/raftkv-backup.service src/release/raftkv-follow.service src/release/Containerfile src/release/compose.yaml src/release/kubernetes.yaml $(FOLDER))
 	@$(if $(filter linux-%64,$*),cp -R src/release/chart $(FOLDER))
 	tar --owner=0 --group=0 -czf $@ -C $(@D) $(notdir $(FOLDER))
 	@rm -r $(FOLDER) $(FOLDER).json

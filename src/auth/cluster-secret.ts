@@ -6,6 +6,8 @@
  * it. A proof is only for one IP address and port, and only for a server that has been listening since before the proof was made:
  *
  *   <time in ms>.<HMAC-SHA256 of the address and the time>
+ *
+ * A secret that the operator gives to all members also counts between machines. Its proof is for the address that the server advertises.
  */
 import { createHmac, randomBytes, timingSafeEqual } from "node:crypto";
 import {
@@ -26,7 +28,7 @@ import { isSocketPath } from "../net/grpc/tcp-socket.ts";
 import { pinnedAddress, splitAddress } from "../net/grpc/client/client-socket.ts";
 
 /** In characters. An empty file, as a power failure may leave it, proves nothing. */
-const MIN_LENGTH = 32;
+export const MIN_SECRET_LENGTH = 32;
 
 /** By port: the values of `Date.now()` and `performance.now()`. */
 const listeningSince = new Map<number, { readonly dayMs: number; readonly steadyMs: number }>();
@@ -98,25 +100,35 @@ export function listensOn(port: number): void {
 
 export type SecretProofs = Pick<ClusterSecret, "proofFor" | "isProven">;
 
+interface GivenSecret {
+  readonly text: string;
+  /** Where the other members call this one, "host:port". */
+  readonly addresses: readonly string[];
+}
+
 export class ClusterSecret {
+  readonly #given: GivenSecret | null;
   readonly #path: string | null;
-  #secret: string | null = null;
+  #secret: string | null;
   /** A frontend needs a proof for each write, and those of one millisecond are the same. */
   #last: { readonly address: string; readonly timeMs: number; readonly proof: string | null } | null = null;
 
   /** The file may be created later. null: there is none. */
-  constructor(path: string | null) {
+  constructor(path: string | null, given: GivenSecret | null = null) {
+    this.#given = given;
+    this.#secret = given?.text ?? null;
     this.#path = path;
   }
 
-  /** Returns a proof for the process at `address`, "host:port"; null: there is no secret, or the address is on another machine. */
+  /** Returns a proof for the process at `address`, "host:port"; null: there is no secret, or it does not count at that machine. */
   proofFor(address: string): string | null {
     const timeMs = Date.now();
     if (this.#last?.timeMs === timeMs && this.#last.address === address) return this.#last.proof;
     const { host, port } = splitAddress(pinnedAddress(address));
     const key = this.#read();
     if (key === null) return null;
-    const proof = isLoopback(host) || isSocketPath(host) ? proofAt(key, host, port, timeMs) : null;
+    const counts = this.#given !== null || isLoopback(host) || isSocketPath(host);
+    const proof = counts ? proofAt(key, host, port, timeMs) : null;
     this.#last = { address, timeMs, proof };
     return proof;
   }
@@ -133,8 +145,12 @@ export class ClusterSecret {
     if (!hasListened) return false;
     // A port on "::" reports IPv4 addresses in this form.
     const host = ipAddress.replace(/^::ffff:/, "");
-    const [expected, given] = [Buffer.from(proofAt(key, host, port, Number(time))), Buffer.from(proof)];
-    return expected.length === given.length && timingSafeEqual(expected, given);
+    const advertised = this.#given?.addresses.map(splitAddress) ?? [];
+    const sent = Buffer.from(proof);
+    return [{ host, port }, ...advertised].some((own) => {
+      const expected = Buffer.from(proofAt(key, own.host, own.port, Number(time)));
+      return expected.length === sent.length && timingSafeEqual(expected, sent);
+    });
   }
 
   /** Returns null if the file cannot be read, or has no secret. */
@@ -142,7 +158,7 @@ export class ClusterSecret {
     if (this.#secret !== null || this.#path === null) return this.#secret;
     try {
       const text = readFileSync(this.#path, "utf8").trim();
-      if (text.length >= MIN_LENGTH) this.#secret = text;
+      if (text.length >= MIN_SECRET_LENGTH) this.#secret = text;
     } catch {
       // A command of another user may not read it, and a frontend may be there before its servers.
     }

@@ -7,6 +7,7 @@ import type { SyncWatch } from "../api/metrics/sync-watch.ts";
 import type { CertificateWatch } from "../net/certificate-watch.ts";
 import type { X509Certificate } from "node:crypto";
 import type { Authenticator } from "../auth/identity.ts";
+import type { ByteString } from "../base/byte-string.ts";
 import type { Config } from "../base/config/config.ts";
 import type { PeerAddress } from "../base/config/peers.ts";
 import type { Logger } from "../base/observability/logger.ts";
@@ -130,6 +131,8 @@ interface FurtherOptions extends PortPolicy {
   readonly tokens: TokenOptions & { readonly lifetimeMs?: number };
   /** Of the password hashes that this server makes, from 4 to 31. */
   readonly bcryptCost: number;
+  /** With this, a new cluster gets the user root and authentication (membership/root-user.ts); null: it does not. */
+  readonly rootPassword: ByteString | null;
   /** Whether etcd's API is also served as JSON. */
   readonly servesJson: boolean;
   /** How often idle watches get a progress notification; undefined: the default of the watch service. */
@@ -183,6 +186,7 @@ export const DEFAULT_OPTIONS: FurtherOptions = {
   maxLearners: Infinity,
   tokens: {},
   bcryptCost: DEFAULT_BCRYPT_COST,
+  rootPassword: null,
   servesJson: true,
   progressMs: undefined,
 };

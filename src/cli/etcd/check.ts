@@ -9,7 +9,10 @@ import { flag, type Parameter } from "../shared/command.ts";
 import { UsageError, type Done } from "../shared/result.ts";
 import { bumpOf } from "../shared/revision-bump.ts";
 import { clientLimitsOf } from "./client-limits.ts";
-import { dataDirectoryOf, readFlags } from "./flags.ts";
+import { dataDirectoryOf } from "./flags.ts";
+import { readSettings } from "./image/image-settings.ts";
+import { findPlace } from "./peers/own-place.ts";
+import { rootPasswordOf, systemWithSecret } from "./secrets.ts";
 import { checkDiscovery, locateNewMember } from "./initial-cluster.ts";
 import { checkLogOutputs, withUsableLogFlags } from "./log-outputs.ts";
 import { checkClientPorts, checkPeerPort } from "./ports.ts";
@@ -18,7 +21,7 @@ import {
   PEER_PORT_FLAGS,
   TOKEN_FLAGS,
   tolerating,
-  warnOfUnused,
+  warnOfIgnored,
 } from "../legacy/tolerance.ts";
 import { serverIn } from "../../server/start/locating.ts";
 import type { Flags, Settings } from "./flag-table.ts";
@@ -40,8 +43,11 @@ export async function checkStart(args: readonly string[]): Promise<Done> {
   configureLogging("warn", { descriptors: [STDERR], format: "console" });
   const findings: Findings = { refusals: [], warnings: [] };
   const flagArgs = args.filter((arg) => !isCheckFlag(arg) && arg !== "--json");
-  const settings = await attempt(findings, () => readFlags(flagArgs, process.env));
-  if (settings === null) return report(findings, NO_PLAN);
+  const given = await attempt(findings, () => readSettings(flagArgs, process.env));
+  if (given === null) return report(findings, NO_PLAN);
+  const place = await attempt(findings, () => checkDiscovery(given, dataDirectoryOf(given.flags)).then(() => findPlace(given)));
+  if (place !== null) await attempt(findings, () => systemWithSecret(place, process.env));
+  const settings = { ...given, flags: place?.flags ?? given.flags };
   const needsCertificates = await checkFlags(settings, findings);
   return report(
     findings,
@@ -52,10 +58,10 @@ export async function checkStart(args: readonly string[]): Promise<Done> {
 /** Resolves as `checkPeerPort`. */
 async function checkFlags(settings: Settings, findings: Findings): Promise<boolean> {
   const directory = dataDirectoryOf(settings.flags);
-  for (const [reason, names] of settings.ignored) warnOfUnused(names, reason);
+  warnOfIgnored(settings);
   for (const step of [
     () => withUsableLogFlags(settings, checkLogOutputs),
-    () => checkDiscovery(settings, directory),
+    () => rootPasswordOf(settings.flags, process.env),
     () => bumpOf(settings.flags),
     () => tolerating(settings, TOKEN_FLAGS, clientLimitsOf),
   ])
@@ -86,7 +92,7 @@ async function checkFiles(
     return NO_PLAN;
   }
   findings.warnings.push(`${path} has no files of etcd, so nothing would be converted. Is --data-dir right?`);
-  const callsOthers = flags.rejoin || flags["initial-cluster-state"] === "existing";
+  const callsOthers = flags["auto-join"] || flags.rejoin || flags["initial-cluster-state"] === "existing";
   if (!callsOthers) await locateNewMember(flags, new AbortController().signal, PLAIN_DIALER);
   return NO_PLAN;
 }

@@ -13,6 +13,7 @@ import {
   goInteger,
   label,
   logLevel,
+  matching,
   namedUrls,
   origins,
   peerUrls,
@@ -26,6 +27,10 @@ export type Flags = ValuesOf<typeof HONOURED>;
 
 export interface Settings {
   readonly flags: Flags;
+  /** For each flag that was given, its spelling or its variable. */
+  readonly sources: ReadonlyMap<string, string>;
+  /** The variables that begin with ETCD_, and mean nothing. */
+  readonly unknownVariables: readonly string[];
   /** The names of the settings that have no effect, by the reason. */
   readonly ignored: ReadonlyMap<string, readonly string[]>;
   /** The names of those that must not keep the member from starting (legacy/tolerance.ts). */
@@ -55,6 +60,34 @@ export const OWN_FLAGS = {
   "no-accounting": flag('Not in etcd: do not count the load of clients and prefixes for "raftkv top"'),
   "auto-rejoin": flag(
     "Not in etcd: rejoin without a command if this member has no data, and a running cluster knows it",
+  ),
+  "auto-join": flag(
+    "Not in etcd: bootstrap, join or rejoin the cluster, with the same flags at all members. --name defaults to the short host name",
+  ),
+  "stateful-set": option(
+    "NAME",
+    matching(/^[a-z\d](?:[a-z\d.-]*[a-z\d])?$/, "the name of a StatefulSet"),
+    "Not in etcd: as --auto-join, and follow the size of this StatefulSet, in which the member runs",
+  ),
+  "replace-cluster": option(
+    "ID[@TERM]",
+    matching(/^[\w-]+(?:@\d{1,15})?$/, "ID or ID@TERM, as in the log of a member without a leader"),
+    "Not in etcd: with --auto-join, replace this lost cluster once: from --survivor, from --restore, or else by an empty one",
+  ),
+  survivor: option(
+    "NAME[:LOST+LOST]",
+    matching(/^[^:,]+(?::[^:,]+)?$/, "the name of one member, such as m0, or m0:m1+m2 with the lost members"),
+    "Not in etcd: the member whose data --replace-cluster keeps, and the members that are lost for good",
+  ),
+  "secret-file": option(
+    "FILE",
+    filePath,
+    "Not in etcd: the secret with which a member joins without a certificate, if not in ETCD_CLUSTER_SECRET",
+  ),
+  "root-password-file": option(
+    "FILE",
+    filePath,
+    "Not in etcd: enable authentication in a new cluster, with this password for root, if not in ETCD_ROOT_PASSWORD",
   ),
   restore: option(
     "FILE|ARCHIVE",
@@ -97,8 +130,10 @@ export const HONOURED = {
   "initial-cluster": option(
     "MEMBERS",
     namedUrls,
-    "All members, as NAME=URL,NAME=URL. If not given, only this one",
+    "All members, as NAME=URL,NAME=URL. If not given, only this one. With --auto-join, also one NAME=URL with {n} in both",
   ),
+  "discovery-srv": option("DOMAIN", label, "Take the members from the SRV records of this domain"),
+  "discovery-srv-name": option("SUFFIX", label, "Add this to the names of those records after a dash"),
   "initial-cluster-state": option(
     "STATE",
     oneOf(["new", "existing"]),
@@ -344,7 +379,6 @@ export const WITHOUT_MEANING: readonly WithoutMeaning[] = [
         "password",
         "proxy",
         "request-timeout",
-        "srv-name",
         "user",
       ].map((name) => `discovery-${name}`),
       ...["dial-timeout", "failure-wait", "read-timeout", "refresh-interval", "write-timeout"].map(
@@ -389,9 +423,9 @@ export interface Refused {
 /** With one of these the member does not start. */
 export const REFUSED: readonly Refused[] = [
   {
-    instead: "list the members in --initial-cluster. A member that has data needs neither, and only warns",
+    instead: "list the members in --initial-cluster, or use --discovery-srv. A member that has data only warns",
     unusedWithData: "discovery is not supported, and a member that has data does not need it",
-    options: ["discovery", "discovery-endpoints", "discovery-srv", "discovery-token"],
+    options: ["discovery", "discovery-endpoints", "discovery-token"],
   },
   {
     instead:

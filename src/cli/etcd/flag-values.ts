@@ -20,6 +20,10 @@ function listOf<T>(expected: string, parse: (text: string) => T | null): ValueRe
 
 export interface NamedUrl extends ServerUrl {
   readonly name: string;
+  /** The pattern from which it was made. */
+  readonly pattern?: string;
+  /** Orders the first members, if they do not know each other's names. */
+  readonly sortKey?: string;
 }
 
 function parseAnyUrl(text: string): ServerUrl | null {
@@ -54,14 +58,33 @@ export const peerUrls: ValueReader<List<ServerUrl>> = listOf(
   parsePeerUrl,
 );
 
-export const namedUrls: ValueReader<List<NamedUrl>> = listOf(
-  "members such as a=http://10.0.0.1:2380,b=http://10.0.0.2:2380",
-  (text) => {
-    const [, name = "", rest = ""] = /^([^=]*)=(.*)$/.exec(text) ?? [];
-    const url = parsePeerUrl(rest.trim());
-    return url === null ? null : { name, ...url };
+function parseNamedUrl(text: string): NamedUrl | null {
+  const [, name = "", rest = ""] = /^([^=]*)=(.*)$/.exec(text) ?? [];
+  const url = parsePeerUrl(rest.trim());
+  return url === null ? null : { name, ...url };
+}
+
+/** Returns null if the pattern gives no valid URL for this ordinal. */
+export function memberAt(pattern: string, ordinal: number): NamedUrl | null {
+  const url = parseNamedUrl(pattern.replaceAll("{n}", String(ordinal)));
+  return url && { ...url, pattern };
+}
+
+/** A pattern stands for the members 0 to 2. */
+export const namedUrls: ValueReader<List<NamedUrl>> = {
+  expected:
+    "members such as a=http://10.0.0.1:2380,b=http://10.0.0.2:2380, or one pattern such as m{n}=http://m{n}.example:2380",
+  read(text) {
+    if (!text.includes("{n}")) return listOf("", parseNamedUrl).read(text);
+    if (!/^[^=,]*\{n\}[^=,]*=[^,]*\{n\}[^,]*$/.test(text)) return null;
+    const [first, second, third] = [0, 1, 2].map((ordinal) => memberAt(text.trim(), ordinal));
+    return first && second && third ? [first, second, third] : null;
   },
-);
+};
+
+export function matching(form: RegExp, expected: string): ValueReader<string> {
+  return { expected, read: (text) => (form.test(text) ? text : null) };
+}
 
 export const texts: ValueReader<List<string>> = listOf("names, separated by commas", (text) => text);
 

@@ -11,10 +11,11 @@ import {
   isToleratedVariable,
   isUnsetVariable,
 } from "../legacy/tolerance.ts";
+import { BARE_FORCE, withJoiningFlags } from "./peers/joining-flags.ts";
 
 export type { NamedUrl } from "./flag-values.ts";
 
-type Environment = Readonly<Record<string, string | undefined>>;
+export type Environment = Readonly<Record<string, string | undefined>>;
 
 const PARAMETERS: Parameters = HONOURED;
 
@@ -37,6 +38,9 @@ const KNOWN: ReadonlySet<string> = new Set([
   ...REFUSED.flatMap(({ options = [] }) => options),
   GATES,
 ]);
+
+/** These are no flags. Container images set ETCD_VERSION to a number. */
+const OTHER_VARIABLES: ReadonlySet<string> = new Set(["ETCD_VERSION", "ETCD_ROOT_PASSWORD", "ETCD_CLUSTER_SECRET"]);
 
 /** etcd takes this value as "not given", whatever the member's name and URLs are. */
 const DEFAULT_CLUSTER = "default=http://localhost:2380";
@@ -74,7 +78,24 @@ export function readFlags(args: readonly string[], environment: Environment): Se
     .values()
     .filter(({ isTolerated }) => !isTolerated)
     .map(refusalOf);
-  return { flags: valuesOf(given), ignored, tolerated, refusalWithoutData: refusals.find(Boolean) ?? null };
+  const values = valuesOf(given);
+  const flags = isVersion ? values : withJoiningFlags(values);
+  if (values["force-new-cluster"] && flags["auto-join"]) ignored.set(BARE_FORCE, ["force-new-cluster"]);
+  return {
+    flags,
+    sources: new Map(given.values().flatMap(({ name, text, source }) => (text === "" ? [] : [[name, source] as const]))),
+    unknownVariables: Object.keys(environment).filter(isUnknownVariable).toSorted(),
+    ignored,
+    tolerated,
+    refusalWithoutData: refusals.find(Boolean) ?? discoveryProblem(flags),
+  };
+}
+
+function discoveryProblem({ "discovery-srv": domain, "initial-cluster": listed }: Flags): string | null {
+  if (domain === null) return null;
+  if (listed !== null) return "--discovery-srv and --initial-cluster exclude each other";
+  const isDomain = /^[\w-]+(?:\.[\w-]+)*\.?$/.test(domain);
+  return isDomain ? null : `--discovery-srv must be a domain such as example.com, not ${JSON.stringify(domain)}`;
 }
 
 export function dataDirectoryOf(flags: Flags): string {
@@ -112,13 +133,22 @@ function currentName(name: string): string {
   return name.replace(/^experimental-/, "");
 }
 
+/** Returns null if the variable stands for no flag. */
+function flagOf(variable: string): string | null {
+  if (!/^ETCD_[A-Z\d_]+$/.test(variable) || OTHER_VARIABLES.has(variable)) return null;
+  const name = variable.slice("ETCD_".length).toLowerCase().replaceAll("_", "-");
+  return KNOWN.has(currentName(name)) ? name : null;
+}
+
+/** Such a variable is no error: other programs set ETCD_IMAGE and ETCD_SERVICE_HOST. */
+function isUnknownVariable(variable: string): boolean {
+  return variable.startsWith("ETCD_") && !OTHER_VARIABLES.has(variable) && flagOf(variable) === null;
+}
+
 function* fromEnvironment(environment: Environment): Generator<Setting> {
   for (const [variable, text = ""] of Object.entries(environment)) {
-    // Container images set ETCD_VERSION to a number.
-    if (!/^ETCD_[A-Z\d_]+$/.test(variable) || variable === "ETCD_VERSION") continue;
-    const name = variable.slice("ETCD_".length).toLowerCase().replaceAll("_", "-");
-    // Other programs set variables such as ETCD_IMAGE and ETCD_SERVICE_HOST.
-    if (!KNOWN.has(currentName(name)) || isUnsetVariable(currentName(name), text)) continue;
+    const name = flagOf(variable);
+    if (name === null || isUnsetVariable(currentName(name), text)) continue;
     yield { name, text, source: variable, isTolerated: isToleratedVariable(currentName(name)) };
   }
 }

@@ -21,6 +21,7 @@ import {
   type LocatedMember,
 } from "../../server/start/locating.ts";
 import { OS_SYSTEM } from "../../server/system.ts";
+import { foundersIn } from "./peers/peer-lists.ts";
 import type { Flags, Settings } from "./flag-table.ts";
 
 /** As in etcd: the name of a new pod can take a while to appear in DNS. */
@@ -85,10 +86,7 @@ export async function locateNewMember(
     });
   }
   if (bump > 0 && flags.restore === null) throw new UsageError("--bump-revision needs --restore");
-  // Sorted, so that the members agree on their ids in whichever order their flags list them.
-  const named = urls
-    .filter((url) => url === urls.find(({ name }) => name === url.name))
-    .toSorted((a, b) => (a.name < b.name ? -1 : 1));
+  const named = foundersIn(urls);
   if (named.length > MAX_MEMBERS || new Set(named.map(formatAddress)).size < named.length) {
     throw new UsageError(`--initial-cluster must have at most ${MAX_MEMBERS} members, with distinct URLs`);
   }
@@ -124,7 +122,7 @@ export async function checkDiscovery({ refusalWithoutData }: Settings, directory
   if (refusalWithoutData !== null && !(await hasData(directory))) throw new UsageError(refusalWithoutData);
 }
 
-async function hasData(directory: string): Promise<boolean> {
+export async function hasData(directory: string): Promise<boolean> {
   const fs = new OsFileSystem();
   return (await needsConversion(fs, directory)) || (await serverIn(fs, directory)) !== null;
 }

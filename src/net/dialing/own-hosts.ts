@@ -37,7 +37,7 @@ export async function listenByName(
   }
 }
 
-function isOfThisMachine(ip: string): boolean {
+export function isOfThisMachine(ip: string): boolean {
   if (isLoopback(ip)) return true;
   try {
     return Object.values(networkInterfaces()).some((each) => each?.some(({ address }) => address === ip));

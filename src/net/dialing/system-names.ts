@@ -40,8 +40,15 @@ export class SystemNames implements NameSource {
     const normalised = URL.parse(`http://${name}`)?.hostname ?? name;
     if (isIP(normalised) !== 0) return [normalised];
     if (/(?:^|\.)localhost$/.test(plainName(name))) return ["127.0.0.1"];
-    const result = await askServers(files, (client) => search(client, searchedNames(name, files)));
+    const result = await askServers(files, (client) => search(searchedNames(name, files), (each) => addressesOf(client, each)));
     return typeof result === "string" && files.hasOtherSources ? ((await askGetent(name)) ?? result) : result;
+  }
+
+  /** Resolves to the "host:port" of each SRV record, or to why that is unknown. A name that does not exist has none. Never rejects. */
+  async targetsOf(service: string): Promise<readonly string[] | string> {
+    const files = this.#readFiles();
+    const result = await askServers(files, (client) => search(searchedNames(service, files), (each) => srvTargetsOf(client, each)));
+    return result === NO_SUCH_NAME ? [] : result;
   }
 
   /** Resolves to the names of an IP address. Never rejects. */
@@ -90,13 +97,13 @@ async function askServers(
   return await promise;
 }
 
-/** Resolves to the addresses of the first name that has some. As in the C library, a domain whose zone is broken is skipped. */
-async function search(client: DnsClient, names: readonly string[]): Promise<readonly string[]> {
+/** Resolves to the records of the first name that has some. As in the C library, a domain whose zone is broken is skipped. */
+async function search(names: readonly string[], ask: (name: string) => Promise<readonly string[]>): Promise<readonly string[]> {
   let failure: unknown = null;
   for (const name of names) {
     try {
-      const addresses = await addressesOf(client, name);
-      if (addresses.length > 0) return addresses;
+      const records = await ask(name);
+      if (records.length > 0) return records;
     } catch (error) {
       if (!["ESERVFAIL", "EREFUSED"].includes(Object(error).code)) throw error;
       failure = error;
@@ -112,6 +119,10 @@ async function addressesOf(client: DnsClient, name: string): Promise<readonly st
   const v4 = await askingV4;
   const late = Bun.sleep(v4.length > 0 ? OTHER_FAMILY_MS : NEXT_ROUND_MS).then(() => []);
   return [...v4, ...(await Promise.race([askingV6, late]))];
+}
+
+function srvTargetsOf(client: DnsClient, service: string): Promise<readonly string[]> {
+  return client.resolveSrv(service).then((records) => records.map(({ name, port }) => `${plainName(name)}:${port}`), noneIfAbsent);
 }
 
 function noneIfAbsent(error: unknown): readonly string[] {

@@ -34,7 +34,7 @@ export interface AuthContext extends EtcdContext {
 /** Names are in tokens, which are headers of calls. */
 const MAX_NAME_BYTES = 256;
 /** Logins wait in memory for seconds, and anybody can send them. */
-const MAX_PASSWORD_BYTES = 1024;
+export const MAX_PASSWORD_BYTES = 1024;
 /** All logins wait while one hash is checked. At this cost, that takes some 4 s. */
 const MAX_BCRYPT_COST = 16;
 

@@ -13,7 +13,12 @@ import { CHECK_FLAG, checkStart, isCheckFlag } from "../../etcd/check.ts";
 import { clientLimitsOf } from "../../etcd/client-limits.ts";
 import { FLAG_DETAILS } from "../../etcd/flag-help.ts";
 import { HONOURED, type Flags, type Settings } from "../../etcd/flag-table.ts";
-import { dataDirectoryOf, readFlags } from "../../etcd/flags.ts";
+import { dataDirectoryOf } from "../../etcd/flags.ts";
+import { readSettings, takeImageUser, warnOfMissingVolume } from "../../etcd/image/image-settings.ts";
+import { orderOf } from "../../etcd/peers/joining-flags.ts";
+import { waitForPlace, type Place } from "../../etcd/peers/own-place.ts";
+import { rootPasswordOf, systemWithSecret } from "../../etcd/secrets.ts";
+import { statefulSetPlatform } from "../../kubernetes/stateful-set.ts";
 import {
   autoRejoinOf,
   checkDiscovery,
@@ -31,7 +36,7 @@ import {
   PEER_PORT_FLAGS,
   TOKEN_FLAGS,
   tolerating,
-  warnOfUnused,
+  warnOfIgnored,
 } from "../../legacy/tolerance.ts";
 import type { CliCommand } from "../../shared/command.ts";
 import { commandHelp } from "../../shared/help.ts";
@@ -54,10 +59,11 @@ export const etcdCommand: CliCommand = {
   async run(args) {
     if (args.includes("-help")) return done(commandHelp(etcdCommand), {});
     if (args.some(isCheckFlag)) return checkStart(args);
-    const settings = readFlags(args, process.env);
-    const { flags, ignored } = settings;
+    const settings = readSettings(args, process.env);
+    const { flags } = settings;
     if (flags.version) return done(`etcd Version: ${ETCD_VERSION}\nRaftKV Version: ${VERSION}`, {});
     takeServerEnvironment();
+    takeImageUser(flags);
     await withUsableLogFlags(settings, (usable) =>
       configureLogging(flags["log-level"], openLogOutputs(usable)),
     );
@@ -66,7 +72,8 @@ export const etcdCommand: CliCommand = {
         "nothing is written to --wal-dir: the log is in --data-dir, which needs the fast disk",
       );
     }
-    for (const [reason, names] of ignored) warnOfUnused(names, reason);
+    warnOfIgnored(settings);
+    warnOfMissingVolume(flags);
     return {
       kind: "service",
       name: "server",
@@ -82,8 +89,9 @@ async function startMember(settings: Settings, stop: AbortSignal): Promise<Runni
   await checkDiscovery(settings, stateDirectory);
   const checksSources = await checksSourcesByDefault(stateDirectory);
   const skips = given["peer-skip-client-san-verification"] ?? !checksSources;
-  const flags = { ...given, "peer-skip-client-san-verification": skips };
-  const options = await optionsOf({ ...settings, flags }, stateDirectory, stop);
+  const place = await waitForPlace(settings, stop);
+  const flags = { ...place.flags, "peer-skip-client-san-verification": skips };
+  const options = await optionsOf({ ...settings, flags }, place, stateDirectory, stop);
   const { forced, dialer } = options;
   const bumpsNoBackup = forced !== null && flags.restore === null;
   const restoring = bumpsNoBackup ? { ...flags, "bump-revision": 0, "mark-compacted": false } : flags;
@@ -101,6 +109,7 @@ async function startMember(settings: Settings, stop: AbortSignal): Promise<Runni
 
 async function optionsOf(
   settings: Settings,
+  place: Place,
   stateDirectory: string,
   stop: AbortSignal,
 ): Promise<Omit<ServerOptions, "id" | "creation">> {
@@ -111,6 +120,9 @@ async function optionsOf(
   const peers = await tolerating(settings, PEER_PORT_FLAGS, (usable) => peerPort(usable, stateDirectory));
   return {
     ...DEFAULT_OPTIONS,
+    system: systemWithSecret(place, process.env),
+    autoJoin: autoJoinOf(place),
+    rootPassword: await rootPasswordOf(flags, process.env),
     forced,
     autoRejoins: flags["auto-rejoin"],
     asksForRestore: flags.restore !== null,
@@ -139,6 +151,12 @@ async function optionsOf(
     pages: pageResponse,
     stop,
   };
+}
+
+function autoJoinOf({ flags, found }: Place): ServerOptions["autoJoin"] {
+  if (found === null || !flags["auto-join"]) return null;
+  const platform = flags["stateful-set"] === null ? null : statefulSetPlatform(flags["stateful-set"]);
+  return { ...found, platform, order: orderOf(flags) };
 }
 
 function configOf(flags: Flags): Config {

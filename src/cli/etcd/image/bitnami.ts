@@ -1,0 +1,66 @@
+/** What Bitnami's entry script does for a container: its variables, its configuration file and its user. */
+import { existsSync, statSync } from "node:fs";
+import { dirname, join } from "node:path";
+import { UsageError } from "../../shared/result.ts";
+import type { Environment } from "../flags.ts";
+import { valueIn } from "../secrets.ts";
+import { isOnVolume, type Container } from "./container.ts";
+
+export const BITNAMI_DATA = "bitnami/etcd/data";
+const CONFIG_FILE = "opt/bitnami/etcd/conf/etcd.yaml";
+const USER = 1001;
+
+/** These variables name a file with the value of another one. ETCD_ROOT_PASSWORD_FILE works outside the image, too. */
+const IN_FILE =
+  /^(?:ALLOW_NONE_AUTHENTICATION|ETCD_(?:NAME|LOG_LEVEL|INIT\w+|START_FROM_SNAPSHOT|\w+_(?:URLS|AUTH|TLS|FILE)))_FILE$/;
+
+/** Returns the environment with etcd's variables in place of Bitnami's. Throws UsageError. */
+export function translated(args: readonly string[], given: Environment, container: Container): Environment {
+  const {
+    ETCD_START_FROM_SNAPSHOT: restores,
+    ETCD_INIT_SNAPSHOTS_DIR: snapshots,
+    ETCD_INIT_SNAPSHOT_FILENAME: snapshot,
+    ...environment
+  } = withPlainNames(given);
+  if (isYes(restores)) {
+    if (!snapshot) throw new UsageError("ETCD_START_FROM_SNAPSHOT needs ETCD_INIT_SNAPSHOT_FILENAME");
+    environment["ETCD_RESTORE"] ||= join(snapshots || join(container.root, "init-snapshot"), snapshot);
+  }
+  // Bitnami's script does not run if the container has a command of its own.
+  const hasCommand = args.length > 0;
+  const configFile = join(container.root, CONFIG_FILE);
+  if (!hasCommand && existsSync(configFile)) environment["ETCD_CONFIG_FILE"] ||= configFile;
+
+  const { ALLOW_NONE_AUTHENTICATION: allowsNone, ETCD_ROOT_PASSWORD: password, ETCD_ROOT_PASSWORD_FILE: file } = environment;
+  const isForBitnami = (allowsNone ?? password ?? file) !== undefined || isOnVolume(container, join(container.root, BITNAMI_DATA));
+  if (isYes(allowsNone) || password || file) environment["ETCD_LISTEN_CLIENT_URLS"] ||= "http://0.0.0.0:2379";
+  else if (isForBitnami && !hasCommand)
+    throw new UsageError("ETCD_ROOT_PASSWORD is empty: set it, or let all clients in with ALLOW_NONE_AUTHENTICATION=yes");
+  return environment;
+}
+
+/** Replaces NAME_FILE and ETCD_CFG_NAME, which win over the plain variable. */
+function withPlainNames(given: Environment): Record<string, string | undefined> {
+  const environment = new Map(Object.entries(given));
+  for (const [name, value] of Object.entries(given)) {
+    const isInFile = IN_FILE.test(name);
+    const plain = isInFile ? name.replace(/_FILE$/, "") : name.replace(/^ETCD_CFG_(?:CLIENT_(?=CERT_FILE|KEY_FILE|TRUSTED|AUTO|CLIENT))?/, "ETCD_");
+    if (plain === name || !value) continue;
+    environment.delete(name);
+    environment.set(plain, isInFile ? valueIn(value, name) : value);
+  }
+  return Object.fromEntries(environment);
+}
+
+function isYes(text: string = ""): boolean {
+  return /^(?:1|yes|true)$/i.test(text);
+}
+
+/** Returns the user for Bitnami's data directory: its owner, or for a new one 1001 if that user can create it. Otherwise root. */
+export function userFor(directory: string): number {
+  if (existsSync(directory)) return statSync(directory).uid;
+  if (!existsSync(dirname(directory))) return userFor(dirname(directory));
+  const { uid, gid, mode } = statSync(dirname(directory));
+  const isWritable = uid === USER || (mode & (gid === 0 ? 0o020 : 0o002)) !== 0;
+  return isWritable ? USER : 0;
+}

@@ -1,0 +1,47 @@
+/** The files and volumes of a container from the target "etcd" of the Containerfile. */
+import { readdirSync, readFileSync, realpathSync } from "node:fs";
+import { basename, dirname, join } from "node:path";
+import type { Environment } from "../flags.ts";
+
+export interface Container {
+  /** "/", except in tests. */
+  readonly root: string;
+  /** The mount points below the root. */
+  readonly volumes: readonly string[];
+}
+
+/** Returns null outside that image. */
+export function containerOf({ RAFTKV_IMAGE_ROOT: root }: Environment): Container | null {
+  if (!root) return null;
+  const points = readFileSync("/proc/self/mountinfo", "utf8")
+    .split("\n")
+    .map((line) => line.split(" ")[4] ?? "")
+    .map((point) => point.replaceAll(/\\(\d{3})/g, (_, octal: string) => String.fromCodePoint(Number.parseInt(octal, 8))));
+  return { root, volumes: points.filter((point) => point !== root && isWithin(point, root)) };
+}
+
+export function isOnVolume({ volumes }: Container, path: string): boolean {
+  return volumes.some((volume) => isWithin(withoutLinks(path), volume));
+}
+
+/** Returns whether etcd or RaftKV has used the directory. One that cannot be read counts, so that no member starts empty beside it. */
+export function isUsed(directory: string): boolean {
+  try {
+    return readdirSync(directory).some((name) => /^(?:member|raftkv-id|server_\d+(?:\.json)?)$/.test(name));
+  } catch (error) {
+    return !["ENOENT", "ENOTDIR"].includes(Object(error).code);
+  }
+}
+
+function isWithin(path: string, directory: string): boolean {
+  return join(path, "/").startsWith(join(directory, "/"));
+}
+
+/** The path need not exist. */
+function withoutLinks(path: string): string {
+  try {
+    return realpathSync(path);
+  } catch {
+    return path === dirname(path) ? path : join(withoutLinks(dirname(path)), basename(path));
+  }
+}

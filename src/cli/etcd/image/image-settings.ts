@@ -1,0 +1,68 @@
+/**
+ * One image stands in for those of etcd and Bitnami, which differ in their data directories and users. So a member chooses both by
+ * its volumes. Outside that image, nothing here has an effect.
+ */
+import { join, resolve } from "node:path";
+import { createLogger } from "../../../base/observability/logger.ts";
+import { UsageError } from "../../shared/result.ts";
+import type { Flags, Settings } from "../flag-table.ts";
+import { dataDirectoryOf, readFlags, type Environment } from "../flags.ts";
+import { executeAgain } from "../server-environment.ts";
+import { BITNAMI_DATA, translated, userFor } from "./bitnami.ts";
+import { containerOf, isOnVolume, isUsed, type Container } from "./container.ts";
+
+/** NAME.etcd is in the working directory. These are those of other images, and the volume in etcd's manual. */
+const PARENTS = ["var/lib/etcd", "var/etcd", "", "etcd-data", "opt/bitnami/etcd", "var/lib/raftkv"];
+
+/** Throws UsageError. */
+export function readSettings(
+  args: readonly string[],
+  environment: Environment,
+  container: Container | null = containerOf(environment),
+): Settings {
+  if (container === null || args.some((arg) => /^--?version$/.test(arg))) return readFlags(args, environment);
+  const settings = readFlags(args, translated(args, environment, container));
+  const directory = chooseDirectory(settings, container);
+  const ignored = new Map(settings.ignored);
+  if (settings.flags["data-dir"] !== null && directory !== dataDirectoryOf(settings.flags))
+    ignored.set(`as in Bitnami's image, the data is in ${directory}`, ["data-dir"]);
+  return { ...settings, ignored, flags: { ...settings.flags, "data-dir": directory } };
+}
+
+/** Returns the directory that has data, or else the first one on a volume. */
+function chooseDirectory({ flags, sources }: Settings, container: Container): string {
+  const own = dataDirectoryOf(flags);
+  const bitnami = join(container.root, BITNAMI_DATA);
+  const isKept = (path: string): boolean => isOnVolume(container, path);
+  // Bitnami's script overrides this variable, so a compose file can have a value that was never used.
+  if (sources.get("data-dir") === "ETCD_DATA_DIR") return [own, bitnami].find(isUsed) ?? [own, bitnami].find(isKept) ?? own;
+  if (sources.has("data-dir")) return own;
+  const named = PARENTS.map((parent) => resolve(container.root, parent, `${flags.name}.etcd`));
+  const candidates = [...new Set([bitnami, own, ...named])];
+  const [used, other] = candidates.filter(isUsed);
+  if (other !== undefined) throw new UsageError(`both ${used} and ${other} have data: choose one with ETCD_DATA_DIR`);
+  return used ?? candidates.find(isKept) ?? own;
+}
+
+/** The image starts as root, as that of etcd does. For Bitnami's data directory, the process starts again as Bitnami's user. */
+export function takeImageUser(flags: Flags): void {
+  const container = containerOf(process.env);
+  const directory = dataDirectoryOf(flags);
+  if (container === null || process.getuid?.() !== 0 || directory !== join(container.root, BITNAMI_DATA)) return;
+  const user = userFor(directory);
+  if (user === 0) return;
+  try {
+    process.setuid?.(user);
+  } catch {
+    return createLogger("server").warn(`cannot change the user: run this container as the user ${user}`);
+  }
+  // Until then, the files in /proc/self belong to root.
+  executeAgain();
+}
+
+export function warnOfMissingVolume(flags: Flags): void {
+  const container = containerOf(process.env);
+  const directory = dataDirectoryOf(flags);
+  if (container === null || isOnVolume(container, directory)) return;
+  createLogger("server").warn(`the data is lost when this container is replaced: mount a volume at ${directory}`);
+}

@@ -1,0 +1,47 @@
+/** Checks the flags of members that join by themselves, and adds what they imply. */
+import { UsageError } from "../../shared/result.ts";
+import type { Flags } from "../flag-table.ts";
+
+export const BARE_FORCE =
+  "with --auto-join, every member that shares this setting would become a cluster of its own. " +
+  "Use --replace-cluster ID@TERM --survivor NAME: a member without a leader logs the values";
+
+/** Throws UsageError. */
+export function withJoiningFlags(given: Flags): Flags {
+  const flags = { ...given, "auto-join": given["auto-join"] || given["stateful-set"] !== null };
+  const problem = peersProblem(flags) ?? orderProblem(flags);
+  if (problem !== null) throw new UsageError(problem);
+  return flags["auto-join"] ? { ...flags, "auto-rejoin": true, "force-new-cluster": false } : flags;
+}
+
+/** Returns the value of `AutoJoin.order`. */
+export function orderOf({ "replace-cluster": cluster, survivor, restore }: Flags): string {
+  if (cluster === null) return "";
+  if (survivor !== null) return `${cluster}:force:${survivor}`;
+  return `${cluster}:${restore === null ? "empty" : "restore"}`;
+}
+
+function peersProblem(flags: Flags): string | null {
+  const { "initial-cluster": listed, "discovery-srv": domain, "stateful-set": statefulSet } = flags;
+  const pattern = listed?.[0].pattern;
+  if (!flags["auto-join"]) return pattern === undefined ? null : "a pattern in --initial-cluster needs --auto-join";
+  if (statefulSet !== null && pattern?.startsWith(`${statefulSet}-{n}=`) !== true) {
+    const example = `${statefulSet}-{n}=https://${statefulSet}-{n}.SERVICE:2380`;
+    return `--stateful-set needs a pattern with the names of its pods, such as --initial-cluster '${example}'`;
+  }
+  if ((listed === null) === (domain === null))
+    return "--auto-join needs the peers in either --initial-cluster or --discovery-srv";
+  return null;
+}
+
+function orderProblem(flags: Flags): string | null {
+  const { "replace-cluster": cluster, survivor, restore } = flags;
+  if (cluster === null) return survivor === null ? null : "--survivor needs --replace-cluster ID@TERM";
+  if (!flags["auto-join"]) return "--replace-cluster needs --auto-join";
+  if (survivor !== null && restore !== null)
+    return "--survivor and --restore exclude each other: the data comes from a member, or from a backup";
+  // Otherwise the order would be one for an empty cluster.
+  if (survivor === null && flags["force-new-cluster"])
+    return "--force-new-cluster with --replace-cluster needs --survivor NAME";
+  return null;
+}

@@ -1,0 +1,28 @@
+import { hostname } from "node:os";
+import { OS_NAMES } from "../../../net/dialing/os-network.ts";
+import { isOfThisMachine } from "../../../net/dialing/own-hosts.ts";
+import { SystemNames } from "../../../net/dialing/system-names.ts";
+
+/** What a member asks its machine to find itself among its peers. */
+export interface Machine extends Pick<SystemNames, "targetsOf"> {
+  readonly hostName: string;
+  addressesOf(host: string): Promise<readonly string[]>;
+  hasAddress(ip: string): boolean;
+}
+
+export function thisMachine(): Machine {
+  return {
+    hostName: hostname().toLowerCase(),
+    targetsOf: (service) => new SystemNames().targetsOf(service),
+    addressesOf: (host) => OS_NAMES.addressesOf(host),
+    hasAddress: isOfThisMachine,
+  };
+}
+
+export function shortName(host: string): string {
+  return host.replace(/\..*/, "");
+}
+
+export function isWildcard({ host }: { readonly host: string }): boolean {
+  return host === "0.0.0.0" || host === "::";
+}

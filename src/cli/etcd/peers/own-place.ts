@@ -1,0 +1,147 @@
+/** Lets all members have the same flags: each finds its name and its URLs among the peers. */
+import { isIP } from "node:net";
+import { formatAddress, formatUrl, parseUrl, type ServerUrl } from "../../../base/config/peers.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import { isLoopback } from "../../../base/loopback.ts";
+import { createLogger } from "../../../base/observability/logger.ts";
+import { makeDirectoryDurably, replaceFile } from "../../../engine/storage/fs/durable-files.ts";
+import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
+import type { AutoJoin } from "../../../server/membership/platform.ts";
+import { UsageError } from "../../shared/result.ts";
+import type { Flags, Settings } from "../flag-table.ts";
+import type { NamedUrl } from "../flag-values.ts";
+import { dataDirectoryOf } from "../flags.ts";
+import { hasData } from "../initial-cluster.ts";
+import { isWildcard, shortName, thisMachine, type Machine } from "./machine.ts";
+import { listedPeers, memberNamed, patternPeers, peerNameOf } from "./peer-lists.ts";
+import { ownRecord, srvUrls, withNames } from "./srv-records.ts";
+
+const RETRY_MS = 2000;
+/** In the data directory. It has the URL of the member's SRV record, so that a restart needs no name server. */
+const RECORD_FILE = "raftkv-srv-record";
+
+export interface Place {
+  /** With the name, the URLs and the initial cluster that were found. */
+  readonly flags: Flags;
+  /** null: the flags ask for no search. */
+  readonly found: Pick<AutoJoin, "self" | "peers"> | null;
+}
+
+/** Resolves as `findPlace`, but waits for DNS until `stop` is aborted. */
+export async function waitForPlace(settings: Settings, stop: AbortSignal): Promise<Place> {
+  for (; ; await Bun.sleep(RETRY_MS)) {
+    try {
+      const place = await findPlace(settings);
+      await keepRecord(place);
+      return place;
+    } catch (error) {
+      if (stop.aborted || !(error instanceof RaftKvError && error.code === "unavailable")) throw error;
+      createLogger("server").warn("waiting for the records of --discovery-srv", { reason: error.message });
+    }
+  }
+}
+
+/** Writes no file. Rejects with UsageError, and with RaftKvError "unavailable" while DNS does not tell the place. */
+export async function findPlace(given: Settings, machine: Machine = thisMachine()): Promise<Place> {
+  const { "auto-join": joins, "initial-cluster": listed, "discovery-srv": domain } = given.flags;
+  const name = joins && !given.sources.has("name") ? shortName(machine.hostName) : given.flags.name;
+  // The directory must not follow the host name, which can change.
+  const settings = { ...given, flags: { ...given.flags, name, "data-dir": dataDirectoryOf(given.flags) } };
+  if (domain !== null && listed === null) return placeInDns(settings, machine);
+  if (!joins || listed === null) return { flags: given.flags, found: null };
+  const [{ pattern }] = listed;
+  const own = pattern === undefined ? inList(settings, listed, machine) : inPattern(settings, pattern);
+  const peers = pattern === undefined ? listedPeers(async () => listed) : patternPeers(pattern, listed);
+  return { flags: withUrls(settings, own), found: { self: peerNameOf(own), peers } };
+}
+
+function inPattern({ flags }: Settings, pattern: string): NamedUrl {
+  const own = memberNamed(pattern, flags.name);
+  if (own === null) {
+    const how = "correct the pattern, or give --name";
+    throw new UsageError(`the name ${JSON.stringify(flags.name)} does not match --initial-cluster ${pattern}: ${how}`);
+  }
+  if (flags["initial-advertise-peer-urls"]?.map(formatUrl).includes(formatUrl(own)) === false)
+    throw new UsageError(`--initial-advertise-peer-urls must be ${formatUrl(own)}, as in the pattern: leave it out`);
+  return own;
+}
+
+function inList(settings: Settings, listed: readonly [NamedUrl, ...NamedUrl[]], machine: Machine): NamedUrl {
+  const { name } = settings.flags;
+  const named = listed.find((url) => url.name === name);
+  if (named !== undefined) return named;
+  const [given] = givenUrls(settings);
+  const own = { ...(given ?? urlLike(listed[0], name, machine)), name };
+  const isHere = ({ host }: ServerUrl): boolean => shortName(host) === name || machine.hasAddress(host);
+  const [same, ...further] = listed.filter(
+    (url) => formatAddress(url) === formatAddress(own) || (given === undefined && isHere(url)),
+  );
+  if (same === undefined) return own;
+  if (!settings.sources.has("name") && further.every((url) => url.name === same.name)) return same;
+  const what = `--initial-cluster has no member ${JSON.stringify(name)}, but has ${same.name} at this machine`;
+  throw new UsageError(`${what}: correct --name, or give a further member its own --initial-advertise-peer-urls`);
+}
+
+/** Returns the URL of a member that is not listed. If a=http://a.example:2380 is, then d is at http://d.example:2380. */
+function urlLike(other: NamedUrl, name: string, { hostName }: Machine): ServerUrl {
+  const host = shortName(other.host) === other.name ? name + other.host.slice(other.name.length) : hostName;
+  const url = parseUrl(formatUrl({ ...other, host }));
+  if (url === null) throw new UsageError(`${JSON.stringify(host)} is no host name: give --initial-advertise-peer-urls`);
+  return url;
+}
+
+async function placeInDns(settings: Settings, machine: Machine): Promise<Place> {
+  const { flags } = settings;
+  const placeAt = (url: ServerUrl, all: readonly ServerUrl[]): Place => {
+    const own = { ...url, name: flags.name };
+    const [first, ...further] = withNames(all, own);
+    const peers = listedPeers(async () => withNames(await srvUrls(flags, machine), own));
+    return {
+      flags: { ...withUrls(settings, own), "initial-cluster": first ? [first, ...further] : null },
+      found: { self: peerNameOf(own), peers },
+    };
+  };
+  if (await hasData(dataDirectoryOf(flags))) {
+    const known = (await keptRecord(flags)) ?? (flags["auto-join"] ? givenUrls(settings)[0] : undefined);
+    if (known !== undefined) return placeAt(known, []);
+    if (!flags["auto-join"]) return { flags, found: null };
+  }
+  const urls = await srvUrls(flags, machine);
+  const own = await ownRecord(urls, givenUrls(settings), flags, machine);
+  const place = placeAt(own, urls);
+  if (!place.flags["listen-peer-urls"].some(({ isTls }) => isTls === own.isTls))
+    throw new UsageError(`the SRV record of this member means ${formatUrl(own)}, but --listen-peer-urls has another scheme`);
+  return place;
+}
+
+async function keptRecord(flags: Flags): Promise<ServerUrl | null> {
+  const bytes = await new OsFileSystem().readFile(`${dataDirectoryOf(flags)}/${RECORD_FILE}`);
+  return bytes && parseUrl(Buffer.from(bytes).toString());
+}
+
+async function keepRecord({ flags, found }: Place): Promise<void> {
+  if (found === null || flags["discovery-srv"] === null || flags["initial-cluster"] === null) return;
+  const fs = new OsFileSystem();
+  await makeDirectoryDurably(fs, dataDirectoryOf(flags));
+  await replaceFile(fs, `${dataDirectoryOf(flags)}/${RECORD_FILE}`, Buffer.from(found.self.url));
+}
+
+/** Returns the peer URLs by which the flags tell this member from the others. */
+function givenUrls({ flags, sources }: Settings): readonly ServerUrl[] {
+  const listening = sources.has("listen-peer-urls") ? flags["listen-peer-urls"] : [];
+  return flags["initial-advertise-peer-urls"] ?? listening.filter((url) => !isWildcard(url));
+}
+
+function withUrls({ flags, sources }: Settings, own: NamedUrl): Flags {
+  // A name may not resolve yet, or only to 127.0.1.1.
+  const listening = isIP(own.host) !== 0 || isLoopback(own.host) ? own : { ...own, host: "0.0.0.0" };
+  const reachable = (url: ServerUrl): ServerUrl => (isWildcard(url) ? { ...url, host: own.host } : url);
+  const [client, ...further] = flags["listen-client-urls"];
+  return {
+    ...flags,
+    name: own.name,
+    "listen-peer-urls": sources.has("listen-peer-urls") ? flags["listen-peer-urls"] : [listening],
+    "initial-advertise-peer-urls": flags["initial-advertise-peer-urls"] ?? [own],
+    "advertise-client-urls": flags["advertise-client-urls"] ?? [reachable(client), ...further.map(reachable)],
+  };
+}

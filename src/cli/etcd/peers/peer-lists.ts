@@ -1,0 +1,50 @@
+/** The peers of --initial-cluster: a list, or a pattern. */
+import { formatAddress, formatUrl } from "../../../base/config/peers.ts";
+import type { PeerList, PeerName } from "../../../server/membership/platform.ts";
+import { memberAt, type NamedUrl } from "../flag-values.ts";
+
+export function peerNameOf(url: NamedUrl): PeerName {
+  return { name: url.name, address: formatAddress(url), url: formatUrl(url) };
+}
+
+/** Returns the first URL of each member. They are sorted, so that members agree on their ids in whichever order their flags list them. */
+export function foundersIn(urls: readonly NamedUrl[]): readonly NamedUrl[] {
+  const keyOf = ({ name, sortKey = name }: NamedUrl): string => sortKey;
+  return urls
+    .filter((url) => url === urls.find(({ name }) => name === url.name))
+    .toSorted((a, b) => (keyOf(a) < keyOf(b) ? -1 : 1));
+}
+
+/** Returns peers without a pattern. */
+export function listedPeers(urls: () => Promise<readonly NamedUrl[]>): PeerList {
+  return {
+    founders: async () => foundersIn(await urls()).map(peerNameOf),
+    at: () => null,
+    ordinalOf: () => null,
+  };
+}
+
+export function patternPeers(pattern: string, founders: readonly NamedUrl[]): PeerList {
+  const at = (ordinal: number): PeerName | null => {
+    const url = memberAt(pattern, ordinal);
+    return url && peerNameOf(url);
+  };
+  return {
+    ...listedPeers(async () => founders),
+    at,
+    ordinalOf: (address) => numbersIn(address).find((n) => at(n)?.address === address) ?? null,
+  };
+}
+
+/** Returns null if the name does not match. */
+export function memberNamed(pattern: string, name: string): NamedUrl | null {
+  const members = numbersIn(name).map((n) => memberAt(pattern, n));
+  return members.find((member) => member?.name === name) ?? null;
+}
+
+/** Returns every number that a part of the text spells, because a pattern can have digits beside {n}, as in 10.0.0.1{n}. */
+function numbersIn(text: string): readonly number[] {
+  return [...text.matchAll(/(?=(\d+))/g)].flatMap(([, digits = ""]) =>
+    Array.from(digits, (_, last) => Number(digits.slice(0, last + 1))),
+  );
+}

@@ -1,0 +1,71 @@
+/** The peers of --discovery-srv, from the records that etcd reads. */
+import { formatAddress, formatUrl, parseUrl, type HostAndPort, type ServerUrl } from "../../../base/config/peers.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import type { Flags } from "../flag-table.ts";
+import type { NamedUrl } from "../flag-values.ts";
+import { shortName, type Machine } from "./machine.ts";
+
+/** Rejects with RaftKvError "unavailable" if there are none. Both lookups must succeed: a part of the members could found a second cluster. */
+export async function srvUrls(flags: Flags, machine: Machine): Promise<readonly ServerUrl[]> {
+  const suffix = flags["discovery-srv-name"] === null ? "" : `-${flags["discovery-srv-name"]}`;
+  const secure = `_etcd-server-ssl${suffix}._tcp.${flags["discovery-srv"]}`;
+  const plain = `_etcd-server${suffix}._tcp.${flags["discovery-srv"]}`;
+  const lookUp = async (service: string, scheme: string): Promise<readonly ServerUrl[]> => {
+    const targets = await machine.targetsOf(service);
+    if (typeof targets === "string")
+      throw new RaftKvError("unavailable", `the DNS lookup of ${service} fails: ${targets}`);
+    // The target "." means that there is no such service.
+    return targets.flatMap((target) => parseUrl(`${scheme}://${target}`) ?? []);
+  };
+  const urls = (await Promise.all([lookUp(secure, "https"), lookUp(plain, "http")])).flat();
+  if (urls.length === 0) throw new RaftKvError("unavailable", `DNS has no SRV records for ${secure} or ${plain}`);
+  return urls.filter((url) => url === urls.find((other) => formatAddress(other) === formatAddress(url)));
+}
+
+/** Records have no names, so the other members are named by their addresses. */
+export function withNames(urls: readonly ServerUrl[], own: NamedUrl): readonly NamedUrl[] {
+  return Array.from(urls, (url) => {
+    const address = formatAddress(url);
+    return { ...url, name: address === formatAddress(own) ? own.name : address, sortKey: address };
+  });
+}
+
+/**
+ * Resolves to the record of this member: the one for a URL in its flags, or without such URLs the one for its name or machine. Rejects
+ * with RaftKvError "unavailable" unless exactly one fits. With --auto-join, a member with a URL needs no record.
+ */
+export async function ownRecord(
+  urls: readonly ServerUrl[],
+  given: readonly ServerUrl[],
+  flags: Flags,
+  machine: Machine,
+): Promise<ServerUrl> {
+  const isNamed = (url: ServerUrl): boolean =>
+    given.length > 0
+      ? given.map(formatAddress).includes(formatAddress(url))
+      : url.host === machine.hostName || shortName(url.host) === flags.name;
+  const fitting = urls.some(isNamed) ? urls.filter(isNamed) : await recordsByIp(urls, given, machine);
+  const [own, ...further] = fitting.length === 0 && flags["auto-join"] ? given.slice(0, 1) : fitting;
+  if (own !== undefined && further.length === 0) return own;
+  const what = `${own === undefined ? "none" : "more than one"} of the SRV records is that of this member`;
+  const how = "correct them, or give --initial-advertise-peer-urls";
+  throw new RaftKvError("unavailable", `${what}: ${how}. They are ${urls.map(formatUrl).join(", ")}`);
+}
+
+async function recordsByIp(
+  urls: readonly ServerUrl[],
+  given: readonly ServerUrl[],
+  machine: Machine,
+): Promise<readonly ServerUrl[]> {
+  const resolve = async ({ host, port }: ServerUrl): Promise<readonly HostAndPort[]> =>
+    (await machine.addressesOf(host)).map((ip) => ({ host: ip, port }));
+  const own = new Set((await Promise.all(given.map(resolve))).flat().map(formatAddress));
+  const isOwn = (address: HostAndPort): boolean =>
+    given.length > 0 ? own.has(formatAddress(address)) : machine.hasAddress(address.host);
+  const resolved = await Promise.all(urls.map(resolve));
+  const fitting = urls.filter((_, at) => resolved[at]?.some(isOwn));
+  const unknown = urls.find((_, at) => resolved[at]?.length === 0);
+  if (fitting.length === 0 && unknown !== undefined)
+    throw new RaftKvError("unavailable", `cannot resolve ${unknown.host}, which may be this member`);
+  return fitting;
+}

@@ -1,0 +1,66 @@
+/** Reads the password of root and the secret of the members. Each is in a file or a variable, because `ps` shows flags. */
+import { readFileSync } from "node:fs";
+import { ClusterSecret, MIN_SECRET_LENGTH } from "../../auth/cluster-secret.ts";
+import { MAX_PASSWORD_BYTES } from "../../api/etcd/auth/auth-service.ts";
+import type { ByteString } from "../../base/byte-string.ts";
+import { formatAddress, isLocalAddress } from "../../base/config/peers.ts";
+import { describeError } from "../../base/errors.ts";
+import { OS_SYSTEM, type System } from "../../server/system.ts";
+import { warnOfUnused } from "../legacy/tolerance.ts";
+import { UsageError } from "../shared/result.ts";
+import type { Flags } from "./flag-table.ts";
+import { dataDirectoryOf, type Environment } from "./flags.ts";
+import { hasData } from "./initial-cluster.ts";
+import type { Place } from "./peers/own-place.ts";
+import { hasCa } from "./tls-flags.ts";
+
+/** Rejects with UsageError, unless the member has data: the password only matters for a new cluster. */
+export async function rootPasswordOf(flags: Flags, environment: Environment): Promise<ByteString | null> {
+  // Bitnami's entry script sets this. It adds root itself, and fails if it must log in for that.
+  if (environment["ETCD_DAEMON_USER"] && environment["BITNAMI_ROOT_DIR"]) return null;
+  try {
+    const path = flags["root-password-file"];
+    const password = path === null ? environment["ETCD_ROOT_PASSWORD"] : valueIn(path, "--root-password-file");
+    if (!password) return null;
+    if (Buffer.byteLength(password) > MAX_PASSWORD_BYTES)
+      throw new UsageError(`the password of root has more than ${MAX_PASSWORD_BYTES} bytes`);
+    return Buffer.from(password).toString("latin1");
+  } catch (error) {
+    if (!(await hasData(dataDirectoryOf(flags)))) throw error;
+    warnOfUnused(["root-password"], describeError(error));
+    return null;
+  }
+}
+
+/** Returns a system in which the member proves itself with the given secret. Throws UsageError, also if one is needed and missing. */
+export function systemWithSecret({ flags, found }: Place, environment: Environment): System {
+  const path = flags["secret-file"];
+  const text = (path === null ? environment["ETCD_CLUSTER_SECRET"] : valueIn(path, "--secret-file"))?.trim();
+  const own = flags["initial-advertise-peer-urls"] ?? flags["listen-peer-urls"];
+  const how = `"openssl rand -hex 32" creates one`;
+  if (!text) {
+    const isProven = own.every((url) => (url.isTls && hasCa(flags, "peer-")) || isLocalAddress(formatAddress(url)));
+    if (isProven || !flags["auto-join"]) return OS_SYSTEM;
+    const secret = "the same secret at all members, in --secret-file or ETCD_CLUSTER_SECRET";
+    throw new UsageError(`--auto-join needs https with --peer-trusted-ca-file, or ${secret}: ${how}`);
+  }
+  if (text.length < MIN_SECRET_LENGTH) {
+    const source = path ?? "ETCD_CLUSTER_SECRET";
+    throw new UsageError(`the secret in ${source} needs at least ${MIN_SECRET_LENGTH} characters: ${how}`);
+  }
+  const addresses = [...own.map(formatAddress), ...(found === null ? [] : [found.self.address])];
+  const open = (): ClusterSecret => new ClusterSecret(null, { text, addresses });
+  return { ...OS_SYSTEM, secretFile: { ...OS_SYSTEM.secretFile, open } };
+}
+
+/** Returns the content of a file without the line ends at its end. Throws UsageError, which names `source`. */
+export function valueIn(path: string, source: string): string {
+  let text;
+  try {
+    text = readFileSync(path, "utf8").replace(/[\r\n]+$/, "");
+  } catch (error) {
+    throw new UsageError(`cannot read ${source} ${path}: ${describeError(error)}`);
+  }
+  if (text === "") throw new UsageError(`${source} ${path} is empty`);
+  return text;
+}

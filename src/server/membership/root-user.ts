@@ -1,0 +1,65 @@
+/**
+ * Gives a new cluster the user root, and enables authentication, before it serves clients (ETCD_ROOT_PASSWORD).
+ *
+ * The next step follows from the replicated state alone. So any leader continues the work of another one, and a cluster whose
+ * authentication was disabled later stays that way.
+ */
+import { Passwords } from "../../auth/passwords.ts";
+import { describeError } from "../../base/errors.ts";
+import type { AuthChange } from "../../engine/kv/auth/auth-change.ts";
+import { ROOT } from "../../engine/kv/log-rules.ts";
+import type { StateReader } from "../../engine/kv/state-reader.ts";
+import { pause } from "../../engine/node/clock.ts";
+import type { Engine } from "../engine.ts";
+import type { ServerOptions, ServerProcess } from "../options.ts";
+
+const POLL_MS = 50;
+const REFUSED_MS = 2000;
+
+const STAYS_OPEN =
+  'the password of root has no effect on a cluster with data, so clients need no login: see "raftkv auth enable --help"';
+
+/** Returns whether clients must still be refused. */
+export function awaitsRoot({ rootPassword }: Pick<ServerOptions, "rootPassword">, machine: StateReader): boolean {
+  return rootPassword !== null && nextStep(machine) !== null;
+}
+
+/** Returns null if the steps are done, or the cluster has been used without them. */
+function nextStep({ auth, revision, clusterInfo }: StateReader): "addUser" | "grantRole" | "enable" | null {
+  if (auth.isEnabled || revision > 1 || clusterInfo.standby !== null) return null;
+  if (auth.isInitial) return "addUser";
+  if (auth.revision === 2 && auth.users.has(ROOT)) return "grantRole";
+  return auth.revision === 3 && auth.isRoot(ROOT) ? "enable" : null;
+}
+
+/** Resolves when no step is left, or `stop` is aborted. `checkPeers` rejects if authentication would cut a member off. */
+export async function addRoot(
+  { options, system, log }: ServerProcess,
+  { node, machine }: Engine,
+  checkPeers: () => Promise<void>,
+  stop: AbortSignal,
+): Promise<void> {
+  const { rootPassword, bcryptCost } = options;
+  if (rootPassword === null) return;
+  const changeOf = async (kind: NonNullable<ReturnType<typeof nextStep>>): Promise<AuthChange> => {
+    if (kind === "grantRole") return { kind, user: ROOT, role: ROOT };
+    if (kind === "enable") return checkPeers().then(() => ({ kind, tokenKey: system.newSecret() }));
+    const passwords = new Passwords(system.clock, system.newSecret(), bcryptCost);
+    return { kind, user: ROOT, passwordHash: await passwords.hash(rootPassword) };
+  };
+  for (; !stop.aborted && !machine.auth.isEnabled; await pause(system.clock, POLL_MS)) {
+    // A member that is behind would take an old cluster for a new one.
+    if ((await node.read()).kind !== "ready" || machine.auth.isEnabled) continue;
+    const step = nextStep(machine);
+    if (step === null) return log.warn(STAYS_OPEN);
+    if (node.status().role !== "leader") continue;
+    const change = await changeOf(step).catch(describeError);
+    if (typeof change === "string") {
+      log.warn("clients are refused until authentication is enabled", { reason: change });
+      await pause(system.clock, REFUSED_MS);
+    } else if (nextStep(machine) === step) {
+      await node.execute({ kind: "auth", change, request: null, routed: null });
+      if (machine.auth.isEnabled) log.info("added the user root, and enabled authentication");
+    }
+  }
+}
