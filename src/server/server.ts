@@ -225,6 +225,7 @@ export async function startServer(options: ServerOptions, openPorts?: OpenPorts)
     }),
     async untilReady() {
       await (published ?? caughtUp(membership, stopping.signal));
+      if (server.gate.isClosed) await Promise.race([server.gate.untilOpen(), ended.promise.catch(() => {})]);
       await placeholderDb?.update();
     },
     isJoining: () => node.status().configuration.length === 0,

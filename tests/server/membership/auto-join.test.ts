@@ -1,0 +1,178 @@
+/** Stories of whole members with --auto-join, in virtual time. `settle` checks the members, and every acknowledged write. */
+import { expect, test } from "bun:test";
+import { defined } from "../../../src/base/assert.ts";
+import { describeError } from "../../../src/base/errors.ts";
+import { callOnce } from "../../../src/net/probe.ts";
+import type { Machine } from "../../../src/sim/lifecycle/machine.ts";
+import { Volume } from "../../../src/sim/lifecycle/volume.ts";
+import { Installation } from "../../../src/sim/resizing/installation.ts";
+import { settingsOf } from "../../../src/sim/settings.ts";
+import { request } from "../../../src/sim/world/clients/etcd-messages.ts";
+import { atSite } from "../recording/simulated-site.ts";
+
+class Story extends Installation {
+  pod(ordinal: number): Machine {
+    return defined(this.site.machines[ordinal], "the site has the machine");
+  }
+
+  async resize(...sizes: readonly number[]): Promise<void> {
+    for (const size of sizes) {
+      await this.set.scale(size);
+      if (size > 0) await this.settle();
+    }
+  }
+
+  /** Resolves to the ids that pod 0 lists, with "L" for a learner. */
+  async members(): Promise<string> {
+    const status = await this.site.statusOf(this.pod(0));
+    return (status?.members ?? []).map(({ id, voter }) => `${id}${voter ? "" : "L"}`).join(" ");
+  }
+
+  logs(text: string): Promise<void> {
+    return this.site.require(`a pod logs "${text}"`, () => this.set.log.some((line) => line.includes(text)));
+  }
+
+  keptAt(ordinal: number): readonly string[] {
+    return this.pod(ordinal).drive.volume.root.names().filter((name) => name.startsWith("raftkv-re"));
+  }
+}
+
+function story(name: string, run: (it: Story) => Promise<void>, hasPlatform = true): void {
+  const outcomes = { done: 0, unknown: 0, failed: 0 };
+  const settings = { ...settingsOf(1), lifecycle: ["resized" as const] };
+  test(name, () => atSite(1, (site) => run(new Story(site, outcomes, hasPlatform)), settings, 7));
+}
+
+story("a cluster goes through 1, 2, 1, 3, 5, 3, 0 and 5 members, and over 0 to 3", async (it) => {
+  await it.resize(1, 2);
+  await it.site.require("the learner serves", () => it.clients.put(it.pod(1)));
+  await it.resize(1, 3, 5, 3, 0, 5, 0, 3);
+  expect(await it.members()).toBe("0 2 3");
+  expect([it.keptAt(0).length, it.keptAt(3).length]).toEqual([0, 1]);
+});
+
+story("M9: from 7 to 3, the pods vote after SIGTERM until they are removed, also the leader", async (it) => {
+  await it.resize(3, 7);
+  const to = defined((await it.site.statusOf(it.pod(6)))?.id, "it runs");
+  await callOnce(it.site.authenticator.asServer, it.pod(0).address, "TransferLeadership", { to }, 5000);
+  const startMs = it.site.clock.nowMs();
+  await it.set.scale(3);
+  expect(await it.members()).toBe("0 1 2");
+  expect(it.site.clock.nowMs() - startMs).toBeLessThan(15_000);
+  await it.settle();
+});
+
+story("M9: SIGTERM and silence remove no wanted member, and it stops at once", async (it) => {
+  await it.resize(5);
+  const startMs = it.site.clock.nowMs();
+  await it.pod(4).stop(30_000);
+  expect(it.site.clock.nowMs() - startMs).toBeLessThan(3000);
+  await it.site.sleep(30_000);
+  expect(await it.members()).toBe("0 1 2 3 4");
+});
+
+story("a size that has lost the majority is mended by scaling back", async (it) => {
+  await it.resize(3, 7, 0);
+  await it.set.scale(3);
+  await it.site.sleep(10_000);
+  expect(await it.clients.put(it.pod(0))).toBe(false);
+  await it.resize(7);
+  await it.set.scale(1);
+  await it.resize(3);
+  expect(await it.members()).toBe("0 1 2");
+});
+
+story("M8, M10: a new cluster waits for all pods, and refuses clients until it has three voters", async (it) => {
+  it.site.cutOff.add("m2");
+  await it.set.scale(3);
+  await it.site.sleep(10_000);
+  expect(it.set.platform.record).toBeNull();
+  it.site.cutOff.clear();
+  it.set.platform.onSwap = () => it.site.cutOff.add("m2");
+  await it.site.sleep(15_000);
+  await it.set.delete(it.pod(0));
+  await it.site.sleep(10_000);
+  expect([await it.members(), it.site.ledger.acknowledged]).toEqual(["0 1L", []]);
+  it.site.cutOff.clear();
+  await it.settle();
+});
+
+story("M10: one voter serves while it grows, and a learner's volume may be lost, and return", async (it) => {
+  await it.resize(1);
+  it.site.cutOff.add("m2");
+  await it.set.scale(3);
+  await it.site.sleep(15_000);
+  const first = it.set.replaceVolume(it.pod(1), new Volume());
+  await it.site.sleep(15_000);
+  const second = it.set.replaceVolume(it.pod(1), first);
+  await it.set.delete(it.pod(0));
+  await it.site.sleep(15_000);
+  expect([await it.members(), await it.clients.put(it.pod(0))]).toEqual(["0 1L", true]);
+  it.site.cutOff.clear();
+  await it.settle();
+  it.set.replaceVolume(it.pod(1), second);
+  await it.logs("retired");
+  await it.settle();
+});
+
+story("files of removed members are deleted in the end, and a damaged one joins, too", async (it) => {
+  await it.resize(3, 4, 3, 4, 3, 4, 0, 3);
+  for (const { name, parent } of it.pod(3).drive.volume.logFiles()) parent.remove(name);
+  it.site.cutOff.add("m3");
+  await it.set.scale(4);
+  await it.logs("damaged");
+  it.site.cutOff.clear();
+  await it.settle();
+  await it.site.sleep(15_000);
+  expect(it.keptAt(3)).toHaveLength(2);
+});
+
+story("members restart and rejoin without the API, and a leader recreates the record", async (it) => {
+  const { platform } = it.set;
+  await it.resize(3, 0);
+  const clusterId = platform.record?.clusterId;
+  Object.assign(platform, { isDown: true, record: null });
+  it.pod(0).drive.mount(new Volume());
+  await it.resize(3);
+  platform.isDown = false;
+  await it.logs("recorded the running cluster");
+  expect(platform.record?.clusterId).toBe(clusterId);
+});
+
+story("M8: files that the record does not name stop serving, and stay in place", async (it) => {
+  await it.resize(1);
+  it.set.platform.record = { clusterId: "other", replaced: [], version: "other" };
+  await it.logs("Mount the right volume");
+  expect([await it.clients.put(it.pod(0)), it.keptAt(0)]).toEqual([false, []]);
+  it.set.platform.record = null;
+  await it.settle();
+});
+
+story("M7: a leader adds only a proven and wanted server that waits at its address", async (it) => {
+  await it.resize(1);
+  it.pod(1).isMasked = true;
+  await it.set.scale(2);
+  const { asServer, dialer } = it.site.authenticator;
+  const clusterId = it.set.platform.record?.clusterId ?? "";
+  const admit = (ordinal: number, caller = asServer): Promise<unknown> => {
+    const applicant = { clusterId, name: "new", peerUrl: `http://${it.pod(ordinal).address}` };
+    return callOnce(caller, it.pod(0).address, "Admit", applicant, 5000).catch(describeError);
+  };
+  expect(await admit(1, dialer)).toContain("needs a peer certificate");
+  expect(await admit(1)).toContain("cannot reach");
+  expect(await admit(2)).toContain("not among the 2 wanted");
+  expect(await it.members()).toBe("0");
+});
+
+story("without a platform, members join, and one that an operator removes stays out", async (it) => {
+  await it.resize(3, 4);
+  it.set.replaceVolume(it.pod(0), new Volume());
+  await it.settle();
+  await it.site.call(it.pod(0), request("Cluster/MemberRemove", [1, 4]));
+  await it.logs("To add it again");
+  await it.site.sleep(10_000);
+  expect(await it.members()).toBe("0 1 2");
+  it.set.replaceVolume(it.pod(3), new Volume());
+  await it.settle();
+  expect(await it.members()).toBe("0 1 2 4");
+}, false);
