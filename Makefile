@@ -129,8 +129,8 @@ cost: build ## Count the work for an operation, beside etcd; ARGS names further 
 conformance: build $(VENV_STAMP) ## Run the parts of make soak that test gRPC, the API of etcd, Kubernetes and S3; needs root
 	$(BUN) tests/tiers/soak.ts conformance
 
-kubernetes: build ## Check the manifests, and run their pods; needs root, and the programs of Kubernetes
-	unshare --net sh -c 'ip link set lo up && $(BUN) tests/release/kubernetes.ts'
+kubernetes: build dist/raftkv-afa4fc6c ## Test the chart and the image on a real node; ARGS names parts; needs root and micromamba
+	$(BUN) tests/release/kubernetes/kubernetes.ts $(ARGS)
 
 npm: install ## Install the last commit with npm and Bun, and try the command and the imports; needs the npm registry
 	$(BUN) tests/release/try-npm.ts

@@ -53,7 +53,7 @@ export const LONG_PARTS: readonly Part[] = [
 const COMPATIBILITY: readonly Part[] = [
   { name: "release", minutes: 3, command: "make release" },
   { name: "upgrade", minutes: 4, command: "make upgrade" },
-  { name: "kubernetes", minutes: 5, command: "make kubernetes", tools: KUBERNETES },
+  { name: "kubernetes", minutes: 15, command: "make kubernetes", tools: NETWORKS },
   {
     name: "conformance/grpc",
     minutes: 3,

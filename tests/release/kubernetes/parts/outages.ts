@@ -1,0 +1,53 @@
+/** A cluster with plain HTTP and a password loses its leader while Kubernetes itself is down. */
+import { ok, rejects } from "node:assert/strict";
+import { connect } from "../../../../src/sdk/index.ts";
+import { passesProbe, type Installation } from "../installation.ts";
+import { inNode, slowly, stopProgram } from "../node.ts";
+import type { Steps } from "../steps.ts";
+
+/** The writer needs at least 10 s for these. */
+const WRITES = 100;
+
+export async function tryOutages(cluster: Installation, steps: Steps): Promise<void> {
+  const { namespace } = cluster;
+  await steps.run("install with plain HTTP and a password", async () => {
+    await cluster.helm("install", "--set=auth.client.secureTransport=false");
+    // By its IP address, so that the client itself needs no DNS.
+    const { spec } = await namespace.get<{ spec: { clusterIP: string } }>("services/raftkv");
+    const endpoints = [`${spec.clusterIP}:2379`];
+    cluster.target = { endpoints, user: "root", password: await cluster.secret("raftkv", "etcd-root-password") };
+    await cluster.settled(3);
+    await steps.startWriting();
+    await rejects(async () => {
+      await using stranger = await connect({ endpoints });
+      await stranger.get("key");
+    }, { code: "unauthenticated" });
+  });
+  await steps.run("stop DNS, and delete the leader's pod", async () => {
+    await withoutDns(cluster, steps);
+    await cluster.settled(3);
+  });
+  await steps.run("stop the API server, and kill the leader", async () => {
+    const restarts = await namespace.restarts();
+    await withoutApiServer(cluster, steps);
+    await slowly("the kubelet reports the restart", async () => (await namespace.restarts()) > restarts);
+    await cluster.settled(3);
+  }, { restarts: 1 });
+}
+
+async function withoutDns(cluster: Installation, { writer }: Steps): Promise<void> {
+  await using _ = await stopProgram("coredns");
+  await writer.progress(WRITES);
+  await cluster.namespace.kubectl("delete", "pod", await cluster.leader());
+  await writer.progress(WRITES);
+}
+
+async function withoutApiServer(cluster: Installation, { writer }: Steps): Promise<void> {
+  const leader = await cluster.pod(await cluster.leader());
+  const container = leader.status.containerStatuses?.[0]?.containerID?.replace("containerd://", "");
+  ok(container !== undefined);
+  await using _ = await stopProgram("kube-apiserver");
+  await inNode("ctr", "--namespace=k8s.io", "tasks", "kill", "--signal=KILL", container);
+  await writer.progress(WRITES);
+  await slowly("the killed member serves without the API server", () => passesProbe(leader, "readyz"));
+}
