@@ -15,14 +15,13 @@ import type { Logger } from "../base/observability/logger.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
 import { makeDirectoryDurably } from "../engine/storage/fs/durable-files.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
-import { forceServerStorage, type FormerCluster } from "../engine/storage/recovery/forced-cluster.ts";
-import { askOthers, objectionTo } from "./health/force-guard.ts";
+import { forceServerStorage, type ForcedCluster, type FormerCluster } from "../engine/storage/recovery/forced-cluster.ts";
+import { decideForce, type ForceIntent } from "./health/force-guard.ts";
 import type { Addresses } from "./addresses.ts";
 import { removeFile } from "../engine/storage/fs/removal.ts";
 
 const LOST_WRITES =
-  "forced a new cluster of one member. Writes that only the lost members had are gone, even if they were acknowledged. " +
-  "Remove --force-new-cluster, and add members with empty directories";
+  "forced a new cluster of one member. Writes that only the lost members had are gone, even if they were acknowledged.";
 
 const UNBUMPED_RISK =
   "the revisions of lost writes will be used again for other writes. Watchers and caches that know them, such as those of " +
@@ -111,17 +110,24 @@ export async function forceNewCluster(
   bump: number,
   log: Logger,
   clusterId: string = randomUUID(),
+  offer: (former: FormerCluster, intent: ForceIntent) => Promise<void> = async () => {},
 ): Promise<void> {
   const check = async (former: FormerCluster): Promise<void> => {
-    const answers = await askOthers({ id, addresses, authenticator }, former);
-    const objection = objectionTo(id, former.last, answers);
+    const intent: ForceIntent = { id, last: former.last, state: "asking" };
+    await offer(former, intent);
+    const objection = await decideForce({ id, addresses, authenticator }, former, intent);
     if (objection !== null) await mark.refuse(objection);
   };
   const forced = await forceServerStorage(fs, stateDirectory, id, { clusterId, bump, check });
   await mark.set();
+  logForced(log, forced, clusterId, "Remove --force-new-cluster, and add members with empty directories");
+  if (bump === 0) log.warn(UNBUMPED_RISK);
+}
+
+export function logForced(log: Logger, forced: ForcedCluster, clusterId: string, nextStep: string): void {
   const { former, last, keys, revision, endedAlarms } = forced;
-  log.warn(LOST_WRITES, {
-    survivor: id,
+  log.warn(`${LOST_WRITES} ${nextStep}`, {
+    survivor: former.own.id,
     clusterId,
     formerClusterId: former.clusterId,
     removed: former.others.map((member) => member.id),
@@ -140,5 +146,4 @@ export async function forceNewCluster(
     });
   for (const why of forced.leftOut) log.warn(LEFT_OUT, { why });
   if (forced.wasCatchingUp) log.warn("this server had not caught up yet, so it may lack old writes, too");
-  if (bump === 0) log.warn(UNBUMPED_RISK);
 }

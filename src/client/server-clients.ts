@@ -9,6 +9,11 @@ import { GrpcError } from "../net/grpc/status.ts";
 /** The reason with which a member refuses Status until it serves. The message is MemberStatus.waitsFor. */
 export const STARTING_REASON = "starting";
 
+/** Returns what a member waits for that has refused Status with this error; null if no member has answered. */
+export function waitsForOf({ cause }: RaftKvError): string | null {
+  return cause instanceof GrpcError && cause.reason === STARTING_REASON ? cause.message : null;
+}
+
 export type ServerClient = RpcClient<"KeyValueStore">;
 
 /** A server's answer to Status; null if none came in time, or one from a server of another cluster. */
@@ -75,9 +80,8 @@ export class ServerClients {
     const answer = await this.client(id)?.call("Status", {}, timeoutMs).catch(expectedError);
     if (answer === undefined) return { id, status: null };
     if (answer instanceof RaftKvError) {
-      const { cause } = answer;
-      const isStarting = cause instanceof GrpcError && cause.reason === STARTING_REASON;
-      return { id, status: null, instead: isStarting ? { waitsFor: cause.message } : this.#whyUnreached(id) };
+      const waitsFor = waitsForOf(answer);
+      return { id, status: null, instead: waitsFor !== null ? { waitsFor } : this.#whyUnreached(id) };
     }
     if (this.isExpected(id, answer)) return { id, status: answer };
     const instead =

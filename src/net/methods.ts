@@ -70,6 +70,7 @@ export const RPC = {
     Forward: betweenMembers("commands", { hidesTimeout: true, isMultiplexed: true }),
     AskLeader: betweenMembers("urgent", { hidesTimeout: true, isMultiplexed: true }),
     Bootstrap: betweenMembers("queued"),
+    Restore: betweenMembers("queued"),
     ReadFile: betweenMembers("queued"),
     Reincarnate: betweenMembers("queued"),
     Admit: betweenMembers("queued"),

@@ -15,6 +15,7 @@ import {
   type NetworkFault,
   OUTAGES,
   PARTITIONS,
+  RESIZING_FAULTS,
   ROUND_ENDS,
   STANDBY_FAULTS,
   type LifecycleFault,
@@ -148,12 +149,17 @@ export function settingsOf(seed: number): SimulationSettings {
   if (seed % 16 === 10) return { ...lifecycleSettingsOf(seed), lifecycle: BACKUP_FAULTS, servers: 3 };
   if (seed % 32 === 22) return { ...lifecycleSettingsOf(seed), lifecycle: STANDBY_FAULTS, servers: 3 };
   if (seed % 16 === 14) return { ...lifecycleSettingsOf(seed), lifecycle: NETWORK_FAULTS };
+  if (seed % 32 === 18) return { ...lifecycleSettingsOf(seed), lifecycle: RESIZING_FAULTS, servers: 5 };
   return seed % 4 === 0 ? lifecycleSettingsOf(seed) : engineSettingsOf(seed);
 }
 
 /** Returns nothing unless this is an outage run, whose members have names in their peer URLs. */
 export function networkFaultsOf({ lifecycle }: SimulationSettings): readonly NetworkFault[] {
   return NETWORK_FAULTS.filter((kind) => lifecycle?.includes(kind));
+}
+
+export function isResizingRun({ lifecycle }: SimulationSettings): boolean {
+  return RESIZING_FAULTS.some((kind) => lifecycle?.includes(kind));
 }
 
 export function lifecycleSettingsOf(seed: number): SimulationSettings {

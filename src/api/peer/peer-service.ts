@@ -49,6 +49,7 @@ type PeerMethod =
   | "Forward"
   | "AskLeader"
   | "Bootstrap"
+  | "Restore"
   | "ReadFile"
   | "Reincarnate"
   | "Admit"
@@ -125,6 +126,10 @@ export function peerHandlers(context: PeerContext): Pick<Handlers<"KeyValueStore
     },
 
     Bootstrap: async () => {
+      throw new RaftKvError("failedPrecondition", `this server belongs to cluster ${identity.clusterId}`);
+    },
+
+    Restore: async () => {
       throw new RaftKvError("failedPrecondition", `this server belongs to cluster ${identity.clusterId}`);
     },
 

@@ -11,11 +11,26 @@ import type { FormerCluster } from "../../engine/storage/recovery/forced-cluster
 import { askStatus, callOnce } from "../../net/probe.ts";
 import type { ServerStatus } from "../../net/wire/wire.ts";
 import type { Addresses } from "../addresses.ts";
+import { pause } from "../../engine/node/clock.ts";
+import { firstRecordOf } from "../../engine/storage/text-record.ts";
+import { waitsForOf } from "../server-clients.ts";
 
 /** A member that takes longer counts as lost. */
 const ANSWER_TIMEOUT_MS = 10_000;
 /** An attempt that fails sooner was refused. One at a silent port ends after a second. */
 const SILENCE_MS = 900;
+
+const RIVAL_POLL_MS = 200;
+
+/** The name under which ReadFile returns a ForceIntent, as a text record. */
+export const FORCE_INTENT = "force-intent";
+
+/** What a member that is being forced tells the others (server/membership/recovery/rival-forces.ts). */
+export interface ForceIntent {
+  readonly id: MemberId;
+  readonly last: SnapshotPosition;
+  state: "asking" | "decided" | "refused";
+}
 
 /** What another member has told. */
 export interface Answer {
@@ -26,12 +41,27 @@ export interface Answer {
   readonly last: SnapshotPosition | null;
   /** Whether it has replaced the cluster by force itself. */
   readonly hasForced: boolean;
+  /** Its id, if it is being forced, too, and has not decided yet. */
+  readonly rivalId?: MemberId;
 }
 
 interface Caller {
   readonly id: MemberId;
   readonly addresses: Addresses;
   readonly authenticator: Authenticator;
+}
+
+/** Resolves as `objectionTo`, when no other member that is being forced can still win. Notes the outcome in `intent`. */
+export async function decideForce(caller: Caller, former: FormerCluster, intent: ForceIntent): Promise<string | null> {
+  for (;;) {
+    const answers = await askOthers(caller, former);
+    const objection = objectionTo(caller.id, former.last, answers);
+    if (objection !== null || answers.every(({ rivalId }) => rivalId === undefined)) {
+      intent.state = objection === null ? "decided" : "refused";
+      return objection;
+    }
+    await pause(caller.authenticator.dialer.network.clock, RIVAL_POLL_MS);
+  }
 }
 
 /** Returns why server `id`, whose log ends at `last`, must not force a cluster, and what to do instead; null if it may. */
@@ -41,6 +71,12 @@ export function objectionTo(id: MemberId, last: SnapshotPosition, answers: reado
     return `${nameOf(forced)} has already forced a new cluster. Remove the flag, and add this member there with an empty directory`;
   const alive = signOfLife(id, answers);
   if (alive !== null) return `${alive}, so two clusters would accept writes. Remove the flag`;
+  const rival = answers.find(({ rivalId, last: end }) => {
+    if (rivalId === undefined || end === null) return false;
+    return rivalId <= id ? !endsBefore(end, last) : endsBefore(last, end);
+  });
+  if (rival !== undefined)
+    return `${nameOf(rival)} is being forced, too, and its log is at least as complete. Remove the flag, and add this member there with an empty directory`;
   let best: Answer | null = null;
   let end = last;
   for (const answer of answers) {
@@ -106,7 +142,7 @@ async function askPatiently(caller: Caller, former: FormerCluster, address: stri
 
 /** Resolves to null unless a server with data of the cluster answers. */
 async function ask(
-  { authenticator }: Caller,
+  { id, authenticator }: Caller,
   former: FormerCluster,
   address: string,
 ): Promise<Answer | null> {
@@ -122,9 +158,16 @@ async function ask(
   if (status instanceof RaftKvError || status.role === "waiting") {
     // A member that waits for a rebuild has no status, but supplies its files.
     const hasFiles = !(file instanceof RaftKvError) || file.code === "permissionDenied";
-    return hasFiles ? { address, status: null, last: await endOfFiles(), hasForced: false } : null;
+    if (hasFiles) return { address, status: null, last: await endOfFiles(), hasForced: false };
+    if (!(status instanceof RaftKvError) || waitsForOf(status) === null) return null;
+    const intent = await askIntent(authenticator, address, clusterId);
+    // A stale name may lead back to the caller.
+    if (intent !== null && intent.id !== id) {
+      const answer = { address, status: null, last: intent.last, hasForced: intent.state === "decided" };
+      return intent.state === "asking" ? { ...answer, rivalId: intent.id } : answer;
+    }
   }
-  if (status.clusterId !== clusterId) {
+  if (status instanceof RaftKvError || status.clusterId !== clusterId) {
     const peer = await callOnce(asServer, address, "CheckPeer", {}, ANSWER_TIMEOUT_MS).catch(nullIfExpected);
     const hasForced = peer?.formerClusters?.includes(clusterId) === true;
     return hasForced ? { address, status: null, last: null, hasForced } : null;
@@ -132,4 +175,11 @@ async function ask(
   // Releases before 0.5 report no term of the last entry, and the earliest supply no files. Then the length decides.
   const term = status.lastLogTerm ?? (await endOfFiles())?.term ?? former.last.term;
   return { address, status, last: { index: status.lastLogIndex, term }, hasForced: false };
+}
+
+/** Resolves to null unless a member of the cluster is being forced at `address`. */
+export async function askIntent({ asServer }: Authenticator, address: string, clusterId: string): Promise<ForceIntent | null> {
+  const request = { clusterId, name: FORCE_INTENT };
+  const reply = await callOnce(asServer, address, "ReadFile", request, ANSWER_TIMEOUT_MS).catch(nullIfExpected);
+  return JSON.parse(firstRecordOf(reply?.data ?? null) ?? "null") as ForceIntent | null;
 }

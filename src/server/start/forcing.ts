@@ -13,6 +13,7 @@ import { probe } from "../../net/probe.ts";
 import { ForceMark, forceNewCluster, type ForcedStart } from "../../client/forcing.ts";
 import { checkPeer, sendClaim } from "../../api/peer/peer-check.ts";
 import type { Addresses } from "../../client/addresses.ts";
+import { offerIntent } from "../membership/recovery/rival-forces.ts";
 import { createServer } from "./creation.ts";
 import type { NewServer } from "./new-server.ts";
 import type { Creation, ServerOptions } from "../options.ts";
@@ -62,7 +63,7 @@ export async function createOrForce(
   }
   if (creation !== null && !(bringsNoData && isDamaged)) await createServer(server, creation, stop);
   if (!mark.admitsFlag(log)) return;
-  await forceNewCluster(server, mark, bump, log, server.system.randomId());
+  await forceNewCluster(server, mark, bump, log, server.system.randomId(), (former, intent) => offerIntent(server, former, intent));
 }
 
 interface OldMember {

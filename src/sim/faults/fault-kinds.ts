@@ -184,6 +184,10 @@ export const NETWORK_FAULTS = [
   "connectionsReset",
   "rebooted",
 ] as const;
+/** What a round of resizing/resizing-rounds.ts is about. */
+export const RESIZING_EVENTS = ["resized","scaledToZero","rolledOut","podSilent","recordDeleted","volumeDeleted","volumeReturned","shrunkTooFar","majorityLost","allVolumesLost"] as const;
+/** Any of these makes a lifecycle run a resizing run, which has no others. */
+export const RESIZING_FAULTS = [...RESIZING_EVENTS,"founderCrashed","podCrashed","platformDown","answersLost","lookupsFail","nameMisleads","orderOutdated"] as const;
 /** How a round ends: with a healthy cluster, or with a loss that the model allows. */
 export const ROUND_ENDS = ["recovered", "beyondRepair"] as const;
 
@@ -194,8 +198,9 @@ export type BackupFault = (typeof BACKUP_FAULTS)[number];
 export type FollowFault = (typeof FOLLOW_FAULTS)[number];
 export type TakeoverFault = (typeof TAKEOVER_FAULTS)[number];
 export type NetworkFault = (typeof NETWORK_FAULTS)[number];
+export type ResizingFault = (typeof RESIZING_FAULTS)[number];
 export type LifecycleFault =
-  NetworkFault | BackupFault | FollowFault | TakeoverFault | (typeof LIFECYCLE_FAULTS)[number];
+ ResizingFault |  NetworkFault | BackupFault | FollowFault | TakeoverFault | (typeof LIFECYCLE_FAULTS)[number];
 export type LifecycleKind = LifecycleFault | Outage | (typeof ROUND_ENDS)[number];
 
 /** The faults that cut links. */
@@ -253,6 +258,7 @@ export const FAULT_KINDS = [
   ...BACKUP_FAULTS,
   ...STANDBY_FAULTS,
   ...NETWORK_FAULTS,
+  ...RESIZING_FAULTS,
   ...OUTAGES,
   ...ROUND_ENDS,
 ] as const;

@@ -113,7 +113,7 @@ export async function restoreCluster(site: Site, afterBackup?: () => Promise<voi
   for (const machine of machines) await site.adopt(machine);
 }
 
-async function takeBackup({ authenticator }: Site, { address }: Machine): Promise<Buffer | null> {
+export async function takeBackup({ authenticator }: Site, { address }: Machine): Promise<Buffer | null> {
   const request = { anyServer: true, withoutLeader: false };
   using snapshot = await takeSnapshotOf(authenticator.asServer, { id: 0, address }, request, CALLS_END_MS);
   return snapshot && Buffer.concat(await Array.fromAsync(snapshot.chunks(new AbortController().signal)));

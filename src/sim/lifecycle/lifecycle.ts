@@ -11,9 +11,10 @@ import { BackupRounds } from "../backup/backup-rounds.ts";
 import { check, type Violation, violationOf, type Property } from "../checks/violation.ts";
 import type { Environment } from "../environment.ts";
 import { BACKUP_FAULTS, FaultCounter, STANDBY_FAULTS, type LifecycleFault } from "../faults/fault-kinds.ts";
-import { enabledFaults, networkFaultsOf, type SimulationSettings } from "../settings.ts";
+import { enabledFaults, isResizingRun, networkFaultsOf, type SimulationSettings } from "../settings.ts";
 import type { SimulationResult } from "../result.ts";
 import { runOutageRound } from "../outages/outage-rounds.ts";
+import { runResizingRounds } from "../resizing/resizing-rounds.ts";
 import { StandbyRounds } from "../standby/standby-rounds.ts";
 import { PHASE, Trace, type TraceEvent } from "../trace.ts";
 import { Timeline } from "../world/timeline.ts";
@@ -78,7 +79,7 @@ export class LifecycleRun {
     const { timeline, settings, faults, fail } = this.#environment;
     let isOver = false;
     const rounds = Math.ceil(settings.faultPhaseUs / ROUND_US);
-    void this.#runClusters(1, networkFaultsOf(settings).length > 0 ? 0 : rounds)
+    void this.#runClusters(1, networkFaultsOf(settings).length > 0 || isResizingRun(settings) ? 0 : rounds)
       .then(() => this.#runClusters(settings.servers, rounds))
       .finally(() => (isOver = true));
     const goesOn = (): boolean => !isOver && this.#failure === null;
@@ -133,6 +134,11 @@ export class LifecycleRun {
     }
     if (STANDBY_FAULTS.some((kind) => settings.lifecycle?.includes(kind))) {
       await new StandbyRounds(site, this.#operations).run(this.#roundsLeft);
+      this.#roundsLeft = 0;
+      return;
+    }
+    if (isResizingRun(settings)) {
+      await runResizingRounds(site, this.#operations, this.#roundsLeft);
       this.#roundsLeft = 0;
       return;
     }

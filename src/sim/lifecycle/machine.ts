@@ -5,6 +5,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { PeerUrls } from "../../net/peer-urls.ts";
 import type { ServerOptions } from "../../server/options.ts";
+import type { AutoJoin } from "../../server/membership/platform.ts";
 import type { OpenPorts } from "../../server/open-ports.ts";
 import { startServer, type RunningServer } from "../../server/server.ts";
 import { startOrRejoin } from "../../server/start/auto-rejoin.ts";
@@ -14,7 +15,7 @@ import {
   serverIn,
   type LocatedMember,
 } from "../../server/start/locating.ts";
-import { networkFaultsOf, type SimulationSettings } from "../settings.ts";
+import { isResizingRun, networkFaultsOf, type SimulationSettings } from "../settings.ts";
 import { nameOf } from "../world/rpc/address-plan.ts";
 import { SimProcess } from "../world/process.ts";
 import { checkedPorts } from "./checked-ports.ts";
@@ -38,6 +39,8 @@ export interface Flags {
   forceNewCluster: boolean;
   /** The path of a backup. */
   restore?: string;
+  /** Returns what --auto-join gives to the process with this clock. */
+  autoJoin?: (clock: SimProcess) => AutoJoin;
 }
 
 interface MemberProcess {
@@ -65,6 +68,9 @@ export class Machine {
   system: Partial<ServerOptions["system"]> = {};
   /** Replaces the configuration that follows from the settings. */
   config: Config | null = null;
+  onLog: ((line: string) => void) | null = null;
+  /** Called when a process ends by itself. */
+  onExit: () => void = () => {};
   readonly #urlHost: string;
   readonly #network: RpcNetwork;
   #process: MemberProcess | null = null;
@@ -72,7 +78,8 @@ export class Machine {
 
   constructor(host: string, network: RpcNetwork, ledger: Ledger) {
     this.host = host;
-    this.#urlHost = networkFaultsOf(network.environment.settings).length > 0 ? nameOf(host) : host;
+    const { settings } = network.environment;
+    this.#urlHost = networkFaultsOf(settings).length > 0 || isResizingRun(settings) ? nameOf(host) : host;
     this.address = `${this.#urlHost}:${PORT}`;
     this.drive = new Drive(network.environment, ledger);
     // A volume that moves must not meet its boot id at another machine.
@@ -109,14 +116,14 @@ export class Machine {
   }
 
   /** Sends SIGTERM, and resolves when the process has ended. */
-  async stop(): Promise<void> {
+  async stop(graceMs: number = STOP_MS): Promise<void> {
     this.#isEnabled = false;
     const member = this.#process;
     if (member === null) return;
     this.#record("is asked to stop");
     member.stopping.abort();
     member.server?.stop().catch((error: unknown) => this.#exit(member, error));
-    member.clock.setTimer(STOP_MS, () => this.kill());
+    member.clock.setTimer(graceMs, () => this.kill());
     await member.exited.promise;
   }
 
@@ -160,6 +167,7 @@ export class Machine {
       this.#record(`exits: ${error.message}`);
     } else if (error !== null) fail(error);
     this.#process = null;
+    if (this.#isEnabled) this.onExit();
     if (member.server !== null && this.checksObligations) this.#checkMark();
     member.clock.kill();
     this.drive.disk.killAll();
@@ -185,7 +193,7 @@ export class Machine {
       fileSystem: () => drive.fileSystemOf(host, clock),
       freeBytes: () => drive.disk.freeBytes,
     };
-    const simulated = simulatedOptions(this.#network, { host, clock }, storage, urls);
+    const simulated = simulatedOptions(this.#network, { host, clock }, storage, urls, this.onLog);
     const system = { ...simulated.system, ...this.system };
     const createEngine: typeof system.createEngine = (parts) => {
       if (this.checksObligations) drive.volume.obligations.resume(host, parts.recovered, parts.storage);
@@ -199,6 +207,7 @@ export class Machine {
       contacts: flags.initialCluster.filter((address) => address !== this.address),
       description: { name: host, clientUrls: [`http://${this.address}`] },
       forced: flags.forceNewCluster ? { bump: 0 } : null,
+      autoJoin: flags.autoJoin?.(clock) ?? null,
       autoRejoins: flags.autoRejoin,
       asksForRestore: Boolean(flags.restore),
       hasEtcdFlags: true,

@@ -187,6 +187,6 @@ export class Site {
   }
 }
 
-function clusterOf(response: Fields): bigint {
+export function clusterOf(response: Fields): bigint {
   return response.messages(1)[0]?.bigInteger(1) ?? 0n;
 }

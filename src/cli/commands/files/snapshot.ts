@@ -16,6 +16,7 @@ import { saveArchivedState } from "./archive-snapshot.ts";
 import { saveDirectory } from "./directory-snapshot.ts";
 import { takeLeaderSnapshot } from "../../../backup/leader-snapshot.ts";
 import { restoreCluster } from "./restore.ts";
+import { RESTORE_TO_OPTIONS, restoreTo } from "./restore-to.ts";
 import { FrontendClient } from "../../../client/frontend-client.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
@@ -23,7 +24,7 @@ import { readBackupFile } from "../../../backup/backup-file.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { UNBUMPED_RISK } from "../../../engine/storage/recovery/restored-state.ts";
 import { clientCommand } from "../../shared/client-command.ts";
-import { argument, command, option } from "../../shared/command.ts";
+import { argument, command, option, optionalArgument } from "../../shared/command.ts";
 import { LiveLine, showingBytes } from "../../shared/live-line.ts";
 import { UsageError } from "../../shared/result.ts";
 import { BUMP_OPTIONS, bumpOf } from "../../shared/revision-bump.ts";
@@ -114,12 +115,13 @@ export const snapshotRestoreCommand = command({
       filePath,
       'A file that "snapshot save" of raftkv or etcdctl has written, or an archive. "-" reads stdin',
     ),
-    directory: argument(directoryPath, "The state directory of the new cluster. It must be empty or missing"),
+    directory: optionalArgument(directoryPath, "The state directory of the new cluster. It must be empty or missing"),
   },
   options: {
     servers: option("N", integer(1, MAX_MEMBERS), "Number of servers of the new cluster", "3"),
     ...BUMP_OPTIONS,
     ...RESTORE_OPTIONS,
+    ...RESTORE_TO_OPTIONS,
   },
   examples: [
     "snapshot restore backup.json raft_state --bump-revision 1000000000 --mark-compacted",
@@ -127,6 +129,13 @@ export const snapshotRestoreCommand = command({
   ],
   async run({ file, directory, servers, ...flags }) {
     const bump = bumpOf(flags);
+    if (flags.to !== null) {
+      if (directory === null && bump === 0 && !("servers" in flags.given)) return restoreTo(file, flags);
+      throw new UsageError("--to excludes DIRECTORY, --servers and --bump-revision: the member decides those");
+    }
+    if (flags.order !== null || flags.tls !== null) throw new UsageError("--order and --tls need --to");
+    if (directory === null)
+      throw new UsageError("DIRECTORY is missing: raftkv snapshot restore FILE DIRECTORY");
     const archive = restoredArchiveOf(file, flags, "an archive");
     await using input = await inputFile(file);
     using line = new LiveLine();

@@ -5,6 +5,7 @@ import {
   LIFECYCLE_FAULTS,
   RANDOM_FAULTS,
   NETWORK_FAULTS,
+  RESIZING_FAULTS,
   STANDBY_FAULTS,
   TARGETED_FAULTS,
 } from "../../../sim/faults/fault-kinds.ts";
@@ -24,7 +25,7 @@ const settingsShape = lazyShape((z) => {
 
   return z.strictObject({
     lifecycle: z
-      .array(z.enum([...LIFECYCLE_FAULTS, ...BACKUP_FAULTS, ...STANDBY_FAULTS, ...NETWORK_FAULTS]))
+      .array(z.enum([...LIFECYCLE_FAULTS, ...BACKUP_FAULTS, ...STANDBY_FAULTS, ...NETWORK_FAULTS, ...RESIZING_FAULTS]))
       .nullable(),
     servers: positive(15),
     spares: z.int().min(0).max(15),

@@ -48,6 +48,7 @@ import { LineageRecorder } from "../../kv/state/lineage.ts";
 
 export interface FormerCluster {
   readonly clusterId: string;
+  readonly own: Member;
   /** Without this server. */
   readonly others: Configuration;
   /** The end of this server's log. */
@@ -111,9 +112,10 @@ async function force(
 ): Promise<ForcedCluster> {
   const { files, last, lostEnd, stateDamage, configurations } = server;
   const { serverId, formerClusters = [] } = server.identity;
-  const members = [{ id: serverId, address: ownMember(server).address, voter: true }];
+  const own = ownMember(server);
+  const members = [{ id: serverId, address: own.address, voter: true }];
   const others = (configurations[0] ?? []).filter(({ id }) => id !== serverId);
-  const former = { clusterId: server.identity.clusterId, others, last };
+  const former = { clusterId: server.identity.clusterId, own, others, last };
   await check(former);
   // New segments take the numbers of left-over ones.
   await clearLeftOvers(fs, files, server.leftOvers);

@@ -28,6 +28,8 @@ export function trueTimeMs({ nowUs }: { readonly nowUs: number }): number {
   return FIRST_DAY_MS + Math.floor(nowUs / 1000);
 }
 
+type LogReader = ((line: string) => void) | null;
+
 interface Storage extends Pick<System, "fileSystem"> {
   readonly freeBytes: () => number;
 }
@@ -38,10 +40,11 @@ export function simulatedOptions(
   owner: Endpoint,
   storage: Storage,
   urls: PeerUrls | null,
+  onLog: LogReader = null,
 ): Omit<ServerOptions, "config" | "id" | "stateDirectory" | "creation" | "stop"> {
   return {
     ...DEFAULT_OPTIONS,
-    system: simulatedSystem(network, owner, storage),
+    system: simulatedSystem(network, owner, storage, onLog),
     dialer: new SimDialer(network, owner, urls),
     listening: { hosts: [owner.host], port: PORT, byDefault: false, tls: null },
     version: "simulated",
@@ -49,12 +52,14 @@ export function simulatedOptions(
   };
 }
 
-function simulatedSystem(network: RpcNetwork, owner: Endpoint, { fileSystem, freeBytes }: Storage): System {
+function simulatedSystem(network: RpcNetwork, owner: Endpoint, { fileSystem, freeBytes }: Storage, onLog: LogReader): System {
   const { random, timeline, settings, record } = network.environment;
   const { host, clock } = owner;
   const randomNumber = (): number => random.int(1, 2 ** 31);
   const log = (what: string, detail?: LogFields): void => {
-    if (!THROTTLED.test(what)) record({ subject: host, what, detail });
+    if (THROTTLED.test(what)) return;
+    record({ subject: host, what, detail });
+    onLog?.([`${host}:`, what, ...Object.values(detail ?? {}).filter((each) => typeof each === "string")].join(" "));
   };
   return {
     clock,

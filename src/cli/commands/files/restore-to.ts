@@ -1,0 +1,87 @@
+/** `raftkv snapshot restore --to`: supplies the backup for an order to restore. */
+import { randomUUID } from "node:crypto";
+import { Authenticator } from "../../../auth/identity.ts";
+import { openArchivedState } from "../../../backup/archive/archived-state.ts";
+import { markText } from "../../../backup/archive/coverage-text.ts";
+import { spoolDirectory } from "../../../backup/backup-input.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import { configureLogging, createLogger, type Logger } from "../../../base/observability/logger.ts";
+import { NO_CLUSTER, parseOrder } from "../../../client/health/order.ts";
+import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
+import { chunksOf } from "../../../engine/storage/snapshot/snapshot-file.ts";
+import { etcdSnapshot } from "../../../etcd-files/snapshot-export.ts";
+import { Dialer } from "../../../net/dialer.ts";
+import { clientTls } from "../../../net/tls.ts";
+import { keepSendingRestore } from "../../../server/membership/recovery/restore-transfer.ts";
+import { restoredArchiveOf, type RestoreValues } from "../../shared/archive/restore-options.ts";
+import { option, type ValuesOf } from "../../shared/command.ts";
+import { UsageError, type Service } from "../../shared/result.ts";
+import { filePath, freeText, reachableAddresses } from "../../shared/values.ts";
+
+export const RESTORE_TO_OPTIONS = {
+  to: option(
+    "ADDRESS",
+    reachableAddresses,
+    "Instead of DIRECTORY: keep running, and send the data to the peer port of a StatefulSet's first member when it waits for --order",
+  ),
+  order: option("ID:restore", freeText, "With --to: the order that the members have"),
+  tls: option("DIRECTORY", filePath, "With --to: the files ca.crt, tls.crt and tls.key of a member"),
+};
+
+type Values = ValuesOf<typeof RESTORE_TO_OPTIONS> & RestoreValues;
+
+/** Throws UsageError. */
+export function restoreTo(source: string, values: Values): Service {
+  const { to, order, tls } = values;
+  const [address, ...further] = to ?? [];
+  const parsed = parseOrder(order ?? "");
+  if (address === undefined || further.length > 0) throw new UsageError("--to needs one address");
+  if (order === null || parsed?.kind !== "restore") throw new UsageError("--to needs --order ID:restore");
+  if (tls === null) throw new UsageError("--to needs --tls, because only a member may send a backup");
+  if (source === "-") throw new UsageError("--to may have to send the data again, so it cannot read stdin");
+  restoredArchiveOf(source, values, "an archive");
+  configureLogging("info");
+  const log = createLogger("restore");
+  const files = { ca: `${tls}/ca.crt`, cert: `${tls}/tls.crt`, key: `${tls}/tls.key` };
+  const plain = new Dialer(clientTls({ files, allowsPlain: false, allowsWeak: false, onProblem: () => {} }));
+  const dialer = new Authenticator({ dialer: plain, secretPath: null }).asServer;
+  const replaced = parsed.clusterId === NO_CLUSTER ? null : parsed.clusterId;
+  const read = (): AsyncIterable<Uint8Array> => snapshotOf(source, values, replaced, log);
+  return {
+    kind: "service",
+    name: "restore",
+    async start() {
+      const stopping = new AbortController();
+      const ended = Promise.withResolvers<void>();
+      keepSendingRestore({ address, dialer, order, log, newId: randomUUID, read }, stopping.signal).catch(
+        ended.reject,
+      );
+      const stop = async (): Promise<void> => {
+        stopping.abort();
+        ended.resolve();
+      };
+      return { announcement: null, stopped: ended.promise, stop };
+    },
+  };
+}
+
+/** Of an archive, it reads the cluster `replaced`, unless --from-cluster names another one. */
+async function* snapshotOf(
+  source: string,
+  values: Values,
+  replaced: string | null,
+  log: Logger,
+): AsyncGenerator<Uint8Array> {
+  const archive = restoredArchiveOf(source, values, "an archive");
+  if (archive === null) {
+    const fs = new OsFileSystem();
+    if (!fs.exists(source)) throw new RaftKvError("io", `${source} does not exist`);
+    return yield* chunksOf(fs, source);
+  }
+  const reading = { directory: spoolDirectory(), store: await archive.open() };
+  await using archived = await openArchivedState(reading, archive.clusterId ?? replaced, archive.point);
+  const { header, machine, mark } = archived.replay;
+  for (const warning of archived.warnings) log.warn(warning);
+  log.info(`sending cluster ${header.clusterId} at ${markText(mark)}`, { keys: machine.size });
+  for (const chunk of etcdSnapshot(header, machine.freezeWithHistory())) if (chunk !== null) yield chunk.bytes;
+}

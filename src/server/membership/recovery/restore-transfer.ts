@@ -1,0 +1,124 @@
+/** Carries a backup to the member that waits for it. The volume of an archive can often be mounted in only one pod. */
+import { describeError, RaftKvError } from "../../../base/errors.ts";
+import type { Logger } from "../../../base/observability/logger.ts";
+import { pause } from "../../../engine/node/clock.ts";
+import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
+import { removeFile } from "../../../engine/storage/fs/removal.ts";
+import type { Dialer } from "../../../net/dialer.ts";
+import { RpcClient } from "../../../net/rpc-client.ts";
+import type { RestoreArgs } from "../../../net/wire/wire.ts";
+
+const CHUNK_BYTES = 256 * 1024;
+const CALL_TIMEOUT_MS = 30_000;
+const POLL_MS = 2000;
+/** After the backup was read, which may be expensive. */
+const RETRY_MS = 15_000;
+
+export interface RestoreSender {
+  /** The peer port of the first member. */
+  readonly address: string;
+  readonly dialer: Dialer;
+  /** A sender that is left from an earlier order must not answer a later one with its old choice of a backup. */
+  readonly order: string;
+  readonly log: Logger;
+  readonly newId: () => string;
+  /** Yields a snapshot file. Throws RaftKvError. */
+  readonly read: () => AsyncIterable<Uint8Array>;
+}
+
+/** Sends the backup whenever the member waits for it. Resolves when `stop` is aborted. */
+export async function keepSendingRestore(sender: RestoreSender, stop: AbortSignal): Promise<void> {
+  const { address, dialer, order, log } = sender;
+  let lastReason = "";
+  while (!stop.aborted) {
+    const client = new RpcClient("KeyValueStore", address, dialer);
+    const transferId = sender.newId();
+    const send = (part: Partial<RestoreArgs>): Promise<unknown> =>
+      client.call("Restore", { order, transferId, ...part }, CALL_TIMEOUT_MS);
+    let isWanted = false;
+    try {
+      await send({});
+      isWanted = true;
+      let offset = 0;
+      for await (const data of inChunks(sender.read())) {
+        if (stop.aborted) return;
+        await send({ offset, data });
+        offset += data.length;
+      }
+      await send({ offset, isComplete: true });
+      log.info("sent the backup", { address, bytes: offset });
+    } catch (error) {
+      if (!(error instanceof RaftKvError)) throw error;
+      const reason = describeError(error);
+      if (isWanted) log.error("the backup was not sent: trying again", { reason });
+      else if (reason !== lastReason) log.info("the member does not ask for a backup", { reason });
+      lastReason = reason;
+    } finally {
+      client.close();
+    }
+    await pause(dialer.network.clock, isWanted ? RETRY_MS : POLL_MS);
+  }
+}
+
+async function* inChunks(parts: AsyncIterable<Uint8Array>): AsyncGenerator<Buffer> {
+  let rest = Buffer.alloc(0);
+  for await (const part of parts) {
+    rest = Buffer.concat([rest, part]);
+    for (; rest.length >= CHUNK_BYTES; rest = rest.subarray(CHUNK_BYTES)) yield rest.subarray(0, CHUNK_BYTES);
+  }
+  if (rest.length > 0) yield rest;
+}
+
+/** Writes the backup to a file beside the member's. It needs no fsync, because a new process asks for it again. */
+export class RestoreReceiver {
+  readonly path: string;
+  readonly #fs: FileSystem;
+  /** "": no backup is wanted. */
+  #order = "";
+  #transfer: { readonly id: string; bytes: number; isComplete: boolean } | null = null;
+  #lastStep: Promise<unknown> = Promise.resolve();
+
+  constructor(fs: FileSystem, stateDirectory: string) {
+    this.#fs = fs;
+    this.path = `${stateDirectory}/received-backup`;
+  }
+
+  get isComplete(): boolean {
+    return this.#transfer?.isComplete === true;
+  }
+
+  /** Accepts only the backup for this order from now on, and deletes any other. */
+  expect(order: string): Promise<void> {
+    return this.#inTurn(async () => {
+      if (order !== this.#order) this.#transfer = null;
+      this.#order = order;
+      if (this.#transfer === null && this.#fs.exists(this.path))
+        await removeFile(this.#fs, this.path, "neverUsed");
+    });
+  }
+
+  /** Rejects with RaftKvError. */
+  receive({ order, transferId, offset, data, isComplete }: RestoreArgs): Promise<void> {
+    return this.#inTurn(async () => {
+      if (this.#order === "" || order !== this.#order || this.isComplete)
+        throw new RaftKvError("failedPrecondition", `this member needs no backup for the order ${order}`);
+      if (offset === 0) {
+        await this.#fs.writeFile(this.path, new Uint8Array());
+        this.#transfer = { id: transferId, bytes: 0, isComplete: false };
+      }
+      const transfer = this.#transfer;
+      if (transfer?.id !== transferId || transfer.bytes !== offset)
+        throw new RaftKvError("failedPrecondition", "the transfer of the backup was interrupted");
+      const file = await this.#fs.openAppend(this.path);
+      await file.append(data).finally(() => file.close());
+      transfer.bytes += data.length;
+      transfer.isComplete = isComplete;
+    });
+  }
+
+  #inTurn(step: () => Promise<void>): Promise<void> {
+    const result = this.#lastStep.then(step);
+    this.#lastStep = result.catch(() => {});
+    return result;
+  }
+}

@@ -1,0 +1,99 @@
+/** A StatefulSet with its clients, and what must hold whenever its faults have ended. */
+import type { ServerStatus } from "../../net/wire/wire.ts";
+import { check } from "../checks/violation.ts";
+import type { ResizingFault } from "../faults/fault-kinds.ts";
+import type { Outcomes } from "../lifecycle/clients.ts";
+import type { Machine } from "../lifecycle/machine.ts";
+import type { Site } from "../lifecycle/site.ts";
+import type { Volume } from "../lifecycle/volume.ts";
+import { ServiceClients } from "./service-clients.ts";
+import { StatefulSet } from "./stateful-set.ts";
+
+const RESIZE_MS = 60_000;
+/** About as many as a founding or a force has. */
+const MAX_OPERATIONS = 90;
+
+export class Installation {
+  readonly site: Site;
+  readonly set: StatefulSet;
+  readonly clients: ServiceClients;
+  /** The volume that each pod has lost last. */
+  readonly lostVolumes: Map<Machine, Volume> = new Map();
+  /** Of the leader, at the end of the last `settle`. */
+  #settled: ServerStatus | null = null;
+
+  constructor(site: Site, outcomes: Outcomes, hasPlatform: boolean = true) {
+    this.site = site;
+    this.set = new StatefulSet(site, hasPlatform);
+    this.clients = new ServiceClients(site, outcomes);
+    this.clients.run().catch(site.environment.fail);
+  }
+
+  /** Draws whether a fault of this run happens now, and counts it. */
+  happens(kind: ResizingFault, probability: number): boolean {
+    const { settings, random, faults } = this.site.environment;
+    if (settings.lifecycle?.includes(kind) !== true || !random.chance(probability)) return false;
+    this.site.record(kind);
+    faults.count(kind);
+    return true;
+  }
+
+  /** Cuts the pod's power after one of its next changes of a file, or at the next swap of the record. */
+  crashSoon(pod: Machine): void {
+    const { random, timeline } = this.site.environment;
+    const { platform } = this.set;
+    const crash = (): void => {
+      pod.drive.onOperation = () => {};
+      platform.onSwap = () => {};
+      timeline.schedule(0, () => this.set.crash(pod));
+    };
+    let left = random.skewed(1, MAX_OPERATIONS);
+    platform.onSwap = crash;
+    pod.drive.onOperation = (name) => {
+      if (/write|rename|remove|sync|make/.test(name) && --left === 0) crash();
+    };
+  }
+
+  /** Waits for the wanted size, and for every voter to serve all writes. Rejects with Violation. */
+  async settle(): Promise<void> {
+    const { site, set, clients } = this;
+    const before = this.#settled;
+    const voters = set.pods.length < 3 ? set.pods.slice(0, 1) : set.pods;
+    check("Wanted size is reached", await site.until(() => this.#hasSize(voters), RESIZE_MS), () => {
+      return [`the cluster does not get ${set.pods.length} members`, ...set.log.slice(-5)].join("\n");
+    });
+    for (const pod of site.machines) pod.drive.onOperation = () => {};
+    set.platform.onSwap = () => {};
+    for (const pod of voters) {
+      const serves = async (): Promise<boolean> => (await clients.put(pod)) && clients.readAll(pod);
+      await site.require(`${pod.host} serves all writes`, serves);
+    }
+    if (before !== null && before.clusterId === this.#settled?.clusterId) this.#checkKept(before, this.#settled);
+    set.forgetPast();
+  }
+
+  async #hasSize(voters: readonly Machine[]): Promise<boolean> {
+    const statuses = await Promise.all(this.set.pods.map((pod) => this.site.statusOf(pod)));
+    const leader = statuses.find((status) => status?.role === "leader");
+    if (!leader || leader.members.length !== statuses.length) return false;
+    this.#settled = leader;
+    return statuses.every((status, ordinal) => {
+      if (status?.clusterId !== leader.clusterId || status.abstains) return false;
+      const member = leader.members.find(({ id }) => id === status.id);
+      return (
+        status.configurationIndex === leader.configurationIndex &&
+        status.commitIndex >= leader.configurationIndex &&
+        member?.voter === ordinal < voters.length
+      );
+    });
+  }
+
+  /** A member that was removed and has joined again has another id. */
+  #checkKept(before: ServerStatus, after: ServerStatus): void {
+    for (const { host, address } of this.site.machines.slice(0, Math.max(3, this.set.leastSize))) {
+      const voter = before.members.find((member) => member.voter && member.address === address);
+      const isKept = voter === undefined || after.members.some(({ id }) => id === voter.id);
+      check("Wanted members stay", isKept, () => `${host} was removed, although it was wanted`);
+    }
+  }
+}

@@ -1,0 +1,120 @@
+/** The losses that need an operator, who runs the command that a pod has logged, and never takes an order back. */
+import { defined } from "../../base/assert.ts";
+import { nullIfExpected } from "../../base/errors.ts";
+import { keepSendingRestore } from "../../server/membership/recovery/restore-transfer.ts";
+import { check } from "../checks/violation.ts";
+import { SYNC_MS, takeBackup } from "../lifecycle/disasters.ts";
+import type { Machine } from "../lifecycle/machine.ts";
+import { Volume } from "../lifecycle/volume.ts";
+import type { Installation } from "./installation.ts";
+
+const ORDER = /recover=([^\s"']+)/;
+const SCALE = /--replicas=(\d+)/;
+/** Longer than the timeout of a client. */
+const CALLS_END_MS = 2500;
+const REPEAT_MS = 20_000;
+const SILENT_LOG = { debug: () => {}, info: () => {}, warn: () => {}, error: () => {} };
+
+/** Resolves to the first group of the pattern in the latest line that has it. */
+export async function advised({ site, set }: Installation, pattern: RegExp): Promise<string> {
+  const find = (): string | undefined => set.log.flatMap((line) => pattern.exec(line)?.[1] ?? []).at(-1);
+  await site.require(`a pod logs ${pattern.source}`, () => find() !== undefined);
+  return defined(find(), "it was logged");
+}
+
+export async function shrinkTooFar(installation: Installation): Promise<void> {
+  const { set } = installation;
+  await set.scale(1);
+  const size = Number(await advised(installation, SCALE));
+  check("One cluster", !set.log.some((line) => ORDER.test(line)), () => "a pod advises a needless order");
+  await set.scale(size);
+}
+
+export async function loseMajority(installation: Installation): Promise<void> {
+  const { site, set, clients } = installation;
+  const { random } = site.environment;
+  const pods = random.shuffle(set.pods);
+  const survivors = pods.slice(0, random.int(1, pods.length >> 1));
+  const lost = pods.slice(survivors.length);
+  const kept = [...site.ledger.acknowledged];
+  for (const pod of survivors) await site.require(`${pod.host} has all writes`, () => clients.readAll(pod));
+  await site.sleep(SYNC_MS);
+  if (installation.happens("orderOutdated", 0.3)) await orderTooLate(installation, lost);
+  // Its node is gone, so the order must name it.
+  const stuck = random.chance(0.3) ? lost.slice(0, 1) : [];
+  for (const pod of stuck) pod.isMasked = true;
+  await loseVolumes(installation, lost, kept);
+  await recover(installation, survivors, (order) => order);
+  for (const pod of stuck) {
+    pod.isMasked = false;
+    set.replaceVolume(pod, defined(installation.lostVolumes.get(pod), "its volume was taken"));
+    installation.lostVolumes.delete(pod);
+  }
+}
+
+export async function loseAllVolumes(installation: Installation): Promise<void> {
+  const { site, set } = installation;
+  const { random, fail } = site.environment;
+  const [first] = site.machines;
+  const kept = [...site.ledger.acknowledged];
+  const backup = random.chance(0.7) ? await takeBackup(site, first).catch(nullIfExpected) : null;
+  if (installation.happens("orderOutdated", 0.3)) await orderTooLate(installation, set.pods);
+  await loseVolumes(installation, set.pods, backup === null ? [] : kept);
+  await recover(installation, [first], (order) => {
+    if (backup === null) return asFreshStart(order);
+    const sender = {
+      order,
+      address: first.address,
+      dialer: site.authenticator.asServer,
+      log: SILENT_LOG,
+      newId: () => String(random.int(0, 2 ** 30)),
+      async *read() {
+        yield backup;
+      },
+    };
+    keepSendingRestore(sender, new AbortController().signal).catch(fail);
+    return order;
+  });
+}
+
+function asFreshStart(order: string): string {
+  return order.replace(":restore", ":empty");
+}
+
+/** Volumes seem lost, and return before the order arrives. It must not act at the next loss. */
+async function orderTooLate(installation: Installation, pods: readonly Machine[]): Promise<void> {
+  const { site, set } = installation;
+  const volumes = new Map(pods.map((pod) => [pod, set.replaceVolume(pod, new Volume())]));
+  const order = asFreshStart(await advised(installation, ORDER));
+  for (const [pod, volume] of volumes) set.replaceVolume(pod, volume);
+  await installation.settle();
+  site.record(`orders ${order}, too late`);
+  set.platform.order = order;
+  await advised(installation, /(is void)/);
+}
+
+async function loseVolumes(installation: Installation, pods: readonly Machine[], kept: number[]): Promise<void> {
+  const { site, set, lostVolumes } = installation;
+  for (const pod of pods) lostVolumes.set(pod, set.replaceVolume(pod, new Volume()));
+  await site.sleep(CALLS_END_MS);
+  site.ledger.acknowledged = kept;
+  set.log = [];
+}
+
+/** Gives the advised order, or the next one if the advice changes. `prepare` returns what the operator makes of it. */
+async function recover(
+  installation: Installation,
+  founders: readonly Machine[],
+  prepare: (order: string) => string,
+): Promise<void> {
+  const { site, set, clients } = installation;
+  const { platform } = set;
+  const former = platform.record?.clusterId;
+  await site.require("an order has replaced the cluster", async () => {
+    platform.order = prepare(await advised(installation, ORDER));
+    site.record(`orders ${platform.order}`);
+    clients.expectsNewCluster = true;
+    if (installation.happens("founderCrashed", 0.4)) for (const pod of founders) installation.crashSoon(pod);
+    return site.until(() => platform.record?.clusterId !== former, REPEAT_MS);
+  });
+}

@@ -1,0 +1,131 @@
+/**
+ * A run whose members join by themselves, as the pods of a StatefulSet. Each round has one event, perhaps with a disturbance beside it.
+ * At most one cluster accepts writes, and only an order loses any (service-clients.ts). No pod exits in a loop (stateful-set.ts). The
+ * wanted size is reached, and wanted members stay (installation.ts).
+ */
+import { RESIZING_EVENTS } from "../faults/fault-kinds.ts";
+import type { Outcomes } from "../lifecycle/clients.ts";
+import type { Site } from "../lifecycle/site.ts";
+import { Volume } from "../lifecycle/volume.ts";
+import { PHASE } from "../trace.ts";
+import { Installation } from "./installation.ts";
+import { loseAllVolumes, loseMajority, shrinkTooFar } from "./losses.ts";
+
+type ResizingEvent = (typeof RESIZING_EVENTS)[number];
+
+const SILENCE_MS = 12_000;
+const MAX_DISTURBANCE_MS = 6000;
+
+const EVENTS: Readonly<Record<ResizingEvent, (installation: Installation) => Promise<void>>> = {
+  /** A change may overtake the one before it. */
+  async resized({ site, set }) {
+    const { random } = site.environment;
+    for (let left = random.pick([1, 1, 2, 3]); left > 0; left--) {
+      const sizes = [1, 2, 3, 4, 5].slice(set.pods.length < 3 ? 0 : 2, site.machines.length);
+      const [size = set.pods.length] = random.shuffle(sizes.filter((each) => each !== set.pods.length));
+      void set.scale(size);
+      await site.sleep(random.skewed(10, 5000));
+    }
+  },
+
+  async scaledToZero({ site, set }) {
+    const size = set.pods.length;
+    await set.scale(0);
+    await set.scale(size < 3 ? size : site.environment.random.int(3, site.machines.length));
+  },
+
+  async rolledOut({ site, set }) {
+    for (const pod of set.pods.toReversed()) {
+      await set.delete(pod);
+      await site.require(`${pod.host} runs again`, () => pod.isServing);
+    }
+  },
+
+  async podSilent({ site, set }) {
+    const { host } = set.anyPod();
+    site.cutOff.add(host);
+    await site.sleep(SILENCE_MS);
+    site.cutOff.delete(host);
+  },
+
+  async recordDeleted({ site, set: { platform } }) {
+    // Only the record knows which clusters were replaced, and which order is void.
+    if (platform.order === "") platform.record = null;
+    await site.require("the record exists again", () => platform.record !== null);
+  },
+
+  async volumeDeleted({ set, lostVolumes }) {
+    const pod = set.anyPod();
+    lostVolumes.set(pod, set.replaceVolume(pod, new Volume()));
+  },
+
+  /** Its files are retired, or of a removed member, or of a replaced cluster. */
+  async volumeReturned(installation) {
+    const { set, lostVolumes } = installation;
+    const found = lostVolumes.entries().find(([pod]) => set.pods.includes(pod));
+    if (found === undefined) {
+      await EVENTS.volumeDeleted(installation);
+      await installation.settle();
+      return EVENTS.volumeReturned(installation);
+    }
+    lostVolumes.delete(found[0]);
+    set.replaceVolume(...found);
+  },
+
+  shrunkTooFar: shrinkTooFar,
+  majorityLost: loseMajority,
+  allVolumesLost: loseAllVolumes,
+};
+
+const NEEDING_THREE: ReadonlySet<ResizingEvent> = new Set([
+  "volumeDeleted",
+  "volumeReturned",
+  "shrunkTooFar",
+  "majorityLost",
+]);
+
+/** Rejects with Violation. */
+export async function runResizingRounds(site: Site, outcomes: Outcomes, rounds: number): Promise<void> {
+  const { random, settings, faults, record } = site.environment;
+  const installation = new Installation(site, outcomes);
+  const { set } = installation;
+  const kinds = RESIZING_EVENTS.filter((kind) => settings.lifecycle?.includes(kind));
+  if (installation.happens("answersLost", 0.5)) set.platform.loss = 0.2;
+  if (installation.happens("founderCrashed", 0.6)) installation.crashSoon(site.machines[0]);
+  await set.scale(Math.min(site.machines.length, random.pick([1, 1, 2, 3, 3, 5])));
+  await disturb(installation);
+  await installation.settle();
+  for (let left = rounds; left > 0; left--) {
+    const [kind = "resized"] = random.chance(0.3) && kinds.includes("resized") ? [] : random.shuffle(kinds);
+    if (NEEDING_THREE.has(kind) && set.pods.length < 3) {
+      await set.scale(3);
+      await installation.settle();
+    }
+    record({ subject: PHASE, what: kind });
+    faults.count(kind);
+    await Promise.all([disturb(installation), EVENTS[kind](installation)]);
+    await installation.settle();
+    faults.count("recovered");
+  }
+}
+
+/** Resolves when the disturbance has ended. */
+async function disturb(installation: Installation): Promise<void> {
+  const { site, set } = installation;
+  const { random } = site.environment;
+  const { addresses } = site.network;
+  if (random.chance(0.3)) return;
+  const pod = set.anyPod();
+  await site.sleep(random.skewed(0, 3000));
+  set.platform.isDown = installation.happens("platformDown", 0.3);
+  if (installation.happens("podCrashed", 0.3)) installation.crashSoon(pod);
+  if (installation.happens("lookupsFail", 0.3))
+    for (const { host } of random.some(site.machines, 0.7))
+      addresses.faults.set(host, random.pick(["silent", "slow", "unknown"]));
+  if (installation.happens("nameMisleads", 0.3))
+    addresses.records.set(pod.host, [random.pick(site.machines).host]);
+  await site.sleep(random.int(500, MAX_DISTURBANCE_MS));
+  set.platform.isDown = false;
+  addresses.faults.clear();
+  addresses.records.clear();
+}

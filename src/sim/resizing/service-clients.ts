@@ -1,0 +1,68 @@
+/** Clients that call any pod, ready or not. They believe every answer, whichever cluster it comes from. */
+import { check } from "../checks/violation.ts";
+import type { Outcomes } from "../lifecycle/clients.ts";
+import { valueOf } from "../lifecycle/ledger.ts";
+import type { Machine } from "../lifecycle/machine.ts";
+import { clusterOf, type Site } from "../lifecycle/site.ts";
+import { keyValueOf, request } from "../world/clients/etcd-messages.ts";
+
+const MAX_PAUSE_MS = 800;
+
+export class ServiceClients {
+  /** Whether one further cluster may acknowledge writes: the first one, or that of an order. */
+  expectsNewCluster = true;
+  readonly #site: Site;
+  readonly #outcomes: Outcomes;
+  /** Those that have acknowledged a write, the present one last. */
+  readonly #clusters: bigint[] = [];
+  #writes = 0;
+
+  constructor(site: Site, outcomes: Outcomes) {
+    this.#site = site;
+    this.#outcomes = outcomes;
+  }
+
+  /** Writes until the site is closed. */
+  async run(): Promise<never> {
+    const { random, fail } = this.#site.environment;
+    for (;;) {
+      await this.#site.sleep(random.int(5, MAX_PAUSE_MS));
+      const pod = random.shuffle(this.#site.machines).find(({ isServing }) => isServing);
+      if (pod !== undefined) this.put(pod).catch(fail);
+    }
+  }
+
+  /** Resolves to whether a new key was acknowledged. */
+  async put(pod: Machine): Promise<boolean> {
+    const write = (this.#writes += 1);
+    const put = request("KV/Put", [1, `key${write}`], [2, valueOf(write)]);
+    const answer = await this.#site.call(pod, put, this.#site.authenticator.dialer);
+    this.#outcomes[typeof answer === "string" ? "unknown" : "done"] += 1;
+    if (typeof answer === "string") return false;
+    const cluster = clusterOf(answer);
+    if (this.expectsNewCluster && !this.#clusters.includes(cluster)) {
+      this.#clusters.push(cluster);
+      this.expectsNewCluster = false;
+    }
+    check("One cluster", cluster === this.#clusters.at(-1), () => {
+      const which = this.#clusters.includes(cluster) ? "was replaced" : "nobody has ordered";
+      return `${pod.host} acknowledges a write in a cluster that ${which}`;
+    });
+    this.#site.ledger.acknowledged.push(write);
+    return true;
+  }
+
+  /** Resolves to whether the pod has answered a read, which must have every acknowledged write. */
+  async readAll(pod: Machine): Promise<boolean> {
+    const expected = [...this.#site.ledger.acknowledged];
+    const answer = await this.#site.call(pod, request("KV/Range", [1, "key"], [2, "kez"]));
+    this.#outcomes[typeof answer === "string" ? "failed" : "done"] += 1;
+    if (typeof answer === "string") return false;
+    const found = new Set(answer.messages(2).map((pair) => keyValueOf(pair).value));
+    const missing = expected.filter((write) => !found.has(valueOf(write)));
+    check("Linearizable reads", missing.length === 0, () => {
+      return `a read at ${pod.host} lacks the acknowledged writes ${missing.join(", ")}`;
+    });
+    return true;
+  }
+}

@@ -1,0 +1,57 @@
+/** The API server of a resizing run. It can be down, lose answers, and apply a swap after its caller has given up. */
+import { RaftKvError } from "../../base/errors.ts";
+import { pause, type Clock } from "../../engine/node/clock.ts";
+import type { ClusterRecord, Platform } from "../../server/membership/platform.ts";
+import type { Environment } from "../environment.ts";
+
+const UPGRADE_COMMAND = "helm upgrade m chart --reuse-values";
+const TIMEOUT_MS = 1000;
+
+export class SimPlatform {
+  wantedSize = 0;
+  order = "";
+  record: ClusterRecord | null = null;
+  isDown = false;
+  /** The probability that a call takes effect, and its caller gets no answer. */
+  loss = 0;
+  /** Called when a swap arrives. */
+  onSwap: () => void = () => {};
+  readonly #environment: Environment;
+  #versions = 0;
+
+  constructor(environment: Environment) {
+    this.#environment = environment;
+  }
+
+  /** Returns the client of the process with this clock. */
+  clientOf(clock: Clock): Platform {
+    return {
+      read: () =>
+        this.#call(clock, () => {
+          const { wantedSize, record, order } = this;
+          return { wantedSize, record, order, upgradeCommand: UPGRADE_COMMAND };
+        }),
+      swap: (former, next) => this.#call(clock, () => this.#swap(former, next)),
+    };
+  }
+
+  #swap(former: ClusterRecord | null, next: Omit<ClusterRecord, "version">): boolean {
+    this.onSwap();
+    if (former?.version !== this.record?.version) return false;
+    this.#versions += 1;
+    this.record = { ...next, version: String(this.#versions) };
+    this.#environment.record({ subject: "platform", what: `records ${JSON.stringify(this.record)}` });
+    return true;
+  }
+
+  async #call<T>(clock: Clock, handle: () => T): Promise<T> {
+    const { random, timeline } = this.#environment;
+    const isAnswered = !this.isDown && !random.chance(this.loss);
+    const handled = Promise.withResolvers<T>();
+    const delayMs = isAnswered ? random.skewed(1, 100) : random.int(1, 3 * TIMEOUT_MS);
+    if (!this.isDown) timeline.schedule(1000 * delayMs, () => handled.resolve(handle()));
+    await pause(clock, isAnswered ? delayMs + random.skewed(1, 100) : TIMEOUT_MS);
+    if (!isAnswered) throw new RaftKvError("unavailable", "the platform does not answer");
+    return handled.promise;
+  }
+}

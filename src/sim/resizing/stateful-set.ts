@@ -1,0 +1,120 @@
+/** Runs the machines of a site as the pods of a StatefulSet, which keeps the volumes of pods that it no longer wants. */
+import { defined } from "../../base/assert.ts";
+import type { PeerList, PeerName } from "../../server/membership/platform.ts";
+import { Violation } from "../checks/violation.ts";
+import type { Machine } from "../lifecycle/machine.ts";
+import type { Site } from "../lifecycle/site.ts";
+import type { Volume } from "../lifecycle/volume.ts";
+import { nameOf } from "../world/rpc/address-plan.ts";
+import { PORT } from "../world/rpc/system.ts";
+import { SimPlatform } from "./sim-platform.ts";
+
+const GRACE_MS = 30_000;
+const FOUNDERS = 3;
+/** A pod may find its files retired, and then its member removed or its cluster replaced. */
+const MAX_EXITS = 3;
+
+const PEERS: PeerList = {
+  founders: async () => Array.from({ length: FOUNDERS }, (_, ordinal) => peerAt(ordinal)),
+  at: peerAt,
+  ordinalOf(address) {
+    const [, ordinal] = /^m(\d+)\./.exec(address) ?? [];
+    return ordinal === undefined ? null : Number(ordinal);
+  },
+};
+
+function peerAt(ordinal: number): PeerName {
+  const address = `${nameOf(`m${ordinal}`)}:${PORT}`;
+  return { name: `m${ordinal}`, address, url: `http://${address}` };
+}
+
+export class StatefulSet {
+  readonly platform: SimPlatform;
+  /** What the pods have logged since `forgetPast`. */
+  log: string[] = [];
+  /** The least size since `forgetPast`, other than 0. */
+  leastSize = Infinity;
+  readonly #site: Site;
+  readonly #terminating = new Set<Machine>();
+  readonly #exits = new Map<Machine, number>();
+
+  /** Without a platform, the pods are the services of a compose file, and get the order as flags. */
+  constructor(site: Site, hasPlatform: boolean = true) {
+    this.#site = site;
+    this.platform = new SimPlatform(site.environment);
+    for (const [ordinal, pod] of site.machines.entries()) {
+      pod.flags.autoRejoin = true;
+      pod.flags.autoJoin = (clock) => ({
+        self: peerAt(ordinal),
+        peers: PEERS,
+        platform: hasPlatform ? this.platform.clientOf(clock) : null,
+        order: hasPlatform ? "" : this.platform.order,
+      });
+      pod.onLog = (line) => this.log.push(line);
+      pod.onExit = () => this.#countExit(pod);
+    }
+  }
+
+  get pods(): readonly Machine[] {
+    return this.#site.machines.slice(0, this.platform.wantedSize);
+  }
+
+  anyPod(): Machine {
+    return defined(this.#site.environment.random.shuffle(this.pods)[0], "a pod is wanted");
+  }
+
+  /** Resolves when the pods beyond `size` have ended. */
+  async scale(size: number): Promise<void> {
+    this.#site.record(`scales to ${size}`);
+    const unwanted = this.pods.slice(size);
+    this.platform.wantedSize = size;
+    if (size > 0) this.leastSize = Math.min(this.leastSize, size);
+    for (const pod of this.pods) this.#startSoon(pod);
+    await Promise.all(unwanted.map((pod) => this.delete(pod)));
+  }
+
+  /** Resolves when the pod has ended. It is created again if it is wanted. */
+  async delete(pod: Machine): Promise<void> {
+    if (this.#terminating.has(pod)) return;
+    this.#terminating.add(pod);
+    await pod.stop(GRACE_MS);
+    this.#terminating.delete(pod);
+    this.#startSoon(pod);
+  }
+
+  crash(pod: Machine): void {
+    pod.losePower();
+    this.#startSoon(pod);
+  }
+
+  /** Starts the pod with another volume, and returns its former one. */
+  replaceVolume(pod: Machine, volume: Volume): Volume {
+    const former = pod.drive.volume;
+    this.#site.record(`gives ${pod.host} ${volume.hasMember ? "an old" : "an empty"} volume`);
+    pod.kill();
+    this.#site.ledger.volumes.delete(former);
+    pod.drive.mount(volume);
+    this.#startSoon(pod);
+    return former;
+  }
+
+  forgetPast(): void {
+    this.log = [];
+    this.leastSize = this.platform.wantedSize;
+    this.#exits.clear();
+  }
+
+  #startSoon(pod: Machine): void {
+    this.#site.clock.setTimer(this.#site.environment.random.skewed(10, 2000), () => {
+      if (this.pods.includes(pod) && !this.#terminating.has(pod)) pod.start();
+    });
+  }
+
+  #countExit(pod: Machine): void {
+    const exits = (this.#exits.get(pod) ?? 0) + 1;
+    this.#exits.set(pod, exits);
+    if (exits <= MAX_EXITS) return;
+    const message = `${pod.host} has exited ${exits} times: ${pod.lastError}`;
+    this.#site.environment.fail(new Violation("No exit loop", message));
+  }
+}
