@@ -84,6 +84,10 @@ export class ServerClients {
       return { id, status: null, instead: waitsFor !== null ? { waitsFor } : this.#whyUnreached(id) };
     }
     if (this.isExpected(id, answer)) return { id, status: answer };
+    if (answer.waitingAt !== undefined) {
+      const files = answer.role === "waiting" ? "has no files" : "cannot use its files";
+      return { id, status: null, instead: { waitsFor: `${files}, and its log says what it waits for` } };
+    }
     const instead =
       answer.clusterId === ""
         ? { waitsFor: "has no files, and waits to create a new cluster. Its log says how to bring it back" }

@@ -57,6 +57,7 @@ import { journalledLogger } from "./recording/logged-events.ts";
 import { Incidents } from "./recording/incidents.ts";
 import { LeftBehindError } from "../engine/storage/refusal.ts";
 import { ClientGate } from "./client-gate.ts";
+import { yieldToRival } from "./membership/recovery/rival-forces.ts";
 import { ServingMember } from "./membership/serving-member.ts";
 import { rejectWithNextStep } from "./start/next-step.ts";
 
@@ -187,6 +188,7 @@ export async function startServer(options: ServerOptions, openPorts?: OpenPorts)
       : ended.reject(error),
   );
   joined?.run(stopping.signal).then(restart).catch(ended.reject);
+  if (joined === null) yieldToRival(server, files.identity, node, stopping.signal).catch(ended.reject);
   watchOwnAddress({ ...membership, processId: server.processId }, stopping.signal).catch(ended.reject);
   watchDirectory(files, clock, stopping.signal).catch(ended.reject);
   keepPeerHint(server, files, node, stopping.signal).catch(ended.reject);

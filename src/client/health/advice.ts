@@ -12,8 +12,13 @@ import { causeSentence, failureText, isHiddenByNetwork } from "./connections.ts"
 /** With fewer voters, the others may not have every committed entry, so no member can rejoin. */
 export const MIN_VOTERS = 3;
 
-const BUMP_FLAGS: readonly string[] = ["--bump-revision", "1000000000", "--mark-compacted"];
+/** More revisions than a cluster can have lost. */
+export const ADVISED_BUMP = 1_000_000_000;
+
+const BUMP_FLAGS: readonly string[] = ["--bump-revision", String(ADVISED_BUMP), "--mark-compacted"];
 const FORCE_FLAGS = `--force-new-cluster ${BUMP_FLAGS.join(" ")}`;
+const NO_ADVICE_YET =
+  "Bringing the other members back with their files loses nothing. For the case that those are lost, ask again in ten seconds, or read the log of a member.";
 
 /** A cluster as it is seen now, and how commands reach it. */
 export interface Situation {
@@ -70,6 +75,7 @@ export function replacementAdvice({ members, flags }: Situation, member: MemberS
   const loss = "It gets the data from the others, and the cluster loses nothing.";
   if (voters.length >= MIN_VOTERS && (!needsAll || others.every(canVote))) {
     if (supervised) return `run ${raftkv(flags, "replace", id)}. ${loss}`;
+    if (latest.vitals?.recoveryAdvice !== undefined) return `start it with an empty volume. ${loss}`;
     // --rejoin would fail for a member whose --initial-cluster lists only itself.
     if (hasEtcdFlags) return `start it with "--auto-rejoin". ${loss}`;
     const peers = members.filter((each) => each.voter || each.id === id);
@@ -92,6 +98,8 @@ export function replacementAdvice({ members, flags }: Situation, member: MemberS
 /** Returns the sentences for a cluster without a majority. */
 export function majorityAdvice({ members }: Situation): string {
   const survivor = bestSurvivor(members.flatMap(({ server }) => server ?? []));
+  const ofMembers = members.flatMap(({ server }) => server?.vitals?.recoveryAdvice ?? []);
+  if (ofMembers.length > 0) return ofMembers.find(Boolean) ?? NO_ADVICE_YET;
   const chosen =
     survivor === null
       ? "the member with the most complete log"

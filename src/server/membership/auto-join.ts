@@ -26,6 +26,7 @@ import { chooseJoin, standingOf, type JoinStep } from "../start/start-plan.ts";
 import { foundAlone, recordCluster } from "./founding.ts";
 import { finishPuttingAway, markFiles, ownFiles, putAway, type Mark } from "./own-files.ts";
 import type { AutoJoin } from "./platform.ts";
+import { OrderedStart } from "./recovery/ordered-start.ts";
 import { observe, type Observation, type SeenCluster } from "./survey.ts";
 import { waitingText } from "./waiting-text.ts";
 
@@ -51,6 +52,7 @@ class JoiningMember {
   readonly #origin: Origin;
   readonly #ports: OpenPorts;
   readonly #log: Logger;
+  readonly #orders: OrderedStart;
   /** Its id is that of a founder. A member that joins gets its id from the cluster. */
   readonly #server: NewServer;
   /** The members of a cluster that has claimed this address (start/claims.ts). */
@@ -70,6 +72,15 @@ class JoiningMember {
     const id = this.#autoJoin.peers.ordinalOf(this.#autoJoin.self.address) ?? 0;
     const process = newProcess({ ...options, id, creation: null }, () => {}, ports);
     this.#server = { ...process, ...listening, fs: system.fileSystem(), stateDirectory, id };
+    this.#orders = new OrderedStart({
+      server: this.#server,
+      autoJoin: this.#autoJoin,
+      origin,
+      log: this.#log,
+      stop: options.stop,
+      beginChange: () => this.#answerAs(null),
+      beginFiles: () => this.#beginFiles(),
+    });
   }
 
   async start(): Promise<RunningServer> {
@@ -97,6 +108,10 @@ class JoiningMember {
     const seen = await this.#remember(await this.#observe(own));
     const step = chooseJoin(seen);
     if (this.#options.stop.aborted) return null;
+    if (await this.#orders.heed(seen, step)) {
+      this.#failedStart = null;
+      return null;
+    }
     if (step.kind === "resume") return this.#resume(step.own);
     await this.#take(step, seen);
     return null;
@@ -173,7 +188,8 @@ class JoiningMember {
       for (let others = 0; others < 2; ) {
         await pause(this.#options.system.clock, 2 * RETRY_MS);
         if (ended.signal.aborted) return;
-        others = chooseJoin(await this.#observe(own)).kind === kind ? 0 : others + 1;
+        const seen = await this.#observe(own);
+        others = chooseJoin(seen).kind === kind && !this.#orders.hasNewOrder(seen) ? 0 : others + 1;
       }
       if (!ended.signal.aborted) outdated.abort();
     };
@@ -241,7 +257,7 @@ class JoiningMember {
       waitingAt: this.#autoJoin.self.address,
       supportedVersion: SUPPORTED_VERSION,
     };
-    const handlers = role === null ? {} : { Status: async () => ({ ...status, role }) };
+    const handlers = role === null ? {} : { ...this.#orders.handlers(), Status: async () => ({ ...status, role }) };
     await serveWaiting(this.#server, this.#ports, handlers, () =>
       role === null ? "is starting" : `waits: ${this.#logged.why}`,
     );

@@ -14,6 +14,7 @@ import type { ServerProcess } from "../options.ts";
 import { standingOf } from "../start/start-plan.ts";
 import { markFiles, markOf, type Mark, type Place } from "./own-files.ts";
 import type { AutoJoin, PlatformView } from "./platform.ts";
+import { OrderWatch } from "./recovery/order-watch.ts";
 import { isSurplus, isUnwanted, mayOpen, nextResize, type SizedMember, type WantedSize } from "./resizing.ts";
 import { askPeers, firstPeers, readInTime, type Observer, type SeenCluster } from "./survey.ts";
 
@@ -38,6 +39,7 @@ export class ServingMember {
   readonly #node: Node;
   readonly #members: Members;
   readonly #formerClusters: readonly string[];
+  readonly #orders: OrderWatch;
   #own: Mark;
   /** Each opens the gate for clients; null: it is not closed for that reason. */
   #endNew: (() => void) | null = null;
@@ -51,6 +53,7 @@ export class ServingMember {
     this.#place = { fs: files.fs, stateDirectory: options.stateDirectory };
     this.#node = node;
     this.#members = members;
+    this.#orders = new OrderWatch(server, this.#observer, this.#place, node);
     this.#formerClusters = files.identity.formerClusters ?? [];
     this.#own = { clusterId: files.identity.clusterId, id: options.id, standing: "member" };
   }
@@ -124,7 +127,7 @@ export class ServingMember {
       while (await this.#resize());
     }
     await this.#updateGate(this.#sizeOf(view));
-    return null;
+    return this.#orders.round(view, this.#own.clusterId);
   }
 
   /** The members that old files list may all be gone, so the first names of the pattern are asked, too. */

@@ -16,6 +16,8 @@ const UNDONE_TEXTS = {
 type UndoneCause = keyof typeof UNDONE_TEXTS;
 
 export class Incidents {
+  /** See Vitals. null: the member has no --auto-join. */
+  recoveryAdvice: string | null = null;
   readonly #journal: Journal;
   readonly #system: Pick<System, "clock" | "timeOfDay">;
   /** Times of day, since the last clean stop. */
@@ -56,6 +58,7 @@ export class Incidents {
     const { cause, atMs: undoneMs = 0 } = this.#undone ?? {};
     const { atMs: claimedMs, ...claim } = this.#claim ?? { atMs: -Infinity };
     return {
+      ...(this.recoveryAdvice !== null && { recoveryAdvice: this.recoveryAdvice }),
       ...(crashes > 0 && { crashes }),
       ...(cause === "flag" && { ignoresRestore: true }),
       ...(cause === "retired" && clock.nowMs() - undoneMs < DAY_MS && { hadRetiredFiles: true }),

@@ -5,6 +5,7 @@ import { RaftKvError } from "../../base/errors.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { PeerUrls } from "../../net/peer-urls.ts";
 import type { ServerOptions } from "../../server/options.ts";
+import { startAutoJoin } from "../../server/membership/auto-join.ts";
 import type { AutoJoin } from "../../server/membership/platform.ts";
 import type { OpenPorts } from "../../server/open-ports.ts";
 import { startServer, type RunningServer } from "../../server/server.ts";
@@ -227,6 +228,8 @@ type Options = Omit<ServerOptions, keyof LocatedMember>;
 /** Turns flags into calls of server/start/, as cli/commands/serve/etcd.ts does. */
 function startMember(options: Options, address: string, flags: Flags): Promise<RunningServer> {
   const { system } = options;
+  const origin = { token: null, backupPath: flags.restore ?? null, bump: 0 };
+  if (options.autoJoin !== null) return startAutoJoin(options, origin);
   const existing = (): Promise<number | null> => serverIn(system.fileSystem(), DATA_DIRECTORY);
   const hasData = async (): Promise<boolean> => (await existing()) !== null;
   const search = { ...options, clock: system.clock, own: [address], hasData };
@@ -235,7 +238,6 @@ function startMember(options: Options, address: string, flags: Flags): Promise<R
     if (found !== null) return { id: found, creation: null };
     if (flags.state !== "new") return (flags.state === "rejoin" ? findLostMember : findAddedMember)(search);
     const members = flags.initialCluster.map((each, id) => ({ id, address: each, voter: true }));
-    const origin = { token: null, backupPath: flags.restore ?? null, bump: 0 };
     return {
       id: flags.initialCluster.indexOf(address),
       creation: {

@@ -52,6 +52,7 @@ export class Obligations {
     );
     if (
       this.#identity?.clusterId === identity.clusterId &&
+      this.#identity.serverId === identity.serverId &&
       (this.#identity.incarnation ?? 0) === incarnation
     ) {
       this.#checkHardState(host, recovered);

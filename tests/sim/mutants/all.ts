@@ -12,6 +12,7 @@ import { outageMutants } from "./outages.ts";
 import { readMutants } from "./reads.ts";
 import { rejoinMutants } from "./replaced-servers.ts";
 import { replicationMutants } from "./replication.ts";
+import { resizingMutants } from "./resizing.ts";
 import { restartMutants } from "./restarts.ts";
 import { routingMutants } from "./routing.ts";
 import { segmentMutants } from "./segments.ts";
@@ -29,6 +30,7 @@ export const MUTANTS: readonly Mutant[] = [
   ...fullDiskMutants,
   ...lifecycleMutants,
   ...outageMutants,
+  ...resizingMutants,
   ...backupMutants,
   ...standbyMutants,
   ...rejoinMutants,

@@ -7,7 +7,7 @@ import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
 import { readLogEnd } from "../../../engine/storage/rebuild/log-end.ts";
 import { askStatus } from "../../../net/probe.ts";
-import type { PlatformView } from "../platform.ts";
+import type { AutoJoin, PeerName, PlatformView } from "../platform.ts";
 import { firstPeers, type Observer } from "../survey.ts";
 
 const ANSWER_TIMEOUT_MS = 2000;
@@ -54,10 +54,15 @@ export async function takeCensus(
   }
   return Array.from(found, ([address, presence]) => {
     const ordinal = peers.ordinalOf(address);
-    const peer = ordinal === null ? wanted.find((each) => each.address === address) : peers.at(ordinal);
-    // All members must agree on the name of one that no list has, also while it is silent.
-    return { ...presence, address, ordinal, name: peer?.name ?? address.replaceAll(":", "_") };
+    return { ...presence, address, ordinal, name: censusName(observer.autoJoin, wanted, address) };
   }).toSorted((a, b) => (a.name < b.name ? -1 : 1));
+}
+
+/** All members must agree on a name, also while its member is silent. So one that no list has is named by its address. */
+export function censusName({ peers }: AutoJoin, wanted: readonly PeerName[], address: string): string {
+  const ordinal = peers.ordinalOf(address);
+  const peer = ordinal === null ? wanted.find((each) => each.address === address) : peers.at(ordinal);
+  return peer?.name ?? address.replaceAll(":", "_");
 }
 
 async function ask({ authenticator, autoJoin }: Observer, clusterId: string, address: string): Promise<Presence> {

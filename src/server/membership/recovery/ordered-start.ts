@@ -18,6 +18,7 @@ import { forceServerStorage, type FormerCluster } from "../../../engine/storage/
 import { restoredBeginning } from "../../../engine/storage/recovery/restored-state.ts";
 import { readStoppedServer } from "../../../engine/storage/recovery/stopped-server.ts";
 import { serverFiles } from "../../../engine/storage/server-files.ts";
+import { closeSegments } from "../../../engine/storage/snapshot/checkpoint-loading.ts";
 import type { Origin } from "../../options.ts";
 import { checkDisk, type NewServer } from "../../start/new-server.ts";
 import { logRestored, openBackup } from "../../start/restoring.ts";
@@ -138,7 +139,8 @@ export class OrderedStart {
 
   async #readHolder({ id }: Mark): Promise<Holder> {
     const { fs, stateDirectory } = this.#starting.server;
-    const { files, hardState, last, lostEnd, configurations } = await readStoppedServer(fs, stateDirectory, id, true);
+    const { files, hardState, last, lostEnd, configurations, segments } = await readStoppedServer(fs, stateDirectory, id, true);
+ await closeSegments(segments);
     const isIntact = lostEnd === null && !isMarkedDamaged(fs, files) && !isMarkedRetired(fs, files);
     const votesAs = isIntact && hardState.abstainsUntil === null ? id : null;
     const members = configurations[0] ?? [];

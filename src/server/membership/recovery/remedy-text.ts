@@ -34,7 +34,7 @@ export function remedyText(setting: Setting, clusterId: string, census: Census):
     );
   if (view === null) return "";
   return (
-    "No wanted member has its files. Bringing the volumes back, also those beyond the wanted size, loses nothing. " +
+    "No wanted member has usable files. Bringing the volumes back, also those beyond the wanted size, loses nothing. " +
     `If they are lost for good, ${howToOrder(setting, remedy)} to restore the backup. That loses the history, and the writes ` +
     "after the backup. With :empty in place of :restore, the cluster begins without any data."
   );

@@ -13,6 +13,8 @@ import type { Node } from "../../../engine/node/node.ts";
 import type { Identity } from "../../../engine/storage/identity.ts";
 import type { FormerCluster } from "../../../engine/storage/recovery/forced-cluster.ts";
 import { LeftBehindError } from "../../../engine/storage/refusal.ts";
+import { markCorrupt, OtherHistoryError } from "../../../engine/storage/recovery/corrupt-mark.ts";
+import { serverFiles } from "../../../engine/storage/server-files.ts";
 import { encodeTextRecord } from "../../../engine/storage/text-record.ts";
 import { askStatus } from "../../../net/probe.ts";
 import type { ServerProcess } from "../../options.ts";
@@ -60,6 +62,8 @@ export async function yieldToRival(
     const { id, lastLogIndex, configuration } = node.status();
     if (peer?.formerClusters?.at(-1) !== former || configuration.length > 1) return;
     if ((rival.members.length - 1 || rival.lastLogIndex - lastLogIndex || id - rival.id) <= 0) return;
+    // Otherwise each restart would serve until it has asked again.
+    await markCorrupt(system.fileSystem(), serverFiles(options.stateDirectory, id), new OtherHistoryError(id));
     throw new LeftBehindError(
       `the server at ${address} has replaced cluster ${former} by force, too, so this member stops. Its files may have writes that the other one lacks`,
     );
