@@ -219,3 +219,35 @@ longTest.each(["older", "newer"])(
     expect(await keysAt(cluster, 0)).toHaveLength(age === "older" ? 100 : 50);
   },
 );
+
+longTest("B10: ETCD_FORCE_NEW_CLUSTER at all members gives one cluster", async () => {
+  await using cluster = await Deployment.create({ style: "etcd", tls: true });
+  await leaveLastBehind(cluster);
+  const shared = { peers, flags: ["--auto-rejoin"], prefix: ["env", "ETCD_FORCE_NEW_CLUSTER=true"] };
+  const ends = await Promise.all(peers.map((n) => cluster.tryStart(n, shared)));
+  const refusal = expect.stringContaining("--force-new-cluster is refused");
+  expect(ends.flatMap((end) => end?.output ?? [])).toEqual([refusal, refusal]);
+});
+
+longTest("B9: with --auto-join, all members get the flags that `check` prints", async () => {
+  await using cluster = await Deployment.create({ style: "etcd", tls: true });
+  const flags = ["--auto-join"];
+  await cluster.bootstrap(peers, { flags });
+  await write(cluster, 0, 50);
+  await keysAt(cluster, 2);
+  await cluster.kill([0, 1]);
+  for (const n of [0, 1]) {
+    rmSync(cluster.dataDirectory(n), { recursive: true });
+    cluster.launch(n, { peers, flags });
+  }
+  const adviceAt = (n: number): Promise<string> =>
+    waitFor(`check at m${n} advises an order`, async () => {
+      const { stdout, stderr } = await cluster.run("check", "--address", cluster.address(n), "--tls", "server");
+      return /"(--replace-cluster \S+ --survivor m2)"/.exec(stdout + stderr)?.[1] ?? null;
+    });
+  const advice = await adviceAt(2);
+  expect(await adviceAt(0)).toBe(advice);
+  await cluster.stop(peers);
+  await cluster.bootstrap(peers, { flags: [...flags, ...advice.split(" ")] });
+  expect(await keysAt(cluster, 0)).toHaveLength(50);
+});

@@ -68,6 +68,7 @@ export class FakeMember {
       AskLeader: refuse,
       WhoAmI: refuse,
       ReadFile: refuse,
+      Restore: refuse,
       Publish: refuse,
       Announce: refuse,
       Reincarnate: refuse,
