@@ -14,7 +14,7 @@ x-member: &member
   environment:
     ETCD_AUTO_JOIN: "true"
     ETCD_INITIAL_CLUSTER: "raftkv-{n}=http://raftkv-{n}:2380"
-    ETCD_DATA_DIR: /var/lib/etcd
+    ETCD_DATA_DIR: /var/lib/etcd/data
     ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
     ETCD_CLUSTER_SECRET: ${ETCD_CLUSTER_SECRET:?see the top of compose.yaml}
     ETCD_ROOT_PASSWORD: ${ETCD_ROOT_PASSWORD:?see the top of compose.yaml}

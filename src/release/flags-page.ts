@@ -10,10 +10,10 @@ const INTRODUCTION = `<!-- Made from src/cli/etcd/flag-table.ts: bun src/release
 \`raftkv etcd\`, or a link named \`etcd\`, knows every flag of etcd 3.4 to 3.7, with or without the prefix \`experimental-\`. An unknown
 flag is an error.
 
-- **Variables.** \`--data-dir\` can also be \`ETCD_DATA_DIR\`. If both are given, the flag wins. Unknown variables are ignored.
+- **Variables.** \`--data-dir\` can also be \`ETCD_DATA_DIR\`. If both are given, the flag wins. The names of unknown variables are logged.
 - **The file** of \`--config-file\` has the flags as keys, and etcd's sections, such as \`client-transport-security\`. A duration without
-  a unit is in nanoseconds. As in etcd, flags and variables are ignored when a file is given. The exceptions are the last five flags in
-  the table below, which etcd does not have. Unknown keys are logged. Only the first YAML document of the file is read.
+  a unit is in nanoseconds. As in etcd, flags and variables are ignored when a file is given. The exceptions are the flags from
+  \`--insecure\` on in the table below, which etcd does not have. Unknown keys are logged. Only the first YAML document of the file is read.
 - **\`--check\`** [reports what a start would refuse](moving-from-etcd.md#checking-first). It exists only in RaftKV, and only as a flag.
 - **An empty value** means the default.
 - **An invalid value** is an error, except for [the flags that release 0.1 ignored](upgrades.md#flags-that-01-ignored). Invalid peer

@@ -58,6 +58,7 @@ import { Incidents } from "./recording/incidents.ts";
 import { LeftBehindError } from "../engine/storage/refusal.ts";
 import { ClientGate } from "./client-gate.ts";
 import { yieldToRival } from "./membership/recovery/rival-forces.ts";
+import { addRoot, closeUntilRoot } from "./membership/root-user.ts";
 import { ServingMember } from "./membership/serving-member.ts";
 import { rejectWithNextStep } from "./start/next-step.ts";
 
@@ -122,6 +123,7 @@ export async function startServer(options: ServerOptions, openPorts?: OpenPorts)
     if (joined !== null) await joined.prepare();
     await Promise.race([ended.promise, node.replay()]);
     await placeholderDb?.update();
+    closeUntilRoot(server, engine);
     await ports.open();
   } catch (error) {
     await node.stop();
@@ -194,10 +196,11 @@ export async function startServer(options: ServerOptions, openPorts?: OpenPorts)
   keepPeerHint(server, files, node, stopping.signal).catch(ended.reject);
   new PeerWatch(server, node, clusterId).run(stopping.signal).catch(ended.reject);
   new SetAsideKeeper(server, files, engine).run(stopping.signal).catch(ended.reject);
-  const published =
-    Object.keys(options.description).length > 0 || mayDiffer
-      ? publish(membership, stopping.signal, () => ports.logAddresses(log))
-      : null;
+  const becomeReady = async (): Promise<void> => {
+    if (options.rootPassword !== null) await addRoot(server, engine, services.checkPeers, stopping.signal);
+    await publish(membership, stopping.signal, () => ports.logAddresses(log));
+  };
+  const published = Object.keys(options.description).length > 0 || mayDiffer ? becomeReady() : null;
   if (openPorts.isHolding) {
     const released = new AbortController();
     const ready = published ?? caughtUp(membership, AbortSignal.any([stopping.signal, released.signal]));

@@ -53,6 +53,8 @@ export interface Services {
   readonly series: SeriesRecorder;
   /** Whether other servers prove themselves with the secret of the cluster. */
   readonly needsSecret: boolean;
+  /** Rejects with GrpcError if authentication would cut a member off. */
+  readonly checkPeers: () => Promise<void>;
   readonly stop: () => void;
 }
 
@@ -97,6 +99,12 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
   const accounting = options.config.hasAccounting
     ? new Accounting({ calls: finished, clock, timeOfDay, randomInt })
     : null;
+  const checkMembers = async (): Promise<void> => {
+    const { configuration } = node.status();
+    // This server calls itself, too: the others cannot prove the secret to an address that is not localhost.
+    if (configuration.length > 1 && !acceptsOnlyCertificates(options.listening))
+      await checkPeers(authenticator, configuration, addresses, needsSecret && options.secretPath === null);
+  };
   const etcd = new EtcdServices({
     ...engine,
     audit: server.audit,
@@ -117,12 +125,7 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
     passwords: new Passwords(clock, newSecret(), options.bcryptCost),
     newSecret,
     usersSaved: () => users.saved(),
-    checkPeers: async () => {
-      const { configuration } = node.status();
-      // This server calls itself, too: the others cannot prove the secret to an address that is not localhost.
-      if (configuration.length > 1 && !acceptsOnlyCertificates(options.listening))
-        await checkPeers(authenticator, configuration, addresses, needsSecret && options.secretPath === null);
-    },
+    checkPeers: checkMembers,
   });
 
   const context = nativeContext(server, files, engine, access, members, etcd);
@@ -147,6 +150,7 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
     rates,
     series,
     needsSecret,
+    checkPeers: checkMembers,
     stop,
   };
 }

@@ -34,3 +34,12 @@ test("a file that is no secret is not copied", () => {
   }
   expect(existsSync(copy)).toBe(false);
 });
+
+test("a given secret counts between machines, but only at the member that was called", () => {
+  const addresses = ["m1.test:7"];
+  const secret = new ClusterSecret(null, { text: "a".repeat(32), addresses });
+  const other = new ClusterSecret(null, { text: "b".repeat(32), addresses });
+  listensOn(7);
+  const proofs = [secret.proofFor("m1.test:7"), secret.proofFor("m2.test:7"), other.proofFor("m1.test:7")];
+  expect(proofs.map((proof) => secret.isProven(proof ?? "", "10.0.0.1", 7))).toEqual([true, false, false]);
+});

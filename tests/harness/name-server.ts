@@ -1,4 +1,4 @@
-/** A name server over UDP, with faults. It answers A, AAAA and PTR queries from its own records, and never asks another server. */
+/** A name server over UDP, with faults. It answers A, AAAA, PTR and SRV queries from its own records, and never asks another server. */
 import { createSocket, type RemoteInfo, type Socket } from "node:dgram";
 import { once } from "node:events";
 import { isIPv4, isIPv6 } from "node:net";
@@ -9,7 +9,7 @@ const RESPONSE_CODES = { ok: 0, servfail: 2, nxdomain: 3 } as const;
 
 export type NameFault = "silent" | "nxdomain" | "servfail" | { readonly delayMs: number };
 
-/** The addresses of each name. Names are in lower case, without the last dot. */
+/** The addresses of each name, or for SRV each "host:port". Names are in lower case, without the last dot. */
 export type Records = Map<string, readonly string[]>;
 
 export interface NameServerOptions {
@@ -113,6 +113,10 @@ function answersTo({ name, type }: dns.Question, records: Records): dns.Answer[]
   }
   const ips = records.get(name.toLowerCase());
   if (ips === undefined) return null;
+  if (type === "SRV") {
+    const targets = ips.map((each) => each.split(":"));
+    return targets.map(([target = "", port]) => ({ name, type, ttl: TTL_SECONDS, data: { target, port: Number(port) } }));
+  }
   if (type !== "A" && type !== "AAAA") return [];
   return ips.filter(type === "A" ? isIPv4 : isIPv6).map((data) => ({ name, type, ttl: TTL_SECONDS, data }));
 }

@@ -11,7 +11,7 @@ import {
   isToleratedVariable,
   isUnsetVariable,
 } from "../legacy/tolerance.ts";
-import { BARE_FORCE, withJoiningFlags } from "./peers/joining-flags.ts";
+import { overruled, withJoiningFlags } from "./peers/joining-flags.ts";
 
 export type { NamedUrl } from "./flag-values.ts";
 
@@ -63,7 +63,10 @@ export function readFlags(args: readonly string[], environment: Environment): Se
     given.delete("initial-cluster");
   }
   const unusable = dropUnusable(given);
+  const values = valuesOf(given);
+  const flags = isVersion ? values : withJoiningFlags(values);
   const unused = [
+    ...(flags["auto-join"] ? overruled(values) : []),
     ...unusable,
     ...given.values().flatMap(withoutEffect),
     ...outer
@@ -78,9 +81,6 @@ export function readFlags(args: readonly string[], environment: Environment): Se
     .values()
     .filter(({ isTolerated }) => !isTolerated)
     .map(refusalOf);
-  const values = valuesOf(given);
-  const flags = isVersion ? values : withJoiningFlags(values);
-  if (values["force-new-cluster"] && flags["auto-join"]) ignored.set(BARE_FORCE, ["force-new-cluster"]);
   return {
     flags,
     sources: new Map(given.values().flatMap(({ name, text, source }) => (text === "" ? [] : [[name, source] as const]))),

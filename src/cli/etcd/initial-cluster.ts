@@ -1,7 +1,6 @@
 /** Finds out which server a member of etcd's command line is. As in etcd, the --initial flags count only until it has files. */
 import { formatAddress, type ServerUrl } from "../../base/config/peers.ts";
 import { createLogger } from "../../base/observability/logger.ts";
-import { MAX_MEMBERS } from "../../engine/raft/configuration.ts";
 import { needsConversion } from "../../etcd-files/conversion-files.ts";
 import { convertedMembers } from "../../etcd-files/converted-cluster.ts";
 import { openEtcdDirectory } from "../../etcd-files/data-directory.ts";
@@ -20,8 +19,9 @@ import {
   serverIn,
   type LocatedMember,
 } from "../../server/start/locating.ts";
+import type { Origin } from "../../server/options.ts";
 import { OS_SYSTEM } from "../../server/system.ts";
-import { foundersIn } from "./peers/peer-lists.ts";
+import { checkFounders, foundersIn } from "./peers/peer-lists.ts";
 import type { Flags, Settings } from "./flag-table.ts";
 
 /** As in etcd: the name of a new pod can take a while to appear in DNS. */
@@ -87,21 +87,23 @@ export async function locateNewMember(
   }
   if (bump > 0 && flags.restore === null) throw new UsageError("--bump-revision needs --restore");
   const named = foundersIn(urls);
-  if (named.length > MAX_MEMBERS || new Set(named.map(formatAddress)).size < named.length) {
-    throw new UsageError(`--initial-cluster must have at most ${MAX_MEMBERS} members, with distinct URLs`);
-  }
+  checkFounders(named);
   const members = named.map((url, id) => ({ id, address: formatAddress(url), voter: true }));
-  const archive = restoredArchiveOf(flags.restore, flags, "--restore ARCHIVE");
-  const origin = { token: flags["initial-cluster-token"], backupPath: flags.restore, archive, bump };
   return {
     id: named.findIndex(({ name }) => name === flags.name),
     creation: {
       kind: "bootstrap",
       members,
-      origin,
+      origin: originOf(flags),
       sharedFlags: "flags",
     },
   };
+}
+
+/** Throws UsageError. */
+export function originOf(flags: Flags): Origin {
+  const archive = restoredArchiveOf(flags.restore, flags, "--restore ARCHIVE");
+  return { token: flags["initial-cluster-token"], backupPath: flags.restore, archive, bump: bumpOf(flags) };
 }
 
 /** Returns what --auto-rejoin needs to know. */

@@ -207,10 +207,7 @@ class JoiningMember {
   }
 
   async #bootstrap({ wanted, address: own }: Observation): Promise<void> {
-    // Sorted, so that the members agree on their ids in whichever order they have learned the names.
-    const members = wanted
-      .toSorted((a, b) => (a.name < b.name ? -1 : 1))
-      .map(({ address }, id) => ({ id, address, voter: true }));
+    const members = wanted.map(({ address }, id) => ({ id, address, voter: true }));
     const server = { ...this.#server, id: members.findIndex(({ address }) => address === own) };
     const cluster = { members, origin: this.#origin, sharedFlags: "flags" };
     await this.#beginFiles();

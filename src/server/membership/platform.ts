@@ -14,7 +14,7 @@ export interface PeerName {
 
 /** A list, a name pattern, or SRV records. */
 export interface PeerList {
-  /** Resolves to the first members of a cluster without a platform. Rejects with RaftKvError if a lookup fails. */
+  /** Resolves to the first members of a cluster without a platform, in the same order at all members. Rejects with RaftKvError if a lookup fails. */
   founders(): Promise<readonly PeerName[]>;
   /** Returns null without a pattern. */
   at(ordinal: number): PeerName | null;

@@ -11,7 +11,7 @@ import { ROOT } from "../../engine/kv/log-rules.ts";
 import type { StateReader } from "../../engine/kv/state-reader.ts";
 import { pause } from "../../engine/node/clock.ts";
 import type { Engine } from "../engine.ts";
-import type { ServerOptions, ServerProcess } from "../options.ts";
+import type { ServerProcess } from "../options.ts";
 
 const POLL_MS = 50;
 const REFUSED_MS = 2000;
@@ -19,9 +19,13 @@ const REFUSED_MS = 2000;
 const STAYS_OPEN =
   'the password of root has no effect on a cluster with data, so clients need no login: see "raftkv auth enable --help"';
 
-/** Returns whether clients must still be refused. */
-export function awaitsRoot({ rootPassword }: Pick<ServerOptions, "rootPassword">, machine: StateReader): boolean {
-  return rootPassword !== null && nextStep(machine) !== null;
+/** Refuses clients while a step is left. Call it before the ports open. */
+export function closeUntilRoot({ options, gate }: ServerProcess, { machine, onApplied }: Engine): void {
+  if (options.rootPassword === null || nextStep(machine) === null) return;
+  const open = gate.close("a new cluster serves when it has the user root");
+  onApplied(() => {
+    if (gate.isClosed && nextStep(machine) === null) open();
+  });
 }
 
 /** Returns null if the steps are done, or the cluster has been used without them. */

@@ -48,7 +48,8 @@ test("--check reports all refusals of the flags and the files, with the exit cod
 });
 
 test.each([
-  ["--discovery-srv=example.com", 1, "refused: --discovery-srv is not supported"],
+  ["--discovery=https://example.invalid", 1, "refused: --discovery is not supported"],
+  ["--discovery-srv=http://example.invalid", 1, "refused: --discovery-srv must be a domain"],
   ["--data-dir", 1, "refused: --data-dir needs a value"],
   ["--data-dir=misspelled", 0, "misspelled has no files of etcd"],
 ])("%s --check has the exit code %d", async (flag, code, text) => {

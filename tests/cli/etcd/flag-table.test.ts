@@ -264,8 +264,8 @@ test.each([
 test("discovery is refused only for a member without data", async () => {
   for (const settings of [
     readFlags(["--discovery=https://d.example/x"], {}),
-    readFlags([], { ETCD_DISCOVERY_SRV: "example.com" }),
-    await readFile("discovery-srv: example.com"),
+    readFlags([], { ETCD_DISCOVERY: "https://d.example/x" }),
+    await readFile("discovery: https://d.example/x"),
     await readFile("discovery-config: { endpoints: [a] }"),
   ])
     expect(settings.refusalWithoutData).toContain("is not supported: list the members in --initial-cluster");

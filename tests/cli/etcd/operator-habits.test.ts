@@ -44,11 +44,11 @@ longTest("a cluster grows and shrinks without etcdctl, and its members log etcd'
 });
 
 longTest(
-  "only a member with data starts with --discovery-srv, and it logs the port that was chosen",
+  "only a member with data starts with --discovery, and it logs the port that was chosen",
   async () => {
     await using members = await Deployment.create({ style: "etcd" });
-    const discovery = "--discovery-srv=example.invalid";
-    await logged(members.launch(0, { flags: [discovery] }), "--discovery-srv is not supported");
+    const discovery = "--discovery=https://example.invalid";
+    await logged(members.launch(0, { flags: [discovery] }), "--discovery is not supported");
     const first = await members.start(0);
     await first.stop("SIGTERM");
     const member = await members.start(0, { flags: [discovery, "--listen-client-urls=http://localhost:0"] });

@@ -7,6 +7,8 @@ import { DEFAULT_OPTIONS, type ServerOptions } from "../../../server/options.ts"
 import type { OpenPorts } from "../../../server/open-ports.ts";
 import { startServer, type RunningServer } from "../../../server/server.ts";
 import { startOrRejoin, type KnownMember } from "../../../server/start/auto-rejoin.ts";
+import { startAutoJoin } from "../../../server/membership/auto-join.ts";
+import { needsConversion } from "../../../etcd-files/conversion-files.ts";
 import { ETCD_VERSION } from "../../../api/etcd/header.ts";
 import { pageResponse } from "../../../web/pages.ts";
 import { CHECK_FLAG, checkStart, isCheckFlag } from "../../etcd/check.ts";
@@ -24,6 +26,7 @@ import {
   checkDiscovery,
   contactsOf,
   locateMember,
+  originOf,
   warnNotRestored,
 } from "../../etcd/initial-cluster.ts";
 import { clientPorts, peerPort } from "../../etcd/ports.ts";
@@ -100,9 +103,12 @@ async function startMember(settings: Settings, stop: AbortSignal): Promise<Runni
     const member = known ?? (await locateMember(restoring, stateDirectory, stop, dialer));
     return startServer({ ...options, ...member }, ports);
   };
-  const server = await (flags["auto-rejoin"]
-    ? startOrRejoin(autoRejoinOf(flags, stateDirectory, stop, dialer), start)
-    : start(null));
+  const startAsFlagsSay = async (): Promise<RunningServer> => {
+    if (options.autoJoin !== null && !(await needsConversion(new OsFileSystem(), stateDirectory)))
+      return startAutoJoin(options, originOf(flags));
+    return flags["auto-rejoin"] ? startOrRejoin(autoRejoinOf(flags, stateDirectory, stop, dialer), start) : start(null);
+  };
+  const server = await startAsFlagsSay();
   if (checksSources) await keepCheckingSources(stateDirectory);
   return server;
 }

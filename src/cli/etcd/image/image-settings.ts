@@ -25,7 +25,7 @@ export function readSettings(
   const directory = chooseDirectory(settings, container);
   const ignored = new Map(settings.ignored);
   if (settings.flags["data-dir"] !== null && directory !== dataDirectoryOf(settings.flags))
-    ignored.set(`as in Bitnami's image, the data is in ${directory}`, ["data-dir"]);
+    ignored.set(`as in the image that this one replaces, the data is in ${directory}`, ["data-dir"]);
   return { ...settings, ignored, flags: { ...settings.flags, "data-dir": directory } };
 }
 
@@ -34,11 +34,13 @@ function chooseDirectory({ flags, sources }: Settings, container: Container): st
   const own = dataDirectoryOf(flags);
   const bitnami = join(container.root, BITNAMI_DATA);
   const isKept = (path: string): boolean => isOnVolume(container, path);
-  // Bitnami's script overrides this variable, so a compose file can have a value that was never used.
-  if (sources.get("data-dir") === "ETCD_DATA_DIR") return [own, bitnami].find(isUsed) ?? [own, bitnami].find(isKept) ?? own;
-  if (sources.has("data-dir")) return own;
+  if (flags["data-dir"] !== null) {
+    // Older images of etcd work in "/". Bitnami's script overrides the variable, whose value may thus never have been used.
+    const meant = [own, resolve(container.root, flags["data-dir"]), ...(sources.get("data-dir") === "ETCD_DATA_DIR" ? [bitnami] : [])];
+    return meant.find(isUsed) ?? meant.find(isKept) ?? own;
+  }
   const named = PARENTS.map((parent) => resolve(container.root, parent, `${flags.name}.etcd`));
-  const candidates = [...new Set([bitnami, own, ...named])];
+  const candidates = [...new Set([bitnami, own, ...named, join(container.root, "opt", BITNAMI_DATA)])];
   const [used, other] = candidates.filter(isUsed);
   if (other !== undefined) throw new UsageError(`both ${used} and ${other} have data: choose one with ETCD_DATA_DIR`);
   return used ?? candidates.find(isKept) ?? own;

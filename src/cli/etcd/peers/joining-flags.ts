@@ -2,7 +2,7 @@
 import { UsageError } from "../../shared/result.ts";
 import type { Flags } from "../flag-table.ts";
 
-export const BARE_FORCE =
+const BARE_FORCE =
   "with --auto-join, every member that shares this setting would become a cluster of its own. " +
   "Use --replace-cluster ID@TERM --survivor NAME: a member without a leader logs the values";
 
@@ -12,6 +12,17 @@ export function withJoiningFlags(given: Flags): Flags {
   const problem = peersProblem(flags) ?? orderProblem(flags);
   if (problem !== null) throw new UsageError(problem);
   return flags["auto-join"] ? { ...flags, "auto-rejoin": true, "force-new-cluster": false } : flags;
+}
+
+/** Returns the flags that --auto-join leaves without effect, and why. */
+export function overruled(given: Flags): readonly (readonly [name: string, reason: string])[] {
+  const chooses = "with --auto-join, a member finds out by itself whether it bootstraps, joins or rejoins";
+  const rows = [
+    [given["force-new-cluster"] && given.survivor === null, "force-new-cluster", BARE_FORCE],
+    [given["initial-cluster-state"] === "existing", "initial-cluster-state", chooses],
+    [given.rejoin, "rejoin", chooses],
+  ] as const;
+  return rows.filter(([isGiven]) => isGiven).map(([, name, reason]) => [name, reason]);
 }
 
 /** Returns the value of `AutoJoin.order`. */

@@ -13,7 +13,7 @@ import type { NamedUrl } from "../flag-values.ts";
 import { dataDirectoryOf } from "../flags.ts";
 import { hasData } from "../initial-cluster.ts";
 import { isWildcard, shortName, thisMachine, type Machine } from "./machine.ts";
-import { listedPeers, memberNamed, patternPeers, peerNameOf } from "./peer-lists.ts";
+import { checkFounders, foundersIn, listedPeers, memberNamed, patternPeers, peerNameOf } from "./peer-lists.ts";
 import { ownRecord, srvUrls, withNames } from "./srv-records.ts";
 
 const RETRY_MS = 2000;
@@ -49,10 +49,18 @@ export async function findPlace(given: Settings, machine: Machine = thisMachine(
   const settings = { ...given, flags: { ...given.flags, name, "data-dir": dataDirectoryOf(given.flags) } };
   if (domain !== null && listed === null) return placeInDns(settings, machine);
   if (!joins || listed === null) return { flags: given.flags, found: null };
+  checkFounders(foundersIn(listed));
   const [{ pattern }] = listed;
   const own = pattern === undefined ? inList(settings, listed, machine) : inPattern(settings, pattern);
+  checkReachable(settings, own);
   const peers = pattern === undefined ? listedPeers(async () => listed) : patternPeers(pattern, listed);
   return { flags: withUrls(settings, own), found: { self: peerNameOf(own), peers } };
+}
+
+function checkReachable({ flags, sources }: Settings, own: ServerUrl): void {
+  if (isWildcard(own)) throw new UsageError(`other members cannot call ${formatUrl(own)}: give a name or an address of this machine`);
+  if (sources.has("listen-peer-urls") && !flags["listen-peer-urls"].some(({ isTls }) => isTls === own.isTls))
+    throw new UsageError(`other members call this one at ${formatUrl(own)}, but --listen-peer-urls has another scheme`);
 }
 
 function inPattern({ flags }: Settings, pattern: string): NamedUrl {
@@ -102,16 +110,14 @@ async function placeInDns(settings: Settings, machine: Machine): Promise<Place> 
     };
   };
   if (await hasData(dataDirectoryOf(flags))) {
-    const known = (await keptRecord(flags)) ?? (flags["auto-join"] ? givenUrls(settings)[0] : undefined);
+    const known = (await keptRecord(flags)) ?? (flags["auto-join"] ? flags["initial-advertise-peer-urls"]?.[0] : undefined);
     if (known !== undefined) return placeAt(known, []);
     if (!flags["auto-join"]) return { flags, found: null };
   }
   const urls = await srvUrls(flags, machine);
   const own = await ownRecord(urls, givenUrls(settings), flags, machine);
-  const place = placeAt(own, urls);
-  if (!place.flags["listen-peer-urls"].some(({ isTls }) => isTls === own.isTls))
-    throw new UsageError(`the SRV record of this member means ${formatUrl(own)}, but --listen-peer-urls has another scheme`);
-  return place;
+  checkReachable(settings, own);
+  return placeAt(own, urls);
 }
 
 async function keptRecord(flags: Flags): Promise<ServerUrl | null> {

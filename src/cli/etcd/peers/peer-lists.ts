@@ -1,6 +1,8 @@
 /** The peers of --initial-cluster: a list, or a pattern. */
 import { formatAddress, formatUrl } from "../../../base/config/peers.ts";
 import type { PeerList, PeerName } from "../../../server/membership/platform.ts";
+import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
+import { UsageError } from "../../shared/result.ts";
 import { memberAt, type NamedUrl } from "../flag-values.ts";
 
 export function peerNameOf(url: NamedUrl): PeerName {
@@ -13,6 +15,12 @@ export function foundersIn(urls: readonly NamedUrl[]): readonly NamedUrl[] {
   return urls
     .filter((url) => url === urls.find(({ name }) => name === url.name))
     .toSorted((a, b) => (keyOf(a) < keyOf(b) ? -1 : 1));
+}
+
+/** Throws UsageError. */
+export function checkFounders(founders: readonly NamedUrl[]): void {
+  if (founders.length > MAX_MEMBERS || new Set(founders.map(formatAddress)).size < founders.length)
+    throw new UsageError(`--initial-cluster must have at most ${MAX_MEMBERS} members, with distinct URLs`);
 }
 
 /** Returns peers without a pattern. */

@@ -1,6 +1,7 @@
 /** The peers of --discovery-srv, from the records that etcd reads. */
 import { formatAddress, formatUrl, parseUrl, type HostAndPort, type ServerUrl } from "../../../base/config/peers.ts";
 import { RaftKvError } from "../../../base/errors.ts";
+import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import type { Flags } from "../flag-table.ts";
 import type { NamedUrl } from "../flag-values.ts";
 import { shortName, type Machine } from "./machine.ts";
@@ -19,14 +20,19 @@ export async function srvUrls(flags: Flags, machine: Machine): Promise<readonly 
   };
   const urls = (await Promise.all([lookUp(secure, "https"), lookUp(plain, "http")])).flat();
   if (urls.length === 0) throw new RaftKvError("unavailable", `DNS has no SRV records for ${secure} or ${plain}`);
-  return urls.filter((url) => url === urls.find((other) => formatAddress(other) === formatAddress(url)));
+  const distinct = urls.filter((url) => url === urls.find((other) => formatAddress(other) === formatAddress(url)));
+  if (distinct.length > MAX_MEMBERS) throw new RaftKvError("unavailable", `the SRV records name more than ${MAX_MEMBERS} members`);
+  return distinct;
 }
 
-/** Records have no names, so the other members are named by their addresses. */
+/** Records have no names, so the other members are named by their hosts, as --auto-join names them. */
 export function withNames(urls: readonly ServerUrl[], own: NamedUrl): readonly NamedUrl[] {
   return Array.from(urls, (url) => {
     const address = formatAddress(url);
-    return { ...url, name: address === formatAddress(own) ? own.name : address, sortKey: address };
+    if (address === formatAddress(own)) return { ...url, name: own.name, sortKey: address };
+    const short = shortName(url.host);
+    const isUnique = short !== own.name && urls.every((other) => other === url || shortName(other.host) !== short);
+    return { ...url, name: isUnique ? short : `${url.host}-${url.port}`, sortKey: address };
   });
 }
 
