@@ -11,7 +11,10 @@ const CLIENT_CALLS = pathsWhere(({ isNative, rights, service }) =>
   isNative ? rights !== "open" && rights !== "raft" : service !== "Health",
 );
 
+type PortKind = "peer" | "client";
+
 interface Closure {
+  readonly ports: PortKind | "all";
   readonly why: string;
   readonly ended: Promise<void>;
 }
@@ -26,9 +29,9 @@ export class ClientGate {
   }
 
   /** Refuses clients until the returned function is called. Probes report `why`. */
-  close(why: string): () => void {
+  close(why: string, ports: Closure["ports"] = "all"): () => void {
     const { promise: ended, resolve } = Promise.withResolvers<void>();
-    const closure = { why, ended };
+    const closure = { ports, why, ended };
     this.#closures.add(closure);
     return () => {
       this.#closures.delete(closure);
@@ -41,11 +44,12 @@ export class ClientGate {
   }
 
   /** Returns the guard of a port behind this gate. */
-  before(guard: Pick<Guard, "check">): Pick<Guard, "check"> {
+  before(guard: Pick<Guard, "check">, kind: PortKind): Pick<Guard, "check"> {
+    const applies = ({ ports }: Closure): boolean => ports === "all" || ports === kind;
     return {
       check: (call, path) => {
         // After this error, clients know that nothing was done, and try another member.
-        if (this.isClosed && CLIENT_CALLS.has(path)) throw etcdError("no leader");
+        if (this.isClosed && CLIENT_CALLS.has(path) && this.#closures.values().some(applies)) throw etcdError("no leader");
         guard.check(call, path);
       },
     };

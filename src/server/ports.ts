@@ -46,7 +46,7 @@ export class Ports {
       const open = this.#openPorts.at(kind, position);
       const server: RpcServer = open.newServer({
         ...at,
-        guard: at.guard && process.gate.before(at.guard),
+        guard: at.guard && process.gate.before(at.guard, kind),
         maxRequestBytes: process.options.requestLimits.maxBytes,
         http:
           at.serves === "grpc"

@@ -58,6 +58,7 @@ import { Incidents } from "./recording/incidents.ts";
 import { LeftBehindError } from "../engine/storage/refusal.ts";
 import { ClientGate } from "./client-gate.ts";
 import { yieldToRival } from "./membership/recovery/rival-forces.ts";
+import { closeUntilStandby } from "./membership/awaited-standby.ts";
 import { addRoot, closeUntilRoot } from "./membership/root-user.ts";
 import { ServingMember } from "./membership/serving-member.ts";
 import { rejectWithNextStep } from "./start/next-step.ts";
@@ -124,6 +125,7 @@ export async function startServer(options: ServerOptions, openPorts?: OpenPorts)
     await Promise.race([ended.promise, node.replay()]);
     await placeholderDb?.update();
     closeUntilRoot(server, engine);
+    closeUntilStandby(server, engine);
     await ports.open();
   } catch (error) {
     await node.stop();

@@ -138,6 +138,7 @@ longTest.each([
 
 longTest.each([
   ["", 3, "replicaCount=1", "does not shrink below 3"],
+  ["", 3, "replicaCount=1,recover=none:restore", "does not shrink below 3"],
   ["replicaCount=7", 0, "replicaCount=3", "set replicaCount=7 first"],
   ["", 3, PLAIN, "raftkv auth enable"],
   ["fromManifests=true", 3, "", "adopt.yaml"],

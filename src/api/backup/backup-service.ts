@@ -37,6 +37,8 @@ export interface BackupContext {
   readonly snapshots: OpenSnapshots;
   readonly rights: Pick<Rights, "authorOf"> & { check(...args: Parameters<Rights["check"]>): unknown };
   readonly audit: Pick<Audit, "downloads">;
+  /** Returns whether the agent's rights hold only at the peer ports, so that it must find the other members there. */
+  readonly usesPeerPorts?: (call: CallContext) => boolean;
   /** Passes a report on to the other members. */
   readonly tellOthers: (report: ReportArchivedArgs, call: CallContext) => Promise<unknown>;
 }
@@ -62,7 +64,7 @@ export function backupService(context: BackupContext): Handlers<"Backup"> {
       const reply = await readLog(context, args);
       // The caller may have lost its rights with these very entries.
       rights.check(call, NO_PERMISSIONS);
-      return reply;
+      return { ...reply, clientUrls: othersUrls(context, call) };
     },
 
     TakeBase: async (args, call) => {
@@ -172,12 +174,12 @@ async function readLog(context: BackupContext, args: ReadLogArgs): Promise<Parti
     isGone: batch === null,
     isCurrent,
     isLeader: node.status().role === "leader",
-    clientUrls: othersUrls(context),
   };
 }
 
-function othersUrls({ members, identity }: BackupContext): readonly string[] {
-  return members.list().flatMap(({ id, clientUrls }) => (id === identity.serverId ? [] : clientUrls));
+function othersUrls({ members, identity, usesPeerPorts }: BackupContext, call: CallContext): readonly string[] {
+  const kind = usesPeerPorts?.(call) === true ? "peerUrls" : "clientUrls";
+  return members.list().flatMap((member) => (member.id === identity.serverId ? [] : member[kind]));
 }
 
 /** Resolves to whether this member has soon applied every write that was acknowledged before the call. */

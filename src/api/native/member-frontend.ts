@@ -24,6 +24,7 @@ interface MemberContext extends ServiceContext {
   readonly accounting: OwnLoad["accounting"];
   readonly series: OwnLoad["series"];
   readonly timeOfDay: () => number;
+  readonly usesPeerPorts?: (call: CallContext) => boolean;
 }
 
 export class MemberFrontEnd {

@@ -80,7 +80,7 @@ affinity: {}
 topologySpreadConstraints: []
 podLabels: {}
 podAnnotations: {}
-# A member beyond the wanted size keeps voting for up to this long, until it is removed.
+# A member beyond the wanted size keeps voting until it is removed, so this must be at least 30.
 terminationGracePeriodSeconds: 60
 
 # These apply to all pods.

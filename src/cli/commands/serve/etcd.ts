@@ -130,6 +130,7 @@ async function optionsOf(
     autoJoin: autoJoinOf(place),
     rootPassword: await rootPasswordOf(flags, process.env),
     forced,
+    awaitsStandby: flags["await-standby"],
     autoRejoins: flags["auto-rejoin"],
     asksForRestore: flags.restore !== null,
     hasEtcdFlags: true,

@@ -53,9 +53,10 @@
   {{- $notes := .metadata.annotations | default dict -}}
   {{- $live := int .spec.replicas -}}
   {{- $last = $live | default (get $notes "raftkv/last-size" | int) -}}
-  {{- $isNewOrder := and $.Values.recover (ne $.Values.recover (get $notes "raftkv/recover")) -}}
+  {{- $cluster := dig "data" "clusterId" "" (lookup "v1" "ConfigMap" $.Release.Namespace (print $name "-cluster")) -}}
+  {{- $isNewOrder := and $cluster (eq $cluster (regexFind "^[^:@]*" $.Values.recover)) (ne $.Values.recover (get $notes "raftkv/recover")) -}}
   {{- $isSameCount := eq $size (get $notes "raftkv/replica-count" | default "3" | int) -}}
-  {{- $hasCluster := or $.Values.fromManifests (lookup "v1" "ConfigMap" $.Release.Namespace (print $name "-cluster")) -}}
+  {{- $hasCluster := or $.Values.fromManifests $cluster -}}
   {{- if $isNewOrder -}}
     {{- /* The cluster is replaced, so any size is safe. */ -}}
   {{- else if $isSameCount -}}

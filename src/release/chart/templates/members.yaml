@@ -80,6 +80,9 @@ spec:
             {{- if include "raftkv.hasPassword" . }}
             - --root-password-file=/run/raftkv-root/password
             {{- end }}
+            {{- if .Values.follow.source }}
+            - --await-standby
+            {{- end }}
             {{- with .Values.autoCompactionMode }}
             - --auto-compaction-mode={{ . }}
             {{- end }}

@@ -40,7 +40,7 @@ rules:
 {{- with .Values.auth.rbac.rootPassword }}
 {{- $stored := dig "data" "etcd-root-password" "" (lookup "v1" "Secret" $.Release.Namespace $name) }}
 {{- if and $stored (ne $stored (b64enc .)) }}
-{{- fail (printf "auth.rbac.rootPassword differs from the Secret %s, and would not change the cluster: run \"raftkv user password root\", and delete that Secret first" $name) }}
+{{- fail (printf "auth.rbac.rootPassword differs from the Secret %s, and would not change the cluster: run \"raftkv user passwd root\", and delete that Secret first" $name) }}
 {{- end }}
 ---
 apiVersion: v1
