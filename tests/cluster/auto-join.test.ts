@@ -1,5 +1,7 @@
 import { expect } from "bun:test";
 import { rm } from "node:fs/promises";
+import { PLAIN_DIALER } from "../../src/net/dialer.ts";
+import { RpcClient } from "../../src/net/rpc-client.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { earlierRelease } from "../harness/programs.ts";
 import { waitFor } from "../harness/waiting.ts";
@@ -53,5 +55,18 @@ longTest("a cluster of release 0.4 rolls over to --auto-join, grows by certifica
     await cluster.stop([n]);
     await cluster.start(n, { ...released, peers: [...FOUNDERS, 3] });
     await untilVoterWithData(cluster, n);
+  }
+});
+
+longTest("the agent of a backup finds the other members at the kind of port that it calls", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  await cluster.bootstrap(FOUNDERS, AUTO_JOIN);
+  for (const kind of ["peerUrl", "clientUrl"] as const) {
+    const client = new RpcClient("Backup", new URL(cluster[kind](0)).host, PLAIN_DIALER);
+    await waitFor(`m0 names each ${kind}`, async () => {
+      const { clientUrls } = await client.call("ReadLog", {}, 10_000);
+      expect(clientUrls).toEqual([cluster[kind](1), cluster[kind](2)]);
+      return true;
+    }).finally(() => client.close());
   }
 });

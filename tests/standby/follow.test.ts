@@ -250,3 +250,23 @@ longTest("Y5: --abort at a copy of the source does not call the fenced source un
   expect((await raftkv("follow", "takeover", source.clientUrl(1), "--abort").ended).code).toBe(1);
   expect((await raftkv("follow", "status").ended).output).toContain("A takeover has begun");
 });
+
+longTest("with --await-standby, no client can write before the agent has claimed the cluster", async () => {
+  await using source = await Deployment.create({ style: "etcd" });
+  await using standby = await Deployment.create({ style: "etcd" });
+  const flags = ["--await-standby"];
+  await source.start(0);
+  await put(source, "a");
+  // The flag has no effect on a cluster with data.
+  await source.stop([0]);
+  await source.start(0, { flags });
+  expect(await put(source, "b")).toContain('"revision":"3"');
+
+  standby.launch(0, { flags });
+  const readiness = async (): Promise<string> => (await fetch(`${standby.clientUrl(0)}/readyz?exclude=standby`)).text();
+  await waitFor("the member waits", async () => (await readiness()).includes("--await-standby"));
+  expect(await put(standby, "early")).toContain("no leader");
+  standby.spawn("agent", [EXECUTABLE, "follow", "run", source.clientUrl(0), "--address", standby.peerUrl(0)]);
+  await waitFor("the copy", () => has(standby, "b"));
+  expect(await readiness()).toBe("ok\n");
+});

@@ -6,6 +6,7 @@ import { Installation } from "./installation.ts";
 import { Namespace } from "./namespace.ts";
 import { buildImage, ROOT, run } from "./node.ts";
 import { tryAdoption, tryManifests, tryTemplate } from "./parts/manifests.ts";
+import { tryFollowing } from "./parts/following.ts";
 import { tryOutages } from "./parts/outages.ts";
 import { tryRecovery } from "./parts/recovery.ts";
 import { tryResizing } from "./parts/resizing.ts";
@@ -27,6 +28,7 @@ const PARTS: readonly Part[] = [
   { name: "template", test: tryTemplate },
   { name: "compose", test: tryCompose, policy: "privileged" },
   { name: "manifests", test: tryManifests },
+  { name: "following", test: tryFollowing, policy: "privileged" },
   { name: "outages", test: tryOutages, runsAlone: true },
 ];
 
