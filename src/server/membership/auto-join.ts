@@ -36,6 +36,12 @@ const REPEAT_LOG_MS = 30_000;
 /** A failed start may have left files open, so the next attempt is that of a new process. */
 const RESTART_MS = 30_000;
 
+/**
+ * What other members are told: "waiting" without files, and "stopped" with files that cannot run. Both count as a loss for an order. They
+ * get no status while the files are "unreadable", and while a step may be changing them, which is null.
+ */
+type Role = "waiting" | "stopped" | "unreadable" | null;
+
 type JoinOptions = Omit<ServerOptions, "id" | "creation">;
 
 /**
@@ -57,8 +63,7 @@ class JoiningMember {
   readonly #server: NewServer;
   /** The members of a cluster that has claimed this address (start/claims.ts). */
   #claimants: readonly string[] = [];
-  /** What other members are told; null: nothing, because a step may be changing the files. */
-  #role: "waiting" | "stopped" | null = null;
+  #role: Role = null;
   #logged = { why: "it is looking for its cluster", atMs: -Infinity };
   #failedStart: { readonly error: RaftKvError; readonly atMs: number } | null = null;
 
@@ -93,7 +98,8 @@ class JoiningMember {
       if (outcome instanceof ClaimedError) this.#claimants = outcome.claim.members.map((each) => each.address);
       if (stop.aborted) break;
       const isEmpty = (await ownFiles(this.#server).catch(expectedError)) === null;
-      await this.#answerAs(isEmpty ? "waiting" : "stopped");
+      const withFiles = outcome.code === "io" || outcome.code === "diskFull" ? "unreadable" : "stopped";
+      await this.#answerAs(isEmpty ? "waiting" : withFiles);
       this.#report(outcome.message);
       await pause(system.clock, RETRY_MS);
     }
@@ -170,7 +176,8 @@ class JoiningMember {
     await this.#answerAs(null);
     return this.#whileChosen("resume", own, (stop) =>
       startServer({ ...this.#options, id: own.id, creation: null, stop }, this.#ports).catch((error: unknown) => {
-        if (!stop.aborted) this.#failedStart = { error: expectedError(error), atMs: clock.nowMs() };
+        if (stop.aborted && !(error instanceof NeedsRebuildError)) return nullIfExpected(error);
+        this.#failedStart = { error: expectedError(error), atMs: clock.nowMs() };
         throw error;
       }),
     );
@@ -247,14 +254,14 @@ class JoiningMember {
   }
 
   /** Rejects with RaftKvError "io" if a port cannot be opened. */
-  async #answerAs(role: "waiting" | "stopped" | null): Promise<void> {
+  async #answerAs(role: Role): Promise<void> {
     if (role === this.#role) return;
     const status = {
       id: this.#server.id,
       waitingAt: this.#autoJoin.self.address,
       supportedVersion: SUPPORTED_VERSION,
     };
-    const handlers = role === null ? {} : { ...this.#orders.handlers(), Status: async () => ({ ...status, role }) };
+    const handlers = role === null || role === "unreadable" ? {} : { ...this.#orders.handlers(), Status: async () => ({ ...status, role }) };
     await serveWaiting(this.#server, this.#ports, handlers, () =>
       role === null ? "is starting" : `waits: ${this.#logged.why}`,
     );

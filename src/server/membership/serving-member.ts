@@ -19,7 +19,7 @@ import { isSurplus, isUnwanted, mayOpen, nextResize, type SizedMember, type Want
 import { askPeers, firstPeers, readInTime, type Observer, type SeenCluster } from "./survey.ts";
 
 const POLL_MS = 2000;
-/** While the member refuses clients. */
+/** While the member joins or leaves. */
 const BUSY_POLL_MS = 500;
 const STATUS_TIMEOUT_MS = 1000;
 /** Kubernetes kills a pod 30 s after SIGTERM. */
@@ -71,7 +71,8 @@ export class ServingMember {
     while (!stop.aborted) {
       const why = await this.#round().catch(nullIfExpected);
       if (why !== null && !stop.aborted) return why;
-      await pause(this.#observer.clock, this.#server.gate.isClosed ? BUSY_POLL_MS : POLL_MS);
+      const isBusy = this.#own.standing === "new" || this.#endLeaving !== null;
+      await pause(this.#observer.clock, isBusy ? BUSY_POLL_MS : POLL_MS);
     }
     return null;
   }
@@ -99,7 +100,7 @@ export class ServingMember {
     if (!this.#isNeeded(this.#sizeOf(await this.#readView()))) return;
     log.info("the wanted size has fallen: this member votes until the cluster has shrunk");
     await drain();
-    gate.close(LEAVING);
+    this.#endLeaving ??= gate.close(LEAVING);
     for (; clock.nowMs() < endMs; await pause(clock, BUSY_POLL_MS)) {
       const size = this.#size?.wanted ?? null;
       if (this.#own.standing === "removed" || (size !== null && !this.#isNeeded(size))) return;

@@ -148,6 +148,16 @@ story("M8: files that the record does not name stop serving, and stay in place",
   await it.settle();
 });
 
+story("a member that cannot read its files waits, does not count as lost, and tries again", async (it) => {
+  await it.resize(1, 0);
+  it.pod(0).drive.errors.add({ code: "EIO", paths: /log-/, existing: new Set() });
+  await it.set.scale(1);
+  await it.logs("EIO");
+  expect(await it.site.statusOf(it.pod(0))).toBeNull();
+  it.pod(0).drive.errors.clear();
+  await it.settle();
+});
+
 story("M7: a leader adds only a proven and wanted server that waits at its address", async (it) => {
   await it.resize(1);
   it.pod(1).isMasked = true;
