@@ -130,7 +130,15 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
 
   const context = nativeContext(server, files, engine, access, members, etcd);
   const series = seriesRecorder(server, files, engine, accounting);
-  const frontEnd = new MemberFrontEnd({ ...context, via: options.via, timeOfDay, accounting, series, usesPeerPorts: (call) => options.autoJoin !== null && call.connection.localPort === options.listening.port });
+  const frontEnd = new MemberFrontEnd({
+    ...context,
+    via: options.via,
+    timeOfDay,
+    accounting,
+    series,
+    usesPeerPorts: (call) =>
+      options.autoJoin !== null && call.connection.localPort === options.listening.port,
+  });
   const rates = rateLimits(server, engine, files.identity.clusterId, rights, etcd.limitTally);
   const stop = (): void => {
     rates.stop();

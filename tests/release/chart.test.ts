@@ -27,19 +27,26 @@ interface Manifest {
 
 const parse = (text: string): readonly Manifest[] => (Bun.YAML.parse(text) as Manifest[]).filter(Boolean);
 
-async function render(values: string, chart: string = CHART, ...flags: string[]): Promise<readonly Manifest[]> {
+async function render(
+  values: string,
+  chart: string = CHART,
+  ...flags: string[]
+): Promise<readonly Manifest[]> {
   const result = await $`helm template raftkv ${chart} -n storage --set=${values} ${flags}`.nothrow().quiet();
   if (result.exitCode !== 0) throw new Error(result.stderr.toString());
   return parse(result.text());
 }
 
 function find(all: readonly Manifest[], kind: string = "StatefulSet", name: string = "raftkv"): Manifest {
-  const found = all.find((each) => each.kind === kind && each.metadata.name.replace(/-[\da-f]{8}$/, "") === name);
+  const found = all.find(
+    (each) => each.kind === kind && each.metadata.name.replace(/-[\da-f]{8}$/, "") === name,
+  );
   if (found === undefined) throw new Error(`no ${kind} ${name}`);
   return found;
 }
 
-const argsOf = ({ spec }: Manifest, container: number = 0): string[] => spec.template.spec.containers[container]?.args ?? [];
+const argsOf = ({ spec }: Manifest, container: number = 0): string[] =>
+  spec.template.spec.containers[container]?.args ?? [];
 
 /** Renders a copy of the chart in which `lookup` finds what `before` has installed, scaled to `replicas`. */
 async function upgrade(before: string, replicas: number, values: string): Promise<Manifest> {
@@ -60,7 +67,10 @@ async function upgrade(before: string, replicas: number, values: string): Promis
 }
 
 test("the chart has the version of the program", async () => {
-  expect(Bun.YAML.parse(await Bun.file(`${CHART}/Chart.yaml`).text())).toMatchObject({ version: VERSION, appVersion: VERSION });
+  expect(Bun.YAML.parse(await Bun.file(`${CHART}/Chart.yaml`).text())).toMatchObject({
+    version: VERSION,
+    appVersion: VERSION,
+  });
 });
 
 longTest("the released package renders what the folder does, without a secret or a hook", async () => {
@@ -81,13 +91,16 @@ longTest.each([
   [`${PLAIN},${OPEN}`, false, false],
   [`${PLAIN},${OPEN},auth.rbac.rootPassword=secret`, false, true],
   [`${PLAIN},${FOLLOW},follow.passwordSecret=etcd`, false, false],
-])("with %p, clients need a certificate: %p, and root gets a password: %p", async (values, certificate, password) => {
-  expect(readFlags(argsOf(find(await render(values))), {}).flags).toMatchObject({
-    "peer-client-cert-auth": true,
-    "client-cert-auth": certificate,
-    "root-password-file": password ? expect.any(String) : null,
-  });
-});
+])(
+  "with %p, clients need a certificate: %p, and root gets a password: %p",
+  async (values, certificate, password) => {
+    expect(readFlags(argsOf(find(await render(values))), {}).flags).toMatchObject({
+      "peer-client-cert-auth": true,
+      "client-cert-auth": certificate,
+      "root-password-file": password ? expect.any(String) : null,
+    });
+  },
+);
 
 longTest.each([
   ["replicas=3", "replicas"],
@@ -106,14 +119,19 @@ longTest.each([
 });
 
 longTest("neither the size nor a restore changes the pods of members", async () => {
-  const all = await render("replicaCount=5,recover=a:restore,restore.existingClaim=old,restore.source=archive,restore.at=12000000");
+  const all = await render(
+    "replicaCount=5,recover=a:restore,restore.existingClaim=old,restore.source=archive,restore.at=12000000",
+  );
   expect(find(all).spec.template).toEqual(find(await render("")).spec.template);
   expect(find(all).metadata.annotations).toMatchObject({ "raftkv/recover": "a:restore" });
-  expect(argsOf(find(all, "StatefulSet", "raftkv-backup"), 1)).toEqual(expect.arrayContaining(["/mnt/archive", "--order=a:restore", "--at=12000000"]));
+  expect(argsOf(find(all, "StatefulSet", "raftkv-backup"), 1)).toEqual(
+    expect.arrayContaining(["/mnt/archive", "--order=a:restore", "--at=12000000"]),
+  );
 });
 
 longTest("a Job gets another name exactly when its spec changes", async () => {
-  const nameWith = async (values: string): Promise<string> => find(await render(values), "Job", "raftkv-secrets").metadata.name;
+  const nameWith = async (values: string): Promise<string> =>
+    find(await render(values), "Job", "raftkv-secrets").metadata.name;
   const name = await nameWith("");
   expect(await nameWith("replicaCount=5")).toBe(name);
   expect(await nameWith("image.tag=next")).not.toBe(name);
@@ -132,9 +150,12 @@ longTest.each([
   ["recover=a:restore", 5, "recover=a:restore", 5],
   ["", 3, `${PLAIN},${OPEN}`, 3],
   ["auth.rbac.rootPassword=a", 3, "auth.rbac.rootPassword=a", 3],
-])("installed with %p and scaled to %d, an upgrade with %p has %d pods", async (before, live, values, size) => {
-  expect((await upgrade(before, live, values)).spec["replicas"]).toBe(size);
-});
+])(
+  "installed with %p and scaled to %d, an upgrade with %p has %d pods",
+  async (before, live, values, size) => {
+    expect((await upgrade(before, live, values)).spec["replicas"]).toBe(size);
+  },
+);
 
 longTest.each([
   ["", 3, "replicaCount=1", "does not shrink below 3"],
@@ -143,25 +164,39 @@ longTest.each([
   ["", 3, PLAIN, "raftkv auth enable"],
   ["fromManifests=true", 3, "", "adopt.yaml"],
   ["auth.rbac.rootPassword=a", 3, "auth.rbac.rootPassword=b", "would not change the cluster"],
-])("installed with %p and scaled to %d, an upgrade with %p is refused", async (before, live, values, text) => {
-  await expect(upgrade(before, live, values)).rejects.toThrow(text);
-});
+])(
+  "installed with %p and scaled to %d, an upgrade with %p is refused",
+  async (before, live, values, text) => {
+    await expect(upgrade(before, live, values)).rejects.toThrow(text);
+  },
+);
 
-longTest("adopt.yaml and kubernetes.yaml keep the objects of release 0.4, and their immutable fields", async () => {
-  const released = parse(await $`git show afa4fc6c:src/release/kubernetes.yaml`.cwd(ROOT).text());
-  const fixed = ({ spec }: Manifest): unknown[] =>
-    ["selector", "serviceName", "podManagementPolicy", "volumeClaimTemplates", "clusterIP"].map((key) => spec[key]);
-  const manifests = parse(await Bun.file(`${CHART}/../kubernetes.yaml`).text());
-  for (const all of [manifests, await render("", CHART, `--values=${CHART}/adopt.yaml`)])
-    expect(released.map(({ kind, metadata }) => fixed(find(all, kind, metadata.name)))).toEqual(released.map(fixed));
-});
+longTest(
+  "adopt.yaml and kubernetes.yaml keep the objects of release 0.4, and their immutable fields",
+  async () => {
+    const released = parse(await $`git show afa4fc6c:src/release/kubernetes.yaml`.cwd(ROOT).text());
+    const fixed = ({ spec }: Manifest): unknown[] =>
+      ["selector", "serviceName", "podManagementPolicy", "volumeClaimTemplates", "clusterIP"].map(
+        (key) => spec[key],
+      );
+    const manifests = parse(await Bun.file(`${CHART}/../kubernetes.yaml`).text());
+    for (const all of [manifests, await render("", CHART, `--values=${CHART}/adopt.yaml`)])
+      expect(released.map(({ kind, metadata }) => fixed(find(all, kind, metadata.name)))).toEqual(
+        released.map(fixed),
+      );
+  },
+);
 
 longTest("cert-manager replaces the Job", async () => {
   const all = await render("tls.certManager.enabled=true,tls.extraHosts={10.0.0.1,kv.example.com}");
   expect(all.map(({ kind }) => kind)).not.toContain("Job");
   expect(find(all, "Certificate", "raftkv-tls").spec).toMatchObject({
     issuerRef: { name: find(all, "Issuer", "raftkv-ca").metadata.name },
-    dnsNames: expect.arrayContaining(["*.raftkv-headless.storage.svc", "raftkv.storage.svc.cluster.local", "kv.example.com"]),
+    dnsNames: expect.arrayContaining([
+      "*.raftkv-headless.storage.svc",
+      "raftkv.storage.svc.cluster.local",
+      "kv.example.com",
+    ]),
     ipAddresses: ["127.0.0.1", "10.0.0.1"],
   });
 });
@@ -171,7 +206,9 @@ longTest("the alerts are those of alerts.yaml, for the metrics of this release",
   expect(find(all, "ServiceMonitor").spec["endpoints"]).toMatchObject([{ port: "metrics" }]);
   const rules = JSON.stringify(find(all, "PrometheusRule").spec);
   const own = String.raw`namespace=\"storage\",job=\"raftkv-headless\"`;
-  expect(rules).toContain(`(up{${own}} and on (job, instance) last_over_time(etcd_server_has_leader{${own}}[7d]))`);
+  expect(rules).toContain(
+    `(up{${own}} and on (job, instance) last_over_time(etcd_server_has_leader{${own}}[7d]))`,
+  );
   const unscoped: unknown = JSON.parse(rules.replaceAll(`{${own}}`, "").replaceAll(`${own},`, ""));
   expect(unscoped).toEqual(Bun.YAML.parse(await Bun.file(`${CHART}/alerts.yaml`).text()));
 });

@@ -263,7 +263,8 @@ longTest("with --await-standby, no client can write before the agent has claimed
   expect(await put(source, "b")).toContain('"revision":"3"');
 
   standby.launch(0, { flags });
-  const readiness = async (): Promise<string> => (await fetch(`${standby.clientUrl(0)}/readyz?exclude=standby`)).text();
+  const readiness = async (): Promise<string> =>
+    (await fetch(`${standby.clientUrl(0)}/readyz?exclude=standby`)).text();
   await waitFor("the member waits", async () => (await readiness()).includes("--await-standby"));
   expect(await put(standby, "early")).toContain("no leader");
   standby.spawn("agent", [EXECUTABLE, "follow", "run", source.clientUrl(0), "--address", standby.peerUrl(0)]);

@@ -177,7 +177,10 @@ async function readLog(context: BackupContext, args: ReadLogArgs): Promise<Parti
   };
 }
 
-function othersUrls({ members, identity, usesPeerPorts }: BackupContext, call: CallContext): readonly string[] {
+function othersUrls(
+  { members, identity, usesPeerPorts }: BackupContext,
+  call: CallContext,
+): readonly string[] {
   const kind = usesPeerPorts?.(call) === true ? "peerUrls" : "clientUrls";
   return members.list().flatMap((member) => (member.id === identity.serverId ? [] : member[kind]));
 }

@@ -86,7 +86,9 @@ export class KubernetesApi {
       if (response.ok && answer.metadata?.name === name) return answer as ApiObject;
       // The 404 of a load balancer, or of an unknown path, does not show that the object is missing.
       if (refusals.includes(response.status) && answer.details?.name === name) return null;
-      throw new Error(`status ${response.status}: ${answer.message?.slice(0, MAX_REASON_LENGTH) ?? "unexpected answer"}`);
+      throw new Error(
+        `status ${response.status}: ${answer.message?.slice(0, MAX_REASON_LENGTH) ?? "unexpected answer"}`,
+      );
     } catch (cause) {
       this.#failures += 1;
       const what = `cannot ${method === "GET" ? "read" : "write"} ${resource}/${name} in Kubernetes`;
@@ -98,25 +100,29 @@ export class KubernetesApi {
     const { host, port, directory, timeoutMs } = this.#access;
     const signal = AbortSignal.timeout(timeoutMs);
     // The kubelet replaces the token before it expires, so each call reads the files.
-    const read = async (name: string): Promise<string> => (await readFile(join(directory, name), "utf8")).trim();
+    const read = async (name: string): Promise<string> =>
+      (await readFile(join(directory, name), "utf8")).trim();
     const [token, namespace, ca] = await Promise.all([read("token"), read("namespace"), read("ca.crt")]);
     const server = formatAddress({ host: await this.#ipAddress(), port });
     const collection = `https://${server}/${GROUPS[resource]}/namespaces/${namespace}/${resource}`;
-    return fetch(method === "POST" ? collection : `${collection}/${encodeURIComponent(object.metadata.name)}`, {
-      method,
-      headers: {
-        host: formatAddress({ host, port }),
-        authorization: `Bearer ${token}`,
-        accept: "application/json",
-        "content-type": "application/json",
+    return fetch(
+      method === "POST" ? collection : `${collection}/${encodeURIComponent(object.metadata.name)}`,
+      {
+        method,
+        headers: {
+          host: formatAddress({ host, port }),
+          authorization: `Bearer ${token}`,
+          accept: "application/json",
+          "content-type": "application/json",
+        },
+        // On a reused connection that breaks, fetch may repeat a write, which then conflicts with itself.
+        ...(method !== "GET" && { body: JSON.stringify(object), keepalive: false }),
+        tls: { ca, rejectUnauthorized: true, ...(isIP(host) === 0 && { serverName: host }) },
+        proxy: false,
+        redirect: "error",
+        signal,
       },
-      // On a reused connection that breaks, fetch may repeat a write, which then conflicts with itself.
-      ...(method !== "GET" && { body: JSON.stringify(object), keepalive: false }),
-      tls: { ca, rejectUnauthorized: true, ...(isIP(host) === 0 && { serverName: host }) },
-      proxy: false,
-      redirect: "error",
-      signal,
-    });
+    );
   }
 
   /** The kubelet gives an IP address, but some providers replace it by a name. A lookup by fetch could block the threads that sync the log. */

@@ -15,7 +15,10 @@ export interface WantedSecrets {
 }
 
 /** Rejects with RaftKvError. */
-export async function createSecrets(api: KubernetesApi, { name, hosts, password }: WantedSecrets): Promise<void> {
+export async function createSecrets(
+  api: KubernetesApi,
+  { name, hosts, password }: WantedSecrets,
+): Promise<void> {
   if (password && (await read(api, name)) === null)
     await create(api, name, { "etcd-root-password": randomBytes(18).toString("hex") });
   if (hosts !== null) await createCertificates(api, name, hosts);
@@ -61,5 +64,7 @@ async function create(api: KubernetesApi, name: string, files: Texts): Promise<v
 }
 
 function recoded(texts: Texts, from: BufferEncoding, to: BufferEncoding): Texts {
-  return Object.fromEntries(Object.entries(texts).map(([key, text]) => [key, Buffer.from(text, from).toString(to)]));
+  return Object.fromEntries(
+    Object.entries(texts).map(([key, text]) => [key, Buffer.from(text, from).toString(to)]),
+  );
 }

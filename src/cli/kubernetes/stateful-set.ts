@@ -36,7 +36,10 @@ export function statefulSetPlatform(name: string, access: ApiAccess = podAccess(
 function recordOf({ metadata: { name, resourceVersion }, data = {} }: ApiObject): ClusterRecord {
   const { clusterId, replaced, refused } = data;
   if (!clusterId || !resourceVersion)
-    throw new RaftKvError("unavailable", `the ConfigMap ${name} is no record of a cluster: it has no clusterId`);
+    throw new RaftKvError(
+      "unavailable",
+      `the ConfigMap ${name} is no record of a cluster: it has no clusterId`,
+    );
   return {
     clusterId,
     replaced: replaced ? replaced.split(",") : [],

@@ -25,7 +25,8 @@ export async function mockApi(certifiedHost: string = "127.0.0.1"): Promise<Mock
     const [, resource, nameInPath] = PATH.exec(new URL(request.url).pathname) ?? [];
     const sent = request.method === "GET" ? null : ((await request.json()) as ApiObject);
     const name = (request.method === "POST" ? sent?.metadata.name : nameInPath) ?? "";
-    const refusal = (status: number, message: string): Response => Response.json({ message, details: { name } }, { status });
+    const refusal = (status: number, message: string): Response =>
+      Response.json({ message, details: { name } }, { status });
     if (request.headers.get("authorization") !== `Bearer ${api.token}`) return refusal(401, "Unauthorized");
     const stored = api.objects.get(`${resource}/${name}`);
     if (stored === undefined && request.method !== "POST") return refusal(404, "not found");

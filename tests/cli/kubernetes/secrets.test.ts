@@ -6,7 +6,11 @@ import { createSecrets } from "../../../src/cli/kubernetes/secrets.ts";
 import { mockApi } from "./mock-api.ts";
 
 const run = (access: ApiAccess): Promise<void> =>
-  createSecrets(new KubernetesApi(access), { name: "kv", hosts: ["*.kv-headless.storage.svc"], password: true });
+  createSecrets(new KubernetesApi(access), {
+    name: "kv",
+    hosts: ["*.kv-headless.storage.svc"],
+    password: true,
+  });
 
 function expectComplete(objects: ReadonlyMap<string, ApiObject>): void {
   const file = (name: string, key: string): string => atob(objects.get(`secrets/${name}`)?.data?.[key] ?? "");
@@ -29,14 +33,18 @@ test("simultaneous runs agree on one CA, and a later one changes nothing", async
   expect(api.objects).toEqual(before);
 });
 
-test.each(["kv", "kv-ca", "kv-tls"])("a run completes one that has ended after the Secret %s", async (name) => {
-  await using api = await mockApi();
-  api.deliver = (response) => (api.objects.has(`secrets/${name}`) ? new Response("", { status: 504 }) : response);
-  await expect(run(api.access)).rejects.toThrow("504");
-  api.deliver = (response) => response;
-  await run(api.access);
-  expectComplete(api.objects);
-});
+test.each(["kv", "kv-ca", "kv-tls"])(
+  "a run completes one that has ended after the Secret %s",
+  async (name) => {
+    await using api = await mockApi();
+    api.deliver = (response) =>
+      api.objects.has(`secrets/${name}`) ? new Response("", { status: 504 }) : response;
+    await expect(run(api.access)).rejects.toThrow("504");
+    api.deliver = (response) => response;
+    await run(api.access);
+    expectComplete(api.objects);
+  },
+);
 
 test("the CA may be kept elsewhere, but no second one signs a missing certificate", async () => {
   await using api = await mockApi();

@@ -7,7 +7,10 @@ import { mockApi } from "./mock-api.ts";
 
 const FIRST = { clusterId: "a", replaced: [] };
 
-const unavailable = (text: string): object => ({ code: "unavailable", message: expect.stringContaining(text) });
+const unavailable = (text: string): object => ({
+  code: "unavailable",
+  message: expect.stringContaining(text),
+});
 
 test("each read has the present size and order", async () => {
   await using api = await mockApi();
@@ -37,7 +40,10 @@ test.each<readonly [string, () => Response]>([
   ["the 404 of a load balancer", () => new Response("not found", { status: 404 })],
   ["a missing right", () => Response.json({ details: { name: "kv-cluster" } }, { status: 403 })],
   ["another object", () => Response.json({})],
-  ["a ConfigMap without an id", () => Response.json({ metadata: { name: "kv-cluster", resourceVersion: "1" } })],
+  [
+    "a ConfigMap without an id",
+    () => Response.json({ metadata: { name: "kv-cluster", resourceVersion: "1" } }),
+  ],
 ])("%s does not count as a missing record", async (_, other) => {
   await using api = await mockApi();
   api.deliver = (response) => (response.ok ? response : other());
@@ -74,15 +80,27 @@ test("the API server needs a certificate for its address or name, from the accou
 
 test("the variables of a proxy are ignored", async () => {
   await using api = await mockApi();
-  await using proxy = Bun.serve({ hostname: "127.0.0.1", port: 0, fetch: () => new Response("", { status: 502 }) });
+  await using proxy = Bun.serve({
+    hostname: "127.0.0.1",
+    port: 0,
+    fetch: () => new Response("", { status: 502 }),
+  });
   const script = `
     import { statefulSetPlatform } from "../../../src/cli/kubernetes/stateful-set.ts";
     console.log((await statefulSetPlatform("kv", ${JSON.stringify(api.access)}).read()).wantedSize);`;
   const variables = { HTTPS_PROXY: proxy.url.href, https_proxy: proxy.url.href };
-  expect(await $`${process.execPath} -e ${script}`.cwd(import.meta.dir).env(variables).text()).toBe("3\n");
+  expect(
+    await $`${process.execPath} -e ${script}`
+      .cwd(import.meta.dir)
+      .env(variables)
+      .text(),
+  ).toBe("3\n");
 });
 
 test("the address of the API server has no default", () => {
   expect(() => podAccess({})).toThrow("must run in a pod");
-  expect(podAccess({ KUBERNETES_SERVICE_HOST: "::1", KUBERNETES_SERVICE_PORT: "443" })).toMatchObject({ host: "::1", port: 443 });
+  expect(podAccess({ KUBERNETES_SERVICE_HOST: "::1", KUBERNETES_SERVICE_PORT: "443" })).toMatchObject({
+    host: "::1",
+    port: 443,
+  });
 });
