@@ -41,6 +41,7 @@ export interface Messages {
   readonly "raft.TimeoutNowArgs": raft.TimeoutNowArgs;
   readonly "raft.TimeoutNowReply": raft.TimeoutNowReply;
   readonly "raft.MemberArgs": raft.MemberArgs;
+  readonly "raft.AdmitArgs": raft.AdmitArgs;
   readonly "raft.Incarnation": raft.Incarnation;
   readonly "raft.ClaimArgs": raft.ClaimArgs;
   readonly "raft.AnnounceArgs": raft.AnnounceArgs;
@@ -56,6 +57,7 @@ export interface Messages {
   readonly "raft.SnapshotReply": raft.SnapshotReply;
   readonly "raft.ReadSnapshotArgs": raft.ReadSnapshotArgs;
   readonly "raft.ReadFileArgs": raft.ReadFileArgs;
+  readonly "raft.RestoreArgs": raft.RestoreArgs;
   readonly "raft.SnapshotData": raft.SnapshotData;
   readonly "raft.ServerStatus": raft.ServerStatus;
   readonly "raft.RoundTrip": raft.RoundTrip;
@@ -284,7 +286,9 @@ export interface Services {
     readonly Bootstrap: { request: raft.BootstrapArgs; response: raft.GenericResponse };
     readonly CheckPeer: { request: raft.Empty; response: raft.PeerCheck };
     readonly ReadFile: { request: raft.ReadFileArgs; response: raft.SnapshotData };
+    readonly Restore: { request: raft.RestoreArgs; response: raft.Empty };
     readonly Reincarnate: { request: raft.MemberArgs; response: raft.Incarnation };
+    readonly Admit: { request: raft.AdmitArgs; response: raft.Empty };
     readonly Claim: { request: raft.ClaimArgs; response: raft.Empty };
     readonly Publish: { request: raft.PublishArgs; response: raft.Empty };
     readonly Announce: { request: raft.AnnounceArgs; response: raft.Empty };

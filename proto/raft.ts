@@ -322,6 +322,12 @@ export interface MemberArgs {
   readonly id: number;
 }
 
+export interface AdmitArgs {
+  readonly clusterId: string;
+  readonly name: string;
+  readonly peerUrl: string;
+}
+
 export interface Incarnation {
   readonly index: number;
   readonly term: number;
@@ -426,6 +432,14 @@ export interface ReadFileArgs {
   readonly offset: number;
 }
 
+export interface RestoreArgs {
+  readonly order: string;
+  readonly transferId: string;
+  readonly offset: number;
+  readonly data: Buffer;
+  readonly isComplete: boolean;
+}
+
 export interface SnapshotData {
   readonly data: Buffer;
 }
@@ -478,6 +492,7 @@ export interface ServerStatus {
   readonly uptimeMs?: number;
   readonly roundTrips: readonly RoundTrip[];
   readonly peerFailures: readonly PeerFailure[];
+  readonly waitingAt?: string;
 }
 
 export interface RoundTrip {
@@ -515,6 +530,7 @@ export interface Vitals {
   readonly hasEtcdFlags?: boolean;
   readonly hasPeerTls?: boolean;
   readonly revision?: number;
+  readonly recoveryAdvice?: string;
 }
 
 export interface LongIds {

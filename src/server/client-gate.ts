@@ -49,7 +49,8 @@ export class ClientGate {
     return {
       check: (call, path) => {
         // After this error, clients know that nothing was done, and try another member.
-        if (this.isClosed && CLIENT_CALLS.has(path) && this.#closures.values().some(applies)) throw etcdError("no leader");
+        if (this.isClosed && CLIENT_CALLS.has(path) && this.#closures.values().some(applies))
+          throw etcdError("no leader");
         guard.check(call, path);
       },
     };

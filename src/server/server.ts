@@ -119,7 +119,8 @@ export async function startServer(options: ServerOptions, openPorts?: OpenPorts)
     : null;
   if (placeholderDb !== null) engine.onApplied(() => void placeholderDb.update());
   checkAddress(server, node);
-  const joined = options.autoJoin && new ServingMember(server, options.autoJoin, files, node, services.members);
+  const joined =
+    options.autoJoin && new ServingMember(server, options.autoJoin, files, node, services.members);
   try {
     if (joined !== null) await joined.prepare();
     await Promise.race([ended.promise, node.replay()]);
@@ -172,7 +173,10 @@ export async function startServer(options: ServerOptions, openPorts?: OpenPorts)
     if (isAskedToStop || restarting !== null) return;
     restarting = shutDown();
     await restarting;
-    throw new NeedsRebuildError(new RaftKvError("failedPrecondition", why), "starting again to look for the cluster");
+    throw new NeedsRebuildError(
+      new RaftKvError("failedPrecondition", why),
+      "starting again to look for the cluster",
+    );
   };
   recorder.start(engine.machine);
   engine.start();

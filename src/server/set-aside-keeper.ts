@@ -53,7 +53,9 @@ export class SetAsideKeeper {
     const { fs, diskSpace } = this.#member;
     const { log, system } = this.#process;
     const { autoJoin, stateDirectory } = this.#process.options;
-    const removed = autoJoin ? await listRemoved({ fs, stateDirectory }, this.#member.identity.clusterId) : [];
+    const removed = autoJoin
+      ? await listRemoved({ fs, stateDirectory }, this.#member.identity.clusterId)
+      : [];
     const all = [...removed, ...(await listSetAside(fs, this.#files))];
     if (all.length === 0) return RETRY_MS;
     const nowMs = system.clock.nowMs();

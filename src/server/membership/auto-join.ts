@@ -95,7 +95,8 @@ class JoiningMember {
       if (outcome instanceof NeedsRebuildError) throw outcome;
       if (outcome === null) continue;
       if (!(outcome instanceof RaftKvError)) return outcome;
-      if (outcome instanceof ClaimedError) this.#claimants = outcome.claim.members.map((each) => each.address);
+      if (outcome instanceof ClaimedError)
+        this.#claimants = outcome.claim.members.map((each) => each.address);
       if (stop.aborted) break;
       const isEmpty = (await ownFiles(this.#server).catch(expectedError)) === null;
       const withFiles = outcome.code === "io" || outcome.code === "diskFull" ? "unreadable" : "stopped";
@@ -146,7 +147,10 @@ class JoiningMember {
       case "putAway": {
         const directory = await putAway(this.#server, step.own);
         this.#failedStart = null;
-        return this.#log.warn("this member has set its files aside, and joins anew", { ...step.own, directory });
+        return this.#log.warn("this member has set its files aside, and joins anew", {
+          ...step.own,
+          directory,
+        });
       }
       case "found":
         return this.#found();
@@ -175,11 +179,13 @@ class JoiningMember {
     }
     await this.#answerAs(null);
     return this.#whileChosen("resume", own, (stop) =>
-      startServer({ ...this.#options, id: own.id, creation: null, stop }, this.#ports).catch((error: unknown) => {
-        if (stop.aborted && !(error instanceof NeedsRebuildError)) return nullIfExpected(error);
-        this.#failedStart = { error: expectedError(error), atMs: clock.nowMs() };
-        throw error;
-      }),
+      startServer({ ...this.#options, id: own.id, creation: null, stop }, this.#ports).catch(
+        (error: unknown) => {
+          if (stop.aborted && !(error instanceof NeedsRebuildError)) return nullIfExpected(error);
+          this.#failedStart = { error: expectedError(error), atMs: clock.nowMs() };
+          throw error;
+        },
+      ),
     );
   }
 
@@ -192,7 +198,7 @@ class JoiningMember {
     const outdated = new AbortController();
     const ended = new AbortController();
     const watch = async (): Promise<void> => {
-      for (let others = 0; others < 2; ) {
+      for (let others = 0; others < 2;) {
         await pause(this.#options.system.clock, 2 * RETRY_MS);
         if (ended.signal.aborted) return;
         const seen = await this.#observe(own);
@@ -209,7 +215,9 @@ class JoiningMember {
     await this.#beginFiles();
     if (path === null) return foundAlone(this.#server, this.#autoJoin.self, null);
     await using backup = await openBackup(this.#server, archive ?? path, bump, this.#options.stop);
-    await foundAlone(this.#server, this.#autoJoin.self, null, (identity) => restoredBeginning(backup, identity));
+    await foundAlone(this.#server, this.#autoJoin.self, null, (identity) =>
+      restoredBeginning(backup, identity),
+    );
     logRestored(this.#server, path, backup, bump);
   }
 
@@ -230,7 +238,10 @@ class JoiningMember {
       await callOnce(this.#server.authenticator.asServer, leader, "Admit", request, ADMIT_TIMEOUT_MS);
     } catch (error) {
       const { code, message } = expectedError(error);
-      throw new RaftKvError(code, `the leader, which needs --auto-join too, has not added this member: ${message}`);
+      throw new RaftKvError(
+        code,
+        `the leader, which needs --auto-join too, has not added this member: ${message}`,
+      );
     }
     this.#log.info("the leader has added this member as a learner", { clusterId });
   }
@@ -261,7 +272,10 @@ class JoiningMember {
       waitingAt: this.#autoJoin.self.address,
       supportedVersion: SUPPORTED_VERSION,
     };
-    const handlers = role === null || role === "unreadable" ? {} : { ...this.#orders.handlers(), Status: async () => ({ ...status, role }) };
+    const handlers =
+      role === null || role === "unreadable"
+        ? {}
+        : { ...this.#orders.handlers(), Status: async () => ({ ...status, role }) };
     await serveWaiting(this.#server, this.#ports, handlers, () =>
       role === null ? "is starting" : `waits: ${this.#logged.why}`,
     );

@@ -34,7 +34,11 @@ export function isSurplus(member: Placed, size: WantedSize): boolean {
 }
 
 /** Returns the leader's next change; null if there is none now. */
-export function nextResize(members: readonly SizedMember[], leaderId: MemberId, size: WantedSize): Resize | null {
+export function nextResize(
+  members: readonly SizedMember[],
+  leaderId: MemberId,
+  size: WantedSize,
+): Resize | null {
   const voters = members.filter(({ voter }) => voter);
   const staying = members.filter((member) => member.isCaughtUp && !isUnwanted(member, size));
   const [first, second] = staying.filter(({ voter, isSelfJoined }) => !voter && isSelfJoined);

@@ -194,8 +194,12 @@ export class ServingMember {
     const unstarted = this.#members.unstarted();
     const members = Array.from(listed, (member, at) => {
       const status = statuses[at];
-      const keepsUp = status?.abstains === false && !status.diskFull && status.lastLogIndex + LAG_ENTRIES >= commitIndex;
-      return { ...member, isCaughtUp: member.id === id || (keepsUp && memberOf(unstarted, member.id) === null) };
+      const keepsUp =
+        status?.abstains === false && !status.diskFull && status.lastLogIndex + LAG_ENTRIES >= commitIndex;
+      return {
+        ...member,
+        isCaughtUp: member.id === id || (keepsUp && memberOf(unstarted, member.id) === null),
+      };
     });
     const size = this.#sizeOf(await this.#readView());
     const change = nextResize(members, id, size);

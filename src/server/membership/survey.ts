@@ -78,7 +78,9 @@ export async function observe(
     view,
     isFounder: platform === null && wanted.some(({ address }) => address === self.address),
     clusters,
-    notEmpty: wanted.filter((peer) => peer.address !== self.address && !isEmpty(peer)).map(({ name }) => name),
+    notEmpty: wanted
+      .filter((peer) => peer.address !== self.address && !isEmpty(peer))
+      .map(({ name }) => name),
     wanted,
     statuses,
     failure,
@@ -127,7 +129,10 @@ export async function askPeers(
     return answers.filter((status) => !isStranger(status, [...asked]));
   };
   const first = await ask(addresses);
-  const statuses = [...first, ...(await ask(first.flatMap(({ members }) => members.map((each) => each.address))))];
+  const statuses = [
+    ...first,
+    ...(await ask(first.flatMap(({ members }) => members.map((each) => each.address)))),
+  ];
   const running = statuses.filter(({ clusterId }) => clusterId !== "");
   const clusters = await Promise.all(
     Array.from(
@@ -147,11 +152,19 @@ async function describeCluster(
   const [leading] = statuses.filter(({ role }) => role === "leader").toSorted((a, b) => b.term - a.term);
   const { members } = leading ?? statuses.reduce((a, b) => (b.lastApplied > a.lastApplied ? b : a));
   const leader = leading === undefined ? null : memberOf(members, leading.id);
-  const seen = { clusterId, members, leader: leader?.address ?? null, formerClusters: [], hasRemovedOwn: false };
+  const seen = {
+    clusterId,
+    members,
+    leader: leader?.address ?? null,
+    formerClusters: [],
+    hasRemovedOwn: false,
+  };
   if (own === null) return seen;
   if (own.clusterId !== clusterId) {
     const addresses = statuses.flatMap(({ id }) => memberOf(members, id)?.address ?? []);
-    const checks = await Promise.all(addresses.map((at) => checkPeer(authenticator, at).catch(nullIfExpected)));
+    const checks = await Promise.all(
+      addresses.map((at) => checkPeer(authenticator, at).catch(nullIfExpected)),
+    );
     return { ...seen, formerClusters: checks.flatMap((check) => check?.formerClusters ?? []) };
   }
   if (leader === null || memberOf(members, own.id) !== null) return seen;

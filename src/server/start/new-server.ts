@@ -51,7 +51,10 @@ export interface NewServer extends TlsPorts {
   readonly authority?: Authority;
   /** For the calls that are answered meanwhile. */
   readonly options?: PortPolicy &
-    Pick<ServerOptions, "clientPorts" | "sites" | "version" | "autoRejoins" | "requestLimits" | "servesJson"> &
+    Pick<
+      ServerOptions,
+      "clientPorts" | "sites" | "version" | "autoRejoins" | "requestLimits" | "servesJson"
+    > &
     Partial<Pick<ServerOptions, "autoJoin">>;
 }
 

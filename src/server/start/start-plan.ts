@@ -146,7 +146,9 @@ function withPendingFiles(own: Mark, facts: JoinFacts): JoinStep {
 function intoCluster(facts: JoinFacts): JoinStep {
   const { view, clusters, own } = facts;
   const [cluster, rival] = clusters
-    .filter(({ clusterId, leader }) => leader !== null && clusterId === (view?.record?.clusterId ?? clusterId))
+    .filter(
+      ({ clusterId, leader }) => leader !== null && clusterId === (view?.record?.clusterId ?? clusterId),
+    )
     .filter(({ clusterId }) => clusterId !== own?.clusterId || standingOf(own, facts) !== "replaced");
   if (view !== null && !isWanted(facts)) return wait("notWanted");
   if (!cluster?.leader) return wait("noLeader");

@@ -33,7 +33,9 @@ class Story extends Installation {
   }
 
   keptAt(ordinal: number): readonly string[] {
-    return this.pod(ordinal).drive.volume.root.names().filter((name) => name.startsWith("raftkv-re"));
+    return this.pod(ordinal)
+      .drive.volume.root.names()
+      .filter((name) => name.startsWith("raftkv-re"));
   }
 }
 
@@ -82,20 +84,23 @@ story("a size that has lost the majority is mended by scaling back", async (it) 
   expect(await it.members()).toBe("0 1 2");
 });
 
-story("M8, M10: a new cluster waits for all pods, and refuses clients until it has three voters", async (it) => {
-  it.site.cutOff.add("m2");
-  await it.set.scale(3);
-  await it.site.sleep(10_000);
-  expect(it.set.platform.record).toBeNull();
-  it.site.cutOff.clear();
-  it.set.platform.onSwap = () => it.site.cutOff.add("m2");
-  await it.site.sleep(15_000);
-  await it.set.delete(it.pod(0));
-  await it.site.sleep(10_000);
-  expect([await it.members(), it.site.ledger.acknowledged]).toEqual(["0 1L", []]);
-  it.site.cutOff.clear();
-  await it.settle();
-});
+story(
+  "M8, M10: a new cluster waits for all pods, and refuses clients until it has three voters",
+  async (it) => {
+    it.site.cutOff.add("m2");
+    await it.set.scale(3);
+    await it.site.sleep(10_000);
+    expect(it.set.platform.record).toBeNull();
+    it.site.cutOff.clear();
+    it.set.platform.onSwap = () => it.site.cutOff.add("m2");
+    await it.site.sleep(15_000);
+    await it.set.delete(it.pod(0));
+    await it.site.sleep(10_000);
+    expect([await it.members(), it.site.ledger.acknowledged]).toEqual(["0 1L", []]);
+    it.site.cutOff.clear();
+    await it.settle();
+  },
+);
 
 story("M10: one voter serves while it grows, and a learner's volume may be lost, and return", async (it) => {
   await it.resize(1);
@@ -174,15 +179,19 @@ story("M7: a leader adds only a proven and wanted server that waits at its addre
   expect(await it.members()).toBe("0");
 });
 
-story("without a platform, members join, and one that an operator removes stays out", async (it) => {
-  await it.resize(3, 4);
-  it.set.replaceVolume(it.pod(0), new Volume());
-  await it.settle();
-  await it.site.call(it.pod(0), request("Cluster/MemberRemove", [1, 4]));
-  await it.logs("To add it again");
-  await it.site.sleep(10_000);
-  expect(await it.members()).toBe("0 1 2");
-  it.set.replaceVolume(it.pod(3), new Volume());
-  await it.settle();
-  expect(await it.members()).toBe("0 1 2 4");
-}, false);
+story(
+  "without a platform, members join, and one that an operator removes stays out",
+  async (it) => {
+    await it.resize(3, 4);
+    it.set.replaceVolume(it.pod(0), new Volume());
+    await it.settle();
+    await it.site.call(it.pod(0), request("Cluster/MemberRemove", [1, 4]));
+    await it.logs("To add it again");
+    await it.site.sleep(10_000);
+    expect(await it.members()).toBe("0 1 2");
+    it.set.replaceVolume(it.pod(3), new Volume());
+    await it.settle();
+    expect(await it.members()).toBe("0 1 2 4");
+  },
+  false,
+);

@@ -65,12 +65,20 @@ test.each<[string, string, Facts[]]>([
   ["pending files after their swap", "record", [files("pending"), record("a"), SILENT]],
   ["pending files after another swap", "putAway", [files("pending"), record("b")]],
   ["a pending force", "record", [files("pending", "b"), record("b"), SILENT]],
-  ["a pending force of a cluster with a leader", "putAway", [files("pending", "b"), record("b"), running("b")]],
+  [
+    "a pending force of a cluster with a leader",
+    "putAway",
+    [files("pending", "b"), record("b"), running("b")],
+  ],
   ["compose: a founder", "bootstrap", [COMPOSE]],
   ["compose: a later member, too early", "noCluster", [COMPOSE, { isFounder: false }]],
   ["compose: a later member", "apply", [COMPOSE, running("a")]],
   ["compose: a removed member", "removed", [COMPOSE, files("removed"), running("a")]],
-  ["compose: a removed member that was added again", "putAway", [COMPOSE, files("removed"), running("a", LISTED)]],
+  [
+    "compose: a removed member that was added again",
+    "putAway",
+    [COMPOSE, files("removed"), running("a", LISTED)],
+  ],
   ["compose: after a force", "putAway", [COMPOSE, files("member"), running("b", { formerClusters: ["a"] })]],
   ["compose: beside a stray cluster", "resume", [COMPOSE, files("member"), running("b")]],
 ])("%s: %s", (_, expected, facts) => {

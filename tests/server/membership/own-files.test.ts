@@ -1,7 +1,16 @@
 import { expect, test } from "bun:test";
 import { OTHER_HISTORY_MARK } from "../../../src/engine/storage/server-files.ts";
 import { createServerStorage } from "../../../src/engine/storage/server-storage.ts";
-import { discardRemoved, finishPuttingAway, listRemoved, markFiles, ownFiles, putAway, type Mark, type Place } from "../../../src/server/membership/own-files.ts";
+import {
+  discardRemoved,
+  finishPuttingAway,
+  listRemoved,
+  markFiles,
+  ownFiles,
+  putAway,
+  type Mark,
+  type Place,
+} from "../../../src/server/membership/own-files.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { voters } from "../start/scripted-peers.ts";
 
@@ -26,7 +35,9 @@ test("after a power loss at any step, the files are whole, in their old place or
   for (let step = 1, isDone = false; !isDone; step++) {
     const disk = new MemoryDisk();
     const place = await withFiles(REMOVED, disk);
-    const fs = disk.mount(({ number }) => (number >= step ? { kind: "refuse", message: "EIO: failed" } : null));
+    const fs = disk.mount(({ number }) =>
+      number >= step ? { kind: "refuse", message: "EIO: failed" } : null,
+    );
     isDone = await putAway({ ...place, fs }, REMOVED).then(Boolean, () => false);
     disk.crash();
     const next = { ...place, fs: disk.mount() };
