@@ -15,7 +15,11 @@ import type { Logger } from "../base/observability/logger.ts";
 import type { MemberId } from "../engine/raft/entry.ts";
 import { makeDirectoryDurably } from "../engine/storage/fs/durable-files.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
-import { forceServerStorage, type ForcedCluster, type FormerCluster } from "../engine/storage/recovery/forced-cluster.ts";
+import {
+  forceServerStorage,
+  type ForcedCluster,
+  type FormerCluster,
+} from "../engine/storage/recovery/forced-cluster.ts";
 import { decideForce, type ForceIntent } from "./health/force-guard.ts";
 import type { Addresses } from "./addresses.ts";
 import { removeFile } from "../engine/storage/fs/removal.ts";

@@ -32,6 +32,7 @@ export async function fakeServer(
     TimeoutNow: missing,
     WhoAmI: missing,
     ReadFile: missing,
+    Restore: missing,
     Publish: missing,
     Announce: missing,
     Reincarnate: missing,

@@ -242,7 +242,13 @@ longTest("B9: with --auto-join, all members get the flags that `check` prints", 
   }
   const adviceAt = (n: number): Promise<string> =>
     waitFor(`check at m${n} advises an order`, async () => {
-      const { stdout, stderr } = await cluster.run("check", "--address", cluster.address(n), "--tls", "server");
+      const { stdout, stderr } = await cluster.run(
+        "check",
+        "--address",
+        cluster.address(n),
+        "--tls",
+        "server",
+      );
       return /"(--replace-cluster \S+ --survivor m2)"/.exec(stdout + stderr)?.[1] ?? null;
     });
   const advice = await adviceAt(2);

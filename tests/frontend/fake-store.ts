@@ -68,6 +68,7 @@ export class FakeStore {
       TimeoutNow: never,
       WhoAmI: never,
       ReadFile: never,
+      Restore: never,
       Publish: never,
       Announce: never,
       Reincarnate: never,

@@ -52,7 +52,11 @@ interface Caller {
 }
 
 /** Resolves as `objectionTo`, when no other member that is being forced can still win. Notes the outcome in `intent`. */
-export async function decideForce(caller: Caller, former: FormerCluster, intent: ForceIntent): Promise<string | null> {
+export async function decideForce(
+  caller: Caller,
+  former: FormerCluster,
+  intent: ForceIntent,
+): Promise<string | null> {
   for (;;) {
     const answers = await askOthers(caller, former);
     const objection = objectionTo(caller.id, former.last, answers);
@@ -178,8 +182,14 @@ async function ask(
 }
 
 /** Resolves to null unless a member of the cluster is being forced at `address`. */
-export async function askIntent({ asServer }: Authenticator, address: string, clusterId: string): Promise<ForceIntent | null> {
+export async function askIntent(
+  { asServer }: Authenticator,
+  address: string,
+  clusterId: string,
+): Promise<ForceIntent | null> {
   const request = { clusterId, name: FORCE_INTENT };
-  const reply = await callOnce(asServer, address, "ReadFile", request, ANSWER_TIMEOUT_MS).catch(nullIfExpected);
+  const reply = await callOnce(asServer, address, "ReadFile", request, ANSWER_TIMEOUT_MS).catch(
+    nullIfExpected,
+  );
   return JSON.parse(firstRecordOf(reply?.data ?? null) ?? "null") as ForceIntent | null;
 }

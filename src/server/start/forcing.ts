@@ -63,7 +63,9 @@ export async function createOrForce(
   }
   if (creation !== null && !(bringsNoData && isDamaged)) await createServer(server, creation, stop);
   if (!mark.admitsFlag(log)) return;
-  await forceNewCluster(server, mark, bump, log, server.system.randomId(), (former, intent) => offerIntent(server, former, intent));
+  await forceNewCluster(server, mark, bump, log, server.system.randomId(), (former, intent) =>
+    offerIntent(server, former, intent),
+  );
 }
 
 interface OldMember {

@@ -185,9 +185,29 @@ export const NETWORK_FAULTS = [
   "rebooted",
 ] as const;
 /** What a round of resizing/resizing-rounds.ts is about. */
-export const RESIZING_EVENTS = ["resized","scaledToZero","rolledOut","podSilent","recordDeleted","volumeDeleted","volumeReturned","shrunkTooFar","majorityLost","allVolumesLost"] as const;
+export const RESIZING_EVENTS = [
+  "resized",
+  "scaledToZero",
+  "rolledOut",
+  "podSilent",
+  "recordDeleted",
+  "volumeDeleted",
+  "volumeReturned",
+  "shrunkTooFar",
+  "majorityLost",
+  "allVolumesLost",
+] as const;
 /** Any of these makes a lifecycle run a resizing run, which has no others. */
-export const RESIZING_FAULTS = [...RESIZING_EVENTS,"founderCrashed","podCrashed","platformDown","answersLost","lookupsFail","nameMisleads","orderOutdated"] as const;
+export const RESIZING_FAULTS = [
+  ...RESIZING_EVENTS,
+  "founderCrashed",
+  "podCrashed",
+  "platformDown",
+  "answersLost",
+  "lookupsFail",
+  "nameMisleads",
+  "orderOutdated",
+] as const;
 /** How a round ends: with a healthy cluster, or with a loss that the model allows. */
 export const ROUND_ENDS = ["recovered", "beyondRepair"] as const;
 
@@ -200,7 +220,12 @@ export type TakeoverFault = (typeof TAKEOVER_FAULTS)[number];
 export type NetworkFault = (typeof NETWORK_FAULTS)[number];
 export type ResizingFault = (typeof RESIZING_FAULTS)[number];
 export type LifecycleFault =
- ResizingFault |  NetworkFault | BackupFault | FollowFault | TakeoverFault | (typeof LIFECYCLE_FAULTS)[number];
+  | ResizingFault
+  | NetworkFault
+  | BackupFault
+  | FollowFault
+  | TakeoverFault
+  | (typeof LIFECYCLE_FAULTS)[number];
 export type LifecycleKind = LifecycleFault | Outage | (typeof ROUND_ENDS)[number];
 
 /** The faults that cut links. */

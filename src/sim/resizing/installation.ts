@@ -68,7 +68,8 @@ export class Installation {
       const serves = async (): Promise<boolean> => (await clients.put(pod)) && clients.readAll(pod);
       await site.require(`${pod.host} serves all writes`, serves);
     }
-    if (before !== null && before.clusterId === this.#settled?.clusterId) this.#checkKept(before, this.#settled);
+    if (before !== null && before.clusterId === this.#settled?.clusterId)
+      this.#checkKept(before, this.#settled);
     set.forgetPast();
   }
 

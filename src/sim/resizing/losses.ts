@@ -93,7 +93,11 @@ async function orderTooLate(installation: Installation, pods: readonly Machine[]
   await advised(installation, /(is void)/);
 }
 
-async function loseVolumes(installation: Installation, pods: readonly Machine[], kept: number[]): Promise<void> {
+async function loseVolumes(
+  installation: Installation,
+  pods: readonly Machine[],
+  kept: number[],
+): Promise<void> {
   const { site, set, lostVolumes } = installation;
   for (const pod of pods) lostVolumes.set(pod, set.replaceVolume(pod, new Volume()));
   await site.sleep(CALLS_END_MS);

@@ -136,6 +136,7 @@ async function serve(): Promise<void> {
     TimeoutNow: unused,
     WhoAmI: unused,
     ReadFile: unused,
+    Restore: unused,
     Publish: unused,
     Announce: unused,
     Reincarnate: unused,

@@ -3,22 +3,92 @@ import type { Mutant } from "./mutant.ts";
 
 /** Members that join by themselves, and the orders that replace their cluster. */
 export const resizingMutants: readonly Mutant[] = [
-{
-name: "record-ignored",
-rule: "M8", what: "Empty members found a cluster although the record names another one.", file: "src/server/start/start-plan.ts", find: "if (clusters.length > 0 || view?.record) return", replace: "if (clusters.length > 0) return",also: [{file:"src/server/start/start-plan.ts",find:"view.record !== null && view.record.clusterId !== own.replaces",replace:"false"}],focus: among(3, "allVolumesLost"), caughtBy: "nobody has ordered" },
-{
-name: "removed-for-silence",
-rule: "M9", what: "The leader removes a member that does not respond.", file: "src/server/membership/resizing.ts", find: "isSurplus(member, size) && (!member.voter || voters.length > MIN_VOTERS)", replace: "member.voter && !member.isCaughtUp",also: [{file:"src/server/membership/serving-member.ts",find:"nextResize(listed, id, this.#size?.wanted ?? null) === null",replace:"false"}],focus: among(3, "podSilent"), caughtBy: "although it was wanted" },
-{
-name: "replaced-files-resumed",
-rule: "M8", what: "A member starts with the files of a replaced cluster, again and again.", file: "src/server/start/start-plan.ts", find: "own.standing !== \"removed\" && own.standing !== \"replaced\"", replace: "own.standing !== \"removed\"",focus: among(3, "majorityLost", "volumeReturned"), caughtBy: "has exited" },
-{
-name: "surplus-kept",
-rule: "M9", what: "The leader keeps the voters beyond the wanted size.", file: "src/server/membership/resizing.ts", find: "voters.length > MIN_VOTERS", replace: "false",focus: among(5, "resized"), caughtBy: "does not get" },
-{
-name: "order-acts-twice",
-rule: "B9", what: "A forgotten order also replaces the cluster that it has created.", file: "src/server/membership/recovery/standing-order.ts", find: "const order = parseOrder(text);", replace: "const order = parseOrder(text.replace(/^[^:@]+/, clusterId));",also: [{file:"src/server/membership/recovery/standing-order.ts",find:"isRefused(order, refused) ? VOID : \"\"",replace:"\"\""}],focus: among(3, "allVolumesLost"), caughtBy: "nobody has ordered" },
-{
-name: "void-order-acts",
-rule: "B9", what: "An order that has met a leader acts at the next loss.", file: "src/server/membership/recovery/standing-order.ts", find: "whyNot === \"\" ? order : null", replace: "whyNot === \"\" || whyNot === VOID ? order : null",also: [{file:"src/server/membership/recovery/ordered-start.ts",find:"standing.whyNot === VOID",replace:"false"}],focus: among(3, "allVolumesLost", "orderOutdated"), caughtBy: "nobody has ordered" },
+  {
+    name: "record-ignored",
+    rule: "M8",
+    what: "Empty members found a cluster although the record names another one.",
+    file: "src/server/start/start-plan.ts",
+    find: "if (clusters.length > 0 || view?.record) return",
+    replace: "if (clusters.length > 0) return",
+    also: [
+      {
+        file: "src/server/start/start-plan.ts",
+        find: "view.record !== null && view.record.clusterId !== own.replaces",
+        replace: "false",
+      },
+    ],
+    focus: among(3, "allVolumesLost"),
+    caughtBy: "nobody has ordered",
+  },
+  {
+    name: "removed-for-silence",
+    rule: "M9",
+    what: "The leader removes a member that does not respond.",
+    file: "src/server/membership/resizing.ts",
+    find: "isSurplus(member, size) && (!member.voter || voters.length > MIN_VOTERS)",
+    replace: "member.voter && !member.isCaughtUp",
+    also: [
+      {
+        file: "src/server/membership/serving-member.ts",
+        find: "nextResize(listed, id, this.#size?.wanted ?? null) === null",
+        replace: "false",
+      },
+    ],
+    focus: among(3, "podSilent"),
+    caughtBy: "although it was wanted",
+  },
+  {
+    name: "replaced-files-resumed",
+    rule: "M8",
+    what: "A member starts with the files of a replaced cluster, again and again.",
+    file: "src/server/start/start-plan.ts",
+    find: 'own.standing !== "removed" && own.standing !== "replaced"',
+    replace: 'own.standing !== "removed"',
+    focus: among(3, "majorityLost", "volumeReturned"),
+    caughtBy: "has exited",
+  },
+  {
+    name: "surplus-kept",
+    rule: "M9",
+    what: "The leader keeps the voters beyond the wanted size.",
+    file: "src/server/membership/resizing.ts",
+    find: "voters.length > MIN_VOTERS",
+    replace: "false",
+    focus: among(5, "resized"),
+    caughtBy: "does not get",
+  },
+  {
+    name: "order-acts-twice",
+    rule: "B9",
+    what: "A forgotten order also replaces the cluster that it has created.",
+    file: "src/server/membership/recovery/standing-order.ts",
+    find: "const order = parseOrder(text);",
+    replace: "const order = parseOrder(text.replace(/^[^:@]+/, clusterId));",
+    also: [
+      {
+        file: "src/server/membership/recovery/standing-order.ts",
+        find: 'isRefused(order, refused) ? VOID : ""',
+        replace: '""',
+      },
+    ],
+    focus: among(3, "allVolumesLost"),
+    caughtBy: "nobody has ordered",
+  },
+  {
+    name: "void-order-acts",
+    rule: "B9",
+    what: "An order that has met a leader acts at the next loss.",
+    file: "src/server/membership/recovery/standing-order.ts",
+    find: 'whyNot === "" ? order : null',
+    replace: 'whyNot === "" || whyNot === VOID ? order : null',
+    also: [
+      {
+        file: "src/server/membership/recovery/ordered-start.ts",
+        find: "standing.whyNot === VOID",
+        replace: "false",
+      },
+    ],
+    focus: among(3, "allVolumesLost", "orderOutdated"),
+    caughtBy: "nobody has ordered",
+  },
 ];

@@ -83,5 +83,6 @@ async function* snapshotOf(
   const { header, machine, mark } = archived.replay;
   for (const warning of archived.warnings) log.warn(warning);
   log.info(`sending cluster ${header.clusterId} at ${markText(mark)}`, { keys: machine.size });
-  for (const chunk of etcdSnapshot(header, machine.freezeWithHistory())) if (chunk !== null) yield chunk.bytes;
+  for (const chunk of etcdSnapshot(header, machine.freezeWithHistory()))
+    if (chunk !== null) yield chunk.bytes;
 }

@@ -115,7 +115,10 @@ export const snapshotRestoreCommand = command({
       filePath,
       'A file that "snapshot save" of raftkv or etcdctl has written, or an archive. "-" reads stdin',
     ),
-    directory: optionalArgument(directoryPath, "The state directory of the new cluster. It must be empty or missing"),
+    directory: optionalArgument(
+      directoryPath,
+      "The state directory of the new cluster. It must be empty or missing",
+    ),
   },
   options: {
     servers: option("N", integer(1, MAX_MEMBERS), "Number of servers of the new cluster", "3"),
@@ -131,7 +134,9 @@ export const snapshotRestoreCommand = command({
     const bump = bumpOf(flags);
     if (flags.to !== null) {
       if (directory === null && bump === 0 && !("servers" in flags.given)) return restoreTo(file, flags);
-      throw new UsageError("--to excludes DIRECTORY, --servers and --bump-revision: the member decides those");
+      throw new UsageError(
+        "--to excludes DIRECTORY, --servers and --bump-revision: the member decides those",
+      );
     }
     if (flags.order !== null || flags.tls !== null) throw new UsageError("--order and --tls need --to");
     if (directory === null)

@@ -25,7 +25,15 @@ const settingsShape = lazyShape((z) => {
 
   return z.strictObject({
     lifecycle: z
-      .array(z.enum([...LIFECYCLE_FAULTS, ...BACKUP_FAULTS, ...STANDBY_FAULTS, ...NETWORK_FAULTS, ...RESIZING_FAULTS]))
+      .array(
+        z.enum([
+          ...LIFECYCLE_FAULTS,
+          ...BACKUP_FAULTS,
+          ...STANDBY_FAULTS,
+          ...NETWORK_FAULTS,
+          ...RESIZING_FAULTS,
+        ]),
+      )
       .nullable(),
     servers: positive(15),
     spares: z.int().min(0).max(15),

@@ -65,7 +65,11 @@ export function censusName({ peers }: AutoJoin, wanted: readonly PeerName[], add
   return peer?.name ?? address.replaceAll(":", "_");
 }
 
-async function ask({ authenticator, autoJoin }: Observer, clusterId: string, address: string): Promise<Presence> {
+async function ask(
+  { authenticator, autoJoin }: Observer,
+  clusterId: string,
+  address: string,
+): Promise<Presence> {
   const status = await askStatus(authenticator.dialer, address, ANSWER_TIMEOUT_MS);
   if (status instanceof RaftKvError) {
     if (waitsForOf(status) === null) return { kind: "silent" };
@@ -79,7 +83,10 @@ async function ask({ authenticator, autoJoin }: Observer, clusterId: string, add
   if (waitingAt === address || bootstraps) return { kind: "empty" };
   if (status.clusterId !== clusterId || (memberOf(members, id)?.address ?? address) !== address)
     return { kind: "silent" };
-  return presenceOf({ ...status, leaderId: status.leaderId ?? null, lastLogTerm: status.lastLogTerm ?? status.term }, members);
+  return presenceOf(
+    { ...status, leaderId: status.leaderId ?? null, lastLogTerm: status.lastLogTerm ?? status.term },
+    members,
+  );
 }
 
 interface Running {

@@ -49,15 +49,28 @@ export class OrderWatch {
     const { order, view, autoJoin } = standing;
     if (this.#observer.clock.nowMs() < this.#ledAtMs + LEADERLESS_MS) return null;
     const raft = this.#node.status();
- const status = { ...raft, term: raft.currentTerm, lastLogTerm: this.#node.termAt(raft.lastLogIndex) ?? 0 };
-    const census = await takeCensus(this.#observer, view, clusterId, presenceOf(status, status.configuration));
+    const status = {
+      ...raft,
+      term: raft.currentTerm,
+      lastLogTerm: this.#node.termAt(raft.lastLogIndex) ?? 0,
+    };
+    const census = await takeCensus(
+      this.#observer,
+      view,
+      clusterId,
+      presenceOf(status, status.configuration),
+    );
     if (this.#node.status().leaderId !== null) return null;
     const objection = order && objectionToOrder(order, census, view !== null);
     if (order !== null && objection === null) {
       const self = census.find(({ address }) => address === autoJoin.self.address);
-      if (order.kind === "force" ? order.survivor === self?.name : view === null) return `it has the order ${standing.text}`;
+      if (order.kind === "force" ? order.survivor === self?.name : view === null)
+        return `it has the order ${standing.text}`;
       if (order.kind !== "force" && self?.ordinal === 0)
-        this.#report(noEffectText(standing, "this member has files without data. Delete its volume"), REPEAT_LOG_MS);
+        this.#report(
+          noEffectText(standing, "this member has files without data. Delete its volume"),
+          REPEAT_LOG_MS,
+        );
       return null;
     }
     const noEffect = noEffectText(standing, objection?.why ?? standing.whyNot);

@@ -82,7 +82,12 @@ export class OrderedStart {
 
   /** Returns whether an order has arrived for a start that waits with damaged files. */
   hasNewOrder({ view, own }: Observation): boolean {
-    return view !== null && view.order !== this.#lastText && parseOrder(view.order)?.clusterId === own?.clusterId && own !== null;
+    return (
+      view !== null &&
+      view.order !== this.#lastText &&
+      parseOrder(view.order)?.clusterId === own?.clusterId &&
+      own !== null
+    );
   }
 
   /** Resolves to true if it has changed the files, and to false if `step` is to be taken. Rejects with the reason to wait. */
@@ -101,7 +106,8 @@ export class OrderedStart {
     }
     if (step.kind === "resume") return this.#withFiles(standing, step.own, seen);
     if (step.kind === "found") return this.#inNewInstallation(standing);
-    if (step.kind === "wait" && step.obstacle === "noLeader") return this.#withoutFiles(standing, clusterId, seen);
+    if (step.kind === "wait" && step.obstacle === "noLeader")
+      return this.#withoutFiles(standing, clusterId, seen);
     // The old cluster has had a leader while these pending files were away.
     if (step.kind === "record" && step.own.replaces === clusterId && standing.whyNot === VOID)
       return this.#putAway(step.own);
@@ -112,7 +118,12 @@ export class OrderedStart {
     const { order, view, autoJoin } = standing;
     const { log, server, origin, stop } = this.#starting;
     if (order === null) return false;
-    if (order.kind === "force" ? order.survivor !== censusName(autoJoin, wanted, autoJoin.self.address) : view !== null) return false;
+    if (
+      order.kind === "force"
+        ? order.survivor !== censusName(autoJoin, wanted, autoJoin.self.address)
+        : view !== null
+    )
+      return false;
     const holder = await this.#readHolder(own).catch(expectedError);
     const objection =
       holder instanceof RaftKvError
@@ -123,7 +134,8 @@ export class OrderedStart {
           );
     if (objection !== null) {
       const text = noEffectText(standing, objection.why);
-      if (objection.isSilence && this.#observer.clock.nowMs() < this.#startMs + PATIENCE_MS) throw waiting(text);
+      if (objection.isSilence && this.#observer.clock.nowMs() < this.#startMs + PATIENCE_MS)
+        throw waiting(text);
       log.warn(text);
       return false;
     }
@@ -139,8 +151,13 @@ export class OrderedStart {
 
   async #readHolder({ id }: Mark): Promise<Holder> {
     const { fs, stateDirectory } = this.#starting.server;
-    const { files, hardState, last, lostEnd, configurations, segments } = await readStoppedServer(fs, stateDirectory, id, true);
- await closeSegments(segments);
+    const { files, hardState, last, lostEnd, configurations, segments } = await readStoppedServer(
+      fs,
+      stateDirectory,
+      id,
+      true,
+    );
+    await closeSegments(segments);
     const isIntact = lostEnd === null && !isMarkedDamaged(fs, files) && !isMarkedRetired(fs, files);
     const votesAs = isIntact && hardState.abstainsUntil === null ? id : null;
     const members = configurations[0] ?? [];
@@ -156,7 +173,8 @@ export class OrderedStart {
       if (!hasPlatform) await offerIntent(server, former, intent);
       const objection = await decideForce(server, former, intent);
       if (objection !== null) throw waiting(objection);
-      if (hasPlatform) await markFiles(server, { clusterId, id, standing: "pending", replaces: former.clusterId });
+      if (hasPlatform)
+        await markFiles(server, { clusterId, id, standing: "pending", replaces: former.clusterId });
     };
     await this.#starting.beginChange();
     const forced = await forceServerStorage(fs, stateDirectory, id, { clusterId, bump: ADVISED_BUMP, check });
@@ -170,10 +188,16 @@ export class OrderedStart {
     if (order?.kind === "restore") return this.#found(standing, order);
     if (text === "" || (parseOrder(text)?.kind ?? "restore") !== "restore") return false;
     const how = howToOrder(standing, { kind: "restore", clusterId: NO_CLUSTER, term: null });
-    throw waiting(`${noEffectText(standing, whyNot)} To restore the backup, ${how}. To begin empty, remove the order`);
+    throw waiting(
+      `${noEffectText(standing, whyNot)} To restore the backup, ${how}. To begin empty, remove the order`,
+    );
   }
 
-  async #withoutFiles(standing: StandingOrder, clusterId: string, { ordinal }: Observation): Promise<boolean> {
+  async #withoutFiles(
+    standing: StandingOrder,
+    clusterId: string,
+    { ordinal }: Observation,
+  ): Promise<boolean> {
     const { order, view, text } = standing;
     if (order === null && this.#observer.clock.nowMs() < this.#ledAtMs + LEADERLESS_MS) return false;
     const census = await takeCensus(this.#observer, view, clusterId, { kind: "empty" });
@@ -213,7 +237,9 @@ export class OrderedStart {
     await this.#receiver.expect(text);
     if (this.#receiver.isComplete) return;
     const send = `raftkv snapshot restore ARCHIVE --to ${autoJoin.self.address} --order ${text} --tls DIRECTORY`;
-    throw waiting(`the backup has not arrived yet. The chart's backup pod sends it: see its log. Without that pod, run "${send}"`);
+    throw waiting(
+      `the backup has not arrived yet. The chart's backup pod sends it: see its log. Without that pod, run "${send}"`,
+    );
   }
 
   async #putAway(own: Mark): Promise<true> {
@@ -228,7 +254,9 @@ export class OrderedStart {
       await act();
       return true;
     } catch (cause) {
-      const error = waiting(`the order ${text} has failed, and is tried again: ${expectedError(cause).message}`);
+      const error = waiting(
+        `the order ${text} has failed, and is tried again: ${expectedError(cause).message}`,
+      );
       this.#failure = { text, error, atMs: this.#observer.clock.nowMs() };
       throw error;
     }

@@ -46,7 +46,8 @@ export function howToOrder({ autoJoin, view }: Setting, order: Order): string {
     return `start the members with ${quotedCommand("--replace-cluster", targetText(order), ...survivor)}`;
   }
   const value = `recover=${orderText(order)}`;
-  if (view.upgradeCommand === "") return `run ${kubectl(autoJoin.self, "annotate", "--overwrite", `raftkv/${value}`)}`;
+  if (view.upgradeCommand === "")
+    return `run ${kubectl(autoJoin.self, "annotate", "--overwrite", `raftkv/${value}`)}`;
   return `run "${view.upgradeCommand} --set ${shellWord(`replicaCount=${view.wantedSize},${value}`)}"`;
 }
 

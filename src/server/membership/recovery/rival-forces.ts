@@ -26,7 +26,11 @@ const POLL_MS = 1000;
 const STATUS_TIMEOUT_MS = 1000;
 
 /** Opens the ports, which answer with `intent` until the member serves. Rejects as `serveWaiting`. */
-export async function offerIntent(server: NewServer, former: FormerCluster, intent: ForceIntent): Promise<void> {
+export async function offerIntent(
+  server: NewServer,
+  former: FormerCluster,
+  intent: ForceIntent,
+): Promise<void> {
   const { openPorts, options, addresses, authenticator, system } = server;
   if (openPorts === undefined || former.others.length === 0) return;
   const ReadFile = async (request: { clusterId: string; name: string }): Promise<{ data: Uint8Array }> => {
@@ -63,7 +67,11 @@ export async function yieldToRival(
     if (peer?.formerClusters?.at(-1) !== former || configuration.length > 1) return;
     if ((rival.members.length - 1 || rival.lastLogIndex - lastLogIndex || id - rival.id) <= 0) return;
     // Otherwise each restart would serve until it has asked again.
-    await markCorrupt(system.fileSystem(), serverFiles(options.stateDirectory, id), new OtherHistoryError(id));
+    await markCorrupt(
+      system.fileSystem(),
+      serverFiles(options.stateDirectory, id),
+      new OtherHistoryError(id),
+    );
     throw new LeftBehindError(
       `the server at ${address} has replaced cluster ${former} by force, too, so this member stops. Its files may have writes that the other one lacks`,
     );

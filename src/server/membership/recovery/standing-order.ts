@@ -39,12 +39,17 @@ export async function readOrder(
 function whyNotOf(order: Order | null, clusterId: string, refused: string): string {
   if (order === null) return `it must be ${ORDER_SYNTAX}`;
   if (order.clusterId !== clusterId)
-    return clusterId === NO_CLUSTER ? "no cluster is recorded" : `the cluster is ${clusterId} now. It can be removed`;
+    return clusterId === NO_CLUSTER
+      ? "no cluster is recorded"
+      : `the cluster is ${clusterId} now. It can be removed`;
   return isRefused(order, refused) ? VOID : "";
 }
 
 /** The next `readOrder` tells whether it has worked. Rejects with RaftKvError. */
-export async function refuseOrder({ fs, stateDirectory }: Place, { autoJoin, view, text }: StandingOrder): Promise<void> {
+export async function refuseOrder(
+  { fs, stateDirectory }: Place,
+  { autoJoin, view, text }: StandingOrder,
+): Promise<void> {
   if (view === null) return replaceFile(fs, `${stateDirectory}/${REFUSED_FILE}`, Buffer.from(text));
   if (view.record !== null) await autoJoin.platform?.swap(view.record, { ...view.record, refused: text });
 }

@@ -21,26 +21,37 @@ export function objectionToOrder(order: Order, census: Census, hasPlatform: bool
   const lost = order.kind === "force" ? order.lost : [];
   const unknown = silentOf(census).filter((name) => !lost.includes(name));
   if (unknown.length > 0)
-    return { why: `silence does not prove that the files of ${unknown.join(", ")} are lost`, isSilence: true };
+    return {
+      why: `silence does not prove that the files of ${unknown.join(", ")} are lost`,
+      isSilence: true,
+    };
   const [best] = holders;
   if (order.kind !== "force")
     return hasPlatform && best !== undefined ? { why: `${best.name} still has files of the cluster` } : null;
   const survivor = holders.find(({ name }) => name === order.survivor);
-  if (survivor === undefined || best === undefined) return { why: `${order.survivor} has no files of the cluster` };
+  if (survivor === undefined || best === undefined)
+    return { why: `${order.survivor} has no files of the cluster` };
   return endsBefore(survivor.last, best.last) ? { why: `${best.name} has a more complete log` } : null;
 }
 
 export type Remedy = Order | { readonly kind: "scale"; readonly size: number };
 
 /** Returns what would give the cluster a leader; null if it needs nothing, or only members that are silent can tell. */
-export function remedyFor(clusterId: string, census: Census, wantedSize: number, refused: string): Remedy | null {
+export function remedyFor(
+  clusterId: string,
+  census: Census,
+  wantedSize: number,
+  refused: string,
+): Remedy | null {
   if (canGoOn(census) || wantedSize === 0) return null;
   const holders = holdersOf(census);
   const [best] = holders;
   const lost = silentOf(census);
   const term = Math.max(firstValidTerm(clusterId, refused), ...holders.map((each) => each.term));
   if (best === undefined) return lost.length > 0 ? null : { kind: "restore", clusterId, term: term || null };
-  const voters = census.filter(({ address }) => best.members.some((each) => each.voter && each.address === address));
+  const voters = census.filter(({ address }) =>
+    best.members.some((each) => each.voter && each.address === address),
+  );
   const size = 1 + Math.max(0, ...voters.map(({ ordinal }) => ordinal ?? 0));
   if (size > wantedSize) return { kind: "scale", size };
   return { kind: "force", clusterId, term, survivor: best.name, lost };
@@ -67,5 +78,8 @@ function canGoOn(census: Census): boolean {
   const holders = holdersOf(census);
   const voting = new Set(holders.flatMap(({ votesAs }) => votesAs ?? []));
   const members = holders.find((each) => each.members.length > 0)?.members;
-  return holders.some(({ hasLeader }) => hasLeader) || (members !== undefined && hasMajority(votersOf(members), voting));
+  return (
+    holders.some(({ hasLeader }) => hasLeader) ||
+    (members !== undefined && hasMajority(votersOf(members), voting))
+  );
 }

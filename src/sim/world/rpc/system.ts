@@ -52,14 +52,21 @@ export function simulatedOptions(
   };
 }
 
-function simulatedSystem(network: RpcNetwork, owner: Endpoint, { fileSystem, freeBytes }: Storage, onLog: LogReader): System {
+function simulatedSystem(
+  network: RpcNetwork,
+  owner: Endpoint,
+  { fileSystem, freeBytes }: Storage,
+  onLog: LogReader,
+): System {
   const { random, timeline, settings, record } = network.environment;
   const { host, clock } = owner;
   const randomNumber = (): number => random.int(1, 2 ** 31);
   const log = (what: string, detail?: LogFields): void => {
     if (THROTTLED.test(what)) return;
     record({ subject: host, what, detail });
-    onLog?.([`${host}:`, what, ...Object.values(detail ?? {}).filter((each) => typeof each === "string")].join(" "));
+    onLog?.(
+      [`${host}:`, what, ...Object.values(detail ?? {}).filter((each) => typeof each === "string")].join(" "),
+    );
   };
   return {
     clock,

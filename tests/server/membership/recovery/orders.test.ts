@@ -17,13 +17,21 @@ const SETTINGS = { ...settingsOf(18), lifecycle: ["resized"] } as const;
 const ORDER = /recover=([^\s"']+)/;
 
 /** Runs a story about a cluster. A cluster that the story does not expect, or a lost write, fails it. */
-function installed(story: (it: Installation, clusterId: string) => Promise<void>, hasPlatform = true, size = 3): Promise<void> {
-  return atSite(1, async (site) => {
-    const it = new Installation(site, { done: 0, unknown: 0, failed: 0 }, hasPlatform);
-    await it.set.scale(size);
-    await it.settle();
-    await story(it, await clusterOf(it));
-  }, SETTINGS);
+function installed(
+  story: (it: Installation, clusterId: string) => Promise<void>,
+  hasPlatform = true,
+  size = 3,
+): Promise<void> {
+  return atSite(
+    1,
+    async (site) => {
+      const it = new Installation(site, { done: 0, unknown: 0, failed: 0 }, hasPlatform);
+      await it.set.scale(size);
+      await it.settle();
+      await story(it, await clusterOf(it));
+    },
+    SETTINGS,
+  );
 }
 
 async function clusterOf({ site }: Installation): Promise<string> {
@@ -47,7 +55,8 @@ async function restartWith({ set }: Installation, order: string): Promise<void> 
 test("an order has one spelling", () => {
   for (const text of ["c@3:force:a", "c:force:a:b+d", "none:restore", "c@1:empty"])
     expect(orderText(defined(parseOrder(text), text))).toBe(text);
-  for (const text of ["", "c", "c:force", "c@x:empty", ":empty", "c:empty:a", "true"]) expect(parseOrder(text)).toBeNull();
+  for (const text of ["", "c", "c:force", "c@x:empty", ":empty", "c:empty:a", "true"])
+    expect(parseOrder(text)).toBeNull();
 });
 
 test("B9: a force waits for silent members, unless it names them as lost", () =>
@@ -85,15 +94,19 @@ test("B9: wrong orders leave a survivor alone, and say why", () =>
   }));
 
 test("B9: the learner of size 2 can be the survivor", () =>
-  installed(async (it, id) => {
-    await loseOthers(it);
-    it.set.platform.order = await advised(it, ORDER);
-    it.clients.expectsNewCluster = true;
-    await it.site.require("the record is swapped", () => it.set.platform.record?.clusterId !== id);
-    await it.set.scale(3);
-    await it.settle();
-    expect(await clusterOf(it)).not.toBe(id);
-  }, true, 2));
+  installed(
+    async (it, id) => {
+      await loseOthers(it);
+      it.set.platform.order = await advised(it, ORDER);
+      it.clients.expectsNewCluster = true;
+      await it.site.require("the record is swapped", () => it.set.platform.record?.clusterId !== id);
+      await it.set.scale(3);
+      await it.settle();
+      expect(await clusterOf(it)).not.toBe(id);
+    },
+    true,
+    2,
+  ));
 
 test("B9: a new installation restores only an intact backup, from a member, and for its own order", () =>
   installed(async (it, id) => {
@@ -107,7 +120,10 @@ test("B9: a new installation restores only an intact backup, from a member, and 
     set.platform.order = await advised(it, ORDER);
     await advised(it, /(has not arrived)/);
     const send = (order: string, data: Buffer, dialer = site.authenticator.asServer): Promise<string> =>
-      callOnce(dialer, first.address, "Restore", { order, data, isComplete: true }, 2000).then(() => "", String);
+      callOnce(dialer, first.address, "Restore", { order, data, isComplete: true }, 2000).then(
+        () => "",
+        String,
+      );
     expect(await send(`${id}:restore`, backup)).toContain("needs no backup");
     expect(await send("none:restore", backup, site.authenticator.dialer)).toContain("only a member");
     expect(await send("none:restore", backup.subarray(0, -1))).toBe("");
@@ -141,19 +157,24 @@ test("B9: without a platform, a fresh start spares a majority that restarts toge
     expect(await clusterOf(it)).toBe(id);
   }, false));
 
-test.each(["restore", "empty"])("B9: without a platform, the order %s keeps the files of a minority", (kind) =>
-  installed(async (it, id) => {
-    const { site, set, clients } = it;
-    const kept = kind === "restore" ? [...site.ledger.acknowledged] : [];
-    const backup = defined(await takeBackup(site, site.machines[0]), "the cluster has a leader");
-    await loseOthers(it);
-    for (const pod of kind === "restore" ? set.pods : []) {
-      await pod.drive.disk.mount().writeFile("/backup", backup);
-      pod.flags.restore = "/backup";
-    }
-    site.ledger.acknowledged = kept;
-    clients.expectsNewCluster = true;
-    await restartWith(it, `${id}:${kind}`);
-    await it.settle();
-    expect(set.pods[2]?.drive.volume.files().map(({ path }) => path)).toContain(`raftkv-replaced-${id}-1/server_2.json`);
-  }, false));
+test.each(["restore", "empty"])(
+  "B9: without a platform, the order %s keeps the files of a minority",
+  (kind) =>
+    installed(async (it, id) => {
+      const { site, set, clients } = it;
+      const kept = kind === "restore" ? [...site.ledger.acknowledged] : [];
+      const backup = defined(await takeBackup(site, site.machines[0]), "the cluster has a leader");
+      await loseOthers(it);
+      for (const pod of kind === "restore" ? set.pods : []) {
+        await pod.drive.disk.mount().writeFile("/backup", backup);
+        pod.flags.restore = "/backup";
+      }
+      site.ledger.acknowledged = kept;
+      clients.expectsNewCluster = true;
+      await restartWith(it, `${id}:${kind}`);
+      await it.settle();
+      expect(set.pods[2]?.drive.volume.files().map(({ path }) => path)).toContain(
+        `raftkv-replaced-${id}-1/server_2.json`,
+      );
+    }, false),
+);

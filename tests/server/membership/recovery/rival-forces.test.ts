@@ -35,23 +35,28 @@ async function servingWithin(site: Site, ms: number): Promise<number> {
 test.each([0, 15, 40, 100, 1000])("B10: of members that are forced %d ms apart, one serves", (gapMs) =>
   atSite(gapMs, async (site) => {
     await shareFlag(site);
-    for (const [at, machine] of site.machines.toReversed().entries()) site.clock.setTimer(at * gapMs, () => machine.start());
+    for (const [at, machine] of site.machines.toReversed().entries())
+      site.clock.setTimer(at * gapMs, () => machine.start());
     expect(await servingWithin(site, 6000)).toBe(1);
   }),
 );
 
 test("B10: forced pods whose names do not exist yet wait for each other", () =>
-  atSite(1, async (site) => {
-    await shareFlag(site);
-    const { addresses } = site.network;
-    for (const machine of site.machines) {
-      addresses.moved.set(machine.host, `ip-${machine.host}`);
-      addresses.faults.set(machine.host, "unknown");
-      machine.start();
-    }
-    site.clock.setTimer(25_000, () => addresses.faults.clear());
-    expect(await servingWithin(site, 50_000)).toBe(1);
-  }, WITH_NAMES));
+  atSite(
+    1,
+    async (site) => {
+      await shareFlag(site);
+      const { addresses } = site.network;
+      for (const machine of site.machines) {
+        addresses.moved.set(machine.host, `ip-${machine.host}`);
+        addresses.faults.set(machine.host, "unknown");
+        machine.start();
+      }
+      site.clock.setTimer(25_000, () => addresses.faults.clear());
+      expect(await servingWithin(site, 50_000)).toBe(1);
+    },
+    WITH_NAMES,
+  ));
 
 test("B10: of members that were forced out of each other's reach, one goes on", () =>
   atSite(1, async (site) => {
