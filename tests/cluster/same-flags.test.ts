@@ -39,7 +39,7 @@ function sameFlags(cluster: Deployment, n: number, flags: readonly string[], sec
   };
 }
 
-test("a new cluster with a password for root serves no client without a login", async () => {
+test("B11: a new cluster with a password for root serves no client without a login", async () => {
   await using cluster = await Deployment.create({ style: "etcd" });
   await Bun.write(`${cluster.directory}/password`, `${PASSWORD}\n`);
   const prefix = ["env", "ETCD_ROOT_PASSWORD_FILE=password", `ETCD_ROOT_PASWORD=${PASSWORD}`];
@@ -68,7 +68,7 @@ longTest("the password changes no cluster that has data, or whose authentication
   expect((await cluster.start(0, { flags: ["--root-password-file=gone"] })).output()).toContain("cannot read");
 });
 
-longTest("a later leader finishes adding root", async () => {
+longTest("B11: a later leader finishes adding root", async () => {
   await using cluster = await Deployment.create({ style: "etcd" });
   await cluster.bootstrap([0, 1, 2]);
   await cluster.call(0, "auth/user/add", { name: "root", password: PASSWORD });

@@ -102,7 +102,7 @@ test("a bare force counts only without --auto-join", () => {
   expect(readFlags([], environment).flags["force-new-cluster"]).toBe(true);
 });
 
-test("SRV records give all members the same order, and a failed lookup gives none", async () => {
+test("SRV records give all members the same names and order, and a failed lookup gives none", async () => {
   const records = new Map([
     ["_etcd-server-ssl._tcp.kv.test", ["B.test:1"]],
     ["_etcd-server._tcp.kv.test", ["c.test:2", "a.test:3", "b.test:1"]],
@@ -113,7 +113,7 @@ test("SRV records give all members the same order, and a failed lookup gives non
   const args = "--discovery-srv=kv --name=z --initial-advertise-peer-urls=http://a.test:3";
   const peers = (await placeOf(args, { targetsOf })).found?.peers;
   const founders = (await peers?.founders())?.map(({ name, url }) => `${name}=${url}`);
-  expect(founders).toEqual(["z=http://a.test:3", "b=https://b.test:1", "c=http://c.test:2"]);
+  expect(founders).toEqual(["a=http://a.test:3", "b=https://b.test:1", "c=http://c.test:2"]);
   server.fail("servfail");
   const half: Machine["targetsOf"] = async (service) => (service.includes("ssl") ? targetsOf(service) : ["a.test:3"]);
   await expect(placeOf(args, { targetsOf: half })).rejects.toThrow("ESERVFAIL");

@@ -14,7 +14,7 @@ import { dataDirectoryOf } from "../flags.ts";
 import { hasData } from "../initial-cluster.ts";
 import { isWildcard, shortName, thisMachine, type Machine } from "./machine.ts";
 import { checkFounders, foundersIn, listedPeers, memberNamed, patternPeers, peerNameOf } from "./peer-lists.ts";
-import { ownRecord, srvUrls, withNames } from "./srv-records.ts";
+import { asInitialCluster, namedByHosts, ownRecord, srvUrls } from "./srv-records.ts";
 
 const RETRY_MS = 2000;
 /** In the data directory. It has the URL of the member's SRV record, so that a restart needs no name server. */
@@ -102,10 +102,9 @@ async function placeInDns(settings: Settings, machine: Machine): Promise<Place> 
   const { flags } = settings;
   const placeAt = (url: ServerUrl, all: readonly ServerUrl[]): Place => {
     const own = { ...url, name: flags.name };
-    const [first, ...further] = withNames(all, own);
-    const peers = listedPeers(async () => withNames(await srvUrls(flags, machine), own));
+    const peers = listedPeers(async () => namedByHosts(await srvUrls(flags, machine)));
     return {
-      flags: { ...withUrls(settings, own), "initial-cluster": first ? [first, ...further] : null },
+      flags: { ...withUrls(settings, own), "initial-cluster": asInitialCluster(all, own) },
       found: { self: peerNameOf(own), peers },
     };
   };

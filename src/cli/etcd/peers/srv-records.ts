@@ -25,15 +25,22 @@ export async function srvUrls(flags: Flags, machine: Machine): Promise<readonly 
   return distinct;
 }
 
-/** Records have no names, so the other members are named by their hosts, as --auto-join names them. */
-export function withNames(urls: readonly ServerUrl[], own: NamedUrl): readonly NamedUrl[] {
+/** Records have no names. These are the same at all members, whatever their --name is, so that --survivor means one member. */
+export function namedByHosts(urls: readonly ServerUrl[]): readonly NamedUrl[] {
+  const areDistinct = new Set(urls.map(({ host }) => shortName(host))).size === urls.length;
   return Array.from(urls, (url) => {
-    const address = formatAddress(url);
-    if (address === formatAddress(own)) return { ...url, name: own.name, sortKey: address };
-    const short = shortName(url.host);
-    const isUnique = short !== own.name && urls.every((other) => other === url || shortName(other.host) !== short);
-    return { ...url, name: isUnique ? short : `${url.host}-${url.port}`, sortKey: address };
+    const name = areDistinct ? shortName(url.host) : `${url.host}-${url.port}`;
+    return { ...url, name, sortKey: formatAddress(url) };
   });
+}
+
+/** Returns the value of --initial-cluster that says the same to the member `own`. */
+export function asInitialCluster(urls: readonly ServerUrl[], own: NamedUrl): Flags["initial-cluster"] {
+  const [first, ...further] = Array.from(urls, (url) => {
+    const address = formatAddress(url);
+    return { ...url, name: address === formatAddress(own) ? own.name : address, sortKey: address };
+  });
+  return first === undefined ? null : [first, ...further];
 }
 
 /**
