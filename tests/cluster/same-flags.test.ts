@@ -65,7 +65,9 @@ longTest("the password changes no cluster that has data, or whose authentication
     await cluster.call(n, "kv/put", KEY);
   }
   await cluster.stop([0]);
-  expect((await cluster.start(0, { flags: ["--root-password-file=gone"] })).output()).toContain("cannot read");
+  expect((await cluster.start(0, { flags: ["--root-password-file=gone"] })).output()).toContain(
+    "cannot read",
+  );
 });
 
 longTest("B11: a later leader finishes adding root", async () => {
@@ -74,7 +76,8 @@ longTest("B11: a later leader finishes adding root", async () => {
   await cluster.call(0, "auth/user/add", { name: "root", password: PASSWORD });
   await cluster.kill([0, 1, 2]);
   await cluster.bootstrap([0, 1, 2], WITH_PASSWORD);
-  for (const n of [0, 1, 2]) await expect(cluster.call(n, "kv/put", KEY)).rejects.toThrow("user name is empty");
+  for (const n of [0, 1, 2])
+    await expect(cluster.call(n, "kv/put", KEY)).rejects.toThrow("user name is empty");
   expect(await asRoot(cluster, 2, "put k v")).toBe("OK");
 });
 
@@ -85,7 +88,10 @@ needs("network namespaces", HAS_NAMESPACES).longTest.each(["list", "pattern", "r
     const { domain, records } = cluster.network;
     await cluster.network.serveNames();
     const publish = (...ids: number[]): unknown =>
-      records.set(`_etcd-server._tcp.${domain}`, ids.map((n) => new URL(cluster.peerUrl(n)).host));
+      records.set(
+        `_etcd-server._tcp.${domain}`,
+        ids.map((n) => new URL(cluster.peerUrl(n)).host),
+      );
     const peers = {
       list: `--initial-cluster=${cluster.peers([2, 0, 1])}`,
       pattern: `--initial-cluster=${cluster.peers([0]).replaceAll("m0", "m{n}")}`,
@@ -127,7 +133,10 @@ needs("network namespaces", HAS_NAMESPACES).longTest(
     };
     const started = Promise.all([0, 1].map(start));
     await logged(cluster.process(0), "DNS has no SRV records");
-    records.set(`_etcd-server-a._tcp.${domain}`, [0, 1].map((n) => new URL(cluster.peerUrl(n)).host));
+    records.set(
+      `_etcd-server-a._tcp.${domain}`,
+      [0, 1].map((n) => new URL(cluster.peerUrl(n)).host),
+    );
     await started;
     await asRoot(cluster, 0, "put k v");
     await cluster.stop([1]);
@@ -144,9 +153,16 @@ needs("Go and network namespaces", HAS_NAMESPACES && Bun.which("go") !== null).l
     await using cluster = await Deployment.create({ style: "etcd", namespaces: 1 });
     const { directory } = cluster;
     const volume = `${directory}/volume`;
-    const clients = [`ETCD_LISTEN_CLIENT_URLS=${cluster.clientUrl(0)}`, "ETCD_ADVERTISE_CLIENT_URLS=http://etcd:2379"];
+    const clients = [
+      `ETCD_LISTEN_CLIENT_URLS=${cluster.clientUrl(0)}`,
+      "ETCD_ADVERTISE_CLIENT_URLS=http://etcd:2379",
+    ];
     const program = await realEtcd();
-    await cluster.start(0, { program, isBare: true, prefix: ["env", ...clients, `ETCD_DATA_DIR=${volume}/data`] });
+    await cluster.start(0, {
+      program,
+      isBare: true,
+      prefix: ["env", ...clients, `ETCD_DATA_DIR=${volume}/data`],
+    });
     await waitFor("etcd serves", () => cluster.call(0, "kv/put", KEY));
     await cluster.stop([0]);
     await $`chown -R 1001:0 ${volume}`;

@@ -115,7 +115,12 @@ function answersTo({ name, type }: dns.Question, records: Records): dns.Answer[]
   if (ips === undefined) return null;
   if (type === "SRV") {
     const targets = ips.map((each) => each.split(":"));
-    return targets.map(([target = "", port]) => ({ name, type, ttl: TTL_SECONDS, data: { target, port: Number(port) } }));
+    return targets.map(([target = "", port]) => ({
+      name,
+      type,
+      ttl: TTL_SECONDS,
+      data: { target, port: Number(port) },
+    }));
   }
   if (type !== "A" && type !== "AAAA") return [];
   return ips.filter(type === "A" ? isIPv4 : isIPv6).map((data) => ({ name, type, ttl: TTL_SECONDS, data }));

@@ -45,7 +45,9 @@ export async function checkStart(args: readonly string[]): Promise<Done> {
   const flagArgs = args.filter((arg) => !isCheckFlag(arg) && arg !== "--json");
   const given = await attempt(findings, () => readSettings(flagArgs, process.env));
   if (given === null) return report(findings, NO_PLAN);
-  const place = await attempt(findings, () => checkDiscovery(given, dataDirectoryOf(given.flags)).then(() => findPlace(given)));
+  const place = await attempt(findings, () =>
+    checkDiscovery(given, dataDirectoryOf(given.flags)).then(() => findPlace(given)),
+  );
   if (place !== null) await attempt(findings, () => systemWithSecret(place, process.env));
   const settings = { ...given, flags: place?.flags ?? given.flags };
   const needsCertificates = await checkFlags(settings, findings);

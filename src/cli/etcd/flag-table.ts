@@ -89,7 +89,9 @@ export const OWN_FLAGS = {
     filePath,
     "Not in etcd: enable authentication in a new cluster, with this password for root, if not in ETCD_ROOT_PASSWORD",
   ),
-  "await-standby": flag('Not in etcd: refuse clients of a new cluster until "raftkv follow run" has claimed it, at a peer port'),
+  "await-standby": flag(
+    'Not in etcd: refuse clients of a new cluster until "raftkv follow run" has claimed it, at a peer port',
+  ),
   restore: option(
     "FILE|ARCHIVE",
     filePath,
@@ -424,7 +426,8 @@ export interface Refused {
 /** With one of these the member does not start. */
 export const REFUSED: readonly Refused[] = [
   {
-    instead: "list the members in --initial-cluster, or use --discovery-srv. A member that has data only warns",
+    instead:
+      "list the members in --initial-cluster, or use --discovery-srv. A member that has data only warns",
     unusedWithData: "discovery is not supported, and a member that has data does not need it",
     options: ["discovery", "discovery-endpoints", "discovery-token"],
   },

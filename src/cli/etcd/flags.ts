@@ -40,7 +40,11 @@ const KNOWN: ReadonlySet<string> = new Set([
 ]);
 
 /** These are no flags. Container images set ETCD_VERSION to a number. */
-const OTHER_VARIABLES: ReadonlySet<string> = new Set(["ETCD_VERSION", "ETCD_ROOT_PASSWORD", "ETCD_CLUSTER_SECRET"]);
+const OTHER_VARIABLES: ReadonlySet<string> = new Set([
+  "ETCD_VERSION",
+  "ETCD_ROOT_PASSWORD",
+  "ETCD_CLUSTER_SECRET",
+]);
 
 /** etcd takes this value as "not given", whatever the member's name and URLs are. */
 const DEFAULT_CLUSTER = "default=http://localhost:2380";
@@ -83,7 +87,9 @@ export function readFlags(args: readonly string[], environment: Environment): Se
     .map(refusalOf);
   return {
     flags,
-    sources: new Map(given.values().flatMap(({ name, text, source }) => (text === "" ? [] : [[name, source] as const]))),
+    sources: new Map(
+      given.values().flatMap(({ name, text, source }) => (text === "" ? [] : [[name, source] as const])),
+    ),
     unknownVariables: Object.keys(environment).filter(isUnknownVariable).toSorted(),
     ignored,
     tolerated,
@@ -95,7 +101,9 @@ function discoveryProblem({ "discovery-srv": domain, "initial-cluster": listed }
   if (domain === null) return null;
   if (listed !== null) return "--discovery-srv and --initial-cluster exclude each other";
   const isDomain = /^[\w-]+(?:\.[\w-]+)*\.?$/.test(domain);
-  return isDomain ? null : `--discovery-srv must be a domain such as example.com, not ${JSON.stringify(domain)}`;
+  return isDomain
+    ? null
+    : `--discovery-srv must be a domain such as example.com, not ${JSON.stringify(domain)}`;
 }
 
 export function dataDirectoryOf(flags: Flags): string {

@@ -20,7 +20,8 @@ export async function rootPasswordOf(flags: Flags, environment: Environment): Pr
   if (environment["ETCD_DAEMON_USER"] && environment["BITNAMI_ROOT_DIR"]) return null;
   try {
     const path = flags["root-password-file"];
-    const password = path === null ? environment["ETCD_ROOT_PASSWORD"] : valueIn(path, "--root-password-file");
+    const password =
+      path === null ? environment["ETCD_ROOT_PASSWORD"] : valueIn(path, "--root-password-file");
     if (!password) return null;
     if (Buffer.byteLength(password) > MAX_PASSWORD_BYTES)
       throw new UsageError(`the password of root has more than ${MAX_PASSWORD_BYTES} bytes`);
@@ -39,7 +40,9 @@ export function systemWithSecret({ flags, found }: Place, environment: Environme
   const own = flags["initial-advertise-peer-urls"] ?? flags["listen-peer-urls"];
   const how = `"openssl rand -hex 32" creates one`;
   if (!text) {
-    const isProven = own.every((url) => (url.isTls && hasCa(flags, "peer-")) || isLocalAddress(formatAddress(url)));
+    const isProven = own.every(
+      (url) => (url.isTls && hasCa(flags, "peer-")) || isLocalAddress(formatAddress(url)),
+    );
     if (isProven || !flags["auto-join"]) return OS_SYSTEM;
     const secret = "the same secret at all members, in --secret-file or ETCD_CLUSTER_SECRET";
     throw new UsageError(`--auto-join needs https with --peer-trusted-ca-file, or ${secret}: ${how}`);

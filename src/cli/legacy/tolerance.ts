@@ -61,7 +61,8 @@ export async function tolerating<T>(
 /** Logs no values, because a misspelled variable can have a password. */
 export function warnOfIgnored({ ignored, unknownVariables: variables }: Settings): void {
   for (const [reason, names] of ignored) warnOfUnused(names, reason);
-  if (variables.length > 0) createLogger("server").warn("these variables are unknown, and have no effect", { variables });
+  if (variables.length > 0)
+    createLogger("server").warn("these variables are unknown, and have no effect", { variables });
 }
 
 export function warnOfUnused(names: readonly string[], reason: string): void {

@@ -40,14 +40,18 @@ export class SystemNames implements NameSource {
     const normalised = URL.parse(`http://${name}`)?.hostname ?? name;
     if (isIP(normalised) !== 0) return [normalised];
     if (/(?:^|\.)localhost$/.test(plainName(name))) return ["127.0.0.1"];
-    const result = await askServers(files, (client) => search(searchedNames(name, files), (each) => addressesOf(client, each)));
+    const result = await askServers(files, (client) =>
+      search(searchedNames(name, files), (each) => addressesOf(client, each)),
+    );
     return typeof result === "string" && files.hasOtherSources ? ((await askGetent(name)) ?? result) : result;
   }
 
   /** Resolves to the "host:port" of each SRV record, or to why that is unknown. A name that does not exist has none. Never rejects. */
   async targetsOf(service: string): Promise<readonly string[] | string> {
     const files = this.#readFiles();
-    const result = await askServers(files, (client) => search(searchedNames(service, files), (each) => srvTargetsOf(client, each)));
+    const result = await askServers(files, (client) =>
+      search(searchedNames(service, files), (each) => srvTargetsOf(client, each)),
+    );
     return result === NO_SUCH_NAME ? [] : result;
   }
 
@@ -98,7 +102,10 @@ async function askServers(
 }
 
 /** Resolves to the records of the first name that has some. As in the C library, a domain whose zone is broken is skipped. */
-async function search(names: readonly string[], ask: (name: string) => Promise<readonly string[]>): Promise<readonly string[]> {
+async function search(
+  names: readonly string[],
+  ask: (name: string) => Promise<readonly string[]>,
+): Promise<readonly string[]> {
   let failure: unknown = null;
   for (const name of names) {
     try {
@@ -122,7 +129,9 @@ async function addressesOf(client: DnsClient, name: string): Promise<readonly st
 }
 
 function srvTargetsOf(client: DnsClient, service: string): Promise<readonly string[]> {
-  return client.resolveSrv(service).then((records) => records.map(({ name, port }) => `${plainName(name)}:${port}`), noneIfAbsent);
+  return client
+    .resolveSrv(service)
+    .then((records) => records.map(({ name, port }) => `${plainName(name)}:${port}`), noneIfAbsent);
 }
 
 function noneIfAbsent(error: unknown): readonly string[] {

@@ -12,13 +12,17 @@ async function settingsOf(words: string): Promise<Settings> {
   await using directory = await temporaryDirectory();
   const root = directory.path;
   const all = words.replaceAll("~", root).split(" ");
-  const parts = (kind: string): string[][] => all.filter((word) => word.startsWith(kind)).map((word) => word.split(":"));
+  const parts = (kind: string): string[][] =>
+    all.filter((word) => word.startsWith(kind)).map((word) => word.split(":"));
   for (const [, path = "", ...text] of parts("file:")) await Bun.write(join(root, path), text.join(": "));
   const volumes = parts("volume:").map(([, path = ""]) => join(root, path));
   const variables = all.filter((word) => /^[A-Z]/.test(word)).map((word) => word.split("="));
   const args = all.filter((word) => word.startsWith("-"));
   const settings = readSettings(args, Object.fromEntries(variables), { root, volumes });
-  return { ...settings, flags: { ...settings.flags, "data-dir": settings.flags["data-dir"]?.replace(root, "~") ?? null } };
+  return {
+    ...settings,
+    flags: { ...settings.flags, "data-dir": settings.flags["data-dir"]?.replace(root, "~") ?? null },
+  };
 }
 
 test.each([
@@ -27,12 +31,18 @@ test.each([
   [`${OPEN} volume:/bitnami/etcd/data`, "~/bitnami/etcd/data"],
   [`${OPEN} volume:/bitnami/etcd ETCD_DATA_DIR=~/data`, "~/bitnami/etcd/data"],
   [`${OPEN} volume:/bitnami/etcd volume:/data ETCD_DATA_DIR=~/data`, "~/data"],
-  [`${OPEN} volume:/bitnami file:/bitnami/etcd/data/member/db ETCD_DATA_DIR=~/bitnami`, "~/bitnami/etcd/data"],
+  [
+    `${OPEN} volume:/bitnami file:/bitnami/etcd/data/member/db ETCD_DATA_DIR=~/bitnami`,
+    "~/bitnami/etcd/data",
+  ],
   ["volume:/etcd volume:/bitnami --data-dir=~/etcd", "~/etcd"],
   ["volume:/data.etcd --data-dir=data.etcd", "~/data.etcd"],
   ["volume:/var/lib/etcd --name=a", "~/var/lib/etcd/a.etcd"],
   ["volume:/default.etcd volume:/bitnami/et", "~/default.etcd"],
-  [`${OPEN} volume:/bitnami file:/var/lib/raftkv/default.etcd/server_0.json`, "~/var/lib/raftkv/default.etcd"],
+  [
+    `${OPEN} volume:/bitnami file:/var/lib/raftkv/default.etcd/server_0.json`,
+    "~/var/lib/raftkv/default.etcd",
+  ],
 ])("with %s, the data is in %s", async (words, directory) => {
   expect((await settingsOf(words)).flags["data-dir"]).toBe(directory);
 });
@@ -42,9 +52,15 @@ test.each([
   [OPEN, { "listen-client-urls": [{ host: "0.0.0.0", port: 2379 }] }],
   ["ETCD_ROOT_PASSWORD=x ALLOW_NONE_AUTHENTICATION=no", { "listen-client-urls": [{ host: "0.0.0.0" }] }],
   ["ETCD_NAME=a ETCD_NAME_FILE=~/name file:/name:b\n ETCD_CERT_FILE=/c", { name: "b", "cert-file": "/c" }],
-  ["ETCD_CFG_CLIENT_CERT_AUTH=true ETCD_CFG_CLIENT_KEY_FILE=/k", { "client-cert-auth": true, "key-file": "/k" }],
+  [
+    "ETCD_CFG_CLIENT_CERT_AUTH=true ETCD_CFG_CLIENT_KEY_FILE=/k",
+    { "client-cert-auth": true, "key-file": "/k" },
+  ],
   ["file:/opt/bitnami/etcd/conf/etcd.yaml:name:c", { name: "c" }],
-  ["ETCD_START_FROM_SNAPSHOT=yes ETCD_INIT_SNAPSHOTS_DIR=/s ETCD_INIT_SNAPSHOT_FILENAME=db", { restore: "/s/db" }],
+  [
+    "ETCD_START_FROM_SNAPSHOT=yes ETCD_INIT_SNAPSHOTS_DIR=/s ETCD_INIT_SNAPSHOT_FILENAME=db",
+    { restore: "/s/db" },
+  ],
   ["ETCD_START_FROM_SNAPSHOT=no ETCD_INIT_SNAPSHOT_FILENAME=db", { restore: null }],
 ])("the image understands %j", async (words, flags) => {
   expect(await settingsOf(words)).toMatchObject({ flags, unknownVariables: [] });
@@ -62,7 +78,12 @@ test.each([
 });
 
 test("outside the image, Bitnami's variables open no port", () => {
-  const environment = { ALLOW_NONE_AUTHENTICATION: "yes", ETCD_CFG_NAME: "a", ETCD_VERSION: "3", ETCD_name: "b" };
+  const environment = {
+    ALLOW_NONE_AUTHENTICATION: "yes",
+    ETCD_CFG_NAME: "a",
+    ETCD_VERSION: "3",
+    ETCD_name: "b",
+  };
   expect(readSettings([], environment)).toMatchObject({
     flags: { insecure: false, "data-dir": null, "listen-client-urls": [{ host: "localhost" }] },
     unknownVariables: ["ETCD_CFG_NAME", "ETCD_name"],
@@ -71,7 +92,9 @@ test("outside the image, Bitnami's variables open no port", () => {
 
 test("an unusable password is refused, and Bitnami's own script is left to add root", async () => {
   const { flags } = readSettings(["--data-dir=/nonexistent"], {});
-  await expect(rootPasswordOf({ ...flags, "root-password-file": "/dev/null" }, {})).rejects.toThrow("is empty");
+  await expect(rootPasswordOf({ ...flags, "root-password-file": "/dev/null" }, {})).rejects.toThrow(
+    "is empty",
+  );
   await expect(rootPasswordOf(flags, { ETCD_ROOT_PASSWORD: "é".repeat(513) })).rejects.toThrow("1024 bytes");
   const script = { ETCD_ROOT_PASSWORD: "x", ETCD_DAEMON_USER: "etcd", BITNAMI_ROOT_DIR: "/opt/bitnami" };
   expect(await rootPasswordOf(flags, script)).toBeNull();

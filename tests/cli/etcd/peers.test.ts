@@ -25,7 +25,10 @@ const MACHINE: Machine = {
 };
 
 async function placeOf(args: string, machine: Partial<Machine> = {}): Promise<Place> {
-  return findPlace(readFlags([...args.split(" "), "--data-dir=/nonexistent"], {}), { ...MACHINE, ...machine });
+  return findPlace(readFlags([...args.split(" "), "--data-dir=/nonexistent"], {}), {
+    ...MACHINE,
+    ...machine,
+  });
 }
 
 test.each([
@@ -37,14 +40,27 @@ test.each([
   [`${LIST}a=http://a:1,b=http://kv-4.test:1`, "b http://kv-4.test:1 http://0.0.0.0:1 http://kv-4.test:9"],
   [`${LIST}a=http://a.test:1`, "kv-4 http://kv-4.test:1 http://0.0.0.0:1 http://kv-4.test:9"],
   [`${LIST}a=http://10.0.0.1:1`, "kv-4 http://kv-4.lan:1 http://0.0.0.0:1 http://kv-4.lan:9"],
-  [`${LIST}a=http://[::1]:1 --listen-peer-urls=http://[::1]:2`, "kv-4 http://[::1]:2 http://[::1]:2 http://[::1]:9"],
+  [
+    `${LIST}a=http://[::1]:1 --listen-peer-urls=http://[::1]:2`,
+    "kv-4 http://[::1]:2 http://[::1]:2 http://[::1]:9",
+  ],
   [`${SRV} --auto-join`, "kv-4 http://b.test:1 http://0.0.0.0:1 http://b.test:9"],
   [`${SRV} --name=a`, "a http://a.test:1 http://0.0.0.0:1 http://a.test:9"],
-  [`${SRV} --listen-peer-urls=http://10.0.0.1:1`, "default http://a.test:1 http://10.0.0.1:1 http://a.test:9"],
-  [`${SRV} --auto-join --initial-advertise-peer-urls=http://c:1`, "kv-4 http://c:1 http://0.0.0.0:1 http://c:9"],
+  [
+    `${SRV} --listen-peer-urls=http://10.0.0.1:1`,
+    "default http://a.test:1 http://10.0.0.1:1 http://a.test:9",
+  ],
+  [
+    `${SRV} --auto-join --initial-advertise-peer-urls=http://c:1`,
+    "kv-4 http://c:1 http://0.0.0.0:1 http://c:9",
+  ],
 ])("the name and the URLs of a member with %s", async (args, expected) => {
   const { flags } = await placeOf(`${args} --listen-client-urls=http://0.0.0.0:9`);
-  const urls = [flags["initial-advertise-peer-urls"], flags["listen-peer-urls"], flags["advertise-client-urls"]];
+  const urls = [
+    flags["initial-advertise-peer-urls"],
+    flags["listen-peer-urls"],
+    flags["advertise-client-urls"],
+  ];
   expect([flags.name, ...urls.map((each) => each?.map(formatUrl).join())].join(" ")).toBe(expected);
 });
 
@@ -56,7 +72,13 @@ test("the default data directory does not follow the host name", async () => {
 test("a pattern has three founders, and tells the ordinals of its own addresses only", async () => {
   const peers = (await placeOf(`${LIST}kv-{n}=http://V2{n}.test:238{n}`)).found?.peers;
   expect((await peers?.founders())?.map(({ name }) => name)).toEqual(["kv-0", "kv-1", "kv-2"]);
-  const addresses = ["v20.test:2380", "v211.test:23811", "v21.test:2382", "v201.test:23801", "v21.other:2381"];
+  const addresses = [
+    "v20.test:2380",
+    "v211.test:23811",
+    "v21.test:2382",
+    "v201.test:23801",
+    "v21.other:2381",
+  ];
   expect(addresses.map((address) => peers?.ordinalOf(address))).toEqual([0, 11, null, null, null]);
 });
 
@@ -81,7 +103,10 @@ test.each([
   [`${PATTERN} --replace-cluster=c --survivor=kv-0 --restore=f`, "exclude each other"],
   ["--replace-cluster=c", "needs --auto-join"],
   [`${SRV} --initial-advertise-peer-urls=http://c:1`, "none of the SRV records"],
-  [`${SRV} --discovery-srv-name=x`, "no SRV records for _etcd-server-ssl-x._tcp.test or _etcd-server-x._tcp.test"],
+  [
+    `${SRV} --discovery-srv-name=x`,
+    "no SRV records for _etcd-server-ssl-x._tcp.test or _etcd-server-x._tcp.test",
+  ],
 ])("%s is refused", async (args, text) => {
   await expect(placeOf(args)).rejects.toThrow(text);
 });
@@ -96,7 +121,10 @@ test.each([
 
 test("a bare force counts only without --auto-join", () => {
   const environment = { ETCD_FORCE_NEW_CLUSTER: "true" };
-  const { flags, ignored } = readFlags(["--stateful-set=m", "--initial-cluster=m-{n}=http://m-{n}:1"], environment);
+  const { flags, ignored } = readFlags(
+    ["--stateful-set=m", "--initial-cluster=m-{n}=http://m-{n}:1"],
+    environment,
+  );
   expect(flags).toMatchObject({ "force-new-cluster": false, "auto-join": true, "auto-rejoin": true });
   expect([...ignored]).toEqual([[expect.stringContaining("--survivor"), ["force-new-cluster"]]]);
   expect(readFlags([], environment).flags["force-new-cluster"]).toBe(true);
@@ -115,7 +143,8 @@ test("SRV records give all members the same names and order, and a failed lookup
   const founders = (await peers?.founders())?.map(({ name, url }) => `${name}=${url}`);
   expect(founders).toEqual(["a=http://a.test:3", "b=https://b.test:1", "c=http://c.test:2"]);
   server.fail("servfail");
-  const half: Machine["targetsOf"] = async (service) => (service.includes("ssl") ? targetsOf(service) : ["a.test:3"]);
+  const half: Machine["targetsOf"] = async (service) =>
+    service.includes("ssl") ? targetsOf(service) : ["a.test:3"];
   await expect(placeOf(args, { targetsOf: half })).rejects.toThrow("ESERVFAIL");
 });
 

@@ -33,7 +33,8 @@ const MILVUS: Service = {
     ETCD_QUOTA_BACKEND_BYTES: "4294967296",
     ETCD_SNAPSHOT_COUNT: "50000",
   },
-  command: "etcd -advertise-client-urls=http://127.0.0.1:2379 -listen-client-urls http://0.0.0.0:2379 --data-dir /etcd",
+  command:
+    "etcd -advertise-client-urls=http://127.0.0.1:2379 -listen-client-urls http://0.0.0.0:2379 --data-dir /etcd",
   healthcheck: { test: ["CMD", "etcdctl", "endpoint", "health"] },
 };
 
@@ -41,13 +42,21 @@ const PROTECTED: Service = { volumes: ["data:/bitnami/etcd"], environment: { ETC
 
 export async function tryComposeFiles(namespace: Namespace, image: string): Promise<void> {
   const text = await Bun.file(`${ROOT}/src/release/compose.yaml`).text();
-  const own = Bun.YAML.parse(text.replaceAll(/\$\{.*?\}/g, PASSWORD)) as { services: Record<string, Service> };
+  const own = Bun.YAML.parse(text.replaceAll(/\$\{.*?\}/g, PASSWORD)) as {
+    services: Record<string, Service>;
+  };
   const services = Object.entries({ apisix: APISIX, milvus: MILVUS, protected: PROTECTED, ...own.services });
   const names = services.map(([name]) => name);
-  const items = services.flatMap(([name, service]) => [hostName(name), podOf(namespace, image, name, service)]);
+  const items = services.flatMap(([name, service]) => [
+    hostName(name),
+    podOf(namespace, image, name, service),
+  ]);
   const up = async (): Promise<void> => {
     await namespace.apply({ apiVersion: "v1", kind: "List", items });
-    await slowly("all are healthy", async () => (await namespace.pods()).filter(isReady).length === names.length);
+    await slowly(
+      "all are healthy",
+      async () => (await namespace.pods()).filter(isReady).length === names.length,
+    );
   };
   // From another container, as an application calls it.
   const etcdctl = (name: string, ...args: readonly string[]): Promise<string> =>
@@ -64,7 +73,9 @@ export async function tryComposeFiles(namespace: Namespace, image: string): Prom
   await inNode("rm", "-r", volumeOf(namespace, "raftkv-0"));
   await up();
   for (const name of names) {
-    const found = await slowly(`${name} answers`, () => etcdctl(name, ...loginAt(name), "get", name, "-w=json"));
+    const found = await slowly(`${name} answers`, () =>
+      etcdctl(name, ...loginAt(name), "get", name, "-w=json"),
+    );
     assert.equal(JSON.parse(found).kvs?.[0].value, btoa("kept"), `${name} has lost its key`);
   }
   assert.match(await namespace.exec("raftkv-0", "raftkv", "status"), /raftkv-2/);
@@ -80,7 +91,12 @@ function volumeOf(namespace: Namespace, name: string): string {
 }
 
 function hostName(name: string): object {
-  const spec = { clusterIP: "None", publishNotReadyAddresses: true, selector: { name }, ports: [{ port: 2379 }] };
+  const spec = {
+    clusterIP: "None",
+    publishNotReadyAddresses: true,
+    selector: { name },
+    ports: [{ port: 2379 }],
+  };
   return { apiVersion: "v1", kind: "Service", metadata: { name }, spec };
 }
 
@@ -102,7 +118,11 @@ function podOf(namespace: Namespace, image: string, name: string, service: Servi
     env: Object.entries(environment).map(([variable, value]) => ({ name: variable, value })),
     securityContext: user === undefined ? {} : { runAsUser: Number(user) },
     resources: { limits: { memory: "256Mi" } },
-    readinessProbe: healthcheck && { exec: { command: healthcheck.test.slice(1) }, periodSeconds: 5, timeoutSeconds: 20 },
+    readinessProbe: healthcheck && {
+      exec: { command: healthcheck.test.slice(1) },
+      periodSeconds: 5,
+      timeoutSeconds: 20,
+    },
     volumeMounts: [{ name: "data", mountPath }],
   };
   const spec = {

@@ -106,7 +106,9 @@ async function startMember(settings: Settings, stop: AbortSignal): Promise<Runni
   const startAsFlagsSay = async (): Promise<RunningServer> => {
     if (options.autoJoin !== null && !(await needsConversion(new OsFileSystem(), stateDirectory)))
       return startAutoJoin(options, originOf(flags));
-    return flags["auto-rejoin"] ? startOrRejoin(autoRejoinOf(flags, stateDirectory, stop, dialer), start) : start(null);
+    return flags["auto-rejoin"]
+      ? startOrRejoin(autoRejoinOf(flags, stateDirectory, stop, dialer), start)
+      : start(null);
   };
   const server = await startAsFlagsSay();
   if (checksSources) await keepCheckingSources(stateDirectory);

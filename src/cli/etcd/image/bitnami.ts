@@ -31,11 +31,19 @@ export function translated(args: readonly string[], given: Environment, containe
   const configFile = join(container.root, CONFIG_FILE);
   if (!hasCommand && existsSync(configFile)) environment["ETCD_CONFIG_FILE"] ||= configFile;
 
-  const { ALLOW_NONE_AUTHENTICATION: allowsNone, ETCD_ROOT_PASSWORD: password, ETCD_ROOT_PASSWORD_FILE: file } = environment;
-  const isForBitnami = (allowsNone ?? password ?? file) !== undefined || isOnVolume(container, join(container.root, BITNAMI_DATA));
+  const {
+    ALLOW_NONE_AUTHENTICATION: allowsNone,
+    ETCD_ROOT_PASSWORD: password,
+    ETCD_ROOT_PASSWORD_FILE: file,
+  } = environment;
+  const isForBitnami =
+    (allowsNone ?? password ?? file) !== undefined ||
+    isOnVolume(container, join(container.root, BITNAMI_DATA));
   if (isYes(allowsNone) || password || file) environment["ETCD_LISTEN_CLIENT_URLS"] ||= "http://0.0.0.0:2379";
   else if (isForBitnami && !hasCommand)
-    throw new UsageError("ETCD_ROOT_PASSWORD is empty: set it, or let all clients in with ALLOW_NONE_AUTHENTICATION=yes");
+    throw new UsageError(
+      "ETCD_ROOT_PASSWORD is empty: set it, or let all clients in with ALLOW_NONE_AUTHENTICATION=yes",
+    );
   return environment;
 }
 
@@ -44,7 +52,9 @@ function withPlainNames(given: Environment): Record<string, string | undefined> 
   const environment = new Map(Object.entries(given));
   for (const [name, value] of Object.entries(given)) {
     const isInFile = IN_FILE.test(name);
-    const plain = isInFile ? name.replace(/_FILE$/, "") : name.replace(/^ETCD_CFG_(?:CLIENT_(?=CERT_FILE|KEY_FILE|TRUSTED|AUTO|CLIENT))?/, "ETCD_");
+    const plain = isInFile
+      ? name.replace(/_FILE$/, "")
+      : name.replace(/^ETCD_CFG_(?:CLIENT_(?=CERT_FILE|KEY_FILE|TRUSTED|AUTO|CLIENT))?/, "ETCD_");
     if (plain === name || !value) continue;
     environment.delete(name);
     environment.set(plain, isInFile ? valueIn(value, name) : value);

@@ -16,7 +16,9 @@ export function containerOf({ RAFTKV_IMAGE_ROOT: root }: Environment): Container
   const points = readFileSync("/proc/self/mountinfo", "utf8")
     .split("\n")
     .map((line) => line.split(" ")[4] ?? "")
-    .map((point) => point.replaceAll(/\\(\d{3})/g, (_, octal: string) => String.fromCodePoint(Number.parseInt(octal, 8))));
+    .map((point) =>
+      point.replaceAll(/\\(\d{3})/g, (_, octal: string) => String.fromCodePoint(Number.parseInt(octal, 8))),
+    );
   return { root, volumes: points.filter((point) => point !== root && isWithin(point, root)) };
 }
 

@@ -36,13 +36,18 @@ function chooseDirectory({ flags, sources }: Settings, container: Container): st
   const isKept = (path: string): boolean => isOnVolume(container, path);
   if (flags["data-dir"] !== null) {
     // Older images of etcd work in "/". Bitnami's script overrides the variable, whose value may thus never have been used.
-    const meant = [own, resolve(container.root, flags["data-dir"]), ...(sources.get("data-dir") === "ETCD_DATA_DIR" ? [bitnami] : [])];
+    const meant = [
+      own,
+      resolve(container.root, flags["data-dir"]),
+      ...(sources.get("data-dir") === "ETCD_DATA_DIR" ? [bitnami] : []),
+    ];
     return meant.find(isUsed) ?? meant.find(isKept) ?? own;
   }
   const named = PARENTS.map((parent) => resolve(container.root, parent, `${flags.name}.etcd`));
   const candidates = [...new Set([bitnami, own, ...named, join(container.root, "opt", BITNAMI_DATA)])];
   const [used, other] = candidates.filter(isUsed);
-  if (other !== undefined) throw new UsageError(`both ${used} and ${other} have data: choose one with ETCD_DATA_DIR`);
+  if (other !== undefined)
+    throw new UsageError(`both ${used} and ${other} have data: choose one with ETCD_DATA_DIR`);
   return used ?? candidates.find(isKept) ?? own;
 }
 
@@ -50,7 +55,8 @@ function chooseDirectory({ flags, sources }: Settings, container: Container): st
 export function takeImageUser(flags: Flags): void {
   const container = containerOf(process.env);
   const directory = dataDirectoryOf(flags);
-  if (container === null || process.getuid?.() !== 0 || directory !== join(container.root, BITNAMI_DATA)) return;
+  if (container === null || process.getuid?.() !== 0 || directory !== join(container.root, BITNAMI_DATA))
+    return;
   const user = userFor(directory);
   if (user === 0) return;
   try {
@@ -66,5 +72,7 @@ export function warnOfMissingVolume(flags: Flags): void {
   const container = containerOf(process.env);
   const directory = dataDirectoryOf(flags);
   if (container === null || isOnVolume(container, directory)) return;
-  createLogger("server").warn(`the data is lost when this container is replaced: mount a volume at ${directory}`);
+  createLogger("server").warn(
+    `the data is lost when this container is replaced: mount a volume at ${directory}`,
+  );
 }

@@ -35,7 +35,8 @@ export function orderOf({ "replace-cluster": cluster, survivor, restore }: Flags
 function peersProblem(flags: Flags): string | null {
   const { "initial-cluster": listed, "discovery-srv": domain, "stateful-set": statefulSet } = flags;
   const pattern = listed?.[0].pattern;
-  if (!flags["auto-join"]) return pattern === undefined ? null : "a pattern in --initial-cluster needs --auto-join";
+  if (!flags["auto-join"])
+    return pattern === undefined ? null : "a pattern in --initial-cluster needs --auto-join";
   if (statefulSet !== null && pattern?.startsWith(`${statefulSet}-{n}=`) !== true) {
     const example = `${statefulSet}-{n}=https://${statefulSet}-{n}.SERVICE:2380`;
     return `--stateful-set needs a pattern with the names of its pods, such as --initial-cluster '${example}'`;

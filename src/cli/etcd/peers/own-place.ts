@@ -13,7 +13,14 @@ import type { NamedUrl } from "../flag-values.ts";
 import { dataDirectoryOf } from "../flags.ts";
 import { hasData } from "../initial-cluster.ts";
 import { isWildcard, shortName, thisMachine, type Machine } from "./machine.ts";
-import { checkFounders, foundersIn, listedPeers, memberNamed, patternPeers, peerNameOf } from "./peer-lists.ts";
+import {
+  checkFounders,
+  foundersIn,
+  listedPeers,
+  memberNamed,
+  patternPeers,
+  peerNameOf,
+} from "./peer-lists.ts";
 import { asInitialCluster, namedByHosts, ownRecord, srvUrls } from "./srv-records.ts";
 
 const RETRY_MS = 2000;
@@ -58,19 +65,28 @@ export async function findPlace(given: Settings, machine: Machine = thisMachine(
 }
 
 function checkReachable({ flags, sources }: Settings, own: ServerUrl): void {
-  if (isWildcard(own)) throw new UsageError(`other members cannot call ${formatUrl(own)}: give a name or an address of this machine`);
+  if (isWildcard(own))
+    throw new UsageError(
+      `other members cannot call ${formatUrl(own)}: give a name or an address of this machine`,
+    );
   if (sources.has("listen-peer-urls") && !flags["listen-peer-urls"].some(({ isTls }) => isTls === own.isTls))
-    throw new UsageError(`other members call this one at ${formatUrl(own)}, but --listen-peer-urls has another scheme`);
+    throw new UsageError(
+      `other members call this one at ${formatUrl(own)}, but --listen-peer-urls has another scheme`,
+    );
 }
 
 function inPattern({ flags }: Settings, pattern: string): NamedUrl {
   const own = memberNamed(pattern, flags.name);
   if (own === null) {
     const how = "correct the pattern, or give --name";
-    throw new UsageError(`the name ${JSON.stringify(flags.name)} does not match --initial-cluster ${pattern}: ${how}`);
+    throw new UsageError(
+      `the name ${JSON.stringify(flags.name)} does not match --initial-cluster ${pattern}: ${how}`,
+    );
   }
   if (flags["initial-advertise-peer-urls"]?.map(formatUrl).includes(formatUrl(own)) === false)
-    throw new UsageError(`--initial-advertise-peer-urls must be ${formatUrl(own)}, as in the pattern: leave it out`);
+    throw new UsageError(
+      `--initial-advertise-peer-urls must be ${formatUrl(own)}, as in the pattern: leave it out`,
+    );
   return own;
 }
 
@@ -87,14 +103,17 @@ function inList(settings: Settings, listed: readonly [NamedUrl, ...NamedUrl[]], 
   if (same === undefined) return own;
   if (!settings.sources.has("name") && further.every((url) => url.name === same.name)) return same;
   const what = `--initial-cluster has no member ${JSON.stringify(name)}, but has ${same.name} at this machine`;
-  throw new UsageError(`${what}: correct --name, or give a further member its own --initial-advertise-peer-urls`);
+  throw new UsageError(
+    `${what}: correct --name, or give a further member its own --initial-advertise-peer-urls`,
+  );
 }
 
 /** Returns the URL of a member that is not listed. If a=http://a.example:2380 is, then d is at http://d.example:2380. */
 function urlLike(other: NamedUrl, name: string, { hostName }: Machine): ServerUrl {
   const host = shortName(other.host) === other.name ? name + other.host.slice(other.name.length) : hostName;
   const url = parseUrl(formatUrl({ ...other, host }));
-  if (url === null) throw new UsageError(`${JSON.stringify(host)} is no host name: give --initial-advertise-peer-urls`);
+  if (url === null)
+    throw new UsageError(`${JSON.stringify(host)} is no host name: give --initial-advertise-peer-urls`);
   return url;
 }
 
@@ -109,7 +128,9 @@ async function placeInDns(settings: Settings, machine: Machine): Promise<Place> 
     };
   };
   if (await hasData(dataDirectoryOf(flags))) {
-    const known = (await keptRecord(flags)) ?? (flags["auto-join"] ? flags["initial-advertise-peer-urls"]?.[0] : undefined);
+    const known =
+      (await keptRecord(flags)) ??
+      (flags["auto-join"] ? flags["initial-advertise-peer-urls"]?.[0] : undefined);
     if (known !== undefined) return placeAt(known, []);
     if (!flags["auto-join"]) return { flags, found: null };
   }

@@ -1,5 +1,11 @@
 /** The peers of --discovery-srv, from the records that etcd reads. */
-import { formatAddress, formatUrl, parseUrl, type HostAndPort, type ServerUrl } from "../../../base/config/peers.ts";
+import {
+  formatAddress,
+  formatUrl,
+  parseUrl,
+  type HostAndPort,
+  type ServerUrl,
+} from "../../../base/config/peers.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import type { Flags } from "../flag-table.ts";
@@ -19,9 +25,13 @@ export async function srvUrls(flags: Flags, machine: Machine): Promise<readonly 
     return targets.flatMap((target) => parseUrl(`${scheme}://${target}`) ?? []);
   };
   const urls = (await Promise.all([lookUp(secure, "https"), lookUp(plain, "http")])).flat();
-  if (urls.length === 0) throw new RaftKvError("unavailable", `DNS has no SRV records for ${secure} or ${plain}`);
-  const distinct = urls.filter((url) => url === urls.find((other) => formatAddress(other) === formatAddress(url)));
-  if (distinct.length > MAX_MEMBERS) throw new RaftKvError("unavailable", `the SRV records name more than ${MAX_MEMBERS} members`);
+  if (urls.length === 0)
+    throw new RaftKvError("unavailable", `DNS has no SRV records for ${secure} or ${plain}`);
+  const distinct = urls.filter(
+    (url) => url === urls.find((other) => formatAddress(other) === formatAddress(url)),
+  );
+  if (distinct.length > MAX_MEMBERS)
+    throw new RaftKvError("unavailable", `the SRV records name more than ${MAX_MEMBERS} members`);
   return distinct;
 }
 
