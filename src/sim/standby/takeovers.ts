@@ -20,7 +20,7 @@ const OFTEN = 0.75;
 const NOTICE_MS = 10_000;
 /** How long a supervisor may wait before a restart. */
 const RESTART_MS = [1000, 1000, 5000, 25_000] as const;
-const OUT_OF_SIGHT_MS = 18_000;
+const OUT_OF_SIGHT_MS = 4000;
 
 const abort: FollowCommand = (parts) => abortTakeover(parts, new StandbyClient(parts));
 

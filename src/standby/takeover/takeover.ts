@@ -39,7 +39,7 @@ import { DOUBTS, RESTART_MS, StopCheck, survey } from "./stop-check.ts";
 
 /** Within this time, an agent that has seen a lifted fence says so, and a command that has taken the claim opens the standby. */
 const OTHERS_MS = 1500;
-/** An election or a restart of the source hides its fence for less. */
+/** An election or a restart of the source hides its fence for less. While no member can be reached, any time is too long. */
 const UNSEEN_MS = 15_000;
 
 type Ask = Parameters<Plan["run"]>[1];
@@ -250,7 +250,8 @@ export class Takeover implements Disposable {
       const { members } = claim.notes;
       const doubts = await this.#stops.doubts(members);
       const mayServe = doubts.filter((doubt) => doubt === "runs" || doubt === "unseen");
-      if (2 * mayServe.length > members.length) this.#unseenMs += clock.nowMs() - startMs;
+      if (2 * mayServe.length > members.length)
+        this.#unseenMs += doubts.includes("runs") ? clock.nowMs() - startMs : Infinity;
       let texts = doubts.flatMap((doubt, at) =>
         doubt === null ? [] : `${members[at]?.name} ${DOUBTS[doubt]}`,
       );
