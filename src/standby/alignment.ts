@@ -70,7 +70,7 @@ async function continuing(connected: Connected): Promise<Alignment> {
 async function bySnapshot(connected: Connected, prepare: Task): Promise<Alignment> {
   const waitMs = await snapshotWaitMs(connected, "keys");
   if (waitMs <= 0) return { start: await latestRevision(connected.source), prepare };
-  const wait = `it needs a snapshot, and spares the source for another ${Math.ceil(waitMs / 1000)} s`;
+  const wait = `it needs a snapshot, and spares the source for another ${Math.ceil(waitMs / 1000)} s, unless you run "raftkv follow run --reload"`;
   const { sessionFault } = connected.claim.notes;
   throw new RaftKvError(
     "unavailable",

@@ -14,7 +14,7 @@ import type { SourceSnapshot } from "./snapshot.ts";
 /** On each side of the standby's revision. */
 const SAMPLES = 256;
 /** So many of the largest values fit into an answer. */
-const NEWER_KEYS = 16;
+const PAGE_KEYS = 16;
 
 interface Sample extends Pick<RecordHead, "createRevision" | "modRevision" | "version" | "valueChecksum"> {
   readonly key: string;
@@ -33,9 +33,29 @@ type Kinship = "kin" | "unproven" | "other";
 export async function kinshipOf(snapshot: SourceSnapshot, claim: Claim): Promise<Kinship> {
   const { samples, common } = await samplesOf(snapshot, claim);
   if (!(await fits(samples, snapshot, claim))) return "other";
-  const newer = { ...ALL_KEYS, min_create_revision: common + 1, serializable: true };
-  const { kvs, more } = await claim.standby.call(RPCS.range, { ...newer, limit: NEWER_KEYS }, LONG_CALL_MS);
-  return more || kvs.some(({ lease }) => lease === 0n) ? "unproven" : "kin";
+  const { keys, hasNewKey } = await changedAfter(common, claim);
+  // Such a version is from before `common`, so the source has lost the later one.
+  for await (const [{ key, version, modRevision }] of snapshot.versions())
+    if (version > 0 && modRevision <= common && keys.has(key.toString("latin1"))) return "other";
+  return hasNewKey ? "unproven" : "kin";
+}
+
+/** Resolves to the standby's keys that were put after a revision, and to whether one without a lease was also created then. */
+async function changedAfter(
+  revision: number,
+  { standby }: Claim,
+): Promise<{ readonly keys: ReadonlySet<string>; readonly hasNewKey: boolean }> {
+  const found = { keys: new Set<string>(), hasNewKey: false };
+  const page = { ...ALL_KEYS, min_mod_revision: revision + 1, limit: PAGE_KEYS, serializable: true };
+  for (;;) {
+    const { kvs, more } = await standby.call(RPCS.range, page, LONG_CALL_MS);
+    for (const { key, lease, create_revision: created } of kvs) {
+      found.keys.add(key.toString("latin1"));
+      found.hasNewKey ||= created > revision && lease === 0n;
+      page.key = Buffer.concat([key, Buffer.of(0)]);
+    }
+    if (!more) return found;
+  }
 }
 
 async function fits(

@@ -20,7 +20,7 @@ const REASONS = {
 } as const;
 
 export const UNPROVEN =
-  "the source lacks the standby's newest keys after an election, and has compacted what would show whether they were deleted or lost";
+  "the source lacks the standby's newest keys, may have been restarted, and has compacted what would show whether they were deleted or lost";
 
 export function keptData(why: string): RaftKvError {
   const choices =

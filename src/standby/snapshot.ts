@@ -7,7 +7,7 @@ import type { Revision } from "../engine/kv/key-version.ts";
 import { leaseItem, versionItem } from "../engine/kv/standby/items.ts";
 import { usersText } from "../engine/kv/standby/users.ts";
 import { KEY_VALUE } from "../engine/kv/txn/etcd-fields.ts";
-import { pause } from "../engine/node/clock.ts";
+import { pause, type Clock } from "../engine/node/clock.ts";
 import { BoltReader } from "../etcd-files/bbolt/reader.ts";
 import { versionsIn } from "../etcd-files/import-keys.ts";
 import { importUsers } from "../etcd-files/import-users.ts";
@@ -25,6 +25,9 @@ import type { FollowParts } from "./parts.ts";
 
 const SNAPSHOT = rpc("etcdserverpb.Maintenance", "Snapshot");
 const STEP_MS = 20;
+/** At full speed, a download takes a whole core of etcd, and delays its clients. */
+const DOWNLOAD_BYTES_PER_MS = 40_000;
+const SLACK_MS = 2;
 
 type Version = ReturnType<typeof versionsIn> extends Iterable<infer Each> ? Each : never;
 
@@ -63,7 +66,10 @@ export class SourceSnapshot implements AsyncDisposable {
       parts.source.budget.snapshotBegun(bytes);
       // The agent may not survive the download.
       await claim.save();
-      await fill(file, source);
+      await fill(file, source, parts.clock).catch((error: unknown) => {
+        parts.source.budget.snapshotBroken(bytes, file.size);
+        throw error;
+      });
       return new SourceSnapshot(
         new BoltReader(`the snapshot of the source at ${source.address}`, file),
         parts,
@@ -143,7 +149,8 @@ function itemOf([{ key, version, modRevision }, item]: Version): Buffer {
   );
 }
 
-async function fill(file: ScratchFile, source: Link): Promise<void> {
+async function fill(file: ScratchFile, source: Link, clock: Clock): Promise<void> {
+  let dueMs = 0;
   const hash = createHash("sha256");
   let tail: Buffer = Buffer.alloc(0);
   for await (const message of source.stream(SNAPSHOT, {})) {
@@ -152,6 +159,8 @@ async function fill(file: ScratchFile, source: Link): Promise<void> {
     hash.update(content);
     file.append(content);
     tail = bytes.subarray(content.length);
+    dueMs = Math.max(dueMs, clock.nowMs() - SLACK_MS) + message.length / DOWNLOAD_BYTES_PER_MS;
+    if (dueMs > clock.nowMs() + SLACK_MS) await pause(clock, dueMs - clock.nowMs());
   }
   if (!hash.digest().equals(tail)) throw source.failure("its snapshot does not match its SHA-256");
 }

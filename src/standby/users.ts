@@ -17,6 +17,11 @@ const AUTH_STATUS_MINOR = 5;
 /** Before etcd 3.6, anybody may change users and roles behind a fence. */
 const SAFE_FENCE_MINOR = 6;
 
+/** The revision of a source that has never had a user. It gets no login, which etcd's alerts would count as a failed call. */
+const NEVER_CHANGED = 1;
+/** Before a mark that only a snapshot can confirm. */
+const DOUBTED = "doubted ";
+
 export const FROZEN_USERS =
   "users or roles have changed while the source was fenced and checked no rights, so the standby keeps its own";
 
@@ -29,7 +34,9 @@ export async function usersMarkOf(connected: Looking, mayLog: boolean = false): 
   const revision = source.isRaftKv ? null : await source.metric("etcd_debugging_auth_revision");
   if (revision !== null) {
     // Disabling authentication changes the revision, but enabling it does not.
-    const isEnabled = claim.notes.usersMark === `true ${revision}` || (await asksForLogin(source));
+    const isEnabled =
+      claim.notes.usersMark.endsWith(`true ${revision}`) ||
+      (revision > NEVER_CHANGED && (await asksForLogin(source)));
     return `${isEnabled} ${revision}`;
   }
   if (!source.isRaftKv) {
@@ -48,7 +55,9 @@ export async function lacksUsers(connected: Looking): Promise<boolean> {
 
 /** A source that was rolled back can reach the same mark with other users, unless it has never had any. */
 export function doubtUsers({ claim }: Connected): void {
-  if (claim.notes.usersMark !== "false 1") claim.note({ usersMark: "" });
+  const { usersMark } = claim.notes;
+  if (usersMark !== `false ${NEVER_CHANGED}` && !usersMark.startsWith(DOUBTED))
+    claim.note({ usersMark: DOUBTED + usersMark });
 }
 
 /**
@@ -71,7 +80,7 @@ export async function copyUsers(connected: Connected, effort: "quick" | "thoroug
     await using snapshot = await SourceSnapshot.download(connected);
     await copyUsersFrom(connected, snapshot, usersMark ?? "");
     connected.parts.source.budget.snapshotUsed();
-  } else if (usersMark !== null && claim.notes.usersMark !== "") {
+  } else if (usersMark !== null && claim.notes.usersMark !== DOUBTED + usersMark) {
     claim.note({ awaitsUsers: true });
   }
 }

@@ -20,6 +20,11 @@ test.each<[string, boolean, History]>([
   ["has another value at the same revision", false, { common: "a=1", lost: "b=1", later: "b=2 c=1" }],
   ["has lost an update", false, { common: "a=1", lost: "a=2", later: "x=1 -x" }],
   ["has lost an update of its oldest key", false, { common: `a=1 ${MANY}`, lost: "a=2", later: "x=1 -x" }],
+  [
+    "has lost an update before many heartbeats",
+    false,
+    { common: `a=1 ${MANY}`, lost: `a=2${" h=1 -h".repeat(33)}`, later: "h=1 -h ".repeat(35) },
+  ],
   ["has lost a deletion", false, { common: "a=1 b=1", lost: "-b", later: "x=1 -x" }],
   ["has too few versions of a key", false, { common: "a=1", lost: "a=2", later: "x=1 -x a=3" }],
   ["has too many versions of a key", false, { common: "a=1", lost: "b=1", later: "a=2 a=3" }],

@@ -130,6 +130,13 @@ export class Budget {
     if (this.isRationed) this.#owe("snapshotsMs", this.#snapshotMs(bytes, this.#unusedSnapshots++));
   }
 
+  /** Takes back the part of the last snapshot that the source has not sent. */
+  snapshotBroken(bytes: number, receivedBytes: number): void {
+    const unused = this.#unusedSnapshots - 1;
+    if (this.isRationed)
+      this.#owe("snapshotsMs", this.#snapshotMs(receivedBytes, unused) - this.#snapshotMs(bytes, unused));
+  }
+
   snapshotUsed(): void {
     this.#unusedSnapshots = 0;
   }

@@ -9,6 +9,7 @@
 import { Condition } from "../../backup/agent/condition.ts";
 import { expectedError, RaftKvError, nullIfExpected } from "../../base/errors.ts";
 import { pause } from "../../engine/node/clock.ts";
+import type { StandbyState } from "../../net/wire/wire.ts";
 import { countKeys, latestRevision, refusal } from "../calling/calls.ts";
 import { Claim } from "../claim.ts";
 import { Comparison } from "../comparison.ts";
@@ -37,7 +38,7 @@ import {
 } from "./plan.ts";
 import { DOUBTS, RESTART_MS, StopCheck, survey } from "./stop-check.ts";
 
-/** Within this time, an agent that has seen a lifted fence says so, and a command that has taken the claim opens the standby. */
+/** Within this time, an agent that has seen a lifted fence says so. */
 const OTHERS_MS = 1500;
 /** An election or a restart of the source hides its fence for less. While no member can be reached, any time is too long. */
 const UNSEEN_MS = 15_000;
@@ -108,8 +109,15 @@ export class Takeover implements Disposable {
   async #requireOpenedByOther(claim: Claim, { code, message }: RaftKvError): Promise<void> {
     await claim.release();
     if (claim.failure?.code === "failedPrecondition") {
-      await pause(this.#parts.clock, OTHERS_MS);
-      const now = await this.#standby.require().catch(nullIfExpected);
+      const { clock } = this.#parts;
+      const read = (): Promise<StandbyState | null> => this.#standby.require().catch(nullIfExpected);
+      let now = await read();
+      // A command that confirms the stop may have to wait for the source's open streams.
+      for (
+        const endMs = clock.nowMs() + RESTART_MS;
+        now !== null && phaseOf(now).name === "sealed" && clock.nowMs() < endMs;
+      )
+        now = await pause(clock, POLL_MS).then(read);
       if (now?.isOpen === true) return;
       if (now !== null && now.agent !== claim.agent)
         throw refusal(

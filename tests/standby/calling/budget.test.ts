@@ -36,6 +36,15 @@ test("Y6: snapshots that achieve nothing slow down to one in an hour", () => {
   expect(snapshotTimes(8, 1000, false)).toEqual([0, 0, 25, 105, 425, 1705, 5305, 8905]);
 });
 
+test("downloads that break at once cost no more than those of a small source", () => {
+  const budget = agentBudget();
+  for (let count = 0; count < 2; count++) {
+    budget.snapshotBegun(1e9);
+    budget.snapshotBroken(1e9, 0);
+  }
+  expect(budget.snapshotWaitMs(1e9, "keys")).toBe(25_000);
+});
+
 test("changes of users leave a snapshot for the keys", () => {
   const budget = agentBudget();
   while (budget.snapshotWaitMs(0, "users") <= 0) {
