@@ -100,7 +100,7 @@ chaos: build ## Run real clusters under faults and check what clients saw, for a
 	$(BUN) tests/chaos/sdk.ts $(ARGS)
 	$(BUN) tests/chaos/chaos.ts $(ARGS)
 
-outages: build ## Compare the pauses of etcd and RaftKV in everyday events, for 15 minutes; ARGS="--seeds 7"; needs root and Go
+outages: build ## Compare the pauses of etcd and RaftKV in everyday events, for half an hour; ARGS="--seeds 7"; needs root and Go
 	$(BUN) tests/outages/outages.ts $(ARGS)
 
 differ: build ## Compare random calls with etcd while members are killed; ARGS="-for 10m -seed 7"; needs Go

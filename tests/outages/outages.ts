@@ -20,7 +20,7 @@ const { values: options } = parseArgs({
     seeds: { type: "string", default: "1-100" },
     kinds: { type: "string" },
     programs: { type: "string", default: "etcd,raftkv" },
-    parallel: { type: "string", default: `${Math.min(Math.ceil(1.5 * availableParallelism()), 16)}` },
+    parallel: { type: "string", default: `${Math.min(availableParallelism(), 16)}` },
     results: { type: "string" },
     "no-times": { type: "boolean", default: false },
     "keep-logs": { type: "boolean", default: false },

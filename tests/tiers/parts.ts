@@ -37,7 +37,7 @@ export const LONG_PARTS: readonly Part[] = [
   {
     name: "outages",
     minutes: 1,
-    command: "make outages ARGS='--seeds 6,17,23 --no-times'",
+    command: "make outages ARGS='--seeds 6,17,23 --no-times --parallel 3'",
     tools: [...NETWORKS, "go", "strace"],
   },
   { name: "upgrade", minutes: 1, command: "make upgrade RELEASES=afa4fc6c" },
@@ -99,7 +99,7 @@ const REAL_FAULTS: readonly Part[] = [
     command: "bun tests/chaos/chaos.ts --runs 3",
     tools: [...NETWORKS, "go"],
   },
-  { name: "outages", minutes: 15, command: "make outages", tools: [...NETWORKS, "go", "strace"] },
+  { name: "outages", minutes: 35, command: "make outages", tools: [...NETWORKS, "go", "strace"] },
   { name: "narrow-links", minutes: 2, command: "bun tests/chaos/narrow-links.ts", tools: NETWORKS },
 ];
 
