@@ -11,10 +11,9 @@ export function peerNameOf(url: NamedUrl): PeerName {
 
 /** Returns the first URL of each member. They are sorted, so that members agree on their ids in whichever order their flags list them. */
 export function foundersIn(urls: readonly NamedUrl[]): readonly NamedUrl[] {
-  const keyOf = ({ name, sortKey = name }: NamedUrl): string => sortKey;
   return urls
     .filter((url) => url === urls.find(({ name }) => name === url.name))
-    .toSorted((a, b) => (keyOf(a) < keyOf(b) ? -1 : 1));
+    .toSorted((a, b) => ((a.sortKey ?? a.name) < (b.sortKey ?? b.name) ? -1 : 1));
 }
 
 /** Throws UsageError. */
