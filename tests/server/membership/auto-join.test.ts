@@ -189,8 +189,9 @@ story(
     await it.logs("To add it again");
     await it.site.sleep(10_000);
     expect(await it.members()).toBe("0 1 2");
-    it.set.replaceVolume(it.pod(3), new Volume());
-    await it.settle();
+    await it.resize(3);
+    it.pod(3).drive.mount(new Volume());
+    await it.resize(4);
     expect(await it.members()).toBe("0 1 2 4");
   },
   false,
