@@ -3,11 +3,12 @@ import { $ } from "bun";
 import { expect, test } from "bun:test";
 import { cp } from "node:fs/promises";
 import { join } from "node:path";
-import { VERSION } from "../../src/cli/commands/version.ts";
+import manifest from "../../package.json";
 import { readFlags } from "../../src/cli/etcd/flags.ts";
 import { temporaryDirectory } from "../cli/temporary-directory.ts";
 import { needsProgram } from "../needs.ts";
 
+const VERSION = manifest.version;
 const ROOT = join(import.meta.dir, "../..");
 const CHART = join(ROOT, "src/release/chart");
 const PLAIN = "auth.client.secureTransport=false";
