@@ -49,6 +49,14 @@ function find(all: readonly Manifest[], kind: string = "StatefulSet", name: stri
 const argsOf = ({ spec }: Manifest, container: number = 0): string[] =>
   spec.template.spec.containers[container]?.args ?? [];
 
+const jobNameWith = async (values: string): Promise<string> =>
+  find(await render(values), "Job", "raftkv-secrets").metadata.name;
+
+const immutableFields = ({ spec }: Manifest): unknown[] =>
+  ["selector", "serviceName", "podManagementPolicy", "volumeClaimTemplates", "clusterIP"].map(
+    (key) => spec[key],
+  );
+
 /** Renders a copy of the chart in which `lookup` finds what `before` has installed, scaled to `replicas`. */
 async function upgrade(before: string, replicas: number, values: string): Promise<Manifest> {
   await using directory = await temporaryDirectory();
@@ -131,11 +139,9 @@ longTest("neither the size nor a restore changes the pods of members", async () 
 });
 
 longTest("a Job gets another name exactly when its spec changes", async () => {
-  const nameWith = async (values: string): Promise<string> =>
-    find(await render(values), "Job", "raftkv-secrets").metadata.name;
-  const name = await nameWith("");
-  expect(await nameWith("replicaCount=5")).toBe(name);
-  expect(await nameWith("image.tag=next")).not.toBe(name);
+  const name = await jobNameWith("");
+  expect(await jobNameWith("replicaCount=5")).toBe(name);
+  expect(await jobNameWith("image.tag=next")).not.toBe(name);
 });
 
 longTest.each([
@@ -176,14 +182,10 @@ longTest(
   "adopt.yaml and kubernetes.yaml keep the objects of release 0.4, and their immutable fields",
   async () => {
     const released = parse(await $`git show afa4fc6c:src/release/kubernetes.yaml`.cwd(ROOT).text());
-    const fixed = ({ spec }: Manifest): unknown[] =>
-      ["selector", "serviceName", "podManagementPolicy", "volumeClaimTemplates", "clusterIP"].map(
-        (key) => spec[key],
-      );
     const manifests = parse(await Bun.file(`${CHART}/../kubernetes.yaml`).text());
     for (const all of [manifests, await render("", CHART, `--values=${CHART}/adopt.yaml`)])
-      expect(released.map(({ kind, metadata }) => fixed(find(all, kind, metadata.name)))).toEqual(
-        released.map(fixed),
+      expect(released.map(({ kind, metadata }) => immutableFields(find(all, kind, metadata.name)))).toEqual(
+        released.map(immutableFields),
       );
   },
 );
