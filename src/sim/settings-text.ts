@@ -1,10 +1,11 @@
 /** Settings in words, and as the difference from other settings. */
-import { networkFaultsOf, type SimulationSettings } from "./settings.ts";
+import { isResizingRun, networkFaultsOf, type SimulationSettings } from "./settings.ts";
 
 /** Returns a few lines for a person: sizes first, then the faults. */
 export function describeSettings(settings: SimulationSettings): readonly string[] {
   if (settings.lifecycle !== null) {
     const faults = ["outages", ...settings.lifecycle].join(", ");
+    if (isResizingRun(settings)) return [`a StatefulSet of up to ${settings.servers} pods`, `faults: ${faults}`];
     if (networkFaultsOf(settings).length > 0)
       return [`a cluster of ${settings.servers} with host names`, `faults: ${faults}`];
     return [`the lifecycle of a single member, and of a cluster of ${settings.servers}`, `faults: ${faults}`];

@@ -82,7 +82,7 @@ export class Installation {
       if (status?.clusterId !== leader.clusterId || status.abstains) return false;
       const member = leader.members.find(({ id }) => id === status.id);
       return (
-        status.configurationIndex === leader.configurationIndex &&
+        JSON.stringify(status.members) === JSON.stringify(leader.members) &&
         status.commitIndex >= leader.configurationIndex &&
         member?.voter === ordinal < voters.length
       );
