@@ -70,12 +70,16 @@ longTest("the password changes no cluster that has data, or whose authentication
   );
 });
 
-longTest("B11: a later leader finishes adding root", async () => {
+longTest("B11: clients are refused until a later leader has finished adding root", async () => {
   await using cluster = await Deployment.create({ style: "etcd" });
   await cluster.bootstrap([0, 1, 2]);
   await cluster.call(0, "auth/user/add", { name: "root", password: PASSWORD });
   await cluster.kill([0, 1, 2]);
-  await cluster.bootstrap([0, 1, 2], WITH_PASSWORD);
+  const alone = cluster.launch(0, WITH_PASSWORD);
+  await logged(alone, '"serving"');
+  await expect(cluster.call(0, "kv/range", { ...KEY, serializable: true })).rejects.toThrow("no leader");
+  await cluster.bootstrap([1, 2], WITH_PASSWORD);
+  await logged(alone, "ready to serve client requests");
   for (const n of [0, 1, 2])
     await expect(cluster.call(n, "kv/put", KEY)).rejects.toThrow("user name is empty");
   expect(await asRoot(cluster, 2, "put k v")).toBe("OK");
