@@ -5,7 +5,8 @@ import { isResizingRun, networkFaultsOf, type SimulationSettings } from "./setti
 export function describeSettings(settings: SimulationSettings): readonly string[] {
   if (settings.lifecycle !== null) {
     const faults = ["outages", ...settings.lifecycle].join(", ");
-    if (isResizingRun(settings)) return [`a StatefulSet of up to ${settings.servers} pods`, `faults: ${faults}`];
+    if (isResizingRun(settings))
+      return [`a StatefulSet of up to ${settings.servers} pods`, `faults: ${faults}`];
     if (networkFaultsOf(settings).length > 0)
       return [`a cluster of ${settings.servers} with host names`, `faults: ${faults}`];
     return [`the lifecycle of a single member, and of a cluster of ${settings.servers}`, `faults: ${faults}`];

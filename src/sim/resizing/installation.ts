@@ -9,6 +9,7 @@ import type { Volume } from "../lifecycle/volume.ts";
 import { ServiceClients } from "./service-clients.ts";
 import { StatefulSet } from "./stateful-set.ts";
 
+const MAX_DISTURBANCE_MS = 6000;
 const RESIZE_MS = 60_000;
 /** About as many as a founding or a force has. */
 const MAX_OPERATIONS = 90;
@@ -52,6 +53,26 @@ export class Installation {
     pod.drive.onOperation = (name) => {
       if (/write|rename|remove|sync|make/.test(name) && --left === 0) crash();
     };
+  }
+
+  /** Perhaps disturbs the platform, the names or a pod, and resolves when that has ended. */
+  async disturb(): Promise<void> {
+    const { site, set } = this;
+    const { random } = site.environment;
+    const { addresses } = site.network;
+    if (random.chance(0.3)) return;
+    const pod = set.anyPod();
+    await site.sleep(random.skewed(0, 3000));
+    set.platform.isDown = this.happens("platformDown", 0.3);
+    if (this.happens("podCrashed", 0.3)) this.crashSoon(pod);
+    if (this.happens("lookupsFail", 0.3))
+      for (const { host } of random.some(site.machines, 0.7))
+        addresses.faults.set(host, random.pick(["silent", "slow", "unknown"]));
+    if (this.happens("nameMisleads", 0.3)) addresses.records.set(pod.host, [random.pick(site.machines).host]);
+    await site.sleep(random.int(500, MAX_DISTURBANCE_MS));
+    set.platform.isDown = false;
+    addresses.faults.clear();
+    addresses.records.clear();
   }
 
   /** Waits for the wanted size, and for every voter to serve all writes. Rejects with Violation. */

@@ -119,6 +119,7 @@ async function recover(
     site.record(`orders ${platform.order}`);
     clients.expectsNewCluster = true;
     if (installation.happens("founderCrashed", 0.4)) for (const pod of founders) installation.crashSoon(pod);
+    await installation.disturb();
     return site.until(() => platform.record?.clusterId !== former, REPEAT_MS);
   });
 }

@@ -14,7 +14,6 @@ import { loseAllVolumes, loseMajority, shrinkTooFar } from "./losses.ts";
 type ResizingEvent = (typeof RESIZING_EVENTS)[number];
 
 const SILENCE_MS = 12_000;
-const MAX_DISTURBANCE_MS = 6000;
 
 const EVENTS: Readonly<Record<ResizingEvent, (installation: Installation) => Promise<void>>> = {
   /** A change may overtake the one before it. */
@@ -93,7 +92,7 @@ export async function runResizingRounds(site: Site, outcomes: Outcomes, rounds: 
   if (installation.happens("answersLost", 0.5)) set.platform.loss = 0.2;
   if (installation.happens("founderCrashed", 0.6)) installation.crashSoon(site.machines[0]);
   await set.scale(Math.min(site.machines.length, random.pick([1, 1, 2, 3, 3, 5])));
-  await disturb(installation);
+  await installation.disturb();
   await installation.settle();
   for (let left = rounds; left > 0; left--) {
     const [kind = "resized"] = random.chance(0.3) && kinds.includes("resized") ? [] : random.shuffle(kinds);
@@ -103,29 +102,8 @@ export async function runResizingRounds(site: Site, outcomes: Outcomes, rounds: 
     }
     record({ subject: PHASE, what: kind });
     faults.count(kind);
-    await Promise.all([disturb(installation), EVENTS[kind](installation)]);
+    await Promise.all([installation.disturb(), EVENTS[kind](installation)]);
     await installation.settle();
     faults.count("recovered");
   }
-}
-
-/** Resolves when the disturbance has ended. */
-async function disturb(installation: Installation): Promise<void> {
-  const { site, set } = installation;
-  const { random } = site.environment;
-  const { addresses } = site.network;
-  if (random.chance(0.3)) return;
-  const pod = set.anyPod();
-  await site.sleep(random.skewed(0, 3000));
-  set.platform.isDown = installation.happens("platformDown", 0.3);
-  if (installation.happens("podCrashed", 0.3)) installation.crashSoon(pod);
-  if (installation.happens("lookupsFail", 0.3))
-    for (const { host } of random.some(site.machines, 0.7))
-      addresses.faults.set(host, random.pick(["silent", "slow", "unknown"]));
-  if (installation.happens("nameMisleads", 0.3))
-    addresses.records.set(pod.host, [random.pick(site.machines).host]);
-  await site.sleep(random.int(500, MAX_DISTURBANCE_MS));
-  set.platform.isDown = false;
-  addresses.faults.clear();
-  addresses.records.clear();
 }

@@ -5,6 +5,7 @@ import type { Mutant } from "./mutant.ts";
 export const resizingMutants: readonly Mutant[] = [
   {
     name: "record-ignored",
+    seed: 1,
     rule: "M8",
     what: "Empty members found a cluster although the record names another one.",
     file: "src/server/start/start-plan.ts",
@@ -22,6 +23,7 @@ export const resizingMutants: readonly Mutant[] = [
   },
   {
     name: "removed-for-silence",
+    seed: 4,
     rule: "M9",
     what: "The leader removes a member that does not respond.",
     file: "src/server/membership/resizing.ts",
@@ -39,6 +41,7 @@ export const resizingMutants: readonly Mutant[] = [
   },
   {
     name: "replaced-files-resumed",
+    seed: 3,
     rule: "M8",
     what: "A member starts with the files of a replaced cluster, again and again.",
     file: "src/server/start/start-plan.ts",
@@ -49,6 +52,7 @@ export const resizingMutants: readonly Mutant[] = [
   },
   {
     name: "surplus-kept",
+    seed: 1,
     rule: "M9",
     what: "The leader keeps the voters beyond the wanted size.",
     file: "src/server/membership/resizing.ts",
@@ -59,6 +63,7 @@ export const resizingMutants: readonly Mutant[] = [
   },
   {
     name: "order-acts-twice",
+    seed: 1,
     rule: "B9",
     what: "A forgotten order also replaces the cluster that it has created.",
     file: "src/server/membership/recovery/standing-order.ts",
@@ -76,6 +81,7 @@ export const resizingMutants: readonly Mutant[] = [
   },
   {
     name: "void-order-acts",
+    seed: 1,
     rule: "B9",
     what: "An order that has met a leader acts at the next loss.",
     file: "src/server/membership/recovery/standing-order.ts",
