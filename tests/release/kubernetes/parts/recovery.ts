@@ -5,7 +5,7 @@ import { isReady } from "../namespace.ts";
 import { run, slowly } from "../node.ts";
 import type { Steps } from "../steps.ts";
 
-const COMMAND = /helm upgrade [\w ./=,-]+recover=[\w@:+-]*\w/g;
+const COMMAND = /helm upgrade [^"\\\n]+/g;
 /** How long the pods must keep waiting after they have logged the command. */
 const WAIT_MS = 10_000;
 
@@ -43,7 +43,7 @@ async function loseAndRecover(cluster: Installation, steps: Steps, lost: readonl
   };
   const recover = async (): Promise<void> => {
     process.stdout.write(`$ ${command}\n`);
-    await run(...command.split(" "));
+    await run("sh", "-c", command);
     await cluster.replaced(3);
     await writer.changeCluster();
   };
