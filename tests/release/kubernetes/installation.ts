@@ -86,11 +86,19 @@ export class Installation {
     const names = podNames(size);
     const lists = await slowly(`${size} pods are ready, and vote`, async () => {
       const pods = await this.pods();
-      deepEqual(pods.filter(isReady).map(({ metadata }) => metadata.name), names);
+      deepEqual(
+        pods.filter(isReady).map(({ metadata }) => metadata.name),
+        names,
+      );
       equal(pods.length, size);
-      const answers = await Promise.all(pods.map((pod) => this.#call<MemberList>(pod, "cluster/member/list")));
+      const answers = await Promise.all(
+        pods.map((pod) => this.#call<MemberList>(pod, "cluster/member/list")),
+      );
       for (const { members } of answers)
-        deepEqual(members.map(({ name, isLearner }) => (isLearner ? `learner ${name}` : name)).toSorted(), names);
+        deepEqual(
+          members.map(({ name, isLearner }) => (isLearner ? `learner ${name}` : name)).toSorted(),
+          names,
+        );
       return answers;
     });
     for (const { header } of lists) {
@@ -115,7 +123,10 @@ export class Installation {
 
   async requireImageAndLimit(): Promise<void> {
     for (const { spec } of await this.pods())
-      deepEqual(spec.containers.map(({ image, resources }) => [image, resources.limits?.memory]), [[this.image, MEMORY_LIMIT]]);
+      deepEqual(
+        spec.containers.map(({ image, resources }) => [image, resources.limits?.memory]),
+        [[this.image, MEMORY_LIMIT]],
+      );
   }
 
   /** Resolves to the id of each member by its name. */
@@ -132,7 +143,9 @@ export class Installation {
   }
 
   async volumeOf(pod: string): Promise<string> {
-    const { spec } = await this.namespace.get<{ spec: { volumeName: string } }>(`persistentvolumeclaims/data-${pod}`);
+    const { spec } = await this.namespace.get<{ spec: { volumeName: string } }>(
+      `persistentvolumeclaims/data-${pod}`,
+    );
     return spec.volumeName;
   }
 

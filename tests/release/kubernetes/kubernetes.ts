@@ -11,9 +11,12 @@ if (args.includes("--node")) {
   process.stdout.write(`The node runs until Ctrl-C. Try: ${FOLDER}/client kubectl get pods -A\n`);
   while (!interruption.signal.aborted) await Bun.sleep(200);
 } else {
-  const parts = Bun.spawn([`${FOLDER}/client`, process.execPath, `${import.meta.dir}/run-parts.ts`, ...args], {
-    stdout: "inherit",
-    signal: interruption.signal,
-  });
+  const parts = Bun.spawn(
+    [`${FOLDER}/client`, process.execPath, `${import.meta.dir}/run-parts.ts`, ...args],
+    {
+      stdout: "inherit",
+      signal: interruption.signal,
+    },
+  );
   process.exitCode = await parts.exited;
 }

@@ -31,7 +31,9 @@ interface Kubeconfig {
 }
 
 export function isReady({ metadata, status }: Pod): boolean {
-  return metadata.deletionTimestamp === undefined && status.containerStatuses?.every(({ ready }) => ready) === true;
+  return (
+    metadata.deletionTimestamp === undefined && status.containerStatuses?.every(({ ready }) => ready) === true
+  );
 }
 
 export class Namespace {
@@ -75,7 +77,9 @@ export class Namespace {
 
   /** Reads objects of the core API, such as "secrets" or "pods/NAME". Polling with kubectl would keep a core busy. */
   async get<T>(path: string): Promise<T> {
-    const { clusters, users } = Bun.YAML.parse(readFileSync(`${STATE}/super-admin.conf`, "utf8")) as Kubeconfig;
+    const { clusters, users } = Bun.YAML.parse(
+      readFileSync(`${STATE}/super-admin.conf`, "utf8"),
+    ) as Kubeconfig;
     const response = await fetch(`${clusters[0].cluster.server}/api/v1/namespaces/${this.name}/${path}`, {
       tls: {
         ca: readFileSync(`${STATE}/pki/ca.crt`),
@@ -101,7 +105,10 @@ export class Namespace {
   }
 
   async delete(): Promise<void> {
-    await Bun.write(`${this.directory}/objects.txt`, await this.kubectl("get", "pods,pvc,events", "-o", "wide"));
+    await Bun.write(
+      `${this.directory}/objects.txt`,
+      await this.kubectl("get", "pods,pvc,events", "-o", "wide"),
+    );
     clearInterval(this.#observing);
     await this.kubectl("delete", "namespace", this.name, "--wait=false");
   }

@@ -37,7 +37,8 @@ const { values: flags, positionals: names } = parseArgs({
   options: { parallel: { type: "string", default: "2" }, keep: { type: "boolean" } },
 });
 const chosen = PARTS.filter(({ name }) => names.length === 0 || names.includes(name));
-if (chosen.length < names.length) throw new Error(`the parts are ${PARTS.map(({ name }) => name).join(", ")}`);
+if (chosen.length < names.length)
+  throw new Error(`the parts are ${PARTS.map(({ name }) => name).join(", ")}`);
 if (!(Number(flags.parallel) >= 1)) throw new Error("--parallel needs a number from 1 on");
 
 // As in an unpacked release, the chart is ./chart. The commands in the pods' logs rely on that.
@@ -85,7 +86,15 @@ async function passes(part: Part, cluster: Installation): Promise<boolean> {
 function printTable(): void {
   const headings = ["PART", "STEP", "SECONDS", "FAILED CALLS", "LOST WRITES", "RESTARTS", "RESULT"];
   const rows = [...results].flatMap(([{ name }, steps]) =>
-    steps.map(({ step, seconds, failedCalls, lostWrites, restarts, problems }) => [name, step, seconds, failedCalls, lostWrites, restarts, problems.join("; ") || "ok"]),
+    steps.map(({ step, seconds, failedCalls, lostWrites, restarts, problems }) => [
+      name,
+      step,
+      seconds,
+      failedCalls,
+      lostWrites,
+      restarts,
+      problems.join("; ") || "ok",
+    ]),
   );
   process.stdout.write(`\n${version}${renderTable(headings, rows)}\n`);
 }

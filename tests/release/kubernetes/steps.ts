@@ -67,7 +67,8 @@ export class Steps {
     await this.#writer.progress();
     const pods = (await this.#cluster.pods()).filter(isReady);
     ok(pods.length > 0, "no pod is ready");
-    return (await this.#writer.lostAt(pods.map(({ metadata }) => this.#cluster.addressOf(metadata.name)))).size;
+    return (await this.#writer.lostAt(pods.map(({ metadata }) => this.#cluster.addressOf(metadata.name))))
+      .size;
   }
 
   async #record(result: Omit<Result, "failedCalls" | "restarts">, allowed: Allowance): Promise<void> {
@@ -82,6 +83,8 @@ export class Steps {
     if (result.seconds >= (allowed.seconds ?? Infinity)) problems.push("too slow");
     this.results.push({ ...result, failedCalls: failures?.length ?? null, restarts, problems });
     const time = new Date().toISOString().slice(11, 19);
-    process.stdout.write(`${time} ${namespace.name}: ${result.step}, ${result.seconds} s: ${problems.join("; ") || "ok"}\n`);
+    process.stdout.write(
+      `${time} ${namespace.name}: ${result.step}, ${result.seconds} s: ${problems.join("; ") || "ok"}\n`,
+    );
   }
 }

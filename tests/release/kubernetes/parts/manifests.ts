@@ -10,17 +10,25 @@ export async function tryTemplate(cluster: Installation, steps: Steps): Promise<
   const { namespace } = cluster;
   const apply = async (): Promise<string> =>
     namespace.apply(await cluster.helm("template", "--set=extraEnvVarsCM=settings,auth.rbac.create=true"));
-  const secrets = async (): Promise<readonly object[]> => (await namespace.get<{ items: object[] }>("secrets")).items;
+  const secrets = async (): Promise<readonly object[]> =>
+    (await namespace.get<{ items: object[] }>("secrets")).items;
 
   await steps.run("helm template | kubectl apply", async () => {
     await namespace.kubectl("create", "configmap", "settings");
     await apply();
     await cluster.useCertificate();
-    cluster.target = { ...cluster.target, user: "root", password: await cluster.secret("raftkv", "etcd-root-password") };
+    cluster.target = {
+      ...cluster.target,
+      user: "root",
+      password: await cluster.secret("raftkv", "etcd-root-password"),
+    };
     await cluster.settled(3);
     await steps.startWriting();
     const ca = await cluster.secret("raftkv-client", "ca.crt");
-    await rejects(connect({ ...cluster.target, tls: { ca }, timeoutMs: 2000 }), "a client needs no certificate");
+    await rejects(
+      connect({ ...cluster.target, tls: { ca }, timeoutMs: 2000 }),
+      "a client needs no certificate",
+    );
   });
   await steps.run("a second apply changes no secret", async () => {
     const before = await secrets();
@@ -32,14 +40,22 @@ export async function tryTemplate(cluster: Installation, steps: Steps): Promise<
     deepEqual(await secrets(), before);
   });
   await steps.run("raftkv check in a pod", () => check(cluster));
-  await steps.run("restart all with ETCD_FORCE_NEW_CLUSTER", async () => {
-    const ids = await cluster.memberIds();
-    await namespace.kubectl("patch", "configmap/settings", '--patch={"data":{"ETCD_FORCE_NEW_CLUSTER":"true"}}');
-    await namespace.kubectl("delete", "pod", ...podNames(3));
-    await cluster.settled(3);
-    await namespace.exec("raftkv-0", "printenv", "ETCD_FORCE_NEW_CLUSTER");
-    deepEqual(await cluster.memberIds(), ids);
-  }, { outage: "atFirst" });
+  await steps.run(
+    "restart all with ETCD_FORCE_NEW_CLUSTER",
+    async () => {
+      const ids = await cluster.memberIds();
+      await namespace.kubectl(
+        "patch",
+        "configmap/settings",
+        '--patch={"data":{"ETCD_FORCE_NEW_CLUSTER":"true"}}',
+      );
+      await namespace.kubectl("delete", "pod", ...podNames(3));
+      await cluster.settled(3);
+      await namespace.exec("raftkv-0", "printenv", "ETCD_FORCE_NEW_CLUSTER");
+      deepEqual(await cluster.memberIds(), ids);
+    },
+    { outage: "atFirst" },
+  );
 }
 
 export async function tryManifests(cluster: Installation, steps: Steps): Promise<void> {
@@ -59,7 +75,9 @@ export async function tryAdoption(cluster: Installation, steps: Steps): Promise<
     await cluster.namespace.get("configmaps/raftkv-cluster");
     await check(cluster);
   });
-  await steps.run("scale the adopted cluster to 5", () => cluster.scale(5).then(() => cluster.settled(5)), { seconds: 60 });
+  await steps.run("scale the adopted cluster to 5", () => cluster.scale(5).then(() => cluster.settled(5)), {
+    seconds: 60,
+  });
 }
 
 /** As in docs/kubernetes.md. */
@@ -67,9 +85,18 @@ async function install(cluster: Installation, steps: Steps, manifests: string, i
   const { namespace } = cluster;
   const { name, directory } = namespace;
   const hosts = `raftkv,raftkv.${name},raftkv.${name}.svc,*.raftkv-peers.${name}.svc`;
-  await $`${ROOT}/dist/raftkv cert server ${hosts} && ${ROOT}/dist/raftkv cert client root`.cwd(directory).quiet();
+  await $`${ROOT}/dist/raftkv cert server ${hosts} && ${ROOT}/dist/raftkv cert client root`
+    .cwd(directory)
+    .quiet();
   for (const [secret, folder] of Object.entries({ "raftkv-tls": "server", "raftkv-client": "root" }))
-    await namespace.kubectl("create", "secret", "generic", secret, "--type=kubernetes.io/tls", `--from-file=${directory}/${folder}`);
+    await namespace.kubectl(
+      "create",
+      "secret",
+      "generic",
+      secret,
+      "--type=kubernetes.io/tls",
+      `--from-file=${directory}/${folder}`,
+    );
   await namespace.apply(manifests.replaceAll(/image: raftkv:\S+/g, `image: ${image}`));
   cluster.headlessService = "raftkv-peers";
   await cluster.useCertificate();

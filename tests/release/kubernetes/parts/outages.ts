@@ -15,24 +15,35 @@ export async function tryOutages(cluster: Installation, steps: Steps): Promise<v
     // By its IP address, so that the client itself needs no DNS.
     const { spec } = await namespace.get<{ spec: { clusterIP: string } }>("services/raftkv");
     const endpoints = [`${spec.clusterIP}:2379`];
-    cluster.target = { endpoints, user: "root", password: await cluster.secret("raftkv", "etcd-root-password") };
+    cluster.target = {
+      endpoints,
+      user: "root",
+      password: await cluster.secret("raftkv", "etcd-root-password"),
+    };
     await cluster.settled(3);
     await steps.startWriting();
-    await rejects(async () => {
-      await using stranger = await connect({ endpoints });
-      await stranger.get("key");
-    }, { code: "unauthenticated" });
+    await rejects(
+      async () => {
+        await using stranger = await connect({ endpoints });
+        await stranger.get("key");
+      },
+      { code: "unauthenticated" },
+    );
   });
   await steps.run("stop DNS, and delete the leader's pod", async () => {
     await withoutDns(cluster, steps);
     await cluster.settled(3);
   });
-  await steps.run("stop the API server, and kill the leader", async () => {
-    const restarts = await namespace.restarts();
-    await withoutApiServer(cluster, steps);
-    await slowly("the kubelet reports the restart", async () => (await namespace.restarts()) > restarts);
-    await cluster.settled(3);
-  }, { restarts: 1 });
+  await steps.run(
+    "stop the API server, and kill the leader",
+    async () => {
+      const restarts = await namespace.restarts();
+      await withoutApiServer(cluster, steps);
+      await slowly("the kubelet reports the restart", async () => (await namespace.restarts()) > restarts);
+      await cluster.settled(3);
+    },
+    { restarts: 1 },
+  );
 }
 
 async function withoutDns(cluster: Installation, { writer }: Steps): Promise<void> {

@@ -25,7 +25,12 @@ export async function tryRecovery(cluster: Installation, steps: Steps): Promise<
   });
 }
 
-async function loseAndRecover(cluster: Installation, steps: Steps, lost: readonly string[], way: "force" | "restore"): Promise<void> {
+async function loseAndRecover(
+  cluster: Installation,
+  steps: Steps,
+  lost: readonly string[],
+  way: "force" | "restore",
+): Promise<void> {
   const { writer } = steps;
   let command = "";
   const lose = async (): Promise<void> => {
@@ -66,7 +71,13 @@ async function allWait(cluster: Installation): Promise<boolean> {
 async function archived({ namespace }: Installation, { writer }: Steps): Promise<void> {
   const newest = Math.max(...writer.acknowledged.values());
   await slowly(`the archive has revision ${newest}`, async () => {
-    const status = await namespace.exec("raftkv-backup-0", "raftkv", "backup", "status", "/var/lib/raftkv/archive");
+    const status = await namespace.exec(
+      "raftkv-backup-0",
+      "raftkv",
+      "backup",
+      "status",
+      "/var/lib/raftkv/archive",
+    );
     return status.matchAll(/\(revision (\d+)\)/g).some(([, revision]) => Number(revision) >= newest);
   });
 }

@@ -7,7 +7,10 @@ import type { Allowance, Steps } from "../steps.ts";
 export async function tryResizing(cluster: Installation, steps: Steps): Promise<void> {
   const { namespace } = cluster;
   const resize = (from: number, to: number, allowed: Allowance = {}): Promise<void> =>
-    steps.run(`scale from ${from} to ${to}`, () => cluster.scale(to).then(() => cluster.settled(to)), { seconds: 60, ...allowed });
+    steps.run(`scale from ${from} to ${to}`, () => cluster.scale(to).then(() => cluster.settled(to)), {
+      seconds: 60,
+      ...allowed,
+    });
 
   await steps.run("install 1 member", async () => {
     await cluster.helm("install", "--set=replicaCount=1");
@@ -49,11 +52,20 @@ export async function tryResizing(cluster: Installation, steps: Steps): Promise<
     await cluster.settled(3);
     equal(await cluster.volumeOf("raftkv-0"), oldVolume);
   });
-  await steps.run("scale to 5 with the volumes of removed members", () => cluster.scale(5).then(() => cluster.settled(5)), { seconds: 60 });
+  await steps.run(
+    "scale to 5 with the volumes of removed members",
+    () => cluster.scale(5).then(() => cluster.settled(5)),
+    { seconds: 60 },
+  );
 }
 
 async function evict({ namespace }: Installation, name: string): Promise<string> {
   const file = `${namespace.directory}/eviction.json`;
   await Bun.write(file, JSON.stringify({ apiVersion: "policy/v1", kind: "Eviction", metadata: { name } }));
-  return namespace.kubectl("create", `--raw=/api/v1/namespaces/${namespace.name}/pods/${name}/eviction`, "-f", file);
+  return namespace.kubectl(
+    "create",
+    `--raw=/api/v1/namespaces/${namespace.name}/pods/${name}/eviction`,
+    "-f",
+    file,
+  );
 }
