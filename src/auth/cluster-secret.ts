@@ -98,7 +98,7 @@ export function listensOn(port: number): void {
   listeningSince.set(port, { dayMs: Date.now(), steadyMs: performance.now() });
 }
 
-export type SecretProofs = Pick<ClusterSecret, "proofFor" | "isProven">;
+export type SecretProofs = Pick<ClusterSecret, "proofFor" | "isProven"> & { readonly isGiven?: boolean };
 
 interface GivenSecret {
   readonly text: string;
@@ -120,6 +120,11 @@ export class ClusterSecret {
     this.#path = path;
   }
 
+  /** Whether it also counts between machines. */
+  get isGiven(): boolean {
+    return this.#given !== null;
+  }
+
   /** Returns a proof for the process at `address`, "host:port"; null: there is no secret, or it does not count at that machine. */
   proofFor(address: string): string | null {
     const timeMs = Date.now();
@@ -127,7 +132,7 @@ export class ClusterSecret {
     const { host, port } = splitAddress(pinnedAddress(address));
     const key = this.#read();
     if (key === null) return null;
-    const counts = this.#given !== null || isLoopback(host) || isSocketPath(host);
+    const counts = this.isGiven || isLoopback(host) || isSocketPath(host);
     const proof = counts ? proofAt(key, host, port, timeMs) : null;
     this.#last = { address, timeMs, proof };
     return proof;

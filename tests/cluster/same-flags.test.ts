@@ -187,3 +187,21 @@ needs("Go and network namespaces", HAS_NAMESPACES && Bun.which("go") !== null).l
     expect(statSync(`${volume}/data/server_0.json`).uid).toBe(1001);
   },
 );
+
+needs("Go and network namespaces", HAS_NAMESPACES && Bun.which("go") !== null).longTest(
+  "with a secret, machines without certificates convert an etcd that has authentication",
+  async () => {
+    await using cluster = await Deployment.create({ style: "etcd", namespaces: 2 });
+    await cluster.bootstrap([0, 1], { program: await realEtcd() });
+    await waitFor("etcd serves", () => cluster.call(0, "kv/put", { ...KEY, value: btoa("v") }));
+    await cluster.call(0, "auth/user/add", { name: "root", password: PASSWORD });
+    await cluster.call(0, "auth/user/grant", { user: "root", role: "root" });
+    await cluster.call(0, "auth/enable", {});
+    await cluster.call(1, "auth/authenticate", { name: "root", password: PASSWORD });
+    await cluster.stop([0, 1]);
+    expect((await cluster.tryStart(0))?.output).toContain("ETCD_CLUSTER_SECRET");
+    const prefix = ["env", `ETCD_CLUSTER_SECRET=${"s".repeat(32)}`];
+    await cluster.bootstrap([0, 1], { prefix, flags: ["--auto-join"] });
+    expect(await asRoot(cluster, 1, "get k")).toBe("v");
+  },
+);

@@ -48,12 +48,12 @@ export async function checkStart(args: readonly string[]): Promise<Done> {
   const place = await attempt(findings, () =>
     checkDiscovery(given, dataDirectoryOf(given.flags)).then(() => findPlace(given)),
   );
-  if (place !== null) await attempt(findings, () => systemWithSecret(place, process.env));
+  const withSecret = place && (await attempt(findings, () => systemWithSecret(place, process.env)));
   const settings = { ...given, flags: place?.flags ?? given.flags };
-  const needsCertificates = await checkFlags(settings, findings);
+  const provesMembers = (await checkFlags(settings, findings)) || withSecret !== null;
   return report(
     findings,
-    (await attempt(findings, () => checkFiles(settings.flags, needsCertificates, findings))) ?? NO_PLAN,
+    (await attempt(findings, () => checkFiles(settings.flags, provesMembers, findings))) ?? NO_PLAN,
   );
 }
 
@@ -77,15 +77,11 @@ async function checkFlags(settings: Settings, findings: Findings): Promise<boole
   return needsCertificates === true;
 }
 
-async function checkFiles(
-  flags: Flags,
-  needsCertificates: boolean,
-  findings: Findings,
-): Promise<ConversionPlan> {
+async function checkFiles(flags: Flags, provesMembers: boolean, findings: Findings): Promise<ConversionPlan> {
   const [fs, path] = [new OsFileSystem(), dataDirectoryOf(flags)];
   if (await hasEtcdFiles(fs, path)) {
     const directory = { fs, path, logDirectory: flags["wal-dir"], isAlone: flags["force-new-cluster"] };
-    return checkConversion({ ...directory, needsCertificates }, findings);
+    return checkConversion({ ...directory, provesMembers }, findings);
   }
   if ((await serverIn(new OsFileSystem(), path)) !== null) {
     findings.warnings.push(

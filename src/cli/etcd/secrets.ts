@@ -33,8 +33,8 @@ export async function rootPasswordOf(flags: Flags, environment: Environment): Pr
   }
 }
 
-/** Returns a system in which the member proves itself with the given secret. Throws UsageError, also if one is needed and missing. */
-export function systemWithSecret({ flags, found }: Place, environment: Environment): System {
+/** Returns a system in which the member proves itself with the given secret; null: none is given. Throws UsageError, also if one is needed and missing. */
+export function systemWithSecret({ flags, found }: Place, environment: Environment): System | null {
   const path = flags["secret-file"];
   const text = (path === null ? environment["ETCD_CLUSTER_SECRET"] : valueIn(path, "--secret-file"))?.trim();
   const own = flags["initial-advertise-peer-urls"] ?? flags["listen-peer-urls"];
@@ -43,7 +43,7 @@ export function systemWithSecret({ flags, found }: Place, environment: Environme
     const isProven = own.every(
       (url) => (url.isTls && hasCa(flags, "peer-")) || isLocalAddress(formatAddress(url)),
     );
-    if (isProven || !flags["auto-join"]) return OS_SYSTEM;
+    if (isProven || !flags["auto-join"]) return null;
     const secret = "the same secret at all members, in --secret-file or ETCD_CLUSTER_SECRET";
     throw new UsageError(`--auto-join needs https with --peer-trusted-ca-file, or ${secret}: ${how}`);
   }

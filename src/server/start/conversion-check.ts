@@ -28,8 +28,8 @@ export interface CheckedDirectory {
   readonly logDirectory: string | null;
   /** --force-new-cluster. */
   readonly isAlone: boolean;
-  /** Whether the flags admit only members with a certificate. */
-  readonly needsCertificates?: boolean;
+  /** Whether the flags admit only members with a certificate, or give them a secret. */
+  readonly provesMembers?: boolean;
 }
 
 export interface Findings {
@@ -77,7 +77,7 @@ class ConversionCheck {
     });
     if (found === null) return { cluster: null, data: null, isIncomplete: this.#isIncomplete };
     try {
-      if (found.isAuthEnabled && this.#directory.needsCertificates !== true)
+      if (found.isAuthEnabled && this.#directory.provesMembers !== true)
         requireRecognition(this.#directory, found.cluster.members);
     } catch (error) {
       this.#findings.refusals.push(describeError(error));

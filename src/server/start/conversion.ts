@@ -113,7 +113,8 @@ class ConvertingServer {
     const { etcd, members } = this.#conversion;
     const state = await etcd.readState(loggedProgress(this.#log));
     const cluster = convertedCluster(etcd, this.#conversion, state, reportLongWork);
-    if (cluster.state.auth.isEnabled && !acceptsOnlyCertificates(this.#server))
+    const hasSecret = this.#server.authenticator.secret.isGiven === true;
+    if (cluster.state.auth.isEnabled && !hasSecret && !acceptsOnlyCertificates(this.#server))
       requireRecognition(etcd, members);
     await etcd.requireUnchanged();
     const isFirst = this.#firstVoter().id === id;
@@ -247,13 +248,13 @@ function differenceOf(status: ServerStatus, { origin, identity }: ConvertedClust
   return null;
 }
 
-/** Without certificates, only servers of one machine can prove that they are members (shared-secret.ts). */
+/** Without certificates or a given secret, only servers of one machine can prove that they are members (shared-secret.ts). */
 export function requireRecognition({ path }: Pick<EtcdDirectory, "path">, members: readonly Member[]): void {
   const areLocal = members.every(({ address }) => isLocalAddress(address));
   if (members.length === 1 || areLocal) return;
-  const why = "authentication is enabled, and then members on several machines need certificates";
+  const why = "authentication is enabled, and then members on several machines need certificates or a secret";
   const how =
-    'give them https and --peer-client-cert-auth, or run "etcdctl auth disable" at etcd, which still starts on its files';
+    'give them https and --peer-client-cert-auth, or the same ETCD_CLUSTER_SECRET, or run "etcdctl auth disable" at etcd, which still starts on its files';
   throw new RaftKvError("failedPrecondition", `${path} was not converted: ${why}; ${how}`);
 }
 

@@ -53,9 +53,9 @@ test.each([
   [false, false, []],
 ])(
   "members on several machines (authentication: %p, certificates: %p)",
-  async (isAuthEnabled, needsCertificates, refusals) => {
+  async (isAuthEnabled, provesMembers, refusals) => {
     spyOn(conversion, "requireRecognition").mockImplementation(refuse);
-    expect(await check({ isAuthEnabled }, { needsCertificates })).toMatchObject({ refusals });
+    expect(await check({ isAuthEnabled }, { provesMembers })).toMatchObject({ refusals });
   },
 );
 

@@ -128,7 +128,7 @@ async function optionsOf(
   const peers = await tolerating(settings, PEER_PORT_FLAGS, (usable) => peerPort(usable, stateDirectory));
   return {
     ...DEFAULT_OPTIONS,
-    system: systemWithSecret(place, process.env),
+    system: systemWithSecret(place, process.env) ?? DEFAULT_OPTIONS.system,
     autoJoin: autoJoinOf(place),
     rootPassword: await rootPasswordOf(flags, process.env),
     forced,
