@@ -5,7 +5,7 @@ import { tryComposeFiles } from "./compose-pods.ts";
 import { Installation } from "./installation.ts";
 import { Namespace } from "./namespace.ts";
 import { buildImage, ROOT, run } from "./node.ts";
-import { tryAdoption, tryManifests, tryTemplate } from "./parts/manifests.ts";
+import { tryAdoption, tryManifests, tryNewManifests, tryTemplate } from "./parts/manifests.ts";
 import { tryFollowing } from "./parts/following.ts";
 import { tryOutages } from "./parts/outages.ts";
 import { tryRecovery } from "./parts/recovery.ts";
@@ -28,6 +28,7 @@ const PARTS: readonly Part[] = [
   { name: "template", test: tryTemplate },
   { name: "compose", test: tryCompose, policy: "privileged" },
   { name: "manifests", test: tryManifests },
+  { name: "reapply", test: tryNewManifests },
   { name: "following", test: tryFollowing, policy: "privileged" },
   { name: "outages", test: tryOutages, runsAlone: true },
 ];

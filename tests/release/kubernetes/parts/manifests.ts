@@ -63,6 +63,25 @@ export async function tryManifests(cluster: Installation, steps: Steps): Promise
   await steps.run("apply kubernetes.yaml", () => install(cluster, steps, manifests, cluster.image));
 }
 
+export async function tryNewManifests(cluster: Installation, steps: Steps): Promise<void> {
+  const { namespace } = cluster;
+  const released = await releasedFile("src/release/kubernetes.yaml");
+  const image = await buildImage("released");
+  await steps.run("apply the manifests of 0.4", () => install(cluster, steps, released, image));
+  await steps.run("apply kubernetes.yaml over them", async () => {
+    const manifests = await Bun.file(`${ROOT}/src/release/kubernetes.yaml`).text();
+    await namespace.apply(withImage(manifests, cluster.image));
+    await namespace.kubectl("rollout", "status", "statefulset/raftkv", "--timeout=240s");
+    await check(cluster);
+  });
+  await steps.run("scale them to 5", () => cluster.scale(5).then(() => cluster.settled(5)));
+}
+
+/** The small requests let several installations share two cores. */
+function withImage(manifests: string, image: string): string {
+  return manifests.replaceAll(/image: raftkv:\S+/g, `image: ${image}`).replaceAll(/cpu: \d+m/g, "cpu: 50m");
+}
+
 export async function tryAdoption(cluster: Installation, steps: Steps): Promise<void> {
   const manifests = await releasedFile("src/release/kubernetes.yaml");
   const image = await buildImage("released");
@@ -97,7 +116,7 @@ async function install(cluster: Installation, steps: Steps, manifests: string, i
       "--type=kubernetes.io/tls",
       `--from-file=${directory}/${folder}`,
     );
-  await namespace.apply(manifests.replaceAll(/image: raftkv:\S+/g, `image: ${image}`));
+  await namespace.apply(withImage(manifests, image));
   cluster.headlessService = "raftkv-peers";
   await cluster.useCertificate();
   await cluster.settled(3);
