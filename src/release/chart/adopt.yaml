@@ -10,11 +10,11 @@ persistence:
 # The manifests have no memory limits, so the data may not fit those of the chart.
 resources:
   requests: { memory: 512Mi }
-  limits: null
+  limits: { memory: null }
 backup:
   extraEnvVarsSecret: raftkv-backup
   persistence:
     size: 60Gi
   resources:
     requests: { memory: 300Mi }
-    limits: null
+    limits: { memory: null }

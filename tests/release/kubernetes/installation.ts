@@ -46,7 +46,7 @@ export class Installation {
       `--namespace=${this.namespace.name}`,
       `--set=image.repository=${repository},image.tag=${tag}`,
       `--set=resources.limits.memory=${MEMORY_LIMIT},resources.requests.memory=${MEMORY_LIMIT}`,
-      "--set=resources.requests.cpu=50m,backup.resources.requests.cpu=50m",
+      "--set=resources.requests.cpu=100m,backup.resources.requests.cpu=50m",
       ...flags,
     );
   }

@@ -61,7 +61,8 @@ export async function buildImage(kind: "raftkv" | "etcd" | "released"): Promise<
   await $`chmod -R a+rX ${path}`;
   const checksums = await $`cksum raftkv Containerfile config.ini`.cwd(path).text();
   const name = `localhost/${kind}:build-${Bun.hash.crc32(checksums).toString(16)}`;
-  await inNode(`${path}/image.sh`, path, name, ...(kind === "etcd" ? ["--target=etcd"] : []));
+  // Otherwise a build takes most of the CPU time from running pods.
+  await inNode("nice", `${path}/image.sh`, path, name, ...(kind === "etcd" ? ["--target=etcd"] : []));
   return name;
 }
 
