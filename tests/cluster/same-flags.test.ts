@@ -125,7 +125,7 @@ needs("network namespaces", HAS_NAMESPACES).longTest.each(["list", "pattern", "r
 );
 
 needs("network namespaces", HAS_NAMESPACES).longTest(
-  "with --discovery-srv alone, new members wait for their records, and members with data do not",
+  "with --discovery-srv and no secret, new members wait for their records, and members with data do not",
   async () => {
     await using cluster = await Deployment.create({ style: "etcd", namespaces: 2 });
     const { domain, records } = cluster.network;
@@ -133,7 +133,7 @@ needs("network namespaces", HAS_NAMESPACES).longTest(
     const flags = [`--discovery-srv=${domain}`, "--discovery-srv-name=a"];
     const start = (n: number): Promise<LoggedProcess> => {
       const own = [`--name=z${n}`, `--initial-advertise-peer-urls=http://${cluster.address(n)}`];
-      return cluster.start(n, sameFlags(cluster, n, [...flags, ...own]));
+      return cluster.start(n, sameFlags(cluster, n, [...flags, ...own], ""));
     };
     const started = Promise.all([0, 1].map(start));
     await logged(cluster.process(0), "DNS has no SRV records");
