@@ -35,7 +35,7 @@ const PARTS: readonly Part[] = [
 
 const { values: flags, positionals: names } = parseArgs({
   allowPositionals: true,
-  options: { parallel: { type: "string", default: "2" }, keep: { type: "boolean" } },
+  options: { parallel: { type: "string", default: "1" }, keep: { type: "boolean" } },
 });
 const chosen = PARTS.filter(({ name }) => names.length === 0 || names.includes(name));
 if (chosen.length < names.length)

@@ -79,7 +79,7 @@ export async function tryNewManifests(cluster: Installation, steps: Steps): Prom
 
 /** The small requests let several installations share two cores. */
 function withImage(manifests: string, image: string): string {
-  return manifests.replaceAll(/image: raftkv:\S+/g, `image: ${image}`).replaceAll(/cpu: \d+m/g, "cpu: 50m");
+  return manifests.replaceAll(/image: raftkv:\S+/g, `image: ${image}`).replaceAll(/cpu: \d+m/g, "cpu: 100m");
 }
 
 export async function tryAdoption(cluster: Installation, steps: Steps): Promise<void> {

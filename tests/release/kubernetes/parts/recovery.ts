@@ -32,7 +32,6 @@ async function loseAndRecover(
   way: "force" | "restore",
 ): Promise<void> {
   const { writer } = steps;
-  let command = "";
   const lose = async (): Promise<void> => {
     // No recovery can bring back a write that has reached only the lost volumes.
     await writer.pause();
@@ -41,12 +40,15 @@ async function loseAndRecover(
     await cluster.deleteVolumes(...lost);
     const acknowledged = writer.acknowledged.size;
     writer.resume();
-    command = await slowly(`a log has the command to ${way}`, () => loggedCommand(cluster, way));
-    await Bun.sleep(WAIT_MS);
     await slowly("three pods are alive and not ready", () => allWait(cluster));
+    await slowly(`a log has the command to ${way}`, () => loggedCommand(cluster, way));
+    await Bun.sleep(WAIT_MS);
+    ok(await allWait(cluster));
     equal(writer.acknowledged.size, acknowledged, "a write was acknowledged without a majority");
   };
   const recover = async (): Promise<void> => {
+    const command = await loggedCommand(cluster, way);
+    ok(command !== undefined);
     process.stdout.write(`$ ${command}\n`);
     await run("sh", "-c", command);
     await cluster.replaced(3);
