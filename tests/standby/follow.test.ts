@@ -271,3 +271,11 @@ longTest("with --await-standby, no client can write before the agent has claimed
   await waitFor("the copy", () => has(standby, "b"));
   expect(await readiness()).toBe("ok\n");
 });
+
+longTest("a member that waits for its cluster is not taken for an old release", async () => {
+  await using standby = await Deployment.create({ style: "etcd" });
+  standby.launch(0, { peers: [0, 1, 2] });
+  await waitFor("the member is alive", async () => (await fetch(`${standby.clientUrl(0)}/livez`)).ok);
+  const command = [EXECUTABLE, "follow", "status", "--timeout=1", "--address", standby.peerUrl(0)];
+  expect((await standby.spawn("status", command).ended).output).toContain("no leader");
+});

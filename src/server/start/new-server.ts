@@ -100,7 +100,7 @@ export async function serveWaiting(
   const refusals = (service: ServiceName) =>
     Object.fromEntries(Object.keys(services[service]).map((name) => [name, refuse]));
   const log = system.createLogger("server", String(id));
-  const etcdPaths = [...pathsWhere(({ isNative }) => !isNative)];
+  const retriedPaths = [...pathsWhere(({ isNative, service }) => !isNative || service === "Standby")];
   const guard = new Guard({
     ...guardRules(newServer, options ?? { isOpen: false, trustsClients: false }),
     authenticator,
@@ -117,7 +117,7 @@ export async function serveWaiting(
       guard: clientPortGuard(guard, at),
     });
     if (at.serves !== "metrics") {
-      server.addMethods(etcdPaths.map((path) => [path, refuseWithoutLeader]));
+      server.addMethods(retriedPaths.map((path) => [path, refuseWithoutLeader]));
       server.add("FrontEnd", {
         ...(refusals("FrontEnd") as unknown as Handlers<"FrontEnd">),
         Status: async () => ({ code: "UNAVAILABLE", error: `server ${id} ${whyWaiting()}` }),

@@ -37,7 +37,7 @@ export async function tryFollowing(cluster: Installation, steps: Steps): Promise
     match(await takeOver("--stopped=default"), /has taken over/);
     await first;
     await using client = await connect(cluster.target);
-    equal(await client.get("before"), "moved");
+    equal((await client.get("before"))?.value, "moved");
     await rejects(
       connect({ endpoints }).then((anonymous) => anonymous.get("before").finally(() => anonymous.close())),
     );
@@ -85,7 +85,15 @@ async function startEtcd({ namespace, image }: Installation): Promise<void> {
     spec: {
       hostname: "etcd-0",
       subdomain: "etcd",
-      containers: [{ name: "etcd", image, command, volumeMounts: [{ name: "programs", mountPath: "/mnt" }] }],
+      containers: [
+        {
+          name: "etcd",
+          image,
+          command,
+          resources: { requests: { cpu: "100m" } },
+          volumeMounts: [{ name: "programs", mountPath: "/mnt" }],
+        },
+      ],
       volumes: [{ name: "programs", hostPath: { path } }],
     },
   });
