@@ -69,6 +69,8 @@ metadata:
     app.kubernetes.io/name: raftkv
 spec:
   maxUnavailable: 1
+  # Pods that wait must not block the drain of a node.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       app.kubernetes.io/name: raftkv

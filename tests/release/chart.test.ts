@@ -119,6 +119,7 @@ longTest.each([
   [`fullnameOverride=${"a".repeat(46)}`, "at most 45"],
   ["tls.existingSecret=mine,tls.certManager.enabled=true", "exclude each other"],
   ["backup.persistence.enabled=false", "needs backup.archive"],
+  [`${PLAIN},recover=none:restore`, "only if that of its backup did"],
   ["restore.source=s3://b/p", "recover=none:restore"],
   ["recover=none:restore,restore.source=file.db", "needs restore.existingClaim"],
   [`${FOLLOW},auth.rbac.create=true`, "no root password"],
@@ -138,6 +139,16 @@ longTest("neither the size nor a restore changes the pods of members", async () 
   );
 });
 
+longTest("the printed command restores the latest state, whatever an earlier restore has read", async () => {
+  const earlier =
+    "recover=none:restore,restore.existingClaim=old,restore.source=old,restore.at=5,restore.fromCluster=b";
+  const command = find(await render(earlier)).metadata.annotations?.["raftkv/upgrade-command"] ?? "";
+  const flags = command.slice(command.indexOf("--set")).split(" ");
+  expect(await render(earlier, CHART, ...flags, "--set=recover=a:restore")).toEqual(
+    await render("recover=a:restore"),
+  );
+});
+
 longTest("a Job gets another name exactly when its spec changes", async () => {
   const name = await jobNameWith("");
   expect(await jobNameWith("replicaCount=5")).toBe(name);
@@ -148,6 +159,8 @@ longTest.each([
   ["", 7, "image.tag=next", 7],
   ["replicaCount=1", 3, "replicaCount=1", 3],
   ["", 0, "", 0],
+  [PLAIN, 3, `${PLAIN},recover=a:restore`, 3],
+  [`${PLAIN},${FOLLOW},follow.passwordSecret=etcd`, 3, PLAIN, 3],
   ["", 1, "", 3],
   ["", 7, "replicaCount=5", 5],
   ["", 3, "replicaCount=0", 0],
@@ -169,6 +182,7 @@ longTest.each([
   ["", 3, "replicaCount=1,recover=none:restore", "does not shrink below 3"],
   ["replicaCount=7", 0, "replicaCount=3", "set replicaCount=7 first"],
   ["", 3, PLAIN, "raftkv auth enable"],
+  [`${PLAIN},${OPEN}`, 3, PLAIN, "raftkv auth enable"],
   ["fromManifests=true", 3, "", "adopt.yaml"],
   ["auth.rbac.rootPassword=a", 3, "auth.rbac.rootPassword=b", "would not change the cluster"],
 ])(

@@ -19,7 +19,7 @@ clusterDomain: cluster.local
 
 # Kubernetes does not let an upgrade change these.
 persistence:
-  # If false, a member loses its data with its pod.
+  # If false, a member loses its data with its pod. When a majority or the only member has, the cluster waits for "recover".
   enabled: true
   size: 8Gi
   # If empty, the default class. "-" is no class.

@@ -19,7 +19,11 @@
   {{- fail "a path in restore.source needs restore.existingClaim" -}}
 {{- end -}}
 {{- if and (or .Values.restore.source .Values.restore.existingClaim) (not .Values.recover) -}}
-  {{- fail "the values of restore act only with an order: for a new installation, set recover=none:restore" -}}
+  {{- fail "the values of restore act only with an order: remove them, or for a new installation, set recover=none:restore" -}}
+{{- end -}}
+{{- $restoresOther := or (eq .Values.recover "none:restore") .Values.restore.source .Values.restore.existingClaim -}}
+{{- if and $restoresOther (not (include "raftkv.needsCertificate" .)) (not $rbac.allowNoneAuthentication) -}}
+  {{- fail "a restored cluster needs a password only if that of its backup did: confirm with auth.rbac.allowNoneAuthentication=true,auth.rbac.create=true" -}}
 {{- end -}}
 {{- if .Values.follow.source -}}
   {{- if or $rbac.create $rbac.rootPassword $rbac.existingSecret -}}
@@ -38,9 +42,10 @@
 {{- if ne $live.spec.serviceName (include "raftkv.headless" $root) -}}
   {{- fail (printf "the StatefulSet has the Service %s, which cannot change: a cluster from kubernetes.yaml needs the values of adopt.yaml" $live.spec.serviceName) -}}
 {{- end -}}
-{{- $neededCertificate := has "--client-cert-auth" ((first $live.spec.template.spec.containers).args | default list) -}}
-{{- if and $neededCertificate (not (include "raftkv.needsCertificate" $root)) (not $root.Values.auth.rbac.allowNoneAuthentication) -}}
-  {{- fail "clients would no longer need a certificate, and the chart gives no password to an existing cluster: run \"raftkv auth enable\" first, and confirm with auth.rbac.allowNoneAuthentication=true" -}}
+{{- $args := (first $live.spec.template.spec.containers).args | default list -}}
+{{- $reliedOnUsers := and (has "--insecure" $args) (or (has "--root-password-file=/run/raftkv-root/password" $args) (has "--await-standby" $args)) -}}
+{{- if and (not $reliedOnUsers) (not (include "raftkv.needsCertificate" $root)) (not $root.Values.auth.rbac.allowNoneAuthentication) -}}
+  {{- fail "only a password would keep clients out, but the chart gives no password to an existing cluster: run \"raftkv auth enable\" first, and confirm with auth.rbac.allowNoneAuthentication=true,auth.rbac.create=true" -}}
 {{- end -}}
 {{- end }}
 

@@ -94,4 +94,6 @@ The first three pods are the last ones to be removed.
 {{- define "raftkv.upgradeCommand" -}}
 helm upgrade {{ .Release.Name }} {{ .Values.chartReference }} -n {{ .Release.Namespace }} --reuse-values
 {{- if not (regexMatch "^v?3[.]" .Capabilities.HelmVersion.Version) }} --force-conflicts{{ end }}
+{{- /* The values of an earlier restore would bring back its old state, instead of the latest one. */}}
+{{- range $key, $value := .Values.restore }}{{ if $value }} --set restore.{{ $key }}={{ end }}{{ end }}
 {{- end }}

@@ -170,6 +170,8 @@ kind: PodDisruptionBudget
 {{ include "raftkv.metadata" (list . $name) }}
 spec:
   maxUnavailable: 1
+  # Pods that wait must not block the drain of a node.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {{ toJson $selector }}
 {{- end }}
