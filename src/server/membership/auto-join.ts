@@ -99,7 +99,8 @@ class JoiningMember {
         this.#claimants = outcome.claim.members.map((each) => each.address);
       if (stop.aborted) break;
       const isEmpty = (await ownFiles(this.#server).catch(expectedError)) === null;
-      const withFiles = outcome.code === "io" || outcome.code === "diskFull" ? "unreadable" : "stopped";
+      const mayHaveData = this.#orders.holdsData || outcome.code === "io" || outcome.code === "diskFull";
+      const withFiles = mayHaveData ? "unreadable" : "stopped";
       await this.#answerAs(isEmpty ? "waiting" : withFiles);
       this.#report(outcome.message);
       await pause(system.clock, RETRY_MS);
@@ -224,7 +225,7 @@ class JoiningMember {
   async #bootstrap({ wanted, address: own }: Observation): Promise<void> {
     const members = wanted.map(({ address }, id) => ({ id, address, voter: true }));
     const server = { ...this.#server, id: members.findIndex(({ address }) => address === own) };
-    const cluster = { members, origin: this.#origin, sharedFlags: "flags" };
+    const cluster = { members, origin: this.#orders.origin, sharedFlags: "flags" };
     await this.#beginFiles();
     await this.#whileChosen("bootstrap", null, (stop) => bootstrap(server, cluster, stop));
   }

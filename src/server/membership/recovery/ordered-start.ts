@@ -13,6 +13,7 @@ import { logForced } from "../../../client/forcing.ts";
 import { ADVISED_BUMP } from "../../../client/health/advice.ts";
 import { decideForce, type ForceIntent } from "../../../client/health/force-guard.ts";
 import { NO_CLUSTER, parseOrder, type Order } from "../../../client/health/order.ts";
+import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import { isMarkedDamaged, isMarkedRetired, unmarkDamaged } from "../../../engine/storage/rebuild/damage.ts";
 import { forceServerStorage, type FormerCluster } from "../../../engine/storage/recovery/forced-cluster.ts";
 import { restoredBeginning } from "../../../engine/storage/recovery/restored-state.ts";
@@ -32,10 +33,12 @@ import { howToOrder, remedyText } from "./remedy-text.ts";
 import { RestoreReceiver } from "./restore-transfer.ts";
 import { offerIntent } from "./rival-forces.ts";
 import { LEADERLESS_MS, noEffectText, readOrder, type StandingOrder } from "./standing-order.ts";
-import { objectionToOrder, VOID } from "./verdict.ts";
+import { objectionToOrder, silentOf, VOID } from "./verdict.ts";
 
 /** A member with files waits so long for the answers that its order needs. Then it runs, because they may need it for a majority. */
 const PATIENCE_MS = 10_000;
+/** Members that wait so are silent to each other. One must run first, so that the next can count it. */
+const STAGGER_MS = 2000;
 /** After a failed attempt, which may have read all data. */
 const RETRY_MS = 15_000;
 
@@ -52,6 +55,8 @@ export interface Starting {
 }
 
 export class OrderedStart {
+  /** Whether the member waits with data, so that no census may count it as empty. */
+  holdsData = false;
   readonly #starting: Starting;
   readonly #observer: Observer;
   readonly #receiver: RestoreReceiver;
@@ -67,6 +72,13 @@ export class OrderedStart {
     this.#receiver = new RestoreReceiver(fs, stateDirectory);
     this.#startMs = system.clock.nowMs();
     this.#ledAtMs = this.#startMs;
+  }
+
+  /** What the founders bootstrap with. An ordered restore always bumps the revision. */
+  get origin(): Origin {
+    const { origin, autoJoin } = this.#starting;
+    const isOrdered = parseOrder(autoJoin.order)?.kind === "restore";
+    return isOrdered ? { ...origin, bump: origin.bump || ADVISED_BUMP } : origin;
   }
 
   handlers(): Partial<Handlers<"KeyValueStore">> {
@@ -94,6 +106,7 @@ export class OrderedStart {
   async heed(seen: Observation, step: JoinStep): Promise<boolean> {
     const { server, autoJoin } = this.#starting;
     const { view, own, clusters } = seen;
+    this.holdsData = own?.standing === "pending";
     if (seen.hasPlatform && view === null) return false;
     this.#lastText = view?.order ?? "";
     const running = own?.standing === "pending" ? null : (own ?? clusters[0]);
@@ -124,6 +137,7 @@ export class OrderedStart {
         : view !== null
     )
       return false;
+    this.holdsData = true;
     const holder = await this.#readHolder(own).catch(expectedError);
     const objection =
       holder instanceof RaftKvError
@@ -134,9 +148,13 @@ export class OrderedStart {
           );
     if (objection !== null) {
       const text = noEffectText(standing, objection.why);
-      if (objection.isSilence && this.#observer.clock.nowMs() < this.#startMs + PATIENCE_MS)
+      if (
+        objection.isSilence &&
+        this.#observer.clock.nowMs() < this.#startMs + PATIENCE_MS + STAGGER_MS * (own.id % MAX_MEMBERS)
+      )
         throw waiting(text);
       log.warn(text);
+      this.holdsData = !(holder instanceof RaftKvError);
       return false;
     }
     return this.#attempt(standing, async () => {
@@ -207,6 +225,10 @@ export class OrderedStart {
       const actor = order.kind === "force" ? order.survivor : census[0]?.name;
       throw waiting(`the order ${text} is being carried out: see the log of ${actor}`);
     }
+    if (order?.kind === "force" && objection?.isSilence && silentOf(census).includes(order.survivor))
+      throw waiting(
+        `the order ${text} waits for ${order.survivor}, which starts again to carry it out: see its log`,
+      );
     const noEffect = noEffectText(standing, objection?.why ?? standing.whyNot);
     const advice = `${noEffect} ${remedyText(standing, clusterId, census)}`.trim();
     if (advice === "") return false;

@@ -39,9 +39,7 @@ export async function readOrder(
 function whyNotOf(order: Order | null, clusterId: string, refused: string): string {
   if (order === null) return `it must be ${ORDER_SYNTAX}`;
   if (order.clusterId !== clusterId)
-    return clusterId === NO_CLUSTER
-      ? "no cluster is recorded"
-      : `the cluster is ${clusterId} now. It can be removed`;
+    return clusterId === NO_CLUSTER ? "no cluster is recorded" : `the cluster is ${clusterId} now`;
   return isRefused(order, refused) ? VOID : "";
 }
 
@@ -54,7 +52,9 @@ export async function refuseOrder(
   if (view.record !== null) await autoJoin.platform?.swap(view.record, { ...view.record, refused: text });
 }
 
-/** Returns a sentence; "" if `why` is "". */
-export function noEffectText({ text }: StandingOrder, why: string): string {
+/** Returns a sentence; "" if there is no order, or it can act. */
+export function noEffectText({ text, view }: StandingOrder, why: string): string {
+  if (view?.record?.replaced.includes(parseOrder(text)?.clusterId ?? "") === true)
+    return `The order ${text} is done: that cluster has been replaced.`;
   return why === "" ? "" : `The order ${text} has no effect: ${why}.`;
 }

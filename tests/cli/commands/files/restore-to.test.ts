@@ -11,6 +11,10 @@ import { waitFor } from "../../../harness/waiting.ts";
 import { longTest } from "../../../long-test.ts";
 import { newServer } from "../../../server/start/fake-member.ts";
 
+function run(...args: string[]): string[] {
+  return [EXECUTABLE, ...args, "--tls", "server"];
+}
+
 longTest(
   "snapshot restore --to sends an archive only when its order is wanted",
   async () => {
@@ -18,7 +22,6 @@ longTest(
     await cluster.start(0);
     await cluster.call(0, "kv/put", { key: btoa("large"), value: btoa("v".repeat(700_000)) });
     const order = `${(await cluster.leader([0])).clusterId}:restore`;
-    const run = (...args: string[]): string[] => [EXECUTABLE, ...args, "--tls", "server"];
     const agent = cluster.spawn("agent", run("backup", "run", "archive", "--address", cluster.address(0)));
     await waitFor("the archive has a base", async () => (await cluster.status(0)).backupLagMs === 0);
     await agent.stop("SIGTERM");

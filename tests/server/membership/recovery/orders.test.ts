@@ -173,8 +173,27 @@ test.each(["restore", "empty"])(
       clients.expectsNewCluster = true;
       await restartWith(it, `${id}:${kind}`);
       await it.settle();
+      const revision = (await site.statusOf(site.machines[0]))?.vitals?.revision ?? 0;
+      expect(revision > 1e9).toBe(kind === "restore");
       expect(set.pods[2]?.drive.volume.files().map(({ path }) => path)).toContain(
         `raftkv-replaced-${id}-1/server_2.json`,
       );
     }, false),
 );
+
+test("B9: members that wait with their files do not take each other for empty", () =>
+  installed(async (it, id) => {
+    const { site, set } = it;
+    const late = defined(set.pods[2], "there are three members");
+    late.isMasked = true;
+    for (const pod of set.pods) pod.kill();
+    await restartWith(it, `${id}:empty`);
+    await advised(it, /m0: .*(silence)/);
+    await advised(it, /m1: .*(silence)/);
+    late.isMasked = false;
+    late.start();
+    await site.sleep(5000);
+    expect(set.log.filter((line) => line.includes("files aside"))).toEqual([]);
+    await it.settle();
+    expect(await clusterOf(it)).toBe(id);
+  }, false));
