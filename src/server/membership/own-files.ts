@@ -36,6 +36,8 @@ export type Standing =
   | "member"
   /** A leader has confirmed the member's removal. */
   | "removed"
+  /** The files are a copy from the time when the member was the only voter. */
+  | "outdated"
   /** Another cluster has replaced that of the files. */
   | "replaced";
 

@@ -5,9 +5,11 @@
 import { reserveId } from "../../api/configuration-change.ts";
 import type { Members } from "../../api/members.ts";
 import { expectedError, nullIfExpected, RaftKvError } from "../../base/errors.ts";
+import { MIN_VOTERS } from "../../client/health/advice.ts";
 import { pause } from "../../engine/node/clock.ts";
 import type { Node } from "../../engine/node/node.ts";
 import { memberOf, votersOf } from "../../engine/raft/configuration.ts";
+import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { probeAll } from "../../net/probe.ts";
 import type { MemberFiles } from "../files.ts";
 import type { ServerProcess } from "../options.ts";
@@ -29,6 +31,11 @@ const DRAIN_MS = 3000;
 /** Under load, a learner is always a little behind. The core checks its pace before the promotion (M5). */
 const LAG_ENTRIES = 4096;
 
+const ADVICE_MS = 20_000;
+
+const TOO_FEW_VOTERS =
+  "a new cluster refuses clients until three members vote. If a pod cannot start because its node is lost, delete its volume claim " +
+  "and the pod. To serve from this member alone, scale to 1";
 const NEW = "this member serves when it has joined, and a new cluster when it has its voters";
 const LEAVING = "this member is leaving its cluster";
 
@@ -44,7 +51,10 @@ export class ServingMember {
   /** Each opens the gate for clients; null: it is not closed for that reason. */
   #endNew: (() => void) | null = null;
   #endLeaving: (() => void) | null = null;
-  #size: { readonly wanted: WantedSize; readonly sinceMs: number } | null = null;
+  /** The last one that could be read. */
+  #size: { readonly wanted: number; readonly sinceMs: number } | null = null;
+  #isPlatformDown = false;
+  #adviseAtMs: number | null = null;
 
   constructor(server: ServerProcess, autoJoin: AutoJoin, files: MemberFiles, node: Node, members: Members) {
     const { authenticator, system, options } = server;
@@ -58,12 +68,38 @@ export class ServingMember {
     this.#own = { clusterId: files.identity.clusterId, id: options.id, standing: "member" };
   }
 
-  /** Closes the gate of a new member. Call it before the ports open. */
+  /** Closes the gate of a new member. Call it before the node starts. Rejects with NeedsRebuildError if it must not. */
   async prepare(): Promise<void> {
     const { gate } = this.#server;
     this.#own = await markOf(this.#place, this.#own.clusterId, this.#own.id);
     if (this.#own.standing === "new") this.#endNew = gate.close(NEW);
     gate.servesAsLearner = this.#observer.autoJoin.platform !== null;
+    if (await this.#isOutdated(MIN_VOTERS))
+      throw new NeedsRebuildError(
+        new RaftKvError("failedPrecondition", await this.retire("outdated")),
+        "starting again to rejoin",
+      );
+  }
+
+  /**
+   * Resolves to whether the files are a copy from before the cluster grew, with which this member would lead alone. Two voters prove
+   * nothing: a leader sends that entry before its own disk has it.
+   */
+  async #isOutdated(size: number): Promise<boolean> {
+    const isAlone = (): boolean =>
+      this.#node.status().configuration.every(({ id, voter }) => voter === (id === this.#own.id));
+    if (this.#node.status().abstains || !isAlone()) return false;
+    const { statuses } = await askPeers(this.#observer, null, this.#contacts(size));
+    const { configurationIndex } = this.#node.status();
+    return (
+      isAlone() &&
+      statuses.some(
+        (other) =>
+          other.clusterId === this.#own.clusterId &&
+          other.configurationIndex > configurationIndex &&
+          votersOf(other.members).length >= MIN_VOTERS,
+      )
+    );
   }
 
   /** Resolves to why the process must start again, or to null when `stop` is aborted. */
@@ -78,11 +114,12 @@ export class ServingMember {
   }
 
   /** Refuses clients for good, and keeps the files from running again. Resolves to the reason. */
-  async retire(standing: "removed" | "replaced"): Promise<string> {
-    const why =
-      standing === "removed"
-        ? "this member has been removed from its cluster"
-        : `cluster ${this.#own.clusterId} has been replaced`;
+  async retire(standing: "removed" | "replaced" | "outdated"): Promise<string> {
+    const why = {
+      removed: "this member has been removed from its cluster",
+      replaced: `cluster ${this.#own.clusterId} has been replaced`,
+      outdated: "the files of this member are a copy from the time when it was the only voter",
+    }[standing];
     this.#server.gate.close(why);
     this.#own = { ...this.#own, standing };
     await markFiles(this.#place, this.#own).catch(nullIfExpected);
@@ -97,18 +134,19 @@ export class ServingMember {
     const { clock } = this.#observer;
     const { log, gate } = this.#server;
     const endMs = clock.nowMs() + STAY_MS;
-    if (!this.#isNeeded(this.#sizeOf(await this.#readView()))) return;
+    await this.#readView();
+    if (!this.#isNeeded()) return;
     log.info("the wanted size has fallen: this member votes until the cluster has shrunk");
     await drain();
     this.#endLeaving ??= gate.close(LEAVING);
     for (; clock.nowMs() < endMs; await pause(clock, BUSY_POLL_MS)) {
-      const size = this.#size?.wanted ?? null;
-      if (this.#own.standing === "removed" || (size !== null && !this.#isNeeded(size))) return;
+      if (this.#own.standing === "removed" || !this.#isNeeded()) return;
     }
     log.warn("this member stops before its removal. If the others have no leader then, scale back");
   }
 
-  #isNeeded(size: WantedSize): boolean {
+  #isNeeded(): boolean {
+    const size = this.#size?.wanted ?? null;
     const { peers, self } = this.#observer.autoJoin;
     const { configurationIndex, commitIndex } = this.#node.status();
     if (!isUnwanted({ ordinal: peers.ordinalOf(self.address) }, size)) return false;
@@ -123,6 +161,7 @@ export class ServingMember {
     if (standing === "removed" || standing === "replaced") return this.retire(standing);
     if (view?.record && view.record.clusterId !== this.#own.clusterId)
       return `the record names cluster ${view.record.clusterId}, not ${this.#own.clusterId}`;
+    if (await this.#isOutdated(view?.wantedSize ?? 0)) return this.retire("outdated");
     if (this.#node.status().role === "leader") {
       if (view?.record === null) await this.#restoreRecord().catch(nullIfExpected);
       while (await this.#resize());
@@ -131,11 +170,15 @@ export class ServingMember {
     return this.#orders.round(view, this.#own.clusterId);
   }
 
-  /** The members that old files list may all be gone, so the first names of the pattern are asked, too. */
   async #askOthers(view: PlatformView | null): Promise<readonly SeenCluster[]> {
-    const listed = this.#members.list().map(({ address }) => address);
-    const wanted = firstPeers(this.#observer.autoJoin, view?.wantedSize ?? 0).map(({ address }) => address);
-    return (await askPeers(this.#observer, this.#own, [...listed, ...wanted])).clusters;
+    return (await askPeers(this.#observer, this.#own, this.#contacts(view?.wantedSize ?? 0))).clusters;
+  }
+
+  /** The members that old files list may all be gone, so the first names of the pattern are asked, too. */
+  #contacts(size: number): readonly string[] {
+    return [...this.#members.list(), ...firstPeers(this.#observer.autoJoin, size)].map(
+      ({ address }) => address,
+    );
   }
 
   /** Resolves to null if there is no platform, or it does not answer. */
@@ -144,13 +187,14 @@ export class ServingMember {
     const answer = autoJoin.platform && (await readInTime(autoJoin.platform, clock).catch(expectedError));
     const view = answer instanceof RaftKvError ? null : answer;
     const wanted = this.#sizeOf(view);
-    if (wanted === this.#size?.wanted) return view;
-    this.#size = { wanted, sinceMs: clock.nowMs() };
-    if (answer instanceof RaftKvError)
+    if (answer instanceof RaftKvError && !this.#isPlatformDown)
       this.#server.log.warn("the wanted size cannot be read, so the cluster keeps its members", {
         reason: answer.message,
       });
-    else if (this.#listed().some((member) => isUnwanted(member, wanted) && !isSurplus(member, wanted)))
+    this.#isPlatformDown = wanted === null;
+    if (wanted === null || wanted === this.#size?.wanted) return view;
+    this.#size = { wanted, sinceMs: clock.nowMs() };
+    if (this.#listed().some((member) => isUnwanted(member, wanted) && !isSurplus(member, wanted)))
       this.#server.log.warn("a cluster never shrinks below three voters: scale back to 3", { wanted });
     return view;
   }
@@ -178,10 +222,18 @@ export class ServingMember {
     this.#endLeaving = null;
     const { configuration, configurationIndex, commitIndex, abstains } = this.#node.status();
     if (this.#own.standing !== "new" || abstains || configurationIndex > commitIndex) return;
-    if (!mayOpen(self.voter, votersOf(configuration).length, size)) return;
+    if (!mayOpen(self.voter, votersOf(configuration).length, size)) return this.#adviseOnVoters();
     this.#own = { ...this.#own, standing: "member" };
     await markFiles(this.#place, this.#own).catch(nullIfExpected);
     this.#endNew?.();
+  }
+
+  #adviseOnVoters(): void {
+    const nowMs = this.#observer.clock.nowMs();
+    this.#adviseAtMs ??= nowMs + ADVICE_MS;
+    if (nowMs < this.#adviseAtMs || this.#node.status().role !== "leader") return;
+    this.#adviseAtMs = nowMs + ADVICE_MS;
+    this.#server.log.warn(TOO_FEW_VOTERS, { joined: this.#members.list().map(({ address }) => address) });
   }
 
   /** Makes the next change, and resolves to whether it has. */

@@ -138,7 +138,10 @@ export class Recorder {
   #recordMembers(entry: Entry, before: Configuration, after: Configuration): void {
     const [kind, event] = memberChange(before, after) ?? [];
     if (kind === undefined || event === undefined) return;
-    const { journal, audit } = this.#server;
+    const { journal, audit, options } = this.#server;
+    // With --auto-join, a new learner gets its first files by a rejoin, and has lost nothing.
+    const isNew = before.some(({ id, voter, incarnation }) => id === event.member && !voter && !incarnation);
+    if (kind === "reincarnate" && options.autoJoin && isNew) return;
     const author = audit.authorOf({ kind, id: event.member, term: entry.term });
     if (author !== null || this.#ledTerm() !== null)
       journal.record({ ...event, id: this.#idOf(entry), ...author });

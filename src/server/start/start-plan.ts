@@ -25,6 +25,7 @@
  *   pending              another cluster has got the record, or has a leader         putAway
  *   pending              the record names them, or is as it was                      record      (membership/founding.ts)
  *   removed, replaced    an empty member would rejoin or apply                       putAway     (membership/own-files.ts)
+ *   outdated             the same                                                    putAway
  *   any other            the record, or without one a leader, shows no other cluster resume      by the table above
  */
 import { ForceMark } from "../../client/forcing.ts";
@@ -99,7 +100,7 @@ export function chooseJoin(facts: JoinFacts): JoinStep {
   const own = { ...facts.own, standing: standingOf(facts.own, facts) };
   if (own.standing === "pending") return withPendingFiles(own, facts);
   if (own.standing !== "replaced" && isForeign(own, facts)) return wait("otherCluster");
-  if (own.standing !== "removed" && own.standing !== "replaced") return { kind: "resume", own };
+  if (own.standing === "new" || own.standing === "member") return { kind: "resume", own };
   const next = intoCluster(facts);
   // Without a platform, only an operator removes a member, and it must not come back by itself.
   if (own.standing === "removed" && !facts.hasPlatform && next.kind !== "rejoin") return wait("removed");
@@ -110,6 +111,7 @@ export function chooseJoin(facts: JoinFacts): JoinStep {
 export function standingOf(own: Mark, { view, clusters }: Pick<JoinFacts, "view" | "clusters">): Standing {
   const replaced = [...(view?.record?.replaced ?? []), ...clusters.flatMap((each) => each.formerClusters)];
   if (own.standing === "replaced" || replaced.includes(own.clusterId)) return "replaced";
+  if (own.standing === "outdated") return "outdated";
   return clusters.some(({ hasRemovedOwn }) => hasRemovedOwn) ? "removed" : own.standing;
 }
 

@@ -10,8 +10,10 @@ import type { Machine } from "./machine.ts";
 import type { Site } from "./site.ts";
 
 const MAX_PAUSE_MS = 400;
-/** A member without files knows no users, and accepts a Claim from any caller. */
-const FOR_MEMBERS = pathsWhere(({ rights }, path) => rights === "raft" && !path.endsWith("/Claim"));
+/** A member without files knows no users, and accepts a Claim from any caller. Admit and Restore need --auto-join. */
+const FOR_MEMBERS = pathsWhere(
+  ({ rights }, path) => rights === "raft" && !/\/(?:Claim|Admit|Restore)$/.test(path),
+);
 
 export interface Outcomes {
   done: number;

@@ -96,6 +96,7 @@ story(
     await it.site.sleep(15_000);
     await it.set.delete(it.pod(0));
     await it.site.sleep(10_000);
+    await it.logs("scale to 1");
     expect([await it.members(), it.site.ledger.acknowledged]).toEqual(["0 1L", []]);
     it.site.cutOff.clear();
     await it.settle();
@@ -161,6 +162,26 @@ story("a member that cannot read its files waits, does not count as lost, and tr
   expect(await it.site.statusOf(it.pod(0))).toBeNull();
   it.pod(0).drive.errors.clear();
   await it.settle();
+});
+
+story("M11: a copy from the time of one voter never leads, and is kept", async (it) => {
+  await it.resize(1, 0);
+  const copy = it.pod(0).drive.volume.copy();
+  await it.resize(3, 0);
+  it.pod(0).isMasked = true;
+  await it.set.scale(3);
+  await it.site.require("the others serve", () => it.clients.put(it.pod(1)));
+  it.pod(0).isMasked = false;
+  it.set.replaceVolume(it.pod(0), copy);
+  await it.settle();
+  expect(it.keptAt(0)).toEqual([expect.stringContaining("raftkv-replaced-")]);
+});
+
+story("a cluster shrinks although the API keeps failing", async (it) => {
+  await it.resize(3, 4);
+  it.set.platform.loss = 0.4;
+  await it.resize(3);
+  expect(await it.members()).toBe("0 1 2");
 });
 
 story("M7: a leader adds only a proven and wanted server that waits at its address", async (it) => {

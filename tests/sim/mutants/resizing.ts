@@ -45,7 +45,7 @@ export const resizingMutants: readonly Mutant[] = [
     rule: "M8",
     what: "A member starts with the files of a replaced cluster, again and again.",
     file: "src/server/start/start-plan.ts",
-    find: 'own.standing !== "removed" && own.standing !== "replaced"',
+    find: 'own.standing === "new" || own.standing === "member"',
     replace: 'own.standing !== "removed"',
     focus: among(3, "majorityLost", "volumeReturned"),
     caughtBy: "has exited",
