@@ -118,7 +118,7 @@ function entryText({ index, term }: SnapshotPosition): string {
 }
 
 /** Asks the other members, and those that only they list: the survivor may have missed a change of the members. */
-export async function askOthers(caller: Caller, former: FormerCluster): Promise<readonly Answer[]> {
+async function askOthers(caller: Caller, former: FormerCluster): Promise<readonly Answer[]> {
   const asked = new Set<string>();
   const askAll = async (members: Configuration): Promise<readonly Answer[]> => {
     const listed = members.filter(({ id }) => id !== caller.id).map((each) => caller.addresses.reached(each));
