@@ -12,7 +12,7 @@ export const FOLDER = join(tmpdir(), "raftkv-node");
 /** The node's files, such as those of a hostPath volume, belong here. They are deleted with the node. */
 export const STATE = join(FOLDER, "state");
 /** The commit of release 0.4. */
-export const RELEASED = "afa4fc6c";
+const RELEASED = "afa4fc6c";
 
 export async function isNodeRunning(): Promise<boolean> {
   return existsSync(STATE) && (await $`flock --nonblock ${FOLDER}/lock true`.nothrow()).exitCode !== 0;

@@ -8,6 +8,7 @@ cd "$1"
 [ ! -f prepared ] || exit 0
 
 mkdir -p debs/partial tools
+apt-get update -qq || true # The lists may be current even if one source fails.
 apt-get install -qq --download-only --reinstall --no-install-recommends -o Dir::Cache::archives="$PWD/debs" -o Debug::NoLocking=1 \
   containerd runc containernetworking-plugins buildah iptables conntrack catatonit debootstrap
 for package in debs/*.deb; do dpkg -x "$package" tools; done

@@ -20,7 +20,7 @@ finish() {
 trap finish EXIT
 rm -rf --one-file-system "$FOLDER/state"
 # The node's user may be unable to read the checkout.
-install -m 755 "$HERE/inside.sh" "$FOLDER/bin"
+install -m 755 "${HERE}/inside.sh" "$FOLDER/bin"
 install -d -o $owner -g $owner "$FOLDER/state"
 
 # New cgroups below the caller's, whose limits therefore still apply.
