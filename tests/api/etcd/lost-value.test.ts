@@ -75,6 +75,7 @@ async function startMember(): Promise<FakeCluster> {
     rights: EVERY_RIGHT,
     hasLeader: () => true,
     access: {
+      atLeader: () => {},
       resumed: async () => {},
       ready: async () => {},
       apply: async (_call: unknown, content: object, respond: (...result: unknown[]) => unknown) => {

@@ -40,6 +40,7 @@ test.each([
       rights: { isEnabled: false },
       clock: new VirtualClock(),
       access: {
+        atLeader: () => {},
         whenReady(_call: ServerCall, _needs: unknown, read: () => unknown) {
           return this.ready().then(read);
         },
@@ -82,7 +83,7 @@ test("a transaction that a frontend repeats compares and reads as it did the fir
     requestLimits: DEFAULT_REQUEST_LIMITS,
     rights: { isEnabled: false },
     clock: new VirtualClock(),
-    access: { ready: async () => {} },
+    access: { atLeader: () => {}, ready: async () => {} },
   };
   const { port } = await startServer(Object.fromEntries(kvService(context as unknown as EtcdContext)));
   const client = newClient(port);
@@ -121,6 +122,7 @@ test.each<[string, Buffer, object | string]>([
 ])("I5: a put with %s is proposed as it was meant, or refused", async (_, request, expected) => {
   const proposed: object[] = [];
   const access = {
+    atLeader: () => {},
     async apply(_call: ServerCall, content: CommandContent) {
       const command = content instanceof ViewedPut ? content : { ...content, request: null, routed: null };
       proposed.push(decodeCommand(encodeCommand(command)));

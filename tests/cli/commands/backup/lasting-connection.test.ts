@@ -8,7 +8,8 @@ import { temporaryDirectory } from "../../temporary-directory.ts";
 test("each login reads --password-file again, and keeps the last password if the file is gone", async () => {
   await using directory = await temporaryDirectory();
   const [file, address] = [`${directory.path}/password`, "127.0.0.1:1"];
-  using call = spyOn(EtcdClient.prototype, "call").mockResolvedValue({ enabled: true, token: "t" } as never);
+  using call = spyOn(EtcdClient.prototype, "call").mockResolvedValue({ token: "t" } as never);
+  using _ = spyOn(EtcdClient.prototype, "isAuthEnabled").mockResolvedValue(true);
   await Bun.write(file, "old\n");
   const defaults = Object.entries(connectionOptions(5)).map(([name, each]) => [
     name,
