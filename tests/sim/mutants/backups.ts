@@ -64,7 +64,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "silent-agent-accepted",
-    seed: 2,
+    seed: 1,
     rule: "K7",
     what: "An archive whose agent is dead is no problem.",
     file: "src/client/health/archives.ts",
@@ -114,7 +114,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "restore-ignores-jumps",
-    seed: 1,
+    seed: 2,
     rule: "H7",
     what: "A restore looks for a time as if no clock had jumped.",
     file: "src/backup/archive/times.ts",
@@ -238,7 +238,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "only-noops-are-waypoints",
-    seed: 1,
+    seed: 2,
     rule: "K5",
     what: "Two histories that begin the same term at the same index have the same waypoints.",
     file: "src/engine/kv/state/lineage.ts",

@@ -33,7 +33,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "unopened-values-empty",
-    seed: 1,
+    seed: 2,
     rule: "P15",
     what: "A start takes a values file that it may not open for an empty one.",
     file: "src/engine/storage/snapshot/checkpoint-loading.ts",
@@ -51,7 +51,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "rejoin-deletes-files",
-    seed: 50,
+    seed: 13,
     rule: "P15",
     what: "A member with damaged files supplies no values from them, and deletes them when it rejoins.",
     file: "src/engine/storage/rebuild/rebuild.ts",
@@ -89,7 +89,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "retired-files-vote",
-    seed: 5,
+    seed: 6,
     rule: "P18",
     what: "Files from before a rejoin vote.",
     file: "src/engine/node/messenger.ts",
@@ -139,7 +139,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "mark-only-at-stop",
-    seed: 5,
+    seed: 6,
     rule: "P17",
     what: "The mark of the log's end does not follow the syncs of a running member.",
     file: "src/engine/storage/log/end-mark.ts",
@@ -169,7 +169,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "waiting-member-unguarded",
-    seed: 1,
+    seed: 3,
     rule: "P4",
     what: "A member that waits for its rebuild answers without a login.",
     file: "src/server/start/new-server.ts",
@@ -179,7 +179,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "first-member-feels-alone",
-    seed: 10,
+    seed: 15,
     rule: "P14",
     what: "A damaged member that began alone asks no other member.",
     file: "src/server/start/rebuilding.ts",
@@ -199,7 +199,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "lagging-mark-ends-abstention",
-    seed: 2,
+    seed: 1,
     rule: "P17",
     what: "A member that has lost its end abstains only up to a mark that lags.",
     file: "src/engine/storage/recovery/log-recovery.ts",
@@ -239,7 +239,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "rebuild-clears-vote",
-    seed: 5,
+    seed: 3,
     rule: "P14",
     what: "A rebuild forgets the vote of the present term.",
     file: "src/engine/storage/rebuild/rebuild.ts",
@@ -249,7 +249,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "force-beside-leader",
-    seed: 5,
+    seed: 2,
     rule: "B6",
     what: "--force-new-cluster succeeds while another member leads.",
     file: "src/client/forcing.ts",
@@ -259,7 +259,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "refused-force-strikes",
-    seed: 5,
+    seed: 2,
     rule: "B6",
     what: "A refused --force-new-cluster succeeds when it is retried.",
     file: "src/client/forcing.ts",
@@ -270,7 +270,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "force-beside-longer-log",
-    seed: 5,
+    seed: 2,
     rule: "B6",
     what: "--force-new-cluster ignores a running member with a longer log.",
     file: "src/client/health/force-guard.ts",
@@ -292,7 +292,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "lost-value-blocks-force",
-    seed: 10,
+    seed: 12,
     rule: "B5",
     what: "--force-new-cluster refuses a log that needs a lost value.",
     file: "src/engine/storage/recovery/lone-replay.ts",
@@ -303,7 +303,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "claimed-cluster-stays",
-    seed: 12,
+    seed: 2,
     rule: "P19",
     what: "A member keeps its second cluster when the first one returns.",
     file: "src/server/start/bootstrap.ts",
@@ -313,7 +313,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "second-cluster-passes-check",
-    seed: 6,
+    seed: 2,
     rule: "P19",
     what: "A member serves a second cluster, and check does not tell.",
     file: "src/server/start/claims.ts",
@@ -324,7 +324,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "majority-bootstraps",
-    seed: 3,
+    seed: 5,
     rule: "P9",
     what: "A cluster is created although one of its first members is silent.",
     file: "src/server/start/bootstrap.ts",
@@ -344,7 +344,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "copy-taken-for-damage",
-    seed: 3,
+    seed: 1,
     rule: "P20",
     what: "The log of a copy must reach its mark.",
     file: "src/engine/storage/copies/copied-files.ts",
@@ -374,7 +374,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "lost-state-needs-leader",
-    seed: 6,
+    seed: 2,
     rule: "P21",
     what: "A member without its state file can only rejoin.",
     file: "src/server/start/rebuilding.ts",
@@ -384,7 +384,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "lost-state-hides-lost-end",
-    seed: 3,
+    seed: 5,
     rule: "P21",
     what: "A new state file accepts a log that ends before its mark.",
     file: "src/engine/storage/rebuild/lost-state.ts",

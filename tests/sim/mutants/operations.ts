@@ -70,7 +70,7 @@ export const operationMutants: readonly Mutant[] = [
   },
   {
     name: "untold-changes-not-pinned",
-    seed: 5141,
+    seed: 14,
     rule: "W7",
     what: "Changes are freed while the hub is still telling earlier ones.",
     file: "src/engine/watch/watch-hub.ts",

@@ -67,7 +67,7 @@ export const outageMutants: readonly Mutant[] = [
   },
   {
     name: "only-first-address",
-    seed: 1,
+    seed: 2,
     rule: "N1",
     what: "Only the first address of a name is tried.",
     file: "src/net/dialing/dial.ts",

@@ -72,7 +72,7 @@ export const readMutants: readonly Mutant[] = [
   },
   {
     name: "leaderless-read-served",
-    seed: 41436,
+    seed: 1,
     rule: "L4",
     what: "A server that knows no leader answers a read with its own state.",
     file: "src/engine/node/linearizable-reads.ts",

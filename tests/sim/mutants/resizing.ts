@@ -52,7 +52,7 @@ export const resizingMutants: readonly Mutant[] = [
   },
   {
     name: "surplus-kept",
-    seed: 1,
+    seed: 3,
     rule: "M9",
     what: "The leader keeps the voters beyond the wanted size.",
     file: "src/server/membership/resizing.ts",
