@@ -100,7 +100,7 @@ function slowLinkLog(
   return (to, value) => {
     if (clock.nowMs() < (againAtMs.get(to) ?? -Infinity)) return;
     againAtMs.set(to, clock.nowMs() + 600_000);
-    log.warn(`the link to a member is slow: ${effect}`, { to, [field]: value });
+    log.warn(`the link to a member is slow: ${effect}`, { to, [field]: value }, "slowLink");
   };
 }
 
@@ -136,13 +136,14 @@ function logEvent(log: Logger, event: NodeEvent): void {
         'a member has another history: disks were rolled back, and writes may be lost. Keep all files, and see "Disks that were rolled back" in the manual',
         fields,
       );
-    case "refused":
     case "diskFull":
     case "diskStalled":
+      return log.error(kind, fields, null);
+    case "refused":
     case "followerLostEntries":
       return log.error(kind, fields);
     case "valueMissing":
-      return log.error("a damaged value is not repaired", fields);
+      return log.error("a damaged value is not repaired", fields, "damage");
     case "clockDiffers":
       return log.warn(
         "this member's clock differs from those of the others: check the time on all machines",
@@ -152,15 +153,24 @@ function logEvent(log: Logger, event: NodeEvent): void {
       return log.error(
         "the disk is full except for its reserve: delete keys and compact, or free disk space",
         fields,
+        null,
       );
     case "diskHasRoom":
       return log.info("the disk has room for new data again", fields);
     case "givingWay":
-      return log.warn("this leader cannot serve, and gives way: check its peer port and its network", fields);
+      return log.warn(
+        "this leader cannot serve, and gives way: check its peer port and its network",
+        fields,
+        null,
+      );
     case "slowClientsDropped":
-      return log.warn("space is short: clients that read slowly have lost compacted revisions", fields);
+      return log.warn(
+        "space is short: clients that read slowly have lost compacted revisions",
+        fields,
+        "limitReached",
+      );
     case "fileDamaged":
-      return log.warn("a file is damaged, and will be written anew from memory", fields);
+      return log.warn("a file is damaged, and will be written anew from memory", fields, "damage");
     case "snapshotFailed":
     case "snapshotRefused":
     case "snapshotUnreadable":

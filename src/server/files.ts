@@ -132,7 +132,7 @@ function logRecovered(
   { identity, hardState, snapshot, log: found, repairs }: Recovered,
   isCopy: boolean,
 ): void {
-  for (const repair of repairs) log.warn("repaired", { repair });
+  for (const repair of repairs) log.warn("repaired", { repair }, "repaired");
   log.info("recovered", {
     ...hardState,
     snapshotIndex: snapshot?.info.position.index ?? 0,
@@ -145,6 +145,7 @@ function logRecovered(
     log.error(
       "the log has lost its end: this member abstains until a leader has sent those entries again. Start all members",
       { abstainsUntil },
+      "damage",
     );
   else if (abstainsUntil !== null) log.warn("does not vote until the log has caught up", { abstainsUntil });
 }

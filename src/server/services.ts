@@ -215,7 +215,7 @@ function buildAccess(
     authenticator,
     authority: () => authority,
     checkedLater: pathsWhere(({ check }) => check !== "atStart"),
-    onRefused: connectionLog(log, "call refused"),
+    onRefused: connectionLog(log, "call refused", null),
   });
   const rights = new Rights(guard, node, machine, users);
   if (!rules.arePeersProven) warnOfUnprovenPeers(log, rights, users);

@@ -107,12 +107,13 @@ export class LimitTally {
     const nowMs = this.#clock.nowMs();
     throttle.calls += 1;
     if (nowMs < throttle.nextLogMs) return;
-    this.#log.warn(message, {
+    const fields = {
       [limit.scope]: nameText(limit),
       measure,
       limit: limit[measure] ?? 0,
       calls: throttle.calls,
-    });
+    };
+    this.#log.warn(message, fields, "limitReached");
     throttle.calls = 0;
     throttle.nextLogMs = nowMs + LOG_INTERVAL_MS;
   }

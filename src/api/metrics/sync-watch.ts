@@ -24,7 +24,10 @@ export class SyncWatch {
   #lastSlowAtMs = -Infinity;
 
   constructor(log: Pick<Logger, "warn">, clock: Pick<Clock, "nowMs">) {
-    this.#slowLog = new SlowLog(log, "slow fsync");
+    this.#slowLog = new SlowLog(
+      { warn: (message, fields) => log.warn(message, fields, "slowDisk") },
+      "slow fsync",
+    );
     this.#clock = clock;
   }
 

@@ -1,14 +1,18 @@
-import type { Logger } from "./logger.ts";
+import type { LoggedEvent, Logger } from "./logger.ts";
 
 const INTERVAL_MS = 1000;
 
 /** Returns a function that logs `message` at most once a second: any program on the network can cause such lines. */
-export function connectionLog(log: Logger, message: string): (address: string, reason: string) => void {
+export function connectionLog(
+  log: Logger,
+  message: string,
+  event?: LoggedEvent,
+): (address: string, reason: string) => void {
   let nextAtMs = 0;
   return (address, reason) => {
     const nowMs = performance.now();
     if (nowMs < nextAtMs) return;
     nextAtMs = nowMs + INTERVAL_MS;
-    log.warn(message, { address, reason });
+    log.warn(message, { address, reason }, event);
   };
 }

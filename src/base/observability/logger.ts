@@ -1,7 +1,14 @@
 import { isatty } from "node:tty";
+import type { EventKind } from "./event-kinds.ts";
 import { humanLine, jsonLine, LOG_LEVELS, type LogFields, type LogLevel } from "./log-line.ts";
 import { LogOutput } from "./log-output.ts";
 import type { RotatedLog } from "./rotated-log.ts";
+
+/**
+ * The kind under which a member's journal records a line. Absent: "warning" or "error".
+ * null: it is not recorded, because another event tells it, or it is routine for clients.
+ */
+export type LoggedEvent = EventKind | null | undefined;
 
 /** Writes log lines under one name. Its methods never throw. */
 export interface Logger {
@@ -10,8 +17,8 @@ export interface Logger {
   /** Normal events that operators want to know about. */
   info(message: string, fields?: LogFields): void;
   /** Events that operators should look into. */
-  warn(message: string, fields?: LogFields): void;
-  error(message: string, fields?: LogFields): void;
+  warn(message: string, fields?: LogFields, event?: LoggedEvent): void;
+  error(message: string, fields?: LogFields, event?: LoggedEvent): void;
 }
 
 const STDERR = 2;

@@ -1,5 +1,5 @@
 /** The errors for files that a server must not use. Nothing has been changed when they are thrown. */
-import { RaftKvError } from "../../base/errors.ts";
+import { RaftKvError, type ErrorCode } from "../../base/errors.ts";
 
 /** An older copy of a server's file lacks entries that the server has acknowledged, or its last vote. */
 export const ADVICE = "Restore a copy that is up to date, or a backup.";
@@ -13,15 +13,30 @@ export function withoutAdvice(message: string): string {
   return message.replace(`. ${ADVICE}`, "").replace(`. ${LOST_END_ADVICE}`, "");
 }
 
+/** The refusal of one file. */
+export class FileError extends RaftKvError {
+  readonly path: string;
+
+  constructor(code: ErrorCode, path: string, message: string) {
+    super(code, message);
+    this.path = path;
+  }
+}
+
+/** Returns the file that an error is about, or null. */
+export function refusedFile(error: RaftKvError): string | null {
+  return error instanceof FileError ? error.path : null;
+}
+
 /** Returns the error for a damaged file. `offset` is in bytes; null if the damage is not at one place. */
 export function corrupted(path: string, offset: number | null, what: string): RaftKvError {
   const place = offset === null ? path : `${path}: byte ${offset}`;
-  return new RaftKvError("corruption", `${place}: ${what}. ${ADVICE}`);
+  return new FileError("corruption", path, `${place}: ${what}. ${ADVICE}`);
 }
 
 /** Returns the error for a complete file that belongs to another server or cluster, or has another format. */
 export function unusable(path: string, what: string): RaftKvError {
-  return new RaftKvError("failedPrecondition", `${path}: ${what}`);
+  return new FileError("failedPrecondition", path, `${path}: ${what}`);
 }
 
 /** A member of an existing cluster has no files. server/start/next-step.ts adds what to do. */

@@ -2,26 +2,14 @@
 import type { Journal } from "../../api/journal/journal.ts";
 import type { EventKind } from "../../base/observability/event-kinds.ts";
 import { fieldsText, type LogFields } from "../../base/observability/log-line.ts";
-import type { Logger } from "../../base/observability/logger.ts";
-
-/** The first pattern that a message matches gives its kind. null: another event tells it, or it is routine for clients. */
-const KINDS: readonly (readonly [RegExp, EventKind | null])[] = [
-  [/^(?:diskFull|diskStalled|the disk is full|this leader cannot serve|call refused)/, null],
-  [/^(?:damage was )?repaired/, "repaired"],
-  [/^the files of this member are a copy/, "startedFromCopy"],
-  [/damaged|^the log has lost its end/, "damage"],
-  [/^slow fsync/, "slowDisk"],
-  [/^the link to a member is slow/, "slowLink"],
-  [/^a limit |^space is short/, "limitReached"],
-];
+import type { LoggedEvent, Logger } from "../../base/observability/logger.ts";
 
 /** Returns a logger that writes to `log`, and summarises its warnings and errors in the journal. */
 export function journalledLogger(log: Logger, journal: Journal): Logger {
   const logAt =
     (level: "warn" | "error", otherwise: EventKind) =>
-    (message: string, fields: LogFields = {}): void => {
+    (message: string, fields: LogFields = {}, kind: LoggedEvent = otherwise): void => {
       log[level](message, fields);
-      const [, kind = otherwise] = KINDS.find(([pattern]) => pattern.test(message)) ?? [];
       if (kind === null) return;
       // Each link, limit and file has its own summary, and so has each cause for which a link fails.
       const { to, cause, what, path, measure, prefix, user } = fields;

@@ -105,7 +105,7 @@ export async function serveWaiting(
     ...guardRules(newServer, options ?? { isOpen: false, trustsClients: false }),
     authenticator,
     authority: () => newServer.authority ?? NO_USERS,
-    onRefused: connectionLog(log, "call refused"),
+    onRefused: connectionLog(log, "call refused", null),
   });
   const newRpcServer = (open: OpenPort, at: ClientPort): RpcServer => {
     const server: RpcServer = open.newServer({

@@ -32,7 +32,7 @@ import {
   readRecoverableState,
   type RecoverableState,
 } from "../../engine/storage/rebuild/recoverable-state.ts";
-import { withoutAdvice } from "../../engine/storage/refusal.ts";
+import { refusedFile, withoutAdvice } from "../../engine/storage/refusal.ts";
 import { listServers, type ServerFiles } from "../../engine/storage/server-files.ts";
 import { takeLock } from "../../engine/storage/server-storage.ts";
 import { statusesAt } from "../../net/probe.ts";
@@ -96,7 +96,7 @@ export async function rebuild(server: DamagedServer): Promise<boolean> {
     const room = ((await freeDiskBytes(server.system, files.directory)) ?? Infinity) * DAMAGED_COPY_SHARE;
     const kept = await keepDamagedFile(fs, files, { ...damaged, bytes: damaged.bytes.subarray(0, room) });
     // For a missing file, the copy is of the state file that names it.
-    const isCopy = damaged.bytes.length > 0 && damage.error.message.startsWith(`${damage.path}:`);
+    const isCopy = damaged.bytes.length > 0 && refusedFile(damage.error) === damage.path;
     const why = isCopy ? `${causeOf(damage)}. A copy is in ${kept}` : causeOf(damage);
     process.metrics.repairs.record({ what: "rebuild", why });
     return true;
@@ -123,7 +123,8 @@ async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise
   const hinted = await new PeerHint(fs, files.directory, clusterId ?? "").read();
   const contacts = [...new Set([...(await contactsOf(server, configuration)), ...hinted])];
   if (clusterId === null || contacts.length === 0) throw damage.error;
-  process.log.warn(`the files of this member are ${fault}: rebuilding them`, { why: causeOf(damage) });
+  const event = isRetired ? undefined : "damage";
+  process.log.warn(`the files of this member are ${fault}: rebuilding them`, { why: causeOf(damage) }, event);
   const authority = { ...NO_USERS, isEnabled: await mayNeedLogin(server, recoverable, contacts) };
   const message = isRetired ? RETIRED : `${WAITING} ${damagedAdvice(files.stateDir, files.stateFile)}`;
   let reason = "";
@@ -136,7 +137,7 @@ async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise
       if (failure === null) return;
       if (!isRetired && copy === null && (await attemptLostState(server, recoverable, clusterId))) return;
       const obstacle = unanswered || failure;
-      if (obstacle !== reason) process.log.error(message, { reason: obstacle });
+      if (obstacle !== reason) process.log.error(message, { reason: obstacle }, event);
       reason = obstacle;
       const pauseMs = backoffMs(BACKOFF, attempts);
       await Promise.race([pause(server.system.clock, pauseMs), once(process.options.stop, "abort")]);
@@ -229,9 +230,8 @@ async function attemptLostState(
   const { absent, hasLeader, highestTerm } = await callRoll(server, clusterId, configuration);
   if (absent.length > 0 || hasLeader) return false;
   if (!(await replaceLostState(fs, files, highestTerm).catch(falseIfDiskFull))) return false;
-  process.log.warn("repaired", {
-    repair: `${files.stateFile}: replaced it, after all voters have reported their terms`,
-  });
+  const repair = `${files.stateFile}: replaced it, after all voters have reported their terms`;
+  process.log.warn("repaired", { repair }, "repaired");
   await cutLostEnd(fs, files);
   return (await findDamage(fs, files, id)) === null;
 }

@@ -62,7 +62,7 @@ export class Repairs {
     this.#timesMs = [...this.#timesMs, this.#clock.nowMs()].slice(-REPEATED);
     const fields = { what, count, why };
     if (this.areRepeated)
-      this.#log.error("damage was repaired again: replace the disk of this member", fields);
-    else this.#log.warn("damage was repaired", fields);
+      this.#log.error("damage was repaired again: replace the disk of this member", fields, "repaired");
+    else this.#log.warn("damage was repaired", fields, "repaired");
   }
 }

@@ -50,8 +50,7 @@ export class Reserve {
 
   /** Frees some space for a write that has failed with `error`. Resolves to whether the write should be repeated. */
   async draw(error: RaftKvError): Promise<boolean> {
-    // "diskFull" also stands for a lack of descriptors.
-    if (!/ENOSPC|EDQUOT/.test(error.message)) return false;
+    if (!isDiskFull(error) || lacksDescriptors(error)) return false;
     const before = this.#releases;
     if (!this.#fs.exists(this.#path)) {
       // Another call may just be deleting the file.
@@ -119,4 +118,9 @@ function makeNoise(): Uint8Array {
     words[at] = word ^= word << 5;
   }
   return new Uint8Array(words.buffer);
+}
+
+/** "diskFull" also stands for that, and more space does not help then. */
+function lacksDescriptors({ cause }: RaftKvError): boolean {
+  return cause instanceof Error && "code" in cause && (cause.code === "EMFILE" || cause.code === "ENFILE");
 }

@@ -18,6 +18,7 @@ import {
 import { closeSegments } from "../snapshot/checkpoint-loading.ts";
 import { decodeStateFile, encodeStateFile } from "../state-file.ts";
 import { outcomeOf } from "../read-outcome.ts";
+import { refusedFile } from "../refusal.ts";
 import { removeFile } from "../fs/removal.ts";
 
 /** Trying every bit of a larger state file would take more than a few seconds. */
@@ -62,7 +63,7 @@ export async function findDamage(fs: FileSystem, files: ServerFiles, id: MemberI
   );
   if (found.kind === "intact" || found.kind === "unreadable") return null;
   const { error } = found;
-  const name = names?.find((each) => error.message.startsWith(`${files.directory}/${each}:`));
+  const name = names?.find((each) => refusedFile(error) === `${files.directory}/${each}`);
   const path = name === undefined ? files.stateFile : `${files.directory}/${name}`;
   const lacksDirectory = names === null && fs.exists(files.stateFile);
   return found.kind === "damaged" || lacksDirectory || (await hasDamagedState(fs, files))

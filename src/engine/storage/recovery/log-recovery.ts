@@ -1,5 +1,5 @@
 /** Reads the log files that a state file names, and finds out whether the log has lost its end (P3, P17). Changes nothing. */
-import { isDamage, RaftKvError } from "../../../base/errors.ts";
+import { isDamage, type RaftKvError } from "../../../base/errors.ts";
 import type { Entry, Term } from "../../raft/entry.ts";
 import { endsAbstention } from "../../raft/hard-state.ts";
 import { endsBefore, type SnapshotPosition } from "../../raft/snapshot-position.ts";
@@ -9,12 +9,13 @@ import type { LogContent } from "../log/disk-log.ts";
 import { readEndMark, type SyncedEnd } from "../log/end-mark.ts";
 import { readIntactPart, readLogFile, type LogFileContent, type LogFile } from "../log/log-file.ts";
 import { readFragment } from "../rebuild/log-fragment.ts";
-import { corrupted, missing, withoutAdvice, LOST_END_ADVICE } from "../refusal.ts";
+import { corrupted, FileError, refusedFile, missing, withoutAdvice, LOST_END_ADVICE } from "../refusal.ts";
 import { logFileName, type ServerFiles } from "../server-files.ts";
 import type { ServerState } from "../state-file.ts";
 
 /** Damage that begins after the last readable entry of a log. */
 export interface LostEnd {
+  readonly path: string;
   /** Names the file, and the entries that are missing. */
   readonly what: string;
   /** The last entry that the member may have acknowledged; null if that is not known. */
@@ -38,8 +39,8 @@ interface LastFile {
   readonly goesOn: boolean;
 }
 
-export function lostEndError({ what }: LostEnd): RaftKvError {
-  return new RaftKvError("corruption", `${what}. ${LOST_END_ADVICE}`);
+export function lostEndError({ path, what }: LostEnd): RaftKvError {
+  return new FileError("corruption", path, `${what}. ${LOST_END_ADVICE}`);
 }
 
 /** Rejects with RaftKvError: "corruption" for damage other than a lost end, and "failedPrecondition" for a foreign file. */
@@ -72,6 +73,7 @@ export async function readLog(
   // A release without the mark may have written the entries after it.
   const acknowledged = synced?.isExact === true && !endsBefore(synced, log.last) ? synced : null;
   const lostEnd: LostEnd = {
+    path: refusedFile(error) ?? path,
     what: `${withoutAdvice(error.message)}${lack}`,
     acknowledged: acknowledged && { index: acknowledged.index, term: acknowledged.term },
     canBeCut: Boolean(tail?.content) && log.last.index >= snapshot.index,

@@ -69,7 +69,9 @@ async function readAssembled(fs: FileSystem, files: ServerFiles): Promise<Conten
   const { state, snapshot, last, end, entries } = assembly;
   const synced = (await readSyncedEnd(fs, directory, state)) ?? ORIGIN;
   const what = `${directory}: the log is readable up to entry ${last.index}, but was synced up to entry ${synced.index}`;
-  const lostEnd = endsBefore(last, synced) ? { what, acknowledged: null, canBeCut: false } : null;
+  const lostEnd = endsBefore(last, synced)
+    ? { path: files.directory, what, acknowledged: null, canBeCut: false }
+    : null;
   const base = snapshot?.info.position ?? ORIGIN;
   const currentTerm = Math.max(state.hardState.currentTerm, last.term);
   return {

@@ -49,14 +49,10 @@ export async function startFromCopy(server: CopiedServer): Promise<boolean> {
     const isLive = copy.kind === "copy" && !copy.wasStopped;
     const isReady = !isLive && (await findDamage(fs, files, id)) === null;
     const assembly = isReady ? null : await assembleCopy(fs, files, copy);
-    if (copy.kind === "copy" || assembly !== null)
-      process.log.warn(IS_COPY, {
-        ...(assembly && { lastLogIndex: assembly.last.index }),
-        syncedIndex: copy.mark.index,
-      });
+    const fields = { ...(assembly && { lastLogIndex: assembly.last.index }), syncedIndex: copy.mark.index };
+    if (copy.kind === "copy" || assembly !== null) process.log.warn(IS_COPY, fields, "startedFromCopy");
     if (assembly === null) return false;
-    if (endsBefore(assembly.last, copy.mark))
-      process.log.warn(IS_SHORT, { lastLogIndex: assembly.last.index, syncedIndex: copy.mark.index });
+    if (endsBefore(assembly.last, copy.mark)) process.log.warn(IS_SHORT, fields);
     await awaitVoters(server, assembly, copy);
     return true;
   } finally {
