@@ -1,35 +1,68 @@
-import { requireOptions } from "./arguments.ts";
-import { onAbort, type Budget } from "./budget.ts";
+import { bytesOf, keyOf, requireOptions } from "./arguments.ts";
+import { budgetOf, following, onAbort } from "./budget.ts";
 import type { Connection } from "./connection.ts";
+import { endable } from "./endable.ts";
 import { KvError } from "./errors.ts";
-import { HeldLease } from "./lease.ts";
-import { acquire, firstIn, leaderOf, observe, requireName, type HeldLock } from "./locks.ts";
+import { Holdings } from "./holdings.ts";
+import {
+  acquire,
+  acquireIfFree,
+  firstIn,
+  leaderOf,
+  observe,
+  requireName,
+  type Contender,
+  type HeldLock,
+} from "./locks.ts";
+import { HeldRegistration } from "./registration.ts";
 import { newStore } from "./store.ts";
-import type { Client, LeaseOptions } from "./types.ts";
+import type { CallOptions, Client, CloseOptions, LeaseOptions } from "./types.ts";
 import { BYTES, TEXT, jsonCodec } from "./values.ts";
 
-export function newClient(connection: Connection): Client {
-  const leases = new Set<HeldLease>();
-  let closing: Promise<void> | null = null;
+const CLOSE_MS = 5000;
 
-  const newLease = async ({ ttl }: LeaseOptions, budget: Budget): Promise<HeldLease> => {
-    const lease = closing === null ? await HeldLease.grant(connection, ttl, budget) : null;
-    if (lease === null || closing !== null) throw new KvError("closed", "the client is closed");
-    leases.add(lease);
-    onAbort(lease.signal, () => leases.delete(lease));
-    return lease;
+export function newClient(connection: Connection): Client {
+  const holdings = new Holdings(connection);
+  const { closing } = holdings;
+
+  const contenderOf = (name: string, value: string, { ttl }: LeaseOptions): Contender => {
+    requireName(name);
+    return { connection, name, value, newLease: (budget) => holdings.newLease(ttl, budget) };
+  };
+
+  /** Lets `close` and the caller's signal abort the signal of a lock. A signal that times out was meant for the wait. */
+  const forwardAborts = (lock: HeldLock, { signal }: CallOptions): HeldLock => {
+    const forgetCaller = onAbort(signal, () => {
+      if (signal?.reason?.name !== "TimeoutError") lock.abort(signal?.reason);
+    });
+    const forgetClosing = onAbort(closing, () =>
+      lock.abort(
+        new KvError("lockLost", `the client of the lock ${lock.guard.key} is closing`, {
+          cause: closing.reason,
+        }),
+      ),
+    );
+    onAbort(lock.signal, forgetCaller);
+    onAbort(lock.signal, forgetClosing);
+    return lock;
+  };
+
+  const waitForLock = async (name: string, value: string, options: LeaseOptions): Promise<HeldLock> => {
+    const contender = contenderOf(name, value, options);
+    const lock = await holdings.untilClosing(budgetOf(options, Infinity), (budget) =>
+      acquire(contender, budget),
+    );
+    return forwardAborts(lock, options);
   };
 
   const campaign = async (name: string, value: string, options: LeaseOptions = {}): Promise<HeldLock> => {
     requireOptions(options, "ttl");
-    requireName(name);
-    return acquire({ connection, name, value, newLease: (budget) => newLease(options, budget) }, options);
+    return holdings.keep(await waitForLock(name, value, options));
   };
 
-  const close = (): Promise<void> =>
-    (closing ??= Promise.all([...leases].map((lease) => lease[Symbol.asyncDispose]())).then(() =>
-      connection.close(),
-    ));
+  // As a listener or in `then`, it is passed anything, such as "SIGTERM". So unknown options are not refused.
+  const close = async (options?: CloseOptions): Promise<void> =>
+    holdings.close(budgetOf({ timeoutMs: options?.timeoutMs }, CLOSE_MS).deadline);
 
   return {
     ...newStore(connection, TEXT),
@@ -37,23 +70,40 @@ export function newClient(connection: Connection): Client {
     json: (schema) => newStore(connection, jsonCodec(schema)),
     async lease(options = {}) {
       requireOptions(options, "ttl");
-      return newLease(options, connection.budgetOf(options));
+      return holdings.newLease(options.ttl, connection.budgetOf(options));
+    },
+    async register(key, value, options = {}) {
+      requireOptions(options, "ttl");
+      const { ttl } = options;
+      return HeldRegistration.register(
+        {
+          connection,
+          key: keyOf(key),
+          value: bytesOf(value, "a value"),
+          newLease: (budget) => holdings.newLease(ttl, budget),
+        },
+        connection.budgetOf(options),
+      );
     },
     lock: (name, options) => campaign(name, "", options),
-    async withLock(name, work, options) {
-      const lock = await campaign(name, "", options);
-      try {
-        const result = await work(lock);
-        lock.lease.checkTime();
-        lock.lost.throwIfAborted();
-        return result;
-      } finally {
-        await lock.release();
-      }
+    async tryLock(name, options = {}) {
+      requireOptions(options, "ttl", "value");
+      const contender = contenderOf(name, options.value ?? "", options);
+      const lock = await holdings.untilClosing(connection.budgetOf(options), (budget) =>
+        acquireIfFree(contender, budget),
+      );
+      return lock && holdings.keep(forwardAborts(lock, options));
+    },
+    async withLock(name, work, options = {}) {
+      requireOptions(options, "ttl", "value");
+      return holdings.keepDuring(await waitForLock(name, options.value ?? "", options), work);
     },
     campaign,
     leader: async (name, options = {}) => leaderOf((await firstIn(connection, name, options))[0]),
-    observe: (name, options = {}) => observe(connection, name, options),
+    observe: (name, options = {}) =>
+      endable(options.signal, (signal) =>
+        observe(connection, name, { ...options, signal: following(signal, closing).signal }),
+      ),
     close,
     [Symbol.asyncDispose]: close,
   };

@@ -45,6 +45,9 @@ export class Connection {
   readonly #ids = new WriteIds();
   #endpoint: Endpoint | null = null;
   #opening: Promise<Endpoint> | null = null;
+  #openWrites = 0;
+  #refusesWrites = false;
+  #writesEnded = (): void => {};
   #turn: number;
   /** Endpoints that were tried since the last answer, and did not fail at once. */
   #silences = 0;
@@ -95,6 +98,8 @@ export class Connection {
     request: NoInfer<Request>,
     budget: Budget,
   ): Promise<Response> {
+    if (this.#refusesWrites) throw new KvError("closed", "the client is closed");
+    this.#openWrites += 1;
     if (this.startingWatches.size > 0) await within(Promise.allSettled(this.startingWatches), budget);
     const write: Write = { id: null, isDoubtful: false, retryScope: undefined };
     try {
@@ -108,7 +113,15 @@ export class Connection {
       );
     } finally {
       write.id?.finish();
+      if (--this.#openWrites === 0) this.#writesEnded();
     }
+  }
+
+  /** Refuses new writes, and waits for those in flight: `close` would leave their outcome unknown. */
+  async finishWrites(budget: Budget): Promise<void> {
+    this.#refusesWrites = true;
+    if (this.#openWrites > 0)
+      await within(new Promise<void>((resolve) => (this.#writesEnded = resolve)), budget);
   }
 
   /** Resolves also if the cluster has no authentication. All calls share one login. */

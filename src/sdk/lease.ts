@@ -30,10 +30,12 @@ export class HeldLease implements Lease {
   readonly signal: AbortSignal;
   readonly #connection: Connection;
   readonly #ended: AbortController;
+  readonly #disposed = new AbortController();
   readonly #ttlMs: number;
   /** When the last successful renewal was sent. The leader counts from when it got that, which is later. */
   #renewedMs: number;
   #timer: ReturnType<typeof setTimeout> | undefined;
+  #disposing: Promise<void> | null = null;
 
   private constructor(connection: Connection, { ID, TTL }: LeaseGrantResponse, sentMs: number) {
     this.#connection = connection;
@@ -59,6 +61,20 @@ export class HeldLease implements Lease {
     return leftMs({ deadline: this.#renewedMs + this.#ttlMs });
   }
 
+  /** Aborted when the lease is revoked, or when its disposal has given up. */
+  get disposed(): AbortSignal {
+    return this.#disposed.signal;
+  }
+
+  toJSON(): { readonly id: string } {
+    return { id: String(this.id) };
+  }
+
+  /** Lets the lease expire. */
+  stopRenewing(): void {
+    this.#end("is no longer renewed");
+  }
+
   /** Aborts the signal if that is due. After a pause of the process, other code may run before the timer. */
   checkTime(): void {
     clearTimeout(this.#timer);
@@ -74,10 +90,18 @@ export class HeldLease implements Lease {
     await this.#connection.write(RPCS.revoke, { ID: this.id }, budget).catch((error: unknown) => {
       if (options.signal?.aborted === true || !hasCode(error, "leaseExpired")) throw error;
     });
+    this.#disposed.abort();
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#end("was revoked");
+    this.#disposing ??= this.#tryToRevoke();
+    await this.#disposing;
+    this.#disposing = null;
+    this.#disposed.abort();
+  }
+
+  async #tryToRevoke(): Promise<void> {
     const budget = this.#connection.budgetOf({ timeoutMs: Math.min(2000, this.#ttlMs) });
     // An id is never granted again, so this may be repeated also with etcd. Otherwise a lock would stay until it expires.
     await this.#connection.read(RPCS.revoke, { ID: this.id }, budget).catch(() => {});

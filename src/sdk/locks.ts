@@ -4,7 +4,7 @@
  */
 import type { KeyValue } from "../../proto/etcd/kv.ts";
 import { bytesOf, keyOf, rangeOf, requireOptions, type Range } from "./arguments.ts";
-import { abortError, budgetOf, following, leftMs, onAbort, sleep, within, type Budget } from "./budget.ts";
+import { abortError, following, leftMs, onAbort, sleep, within, type Budget } from "./budget.ts";
 import type { Connection } from "./connection.ts";
 import { KvError, hasCode, invalidArgument } from "./errors.ts";
 import type { HeldLease } from "./lease.ts";
@@ -24,14 +24,44 @@ export interface Contender {
 
 export interface HeldLock extends Lock {
   readonly lease: HeldLease;
-  /** Unlike `signal`, it does not follow the signal of the caller. */
+  /** Unlike `signal`, it does not follow `abort`. */
   readonly lost: AbortSignal;
+  /** Asks the holder to stop, by aborting `signal`. The lock stays held. */
+  abort(reason: unknown): void;
 }
 
+/** A guard, and a revision at which it was first in the queue. */
+type Turn = readonly [Guard, number];
+
 /** Resolves when it is the contender's turn. One that loses its lease while it waits queues again. Rejects with KvError. */
-export async function acquire(contender: Contender, options: CallOptions): Promise<HeldLock> {
+export function acquire(contender: Contender, budget: Budget): Promise<HeldLock> {
+  return acquireBy(waitForTurn, contender, budget);
+}
+
+/** Resolves to undefined if the lock is held. Rejects with KvError. */
+export async function acquireIfFree(contender: Contender, budget: Budget): Promise<HeldLock | undefined> {
+  // With this read, polling a held lock costs no writes.
+  const { kvs } = await contender.connection.read(
+    RPCS.range,
+    { ...queueOf(contender.name), limit: 1, keys_only: true },
+    budget,
+  );
+  if (kvs.length > 0) return undefined;
+  try {
+    return await acquireBy(takeFreeTurn, contender, budget);
+  } catch (error) {
+    if (hasCode(error, "conflict")) return undefined;
+    throw error;
+  }
+}
+
+async function acquireBy(
+  takeTurn: typeof waitForTurn,
+  contender: Contender,
+  budget: Budget,
+): Promise<HeldLock> {
   const { connection, name } = contender;
-  const [queue, budget] = [queueOf(name), budgetOf(options, Infinity)];
+  const queue = queueOf(name);
   for (let isFirst = true; ; isFirst = false) {
     const lease = await contender.newLease(stepOf(connection, budget)).catch((error: unknown) => {
       if (isFirst || leftMs(budget) <= RETRY_MS) throw error;
@@ -46,7 +76,7 @@ export async function acquire(contender: Contender, options: CallOptions): Promi
       });
       lease.checkTime();
       waiting.signal.throwIfAborted();
-      return hold(connection, lease, guard, revision, budget.signal);
+      return hold(connection, lease, guard, revision);
     } catch (error) {
       await lease[Symbol.asyncDispose]();
       if (budget.signal?.aborted === true) throw abortError(budget.signal);
@@ -60,14 +90,36 @@ export async function acquire(contender: Contender, options: CallOptions): Promi
   }
 }
 
-/** Resolves to a revision at which the guard was first in the queue. */
-async function takeTurn(
+/** Joins only an empty queue, so a contender that fails is never taken for a holder. Otherwise rejects with "conflict". */
+async function takeFreeTurn(
   { connection, name, value }: Contender,
   queue: Range,
   lease: HeldLease,
   budget: Budget,
-): Promise<readonly [Guard, number]> {
-  const key = `${name}/${lease.id.toString(16)}`;
+): Promise<Turn> {
+  const key = keyIn(name, lease);
+  const isEmpty = { ...queue, target: "CREATE", create_revision: 0 } as const;
+  const request = {
+    compare: [isEmpty],
+    success: [{ request_put: { key: keyOf(key), value: bytesOf(value, "a value"), lease: lease.id } }],
+    failure: [{ request_range: { key: keyOf(key) } }],
+  };
+  // This may be repeated also with etcd: a second attempt finds the key of the first.
+  const response = await connection.read(RPCS.txn, request, stepOf(connection, budget));
+  const created = response.succeeded
+    ? revisionOf(response)
+    : response.responses[0]?.response_range?.kvs[0]?.create_revision;
+  if (created === undefined) throw new KvError("conflict", `the lock ${JSON.stringify(name)} is held`);
+  return [{ key, fencingToken: Number(created) }, revisionOf(response)];
+}
+
+async function waitForTurn(
+  { connection, name, value }: Contender,
+  queue: Range,
+  lease: HeldLease,
+  budget: Budget,
+): Promise<Turn> {
+  const key = keyIn(name, lease);
   const put = { key: keyOf(key), value: bytesOf(value, "a value"), lease: lease.id };
   const guard = {
     key,
@@ -95,13 +147,7 @@ async function takeTurn(
   }
 }
 
-function hold(
-  connection: Connection,
-  lease: HeldLease,
-  guard: Guard,
-  revision: number,
-  abort: AbortSignal | undefined,
-): HeldLock {
+function hold(connection: Connection, lease: HeldLease, guard: Guard, revision: number): HeldLock {
   const held = new AbortController();
   const { signal } = held;
   const lose = (cause: Error): void =>
@@ -119,8 +165,10 @@ function hold(
   };
   watchKey().catch(lose);
   const release = (): Promise<void> => lease[Symbol.asyncDispose]();
+  const stop = following(signal);
   return {
-    signal: following(abort, signal).signal,
+    signal: stop.signal,
+    abort: (reason) => stop.abort(reason),
     lost: signal,
     guard,
     lease,
@@ -174,7 +222,7 @@ export async function* observe(
 }
 
 /** Resolves when the keys may have changed after a revision, or when the signal is aborted. */
-async function nextChange(
+export async function nextChange(
   connection: Connection,
   range: Range,
   after: number,
@@ -190,6 +238,10 @@ async function nextChange(
 export function requireName(name: string): void {
   if (typeof name !== "string" || name === "")
     throw invalidArgument("the name of a lock or an election must be a string that is not empty");
+}
+
+function keyIn(name: string, lease: HeldLease): string {
+  return `${name}/${lease.id.toString(16)}`;
 }
 
 function queueOf(name: string): Range {

@@ -1,4 +1,5 @@
 /** The surface of the client. Every name here is a promise to programs. */
+import type { KvError } from "./errors.ts";
 
 export interface ConnectOptions {
   /** "host:port" or URLs of members or frontends of one cluster. Default: 127.0.0.1:8001. */
@@ -50,6 +51,16 @@ export interface ChangesOptions extends CallOptions {
 export interface LeaseOptions extends CallOptions {
   /** How many seconds the lease outlasts its last renewal. Default: 15. */
   readonly ttl?: number | undefined;
+}
+
+export interface LockOptions extends LeaseOptions {
+  /** What `leader` and `observe` report while the lock is held. Default: "". */
+  readonly value?: string | undefined;
+}
+
+export interface CloseOptions {
+  /** How long to wait for the work of `withLock` and for writes in flight. Default: 5,000. */
+  readonly timeoutMs?: number | undefined;
 }
 
 export interface Named {
@@ -146,6 +157,18 @@ export interface Lease extends AsyncDisposable {
   revoke(options?: CallOptions): Promise<void>;
 }
 
+/** A key that is put again whenever it is missing. */
+export interface Registration extends AsyncDisposable {
+  /** False while its lease cannot be renewed, or another client has replaced the key. */
+  readonly isRegistered: boolean;
+  /** Aborted when the registration has ended for good: it was closed, or has an `error`. */
+  readonly signal: AbortSignal;
+  /** The error that has ended it, such as "permissionDenied". */
+  readonly error: KvError | undefined;
+  /** Removes the key, unless another client has replaced it. Never rejects: a key that cannot be removed expires. */
+  close(): Promise<void>;
+}
+
 /** Names one turn at a lock. It can be sent to another process as JSON. */
 export interface Guard {
   readonly key: string;
@@ -153,7 +176,7 @@ export interface Guard {
 }
 
 export interface Lock extends AsyncDisposable {
-  /** Aborted before the lock can expire, and when it is released or taken away. */
+  /** Aborted before the lock can expire, when it is released or taken away, and when the client begins to close. */
   readonly signal: AbortSignal;
   /** Higher for each later holder. */
   readonly fencingToken: number;
@@ -190,19 +213,25 @@ export interface Client extends Store<string, Bytes>, AsyncDisposable {
   /** Returns a view whose values are JSON. The schema checks what is written and what is read. */
   json<Input = unknown, Output = Input>(schema?: Schema<Input, Output>): Store<Output, Input>;
   lease(options?: LeaseOptions): Promise<Lease>;
+  /** Puts a key under a lease, and again after the lease is lost. `timeoutMs` and `signal` limit only the first put. */
+  register(key: Bytes, value: Bytes, options?: LeaseOptions): Promise<Registration>;
   /** Waits for its turn, without a limit unless `timeoutMs` is given. */
   lock(name: string, options?: LeaseOptions): Promise<Lock>;
+  /** Resolves to undefined if the lock is held. */
+  tryLock(name: string, options?: LockOptions): Promise<Lock | undefined>;
   /** Holds a lock while `work` runs. Rejects with "lockLost" if it was at risk before `work` ended. */
   withLock<Result>(
     name: string,
     work: (lock: Lock) => Result | Promise<Result>,
-    options?: LeaseOptions,
+    options?: LockOptions,
   ): Promise<Result>;
   /** As `lock`, with a value by which others find the leader. */
   campaign(name: string, value: string, options?: LeaseOptions): Promise<Lock>;
   leader(name: string, options?: CallOptions): Promise<Leader | undefined>;
   /** Yields the present leader, and then each time that it differs. */
   observe(name: string, options?: CallOptions): AsyncIterableIterator<Leader | undefined>;
-  /** Releases locks and leases, and ends watches and calls. */
+  /** Aborts the signals of locks, waits for the work of `withLock`, and then releases locks and leases. Ends watches and calls. */
+  close(options: CloseOptions | undefined): Promise<void>;
+  /** Can be a listener, as in `process.once("SIGTERM", kv.close)`. */
   close(): Promise<void>;
 }

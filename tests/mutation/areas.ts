@@ -48,7 +48,7 @@ const AREAS: Readonly<Record<string, Area>> = {
   },
   sessions: {
     sources: [
-      "src/sdk/{client,connection,endpoint,failure,lease,locks,write-ids}.ts",
+      "src/sdk/{client,connection,endpoint,failure,holdings,lease,locks,registration,write-ids}.ts",
       "src/engine/kv/retries/*.ts",
     ],
     tests: [

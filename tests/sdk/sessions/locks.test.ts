@@ -1,7 +1,8 @@
 import { expect, test } from "bun:test";
+import { pause } from "../../../src/engine/node/clock.ts";
 import { newClient } from "../../../src/sdk/client.ts";
 import { NO_LEASE } from "./model-store.ts";
-import { DENIED, ScriptedServers, WITHOUT_LEADER } from "./scripted-servers.ts";
+import { DENIED, LOST_ANSWER, ScriptedServers, WITHOUT_LEADER } from "./scripted-servers.ts";
 
 test("contenders get a lock in turn, and neither poll nor leave a watch behind", async () => {
   using servers = new ScriptedServers();
@@ -112,4 +113,90 @@ test.each([
   if (answers > 0) await servers.resultOf(observer.next());
   servers.a.refuse("Range", refusal, answers || Infinity);
   expect(await servers.codeOf(observer.next())).toBe(code);
+});
+
+test.each([
+  ["TimeoutError", false, 3],
+  ["AbortError", true, 0],
+])(
+  "after the caller's %s, a lock's signal has fired: %p, and it is renewed %d times",
+  async (name, hasFired, renewals) => {
+    using servers = new ScriptedServers();
+    const kv = newClient(servers.connect());
+    const given = new AbortController();
+    const lock = await servers.resultOf(kv.lock("l", { ttl: 6, signal: given.signal }));
+    given.abort(new DOMException("", name));
+    await servers.pass(3100);
+    expect([lock.signal.aborted, servers.callsOf("KeepAlive").length, servers.store.keys.size]).toEqual([
+      hasFired,
+      renewals,
+      1,
+    ]);
+    await servers.resultOf(kv.close());
+    expect(servers.store.keys.size).toBe(0);
+  },
+);
+
+test("withLock passes an abort on to its work, and holds the lock until that has ended", async () => {
+  using servers = new ScriptedServers();
+  const kv = newClient(servers.connect());
+  const given = new AbortController();
+  const working = kv.withLock(
+    "l",
+    async ({ signal }) => {
+      given.abort("stop");
+      await pause(servers.clock, 4000);
+      return [signal.reason, (await kv.leader("l"))?.value];
+    },
+    { ttl: 3, value: "me", signal: given.signal },
+  );
+  expect([await servers.resultOf(working, 4100), servers.store.keys.size]).toEqual([["stop", "me"], 0]);
+});
+
+test("of two calls of tryLock one wins, and the other never joins the queue", async () => {
+  using servers = new ScriptedServers();
+  const kv = newClient(servers.connect());
+  const locks = await servers.resultOf(Promise.all([kv.tryLock("l"), kv.tryLock("l")]));
+  expect(locks.map((lock) => lock?.guard)).toEqual([{ key: "l/1", fencingToken: 2 }, undefined]);
+  expect(await servers.resultOf(kv.tryLock("l"))).toBeUndefined();
+  expect([servers.store.changes.length, servers.store.leases.size, servers.callsOf("Grant").length]).toEqual([
+    1, 1, 2,
+  ]);
+});
+
+test("tryLock recognises its own key after a lost answer", async () => {
+  using servers = new ScriptedServers();
+  servers.a.before = (method) => {
+    if (method !== "Txn") return;
+    servers.store.put("l/1", Buffer.of(), 1n);
+    servers.store.put("other");
+    throw LOST_ANSWER;
+  };
+  const lock = await servers.resultOf(newClient(servers.connect()).tryLock("l"));
+  expect(lock?.guard).toEqual({ key: "l/1", fencingToken: 2 });
+});
+
+test.each(["Range", "LeaseGrant", "Txn"])("tryLock throws if its %s finds no leader", async (method) => {
+  using servers = new ScriptedServers();
+  const kv = newClient(servers.connect({ addresses: ["a"], timeoutMs: 200 }));
+  servers.a.refuse(method, WITHOUT_LEADER);
+  expect([await servers.codeOf(kv.tryLock("l")), servers.store.leases.size]).toEqual(["unavailable", 0]);
+});
+
+test("an observer of a quiet election ends at once with return()", async () => {
+  using servers = new ScriptedServers();
+  const observer = newClient(servers.connect()).observe("e");
+  await servers.resultOf(observer.next());
+  const next = observer.next();
+  await servers.pass(100);
+  await servers.resultOf(Promise.all([next, observer.return?.()]));
+  await servers.pass(10);
+  expect(servers.store.watchers.size).toBe(0);
+});
+
+test("leases and locks can be written as JSON", async () => {
+  using servers = new ScriptedServers();
+  const kv = newClient(servers.connect());
+  const text = JSON.stringify(await servers.resultOf(Promise.all([kv.lease(), kv.lock("l")])));
+  expect(JSON.parse(text)).toMatchObject([{ id: "1" }, { guard: { key: "l/2" } }]);
 });

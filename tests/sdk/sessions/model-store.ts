@@ -16,11 +16,15 @@ export interface ModelRequest {
   readonly lease: bigint;
   readonly max_create_revision?: number;
   readonly sort_order: string;
-  readonly compare: readonly [{ readonly key: Buffer; readonly create_revision: number }];
-  readonly success: readonly [
-    { readonly request_txn: { readonly success?: readonly { readonly request_range: ModelRequest }[] } },
-  ];
+  readonly range_end?: Buffer;
+  readonly create_revision?: number;
+  readonly mod_revision?: number;
+  readonly compare?: readonly ModelRequest[];
+  readonly success?: readonly ModelOperation[];
+  readonly failure?: readonly ModelOperation[];
 }
+
+type ModelOperation = Partial<Record<"request_txn" | "request_range" | "request_put", ModelRequest>>;
 
 interface Version extends Pick<ModelRequest, "key" | "value" | "lease"> {
   readonly create_revision: bigint;
@@ -48,7 +52,7 @@ export class ModelStore {
     }
     if (method === "LeaseKeepAlive") return { TTL: this.leases.get(request.ID) ?? 0n };
     if (method === "Range") return this.#first(request);
-    if (method === "Txn") return this.#guarded(request);
+    if (method === "Txn") return this.#transact(request);
     if (method === "LeaseRevoke") this.revoke(request.ID);
     if (method === "Put") this.put(String(request.key), request.value, request.lease);
     return {};
@@ -58,10 +62,10 @@ export class ModelStore {
     const revision = ++this.revision;
     const version = {
       key: Buffer.from(key),
-      lease,
       create_revision: revision,
       ...this.keys.get(key),
       value,
+      lease: lease || (this.keys.get(key)?.lease ?? 0n),
       mod_revision: revision,
     };
     this.keys.set(key, version);
@@ -84,19 +88,32 @@ export class ModelStore {
     for (const watcher of this.watchers) watcher(change);
   }
 
-  #first({ key, max_create_revision: max = Infinity, sort_order }: ModelRequest): object {
+  #first({ key, max_create_revision: max = Infinity, sort_order }: ModelRequest): {
+    readonly kvs: readonly Version[];
+  } {
     const kvs = [...this.keys.values()].filter(
       (each) => String(each.key).startsWith(String(key)) && each.create_revision <= max,
     );
     return { kvs: sort_order === "DESCEND" ? kvs.slice(-1) : kvs.slice(0, 1) };
   }
 
-  #guarded({ compare: [guard], success: [{ request_txn }] }: ModelRequest): object {
-    if (this.keys.get(String(guard.key))?.create_revision !== BigInt(guard.create_revision))
-      return { responses: [] };
-    const responses = request_txn.success?.map((each) => ({
-      response_range: this.#first(each.request_range),
-    }));
-    return { responses: [{ response_txn: { responses } }] };
+  #transact({ compare = [], success = [], failure = [] }: ModelRequest): object {
+    const succeeded = compare.every((each) => this.#holds(each));
+    return { succeeded, responses: (succeeded ? success : failure).map((each) => this.#apply(each)) };
+  }
+
+  /** Compares only revisions. */
+  #holds(condition: ModelRequest): boolean {
+    const stored = condition.range_end ? this.#first(condition).kvs[0] : this.keys.get(String(condition.key));
+    return (["create_revision", "mod_revision"] as const).every(
+      (field) => condition[field] === undefined || BigInt(condition[field]) === (stored?.[field] ?? 0n),
+    );
+  }
+
+  #apply({ request_txn, request_range, request_put }: ModelOperation): object {
+    if (request_txn) return { response_txn: this.#transact(request_txn) };
+    if (request_range) return { response_range: this.#first(request_range) };
+    if (request_put?.lease && !this.leases.has(request_put.lease)) throw NO_LEASE;
+    return request_put ? this.answer("Put", request_put) : {};
   }
 }

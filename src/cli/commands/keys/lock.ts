@@ -53,9 +53,7 @@ export const lockCommand = clientCommand({
 async function waitForLock(contender: Contender, signal: AbortSignal): Promise<HeldLock> {
   using line = new LiveLine();
   line.show(`waiting for the lock ${JSON.stringify(contender.name)}`);
-  const waiting = new AbortController();
-  const forget = onAbort(signal, () => waiting.abort());
-  return await acquire(contender, { signal: waiting.signal }).finally(forget);
+  return await acquire(contender, { deadline: Infinity, signal });
 }
 
 /** Whether another process may already have a lock that was lost. */

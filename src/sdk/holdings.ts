@@ -1,0 +1,136 @@
+/** The leases and locks of a client, and the order in which it gives them up when it closes. */
+import { AsyncLocalStorage } from "node:async_hooks";
+import { following, onAbort, sleep, within, type Budget } from "./budget.ts";
+import type { Connection } from "./connection.ts";
+import { KvError } from "./errors.ts";
+import { HeldLease } from "./lease.ts";
+import type { HeldLock } from "./locks.ts";
+
+/** How long the holder of a lock without a work has to release it. The client cannot see when such a holder has stopped. */
+const RELEASE_MS = 250;
+/** How long `close` waits for a work that has called it. If the work awaits that call, it cannot end. */
+const CALLING_WORK_MS = 1000;
+
+/** A running function of `withLock`. */
+interface Work {
+  /** That of its lock, and those that it has taken. */
+  readonly leases: WeakSet<HeldLease>;
+  /** Aborted when `close` need not wait for it any longer. */
+  readonly awaited: AbortController;
+}
+
+export class Holdings {
+  readonly #connection: Connection;
+  readonly #closing = new AbortController();
+  readonly #renewed = new Set<HeldLease>();
+  /** No longer renewed, but the cluster may still have them. */
+  readonly #expiring = new Set<HeldLease>();
+  readonly #locksWithoutWork = new Set<HeldLock>();
+  readonly #works = new Set<Work>();
+  /** The works from within which the present code was called. */
+  readonly #enclosing = new AsyncLocalStorage<readonly Work[]>();
+  #closed: Promise<void> | null = null;
+
+  constructor(connection: Connection) {
+    this.#connection = connection;
+  }
+
+  /** Aborted when `close` begins. The connection closes later. */
+  get closing(): AbortSignal {
+    return this.#closing.signal;
+  }
+
+  /** Runs a call with a budget that also ends when `close` begins. */
+  async untilClosing<Result>(budget: Budget, call: (budget: Budget) => Promise<Result>): Promise<Result> {
+    const stop = following(budget.signal, this.closing);
+    try {
+      return await call({ ...budget, signal: stop.signal });
+    } finally {
+      stop.abort();
+    }
+  }
+
+  async newLease(ttl: number | undefined, budget: Budget): Promise<HeldLease> {
+    const lease = await this.untilClosing(budget, (step) => HeldLease.grant(this.#connection, ttl, step));
+    for (const work of this.#enclosingWorks()) work.leases.add(lease);
+    for (const old of this.#expiring) if (old.remainingMs === 0) this.#expiring.delete(old);
+    this.#renewed.add(lease);
+    onAbort(lease.signal, () => {
+      this.#renewed.delete(lease);
+      this.#expiring.add(lease);
+    });
+    onAbort(lease.disposed, () => this.#expiring.delete(lease));
+    this.closing.throwIfAborted();
+    return lease;
+  }
+
+  /** Keeps a lock until its signal fires. It is not revoked then, because its holder needs time to stop. */
+  keep(lock: HeldLock): HeldLock {
+    this.closing.throwIfAborted();
+    this.#locksWithoutWork.add(lock);
+    onAbort(lock.lease.signal, () => this.#locksWithoutWork.delete(lock));
+    onAbort(lock.signal, () => {
+      if (!this.closing.aborted) lock.lease.stopRenewing();
+    });
+    return lock;
+  }
+
+  /** Keeps a lock until `run` has ended, and releases it. */
+  async keepDuring<Result>(
+    lock: HeldLock,
+    run: (lock: HeldLock) => Result | Promise<Result>,
+  ): Promise<Result> {
+    this.closing.throwIfAborted();
+    const work: Work = { leases: new WeakSet([lock.lease]), awaited: new AbortController() };
+    this.#works.add(work);
+    try {
+      const result = await this.#enclosing.run([...this.#enclosingWorks(), work], run, lock);
+      lock.lease.checkTime();
+      lock.lost.throwIfAborted();
+      return result;
+    } finally {
+      this.#works.delete(work);
+      // On Node.js 20, an enabled storage slows down every promise of the process.
+      if (this.#works.size === 0) this.#enclosing.disable();
+      work.awaited.abort();
+      await lock.release();
+    }
+  }
+
+  /** The deadline of the first call counts. Never rejects. */
+  close(deadline: number): Promise<void> {
+    for (const { awaited } of this.#enclosingWorks())
+      void sleep(CALLING_WORK_MS, { signal: awaited.signal }).then(() => awaited.abort());
+    this.#closed ??= this.#giveUp(deadline);
+    this.#closing.abort(new KvError("closed", "the client is closed"));
+    return this.#closed;
+  }
+
+  async #giveUp(deadline: number): Promise<void> {
+    const works = Array.from(this.#works, ({ awaited }) => awaited.signal);
+    const locks = Array.from(this.#locksWithoutWork, ({ lease }) => lease.signal);
+    await Promise.all([
+      allAborted(works, deadline),
+      allAborted(locks, Math.min(deadline, performance.now() + RELEASE_MS)),
+    ]);
+    await this.#connection.finishWrites({ deadline });
+    const running = [...this.#works];
+    for (const { awaited } of running) awaited.abort();
+    // The leases of a work that still runs are left to expire. A revocation would let a second holder start at once.
+    const unused = [...this.#renewed, ...this.#expiring].filter(
+      (lease) => lease.remainingMs > 0 && !running.some(({ leases }) => leases.has(lease)),
+    );
+    await Promise.all(unused.map((lease) => lease[Symbol.asyncDispose]()));
+    this.#connection.close();
+  }
+
+  #enclosingWorks(): readonly Work[] {
+    return (this.#enclosing.getStore() ?? []).filter((work) => this.#works.has(work));
+  }
+}
+
+/** Resolves when all signals are aborted, or at the deadline. */
+async function allAborted(signals: readonly AbortSignal[], deadline: number): Promise<void> {
+  const aborts = signals.map((signal) => new Promise<void>((resolve) => onAbort(signal, resolve)));
+  await within(Promise.all(aborts), { deadline });
+}

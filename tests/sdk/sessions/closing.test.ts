@@ -1,0 +1,108 @@
+import { expect, test } from "bun:test";
+import { once } from "node:events";
+import { pause } from "../../../src/engine/node/clock.ts";
+import { newClient } from "../../../src/sdk/client.ts";
+import { ScriptedServers } from "./scripted-servers.ts";
+
+const forever = () => new Promise<never>(() => {});
+
+test("close keeps and renews the locks of a work until it has ended", async () => {
+  using servers = new ScriptedServers();
+  const kv = newClient(servers.connect());
+  const working = kv.withLock(
+    "l",
+    async ({ signal, guard }) => {
+      const inner = await kv.lock("inner", { ttl: 3 });
+      await once(signal, "abort");
+      await pause(servers.clock, 4000);
+      await kv.put("result", "", { guard });
+      await kv.put("result", "", { guard: inner.guard });
+      return signal.reason.code;
+    },
+    { ttl: 3 },
+  );
+  await servers.pass(100);
+  const next = newClient(servers.connect()).lock("l");
+  const closing = kv.close();
+  expect(await servers.codeOf(Promise.race([next, closing]), 3900)).toBe("pending");
+  await servers.resultOf(Promise.all([next, closing]));
+  expect([await working, [...servers.store.keys.keys()]]).toEqual(["lockLost", ["l/3", "result"]]);
+});
+
+test.each([
+  [undefined, 5000],
+  ["SIGTERM", 5000],
+  [{ timeoutMs: 500 }, 500],
+])("close(%j) leaves only the leases of a work that hangs to expire, after %d ms", async (options, ms) => {
+  using servers = new ScriptedServers();
+  const kv = newClient(servers.connect());
+  void kv.withLock("l", () => kv.lock("inner").then(forever));
+  await servers.pass(100);
+  await servers.resultOf(kv.lock("other"));
+  const closing = kv.close(options as never);
+  expect([await servers.codeOf(closing, ms - 50), await servers.codeOf(closing)]).toEqual(["pending", "ok"]);
+  await servers.pass(10);
+  expect([[...servers.store.keys.keys()], servers.timers.size]).toEqual([["l/1", "inner/2"], 0]);
+});
+
+test.each([
+  [true, "lockLost", 1],
+  [false, "ok", 0],
+])("a work calls close, and awaits it: %p", async (awaits, code, keys) => {
+  using servers = new ScriptedServers();
+  const kv = newClient(servers.connect());
+  const working = kv.withLock("l", async () => {
+    await kv.get("k");
+    const closing = kv.close({ timeoutMs: Infinity });
+    await (awaits ? closing : kv.put("l/1", ""));
+  });
+  expect([await servers.codeOf(working, 1200), servers.store.keys.size]).toEqual([code, keys]);
+});
+
+test("close ends waiters and observers at once, and refuses new locks and leases", async () => {
+  using servers = new ScriptedServers();
+  const kv = newClient(servers.connect());
+  void kv.withLock("l", forever);
+  const waiting = kv.lock("l");
+  const observed = Array.fromAsync(kv.observe("l"));
+  await servers.pass(100);
+  void kv.close();
+  const calls = [waiting, kv.lease(), kv.tryLock("l"), kv.withLock("m", forever), kv.register("k", "")];
+  expect(await servers.resultOf(Promise.allSettled(calls))).toMatchObject(
+    calls.map(() => ({ reason: { code: "closed" } })),
+  );
+  await servers.resultOf(observed);
+  expect([...servers.store.leases.keys()]).toEqual([1n]);
+});
+
+test("close gives the holder of a plain lock a moment, and then releases it", async () => {
+  using servers = new ScriptedServers();
+  const kv = newClient(servers.connect());
+  const { signal } = await servers.resultOf(kv.lock("l"));
+  const closing = kv.close();
+  await servers.pass(200);
+  expect([signal.aborted, servers.store.keys.size]).toEqual([true, 1]);
+  expect([await servers.codeOf(closing, 100), servers.store.keys.size]).toEqual(["ok", 0]);
+});
+
+test("close lets a write and a release in flight finish, and begins no other write", async () => {
+  using servers = new ScriptedServers();
+  const kv = newClient(servers.connect());
+  const lock = await servers.resultOf(kv.lock("l"));
+  servers.a.before = (method) => pause(servers.clock, method === "Put" ? 100 : 200);
+  const put = kv.put("k", "");
+  void lock.release();
+  await servers.pass(10);
+  const closing = kv.close();
+  await servers.pass(10);
+  expect([await servers.codeOf(kv.put("late", "")), await servers.codeOf(put)]).toEqual(["closed", "ok"]);
+  await servers.resultOf(closing);
+  expect([[...servers.store.keys.keys()], servers.callsOf("Revoke").length]).toEqual([["k"], 1]);
+});
+
+test("close with a wrong timeout leaves the client open", async () => {
+  using servers = new ScriptedServers();
+  const kv = newClient(servers.connect());
+  expect(await servers.codeOf(kv.close({ timeoutMs: -1 }))).toBe("invalidArgument");
+  expect(await servers.codeOf(kv.lease())).toBe("ok");
+});
