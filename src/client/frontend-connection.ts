@@ -8,13 +8,12 @@ import { codeOfStatus, reasonOf } from "../net/wire/error-codes.ts";
 import { explanationOf } from "../net/wire/etcd-errors.ts";
 import type { RpcCodec } from "../net/wire/rpc-codec.ts";
 import { pathsWhere, RPC, pathOf } from "../net/methods.ts";
-import { MAX_MESSAGE_BYTES } from "../net/wire/definition.ts";
+import type { Channel } from "../sdk/channel.ts";
 import { Connection, type ConnectionSettings } from "../sdk/connection.ts";
 import { Endpoint, type Dialing } from "../sdk/endpoint.ts";
 import { KvError } from "../sdk/errors.ts";
 import { onlyReads } from "../sdk/transaction.ts";
-import { channelCredentials, grpcJs } from "./grpc-libraries.ts";
-import { targetOf } from "./grpc-resolver.ts";
+import { grpcJs, openChannel } from "./grpc-libraries.ts";
 
 export type RpcDefinition = Pick<
   ServiceDefinition[string],
@@ -46,7 +45,7 @@ export class FrontendConnection implements Disposable {
   readonly #timeoutMs: number;
   /** The one that was dialed last. */
   #address = "";
-  #tlsError: Error | null = null;
+  #channel: Channel | null = null;
   /** For calls that are sent once. */
   #endpoint: Endpoint | null = null;
   #connecting: Promise<Endpoint> | null = null;
@@ -155,8 +154,8 @@ export class FrontendConnection implements Disposable {
   }
 
   #whyNotConnected(address: string): string {
-    if (this.#tlsError !== null)
-      return `cannot connect to ${address} with TLS: ${socketProblem(this.#tlsError)}`;
+    const tlsError = this.#channel?.tlsError ?? null;
+    if (tlsError !== null) return `cannot connect to ${address} with TLS: ${socketProblem(tlsError)}`;
     const advice =
       'check --address and that the member or frontend there runs, or start a local cluster with "raftkv --start 3"';
     return `no frontend answers at ${address}: ${advice}`;
@@ -166,14 +165,10 @@ export class FrontendConnection implements Disposable {
     const { tls, credentials } = this.#dialer;
     return {
       grpc: grpcJs(),
-      targetOf,
-      optionsOf: () => ({
-        "grpc.max_receive_message_length": MAX_MESSAGE_BYTES,
-        "grpc.max_send_message_length": MAX_MESSAGE_BYTES,
-      }),
-      credentialsOf: (address) => {
-        [this.#address, this.#tlsError] = [address, null];
-        return channelCredentials(splitAddress(address).host, tls, (error) => (this.#tlsError = error));
+      dial: (address) => {
+        this.#address = address;
+        this.#channel = openChannel(address, tls);
+        return this.#channel;
       },
       headersOf: (address) => ({
         ...headers,

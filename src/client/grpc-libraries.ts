@@ -7,15 +7,16 @@ import { isIP, type Socket } from "node:net";
 import { connect } from "node:tls";
 import type * as Grpc from "@grpc/grpc-js";
 import type * as ProtoLoader from "@grpc/proto-loader";
-import { serverRefusal, type ClientTls } from "../net/grpc/client/client-socket.ts";
+import { OS_NETWORK } from "../net/dialing/os-network.ts";
+import { pinnedAddress, serverRefusal, type ClientTls } from "../net/grpc/client/client-socket.ts";
 import { libraryError } from "../net/grpc/tls/tls-socket.ts";
-import { registerResolver } from "./grpc-resolver.ts";
+import { MAX_MESSAGE_BYTES } from "../net/wire/definition.ts";
+import { hostOf, SocketChannel, type Channel } from "../sdk/channel.ts";
 
 export function grpcJs(): typeof Grpc {
   const library = require("@grpc/grpc-js") as typeof Grpc;
   // It logs errors to stderr, which it also returns.
   library.setLogVerbosity(library.logVerbosity.NONE);
-  registerResolver(library);
   return library;
 }
 
@@ -23,38 +24,24 @@ export function protoLoader(): typeof ProtoLoader {
   return require("@grpc/proto-loader") as typeof ProtoLoader;
 }
 
-/** Returns the credentials for a server that needs a certificate for `host`. `tls` null: without TLS. `onError` gets the errors of TLS, of which the library keeps only a text. */
-export function channelCredentials(
-  host: string,
-  tls: ClientTls | null,
-  onError: (error: Error) => void,
-): Grpc.ChannelCredentials {
-  const grpc = grpcJs();
-  if (tls === null) return grpc.credentials.createInsecure();
-  const connector: Grpc.experimental.SecureConnector = {
-    async connect(plain) {
-      const securing = secured(plain, host, tls);
-      securing.then((socket) => socket.on("error", onError), onError);
-      return { socket: await securing, secure: true };
+/** Returns a channel to "host:port". `tls` null: without TLS. */
+export function openChannel(address: string, tls: ClientTls | null): Channel {
+  return new SocketChannel(grpcJs(), pinnedAddress(address), {
+    lookUp,
+    secure: tls === null ? null : (plain) => secured(plain, hostOf(address), tls),
+    options: {
+      "grpc.max_receive_message_length": MAX_MESSAGE_BYTES,
+      "grpc.max_send_message_length": MAX_MESSAGE_BYTES,
     },
-    waitForReady: () => Promise.resolve(),
-    getCallCredentials: () => grpc.CallCredentials.createEmpty(),
-    destroy: (): void => {},
-  };
-  class VerifyingCredentials extends grpc.ChannelCredentials {
-    _isSecure(): boolean {
-      return true;
-    }
+  });
+}
 
-    _equals(other: Grpc.ChannelCredentials): boolean {
-      return other === this;
-    }
-
-    _createSecureConnector(): Grpc.experimental.SecureConnector {
-      return connector;
-    }
-  }
-  return new VerifyingCredentials();
+/** Uses the resolver of this process (N1). */
+async function lookUp(host: string): Promise<readonly string[]> {
+  const { resolver } = OS_NETWORK;
+  const ips = await resolver.resolve(host);
+  if (ips.length === 0) throw new Error(resolver.problemOf(host) ?? `${host} has no address`);
+  return ips;
 }
 
 /** Rejects if the server is refused. */

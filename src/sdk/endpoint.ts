@@ -3,35 +3,26 @@ import type * as Grpc from "@grpc/grpc-js";
 import { STATUS } from "../net/grpc/status.ts";
 import { leftMs, onAbort, type Budget } from "./budget.ts";
 import { callUnary, type Attempt } from "./unary.ts";
+import type { Channel } from "./channel.ts";
+import { KvError } from "./errors.ts";
 import { failureOf } from "./failure.ts";
 import { RPCS, type Rpc } from "./rpcs.ts";
+import { CHECK_MS, Silence } from "./silence.ts";
+import { tlsProblemOf } from "./tls-problem.ts";
 
-const CHECK_MS = 500;
 /** How long a connection with only watches may be silent before it is probed. */
 const IDLE_MS = 2000;
-
-const CHANNEL_OPTIONS: Grpc.ChannelOptions = {
-  "grpc.max_receive_message_length": -1,
-  "grpc.enable_http_proxy": 0,
-  // Only Connection knows what may be sent again.
-  "grpc.enable_retries": 0,
-  "grpc.enable_channelz": 0,
-  "grpc.service_config_disable_resolution": 1,
-  // A shared connection would outlive its Endpoint.
-  "grpc.use_local_subchannel_pool": 1,
-};
 
 export type Headers = Readonly<Record<string, string>>;
 
 export interface Dialing {
   /** A parameter, because members load this module, and must not load the library. */
   readonly grpc: typeof Grpc;
-  readonly credentialsOf: (address: string) => Grpc.ChannelCredentials;
-  readonly optionsOf?: (address: string) => Grpc.ChannelOptions;
+  readonly dial: (address: string) => Channel;
   /** Returns the metadata of every call. */
   readonly headersOf: (address: string) => Headers;
-  /** Returns the target of the channel. Absent: the library looks the address up. */
-  readonly targetOf?: (address: string) => string;
+  /** Called when either side refuses the TLS of the other. With it, such an endpoint counts as unavailable: certificates get replaced. */
+  readonly onTlsFailure?: (address: string, error: KvError) => void;
 }
 
 interface OpenCall {
@@ -51,12 +42,14 @@ export class Endpoint {
   /** The user that the client's certificate names. */
   user = "";
   readonly #dialing: Dialing;
-  readonly #client: Grpc.Client;
+  readonly #channel: Channel;
+  readonly #silence: Silence;
   readonly #probeMs: number;
   readonly #calls = new Set<OpenCall>();
   #checks: ReturnType<typeof setInterval> | undefined;
   #heardMs = 0;
   #asking: Promise<void> | null = null;
+  #askAgain: ReturnType<typeof setTimeout> | undefined;
   #isProbing = false;
   #isAbandoned = false;
 
@@ -65,19 +58,17 @@ export class Endpoint {
     this.address = address;
     this.#dialing = dialing;
     this.#probeMs = probeMs;
-    this.#client = new dialing.grpc.Client(
-      dialing.targetOf?.(address) ?? `dns:${address}`,
-      dialing.credentialsOf(address),
-      { ...CHANNEL_OPTIONS, ...dialing.optionsOf?.(address) },
-    );
+    this.#channel = dialing.dial(address);
+    this.#silence = new Silence(probeMs);
   }
 
   /** Instead of `open`, for calls that are sent once: connects without a call, and never probes. */
   async connect(budget: Budget): Promise<"connected" | "failed" | "silent"> {
     const { IDLE, CONNECTING, READY } = this.#dialing.grpc.connectivityState;
-    const channel = this.#client.getChannel();
+    const channel = this.#channel.client.getChannel();
     for (;;) {
       const state = channel.getConnectivityState(true);
+      if (state === READY) this.#channel.pin();
       if (state !== IDLE && state !== CONNECTING) return state === READY ? "connected" : "failed";
       if (leftMs(budget) === 0) return "silent";
       await new Promise((resolve) =>
@@ -88,7 +79,6 @@ export class Endpoint {
 
   /** Connects, and finds out what the other side is. Rejects with KvError. */
   async open(signal: AbortSignal): Promise<void> {
-    this.#checks = setInterval(() => void this.#check(), CHECK_MS).unref();
     const attempt = await this.send(RPCS.whoAmI, {}, { deadline: performance.now() + this.#probeMs, signal });
     if ("response" in attempt) {
       this.continues = attempt.response.continues;
@@ -99,8 +89,10 @@ export class Endpoint {
       ];
     } else if (attempt.error.code !== STATUS.unimplemented) {
       this.abandon();
-      throw failureOf(attempt.error, this).error;
+      throw this.#tlsFailure(attempt.error) ?? failureOf(attempt.error, this).error;
     }
+    this.#channel.pin();
+    if (!this.#isAbandoned) this.#checks = setInterval(() => this.#check(), CHECK_MS).unref();
   }
 
   /** A member that is starting and a frontend without members have no scope yet. After a linearizable read they know it. Never rejects. */
@@ -113,14 +105,14 @@ export class Endpoint {
       const attempt = await this.send(RPCS.whoAmI, {}, budget);
       if ("response" in attempt) this.retryScope = attempt.response.retryScope;
       // An upgrade can finish while this connection lasts.
-      setTimeout(() => (this.#asking = null), IDLE_MS).unref();
+      if (!this.#isAbandoned) this.#askAgain = setTimeout(() => (this.#asking = null), IDLE_MS).unref();
     };
     return (this.#asking ??= this.isRaftKv ? ask() : Promise.resolve());
   }
 
   get isUsable(): boolean {
     const { READY } = this.#dialing.grpc.connectivityState;
-    return !this.#isAbandoned && this.#client.getChannel().getConnectivityState(false) === READY;
+    return !this.#isAbandoned && this.#channel.client.getChannel().getConnectivityState(false) === READY;
   }
 
   /** Makes one attempt. Never rejects. */
@@ -131,13 +123,17 @@ export class Endpoint {
     { headers = {}, until }: { readonly headers?: Headers; readonly until?: AbortSignal | undefined } = {},
   ): Promise<Attempt<Response>> {
     return new Promise((resolve) => {
-      const sent = { request, metadata: this.#metadata(headers), timeoutMs: leftMs(budget) };
-      const cancel = callUnary(this.#client.getChannel(), rpc, sent, (attempt) => {
+      const message = rpc.requestSerialize(request);
+      const requestBytes = message.length;
+      const sent = { message, metadata: this.#metadata(headers), timeoutMs: leftMs(budget) };
+      const cancel = callUnary(this.#channel.client.getChannel(), rpc, sent, (attempt) => {
         for (const each of forget) each();
-        if ("response" in attempt) this.#heardMs = performance.now();
+        this.#silence.callEnded(requestBytes);
+        if ("response" in attempt) this.#answered();
         this.#ended(open);
         resolve(attempt);
       });
+      this.#silence.callStarted(requestBytes);
       // With `until`, the call outlasts this endpoint.
       const open = { sentMs: performance.now(), cancel: until === undefined ? cancel : null };
       this.#calls.add(open);
@@ -151,7 +147,7 @@ export class Endpoint {
     requestSerialize,
     responseDeserialize,
   }: Rpc<Request, Response>): Grpc.ClientDuplexStream<Request, Response> {
-    const stream = this.#client.makeBidiStreamRequest(
+    const stream = this.#channel.client.makeBidiStreamRequest(
       path,
       requestSerialize,
       responseDeserialize,
@@ -159,7 +155,7 @@ export class Endpoint {
     );
     const open = { sentMs: Infinity, cancel: (): void => stream.cancel() };
     this.#calls.add(open);
-    stream.on("data", () => (this.#heardMs = performance.now()));
+    stream.on("data", () => this.#answered());
     stream.on("status", () => this.#ended(open));
     return stream;
   }
@@ -168,27 +164,55 @@ export class Endpoint {
   abandon(): void {
     this.#isAbandoned = true;
     clearInterval(this.#checks);
+    clearTimeout(this.#askAgain);
     for (const { cancel } of this.#calls) cancel?.();
-    if (this.#calls.size === 0) this.#client.close();
+    if (this.#calls.size === 0) this.#channel.close();
   }
 
   #ended(call: OpenCall): void {
     this.#calls.delete(call);
-    if (this.#isAbandoned && this.#calls.size === 0) this.#client.close();
+    if (this.#isAbandoned && this.#calls.size === 0) this.#channel.close();
   }
 
-  /** A paused member and a dead link close no connection. So a silence is probed, with a call that also fails without a leader. */
-  async #check(): Promise<void> {
+  #answered(): void {
+    this.#heardMs = performance.now();
+    this.#silence.answered();
+  }
+
+  /** A paused member and a dead link close no connection. So a time without answers is probed. */
+  #check(): void {
+    this.#silence.check(this.#channel.receivedBytes);
+    if (this.#isProbing && this.#silence.isTooLong) return this.abandon();
     const nowMs = performance.now();
     const silentMs = nowMs - this.#heardMs;
     if (this.#isProbing || this.#calls.size === 0 || silentMs < CHECK_MS) return;
     if (silentMs < IDLE_MS && [...this.#calls].every(({ sentMs }) => nowMs - sentMs < CHECK_MS)) return;
+    void this.#probe();
+  }
+
+  /** Makes a call that also fails without a leader. It has no deadline, because it may wait behind large messages. */
+  async #probe(): Promise<void> {
+    const sentMs = performance.now();
     this.#isProbing = true;
-    const attempt = await this.send(RPCS.members, {}, { deadline: nowMs + this.#probeMs });
+    this.#silence.probeStarted();
+    const attempt = await this.send(RPCS.members, {}, { deadline: Infinity });
     this.#isProbing = false;
-    if ("response" in attempt || failureOf(attempt.error, this).remedy !== "otherMember")
-      this.#heardMs = performance.now();
-    else if (this.#heardMs < nowMs) this.abandon();
+    if ("response" in attempt || failureOf(attempt.error, this).remedy !== "otherMember") this.#answered();
+    else if (this.#heardMs < sentMs) this.abandon();
+  }
+
+  /** Reports and returns the failure of the first call, if TLS is its cause. */
+  #tlsFailure(status: Grpc.ServiceError): KvError | null {
+    const { onTlsFailure } = this.#dialing;
+    const { tlsError } = this.#channel;
+    // RaftKV accepts the connection, so that it can tell the client what is wrong.
+    const isRefused = status.code === STATUS.unauthenticated && failureOf(status, this).remedy === null;
+    const problem = isRefused ? status.details : tlsProblemOf(tlsError);
+    if (onTlsFailure === undefined || problem === null) return null;
+    const error = new KvError("unavailable", `${this.address}: ${problem}`, { cause: tlsError ?? status });
+    // Another IP address of the name may only be slow.
+    if (status.code !== STATUS.deadlineExceeded) onTlsFailure(this.address, error);
+    return error;
   }
 
   #metadata(headers: Headers): Grpc.Metadata {

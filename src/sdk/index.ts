@@ -1,14 +1,10 @@
 /** The module "raftkv": a client of RaftKV and of etcd, for Bun and Node.js 20. docs/clients.md is its reference. */
-import { isIP } from "node:net";
-import { checkServerIdentity } from "node:tls";
-import * as grpc from "@grpc/grpc-js";
-import { describeError } from "../base/errors.ts";
-import { bytesOf, requireOnly, requireOptions } from "./arguments.ts";
+import { requireOptions } from "./arguments.ts";
 import { within } from "./budget.ts";
 import { newClient } from "./client.ts";
 import { Connection } from "./connection.ts";
-import type { Dialing } from "./endpoint.ts";
-import { invalidArgument } from "./errors.ts";
+import { dialingWith } from "./dialing.ts";
+import { KvError, hasCode, invalidArgument } from "./errors.ts";
 import { RPCS } from "./rpcs.ts";
 import type { Client, ConnectOptions } from "./types.ts";
 
@@ -26,10 +22,16 @@ export async function connect(options: ConnectOptions = {}): Promise<Client> {
   const isTls = tls !== undefined || parsed.some(({ scheme }) => scheme === "https");
   if (isTls && parsed.some(({ scheme }) => scheme === "http"))
     throw invalidArgument("an endpoint has http://, but TLS is asked for");
-  const connection = new Connection({
-    grpc,
-    addresses: parsed.map(({ address }) => address),
-    ...(isTls ? tlsDialing(tls ?? {}) : { credentialsOf: () => grpc.credentials.createInsecure() }),
+  const addresses = parsed.map(({ address }) => address);
+  const tlsFailures = new Map<string, KvError>();
+  let isConnecting = true;
+  const connection: Connection = new Connection({
+    ...dialingWith(isTls ? (tls ?? {}) : null),
+    addresses,
+    onTlsFailure(address, error) {
+      tlsFailures.set(address, error);
+      if (isConnecting && addresses.every((each) => tlsFailures.has(each))) connection.close();
+    },
     // A member without a leader then refuses calls and ends watches, instead of letting them wait.
     headersOf: () => ({ hasleader: "true" }),
     login: user === undefined || password === undefined ? null : { name: user, password },
@@ -39,12 +41,23 @@ export async function connect(options: ConnectOptions = {}): Promise<Client> {
     const budget = connection.budgetOf(options);
     await within(connection.logIn(), { ...budget, deadline: Infinity });
     await connection.read(RPCS.members, {}, budget);
+    isConnecting = false;
     await within(connection.requireOneCluster(), budget);
     return newClient(connection);
   } catch (error) {
     connection.close();
-    throw error;
+    throw withTlsFailures(error, [...tlsFailures.values()]);
   }
+}
+
+/** Returns the error of `connect`. It has closed its connection if TLS has failed at every address. */
+function withTlsFailures(error: unknown, failures: readonly KvError[]): unknown {
+  if (failures.length === 0 || !hasCode(error, "closed", "unavailable")) return error;
+  const problems = failures.map(({ message }) => message).join("; ");
+  const cause = failures[0]?.cause;
+  return error.code === "closed"
+    ? new KvError("unauthenticated", problems, { cause })
+    : new KvError("unavailable", `timed out: ${problems}; no other endpoint serves calls`, { cause });
 }
 
 function parseEndpoint(text: string): { readonly scheme: string | undefined; readonly address: string } {
@@ -52,32 +65,4 @@ function parseEndpoint(text: string): { readonly scheme: string | undefined; rea
   if (address !== undefined && Number(port) >= 1 && Number(port) <= 65_535)
     return { scheme: scheme?.toLowerCase(), address };
   throw invalidArgument(`an endpoint must be host:port or a URL with a port, not ${JSON.stringify(text)}`);
-}
-
-function hostOf(address: string): string {
-  return address.replace(/^\[|\]?:\d+$/g, "");
-}
-
-/** The name that is sent to a server must not be an IP address. The certificate is still checked against that address. */
-function tlsDialing(tls: NonNullable<ConnectOptions["tls"]>): Pick<Dialing, "credentialsOf" | "optionsOf"> {
-  requireOnly(tls, "ca", "cert", "key");
-  const [ca, key, cert] = (["ca", "key", "cert"] as const).map((name) => {
-    const pem = tls[name] === undefined ? null : bytesOf(tls[name], `tls.${name}`);
-    if (pem?.includes("-----BEGIN") === false)
-      throw invalidArgument(`tls.${name} must be the content of a PEM file, and not its path`);
-    return pem;
-  });
-  try {
-    grpc.credentials.createSsl(ca, key, cert);
-  } catch (error) {
-    throw invalidArgument(`tls: ${describeError(error)}`);
-  }
-  return {
-    credentialsOf: (address) =>
-      grpc.credentials.createSsl(ca, key, cert, {
-        checkServerIdentity: (_, given) => checkServerIdentity(hostOf(address), given),
-      }),
-    optionsOf: (address) =>
-      isIP(hostOf(address)) === 0 ? {} : { "grpc.ssl_target_name_override": "localhost" },
-  };
 }

@@ -9,15 +9,14 @@ export type Attempt<Response> = { readonly response: Response } | { readonly err
 /** Calls `done` once, later. Returns a function that cancels the call. */
 export function callUnary<Request, Response>(
   channel: Grpc.ChannelInterface,
-  { path, requestSerialize, responseDeserialize }: Rpc<Request, Response>,
+  { path, responseDeserialize }: Rpc<Request, Response>,
   {
-    request,
+    message,
     metadata,
     timeoutMs,
-  }: { readonly request: Request; readonly metadata: Grpc.Metadata; readonly timeoutMs: number },
+  }: { readonly message: Buffer; readonly metadata: Grpc.Metadata; readonly timeoutMs: number },
   done: (attempt: Attempt<Response>) => void,
 ): () => void {
-  const message = requestSerialize(request);
   const call = channel.createCall(path, Date.now() + Math.ceil(timeoutMs), null, null, null);
   let answer: Buffer | null = null;
   call.start(metadata, {

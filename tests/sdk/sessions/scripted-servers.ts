@@ -4,6 +4,7 @@ import { expect, mock, spyOn } from "bun:test";
 import { pause, type Clock, type Timer } from "../../../src/engine/node/clock.ts";
 import { STATUS } from "../../../src/net/grpc/status.ts";
 import { CLIENT_CALL } from "../../../src/net/wire/client-call.ts";
+import type { Channel } from "../../../src/sdk/channel.ts";
 import { Connection, type ConnectionSettings } from "../../../src/sdk/connection.ts";
 import type { KvError } from "../../../src/sdk/errors.ts";
 import { RPCS } from "../../../src/sdk/rpcs.ts";
@@ -25,6 +26,8 @@ class ScriptedServer {
   clusterId = 1n;
   state: "IDLE" | "CONNECTING" | "READY" | "FAILED" = "READY";
   connections = 0;
+  /** What a socket has received from this server. Only tests raise it. */
+  sentBytes = 0;
   /** Runs before each answer. It may wait, or reject with a Refusal. */
   before: (method: string, metadata: Metadata) => unknown = () => {};
 
@@ -56,9 +59,7 @@ export class ScriptedServers extends VirtualTime implements Disposable {
   }
 
   get settings(): ConnectionSettings {
-    const open = (target: string): object => this.#newClient(target === "dns:a" ? "a" : "b");
     const grpc = {
-      Client: new Proxy(Object, { construct: (_, [target]) => open(target) }),
       Metadata: Map,
       connectivityState: { IDLE: "IDLE", CONNECTING: "CONNECTING", READY: "READY" },
     };
@@ -68,7 +69,7 @@ export class ScriptedServers extends VirtualTime implements Disposable {
       first: 0,
       login: null,
       timeoutMs: 10_000,
-      credentialsOf: () => null as never,
+      dial: (address) => this.#newChannel(address === "a" ? "a" : "b"),
       headersOf: () => ({}),
     };
   }
@@ -101,7 +102,7 @@ export class ScriptedServers extends VirtualTime implements Disposable {
     mock.restore();
   }
 
-  #newClient(name: "a" | "b"): object {
+  #newChannel(name: "a" | "b"): Channel {
     const server = this[name];
     let isClosed = false;
     server.connections += 1;
@@ -118,7 +119,15 @@ export class ScriptedServers extends VirtualTime implements Disposable {
       if (!isClosed) server.connections -= 1;
       isClosed = true;
     };
-    return { getChannel: () => channel, close, makeBidiStreamRequest: () => this.#newWatch(name) };
+    return {
+      client: { getChannel: () => channel, makeBidiStreamRequest: () => this.#newWatch(name) } as never,
+      get receivedBytes() {
+        return server.sentBytes;
+      },
+      tlsError: null,
+      pin() {},
+      close,
+    };
   }
 
   #newCall(name: "a" | "b", method: string, deadline: number, isClosed: () => boolean): object {

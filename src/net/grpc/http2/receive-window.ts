@@ -10,6 +10,9 @@ import type { StreamTable } from "./stream-table.ts";
 const CLIENT_SENDS_BYTES = 1024 * 1024;
 const TRUSTED_SENDS_BYTES = 16 * 1024 * 1024;
 
+/** A client's window is restored in such steps. During an upload on a narrow link, nothing else shows it that the server is alive. */
+const CLIENT_UPDATE_BYTES = 64 * 1024;
+
 /** The window of a new stream on an urgent connection. A batch of entries that does not fit would take a second round trip. */
 const URGENT_WINDOW_BYTES = 2 * 1024 * 1024;
 
@@ -65,7 +68,7 @@ export class ReceiveWindow {
     else if (heldBytes <= 0) this.#resize(this.#memory.isUrgent ? URGENT_WINDOW_BYTES : this.#wideBytes);
     this.#windowBytes -= byteLength;
     const fullBytes = isTrusted ? TRUSTED_SENDS_BYTES : CLIENT_SENDS_BYTES;
-    if (2 * this.#windowBytes > fullBytes) return;
+    if (fullBytes - this.#windowBytes < (isTrusted ? fullBytes / 2 : CLIENT_UPDATE_BYTES)) return;
     this.updateWindow(0, fullBytes - this.#windowBytes);
     this.#windowBytes = fullBytes;
   }

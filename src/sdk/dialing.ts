@@ -1,0 +1,76 @@
+/** How a program reaches its endpoints: with the names and the TLS of Node.js. */
+import { lookup } from "node:dns/promises";
+import { once } from "node:events";
+import { readFileSync } from "node:fs";
+import { isIP, type Socket } from "node:net";
+import { checkServerIdentity, connect, createSecureContext, type SecureContext } from "node:tls";
+import * as grpc from "@grpc/grpc-js";
+import { describeError } from "../base/errors.ts";
+import { bytesOf, requireOnly } from "./arguments.ts";
+import { hostOf, SocketChannel } from "./channel.ts";
+import type { Dialing } from "./endpoint.ts";
+import { invalidArgument } from "./errors.ts";
+import type { ConnectOptions } from "./types.ts";
+
+type TlsOptions = NonNullable<ConnectOptions["tls"]>;
+
+/** `tls` null: without TLS. Throws KvError. */
+export function dialingWith(tls: TlsOptions | null): Pick<Dialing, "grpc" | "dial"> {
+  const context = tls === null ? null : contextOf(tls);
+  return {
+    grpc,
+    dial: (address) =>
+      new SocketChannel(grpc, address, {
+        lookUp,
+        secure: context === null ? null : (plain) => secured(plain, hostOf(address), context),
+      }),
+  };
+}
+
+/** The lookups in flight. None can be cancelled, and each occupies a thread of the process. */
+const lookups = new Map<string, Promise<readonly string[]>>();
+
+async function lookUp(host: string): Promise<readonly string[]> {
+  if (isIP(host) !== 0) return [host];
+  const ips =
+    lookups.get(host) ??
+    lookup(host, { all: true })
+      .then((found) => found.map(({ address }) => address))
+      .finally(() => lookups.delete(host));
+  lookups.set(host, ips);
+  return ips;
+}
+
+function contextOf(tls: TlsOptions): SecureContext {
+  requireOnly(tls, "ca", "cert", "key");
+  const [ca, key, cert] = (["ca", "key", "cert"] as const).map((name) => {
+    const pem = tls[name] === undefined ? undefined : bytesOf(tls[name], `tls.${name}`);
+    if (pem?.includes("-----BEGIN") === false)
+      throw invalidArgument(`tls.${name} must be the content of a PEM file, and not its path`);
+    return pem;
+  });
+  if (typeof key !== typeof cert) throw invalidArgument("tls: give both cert and key");
+  // Every gRPC library honours these variables.
+  const { GRPC_DEFAULT_SSL_ROOTS_FILE_PATH: roots, GRPC_SSL_CIPHER_SUITES: ciphers } = process.env;
+  try {
+    return createSecureContext({ ca: ca ?? (roots ? readFileSync(roots) : undefined), key, cert, ciphers });
+  } catch (error) {
+    throw invalidArgument(`tls: ${describeError(error)}`);
+  }
+}
+
+async function secured(plain: Socket, host: string, secureContext: SecureContext): Promise<Socket> {
+  const socket = connect({
+    socket: plain,
+    secureContext,
+    ALPNProtocols: ["h2"],
+    // The name that is sent to a server must not be an IP address. The certificate is still checked against that address.
+    servername: isIP(host) === 0 ? host : "localhost",
+    checkServerIdentity: (_, given) => checkServerIdentity(host, given),
+    // Also with NODE_TLS_REJECT_UNAUTHORIZED=0.
+    rejectUnauthorized: true,
+  });
+  socket.on("error", () => {});
+  await once(socket, "secureConnect");
+  return socket;
+}
