@@ -4,6 +4,7 @@
  */
 import { Condition } from "../backup/agent/condition.ts";
 import { FailureLog } from "../backup/agent/failure-log.ts";
+import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { expectedError, RaftKvError } from "../base/errors.ts";
 import { REFUSALS } from "../net/wire/etcd-errors.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
@@ -24,6 +25,8 @@ const POLL_MS = 250;
 /** After so long without a step, another agent takes the claim. A takeover gets more time. */
 const SILENCE_MS = 3000;
 const TAKEOVER_SILENCE_MS = 15_000;
+/** Each attempt may log in at the source. */
+const BEGIN_BACKOFF: Backoff = { firstMs: 1000, maxMs: 15_000 };
 const STOP_MS = 1000;
 /** A higher debt of log entries comes from more logins than a few starts need. */
 const LOGINS_MS = 20_000;
@@ -44,8 +47,22 @@ export class Agent {
     this.#failures = new FailureLog(parts.clock, parts.log, "follow the source");
   }
 
-  /** Makes the cluster a standby, unless it is one. Rejects with RaftKvError if the command looks mistaken. */
+  /** Makes the cluster a standby, unless it is one. Rejects with RaftKvError if the command looks mistaken, or a side stays silent. */
   async begin(): Promise<void> {
+    const { clock, patienceMs } = this.#parts;
+    const endMs = clock.nowMs() + patienceMs;
+    for (let attempts = 1; ; attempts++) {
+      try {
+        return await this.#tryToBegin();
+      } catch (error) {
+        const restMs = backoffMs(BEGIN_BACKOFF, attempts);
+        if (!isPassing(error) || this.#condition.hasEnded() || clock.nowMs() + restMs >= endMs) throw error;
+        await this.#condition.pause(restMs);
+      }
+    }
+  }
+
+  async #tryToBegin(): Promise<void> {
     const parts = this.#parts;
     const { state } = await this.#standby.read();
     const { source: followed, advertised, cost } = notesOf(state);

@@ -11,7 +11,7 @@ export interface FollowParts {
   readonly standby: Side;
   readonly clock: Clock;
   readonly log: Logger;
-  /** How long a call to the standby is repeated. */
+  /** How long a call to the standby is repeated, and the first call to a new source. */
   readonly patienceMs: number;
   /** The pause between two comparisons. */
   readonly compareEveryMs: number;

@@ -3,6 +3,7 @@ import { emptyVolume } from "../../src/sim/lifecycle/disasters.ts";
 import type { Site } from "../../src/sim/lifecycle/site.ts";
 import { SitePair } from "../../src/sim/standby/site-pair.ts";
 import { nested, request } from "../../src/sim/world/clients/etcd-messages.ts";
+import { Agent } from "../../src/standby/agent.ts";
 import { align } from "../../src/standby/alignment.ts";
 import { reload } from "../../src/standby/loading.ts";
 import { connectSource } from "../../src/standby/source.ts";
@@ -140,3 +141,15 @@ test.each([
     expect(outcome).toEqual([expect.stringContaining("--reload"), phase]);
   }),
 );
+
+test("before its first claim, an agent waits for the source until its timeout", () =>
+  atSite(1, async (source) => {
+    const pair = new SitePair(source, { done: 0, unknown: 0, failed: 0 });
+    await Promise.all([source.create(), pair.standby.create()]);
+    for (const machine of source.machines) machine.kill();
+    expect(await run(pair, (parts) => new Agent(parts).begin())).toBeFalse();
+    const patient = run(pair, (parts) => new Agent({ ...parts, patienceMs: 120_000 }).begin());
+    await source.sleep(10_000);
+    for (const machine of source.machines) machine.start();
+    expect(await patient).toBeTrue();
+  }));

@@ -33,7 +33,7 @@ terminationGracePeriodSeconds: 5
 containers:
   - name: follow
     command: [raftkv, follow, run]
-    {{- /* The timeout lets the agent wait for the first start of the members. */}}
+    {{- /* The timeout lets the agent wait for the first start of the members, and for a slow source. */}}
     args: {{ concat (include "raftkv.followArguments" . | splitList "\n") (list "--timeout=120") .Values.follow.extraArgs | toJson }}
     {{- include "raftkv.followContainer" . | nindent 4 }}
   {{- /* The agent exits when the standby opens. That would kill a takeover in its container, before it reports the outcome. */}}
