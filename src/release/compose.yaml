@@ -1,8 +1,10 @@
 # Three members with the same settings. In an unpacked release archive:
 #
-#   printf 'ETCD_ROOT_PASSWORD=%s\nETCD_CLUSTER_SECRET=%s\n' $(openssl rand -hex 16) $(openssl rand -hex 32) >.env
+#   test -e ~/.raftkv.env || (umask 077; printf 'ETCD_ROOT_PASSWORD=%s\nETCD_CLUSTER_SECRET=%s\n' $(openssl rand -hex 16) $(openssl rand -hex 32) >~/.raftkv.env)
+#   ln -s ~/.raftkv.env .env
 #   docker compose up --wait
 #
+# The same commands upgrade it, in the archive of a later release. The volumes keep the first password.
 # docs/deploying.md explains how to add and remove members.
 
 # The volumes are named after this. By default it is the directory, which changes with each release.
@@ -10,6 +12,8 @@ name: raftkv
 
 x-member: &member
   build: { context: ., dockerfile: Containerfile, target: etcd }
+  # Otherwise an upgrade would run the image that the former release has built.
+  pull_policy: build
   restart: unless-stopped
   environment:
     ETCD_AUTO_JOIN: "true"
