@@ -133,6 +133,8 @@ interface FurtherOptions extends PortPolicy {
   readonly bcryptCost: number;
   /** With this, a new cluster gets the user root and authentication (membership/root-user.ts); null: it does not. */
   readonly rootPassword: ByteString | null;
+  /** Whether the client ports refuse calls while authentication is disabled. */
+  readonly requiresAuth: boolean;
   /** Whether a new cluster refuses clients until it is a standby. */
   readonly awaitsStandby: boolean;
   /** Whether etcd's API is also served as JSON. */
@@ -189,6 +191,7 @@ export const DEFAULT_OPTIONS: FurtherOptions = {
   tokens: {},
   bcryptCost: DEFAULT_BCRYPT_COST,
   rootPassword: null,
+  requiresAuth: false,
   awaitsStandby: false,
   servesJson: true,
   progressMs: undefined,

@@ -59,7 +59,7 @@ import { LeftBehindError } from "../engine/storage/refusal.ts";
 import { ClientGate } from "./client-gate.ts";
 import { yieldToRival } from "./membership/recovery/rival-forces.ts";
 import { closeUntilStandby } from "./membership/awaited-standby.ts";
-import { addRoot, closeUntilRoot } from "./membership/root-user.ts";
+import { addRoot, closeUntilRoot, closeWithoutAuth } from "./membership/root-user.ts";
 import { ServingMember } from "./membership/serving-member.ts";
 import { rejectWithNextStep } from "./start/next-step.ts";
 
@@ -127,6 +127,7 @@ export async function startServer(options: ServerOptions, openPorts?: OpenPorts)
     await placeholderDb?.update();
     closeUntilRoot(server, engine);
     closeUntilStandby(server, engine);
+    closeWithoutAuth(server, engine);
     await ports.open();
   } catch (error) {
     await node.stop();

@@ -70,6 +70,23 @@ longTest("the password changes no cluster that has data, or whose authentication
   );
 });
 
+longTest("B11: with --require-auth, data is served only while clients must log in", async () => {
+  await using cluster = await Deployment.create({ style: "etcd" });
+  await cluster.start(0);
+  await cluster.call(0, "kv/put", KEY);
+  await cluster.stop([0]);
+  await logged(cluster.launch(0, { ...WITH_PASSWORD, flags: ["--require-auth"] }), '"serving"');
+  await expect(cluster.call(0, "kv/range", KEY)).rejects.toThrow("no leader");
+  await Bun.write(`${cluster.directory}/password`, PASSWORD);
+  for (const command of ["user add root --new-password-file=password", "user grant root root", "auth enable"])
+    expect(await cluster.run(...command.split(" "), "--address", cluster.peerUrl(0))).toMatchObject({
+      code: 0,
+    });
+  await expect(cluster.call(0, "kv/range", KEY)).rejects.toThrow("user name is empty");
+  await asRoot(cluster, 0, "auth disable");
+  await expect(cluster.call(0, "kv/range", KEY)).rejects.toThrow("no leader");
+});
+
 longTest("B11: clients are refused until a later leader has finished adding root", async () => {
   await using cluster = await Deployment.create({ style: "etcd" });
   await cluster.bootstrap([0, 1, 2]);

@@ -97,6 +97,7 @@ longTest.each([
   ["tls.certManager.enabled=true", true, false],
   ["auth.client.enableAuthentication=false", false, true],
   [PLAIN, false, true],
+  [`${PLAIN},recover=none:restore`, false, true],
   [`${PLAIN},${OPEN}`, false, false],
   [`${PLAIN},${OPEN},auth.rbac.rootPassword=secret`, false, true],
   [`${PLAIN},${FOLLOW},follow.passwordSecret=etcd`, false, false],
@@ -106,6 +107,7 @@ longTest.each([
     expect(readFlags(argsOf(find(await render(values))), {}).flags).toMatchObject({
       "peer-client-cert-auth": true,
       "client-cert-auth": certificate,
+      "require-auth": !certificate && !values.includes(OPEN),
       "root-password-file": password ? expect.any(String) : null,
     });
   },
@@ -119,9 +121,9 @@ longTest.each([
   [`fullnameOverride=${"a".repeat(46)}`, "at most 45"],
   ["tls.existingSecret=mine,tls.certManager.enabled=true", "exclude each other"],
   ["backup.persistence.enabled=false", "needs backup.archive"],
-  [`${PLAIN},recover=none:restore`, "only if that of its backup did"],
-  ["restore.source=s3://b/p", "recover=none:restore"],
-  ["recover=none:restore,restore.source=file.db", "needs restore.existingClaim"],
+  ["recover=a:restore,restore.at=5", "restore"],
+  ["restore.none.source=s3://b/p", "recover=none:restore"],
+  ["recover=none:restore,restore.none.source=file.db", "needs restore.none.existingClaim"],
   [`${FOLLOW},auth.rbac.create=true`, "no root password"],
   [`${FOLLOW},${PLAIN}`, "without a certificate or a password"],
 ])("%s is refused", async (values, text) => {
@@ -129,24 +131,64 @@ longTest.each([
 });
 
 longTest("neither the size nor a restore changes the pods of members", async () => {
-  const all = await render(
-    "replicaCount=5,recover=a:restore,restore.existingClaim=old,restore.source=archive,restore.at=12000000",
-  );
+  const all = await render("replicaCount=5,recover=a:restore,restore.a.at=12000000");
   expect(find(all).spec.template).toEqual(find(await render("")).spec.template);
   expect(find(all).metadata.annotations).toMatchObject({ "raftkv/recover": "a:restore" });
   expect(argsOf(find(all, "StatefulSet", "raftkv-backup"), 1)).toEqual(
-    expect.arrayContaining(["/mnt/archive", "--order=a:restore", "--at=12000000"]),
+    expect.arrayContaining(["/var/lib/raftkv/archive", "--order=a:restore", "--at=12000000"]),
   );
 });
 
-longTest("the printed command restores the latest state, whatever an earlier restore has read", async () => {
-  const earlier =
-    "recover=none:restore,restore.existingClaim=old,restore.source=old,restore.at=5,restore.fromCluster=b";
-  const command = find(await render(earlier)).metadata.annotations?.["raftkv/upgrade-command"] ?? "";
-  const flags = command.slice(command.indexOf("--set")).split(" ");
-  expect(await render(earlier, CHART, ...flags, "--set=recover=a:restore")).toEqual(
-    await render("recover=a:restore"),
+longTest.each(["none", "a", "a@1"])(
+  "the values of the order %s:restore do not apply to a later one",
+  async (key) => {
+    const earlier = ["existingClaim=old", "source=old", "at=5", "fromCluster=b"]
+      .map((each) => `restore.${key}.${each}`)
+      .join();
+    expect(argsOf(find(await render(`${earlier},recover=${key}:restore`), "Job", "raftkv-restore"))).toEqual(
+      expect.arrayContaining(["/mnt/old", "--at=5", "--from-cluster=b"]),
+    );
+    expect(await render(`${earlier},recover=a@2:restore`)).toEqual(await render("recover=a@2:restore"));
+  },
+);
+
+longTest.each([
+  ["existingClaim=old", "/mnt"],
+  ["source=s3://b/p", "s3://b/p"],
+])("the backup does not depend on a restore with %s", async (value, source) => {
+  const all = await render(`recover=none:restore,restore.none.${value}`);
+  expect(argsOf(find(all, "Job", "raftkv-restore"))[0]).toBe(source);
+  expect(find(all, "StatefulSet", "raftkv-backup")).toEqual(
+    find(await render(""), "StatefulSet", "raftkv-backup"),
   );
+});
+
+longTest("a subchart tells its members the path of the value that starts a restore", async () => {
+  await using parent = await temporaryDirectory();
+  const dependencies = [{ name: "raftkv", version: VERSION, alias: "kv" }];
+  await Bun.write(
+    `${parent.path}/Chart.yaml`,
+    JSON.stringify({ apiVersion: "v2", name: "app", version: "1.0.0", dependencies }),
+  );
+  await cp(CHART, `${parent.path}/charts/raftkv`, { recursive: true });
+  const all = await render("kv.chartReference=./app,kv.recover=a:restore", parent.path);
+  expect(find(all).metadata.annotations).toMatchObject({
+    "raftkv/upgrade-command": expect.stringContaining("helm upgrade raftkv ./app "),
+    "raftkv/values-prefix": "kv.",
+  });
+  expect(argsOf(find(all, "StatefulSet", "raftkv-backup"), 1)).toContain("--order=a:restore");
+});
+
+test("the commands of compose.yaml keep the password in the folder of a later release, and build its image", async () => {
+  await using home = await temporaryDirectory();
+  const text = await Bun.file(`${CHART}/../compose.yaml`).text();
+  const commands = text.match(/(?<=^# {3})(?!docker).*/gm)?.join("\n");
+  const settingsIn = (folder: string): Promise<string> =>
+    $`mkdir ${folder} && cd ${folder} && HOME=${home.path} sh -ec ${commands} && cat .env`
+      .cwd(home.path)
+      .text();
+  expect(await settingsIn("first")).toBe(await settingsIn("later"));
+  expect(Bun.YAML.parse(text)).toMatchObject({ services: { "raftkv-0": { pull_policy: "build" } } });
 });
 
 longTest("a Job gets another name exactly when its spec changes", async () => {
@@ -168,7 +210,7 @@ longTest.each([
   ["replicaCount=5", 0, "replicaCount=3", 3],
   ["", 3, "replicaCount=1,recover=a:restore", 1],
   ["recover=a:restore", 5, "recover=a:restore", 5],
-  ["", 3, `${PLAIN},${OPEN}`, 3],
+  ["", 3, PLAIN, 3],
   ["auth.rbac.rootPassword=a", 3, "auth.rbac.rootPassword=a", 3],
 ])(
   "installed with %p and scaled to %d, an upgrade with %p has %d pods",
@@ -181,8 +223,6 @@ longTest.each([
   ["", 3, "replicaCount=1", "does not shrink below 3"],
   ["", 3, "replicaCount=1,recover=none:restore", "does not shrink below 3"],
   ["replicaCount=7", 0, "replicaCount=3", "set replicaCount=7 first"],
-  ["", 3, PLAIN, "raftkv auth enable"],
-  [`${PLAIN},${OPEN}`, 3, PLAIN, "raftkv auth enable"],
   ["fromManifests=true", 3, "", "adopt.yaml"],
   ["auth.rbac.rootPassword=a", 3, "auth.rbac.rootPassword=b", "would not change the cluster"],
 ])(

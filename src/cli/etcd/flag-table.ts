@@ -89,6 +89,7 @@ export const OWN_FLAGS = {
     filePath,
     "Not in etcd: enable authentication in a new cluster, with this password for root, if not in ETCD_ROOT_PASSWORD",
   ),
+  "require-auth": flag("Not in etcd: refuse calls at the client ports while authentication is disabled"),
   "await-standby": flag(
     'Not in etcd: refuse clients of a new cluster until "raftkv follow run" has claimed it, at a peer port',
   ),

@@ -20,11 +20,17 @@ export function statefulSetPlatform(name: string, access: ApiAccess = podAccess(
         record: record && recordOf(record),
         order: annotations["raftkv/recover"] ?? "",
         upgradeCommand: annotations["raftkv/upgrade-command"] ?? "",
+        valuesPrefix: annotations["raftkv/values-prefix"] ?? "",
       };
     },
 
-    swap(former, { clusterId, replaced, refused }) {
-      const data = { clusterId, replaced: replaced.join(","), ...(refused !== undefined && { refused }) };
+    swap(former, { clusterId, replaced, refused, grownAt }) {
+      const data = {
+        clusterId,
+        replaced: replaced.join(","),
+        ...(refused !== undefined && { refused }),
+        ...(grownAt !== undefined && { grownAt: String(grownAt) }),
+      };
       // The record has no owner and no label, so that neither an uninstall nor pruning deletes it.
       const metadata = { name: recordName };
       if (former === null) return api.create("configmaps", { metadata, data });
@@ -34,7 +40,7 @@ export function statefulSetPlatform(name: string, access: ApiAccess = podAccess(
 }
 
 function recordOf({ metadata: { name, resourceVersion }, data = {} }: ApiObject): ClusterRecord {
-  const { clusterId, replaced, refused } = data;
+  const { clusterId, replaced, refused, grownAt } = data;
   if (!clusterId || !resourceVersion)
     throw new RaftKvError(
       "unavailable",
@@ -44,6 +50,7 @@ function recordOf({ metadata: { name, resourceVersion }, data = {} }: ApiObject)
     clusterId,
     replaced: replaced ? replaced.split(",") : [],
     ...(refused !== undefined && { refused }),
+    ...(grownAt !== undefined && { grownAt: Number(grownAt) }),
     version: resourceVersion,
   };
 }

@@ -43,7 +43,7 @@ auth:
     rootPassword: ""
     existingSecret: ""
     existingSecretPasswordKey: etcd-root-password
-    # Allows a cluster whose clients need neither a certificate nor a password.
+    # Allows a cluster whose clients need neither a certificate nor a password. Otherwise it refuses them.
     allowNoneAuthentication: false
 
 # By default, a Job generates the Secrets NAME-ca, NAME-tls for the members, and NAME-client for the user root.
@@ -122,15 +122,17 @@ backup:
 # "none:restore" fills a new installation from a backup.
 recover: ""
 
-# What an order to restore reads. It uses the credentials and the key of "backup".
-restore:
-  # s3://BUCKET/PREFIX, or the path of an archive or a snapshot in existingClaim. If both are empty, the archive of "backup".
-  source: ""
-  existingClaim: ""
-  # A revision or a time. If empty, the latest state.
-  at: ""
-  # The id of the cluster to read, if the archive has several.
-  fromCluster: ""
+# What an order to restore reads, if not the latest state in the archive of "backup". It uses the credentials and the key of "backup".
+# The key is the part of the order before ":restore", so these values never apply to a later order.
+restore: {}
+#  none:
+#    # s3://BUCKET/PREFIX, or the path of an archive or a snapshot in existingClaim.
+#    source: etcd.db
+#    existingClaim: snapshots
+#    # A revision or a time.
+#    at: ""
+#    # The id of the cluster to read, if the archive has several.
+#    fromCluster: ""
 
 # Makes a new installation a standby of a running etcd or RaftKV. It gets the users of that source.
 follow:
@@ -159,7 +161,7 @@ metrics:
     enabled: false
     labels: {}
 
-# How you name this chart to Helm. It appears in the commands that members print.
+# How you name this chart to Helm, or its parent if it is a subchart. It appears in the commands that members print.
 chartReference: ./chart
 
 # Keeps the names and selectors of kubernetes.yaml. See adopt.yaml.

@@ -10,6 +10,7 @@ import { pause } from "../../engine/node/clock.ts";
 import type { Member } from "../../engine/raft/entry.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { restoredBeginning } from "../../engine/storage/recovery/restored-state.ts";
+import { withoutAdvice } from "../../engine/storage/refusal.ts";
 import { listServers } from "../../engine/storage/server-files.ts";
 import { planPlaceholderDb } from "../../etcd-files/member-directory.ts";
 import { callOnce } from "../../net/probe.ts";
@@ -102,7 +103,7 @@ class JoiningMember {
       const mayHaveData = this.#orders.holdsData || outcome.code === "io" || outcome.code === "diskFull";
       const withFiles = mayHaveData ? "unreadable" : "stopped";
       await this.#answerAs(isEmpty ? "waiting" : withFiles);
-      this.#report(outcome.message);
+      this.#report(withoutAdvice(outcome.message));
       await pause(system.clock, RETRY_MS);
     }
     throw new RaftKvError("unavailable", "stopped before the member had joined");
@@ -116,7 +117,7 @@ class JoiningMember {
     const seen = await this.#remember(await this.#observe(own));
     const step = chooseJoin(seen);
     if (this.#options.stop.aborted) return null;
-    if (await this.#orders.heed(seen, step)) {
+    if (await this.#orders.heed(seen, step, this.#failedStart?.error ?? null)) {
       this.#failedStart = null;
       return null;
     }
@@ -157,7 +158,7 @@ class JoiningMember {
         return this.#found();
       case "record": {
         const platform = defined(this.#autoJoin.platform, "only a platform has a record");
-        await recordCluster(this.#server, platform, seen.view?.record ?? null, step.own);
+        await recordCluster(this.#server, platform, defined(seen.view, "it has answered"), step.own);
         return this.#log.info("recorded the new cluster", { clusterId: step.own.clusterId });
       }
       case "bootstrap":
@@ -260,7 +261,8 @@ class JoiningMember {
     const { fs, stateDirectory } = this.#server;
     await this.#answerAs(null);
     // The next files may have another id than those whose creation was interrupted.
-    if ((await listServers(fs, stateDirectory)).length > 0) await putAway(this.#server, null);
+    if ((await listServers(fs, stateDirectory)).length > 0)
+      await putAway(this.#server, await ownFiles(this.#server));
     await checkDisk(this.#server);
     if (this.#options.hasPlaceholderDb) await planPlaceholderDb(fs, stateDirectory);
   }

@@ -3,6 +3,7 @@
  * So the record never names a cluster that had no files, and of two founders only one ever serves.
  */
 import { RaftKvError } from "../../base/errors.ts";
+import { NO_CLUSTER } from "../../client/health/order.ts";
 import type { Identity } from "../../engine/storage/identity.ts";
 import { listServers } from "../../engine/storage/server-files.ts";
 import type { Beginning } from "../../engine/storage/server-storage.ts";
@@ -10,7 +11,7 @@ import { NEW_CLUSTER } from "../../engine/storage/storage.ts";
 import { createOrLeaveNothing } from "../start/bootstrap.ts";
 import type { NewServer } from "../start/new-server.ts";
 import { markFiles, ownFiles, putAway, type Mark, type Place } from "./own-files.ts";
-import type { ClusterRecord, PeerName, Platform } from "./platform.ts";
+import type { PeerName, Platform, PlatformView } from "./platform.ts";
 
 /** Creates the pending files of a cluster of one, which is to replace cluster `replaces`, if any. Present files are put away. */
 export async function foundAlone(
@@ -36,10 +37,11 @@ export async function foundAlone(
 export async function recordCluster(
   place: Place,
   platform: Platform,
-  record: ClusterRecord | null,
+  { record, order }: PlatformView,
   { clusterId, id, replaces }: Mark,
 ): Promise<void> {
-  const replaced = [...(record?.replaced ?? []), ...(replaces ? [replaces] : [])];
+  const former = replaces ?? (order === `${NO_CLUSTER}:restore` ? NO_CLUSTER : null);
+  const replaced = [...(record?.replaced ?? []), ...(former ? [former] : [])];
   if (record?.clusterId !== clusterId && !(await platform.swap(record, { clusterId, replaced })))
     throw new RaftKvError("unavailable", "the record of the cluster has just changed");
   await markFiles(place, { clusterId, id, standing: "new" });

@@ -25,10 +25,12 @@ export interface PeerList {
 /** Names the only cluster that may serve. It outlives all volumes. */
 export interface ClusterRecord {
   readonly clusterId: string;
-  /** The clusters that a force, a restore or a fresh start has replaced. */
+  /** The clusters that a force, a restore or a fresh start has replaced. "none" if it began with the order none:restore. */
   readonly replaced: readonly string[];
   /** The last order that has met a leader of this cluster, and so is void. */
   readonly refused?: string;
+  /** The index of a committed configuration with several voters. A lone voter with an earlier one is an old copy. */
+  readonly grownAt?: number;
   /** Changes with each swap. */
   readonly version: string;
 }
@@ -41,6 +43,8 @@ export interface PlatformView {
   readonly order: string;
   /** The start of the command that changes the size or gives an order; "": unknown. */
   readonly upgradeCommand: string;
+  /** Precedes the name of each value in that command, as "store." does for a subchart. */
+  readonly valuesPrefix?: string;
 }
 
 /** Both calls end within a few seconds, and reject with RaftKvError "unavailable". A swap that rejects may have taken effect. */

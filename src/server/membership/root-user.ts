@@ -18,6 +18,29 @@ const REFUSED_MS = 2000;
 
 const STAYS_OPEN =
   'the password of root has no effect on a cluster with data, so clients need no login: see "raftkv auth enable --help"';
+const STAYS_CLOSED =
+  "with --require-auth, clients are refused while authentication is disabled. For a cluster with data, " +
+  'run "raftkv user add root", "raftkv user grant root root" and "raftkv auth enable" at a peer port, as commands in a pod of the chart do';
+
+/** Kept, restored and followed data bring their own users, or none. Call it before the ports open. */
+export function closeWithoutAuth(
+  { options, gate, log }: ServerProcess,
+  { machine, onApplied }: Engine,
+): void {
+  if (!options.requiresAuth) return;
+  let open: (() => void) | null = null;
+  const update = (): void => {
+    if (machine.auth.isEnabled) {
+      open?.();
+      open = null;
+    } else if (open === null) {
+      log.info(STAYS_CLOSED);
+      open = gate.close(STAYS_CLOSED, "client");
+    }
+  };
+  update();
+  onApplied(update);
+}
 
 /** Refuses clients while a step is left. Call it before the ports open. */
 export function closeUntilRoot({ options, gate }: ServerProcess, { machine, onApplied }: Engine): void {
@@ -55,7 +78,7 @@ export async function addRoot(
     // A member that is behind would take an old cluster for a new one.
     if ((await node.read()).kind !== "ready" || machine.auth.isEnabled) continue;
     const step = nextStep(machine);
-    if (step === null) return log.warn(STAYS_OPEN);
+    if (step === null) return log.warn(options.requiresAuth ? STAYS_CLOSED : STAYS_OPEN);
     if (node.status().role !== "leader") continue;
     const change = await changeOf(step).catch(describeError);
     if (typeof change === "string") {

@@ -31,6 +31,9 @@ const DRAIN_MS = 3000;
 /** Under load, a learner is always a little behind. The core checks its pace before the promotion (M5). */
 const LAG_ENTRIES = 4096;
 
+/** Only the record tells a lone voter from an old copy whose peers are silent. But a single member must start without its platform, too. */
+const RECORD_PATIENCE_MS = 20_000;
+
 const ADVICE_MS = 20_000;
 
 const TOO_FEW_VOTERS =
@@ -74,25 +77,50 @@ export class ServingMember {
     this.#own = await markOf(this.#place, this.#own.clusterId, this.#own.id);
     if (this.#own.standing === "new") this.#endNew = gate.close(NEW);
     gate.servesAsLearner = this.#observer.autoJoin.platform !== null;
-    if (await this.#isOutdated(MIN_VOTERS))
+    if (await this.#isOutdated(await this.#awaitView(), MIN_VOTERS))
       throw new NeedsRebuildError(
         new RaftKvError("failedPrecondition", await this.retire("outdated")),
         "starting again to rejoin",
       );
   }
 
+  /** Resolves to null at once, unless this member would lead alone on a platform. */
+  async #awaitView(): Promise<PlatformView | null> {
+    const { autoJoin, clock } = this.#observer;
+    if (autoJoin.platform === null || !this.#isAlone()) return null;
+    for (
+      const endMs = clock.nowMs() + RECORD_PATIENCE_MS;
+      clock.nowMs() < endMs;
+      await pause(clock, BUSY_POLL_MS)
+    ) {
+      const view = await this.#readView();
+      if (view !== null) return view;
+      if (this.#server.options.stop.aborted)
+        throw new RaftKvError("unavailable", "stopped before the record was read");
+    }
+    this.#server.log.warn(
+      "the only voter starts without the record, which would show if its files are an old copy",
+    );
+    return null;
+  }
+
+  #isAlone(): boolean {
+    const { abstains, configuration } = this.#node.status();
+    const voters = configuration.filter(({ voter }) => voter);
+    return !abstains && voters.length === 1 && voters[0]?.id === this.#own.id;
+  }
+
   /**
-   * Resolves to whether the files are a copy from before the cluster grew, with which this member would lead alone. Two voters prove
-   * nothing: a leader sends that entry before its own disk has it.
+   * Resolves to whether the files are a copy from before the cluster grew, with which this member would lead alone. Two voters at a
+   * peer prove nothing: a leader sends that entry before its own disk has it.
    */
-  async #isOutdated(size: number): Promise<boolean> {
-    const isAlone = (): boolean =>
-      this.#node.status().configuration.every(({ id, voter }) => voter === (id === this.#own.id));
-    if (this.#node.status().abstains || !isAlone()) return false;
+  async #isOutdated(view: PlatformView | null, size: number): Promise<boolean> {
+    if (!this.#isAlone()) return false;
+    if (this.#grownAt(view) > this.#node.status().configurationIndex) return true;
     const { statuses } = await askPeers(this.#observer, null, this.#contacts(size));
     const { configurationIndex } = this.#node.status();
     return (
-      isAlone() &&
+      this.#isAlone() &&
       statuses.some(
         (other) =>
           other.clusterId === this.#own.clusterId &&
@@ -161,9 +189,10 @@ export class ServingMember {
     if (standing === "removed" || standing === "replaced") return this.retire(standing);
     if (view?.record && view.record.clusterId !== this.#own.clusterId)
       return `the record names cluster ${view.record.clusterId}, not ${this.#own.clusterId}`;
-    if (await this.#isOutdated(view?.wantedSize ?? 0)) return this.retire("outdated");
+    if (await this.#isOutdated(view, view?.wantedSize ?? 0)) return this.retire("outdated");
     if (this.#node.status().role === "leader") {
       if (view?.record === null) await this.#restoreRecord().catch(nullIfExpected);
+      if (this.#grownAt(view) === 0) await this.#recordGrowth(view).catch(nullIfExpected);
       while (await this.#resize());
     }
     await this.#updateGate(this.#sizeOf(view));
@@ -211,6 +240,23 @@ export class ServingMember {
       this.#server.log.info("recorded the running cluster", { clusterId });
   }
 
+  #grownAt(view: PlatformView | null): number {
+    return view?.record?.clusterId === this.#own.clusterId ? (view.record.grownAt ?? 0) : 0;
+  }
+
+  /**
+   * Resolves to whether the record shows that the cluster has several voters (M11). The second one is committed only when the disk of
+   * the first has that entry, so the record never stops a true lone voter.
+   */
+  async #recordGrowth(view: PlatformView | null): Promise<boolean> {
+    const { platform } = this.#observer.autoJoin;
+    const { configuration, configurationIndex: grownAt, commitIndex } = this.#node.status();
+    if (platform === null || this.#grownAt(view) >= grownAt) return true;
+    if (view?.record?.clusterId !== this.#own.clusterId) return false;
+    if (votersOf(configuration).length < 2 || grownAt > commitIndex) return false;
+    return platform.swap(view.record, { ...view.record, grownAt });
+  }
+
   async #updateGate(size: WantedSize): Promise<void> {
     const self = this.#listed().find(({ id }) => id === this.#own.id);
     if (self === undefined) return;
@@ -253,8 +299,11 @@ export class ServingMember {
         isCaughtUp: member.id === id || (keepsUp && memberOf(unstarted, member.id) === null),
       };
     });
-    const size = this.#sizeOf(await this.#readView());
-    const change = nextResize(members, id, size);
+    const view = await this.#readView();
+    const change = nextResize(members, id, this.#sizeOf(view));
+    // From three voters on, the others can acknowledge writes without the first.
+    const addsThird = change?.kind === "promote" && votersOf(configuration).length === 2;
+    if (addsThird && !(await this.#recordGrowth(view))) return false;
     if (change === null || this.#node.status().configurationIndex !== configurationIndex) return false;
     const isDraining = this.#observer.clock.nowMs() < (this.#size?.sinceMs ?? 0) + DRAIN_MS;
     if (change.kind === "remove" && isDraining) return false;

@@ -51,7 +51,7 @@ import type { Assembly } from "../../engine/storage/copies/assembly.ts";
 import { replaceLostState } from "../../engine/storage/rebuild/lost-state.ts";
 import { adoptCopy, pendingCopy } from "./copies/copied-member.ts";
 import { callRoll } from "./copies/roll-call.ts";
-import { damagedAdvice } from "../../client/health/advice.ts";
+import { damagedAdvice, salvageAdvice } from "../../client/health/advice.ts";
 
 const STATUS_TIMEOUT_MS = 2000;
 /** The pause between two attempts doubles, because each may read the logs of all members. */
@@ -62,6 +62,8 @@ const RETIRED =
   "the files of this member are retired. It rejoins as soon as a majority of the voters runs without it: start all members";
 const WAITING =
   "the files of this member are damaged, and stay as they are until other members can supply the data. Start all members.";
+/** Members with --auto-join ignore --force-new-cluster. */
+const BY_ORDER = "run the command that a member with intact files or an empty volume logs";
 
 export interface DamagedServer extends NewServer {
   readonly files: ServerFiles;
@@ -126,7 +128,11 @@ async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise
   const event = isRetired ? undefined : "damage";
   process.log.warn(`the files of this member are ${fault}: rebuilding them`, { why: causeOf(damage) }, event);
   const authority = { ...NO_USERS, isEnabled: await mayNeedLogin(server, recoverable, contacts) };
-  const message = isRetired ? RETIRED : `${WAITING} ${damagedAdvice(files.stateDir, files.stateFile)}`;
+  const advice =
+    process.options.autoJoin === null
+      ? damagedAdvice(files.stateDir, files.stateFile)
+      : `If their files are lost for good, ${BY_ORDER}. ${salvageAdvice(files.stateFile)}`;
+  const message = isRetired ? RETIRED : `${WAITING} ${advice}`;
   let reason = "";
   let copy = isRetired ? null : await pendingCopy(server);
   const keepTrying = async (): Promise<void> => {
@@ -185,7 +191,7 @@ async function attempt(
       return null;
     if (latest === undefined) return "no other member is running with intact files";
     const voters = members.filter(({ voter }) => voter);
-    if (voters.length === 1 && voters[0]?.id === id) return onlyVoterAdvice(latest);
+    if (voters.length === 1 && voters[0]?.id === id) return onlyVoterAdvice(server, latest);
     const isVouchedFor = voters.length <= 2 && running.some((other) => vouchesFor(id, other));
     if (
       !isRetired &&
@@ -242,11 +248,12 @@ function vouchesFor(id: MemberId, other: ServerStatus): boolean {
   return voters.length === 1 && voters[0]?.id === other.id && !other.abstains;
 }
 
-function onlyVoterAdvice(learner: ServerStatus): string {
+function onlyVoterAdvice({ process }: DamagedServer, learner: ServerStatus): string {
+  const byFlags =
+    "stop all members and start the one with the most entries once with --force-new-cluster --bump-revision 1000000000 --mark-compacted";
   return (
     `this member is the only voter, and no learner can prove that it has every write. Server ${learner.id} has applied the entries up to ` +
-    `${learner.lastApplied}. Put an intact copy of the file back, or stop all members and start the one with the most entries once with ` +
-    "--force-new-cluster --bump-revision 1000000000 --mark-compacted"
+    `${learner.lastApplied}. Put an intact copy of the file back, or ${process.options.autoJoin === null ? byFlags : BY_ORDER}`
   );
 }
 

@@ -30,6 +30,21 @@ export async function shrinkTooFar(installation: Installation): Promise<void> {
   await set.scale(size);
 }
 
+/** A single member grows to three. Then its first pod gets a copy from before, while the others are silent. It needs no operator. */
+export async function returnLoneCopy(installation: Installation): Promise<void> {
+  const { site, set } = installation;
+  const [first] = site.machines;
+  await set.delete(first);
+  const copy = first.drive.volume.copy();
+  await set.scale(3);
+  await installation.settle();
+  const others = set.pods.slice(1);
+  for (const { host } of others) site.cutOff.add(host);
+  set.replaceVolume(first, copy);
+  await Promise.all([installation.disturb(), site.sleep(REPEAT_MS)]);
+  for (const { host } of others) site.cutOff.delete(host);
+}
+
 export async function loseMajority(installation: Installation): Promise<void> {
   const { site, set, clients } = installation;
   const { random } = site.environment;

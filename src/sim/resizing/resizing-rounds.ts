@@ -9,7 +9,7 @@ import type { Site } from "../lifecycle/site.ts";
 import { Volume } from "../lifecycle/volume.ts";
 import { PHASE } from "../trace.ts";
 import { Installation } from "./installation.ts";
-import { loseAllVolumes, loseMajority, shrinkTooFar } from "./losses.ts";
+import { loseAllVolumes, loseMajority, returnLoneCopy, shrinkTooFar } from "./losses.ts";
 
 type ResizingEvent = (typeof RESIZING_EVENTS)[number];
 
@@ -97,7 +97,7 @@ export async function runResizingRounds(site: Site, outcomes: Outcomes, rounds: 
   for (let left = rounds; left > 0; left--) {
     const [kind = "resized"] = random.chance(0.3) && kinds.includes("resized") ? [] : random.shuffle(kinds);
     if (NEEDING_THREE.has(kind) && set.pods.length < 3) {
-      await set.scale(3);
+      await (kind === "volumeReturned" ? returnLoneCopy(installation) : set.scale(3));
       await installation.settle();
     }
     record({ subject: PHASE, what: kind });

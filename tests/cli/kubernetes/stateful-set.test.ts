@@ -16,9 +16,18 @@ test("each read has the present size and order", async () => {
   await using api = await mockApi();
   const platform = statefulSetPlatform("kv", api.access);
   expect(await platform.read()).toMatchObject({ wantedSize: 3, record: null, order: "", upgradeCommand: "" });
-  const annotations = { "raftkv/recover": "a:empty", "raftkv/upgrade-command": "helm" };
+  const annotations = {
+    "raftkv/recover": "a:empty",
+    "raftkv/upgrade-command": "helm",
+    "raftkv/values-prefix": "kv.",
+  };
   api.objects.set("statefulsets/kv", { metadata: { name: "kv", annotations }, spec: { replicas: 0 } });
-  expect(await platform.read()).toMatchObject({ wantedSize: 0, order: "a:empty", upgradeCommand: "helm" });
+  expect(await platform.read()).toMatchObject({
+    wantedSize: 0,
+    order: "a:empty",
+    upgradeCommand: "helm",
+    valuesPrefix: "kv.",
+  });
   api.objects.clear();
   await expect(platform.read()).rejects.toMatchObject(unavailable("no StatefulSet kv"));
 });
@@ -29,7 +38,7 @@ test("only a swap from the present record succeeds", async () => {
   expect([await platform.swap(null, FIRST), await platform.swap(null, FIRST)]).toEqual([true, false]);
   const { record } = await platform.read();
   expect(record).toEqual({ ...FIRST, version: "1" });
-  const next = { clusterId: "c", replaced: ["a", "b"], refused: "c:empty" };
+  const next = { clusterId: "c", replaced: ["a", "b"], refused: "c:empty", grownAt: 7 };
   expect([await platform.swap(record, next), await platform.swap(record, FIRST)]).toEqual([true, false]);
   expect((await platform.read()).record).toEqual({ ...next, version: "2" });
   api.objects.delete("configmaps/kv-cluster");

@@ -9,6 +9,7 @@ import { tryAdoption, tryManifests, tryNewManifests, tryTemplate } from "./parts
 import { tryFollowing } from "./parts/following.ts";
 import { tryOutages } from "./parts/outages.ts";
 import { tryRecovery } from "./parts/recovery.ts";
+import { tryReinstalling } from "./parts/reinstalling.ts";
 import { tryResizing } from "./parts/resizing.ts";
 import { Steps, type Result } from "./steps.ts";
 
@@ -24,6 +25,7 @@ interface Part {
 const PARTS: readonly Part[] = [
   { name: "resizing", test: tryResizing },
   { name: "recovery", test: tryRecovery },
+  { name: "reinstall", test: tryReinstalling },
   { name: "adoption", test: tryAdoption },
   { name: "template", test: tryTemplate },
   { name: "compose", test: tryCompose, policy: "privileged" },

@@ -98,6 +98,7 @@ story(
     await it.site.sleep(10_000);
     await it.logs("scale to 1");
     expect([await it.members(), it.site.ledger.acknowledged]).toEqual(["0 1L", []]);
+    it.set.platform.onSwap = () => {};
     it.site.cutOff.clear();
     await it.settle();
   },
@@ -176,6 +177,39 @@ story("M11: a copy from the time of one voter never leads, and is kept", async (
   await it.settle();
   expect(it.keptAt(0)).toEqual([expect.stringContaining("raftkv-replaced-")]);
 });
+
+story(
+  "M11: such a copy serves nobody while its peers are silent, and the API is slow to answer",
+  async (it) => {
+    await it.resize(1, 0);
+    const copy = it.pod(0).drive.volume.copy();
+    await it.resize(3, 0);
+    const acknowledged = [...it.site.ledger.acknowledged];
+    it.pod(0).drive.mount(copy);
+    it.set.platform.isDown = true;
+    await it.set.scale(1);
+    await it.site.sleep(15_000);
+    it.set.platform.isDown = false;
+    await it.site.sleep(30_000);
+    expect(it.site.ledger.acknowledged).toEqual(acknowledged);
+    await it.resize(3);
+  },
+);
+
+story(
+  "M11: a true lone voter starts without the API, and may crash while its growth is recorded",
+  async (it) => {
+    const { platform } = it.set;
+    await it.resize(1, 0);
+    platform.isDown = true;
+    await it.resize(1);
+    platform.isDown = false;
+    platform.onSwap = () => it.set.crash(it.pod(0));
+    await it.resize(3);
+    expect(platform.record?.grownAt).toBeGreaterThan(0);
+    expect(it.keptAt(0)).toEqual([]);
+  },
+);
 
 story("a cluster shrinks although the API keeps failing", async (it) => {
   await it.resize(3, 4);

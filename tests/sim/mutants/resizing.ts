@@ -51,6 +51,17 @@ export const resizingMutants: readonly Mutant[] = [
     caughtBy: "has exited",
   },
   {
+    name: "lone-copy-leads",
+    seed: 1,
+    rule: "M11",
+    what: "A copy from the time of one voter leads while the other members are silent.",
+    file: "src/server/membership/serving-member.ts",
+    find: "this.#grownAt(view) > this.#node.status().configurationIndex",
+    replace: "false",
+    focus: among(3, "volumeReturned"),
+    caughtBy: "lacks the acknowledged writes",
+  },
+  {
     name: "surplus-kept",
     seed: 3,
     rule: "M9",

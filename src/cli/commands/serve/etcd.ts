@@ -131,6 +131,7 @@ async function optionsOf(
     system: systemWithSecret(place, process.env) ?? DEFAULT_OPTIONS.system,
     autoJoin: autoJoinOf(place),
     rootPassword: await rootPasswordOf(flags, process.env),
+    requiresAuth: flags["require-auth"],
     forced,
     awaitsStandby: flags["await-standby"],
     autoRejoins: flags["auto-rejoin"],

@@ -15,21 +15,19 @@
 {{- if and .Values.backup.enabled (not .Values.backup.archive) (not .Values.backup.persistence.enabled) -}}
   {{- fail "the backup needs backup.archive or backup.persistence.enabled" -}}
 {{- end -}}
-{{- if and .Values.restore.source (not (hasPrefix "s3://" .Values.restore.source)) (not .Values.restore.existingClaim) -}}
-  {{- fail "a path in restore.source needs restore.existingClaim" -}}
-{{- end -}}
-{{- if and (or .Values.restore.source .Values.restore.existingClaim) (not .Values.recover) -}}
-  {{- fail "the values of restore act only with an order: remove them, or for a new installation, set recover=none:restore" -}}
-{{- end -}}
-{{- $restoresOther := or (eq .Values.recover "none:restore") .Values.restore.source .Values.restore.existingClaim -}}
-{{- if and $restoresOther (not (include "raftkv.needsCertificate" .)) (not $rbac.allowNoneAuthentication) -}}
-  {{- fail "a restored cluster needs a password only if that of its backup did: confirm with auth.rbac.allowNoneAuthentication=true,auth.rbac.create=true" -}}
+{{- range $key, $restore := .Values.restore -}}
+  {{- if and $restore.source (not (hasPrefix "s3://" ($restore.source | default ""))) (not $restore.existingClaim) -}}
+    {{- fail (printf "a path in restore.%s.source needs restore.%s.existingClaim" $key $key) -}}
+  {{- end -}}
+  {{- if and $restore (not $.Values.recover) -}}
+    {{- fail (printf "the values of restore.%s act only with an order: remove them, or set recover=%s:restore" $key $key) -}}
+  {{- end -}}
 {{- end -}}
 {{- if .Values.follow.source -}}
   {{- if or $rbac.create $rbac.rootPassword $rbac.existingSecret -}}
     {{- fail "a standby gets the users of its source, so it takes no root password: give that of the source in follow.passwordSecret" -}}
   {{- end -}}
-  {{- if not (or (include "raftkv.needsCertificate" .) .Values.follow.passwordSecret $rbac.allowNoneAuthentication) -}}
+  {{- if and (include "raftkv.needsLogin" .) (not .Values.follow.passwordSecret) -}}
     {{- fail "this standby would serve clients without a certificate or a password: set follow.passwordSecret, or auth.rbac.allowNoneAuthentication=true" -}}
   {{- end -}}
 {{- end -}}
@@ -41,11 +39,6 @@
 {{- $live := last . -}}
 {{- if ne $live.spec.serviceName (include "raftkv.headless" $root) -}}
   {{- fail (printf "the StatefulSet has the Service %s, which cannot change: a cluster from kubernetes.yaml needs the values of adopt.yaml" $live.spec.serviceName) -}}
-{{- end -}}
-{{- $args := (first $live.spec.template.spec.containers).args | default list -}}
-{{- $reliedOnUsers := and (has "--insecure" $args) (or (has "--root-password-file=/run/raftkv-root/password" $args) (has "--await-standby" $args)) -}}
-{{- if and (not $reliedOnUsers) (not (include "raftkv.needsCertificate" $root)) (not $root.Values.auth.rbac.allowNoneAuthentication) -}}
-  {{- fail "only a password would keep clients out, but the chart gives no password to an existing cluster: run \"raftkv auth enable\" first, and confirm with auth.rbac.allowNoneAuthentication=true,auth.rbac.create=true" -}}
 {{- end -}}
 {{- end }}
 

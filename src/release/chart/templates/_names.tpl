@@ -47,11 +47,14 @@ metadata:
 {{ if and .Values.auth.client.secureTransport .Values.auth.client.enableAuthentication }}true{{ end }}
 {{- end }}
 
+{{- define "raftkv.needsLogin" -}}
+{{ if not (or (include "raftkv.needsCertificate" .) .Values.auth.rbac.allowNoneAuthentication) }}true{{ end }}
+{{- end }}
+
 {{/* A standby gets the users of its source instead. */}}
 {{- define "raftkv.hasPassword" -}}
 {{- $rbac := .Values.auth.rbac -}}
-{{- $isNeeded := not (or (include "raftkv.needsCertificate" .) $rbac.allowNoneAuthentication) -}}
-{{ if and (not .Values.follow.source) (or $isNeeded $rbac.create $rbac.rootPassword $rbac.existingSecret) }}true{{ end }}
+{{ if and (not .Values.follow.source) (or (include "raftkv.needsLogin" .) $rbac.create $rbac.rootPassword $rbac.existingSecret) }}true{{ end }}
 {{- end }}
 
 {{- define "raftkv.passwordSecret" -}}
@@ -94,6 +97,14 @@ The first three pods are the last ones to be removed.
 {{- define "raftkv.upgradeCommand" -}}
 helm upgrade {{ .Release.Name }} {{ .Values.chartReference }} -n {{ .Release.Namespace }} --reuse-values
 {{- if not (regexMatch "^v?3[.]" .Capabilities.HelmVersion.Version) }} --force-conflicts{{ end }}
-{{- /* The values of an earlier restore would bring back its old state, instead of the latest one. */}}
-{{- range $key, $value := .Values.restore }}{{ if $value }} --set restore.{{ $key }}={{ end }}{{ end }}
+{{- end }}
+
+{{/* The path of a subchart's values. Its templates are in PARENT/charts/NAME/templates. */}}
+{{- define "raftkv.valuesPrefix" -}}
+{{ range .Template.BasePath | dir | splitList "/charts/" | rest }}{{ . }}.{{ end }}
+{{- end }}
+
+{{/* The key of the values under "restore" that belong to the order. Empty unless it orders a restore. */}}
+{{- define "raftkv.restoreKey" -}}
+{{ regexFind "^[^:]+:restore$" .Values.recover | trimSuffix ":restore" }}
 {{- end }}

@@ -1,4 +1,3 @@
-{{- /* The agent and the sender of a restore share a pod, because only one node can mount the archive's volume. */}}
 {{- define "raftkv.archiveContainer" -}}
 {{ include "raftkv.container" . }}
 {{- with .Values.backup.extraEnvVarsSecret }}
@@ -7,7 +6,6 @@ envFrom:
 {{- end }}
 resources: {{ toJson .Values.backup.resources }}
 volumeMounts:
-  - { name: archive, mountPath: /var/lib/raftkv }
   - { name: tls, mountPath: /run/raftkv-tls, readOnly: true }
   - { name: proofs, mountPath: /var/tmp }
   {{- if .Values.backup.keySecret }}
@@ -15,12 +13,80 @@ volumeMounts:
   {{- end }}
 {{- end }}
 
+{{- /* Further volumes can follow. */}}
+{{- define "raftkv.archivePod" -}}
+{{ include "raftkv.pod" . }}
+automountServiceAccountToken: false
+{{- with .Values.backup.serviceAccountName }}
+serviceAccountName: {{ quote . }}
+{{- end }}
+volumes:
+  - { name: proofs, emptyDir: {} }
+  {{- include "raftkv.tlsVolume" . | nindent 2 }}
+  {{- with .Values.backup.keySecret }}
+  - name: key
+    secret: { secretName: {{ quote . }}, defaultMode: 288 }
+  {{- end }}
+{{- end }}
+
+{{- /* Takes a list of the context, the order's values under "restore", and what to read. Further mounts can follow. */}}
+{{- define "raftkv.sender" -}}
+{{- $root := first . -}}
+{{- $restore := index . 1 -}}
+{{- $source := last . -}}
+- name: restore
+  command: [raftkv, snapshot, restore]
+  args:
+    - {{ quote $source }}
+    - --to={{ include "raftkv.name" $root }}-0.{{ include "raftkv.domain" $root }}:2380
+    - {{ print "--order=" $root.Values.recover | quote }}
+    - --tls=/run/raftkv-tls
+    {{- if $root.Values.backup.keySecret }}
+    - --archive-key=/run/raftkv-key/archive.key
+    {{- end }}
+    {{- with $restore.at }}
+    - "--at={{ toJson . | trimAll "\"" }}"
+    {{- end }}
+    {{- with $restore.fromCluster }}
+    - "--from-cluster={{ . }}"
+    {{- end }}
+    {{- range $root.Values.backup.extraArgs }}
+    {{- if and (hasPrefix "--s3-" .) (hasPrefix "s3://" $source) }}
+    - {{ quote . }}
+    {{- end }}
+    {{- end }}
+  {{- include "raftkv.archiveContainer" $root | nindent 2 }}
+{{- end }}
+
+{{- /* Takes a list of the context and the order's values under "restore". */}}
+{{- define "raftkv.senderPod" -}}
+{{- $claim := (last .).existingClaim -}}
+{{- $source := (last .).source | default "" -}}
+{{ include "raftkv.archivePod" (first .) }}
+  {{- if $claim }}
+  - name: source
+    persistentVolumeClaim: { claimName: {{ quote $claim }}, readOnly: true }
+  {{- end }}
+containers:
+  {{- include "raftkv.sender" (append . (empty $claim | ternary $source (print "/mnt/" $source | clean))) | nindent 2 }}
+      {{- if $claim }}
+      - { name: source, mountPath: /mnt, readOnly: true }
+      {{- end }}
+{{- end }}
+
 {{- $name := include "raftkv.name" . }}
 {{- $backup := .Values.backup }}
-{{- $restore := .Values.restore }}
 {{- $archive := $backup.archive | default "/var/lib/raftkv/archive" }}
-{{- $restores := regexMatch "^[^:]+:restore$" .Values.recover }}
-{{- if or $backup.enabled $restores }}
+{{- $key := include "raftkv.restoreKey" . }}
+{{- $restore := get (.Values.restore | default dict) $key | default dict }}
+{{- /* Only one node can mount the agent's volume, so its pod sends that archive. Another source may vanish, and must not stop the agent then. */}}
+{{- $restoresOther := or $restore.source $restore.existingClaim }}
+{{- $restoresOwn := and $key (not $restoresOther) }}
+{{- if $restoresOther }}
+{{ include "raftkv.job" (list . "-restore" (include "raftkv.senderPod" (list . $restore))) }}
+{{- end }}
+{{- if or $backup.enabled $restoresOwn }}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 {{ include "raftkv.metadata" (list . (print $name "-backup")) }}
@@ -39,11 +105,6 @@ spec:
       labels:
         {{- include "raftkv.selector" (list . "-backup") | nindent 8 }}
     spec:
-      {{- include "raftkv.pod" . | nindent 6 }}
-      automountServiceAccountToken: false
-      {{- with $backup.serviceAccountName }}
-      serviceAccountName: {{ quote . }}
-      {{- end }}
       containers:
         {{- if $backup.enabled }}
         - name: backup
@@ -62,46 +123,13 @@ spec:
           env:
             {{- include "raftkv.commandVariables" (include "raftkv.agentAddresses" .) | nindent 12 }}
           {{- include "raftkv.archiveContainer" . | nindent 10 }}
+            - { name: archive, mountPath: /var/lib/raftkv }
         {{- end }}
-        {{- if $restores }}
-        {{- $source := empty $restore.existingClaim | ternary ($restore.source | default $archive) (print "/mnt/" $restore.source | clean) }}
-        - name: restore
-          command: [raftkv, snapshot, restore]
-          args:
-            - {{ quote $source }}
-            - --to={{ $name }}-0.{{ include "raftkv.domain" . }}:2380
-            - {{ print "--order=" .Values.recover | quote }}
-            - --tls=/run/raftkv-tls
-            {{- if $backup.keySecret }}
-            - --archive-key=/run/raftkv-key/archive.key
-            {{- end }}
-            {{- with $restore.at }}
-            - "--at={{ toJson . | trimAll "\"" }}"
-            {{- end }}
-            {{- with $restore.fromCluster }}
-            - "--from-cluster={{ . }}"
-            {{- end }}
-            {{- range $backup.extraArgs }}
-            {{- if and (hasPrefix "--s3-" .) (hasPrefix "s3://" $source) }}
-            - {{ quote . }}
-            {{- end }}
-            {{- end }}
-          {{- include "raftkv.archiveContainer" . | nindent 10 }}
-            {{- if $restore.existingClaim }}
-            - { name: source, mountPath: /mnt, readOnly: true }
-            {{- end }}
+        {{- if $restoresOwn }}
+        {{- include "raftkv.sender" (list . $restore $archive) | nindent 8 }}
+            - { name: archive, mountPath: /var/lib/raftkv }
         {{- end }}
-      volumes:
-        - { name: proofs, emptyDir: {} }
-        {{- include "raftkv.tlsVolume" . | nindent 8 }}
-        {{- with $backup.keySecret }}
-        - name: key
-          secret: { secretName: {{ quote . }}, defaultMode: 288 }
-        {{- end }}
-        {{- if and $restores $restore.existingClaim }}
-        - name: source
-          persistentVolumeClaim: { claimName: {{ quote $restore.existingClaim }}, readOnly: true }
-        {{- end }}
+      {{- include "raftkv.archivePod" . | nindent 6 }}
   {{- if not $backup.persistence.enabled }}
         - { name: archive, emptyDir: {} }
   {{- else }}

@@ -10,8 +10,8 @@ kind: StatefulSet
 {{ include "raftkv.metadata" (list . $name) }}
   annotations:
     raftkv/recover: {{ quote .Values.recover }}
-    {{- /* A subchart does not know the path of its values, nor the reference of its parent. */}}
-    raftkv/upgrade-command: {{ contains "/charts/" .Template.BasePath | ternary "" (include "raftkv.upgradeCommand" .) | quote }}
+    raftkv/upgrade-command: {{ include "raftkv.upgradeCommand" . | quote }}
+    raftkv/values-prefix: {{ include "raftkv.valuesPrefix" . | quote }}
     raftkv/replica-count: {{ quote .Values.replicaCount }}
     raftkv/last-size: {{ quote $sizes.last }}
 spec:
@@ -79,6 +79,9 @@ spec:
             {{- end }}
             {{- if include "raftkv.hasPassword" . }}
             - --root-password-file=/run/raftkv-root/password
+            {{- end }}
+            {{- if include "raftkv.needsLogin" . }}
+            - --require-auth
             {{- end }}
             {{- if .Values.follow.source }}
             - --await-standby

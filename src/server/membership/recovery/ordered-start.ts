@@ -28,7 +28,7 @@ import { foundAlone } from "../founding.ts";
 import { markFiles, putAway, type Mark } from "../own-files.ts";
 import type { AutoJoin } from "../platform.ts";
 import type { Observation, Observer } from "../survey.ts";
-import { censusName, takeCensus, type Holder } from "./census.ts";
+import { censusName, takeCensus, type Holder, type Presence } from "./census.ts";
 import { howToOrder, remedyText } from "./remedy-text.ts";
 import { RestoreReceiver } from "./restore-transfer.ts";
 import { offerIntent } from "./rival-forces.ts";
@@ -41,6 +41,15 @@ const PATIENCE_MS = 10_000;
 const STAGGER_MS = 2000;
 /** After a failed attempt, which may have read all data. */
 const RETRY_MS = 15_000;
+
+const EMPTY: Presence = { kind: "empty" };
+
+interface Examined {
+  /** "empty": not even a force can read the files. */
+  readonly presence: Presence;
+  /** Why they cannot run; null: no reason is known. */
+  readonly damage: RaftKvError | null;
+}
 
 export interface Starting {
   readonly server: NewServer;
@@ -63,6 +72,8 @@ export class OrderedStart {
   readonly #startMs: number;
   #ledAtMs: number;
   #failure: { readonly text: string; readonly error: RaftKvError; readonly atMs: number } | null = null;
+  /** Spares a member that waits from reading all its data in each round. */
+  #damaged: (Examined & { readonly clusterId: string; readonly atMs: number }) | null = null;
   #lastText = "";
 
   constructor(starting: Starting) {
@@ -103,7 +114,7 @@ export class OrderedStart {
   }
 
   /** Resolves to true if it has changed the files, and to false if `step` is to be taken. Rejects with the reason to wait. */
-  async heed(seen: Observation, step: JoinStep): Promise<boolean> {
+  async heed(seen: Observation, step: JoinStep, failedStart: RaftKvError | null): Promise<boolean> {
     const { server, autoJoin } = this.#starting;
     const { view, own, clusters } = seen;
     this.holdsData = own?.standing === "pending";
@@ -117,7 +128,13 @@ export class OrderedStart {
       this.#ledAtMs = this.#observer.clock.nowMs();
       return false;
     }
-    if (step.kind === "resume") return this.#withFiles(standing, step.own, seen);
+    if (step.kind === "resume")
+      return this.#withFiles(
+        standing,
+        { ...step.own, clusterId },
+        seen,
+        failedStart?.code === "corruption" ? failedStart : null,
+      );
     if (step.kind === "found") return this.#inNewInstallation(standing);
     if (step.kind === "wait" && step.obstacle === "noLeader")
       return this.#withoutFiles(standing, clusterId, seen);
@@ -127,25 +144,60 @@ export class OrderedStart {
     return false;
   }
 
-  async #withFiles(standing: StandingOrder, own: Mark, { wanted }: Observation): Promise<boolean> {
+  async #withFiles(
+    standing: StandingOrder,
+    own: Mark,
+    seen: Observation,
+    knownDamage: RaftKvError | null,
+  ): Promise<boolean> {
     const { order, view, autoJoin } = standing;
-    const { log, server, origin, stop } = this.#starting;
-    if (order === null) return false;
-    if (
-      order.kind === "force"
-        ? order.survivor !== censusName(autoJoin, wanted, autoJoin.self.address)
-        : view !== null
-    )
+    if (own.clusterId === "" || (order === null && knownDamage === null)) return false;
+    const examined = await this.#examine(own, knownDamage).catch(expectedError);
+    if (examined instanceof RaftKvError) {
+      this.#starting.log.warn("the files cannot be read for an order", { reason: examined.message });
       return false;
-    this.holdsData = true;
+    }
+    const { presence, damage } = examined;
+    const name = censusName(autoJoin, seen.wanted, autoJoin.self.address);
+    const acts =
+      order?.kind === "force" ? order.survivor === name && presence.kind === "holder" : view === null;
+    if (order !== null && acts) return this.#act(standing, order, own, presence);
+    if (damage === null) return false;
+    // For an order, files that cannot run count as lost. They are set aside, and never deleted.
+    return this.#withoutFiles(standing, own.clusterId, seen, order === null ? presence : EMPTY).catch(
+      (error: unknown) => {
+        const retry = "To try a repair again, restart this member without an order";
+        throw waiting(
+          `${expectedError(error).message} (Its files are damaged: ${damage.message}. ${retry}.)`,
+        );
+      },
+    );
+  }
+
+  /** Rejects with RaftKvError if the files cannot be read for another reason than damage. */
+  async #examine(own: Mark, knownDamage: RaftKvError | null): Promise<Examined> {
+    const { clock } = this.#observer;
+    if (this.#damaged?.clusterId === own.clusterId && clock.nowMs() < this.#damaged.atMs + RETRY_MS)
+      return this.#damaged;
     const holder = await this.#readHolder(own).catch(expectedError);
-    const objection =
+    if (holder instanceof RaftKvError && holder.code !== "corruption" && knownDamage === null) throw holder;
+    const examined: Examined =
       holder instanceof RaftKvError
-        ? { why: holder.message, isSilence: false }
-        : await takeCensus(this.#observer, view, order.clusterId, holder).then(
-            (census) => objectionToOrder(order, census, view !== null),
-            (error: unknown) => ({ why: expectedError(error).message, isSilence: true }),
-          );
+        ? { presence: EMPTY, damage: knownDamage ?? holder }
+        : { presence: knownDamage === null ? holder : { ...holder, votesAs: null }, damage: knownDamage };
+    this.#damaged = examined.damage && { ...examined, clusterId: own.clusterId, atMs: clock.nowMs() };
+    return examined;
+  }
+
+  /** Forces the own files, or puts them away. */
+  async #act(standing: StandingOrder, order: Order, own: Mark, presence: Presence): Promise<boolean> {
+    const { view } = standing;
+    const { log, server, origin, stop } = this.#starting;
+    this.holdsData = presence.kind === "holder";
+    const objection = await takeCensus(this.#observer, view, order.clusterId, presence).then(
+      (census) => objectionToOrder(order, census, view !== null),
+      (error: unknown) => ({ why: expectedError(error).message, isSilence: true }),
+    );
     if (objection !== null) {
       const text = noEffectText(standing, objection.why);
       if (
@@ -154,7 +206,6 @@ export class OrderedStart {
       )
         throw waiting(text);
       log.warn(text);
-      this.holdsData = !(holder instanceof RaftKvError);
       return false;
     }
     return this.#attempt(standing, async () => {
@@ -215,10 +266,11 @@ export class OrderedStart {
     standing: StandingOrder,
     clusterId: string,
     { ordinal }: Observation,
+    own: Presence = EMPTY,
   ): Promise<boolean> {
     const { order, view, text } = standing;
     if (order === null && this.#observer.clock.nowMs() < this.#ledAtMs + LEADERLESS_MS) return false;
-    const census = await takeCensus(this.#observer, view, clusterId, { kind: "empty" });
+    const census = await takeCensus(this.#observer, view, clusterId, own);
     const objection = order && objectionToOrder(order, census, view !== null);
     if (order !== null && objection === null) {
       if (order.kind !== "force" && view !== null && ordinal === 0) return this.#found(standing, order);
@@ -260,7 +312,7 @@ export class OrderedStart {
     if (this.#receiver.isComplete) return;
     const send = `raftkv snapshot restore ARCHIVE --to ${autoJoin.self.address} --order ${text} --tls DIRECTORY`;
     throw waiting(
-      `the backup has not arrived yet. The chart's backup pod sends it: see its log. Without that pod, run "${send}"`,
+      `the backup has not arrived yet. The chart sends it: see the log of the container "restore", in the backup pod or in a Job. Without the chart, run "${send}"`,
     );
   }
 

@@ -1,6 +1,6 @@
 /** The one command that ends the wait of a cluster with --auto-join, and what it loses. */
 import { quotedCommand, shellWord } from "../../../client/health/command-text.ts";
-import { orderText, survivorText, targetText, type Order } from "../../../client/health/order.ts";
+import { NO_CLUSTER, orderText, survivorText, targetText, type Order } from "../../../client/health/order.ts";
 import type { AutoJoin, PeerName, PlatformView } from "../platform.ts";
 import type { Census } from "./census.ts";
 import { remedyFor, silentOf } from "./verdict.ts";
@@ -21,7 +21,7 @@ export function remedyText(setting: Setting, clusterId: string, census: Census):
   const silent = silentOf(census).join(", ");
   if (remedy === null) return silent === "" ? "" : `There is no answer from ${silent}.`;
   if (remedy.kind === "scale") {
-    const scale = kubectl(autoJoin.self, "scale", `--replicas=${remedy.size}`);
+    const scale = kubectl(autoJoin.self, "scale statefulset", "", `--replicas=${remedy.size}`);
     return `The wanted size leaves voters out. Run ${scale}, which loses nothing.`;
   }
   if (remedy.kind === "force")
@@ -32,11 +32,14 @@ export function remedyText(setting: Setting, clusterId: string, census: Census):
       "That loses the history, and the acknowledged writes that only the others had. " +
       'An archive may have more: see "A lost majority" in the manual first.'
     );
-  if (view === null) return "";
+  if (view === null)
+    return `No member has usable files. To restore a backup, ${howToOrder(setting, remedy)} and --restore FILE.`;
+  const anew = `To restore the source of ${view.order} instead, run ${kubectl(autoJoin.self, "delete configmap", "-cluster")}.`;
   return (
     "No wanted member has usable files. Bringing the volumes back, also those beyond the wanted size, loses nothing. " +
-    `If they are lost for good, ${howToOrder(setting, remedy)} to restore the backup. That loses the history, and the writes ` +
-    "after the backup. With :empty in place of :restore, the cluster begins without any data."
+    `If they are lost for good, ${howToOrder(setting, remedy)} to restore this cluster's backup. That loses the history, and the writes ` +
+    "after the backup. With :empty in place of :restore, the cluster begins without any data." +
+    (view.order === `${NO_CLUSTER}:restore` ? ` ${anew}` : "")
   );
 }
 
@@ -47,13 +50,14 @@ export function howToOrder({ autoJoin, view }: Setting, order: Order): string {
   }
   const value = `recover=${orderText(order)}`;
   if (view.upgradeCommand === "")
-    return `run ${kubectl(autoJoin.self, "annotate", "--overwrite", `raftkv/${value}`)}`;
-  return `run "${view.upgradeCommand} --set ${shellWord(`replicaCount=${view.wantedSize},${value}`)}"`;
+    return `run ${kubectl(autoJoin.self, "annotate statefulset", "", "--overwrite", `raftkv/${value}`)}`;
+  const values = [`replicaCount=${view.wantedSize}`, value].map((each) => (view.valuesPrefix ?? "") + each);
+  return `run "${view.upgradeCommand} --set ${shellWord(values.join())}"`;
 }
 
-/** A pod has the host name STATEFULSET-N.SERVICE.NAMESPACE.svc. */
-function kubectl({ address }: PeerName, verb: string, ...words: readonly string[]): string {
+/** The object has the name of the StatefulSet and `suffix`. A pod has the host name STATEFULSET-N.SERVICE.NAMESPACE.svc. */
+function kubectl({ address }: PeerName, action: string, suffix: string, ...words: readonly string[]): string {
   const [pod = "", , namespace] = address.replace(/:\d+$/, "").split(".");
   const place = namespace === undefined ? [] : ["-n", namespace];
-  return quotedCommand("kubectl", verb, "statefulset", pod.replace(/-?\d+$/, ""), ...place, ...words);
+  return quotedCommand("kubectl", ...action.split(" "), pod.replace(/-?\d+$/, suffix), ...place, ...words);
 }

@@ -55,6 +55,6 @@ export async function refuseOrder(
 /** Returns a sentence; "" if there is no order, or it can act. */
 export function noEffectText({ text, view }: StandingOrder, why: string): string {
   if (view?.record?.replaced.includes(parseOrder(text)?.clusterId ?? "") === true)
-    return `The order ${text} is done: that cluster has been replaced.`;
+    return `The order ${text} has been carried out, and does not act again.`;
   return why === "" ? "" : `The order ${text} has no effect: ${why}.`;
 }

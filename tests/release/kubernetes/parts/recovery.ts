@@ -21,7 +21,7 @@ export async function tryRecovery(cluster: Installation, steps: Steps): Promise<
   await steps.run("delete a volume, with the order left in", async () => {
     await cluster.deleteVolumes("raftkv-0");
     await cluster.settled(3);
-    await archived(cluster, steps);
+    await archived(cluster, Math.max(...steps.writer.acknowledged.values()));
   });
 }
 
@@ -36,7 +36,7 @@ async function loseAndRecover(
     // No recovery can bring back a write that has reached only the lost volumes.
     await writer.pause();
     equal((await writer.lostAt(podNames(3).map((pod) => cluster.addressOf(pod)))).size, 0);
-    await archived(cluster, steps);
+    await archived(cluster, Math.max(...writer.acknowledged.values()));
     await cluster.deleteVolumes(...lost);
     const acknowledged = writer.acknowledged.size;
     writer.resume();
@@ -58,20 +58,19 @@ async function loseAndRecover(
   await steps.run(`${way} with the logged command`, recover, { outage: "atFirst" });
 }
 
-async function loggedCommand({ namespace }: Installation, way: string): Promise<string | undefined> {
+export async function loggedCommand({ namespace }: Installation, way: string): Promise<string | undefined> {
   const log = await namespace.kubectl("logs", "--selector=app.kubernetes.io/name=raftkv", "--tail=-1");
   return log.match(COMMAND)?.findLast((command) => command.includes(`:${way}`));
 }
 
-async function allWait(cluster: Installation): Promise<boolean> {
+export async function allWait(cluster: Installation): Promise<boolean> {
   const pods = await cluster.pods();
   for (const pod of pods) ok(!isReady(pod) && (await passesProbe(pod, "livez")), pod.metadata.name);
   return pods.length === 3;
 }
 
-/** Resolves when the archive has the writes that are acknowledged by now. */
-async function archived({ namespace }: Installation, { writer }: Steps): Promise<void> {
-  const newest = Math.max(...writer.acknowledged.values());
+/** Resolves when the archive has the revision `newest`. */
+export async function archived({ namespace }: Installation, newest: number): Promise<void> {
   await slowly(`the archive has revision ${newest}`, async () => {
     const status = await namespace.exec(
       "raftkv-backup-0",

@@ -2,6 +2,8 @@
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { defined } from "../../../../src/base/assert.ts";
 import { orderText, parseOrder } from "../../../../src/client/health/order.ts";
+import { snapshotIndexOf } from "../../../../src/engine/storage/server-files.ts";
+import { howToOrder } from "../../../../src/server/membership/recovery/remedy-text.ts";
 import { callOnce } from "../../../../src/net/probe.ts";
 import { takeBackup } from "../../../../src/sim/lifecycle/disasters.ts";
 import { Volume } from "../../../../src/sim/lifecycle/volume.ts";
@@ -50,6 +52,27 @@ async function loseOthers({ site, set }: Installation): Promise<void> {
 async function restartWith({ set }: Installation, order: string): Promise<void> {
   set.platform.order = order;
   await Promise.all(set.pods.map((pod) => set.delete(pod)));
+}
+
+/** Restarts the last member with a log that has lost its end, which a force accepts, or with a checkpoint that nothing can read. */
+async function damageLast({ site, set, clients }: Installation, what: "log" | "checkpoint"): Promise<void> {
+  const pod = defined(set.pods.at(-1), "there is a member");
+  await callOnce(site.authenticator.asServer, pod.address, "TakeSnapshot", {}, 5000);
+  for (let left = 3; left > 0; left--) await clients.put(pod);
+  await site.sleep(2000);
+  await pod.stop();
+  const { volume } = pod.drive;
+  const files =
+    what === "log"
+      ? volume.logFiles().slice(-1)
+      : volume.files().filter(({ name }) => snapshotIndexOf(name) !== null);
+  expect(files).not.toBeEmpty();
+  for (const { name, parent } of files) parent.remove(name);
+  for (const other of set.pods.slice(0, -1)) set.replaceVolume(other, new Volume());
+  await site.sleep(2500);
+  site.ledger.acknowledged = [];
+  clients.expectsNewCluster = true;
+  pod.start();
 }
 
 test("an order has one spelling", () => {
@@ -115,9 +138,14 @@ test("B9: a new installation restores only an intact backup, from a member, and 
     const kept = [...site.ledger.acknowledged];
     const backup = defined(await takeBackup(site, first), "the cluster has a leader");
     for (const pod of set.pods) set.replaceVolume(pod, new Volume());
+    set.platform.order = "none:restore";
+    expect(await advised(it, /source of none:restore instead, run "(.*?)"/)).toStartWith(
+      "kubectl delete configmap m-cluster",
+    );
+    set.log = [];
     set.platform.record = null;
     set.platform.order = `${id}:restore`;
-    set.platform.order = await advised(it, ORDER);
+    set.platform.order = await advised(it, /recover=(none:restore)/);
     await advised(it, /(has not arrived)/);
     const send = (order: string, data: Buffer, dialer = site.authenticator.asServer): Promise<string> =>
       callOnce(dialer, first.address, "Restore", { order, data, isComplete: true }, 2000).then(
@@ -131,6 +159,7 @@ test("B9: a new installation restores only an intact backup, from a member, and 
     site.ledger.acknowledged = kept;
     clients.expectsNewCluster = true;
     await site.require("the backup is accepted", async () => (await send("none:restore", backup)) === "");
+    await advised(it, /(none:restore has been carried out)/);
     await it.settle();
   }));
 
@@ -197,3 +226,78 @@ test("B9: members that wait with their files do not take each other for empty", 
     await it.settle();
     expect(await clusterOf(it)).toBe(id);
   }, false));
+
+test.each([
+  ["log", "force:m0", "force:m0"],
+  ["log", "force:m0", "empty"],
+  ["checkpoint", "restore", "empty"],
+  ["checkpoint", "restore", "restore"],
+] as const)("B9: a single member with a damaged %s advises %s, and obeys %s", (what, advice, kind) =>
+  installed(
+    async (it, id) => {
+      const { site, set } = it;
+      const [pod] = site.machines;
+      const kept = kind === "restore" ? [...site.ledger.acknowledged] : [];
+      const data = defined(await takeBackup(site, pod), "the cluster has a leader");
+      await damageLast(it, what);
+      site.ledger.acknowledged = kept;
+      // A loop of restarts would fail the story.
+      await site.sleep(150_000);
+      expect(await advised(it, ORDER)).toEndWith(advice);
+      expect(set.log.join()).not.toContain("--force-new-cluster");
+      const order = (set.platform.order = `${id}:${kind}`);
+      if (kind === "restore") {
+        await advised(it, /(has not arrived)/);
+        await callOnce(
+          site.authenticator.asServer,
+          pod.address,
+          "Restore",
+          { order, data, isComplete: true },
+          2000,
+        );
+      }
+      await it.settle();
+      expect(pod.drive.volume.root.names().includes(`raftkv-replaced-${id}-1`)).toBe(kind !== "force:m0");
+    },
+    true,
+    1,
+  ),
+);
+
+test("B9: an intact single member that starts with the order empty keeps its data", () =>
+  installed(
+    async (it, id) => {
+      await it.set.scale(0);
+      it.set.platform.order = `${id}:empty`;
+      await it.set.scale(1);
+      await it.settle();
+      expect(await clusterOf(it)).toBe(id);
+    },
+    true,
+    1,
+  ));
+
+test.each(["log", "checkpoint"] as const)(
+  "B9: the advice for a survivor with a damaged %s leads to a cluster",
+  (what) =>
+    installed(async (it, id) => {
+      const { set } = it;
+      await damageLast(it, what);
+      expect(await advised(it, /m2: .*(stay as they are.*)/)).not.toContain("--force-new-cluster");
+      set.platform.order = await advised(it, /recover=(\S+:force:m2)/);
+      if (what === "checkpoint")
+        set.platform.order = `${await advised(it, /m0: .*recover=(\S+):restore/)}:empty`;
+      await it.settle();
+      expect(await clusterOf(it)).not.toBe(id);
+    }),
+);
+
+test("the command for a subchart has the path of its values", () => {
+  const self = { name: "m0", address: "m0:2380", url: "http://m0:2380" };
+  const peers = { founders: async () => [self], at: () => null, ordinalOf: () => null };
+  const view = { wantedSize: 3, record: null, order: "", upgradeCommand: "helm", valuesPrefix: "kv." };
+  const setting = { autoJoin: { self, peers, platform: null, order: "" }, view, refused: "" };
+  expect(howToOrder(setting, { kind: "restore", clusterId: "a", term: null })).toBe(
+    'run "helm --set kv.replicaCount=3,kv.recover=a:restore"',
+  );
+});
