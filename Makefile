@@ -26,20 +26,24 @@ RELEASES := 08cada9 c2b57a4 aa9af30c afa4fc6c
 PLATFORMS := linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl darwin-x64 darwin-arm64
 ARCHIVES := $(PLATFORMS:%=dist/release/raftkv-$(VERSION)-%.tar.gz)
 CHART := dist/release/raftkv-$(VERSION).tgz
+CLIENT := dist/release/raftkv-client-$(VERSION).tgz
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help install build release run generate verify lint fix tools test test-long mutants soak torture chaos outages differ upgrade compare scale sweep ceiling cost conformance kubernetes npm clean
+.PHONY: help install build release client run generate verify lint fix tools test test-long mutants soak torture chaos outages differ upgrade compare scale sweep ceiling cost conformance kubernetes npm clean
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
 build: dist/raftkv ## Build the executable dist/raftkv
 
-release: $(ARCHIVES) $(CHART) ## Build archives for Linux and macOS and the Helm chart in dist/release, and test those that run here
+release: $(ARCHIVES) $(CHART) $(CLIENT) ## Build archives for Linux and macOS, the Helm chart and the client in dist/release, and test the archives that run here
+	$(BUN) src/release/libraries.ts --check
 	cd dist/release && shasum -a 256 $(notdir $^) >SHA256SUMS
 	$(BUN) tests/release/try-archives.ts $(ARCHIVES) >dist/release/TESTED.txt
 	@cat dist/release/TESTED.txt
+
+client: $(CLIENT) ## Build only the npm package raftkv-client, in dist/release
 
 run: build ## Start a cluster of three servers and a frontend on port 8001; Ctrl-C stops them
 	@exec ./dist/raftkv --start 3 $(ARGS)
@@ -68,7 +72,7 @@ test-long: build ## Run the long tests of CI, and install what they need; ARGS n
 tools: install ## Install the programs that make lint and make test use, with apt
 	$(BUN) tests/tiers/tools.ts
 
-generate: install ## Generate the TypeScript types in proto/, and the libraries of the npm package
+generate: install ## Generate the TypeScript types in proto/, and the libraries of the npm packages
 	$(BUN) proto/generate.ts
 	$(BUN) src/release/libraries.ts
 
@@ -132,7 +136,7 @@ conformance: build $(VENV_STAMP) ## Run the parts of make soak that test gRPC, t
 kubernetes: build dist/raftkv-afa4fc6c ## Test the chart and the image on a real node; ARGS names parts; needs root and micromamba
 	$(BUN) tests/release/kubernetes/kubernetes.ts $(ARGS)
 
-npm: install ## Install the last commit with npm and Bun, and try the command and the imports; needs the npm registry
+npm: install ## Install both packages with npm and Bun, and try the command, the imports, Jest, tsc and esbuild; needs the npm registry
 	$(BUN) tests/release/try-npm.ts
 
 install: $(MODULES_STAMP) ## Install the dependencies; the other targets do it when needed
@@ -181,6 +185,9 @@ $(CHART): $(shell find src/release/chart)
 	@mkdir -p $(@D) $(BUILD)-chart && cp -R src/release/chart $(BUILD)-chart/raftkv
 	tar --owner=0 --group=0 -czf $@ -C $(BUILD)-chart raftkv
 	@rm -r $(BUILD)-chart
+
+$(CLIENT): $(wildcard src/release/generated/index.* src/release/client-*) package.json LICENSE | $(BUN_STAMP)
+	$(BUN) src/release/client-package.ts $@
 
 # Without a lock file, bun install --frozen-lockfile installs any version and succeeds.
 $(MODULES_STAMP): package.json $(wildcard bun.lock) $(BUN_STAMP)

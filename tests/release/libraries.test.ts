@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { join } from "node:path";
+import { CLIENT_MANIFEST } from "../../src/release/client-package.ts";
 
 test.each(["index.ts", "testing/index.ts"])("sdk/%s loads nothing of the engine or of Bun", async (entry) => {
   const entrypoints = [join(import.meta.dir, "../../src/sdk", entry)];
@@ -13,4 +14,11 @@ test.each(["index.ts", "testing/index.ts"])("sdk/%s loads nothing of the engine 
   expect(loaded.length).toBeGreaterThan(1);
   expect(loaded.filter((path) => path.includes("src/engine/"))).toEqual([]);
   expect((await outputs[0]?.text())?.match(/\bBun\.\w+|from "bun\b.*/g)).toBeNull();
+});
+
+test("raftkv-client depends on exactly the packages that it loads", async () => {
+  const code = await Bun.file(join(import.meta.dir, "../../src/release/generated/index.cjs")).text();
+  const loaded = new Bun.Transpiler().scanImports(code).map(({ path }) => path);
+  const packages = new Set(loaded.filter((path) => !path.startsWith("node:")));
+  expect(packages).toEqual(new Set(Object.keys(CLIENT_MANIFEST.dependencies)));
 });

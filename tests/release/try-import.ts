@@ -2,8 +2,8 @@
 import { equal } from "node:assert/strict";
 import { cpSync, readdirSync } from "node:fs";
 import { join } from "node:path";
+import { TSC } from "./try-tools.ts";
 
-const TSC = join(import.meta.dir, "../../node_modules/typescript/bin/tsc");
 const RELEASED_PROGRAMS = join(import.meta.dir, "programs");
 
 const EXAMPLE = `
@@ -45,7 +45,7 @@ export async function tryImports(project: string): Promise<void> {
   ]) {
     const compilerOptions = { strict: true, target: "es2022", module, moduleResolution, types: [] };
     await Bun.write(`${project}/tsconfig.json`, JSON.stringify({ compilerOptions, files }));
-    await Bun.$`node ${TSC}`.cwd(project);
+    await Bun.$`node ${TSC} --skipDefaultLibCheck`.cwd(project);
   }
   // Both run at once, so they meet in the first compile.
   const env = { ...process.env, RAFTKV_EXECUTABLE: "", XDG_CACHE_HOME: `${project}/cache` };

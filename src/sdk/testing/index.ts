@@ -1,6 +1,6 @@
 /** "raftkv/testing": a real cluster for the tests of a program. It runs under Bun and Node.js 20. */
+import { createRequire } from "node:module";
 import { setTimeout as sleep } from "node:timers/promises";
-import { fileURLToPath } from "node:url";
 import { claimsToLead, flagsOf, isReady, newMember, responds, type Member } from "./member.ts";
 import { Sandbox } from "./sandbox.ts";
 
@@ -56,11 +56,20 @@ export async function startCluster(options: ClusterOptions = {}): Promise<TestCl
 }
 
 function defaultExecutable(): string {
-  return process.env["RAFTKV_EXECUTABLE"] || packageCommand();
+  const executable = process.env["RAFTKV_EXECUTABLE"] || packageCommand();
+  if (executable !== null) return executable;
+  throw new Error(
+    "the package raftkv is not installed beside this program: give executable, or set RAFTKV_EXECUTABLE",
+  );
 }
 
-function packageCommand(): string {
-  return fileURLToPath(new URL("../../release/npm-command.sh", import.meta.url));
+/** Finds the package by its name, because a bundler may have moved this code out of it. */
+function packageCommand(): string | null {
+  try {
+    return createRequire(import.meta.filename).resolve("raftkv/src/release/npm-command.sh");
+  } catch {
+    return null;
+  }
 }
 
 class Cluster implements TestCluster {
