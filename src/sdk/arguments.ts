@@ -46,6 +46,12 @@ export function integerOf(given: number | undefined, name: string, least: number
   throw invalidArgument(`${name} must be an integer from ${least} on, not ${String(given)}`);
 }
 
+/** Accepts undefined. */
+export function requireType(given: unknown, type: "boolean" | "function", name: string): void {
+  if (given !== undefined && typeof given !== type)
+    throw invalidArgument(`${name} must be a ${type}, not ${typeof given}`);
+}
+
 export function leaseIdOf(lease: Lease | bigint | undefined): bigint {
   const id = typeof lease === "object" ? lease?.id : (lease ?? 0n);
   if (typeof id === "bigint" && BigInt.asIntN(64, id) === id) return id;

@@ -1,4 +1,4 @@
-import { budgetOf, following } from "./budget.ts";
+import { following } from "./budget.ts";
 
 /**
  * Returns the generator of `start`, whose `return()` and `throw()` first abort its signal. A plain generator queues both behind a pending
@@ -8,7 +8,9 @@ export function endable<Item>(
   signal: AbortSignal | undefined,
   start: (signal: AbortSignal) => AsyncGenerator<Item>,
 ): AsyncGenerator<Item> {
-  const stop = following(budgetOf({ signal }, Infinity).signal);
+  // The generator refuses an invalid signal when it is first read.
+  if (signal !== undefined && typeof signal?.addEventListener !== "function") return start(signal);
+  const stop = following(signal);
   const inner = start(stop.signal);
   let isEnded = false;
   const end = (): void => {

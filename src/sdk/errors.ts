@@ -25,15 +25,18 @@ export class KvError extends Error {
   readonly code: KvErrorCode;
   /** Of a watch that is "compacted": the revision of the compaction. Of an "invalidValue" that was read: its revision. */
   readonly revision: number | undefined;
+  /** Of an "invalidValue" that was read: its key. */
+  readonly key: string | undefined;
 
   constructor(
     code: KvErrorCode,
     message: string,
-    options: { readonly cause?: unknown; readonly revision?: number } = {},
+    options: { readonly cause?: unknown; readonly revision?: number; readonly key?: string } = {},
   ) {
     super(message, options);
     this.code = code;
     this.revision = options.revision;
+    this.key = options.key;
   }
 }
 

@@ -63,6 +63,7 @@ export const RPCS = {
   /** A stream with one request and one response looks like a unary call. */
   renew: rpc("etcdserverpb.Lease", "LeaseKeepAlive"),
   members: rpc("etcdserverpb.Cluster", "MemberList"),
+  status: rpc("etcdserverpb.Maintenance", "Status"),
   authenticate: rpc("etcdserverpb.Auth", "Authenticate"),
   whoAmI: rpc("raft.FrontEnd", "WhoAmI"),
   changes: rpc("raft.History", "Changes"),

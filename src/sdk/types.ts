@@ -48,6 +48,30 @@ export interface ChangesOptions extends CallOptions {
   readonly fromRevision?: number | undefined;
 }
 
+export interface InvalidOptions {
+  /** Skips each value that is not valid, and passes its error here. The error has `key` and `revision`. */
+  readonly onInvalid?: ((error: KvError) => unknown) | undefined;
+}
+
+export interface ListOptions extends ReadOptions {
+  readonly prefix: Bytes;
+  /** The most items to yield. Default: all. */
+  readonly limit?: number | undefined;
+  /** Begins at this key, or at the next one in the order of the list. It is a whole key, with the prefix. */
+  readonly start?: Bytes | undefined;
+  /** Yields the highest key first. */
+  readonly reverse?: boolean | undefined;
+}
+
+export interface WatchOptions extends ChangesOptions, InvalidOptions {
+  /** Adds to each event the entry that it has replaced or deleted. */
+  readonly previous?: boolean | undefined;
+}
+
+export interface MirrorOptions extends CallOptions, InvalidOptions {
+  readonly prefix: Bytes;
+}
+
 export interface LeaseOptions extends CallOptions {
   /** How many seconds the lease outlasts its last renewal. Default: 15. */
   readonly ttl?: number | undefined;
@@ -75,6 +99,7 @@ export interface Entry<Value> extends Named {
   readonly modRevision: number;
   /** How often the key was put since it was created. */
   readonly version: number;
+  /** JSON.stringify of the entry writes it as a decimal string. */
   readonly lease: bigint | undefined;
 }
 
@@ -82,6 +107,13 @@ export type Change<Value> = { readonly revision: number } & (
   | ({ readonly type: "put" } & Entry<Value>)
   | ({ readonly type: "delete"; readonly value?: undefined } & Named)
 );
+
+export type WatchEvent<Value> = Change<Value> & {
+  /** Whether the watch yields no more events of this revision. Not enumerable: JSON and copies of the event lack it. */
+  readonly isLastOfRevision: boolean;
+  /** Only with the option `previous`. undefined if the key did not exist, or if its value was not valid. */
+  readonly previous?: Entry<Value> | undefined;
+};
 
 /** A field is undefined if it was not recorded, or if the caller may not read it. */
 export type PastChange<Value> = Change<Value> & {
@@ -94,6 +126,30 @@ export interface Listing<Value> extends AsyncIterable<Entry<Value>> {
   /** Resolves to the revision of all entries. A watch continues from the next one. */
   revision(): Promise<number>;
 }
+
+export interface KeyListing extends AsyncIterable<string> {
+  /** Resolves to the revision of all keys. */
+  revision(): Promise<number>;
+}
+
+/** The keys with a prefix, as the store had them at `revision`. Reads without an `await` between them see one revision. */
+export interface Mirror<Value> extends ReadonlyMap<string, Value>, AsyncDisposable {
+  /** Never falls. */
+  readonly revision: number;
+  /** Whether the mirror is known to have every write that was acknowledged more than five seconds ago. */
+  readonly isInTouch: boolean;
+  /** Why the mirror does not follow the store. "invalidValue" ends when the value is corrected; other errors are final. An outage is no error. */
+  readonly error: KvError | undefined;
+  /** Calls the listener after each change of the entries, of `isInTouch` or of `error`. Returns a function that removes it. */
+  onChange(listener: () => unknown): () => void;
+  /** Resolves when the mirror has this revision or a later one. */
+  reach(revision: number, options?: CallOptions): Promise<void>;
+  /** Stops following the store. The entries stay readable. */
+  close(): Promise<void>;
+}
+
+/** One item for each key. */
+type Each<KeyList, Item> = { -readonly [At in keyof KeyList]: Item };
 
 /** All fields that are given must hold. The numbers of a missing key are 0, and no condition on its value holds. */
 export interface Condition<Value> {
@@ -133,6 +189,12 @@ export interface Store<Value, Input = Value> {
     keys: Bytes | Keys,
     options?: WriteOptions,
   ): Promise<{ readonly revision: number; readonly deleted: number }>;
+  /** Replaces the values of several keys in one revision. `change` gets and returns them in the order of the keys. */
+  update<KeyList extends readonly Bytes[] | []>(
+    keys: KeyList,
+    change: (old: Each<KeyList, Value | undefined>) => readonly Input[] | Promise<readonly Input[]>,
+    options?: WriteOptions,
+  ): Promise<{ readonly revision: number; readonly values: Each<KeyList, Input> }>;
   /** Replaces a value atomically, and keeps the key's lease. `change` runs again if another write comes first. */
   update(
     key: Bytes,
@@ -141,11 +203,16 @@ export interface Store<Value, Input = Value> {
   ): Promise<{ readonly revision: number; readonly value: Input }>;
   transaction(transaction: Transaction<Input>, options?: WriteOptions): Promise<TransactionResult<Value>>;
   /** Yields the entries in the order of their keys, all at one revision. */
-  list(options: { readonly prefix: Bytes } & ReadOptions): Listing<Value>;
+  list(options: ListOptions & InvalidOptions): Listing<Value>;
+  /** As `list`, without reading the values. */
+  keys(options: ListOptions): KeyListing;
+  count(options: { readonly prefix: Bytes } & ReadOptions): Promise<number>;
+  /** Resolves to a local copy of the keys, which follows the store until it is closed. */
+  mirror(options: MirrorOptions): Promise<Mirror<Value>>;
   /** Yields every change once, in order, until the signal is aborted or the client is closed. */
-  watch(options: Keys & ChangesOptions): AsyncIterableIterator<Change<Value>>;
+  watch(options: Keys & WatchOptions): AsyncIterableIterator<WatchEvent<Value>>;
   /** Yields the changes that are not compacted, oldest first. etcd does not have this call. */
-  history(options: Keys & ChangesOptions): AsyncIterableIterator<PastChange<Value>>;
+  history(options: Keys & ChangesOptions & InvalidOptions): AsyncIterableIterator<PastChange<Value>>;
 }
 
 /** Renews itself until it is revoked. */

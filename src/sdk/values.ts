@@ -1,9 +1,10 @@
 /** Values as text, bytes and JSON. */
+import { isUtf8 } from "node:buffer";
 import type { KeyValue } from "../../proto/etcd/kv.ts";
 import { describeError } from "../base/errors.ts";
 import { bytesOf, kindOf } from "./arguments.ts";
-import { KvError } from "./errors.ts";
-import type { Bytes, Change, Entry, Schema } from "./types.ts";
+import { KvError, hasCode } from "./errors.ts";
+import type { Bytes, Change, Entry, InvalidOptions, Schema } from "./types.ts";
 
 export interface Codec<Value, Input> {
   encode(value: Input): Buffer | Promise<Buffer>;
@@ -65,28 +66,60 @@ function requireExactIntegers(json: string): void {
       throw new Error(`a number cannot hold the integer ${token}`);
 }
 
+/** Returns a string that no other key has. In a key that is not UTF-8, each byte from 0x80 on becomes a lone surrogate. */
+export function nameOf(key: Buffer): string {
+  if (isUtf8(key)) return key.toString();
+  return Array.from(key, (byte) => String.fromCharCode(byte < 0x80 ? byte : 0xdc00 + byte)).join("");
+}
+
+export function invalidValue(kv: KeyValue, cause: unknown): KvError {
+  const key = nameOf(kv.key);
+  const message = `the value of ${JSON.stringify(key)} is not valid, and \`bytes\` reads it as it is: ${describeError(cause)}`;
+  return new KvError("invalidValue", message, { cause, key, revision: Number(kv.mod_revision) });
+}
+
 /** Rejects with KvError "invalidValue". */
 export async function entryOf<Value>(kv: KeyValue, codec: Codec<Value, never>): Promise<Entry<Value>> {
-  const [key, modRevision] = [kv.key.toString(), Number(kv.mod_revision)];
   try {
-    return {
-      key,
+    return serializable({
+      key: kv.key.toString(),
       keyBytes: new Uint8Array(kv.key),
       value: await codec.decode(kv.value),
       createRevision: Number(kv.create_revision),
-      modRevision,
+      modRevision: Number(kv.mod_revision),
       version: Number(kv.version),
       lease: kv.lease === 0n ? undefined : kv.lease,
-    };
+    });
   } catch (cause) {
-    const message = `the value of ${JSON.stringify(key)} is not valid, and \`bytes\` reads it as it is: ${describeError(cause)}`;
-    throw new KvError("invalidValue", message, { cause, revision: modRevision });
+    throw invalidValue(kv, cause);
   }
 }
 
 /** A deletion has the version 0. */
 export async function changeOf<Value>(kv: KeyValue, codec: Codec<Value, never>): Promise<Change<Value>> {
   const revision = Number(kv.mod_revision);
-  if (kv.version > 0n) return { type: "put", revision, ...(await entryOf(kv, codec)) };
+  if (kv.version > 0n) return serializable({ type: "put" as const, revision, ...(await entryOf(kv, codec)) });
   return { type: "delete", revision, key: kv.key.toString(), keyBytes: new Uint8Array(kv.key) };
+}
+
+/** Resolves to undefined for an invalid value that `onInvalid` has accepted. */
+export function unlessInvalid<Item>(
+  decoded: Promise<Item>,
+  { onInvalid }: InvalidOptions,
+): Promise<Item | undefined> {
+  if (onInvalid === undefined) return decoded;
+  return decoded.catch(async (error: unknown) => {
+    if (!hasCode(error, "invalidValue")) throw error;
+    await onInvalid(error);
+    return undefined;
+  });
+}
+
+/** JSON.stringify throws on a bigint. The method is not enumerable, so that structuredClone and comparisons ignore it. */
+function serializable<Item extends Entry<unknown>>(entry: Item): Item {
+  return entry.lease === undefined ? entry : Object.defineProperty(entry, "toJSON", { value: entryToJson });
+}
+
+function entryToJson(this: Entry<unknown>): object {
+  return { ...this, lease: this.lease?.toString() };
 }

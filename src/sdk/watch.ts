@@ -12,6 +12,7 @@ import type { Connection } from "./connection.ts";
 import type { Endpoint } from "./endpoint.ts";
 import { KvError, hasCode } from "./errors.ts";
 import { failureOf } from "./failure.ts";
+import { reportsProgress } from "./reading/progress.ts";
 import { RPCS, revisionOf } from "./rpcs.ts";
 import type { ChangesOptions } from "./types.ts";
 
@@ -24,7 +25,21 @@ const RETRY: Backoff = { firstMs: 10, maxMs: 1000 };
 /** etcd reports these as the reason for refusing a watch. */
 const NEEDS_LOGIN = /invalid auth token|user name is empty|revision of auth store is old/;
 
+export interface RawEvent {
+  readonly kv: KeyValue;
+  readonly prev_kv: KeyValue | null;
+}
+
+/** All events of a revision. Without events, it reports that the keys have not changed up to that revision. */
+export interface WholeRevision {
+  readonly revision: number;
+  readonly events: readonly RawEvent[];
+}
+
 interface WatchOptions extends ChangesOptions {
+  readonly previous?: boolean | undefined;
+  /** Instead of `fromRevision`: continues after a revision that the caller has read from the store. */
+  readonly after?: number;
   /** Begins at the revision that the member has, which needs no leader. */
   readonly startsLocally?: boolean;
   /** Called whenever no member has served the watch for a whole timeout. It ends the watch by rejecting. */
@@ -39,21 +54,42 @@ export class Watch implements AsyncIterable<KeyValue> {
   /** 0: not known yet. */
   #next: number;
   /** The store has had this revision. */
-  #reached = 0;
+  #reached: number;
   #clusterId: bigint | undefined;
-  #queue: KeyValue[] = [];
+  #queue: WholeRevision[] = [];
   #queuedBytes = 0;
+  #stream: { readonly endpoint: Endpoint; readonly askForProgress: () => void } | null = null;
 
   /** Without `fromRevision`, it begins now, and not when it is first read. */
   constructor(connection: Connection, range: Range, options: WatchOptions) {
     [this.#connection, this.#range, this.#options] = [connection, range, options];
-    this.#next = integerOf(options.fromRevision, "fromRevision");
+    this.#reached = options.after ?? 0;
+    this.#next =
+      options.after === undefined ? integerOf(options.fromRevision, "fromRevision") : options.after + 1;
     this.#started = this.#findRevision(options.startsLocally);
     if (this.#next === 0) connection.startingWatches.add(this.#started);
     void this.#started.catch(() => {}).then(() => connection.startingWatches.delete(this.#started));
   }
 
+  get isStopped(): boolean {
+    return this.#options.signal?.aborted === true || this.#connection.closed.aborted;
+  }
+
+  /** Asks the member to report its revision, which it ignores while the watch is behind. Resolves to false if the member cannot be asked. */
+  async askForProgress(): Promise<boolean> {
+    const stream = this.#stream;
+    if (stream === null) return true;
+    const canAsk = await reportsProgress(this.#connection, stream.endpoint, this.#options);
+    if (canAsk && stream === this.#stream) stream.askForProgress();
+    return canAsk;
+  }
+
   async *[Symbol.asyncIterator](): AsyncGenerator<KeyValue> {
+    for await (const { events } of this.revisions())
+      for (const { kv } of events) if (!this.isStopped) yield kv;
+  }
+
+  async *revisions(): AsyncGenerator<WholeRevision> {
     const stop = following(this.#connection.budgetOf(this.#options).signal, this.#connection.closed);
     const { signal } = stop;
     try {
@@ -90,21 +126,22 @@ export class Watch implements AsyncIterable<KeyValue> {
   }
 
   /** Yields the changes of one stream. Returns if another stream can continue. */
-  async *#follow(endpoint: Endpoint, signal: AbortSignal): AsyncGenerator<KeyValue> {
+  async *#follow(endpoint: Endpoint, signal: AbortSignal): AsyncGenerator<WholeRevision> {
     const stream = endpoint.stream(RPCS.watch);
     const state: { end?: KvError | null; wake?: () => void; wasAccepted?: true } = {};
+    const askForProgress = (): void => void stream.write({ progress_request: {} });
+    this.#stream = { endpoint, askForProgress };
     // Before 3.5.13, etcd answers this ahead of changes that it has yet to send.
-    const asking = endpoint.isRaftKv
-      ? setInterval(() => stream.write({ progress_request: {} }), PROGRESS_MS)
-      : undefined;
+    const asking = endpoint.isRaftKv ? setInterval(askForProgress, PROGRESS_MS) : undefined;
     const finish = (error: KvError | null = null): void => {
       if (state.end !== undefined) return;
       state.end = error;
+      this.#stream = null;
       clearInterval(asking);
       stream.cancel();
       state.wake?.();
     };
-    const unfinished: KeyValue[] = [];
+    const unfinished: RawEvent[] = [];
     stream.on("data", (response: WatchResponse) => {
       if (state.end !== undefined) return;
       if (response.canceled || response.compact_revision > 0n)
@@ -124,14 +161,20 @@ export class Watch implements AsyncIterable<KeyValue> {
     const isExact = endpoint.isRaftKv || this.#next === this.#options.fromRevision;
     const start = isExact ? this.#next : this.#next - 1;
     stream.write({
-      create_request: { ...this.#range, start_revision: start, fragment: true, progress_notify: true },
+      create_request: {
+        ...this.#range,
+        start_revision: start,
+        fragment: true,
+        progress_notify: true,
+        prev_kv: this.#options.previous,
+      },
     });
     const forget = onAbort(signal, finish);
     try {
       while (state.end === undefined || this.#queue.length > 0) {
         if (this.#queue.length === 0) await new Promise<void>((resolve) => (state.wake = resolve));
         this.#queuedBytes = 0;
-        for (const kv of this.#queue.splice(0)) if (!signal.aborted) yield kv;
+        for (const whole of this.#queue.splice(0)) if (!signal.aborted) yield whole;
       }
       if (state.end !== null) throw state.end;
     } finally {
@@ -141,29 +184,34 @@ export class Watch implements AsyncIterable<KeyValue> {
   }
 
   /** `unfinished` has the changes of a revision that the next fragment may continue. */
-  #take(response: WatchResponse, unfinished: KeyValue[]): void {
+  #take(response: WatchResponse, unfinished: RawEvent[]): void {
     const { events, fragment } = response;
-    if (events.length === 0 && unfinished.length === 0) return this.#advance(revisionOf(response));
-    for (const { kv } of events) {
+    if (events.length === 0 && unfinished.length === 0) return this.#advance(revisionOf(response), []);
+    for (const { kv, prev_kv } of events) {
       if (kv === null || kv.mod_revision < this.#next) continue;
-      if (kv.mod_revision !== unfinished[0]?.mod_revision) this.#enqueue(unfinished.splice(0));
-      unfinished.push(kv);
+      if (kv.mod_revision !== unfinished[0]?.kv.mod_revision) this.#enqueue(unfinished.splice(0));
+      unfinished.push({ kv, prev_kv });
     }
     if (!fragment && events.length > 0) this.#enqueue(unfinished.splice(0));
   }
 
-  #enqueue(revision: readonly KeyValue[]): void {
-    for (const kv of revision) {
-      this.#queue.push(kv);
-      this.#queuedBytes += BYTES_PER_CHANGE + kv.key.length + kv.value.length;
-      this.#advance(Number(kv.mod_revision));
-    }
+  #enqueue(events: readonly RawEvent[]): void {
+    for (const { kv, prev_kv } of events) this.#queuedBytes += heldBytes(kv) + heldBytes(prev_kv);
+    if (events[0] !== undefined) this.#advance(Number(events[0].kv.mod_revision), events);
   }
 
-  #advance(through: number): void {
-    this.#next = Math.max(this.#next, through + 1);
-    this.#reached = Math.max(this.#reached, through);
+  #advance(revision: number, events: readonly RawEvent[]): void {
+    this.#reached = Math.max(this.#reached, revision);
+    if (revision < this.#next) return;
+    this.#next = revision + 1;
+    // Notices of progress must not pile up for a consumer that does not read.
+    if (this.#queue.at(-1)?.events.length === 0) this.#queue.pop();
+    this.#queue.push({ revision, events });
   }
+}
+
+function heldBytes(kv: KeyValue | null): number {
+  return kv ? BYTES_PER_CHANGE + kv.key.length + kv.value.length : 0;
 }
 
 /** For `catch`: returns false for an error that waiting can cure, and throws any other. */
@@ -187,7 +235,7 @@ function cancellation(
   return new KvError(isDenied ? "permissionDenied" : "failedPrecondition", `the watch has ended: ${reason}`);
 }
 
-function clusterChanged(): KvError {
+export function clusterChanged(): KvError {
   return new KvError(
     "clusterChanged",
     "the cluster was restored or replaced, so the watch cannot continue: read the keys again",

@@ -86,10 +86,12 @@ class KvError extends Error {
   name = "KvError";
   code;
   revision;
+  key;
   constructor(code, message, options = {}) {
     super(message, options);
     this.code = code;
     this.revision = options.revision;
+    this.key = options.key;
   }
 }
 function hasCode(error, ...codes) {
@@ -135,6 +137,10 @@ function integerOf(given, name, least = 1) {
   if (given === undefined || Number.isSafeInteger(given) && given >= least)
     return given ?? 0;
   throw invalidArgument(`${name} must be an integer from ${least} on, not ${String(given)}`);
+}
+function requireType(given, type, name) {
+  if (given !== undefined && typeof given !== type)
+    throw invalidArgument(`${name} must be a ${type}, not ${typeof given}`);
 }
 function leaseIdOf(lease) {
   const id = typeof lease === "object" ? lease?.id : lease ?? 0n;
@@ -207,7 +213,9 @@ async function sleep(ms, { deadline = Infinity, signal }) {
 
 // src/sdk/endable.ts
 function endable(signal, start) {
-  const stop = following(budgetOf({ signal }, Infinity).signal);
+  if (signal !== undefined && typeof signal?.addEventListener !== "function")
+    return start(signal);
+  const stop = following(signal);
   const inner = start(stop.signal);
   let isEnded = false;
   const end = () => {
@@ -1078,6 +1086,7 @@ var RPCS = {
   revoke: rpc("etcdserverpb.Lease", "LeaseRevoke"),
   renew: rpc("etcdserverpb.Lease", "LeaseKeepAlive"),
   members: rpc("etcdserverpb.Cluster", "MemberList"),
+  status: rpc("etcdserverpb.Maintenance", "Status"),
   authenticate: rpc("etcdserverpb.Auth", "Authenticate"),
   whoAmI: rpc("raft.FrontEnd", "WhoAmI"),
   changes: rpc("raft.History", "Changes")
@@ -1506,6 +1515,23 @@ function byStatus(status, reason, isRaftKv) {
   return ["invalidArgument", "unknown", null];
 }
 
+// src/sdk/reading/progress.ts
+var known = new WeakMap;
+function hasOrderedProgress(version) {
+  const [major = 0, minor = 0, patch = 0] = version.split(".").map((part) => Number.parseInt(part, 10));
+  return major > 3 || major === 3 && (minor > 5 || minor === 5 && patch >= 13);
+}
+async function reportsProgress(connection, endpoint, options) {
+  if (endpoint.isRaftKv)
+    return true;
+  if (!known.has(endpoint)) {
+    const verdict = await connection.read(RPCS.status, {}, connection.budgetOf(options)).then(({ version }) => hasOrderedProgress(version), (error) => hasCode(error, "permissionDenied") ? true : undefined);
+    if (verdict !== undefined && connection.endpoint === endpoint)
+      known.set(endpoint, verdict);
+  }
+  return known.get(endpoint) === true;
+}
+
 // src/sdk/watch.ts
 var MAX_QUEUED_BYTES = 8 * 1024 * 1024;
 var BYTES_PER_CHANGE = 400;
@@ -1519,19 +1545,39 @@ class Watch {
   #options;
   #started;
   #next;
-  #reached = 0;
+  #reached;
   #clusterId;
   #queue = [];
   #queuedBytes = 0;
+  #stream = null;
   constructor(connection, range, options) {
     [this.#connection, this.#range, this.#options] = [connection, range, options];
-    this.#next = integerOf(options.fromRevision, "fromRevision");
+    this.#reached = options.after ?? 0;
+    this.#next = options.after === undefined ? integerOf(options.fromRevision, "fromRevision") : options.after + 1;
     this.#started = this.#findRevision(options.startsLocally);
     if (this.#next === 0)
       connection.startingWatches.add(this.#started);
     this.#started.catch(() => {}).then(() => connection.startingWatches.delete(this.#started));
   }
+  get isStopped() {
+    return this.#options.signal?.aborted === true || this.#connection.closed.aborted;
+  }
+  async askForProgress() {
+    const stream = this.#stream;
+    if (stream === null)
+      return true;
+    const canAsk = await reportsProgress(this.#connection, stream.endpoint, this.#options);
+    if (canAsk && stream === this.#stream)
+      stream.askForProgress();
+    return canAsk;
+  }
   async* [Symbol.asyncIterator]() {
+    for await (const { events } of this.revisions())
+      for (const { kv } of events)
+        if (!this.isStopped)
+          yield kv;
+  }
+  async* revisions() {
     const stop = following(this.#connection.budgetOf(this.#options).signal, this.#connection.closed);
     const { signal } = stop;
     try {
@@ -1566,11 +1612,14 @@ class Watch {
   async* #follow(endpoint, signal) {
     const stream = endpoint.stream(RPCS.watch);
     const state = {};
-    const asking = endpoint.isRaftKv ? setInterval(() => stream.write({ progress_request: {} }), PROGRESS_MS) : undefined;
+    const askForProgress = () => void stream.write({ progress_request: {} });
+    this.#stream = { endpoint, askForProgress };
+    const asking = endpoint.isRaftKv ? setInterval(askForProgress, PROGRESS_MS) : undefined;
     const finish = (error = null) => {
       if (state.end !== undefined)
         return;
       state.end = error;
+      this.#stream = null;
       clearInterval(asking);
       stream.cancel();
       state.wake?.();
@@ -1598,7 +1647,13 @@ class Watch {
     const isExact = endpoint.isRaftKv || this.#next === this.#options.fromRevision;
     const start = isExact ? this.#next : this.#next - 1;
     stream.write({
-      create_request: { ...this.#range, start_revision: start, fragment: true, progress_notify: true }
+      create_request: {
+        ...this.#range,
+        start_revision: start,
+        fragment: true,
+        progress_notify: true,
+        prev_kv: this.#options.previous
+      }
     });
     const forget = onAbort(signal, finish);
     try {
@@ -1606,9 +1661,9 @@ class Watch {
         if (this.#queue.length === 0)
           await new Promise((resolve) => state.wake = resolve);
         this.#queuedBytes = 0;
-        for (const kv of this.#queue.splice(0))
+        for (const whole of this.#queue.splice(0))
           if (!signal.aborted)
-            yield kv;
+            yield whole;
       }
       if (state.end !== null)
         throw state.end;
@@ -1620,28 +1675,35 @@ class Watch {
   #take(response, unfinished) {
     const { events, fragment } = response;
     if (events.length === 0 && unfinished.length === 0)
-      return this.#advance(revisionOf(response));
-    for (const { kv } of events) {
+      return this.#advance(revisionOf(response), []);
+    for (const { kv, prev_kv } of events) {
       if (kv === null || kv.mod_revision < this.#next)
         continue;
-      if (kv.mod_revision !== unfinished[0]?.mod_revision)
+      if (kv.mod_revision !== unfinished[0]?.kv.mod_revision)
         this.#enqueue(unfinished.splice(0));
-      unfinished.push(kv);
+      unfinished.push({ kv, prev_kv });
     }
     if (!fragment && events.length > 0)
       this.#enqueue(unfinished.splice(0));
   }
-  #enqueue(revision) {
-    for (const kv of revision) {
-      this.#queue.push(kv);
-      this.#queuedBytes += BYTES_PER_CHANGE + kv.key.length + kv.value.length;
-      this.#advance(Number(kv.mod_revision));
-    }
+  #enqueue(events) {
+    for (const { kv, prev_kv } of events)
+      this.#queuedBytes += heldBytes(kv) + heldBytes(prev_kv);
+    if (events[0] !== undefined)
+      this.#advance(Number(events[0].kv.mod_revision), events);
   }
-  #advance(through) {
-    this.#next = Math.max(this.#next, through + 1);
-    this.#reached = Math.max(this.#reached, through);
+  #advance(revision, events) {
+    this.#reached = Math.max(this.#reached, revision);
+    if (revision < this.#next)
+      return;
+    this.#next = revision + 1;
+    if (this.#queue.at(-1)?.events.length === 0)
+      this.#queue.pop();
+    this.#queue.push({ revision, events });
   }
+}
+function heldBytes(kv) {
+  return kv ? BYTES_PER_CHANGE + kv.key.length + kv.value.length : 0;
 }
 function falseIfPassing(error) {
   if (hasCode(error, "unavailable", "overloaded"))
@@ -1923,6 +1985,7 @@ class HeldRegistration {
 }
 
 // src/sdk/values.ts
+var import_node_buffer = require("node:buffer");
 var utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 var BYTES = {
   encode: (value) => bytesOf(value, "a value"),
@@ -1971,57 +2034,101 @@ function requireExactIntegers(json) {
     if (/^\d+$/.test(token) && String(Number(token)) !== token)
       throw new Error(`a number cannot hold the integer ${token}`);
 }
+function nameOf(key) {
+  if (import_node_buffer.isUtf8(key))
+    return key.toString();
+  return Array.from(key, (byte) => String.fromCharCode(byte < 128 ? byte : 56320 + byte)).join("");
+}
+function invalidValue(kv, cause) {
+  const key = nameOf(kv.key);
+  const message = `the value of ${JSON.stringify(key)} is not valid, and \`bytes\` reads it as it is: ${describeError(cause)}`;
+  return new KvError("invalidValue", message, { cause, key, revision: Number(kv.mod_revision) });
+}
 async function entryOf(kv, codec) {
-  const [key, modRevision] = [kv.key.toString(), Number(kv.mod_revision)];
   try {
-    return {
-      key,
+    return serializable({
+      key: kv.key.toString(),
       keyBytes: new Uint8Array(kv.key),
       value: await codec.decode(kv.value),
       createRevision: Number(kv.create_revision),
-      modRevision,
+      modRevision: Number(kv.mod_revision),
       version: Number(kv.version),
       lease: kv.lease === 0n ? undefined : kv.lease
-    };
+    });
   } catch (cause) {
-    const message = `the value of ${JSON.stringify(key)} is not valid, and \`bytes\` reads it as it is: ${describeError(cause)}`;
-    throw new KvError("invalidValue", message, { cause, revision: modRevision });
+    throw invalidValue(kv, cause);
   }
 }
 async function changeOf(kv, codec) {
   const revision = Number(kv.mod_revision);
   if (kv.version > 0n)
-    return { type: "put", revision, ...await entryOf(kv, codec) };
+    return serializable({ type: "put", revision, ...await entryOf(kv, codec) });
   return { type: "delete", revision, key: kv.key.toString(), keyBytes: new Uint8Array(kv.key) };
 }
-
-// src/sdk/pages.ts
-var FIRST_PAGE_KEYS = 32;
-var MAX_PAGE_KEYS = 2048;
-var PAGE_BYTES = 2 * 1024 * 1024;
-function listing(connection, options, codec) {
-  const [range, asked] = [rangeOf(options), integerOf(options.revision, "revision")];
-  const read = (key, limit, revision) => connection.read(RPCS.range, { ...range, key, limit, revision }, connection.budgetOf(options));
-  let first;
-  const firstPage = () => first ??= read(range.key, FIRST_PAGE_KEYS, asked);
-  const revision = async () => asked || revisionOf(await firstPage());
-  return {
-    revision,
-    async* [Symbol.asyncIterator]() {
-      let { kvs, more } = await firstPage();
-      for (;; ) {
-        for (const kv of kvs)
-          yield await entryOf(kv, codec);
-        if (!more)
-          return;
-        const bytes = kvs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
-        const limit = Math.min(MAX_PAGE_KEYS, Math.ceil(kvs.length * Math.min(4, PAGE_BYTES / bytes)));
-        ({ kvs, more } = await read(keyAfter(defined(kvs.at(-1), "a page has keys").key), limit, await revision()));
-      }
-    }
-  };
+function unlessInvalid(decoded, { onInvalid }) {
+  if (onInvalid === undefined)
+    return decoded;
+  return decoded.catch(async (error) => {
+    if (!hasCode(error, "invalidValue"))
+      throw error;
+    await onInvalid(error);
+    return;
+  });
 }
-async function* history(connection, options, codec) {
+function serializable(entry) {
+  return entry.lease === undefined ? entry : Object.defineProperty(entry, "toJSON", { value: entryToJson });
+}
+function entryToJson() {
+  return { ...this, lease: this.lease?.toString() };
+}
+
+// src/sdk/reading/changes.ts
+function watch(connection, options, codec) {
+  requireOptions(options, "key", "prefix", "fromRevision", "previous", "onInvalid");
+  requireType(options.previous, "boolean", "previous");
+  requireType(options.onInvalid, "function", "onInvalid");
+  const range = rangeOf(options);
+  return endable(options.signal, (signal) => eventsOf(new Watch(connection, range, { ...options, signal }), options, codec));
+}
+async function* eventsOf(source, options, codec) {
+  const decode = (event) => options.previous === true ? withPrevious(event, codec) : changeOf(event.kv, codec);
+  for await (const { events } of source.revisions()) {
+    const changes = [];
+    let failure;
+    try {
+      for (const event of events) {
+        const change = await unlessInvalid(decode(event), options);
+        if (change !== undefined)
+          changes.push(change);
+      }
+    } catch (error) {
+      failure = { error };
+    }
+    for (const change of changes) {
+      if (source.isStopped)
+        return;
+      const value = failure === undefined && change === changes.at(-1);
+      yield Object.defineProperty(change, "isLastOfRevision", { value });
+    }
+    if (failure !== undefined && !source.isStopped)
+      throw failure.error;
+  }
+}
+async function withPrevious({ kv, prev_kv: old }, codec) {
+  const revision = Number(kv.mod_revision);
+  if (!old && kv.version !== 1n)
+    throw new KvError("compacted", `the values before revision ${revision} are gone`, { revision });
+  const previous = old ? await entryOf(old, codec).catch(() => {
+    return;
+  }) : undefined;
+  return Object.assign(await changeOf(kv, codec), { previous });
+}
+function history(connection, options, codec) {
+  requireOptions(options, "key", "prefix", "fromRevision", "onInvalid");
+  requireType(options.onInvalid, "function", "onInvalid");
+  return endable(options.signal, (signal) => pastChanges(connection, { ...options, signal }, codec));
+}
+async function* pastChanges(connection, options, codec) {
   const { key: start, range_end: rangeEnd } = rangeOf(options);
   const request = {
     key: start,
@@ -2045,23 +2152,593 @@ async function* history(connection, options, codec) {
         version: BigInt(version),
         lease: BigInt(lease)
       };
-      const time = stamp === null ? undefined : new Date(stamp.timeMs);
-      yield {
-        ...await changeOf(kv, codec),
-        time,
+      const change = await unlessInvalid(changeOf(kv, codec), options);
+      if (change === undefined)
+        continue;
+      yield Object.assign(change, {
+        time: stamp === null ? undefined : new Date(stamp.timeMs),
         user: stamp?.user || undefined,
         address: stamp?.address || undefined
-      };
+      });
     }
     ({ cursor } = page);
   } while (cursor !== "");
 }
 
-// src/sdk/store.ts
+// src/sdk/reading/pages.ts
+var FIRST_PAGE_KEYS = 32;
+var MAX_PAGE_KEYS = 2048;
+var MAX_GROWTH = 4;
+var MAX_PAGE_BYTES = 2 * 1024 * 1024;
+var MIN_PAGE_BYTES = 64 * 1024;
+var SHARE_OF_TIMEOUT = 1 / 4;
+async function readPage(connection, request, options) {
+  const { endpoint } = connection;
+  const budget = connection.budgetOf(options);
+  const wantedMs = leftMs(budget) * SHARE_OF_TIMEOUT;
+  const startMs = performance.now();
+  const response = await connection.read(RPCS.range, request, budget).catch((error) => {
+    const isConnected = endpoint !== null && endpoint === connection.endpoint;
+    if (hasCode(error, "unavailable") && isConnected && request.limit > 1)
+      return null;
+    throw error;
+  });
+  if (response === null)
+    return readPage(connection, { ...request, limit: 1 }, options);
+  const { kvs, more } = response;
+  const revision = request.revision || revisionOf(response);
+  if (!more)
+    return { kvs, revision, next: null };
+  const { key } = defined(kvs.at(-1), "a page has keys");
+  const rest = request.sort_order === "DESCEND" ? { range_end: key } : { key: keyAfter(key) };
+  const limit = nextLimit(kvs, wantedMs / Math.max(1, performance.now() - startMs));
+  return { kvs, revision, next: { ...request, ...rest, revision, limit } };
+}
+function nextLimit(kvs, timeFactor) {
+  const bytes = kvs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
+  const wantedBytes = Math.min(MAX_PAGE_BYTES, Math.max(MIN_PAGE_BYTES, bytes * timeFactor));
+  return Math.min(MAX_PAGE_KEYS, Math.ceil(kvs.length * Math.min(MAX_GROWTH, wantedBytes / bytes)));
+}
+
+// src/sdk/reading/lists.ts
+var OPTIONS = ["prefix", "revision", "limit", "start", "reverse"];
+var OPEN_END = Buffer.from([0]);
+function listEntries(connection, options, codec) {
+  requireOptions(options, ...OPTIONS, "onInvalid");
+  requireType(options.onInvalid, "function", "onInvalid");
+  return listing(connection, firstRequest(options), options, (kv) => unlessInvalid(entryOf(kv, codec), options));
+}
+function listKeys(connection, options) {
+  requireOptions(options, ...OPTIONS);
+  return listing(connection, { ...firstRequest(options), keys_only: true }, options, async ({ key }) => nameOf(key));
+}
+async function count(connection, options) {
+  requireOptions(options, "prefix", "revision");
+  const request = {
+    ...rangeOf(options),
+    revision: integerOf(options.revision, "revision"),
+    count_only: true
+  };
+  return Number((await connection.read(RPCS.range, request, connection.budgetOf(options))).count);
+}
+function firstRequest(options) {
+  const { start, reverse = false } = options;
+  requireType(reverse, "boolean", "reverse");
+  const all = rangeOf(options);
+  const range = start === undefined ? all : rangeFrom(all, bytesOf(start, "start"), reverse);
+  return {
+    ...range ?? { key: all.key, count_only: true },
+    limit: Math.min(FIRST_PAGE_KEYS, integerOf(options.limit, "limit") || Infinity),
+    revision: integerOf(options.revision, "revision"),
+    sort_order: reverse ? "DESCEND" : undefined
+  };
+}
+function rangeFrom(range, start, isReverse) {
+  const { key, range_end: end = OPEN_END } = range;
+  if (start.compare(key) < 0)
+    return isReverse ? null : range;
+  if (!end.equals(OPEN_END) && start.compare(end) >= 0)
+    return isReverse ? range : null;
+  return isReverse ? { key, range_end: keyAfter(start) } : { key: start, range_end: end };
+}
+function listing(connection, request, options, itemOf) {
+  const { timeoutMs, limit = Infinity } = options;
+  let first;
+  let reading;
+  async function firstPage(given) {
+    const { signal } = connection.budgetOf({ signal: given });
+    for (;; ) {
+      if (first !== undefined)
+        return first;
+      if (signal?.aborted === true)
+        throw abortError(signal);
+      reading ??= readPage(connection, request, { timeoutMs, signal }).then((page) => first = page).finally(() => reading = undefined);
+      await within(reading, { deadline: Infinity, signal }).catch((error) => {
+        if (!hasCode(error, "aborted"))
+          throw error;
+      });
+    }
+  }
+  async function* items(signal) {
+    let left = limit;
+    let page = await firstPage(signal);
+    for (;; ) {
+      for (const kv of page.kvs) {
+        const item = await itemOf(kv);
+        if (item === undefined)
+          continue;
+        left -= 1;
+        yield item;
+      }
+      if (page.next === null || left === 0)
+        return;
+      const next = { ...page.next, limit: Math.min(page.next.limit, left) };
+      page = await readPage(connection, next, { timeoutMs, signal });
+    }
+  }
+  return {
+    revision: async () => request.revision || (await firstPage(options.signal)).revision,
+    [Symbol.asyncIterator]: () => endable(options.signal, items)
+  };
+}
+
+// src/sdk/reading/replica.ts
+var ABSENT2 = Symbol("absent");
+
+class Replica {
+  entries = new Map;
+  invalid = new Map;
+  keyCount = 0;
+  #staged = new Map;
+  #codec;
+  #onInvalid;
+  constructor(codec, onInvalid) {
+    this.#codec = codec;
+    this.#onInvalid = onInvalid;
+  }
+  async stage(kvs) {
+    for (const kv of kvs) {
+      const key = nameOf(kv.key);
+      let value = ABSENT2;
+      try {
+        if (kv.version > 0n)
+          value = await this.#codec.decode(kv.value);
+        this.invalid.delete(key);
+      } catch (cause) {
+        const error = invalidValue(kv, cause);
+        this.invalid.set(key, error);
+        this.#onInvalid(error);
+      }
+      if (value === ABSENT2 && !this.entries.has(key))
+        this.#staged.delete(key);
+      else
+        this.#staged.set(key, value);
+    }
+  }
+  publish() {
+    const hasChanges = this.#staged.size > 0;
+    for (const [key, value] of this.#staged)
+      if (value === ABSENT2)
+        this.entries.delete(key);
+      else
+        this.entries.set(key, value);
+    this.#staged.clear();
+    this.keyCount = this.entries.size + this.invalid.size;
+    return hasChanges;
+  }
+}
+
+// src/sdk/reading/mirror.ts
+var CHECK_MS = 1000;
+var TOUCH_MS = 5000;
+var RETRY3 = { firstMs: 10, maxMs: 1000 };
+var ASKING = { firstMs: 4, maxMs: 250 };
+var MAX_FIRST_LISTS = 10;
+var SCAN_PAUSE_FACTOR = 10;
+
+class LiveMirror {
+  #connection;
+  #range;
+  #codec;
+  #onInvalid;
+  #stop;
+  #calls;
+  #listeners = new Set;
+  #waiters = new Set;
+  #replica;
+  #revision = 0;
+  #error;
+  #watch = null;
+  #confirmed = { monotonicMs: -Infinity, wallMs: -Infinity };
+  #expiry;
+  #announced = { isInTouch: false, error: undefined };
+  #isAsking = false;
+  #nextScanMs = 0;
+  constructor(connection, options, codec) {
+    this.#connection = connection;
+    this.#range = rangeOf(options);
+    this.#codec = codec;
+    this.#onInvalid = options.onInvalid;
+    this.#replica = this.#newReplica();
+    this.#stop = following(connection.closed);
+    this.#calls = { timeoutMs: options.timeoutMs, signal: this.#stop.signal };
+    onAbort(this.#stop.signal, () => {
+      clearTimeout(this.#expiry);
+      this.#announce();
+      this.#listeners.clear();
+    });
+  }
+  static async open(connection, options, codec) {
+    requireOptions(options, "prefix", "onInvalid");
+    requireType(options.onInvalid, "function", "onInvalid");
+    const { signal } = connection.budgetOf(options);
+    const mirror = new LiveMirror(connection, options, codec);
+    const stop = mirror.#stop;
+    const forget = onAbort(signal, () => {
+      if (mirror.#revision === 0 || signal?.reason?.name !== "TimeoutError")
+        stop.abort(signal?.reason);
+    });
+    onAbort(stop.signal, forget);
+    try {
+      await mirror.#start();
+      return mirror;
+    } catch (error) {
+      stop.abort();
+      throw error;
+    }
+  }
+  get revision() {
+    return this.#revision;
+  }
+  get error() {
+    return this.#error;
+  }
+  get isInTouch() {
+    return !this.#isStopped() && this.#error === undefined && ageMs(this.#confirmed) < TOUCH_MS;
+  }
+  get size() {
+    return this.#replica.entries.size;
+  }
+  get(key) {
+    return this.#replica.entries.get(key);
+  }
+  has(key) {
+    return this.#replica.entries.has(key);
+  }
+  keys() {
+    return this.#replica.entries.keys();
+  }
+  values() {
+    return this.#replica.entries.values();
+  }
+  entries() {
+    return this.#replica.entries.entries();
+  }
+  [Symbol.iterator]() {
+    return this.entries();
+  }
+  forEach(visit, thisArg) {
+    for (const [key, value] of this)
+      visit.call(thisArg, value, key, this);
+  }
+  toJSON() {
+    return Object.fromEntries(this);
+  }
+  [Symbol.for("nodejs.util.inspect.custom")]() {
+    return { revision: this.revision, isInTouch: this.isInTouch, entries: this.#replica.entries };
+  }
+  onChange(listener) {
+    if (typeof listener !== "function")
+      throw invalidArgument("a listener must be a function");
+    const own = () => listener();
+    this.#listeners.add(own);
+    return () => void this.#listeners.delete(own);
+  }
+  async reach(revision, options = {}) {
+    requireOptions(options);
+    if (integerOf(revision, "revision") === 0)
+      throw invalidArgument("reach needs a revision");
+    const timeoutMs = options.timeoutMs ?? this.#calls.timeoutMs;
+    await this.#reach(revision, this.#connection.budgetOf({ ...options, timeoutMs }));
+  }
+  close = async () => this.#stop.abort(new KvError("closed", "the mirror is closed"));
+  [Symbol.asyncDispose]() {
+    return this.close();
+  }
+  #isStopped() {
+    return this.#stop.signal.aborted;
+  }
+  #newReplica() {
+    return new Replica(this.#codec, (error) => void callSafely(() => this.#onInvalid?.(error)));
+  }
+  async#start() {
+    let source;
+    for (let lists = 1;source === undefined; lists++)
+      source = await this.#load().catch((error) => {
+        if (hasCode(error, "compacted") && lists < MAX_FIRST_LISTS)
+          return;
+        throw error;
+      });
+    if (this.#isStopped())
+      throw abortError(this.#stop.signal);
+    if (this.#error !== undefined)
+      throw this.#error;
+    Promise.all([this.#follow(source), this.#check()]).catch((error) => this.#fail(error));
+  }
+  async#load() {
+    const began = now();
+    const source = { replica: this.#newReplica(), revision: 0 };
+    const least = this.#revision;
+    let request = { ...this.#range, limit: FIRST_PAGE_KEYS, revision: 0 };
+    while (request !== null) {
+      const page = await readPage(this.#connection, request, this.#calls);
+      if (page.revision < least)
+        throw clusterChanged();
+      await source.replica.stage(page.kvs);
+      source.replica.publish();
+      source.revision = page.revision;
+      request = page.next;
+    }
+    this.#publish(source);
+    if (this.#error === undefined)
+      this.#confirm(began);
+    return source;
+  }
+  async#follow(source) {
+    for (let failures = 0;!this.#isStopped(); failures++) {
+      try {
+        source ??= await this.#load();
+        this.#watch = new Watch(this.#connection, this.#range, { ...this.#calls, after: source.revision });
+        for await (const { revision, events } of this.#watch.revisions()) {
+          await source.replica.stage(events.map(({ kv }) => kv));
+          source.revision = revision;
+          this.#publish(source);
+          failures = 0;
+        }
+      } catch (error) {
+        if (hasCode(error, "compacted"))
+          source = null;
+        else
+          falseIfPassing(error);
+      }
+      this.#watch = null;
+      await sleep(backoffMs(RETRY3, failures + 1) * (0.5 + Math.random()), this.#calls);
+    }
+  }
+  #publish({ replica, revision }) {
+    if (this.#isStopped() || revision < this.#revision)
+      return;
+    this.#setError(this.#onInvalid === undefined ? replica.invalid.values().next().value : undefined);
+    if (this.#error !== undefined)
+      return this.#announce();
+    const hasChanges = replica.publish() || replica !== this.#replica;
+    this.#replica = replica;
+    this.#revision = revision;
+    this.#announce(hasChanges);
+  }
+  async#check() {
+    const request = { key: this.#range.key, count_only: true };
+    for (let began = this.#confirmed;!this.#isStopped(); ) {
+      await sleep(CHECK_MS - ageMs(began), this.#calls);
+      began = now();
+      const least = this.#revision;
+      const budget = this.#connection.budgetOf(this.#calls);
+      const response = await this.#connection.read(RPCS.range, request, budget).catch(falseIfPassing);
+      if (response === false)
+        continue;
+      if (revisionOf(response) < least)
+        throw clusterChanged();
+      await this.#reach(revisionOf(response), { deadline: Infinity });
+      this.#confirm(began);
+    }
+  }
+  #confirm(moment) {
+    if (moment.monotonicMs > this.#confirmed.monotonicMs)
+      this.#confirmed = moment;
+    this.#trackTouch();
+  }
+  #trackTouch() {
+    clearTimeout(this.#expiry);
+    const remainingMs = TOUCH_MS - ageMs(this.#confirmed);
+    if (remainingMs > 0 && !this.#isStopped())
+      this.#expiry = setTimeout(() => this.#trackTouch(), remainingMs + 1);
+    this.#announce();
+  }
+  async#reach(revision, budget) {
+    let movedMs = performance.now();
+    for (let waits = 1;this.#revision < revision; waits++) {
+      if (budget.signal?.aborted === true)
+        throw abortError(budget.signal);
+      if (this.#isStopped())
+        throw this.#error ?? abortError(this.#stop.signal);
+      if (leftMs(budget) === 0)
+        throw this.#error ?? new KvError("unavailable", `timed out: the mirror has revision ${this.#revision}, not ${revision}`);
+      const before = this.#revision;
+      if (waits > 1)
+        this.#askForProgress(performance.now() - movedMs > CHECK_MS);
+      const deadline = Math.min(budget.deadline, performance.now() + backoffMs(ASKING, waits));
+      await this.#wait(revision, { ...budget, deadline });
+      if (this.#revision > before)
+        movedMs = performance.now();
+    }
+  }
+  async#wait(revision, budget) {
+    let wake;
+    const waiter = () => {
+      if (this.#revision >= revision || this.#isStopped())
+        wake?.();
+    };
+    this.#waiters.add(waiter);
+    await within(new Promise((resolve) => wake = resolve), budget);
+    this.#waiters.delete(waiter);
+  }
+  async#askForProgress(isOverdue) {
+    if (this.#isAsking || this.#watch === null || this.#error !== undefined)
+      return;
+    this.#isAsking = true;
+    try {
+      const isAsked = await this.#watch.askForProgress();
+      const needsScan = this.#connection.endpoint?.isRaftKv === false && (!isAsked || isOverdue);
+      if (needsScan && performance.now() >= this.#nextScanMs)
+        await this.#scan().catch(falseIfPassing);
+      await sleep(ASKING.firstMs, this.#calls);
+    } catch (error) {
+      this.#fail(error);
+    }
+    this.#isAsking = false;
+  }
+  async#scan() {
+    const before = this.#revision;
+    const startMs = performance.now();
+    const request = { ...this.#range, min_mod_revision: before + 1, keys_only: true, limit: 1 };
+    const response = await this.#connection.read(RPCS.range, request, this.#connection.budgetOf(this.#calls));
+    const pauseMs = (performance.now() - startMs) * SCAN_PAUSE_FACTOR;
+    this.#nextScanMs = performance.now() + Math.min(TOUCH_MS, pauseMs);
+    const isUnchanged = response.kvs.length === 0 && Number(response.count) === this.#replica.keyCount;
+    if (!isUnchanged || this.#revision !== before || this.#error !== undefined || this.#watch === null)
+      return;
+    this.#revision = Math.max(before, revisionOf(response));
+    this.#announce();
+  }
+  #fail(error) {
+    if (this.#isStopped())
+      return;
+    this.#setError(error);
+    this.#stop.abort();
+  }
+  #setError(error) {
+    if (error !== undefined && error.code !== this.#error?.code && this.#revision > 0)
+      warn(`a mirror stays at revision ${this.#revision}: ${error.message}`);
+    this.#error = error;
+  }
+  #announce(hasChanges = false) {
+    for (const waiter of this.#waiters)
+      waiter();
+    const { isInTouch, error } = this;
+    if (!hasChanges && isInTouch === this.#announced.isInTouch && error === this.#announced.error)
+      return;
+    this.#announced = { isInTouch, error };
+    for (const listener of Array.from(this.#listeners))
+      if (this.#listeners.has(listener))
+        callSafely(listener);
+  }
+}
+function now() {
+  return { monotonicMs: performance.now(), wallMs: Date.now() };
+}
+function ageMs({ monotonicMs, wallMs }) {
+  return Math.max(performance.now() - monotonicMs, Date.now() - wallMs);
+}
+async function callSafely(callback) {
+  try {
+    await callback();
+  } catch (error) {
+    warn(`a callback of a mirror has failed: ${describeError(error)}`);
+  }
+}
+function warn(message) {
+  process.emitWarning(message, "RaftKvWarning");
+}
+
+// src/sdk/update.ts
 var CONFLICTS = { firstMs: 2, maxMs: 50 };
 var MAX_COMPARED_BYTES = 256 * 1024;
+var MAX_COMPARED_KEYS = 63;
+function newUpdate(connection, codec) {
+  const ends = new Map;
+  const inTurn = (given, change, options) => {
+    requireOptions(options, "guard");
+    const keys = Array.from(given, keyOf);
+    const budget = connection.budgetOf(options);
+    const names = keys.map((key) => key.toString("latin1"));
+    if (keys.length === 0)
+      throw invalidArgument("an update needs at least one key");
+    if (new Set(names).size < names.length)
+      throw invalidArgument("the keys of an update must differ");
+    const updated = within(Promise.all(names.map((name) => ends.get(name))), budget).then(() => update({ connection, codec, keys, guard: options.guard, budget }, change));
+    const ended = within(updated, budget).catch(() => {}).finally(() => {
+      for (const name of names)
+        if (ends.get(name) === ended)
+          ends.delete(name);
+    });
+    for (const name of names)
+      ends.set(name, ended);
+    return updated;
+  };
+  return async (keys, change, options = {}) => {
+    if (typeof change !== "function")
+      throw invalidArgument("an update needs a function");
+    if (Array.isArray(keys))
+      return inTurn(keys, change, options);
+    const changeOne = change;
+    const { revision, values } = await inTurn([keys], async ([old]) => [await changeOne(old)], options);
+    return { revision, value: values[0] };
+  };
+}
+async function update({ connection, codec, keys, guard, budget }, change) {
+  for (let conflicts = 1;; conflicts++) {
+    const startMs = performance.now();
+    const old = await readAll(connection, keys, budget);
+    const { values, encoded } = await inTime(connection, budget, async () => {
+      const entries = await Promise.all(old.map((kv) => kv && entryOf(kv, codec)));
+      const changed = await change(entries.map((entry) => entry?.value));
+      if (!Array.isArray(changed) || changed.length !== keys.length)
+        throw invalidArgument(`the function of the update must return an array of ${keys.length} values`);
+      return {
+        values: changed,
+        encoded: await Promise.all(Array.from(changed, (each) => codec.encode(each)))
+      };
+    });
+    const response = await transact(connection, replacement(keys, old, encoded), guard, budget);
+    if (response.succeeded)
+      return { revision: revisionOf(response), values };
+    await sleep(Math.random() * backoffMs(CONFLICTS, conflicts), budget);
+    if (leftMs(budget) < 2 * (performance.now() - startMs)) {
+      const names = keys.map((key) => JSON.stringify(key.toString())).join(" or ");
+      throw new KvError("conflict", `other writes to ${names} came first, ${conflicts} times`);
+    }
+  }
+}
+async function readAll(connection, keys, budget) {
+  if (keys.length === 1)
+    return [(await connection.read(RPCS.range, { key: keys[0] }, budget)).kvs[0]];
+  const success = keys.map((key) => ({ request_range: { key } }));
+  const { responses } = await transact(connection, { success }, undefined, budget);
+  return responses.map((each) => each.response_range?.kvs[0]);
+}
+function replacement(keys, old, values) {
+  const compare = keys.map((key, at) => ({
+    key,
+    target: "MOD",
+    mod_revision: old[at]?.mod_revision ?? 0
+  }));
+  const bytes = values.reduce((sum, value, at) => sum + value.length + (old[at]?.value.length ?? 0), 0);
+  if (bytes <= MAX_COMPARED_BYTES && keys.length <= MAX_COMPARED_KEYS) {
+    for (const kv of old)
+      if (kv !== undefined)
+        compare.push({ key: kv.key, target: "VALUE", value: kv.value });
+  }
+  const success = keys.map((key, at) => ({
+    request_put: { key, value: values[at], ignore_lease: old[at] !== undefined }
+  }));
+  return { compare, success };
+}
+async function inTime(connection, budget, work) {
+  const stop = following(budget.signal, connection.closed);
+  try {
+    const result = await within(work(), { ...budget, signal: stop.signal });
+    if (result !== undefined)
+      return result;
+    if (stop.signal.aborted)
+      throw abortError(stop.signal);
+    throw new KvError("unavailable", "timed out: the function of the update has not returned");
+  } finally {
+    stop.abort();
+  }
+}
+
+// src/sdk/store.ts
 function newStore(connection, codec) {
-  const updates = new Map;
   return {
     async get(key, options = {}) {
       requireOptions(options, "revision");
@@ -2090,15 +2767,7 @@ function newStore(connection, codec) {
         deleted: Number(response.responses[0]?.response_delete_range?.deleted)
       };
     },
-    async update(given, change, options = {}) {
-      requireOptions(options, "guard");
-      const [key, budget] = [keyOf(given), connection.budgetOf(options)];
-      const name = key.toString("latin1");
-      const updated = within(updates.get(name) ?? Promise.resolve(), budget).then(() => update({ connection, codec, key, guard: options.guard, budget }, change));
-      const ended = within(updated, budget).catch(() => {}).then(() => updates.get(name) === ended && updates.delete(name));
-      updates.set(name, ended);
-      return updated;
-    },
+    update: newUpdate(connection, codec),
     async transaction(transaction, options = {}) {
       requireOptions(options, "guard");
       const budget = connection.budgetOf(options);
@@ -2115,55 +2784,13 @@ function newStore(connection, codec) {
         }
       };
     },
-    list(options) {
-      requireOptions(options, "prefix", "revision");
-      return listing(connection, options, codec);
-    },
-    watch(options) {
-      requireOptions(options, "key", "prefix", "fromRevision");
-      return changesOf(new Watch(connection, rangeOf(options), options), codec);
-    },
-    history(options) {
-      requireOptions(options, "key", "prefix", "fromRevision");
-      return history(connection, options, codec);
-    }
+    list: (options) => listEntries(connection, options, codec),
+    keys: (options) => listKeys(connection, options),
+    count: (options) => count(connection, options),
+    mirror: (options) => LiveMirror.open(connection, options, codec),
+    watch: (options) => watch(connection, options, codec),
+    history: (options) => history(connection, options, codec)
   };
-}
-async function update({ connection, codec, key, guard, budget }, change) {
-  for (let conflicts = 1;; conflicts++) {
-    const startMs = performance.now();
-    const [old] = (await connection.read(RPCS.range, { key }, budget)).kvs;
-    const { value, bytes } = await inTime(connection, budget, async () => {
-      const changed = await change(old && (await entryOf(old, codec)).value);
-      return { value: changed, bytes: await codec.encode(changed) };
-    });
-    const isUnchanged = { key, target: "MOD", mod_revision: old?.mod_revision ?? 0 };
-    const hasValue = old !== undefined && old.value.length + bytes.length <= MAX_COMPARED_BYTES ? [{ key, target: "VALUE", value: old.value }] : [];
-    const put = { key, value: bytes, ignore_lease: old !== undefined };
-    const response = await transact(connection, { compare: [isUnchanged, ...hasValue], success: [{ request_put: put }] }, guard, budget);
-    if (response.succeeded)
-      return { revision: revisionOf(response), value };
-    await sleep(Math.random() * backoffMs(CONFLICTS, conflicts), budget);
-    if (leftMs(budget) < 2 * (performance.now() - startMs))
-      throw new KvError("conflict", `other writes to ${JSON.stringify(key.toString())} came first, ${conflicts} times`);
-  }
-}
-async function inTime(connection, budget, work) {
-  const stop = following(budget.signal, connection.closed);
-  try {
-    const result = await within(work(), { ...budget, signal: stop.signal });
-    if (result !== undefined)
-      return result;
-    if (stop.signal.aborted)
-      throw abortError(stop.signal);
-    throw new KvError("unavailable", "timed out: the function of the update has not returned");
-  } finally {
-    stop.abort();
-  }
-}
-async function* changesOf(watch, codec) {
-  for await (const kv of watch)
-    yield await changeOf(kv, codec);
 }
 
 // src/sdk/client.ts
@@ -2281,7 +2908,7 @@ function failed(status) {
 }
 
 // src/sdk/silence.ts
-var CHECK_MS = 500;
+var CHECK_MS2 = 500;
 var SMALL_BYTES = 16 * 1024;
 var CONTROL_BYTES = 256;
 var CONTROL_BYTES_PER_CALL = 32;
@@ -2330,7 +2957,7 @@ class Silence {
     if (isDownloading && !this.#hasAnswerSinceCheck)
       this.#downloadBytes += newBytes;
     const isMoving = this.#hasAnswerSinceCheck || isUploading || isDownloading;
-    this.#silentMs = isMoving ? 0 : this.#silentMs + CHECK_MS;
+    this.#silentMs = isMoving ? 0 : this.#silentMs + CHECK_MS2;
     this.#receivedBytes = receivedBytes;
     this.#callsSinceCheck = 0;
     this.#hasAnswerSinceCheck = false;
@@ -2424,7 +3051,7 @@ class Endpoint {
     }
     this.#channel.pin();
     if (!this.#isAbandoned)
-      this.#checks = setInterval(() => this.#check(), CHECK_MS).unref();
+      this.#checks = setInterval(() => this.#check(), CHECK_MS2).unref();
   }
   askForScope() {
     const ask = async () => {
@@ -2500,9 +3127,9 @@ class Endpoint {
       return this.abandon();
     const nowMs = performance.now();
     const silentMs = nowMs - this.#heardMs;
-    if (this.#isProbing || this.#calls.size === 0 || silentMs < CHECK_MS)
+    if (this.#isProbing || this.#calls.size === 0 || silentMs < CHECK_MS2)
       return;
-    if (silentMs < IDLE_MS && [...this.#calls].every(({ sentMs }) => nowMs - sentMs < CHECK_MS))
+    if (silentMs < IDLE_MS && [...this.#calls].every(({ sentMs }) => nowMs - sentMs < CHECK_MS2))
       return;
     this.#probe();
   }
@@ -2566,7 +3193,7 @@ class WriteIds {
 }
 
 // src/sdk/connection.ts
-var RETRY3 = { firstMs: 10, maxMs: 250 };
+var RETRY4 = { firstMs: 10, maxMs: 250 };
 var PROBE = { firstMs: 1000, maxMs: 16000 };
 var MAX_LOGINS = 3;
 
@@ -2667,7 +3294,7 @@ class Connection {
     const mayLogIn = this.#settings.login !== null && rpc.path !== RPCS.authenticate.path;
     for (let failures = 0, logins = 0;; failures++) {
       if (failures > 0)
-        await sleep(backoffMs(RETRY3, failures) * (0.5 + Math.random()), budget);
+        await sleep(backoffMs(RETRY4, failures) * (0.5 + Math.random()), budget);
       if (mayLogIn && this.#loggingIn !== null)
         await within(this.#loggingIn, budget);
       this.#requireTime(budget, last);
@@ -2694,7 +3321,7 @@ class Connection {
       if (this.#settings.addresses.every((address) => foreign.has(address)))
         throw last;
       this.#requireTime(budget, last);
-      if (outcome.remedy === "otherMember" && leftMs(budget) > RETRY3.firstMs)
+      if (outcome.remedy === "otherMember" && leftMs(budget) > RETRY4.firstMs)
         endpoint.abandon();
       if (write?.isDoubtful === true && write.retryScope === undefined)
         throw last;
@@ -2782,7 +3409,7 @@ class Connection {
       if (sinceMs >= PROBE.firstMs)
         this.#silences += 1;
       else if (sinceMs >= 0)
-        await sleep(RETRY3.firstMs * 5 - sinceMs, { signal: this.closed });
+        await sleep(RETRY4.firstMs * 5 - sinceMs, { signal: this.closed });
       this.#openedMs = performance.now();
       const probeMs = backoffMs(PROBE, 1 + Math.floor(this.#silences / addresses.length));
       const endpoint = new Endpoint(this.#settings, addresses[this.#turn++ % addresses.length] ?? "", probeMs);
@@ -2806,7 +3433,7 @@ var grpc = __toESM(require("@grpc/grpc-js"), 1);
 // src/sdk/channel.ts
 var SCHEME = "raftkv";
 var RESOLVE = "raftkv.resolve";
-var OPTIONS = {
+var OPTIONS2 = {
   "grpc-node.flow_control_window": 2 * 1024 * 1024,
   "grpc.max_receive_message_length": -1,
   "grpc.enable_http_proxy": 0,
@@ -2839,7 +3466,7 @@ class SocketChannel {
       destroy: () => {}
     });
     this.client = new grpc.Client(`${SCHEME}:${address}`, credentials, {
-      ...OPTIONS,
+      ...OPTIONS2,
       ...settings.options,
       [RESOLVE]: () => this.#resolve(address).catch((error) => grpc.experimental.statusOrFromError({ code: STATUS.unavailable, details: describeError(error) }))
     });

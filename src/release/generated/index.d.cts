@@ -9,9 +9,12 @@ declare class KvError extends Error {
     readonly code: KvErrorCode;
     /** Of a watch that is "compacted": the revision of the compaction. Of an "invalidValue" that was read: its revision. */
     readonly revision: number | undefined;
+    /** Of an "invalidValue" that was read: its key. */
+    readonly key: string | undefined;
     constructor(code: KvErrorCode, message: string, options?: {
         readonly cause?: unknown;
         readonly revision?: number;
+        readonly key?: string;
     });
 }
 
@@ -65,6 +68,26 @@ interface ChangesOptions extends CallOptions {
     /** The first revision whose changes are wanted. */
     readonly fromRevision?: number | undefined;
 }
+interface InvalidOptions {
+    /** Skips each value that is not valid, and passes its error here. The error has `key` and `revision`. */
+    readonly onInvalid?: ((error: KvError) => unknown) | undefined;
+}
+interface ListOptions extends ReadOptions {
+    readonly prefix: Bytes;
+    /** The most items to yield. Default: all. */
+    readonly limit?: number | undefined;
+    /** Begins at this key, or at the next one in the order of the list. It is a whole key, with the prefix. */
+    readonly start?: Bytes | undefined;
+    /** Yields the highest key first. */
+    readonly reverse?: boolean | undefined;
+}
+interface WatchOptions extends ChangesOptions, InvalidOptions {
+    /** Adds to each event the entry that it has replaced or deleted. */
+    readonly previous?: boolean | undefined;
+}
+interface MirrorOptions extends CallOptions, InvalidOptions {
+    readonly prefix: Bytes;
+}
 interface LeaseOptions extends CallOptions {
     /** How many seconds the lease outlasts its last renewal. Default: 15. */
     readonly ttl?: number | undefined;
@@ -88,6 +111,7 @@ interface Entry<Value> extends Named {
     readonly modRevision: number;
     /** How often the key was put since it was created. */
     readonly version: number;
+    /** JSON.stringify of the entry writes it as a decimal string. */
     readonly lease: bigint | undefined;
 }
 type Change<Value> = {
@@ -98,6 +122,12 @@ type Change<Value> = {
     readonly type: "delete";
     readonly value?: undefined;
 } & Named));
+type WatchEvent<Value> = Change<Value> & {
+    /** Whether the watch yields no more events of this revision. Not enumerable: JSON and copies of the event lack it. */
+    readonly isLastOfRevision: boolean;
+    /** Only with the option `previous`. undefined if the key did not exist, or if its value was not valid. */
+    readonly previous?: Entry<Value> | undefined;
+};
 /** A field is undefined if it was not recorded, or if the caller may not read it. */
 type PastChange<Value> = Change<Value> & {
     readonly time: Date | undefined;
@@ -108,6 +138,29 @@ interface Listing<Value> extends AsyncIterable<Entry<Value>> {
     /** Resolves to the revision of all entries. A watch continues from the next one. */
     revision(): Promise<number>;
 }
+interface KeyListing extends AsyncIterable<string> {
+    /** Resolves to the revision of all keys. */
+    revision(): Promise<number>;
+}
+/** The keys with a prefix, as the store had them at `revision`. Reads without an `await` between them see one revision. */
+interface Mirror<Value> extends ReadonlyMap<string, Value>, AsyncDisposable {
+    /** Never falls. */
+    readonly revision: number;
+    /** Whether the mirror is known to have every write that was acknowledged more than five seconds ago. */
+    readonly isInTouch: boolean;
+    /** Why the mirror does not follow the store. "invalidValue" ends when the value is corrected; other errors are final. An outage is no error. */
+    readonly error: KvError | undefined;
+    /** Calls the listener after each change of the entries, of `isInTouch` or of `error`. Returns a function that removes it. */
+    onChange(listener: () => unknown): () => void;
+    /** Resolves when the mirror has this revision or a later one. */
+    reach(revision: number, options?: CallOptions): Promise<void>;
+    /** Stops following the store. The entries stay readable. */
+    close(): Promise<void>;
+}
+/** One item for each key. */
+type Each<KeyList, Item> = {
+    -readonly [At in keyof KeyList]: Item;
+};
 /** All fields that are given must hold. The numbers of a missing key are 0, and no condition on its value holds. */
 interface Condition<Value> {
     readonly key: Bytes;
@@ -149,6 +202,11 @@ interface Store<Value, Input = Value> {
         readonly revision: number;
         readonly deleted: number;
     }>;
+    /** Replaces the values of several keys in one revision. `change` gets and returns them in the order of the keys. */
+    update<KeyList extends readonly Bytes[] | []>(keys: KeyList, change: (old: Each<KeyList, Value | undefined>) => readonly Input[] | Promise<readonly Input[]>, options?: WriteOptions): Promise<{
+        readonly revision: number;
+        readonly values: Each<KeyList, Input>;
+    }>;
     /** Replaces a value atomically, and keeps the key's lease. `change` runs again if another write comes first. */
     update(key: Bytes, change: (old: Value | undefined) => Input | Promise<Input>, options?: WriteOptions): Promise<{
         readonly revision: number;
@@ -156,13 +214,18 @@ interface Store<Value, Input = Value> {
     }>;
     transaction(transaction: Transaction<Input>, options?: WriteOptions): Promise<TransactionResult<Value>>;
     /** Yields the entries in the order of their keys, all at one revision. */
-    list(options: {
+    list(options: ListOptions & InvalidOptions): Listing<Value>;
+    /** As `list`, without reading the values. */
+    keys(options: ListOptions): KeyListing;
+    count(options: {
         readonly prefix: Bytes;
-    } & ReadOptions): Listing<Value>;
+    } & ReadOptions): Promise<number>;
+    /** Resolves to a local copy of the keys, which follows the store until it is closed. */
+    mirror(options: MirrorOptions): Promise<Mirror<Value>>;
     /** Yields every change once, in order, until the signal is aborted or the client is closed. */
-    watch(options: Keys & ChangesOptions): AsyncIterableIterator<Change<Value>>;
+    watch(options: Keys & WatchOptions): AsyncIterableIterator<WatchEvent<Value>>;
     /** Yields the changes that are not compacted, oldest first. etcd does not have this call. */
-    history(options: Keys & ChangesOptions): AsyncIterableIterator<PastChange<Value>>;
+    history(options: Keys & ChangesOptions & InvalidOptions): AsyncIterableIterator<PastChange<Value>>;
 }
 /** Renews itself until it is revoked. */
 interface Lease extends AsyncDisposable {
@@ -251,4 +314,4 @@ interface Client extends Store<string, Bytes>, AsyncDisposable {
 declare function connect(options?: ConnectOptions): Promise<Client>;
 
 export { KvError, connect };
-export type { Bytes, CallOptions, Change, ChangesOptions, Client, CloseOptions, Condition, ConnectOptions, Entry, Guard, Keys, KvErrorCode, Leader, Lease, LeaseOptions, Listing, Lock, LockOptions, Named, Operation, PastChange, PutOptions, ReadOptions, Registration, Schema, Store, Transaction, TransactionResult, WriteOptions };
+export type { Bytes, CallOptions, Change, ChangesOptions, Client, CloseOptions, Condition, ConnectOptions, Entry, Guard, InvalidOptions, KeyListing, Keys, KvErrorCode, Leader, Lease, LeaseOptions, ListOptions, Listing, Lock, LockOptions, Mirror, MirrorOptions, Named, Operation, PastChange, PutOptions, ReadOptions, Registration, Schema, Store, Transaction, TransactionResult, WatchEvent, WatchOptions, WriteOptions };

@@ -1,0 +1,123 @@
+/** Lists and counts the keys with a prefix. */
+import type { KeyValue } from "../../../proto/etcd/kv.ts";
+import {
+  bytesOf,
+  integerOf,
+  keyAfter,
+  rangeOf,
+  requireOptions,
+  requireType,
+  type Range,
+} from "../arguments.ts";
+import { abortError, within } from "../budget.ts";
+import type { Connection } from "../connection.ts";
+import { endable } from "../endable.ts";
+import { hasCode } from "../errors.ts";
+import { RPCS } from "../rpcs.ts";
+import type { InvalidOptions, KeyListing, Listing, ListOptions } from "../types.ts";
+import { entryOf, nameOf, unlessInvalid, type Codec } from "../values.ts";
+import { FIRST_PAGE_KEYS, readPage, type Page, type PageRequest } from "./pages.ts";
+
+const OPTIONS = ["prefix", "revision", "limit", "start", "reverse"];
+/** As the end of a range, this stands for no end. */
+const OPEN_END = Buffer.from([0]);
+
+export function listEntries<Value>(
+  connection: Connection,
+  options: ListOptions & InvalidOptions,
+  codec: Codec<Value, never>,
+): Listing<Value> {
+  requireOptions(options, ...OPTIONS, "onInvalid");
+  requireType(options.onInvalid, "function", "onInvalid");
+  return listing(connection, firstRequest(options), options, (kv) =>
+    unlessInvalid(entryOf(kv, codec), options),
+  );
+}
+
+export function listKeys(connection: Connection, options: ListOptions): KeyListing {
+  requireOptions(options, ...OPTIONS);
+  return listing(connection, { ...firstRequest(options), keys_only: true }, options, async ({ key }) =>
+    nameOf(key),
+  );
+}
+
+export async function count(connection: Connection, options: ListOptions): Promise<number> {
+  requireOptions(options, "prefix", "revision");
+  const request = {
+    ...rangeOf(options),
+    revision: integerOf(options.revision, "revision"),
+    count_only: true,
+  };
+  return Number((await connection.read(RPCS.range, request, connection.budgetOf(options))).count);
+}
+
+function firstRequest(options: ListOptions): PageRequest {
+  const { start, reverse = false } = options;
+  requireType(reverse, "boolean", "reverse");
+  const all = rangeOf(options);
+  const range = start === undefined ? all : rangeFrom(all, bytesOf(start, "start"), reverse);
+  return {
+    // An empty list still has a revision.
+    ...(range ?? { key: all.key, count_only: true }),
+    limit: Math.min(FIRST_PAGE_KEYS, integerOf(options.limit, "limit") || Infinity),
+    revision: integerOf(options.revision, "revision"),
+    sort_order: reverse ? "DESCEND" : undefined,
+  };
+}
+
+/** Returns the part of a range from `start` on, in the order of the list; null if it is empty. */
+function rangeFrom(range: Range, start: Buffer, isReverse: boolean): Range | null {
+  const { key, range_end: end = OPEN_END } = range;
+  if (start.compare(key) < 0) return isReverse ? null : range;
+  if (!end.equals(OPEN_END) && start.compare(end) >= 0) return isReverse ? range : null;
+  return isReverse ? { key, range_end: keyAfter(start) } : { key: start, range_end: end };
+}
+
+/** `itemOf` resolves to undefined for a key that is skipped, and does not count towards the limit. */
+function listing<Item>(
+  connection: Connection,
+  request: PageRequest,
+  options: ListOptions,
+  itemOf: (kv: KeyValue) => Promise<Item | undefined>,
+): AsyncIterable<Item> & Pick<KeyListing, "revision"> {
+  const { timeoutMs, limit = Infinity } = options;
+  /** All iterators and `revision()` share the first page, because it fixes the revision. */
+  let first: Page | undefined;
+  let reading: Promise<Page> | undefined;
+
+  async function firstPage(given: AbortSignal | undefined): Promise<Page> {
+    const { signal } = connection.budgetOf({ signal: given });
+    for (;;) {
+      if (first !== undefined) return first;
+      if (signal?.aborted === true) throw abortError(signal);
+      reading ??= readPage(connection, request, { timeoutMs, signal })
+        .then((page) => (first = page))
+        .finally(() => (reading = undefined));
+      await within(reading, { deadline: Infinity, signal }).catch((error: unknown) => {
+        // Another iterator may have begun the read, and ended.
+        if (!hasCode(error, "aborted")) throw error;
+      });
+    }
+  }
+
+  async function* items(signal: AbortSignal): AsyncGenerator<Item> {
+    let left = limit;
+    let page = await firstPage(signal);
+    for (;;) {
+      for (const kv of page.kvs) {
+        const item = await itemOf(kv);
+        if (item === undefined) continue;
+        left -= 1;
+        yield item;
+      }
+      if (page.next === null || left === 0) return;
+      const next = { ...page.next, limit: Math.min(page.next.limit, left) };
+      page = await readPage(connection, next, { timeoutMs, signal });
+    }
+  }
+
+  return {
+    revision: async () => request.revision || (await firstPage(options.signal)).revision,
+    [Symbol.asyncIterator]: () => endable(options.signal, items),
+  };
+}

@@ -1,0 +1,378 @@
+/**
+ * A local map that is always the store's state at one revision. One loop lists the keys and follows a watch. Another one proves that the map is
+ * current, because a quiet watch looks like a dead one: it reads the store's revision linearizably, and waits until the map has reached it.
+ */
+import { backoffMs, type Backoff } from "../../base/backoff.ts";
+import { describeError } from "../../base/errors.ts";
+import { integerOf, rangeOf, requireOptions, requireType, type Range } from "../arguments.ts";
+import { abortError, following, leftMs, onAbort, sleep, within, type Budget } from "../budget.ts";
+import type { Connection } from "../connection.ts";
+import { KvError, hasCode, invalidArgument } from "../errors.ts";
+import { RPCS, revisionOf } from "../rpcs.ts";
+import type { CallOptions, Mirror, MirrorOptions } from "../types.ts";
+import type { Codec } from "../values.ts";
+import { Watch, clusterChanged, falseIfPassing } from "../watch.ts";
+import { FIRST_PAGE_KEYS, readPage, type PageRequest } from "./pages.ts";
+import { Replica } from "./replica.ts";
+
+const CHECK_MS = 1000;
+/** Long enough for a check and a change of the leader. */
+const TOUCH_MS = 5000;
+const RETRY: Backoff = { firstMs: 10, maxMs: 1000 };
+const ASKING: Backoff = { firstMs: 4, maxMs: 250 };
+/** So many lists in a row may lose their revision to a compaction before `open` gives up. */
+const MAX_FIRST_LISTS = 10;
+/** A scan makes the server read all keys. The pause after it is this many times as long as the scan. */
+const SCAN_PAUSE_FACTOR = 10;
+
+/** The monotonic clock stands still while the machine is suspended, and the wall clock can be set back. */
+interface Moment {
+  readonly monotonicMs: number;
+  readonly wallMs: number;
+}
+
+/** A list, and the changes that have followed it. */
+interface Source<Value> {
+  readonly replica: Replica<Value>;
+  /** The last revision that is staged whole. */
+  revision: number;
+}
+
+export class LiveMirror<Value> implements Mirror<Value> {
+  readonly #connection: Connection;
+  readonly #range: Range;
+  readonly #codec: Codec<Value, never>;
+  readonly #onInvalid: MirrorOptions["onInvalid"];
+  readonly #stop: AbortController;
+  /** The options of the mirror's own calls. */
+  readonly #calls: CallOptions;
+  readonly #listeners = new Set<() => unknown>();
+  /** Of pending calls of `reach`. */
+  readonly #waiters = new Set<() => void>();
+  #replica: Replica<Value>;
+  #revision = 0;
+  #error: KvError | undefined;
+  #watch: Watch | null = null;
+  /** The map has every write that was acknowledged before this moment. */
+  #confirmed: Moment = { monotonicMs: -Infinity, wallMs: -Infinity };
+  #expiry: ReturnType<typeof setTimeout> | undefined;
+  /** What the listeners last saw. */
+  #announced: Pick<Mirror<Value>, "isInTouch" | "error"> = { isInTouch: false, error: undefined };
+  #isAsking = false;
+  #nextScanMs = 0;
+
+  private constructor(connection: Connection, options: MirrorOptions, codec: Codec<Value, never>) {
+    this.#connection = connection;
+    this.#range = rangeOf(options);
+    this.#codec = codec;
+    this.#onInvalid = options.onInvalid;
+    this.#replica = this.#newReplica();
+    this.#stop = following(connection.closed);
+    this.#calls = { timeoutMs: options.timeoutMs, signal: this.#stop.signal };
+    onAbort(this.#stop.signal, () => {
+      clearTimeout(this.#expiry);
+      this.#announce();
+      this.#listeners.clear();
+    });
+  }
+
+  /** Resolves when the keys are loaded. Rejects with KvError. */
+  static async open<Value>(
+    connection: Connection,
+    options: MirrorOptions,
+    codec: Codec<Value, never>,
+  ): Promise<Mirror<Value>> {
+    requireOptions(options, "prefix", "onInvalid");
+    requireType(options.onInvalid, "function", "onInvalid");
+    const { signal } = connection.budgetOf(options);
+    const mirror = new LiveMirror(connection, options, codec);
+    const stop = mirror.#stop;
+    const forget = onAbort(signal, () => {
+      // AbortSignal.timeout() is meant for the loading, and must not freeze the mirror later.
+      if (mirror.#revision === 0 || signal?.reason?.name !== "TimeoutError") stop.abort(signal?.reason);
+    });
+    onAbort(stop.signal, forget);
+    try {
+      await mirror.#start();
+      return mirror;
+    } catch (error) {
+      stop.abort();
+      throw error;
+    }
+  }
+
+  get revision(): number {
+    return this.#revision;
+  }
+
+  get error(): KvError | undefined {
+    return this.#error;
+  }
+
+  get isInTouch(): boolean {
+    return !this.#isStopped() && this.#error === undefined && ageMs(this.#confirmed) < TOUCH_MS;
+  }
+
+  get size(): number {
+    return this.#replica.entries.size;
+  }
+
+  get(key: string): Value | undefined {
+    return this.#replica.entries.get(key);
+  }
+
+  has(key: string): boolean {
+    return this.#replica.entries.has(key);
+  }
+
+  keys(): MapIterator<string> {
+    return this.#replica.entries.keys();
+  }
+
+  values(): MapIterator<Value> {
+    return this.#replica.entries.values();
+  }
+
+  entries(): MapIterator<[string, Value]> {
+    return this.#replica.entries.entries();
+  }
+
+  [Symbol.iterator](): MapIterator<[string, Value]> {
+    return this.entries();
+  }
+
+  forEach(visit: (value: Value, key: string, map: this) => void, thisArg?: unknown): void {
+    for (const [key, value] of this) visit.call(thisArg, value, key, this);
+  }
+
+  toJSON(): Record<string, Value> {
+    return Object.fromEntries(this);
+  }
+
+  [Symbol.for("nodejs.util.inspect.custom")](): object {
+    return { revision: this.revision, isInTouch: this.isInTouch, entries: this.#replica.entries };
+  }
+
+  onChange(listener: () => unknown): () => void {
+    if (typeof listener !== "function") throw invalidArgument("a listener must be a function");
+    const own = (): unknown => listener();
+    this.#listeners.add(own);
+    return () => void this.#listeners.delete(own);
+  }
+
+  async reach(revision: number, options: CallOptions = {}): Promise<void> {
+    requireOptions(options);
+    if (integerOf(revision, "revision") === 0) throw invalidArgument("reach needs a revision");
+    const timeoutMs = options.timeoutMs ?? this.#calls.timeoutMs;
+    await this.#reach(revision, this.#connection.budgetOf({ ...options, timeoutMs }));
+  }
+
+  readonly close = async (): Promise<void> => this.#stop.abort(new KvError("closed", "the mirror is closed"));
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
+  #isStopped(): boolean {
+    return this.#stop.signal.aborted;
+  }
+
+  #newReplica(): Replica<Value> {
+    return new Replica(this.#codec, (error) => void callSafely(() => this.#onInvalid?.(error)));
+  }
+
+  async #start(): Promise<void> {
+    let source: Source<Value> | undefined;
+    for (let lists = 1; source === undefined; lists++)
+      source = await this.#load().catch((error: unknown) => {
+        if (hasCode(error, "compacted") && lists < MAX_FIRST_LISTS) return undefined;
+        throw error;
+      });
+    if (this.#isStopped()) throw abortError(this.#stop.signal);
+    if (this.#error !== undefined) throw this.#error;
+    Promise.all([this.#follow(source), this.#check()]).catch((error: KvError) => this.#fail(error));
+  }
+
+  /** Lists the keys into a new map. Readers keep the old one meanwhile. */
+  async #load(): Promise<Source<Value>> {
+    const began = now();
+    const source = { replica: this.#newReplica(), revision: 0 };
+    const least = this.#revision;
+    let request: PageRequest | null = { ...this.#range, limit: FIRST_PAGE_KEYS, revision: 0 };
+    while (request !== null) {
+      const page = await readPage(this.#connection, request, this.#calls);
+      if (page.revision < least) throw clusterChanged();
+      await source.replica.stage(page.kvs);
+      source.replica.publish();
+      source.revision = page.revision;
+      request = page.next;
+    }
+    this.#publish(source);
+    if (this.#error === undefined) this.#confirm(began);
+    return source;
+  }
+
+  async #follow(source: Source<Value> | null): Promise<void> {
+    for (let failures = 0; !this.#isStopped(); failures++) {
+      try {
+        source ??= await this.#load();
+        this.#watch = new Watch(this.#connection, this.#range, { ...this.#calls, after: source.revision });
+        for await (const { revision, events } of this.#watch.revisions()) {
+          await source.replica.stage(events.map(({ kv }) => kv));
+          source.revision = revision;
+          this.#publish(source);
+          failures = 0;
+        }
+      } catch (error) {
+        if (hasCode(error, "compacted")) source = null;
+        else falseIfPassing(error);
+      }
+      this.#watch = null;
+      await sleep(backoffMs(RETRY, failures + 1) * (0.5 + Math.random()), this.#calls);
+    }
+  }
+
+  /** Shows readers what is staged. Without `onInvalid`, they keep the last revision at which all values were valid. */
+  #publish({ replica, revision }: Source<Value>): void {
+    // After a scan, the watch can still deliver keys that came and went before the map's revision.
+    if (this.#isStopped() || revision < this.#revision) return;
+    this.#setError(this.#onInvalid === undefined ? replica.invalid.values().next().value : undefined);
+    if (this.#error !== undefined) return this.#announce();
+    const hasChanges = replica.publish() || replica !== this.#replica;
+    this.#replica = replica;
+    this.#revision = revision;
+    this.#announce(hasChanges);
+  }
+
+  async #check(): Promise<void> {
+    const request = { key: this.#range.key, count_only: true };
+    for (let began = this.#confirmed; !this.#isStopped();) {
+      await sleep(CHECK_MS - ageMs(began), this.#calls);
+      began = now();
+      const least = this.#revision;
+      const budget = this.#connection.budgetOf(this.#calls);
+      const response = await this.#connection.read(RPCS.range, request, budget).catch(falseIfPassing);
+      if (response === false) continue;
+      if (revisionOf(response) < least) throw clusterChanged();
+      await this.#reach(revisionOf(response), { deadline: Infinity });
+      this.#confirm(began);
+    }
+  }
+
+  #confirm(moment: Moment): void {
+    if (moment.monotonicMs > this.#confirmed.monotonicMs) this.#confirmed = moment;
+    this.#trackTouch();
+  }
+
+  #trackTouch(): void {
+    clearTimeout(this.#expiry);
+    const remainingMs = TOUCH_MS - ageMs(this.#confirmed);
+    if (remainingMs > 0 && !this.#isStopped())
+      this.#expiry = setTimeout(() => this.#trackTouch(), remainingMs + 1);
+    this.#announce();
+  }
+
+  async #reach(revision: number, budget: Budget): Promise<void> {
+    let movedMs = performance.now();
+    for (let waits = 1; this.#revision < revision; waits++) {
+      if (budget.signal?.aborted === true) throw abortError(budget.signal);
+      if (this.#isStopped()) throw this.#error ?? abortError(this.#stop.signal);
+      if (leftMs(budget) === 0)
+        throw (
+          this.#error ??
+          new KvError("unavailable", `timed out: the mirror has revision ${this.#revision}, not ${revision}`)
+        );
+      const before = this.#revision;
+      if (waits > 1) void this.#askForProgress(performance.now() - movedMs > CHECK_MS);
+      const deadline = Math.min(budget.deadline, performance.now() + backoffMs(ASKING, waits));
+      await this.#wait(revision, { ...budget, deadline });
+      if (this.#revision > before) movedMs = performance.now();
+    }
+  }
+
+  /** Resolves when the map has the revision, or when the mirror or the budget ends. */
+  async #wait(revision: number, budget: Budget): Promise<void> {
+    let wake: (() => void) | undefined;
+    const waiter = (): void => {
+      if (this.#revision >= revision || this.#isStopped()) wake?.();
+    };
+    this.#waiters.add(waiter);
+    await within(new Promise<void>((resolve) => (wake = resolve)), budget);
+    this.#waiters.delete(waiter);
+  }
+
+  /** Writes outside the prefix raise the revision without an event. `isOverdue`: requests for progress get no answer, as behind etcd's proxy. */
+  async #askForProgress(isOverdue: boolean): Promise<void> {
+    if (this.#isAsking || this.#watch === null || this.#error !== undefined) return;
+    this.#isAsking = true;
+    try {
+      const isAsked = await this.#watch.askForProgress();
+      const needsScan = this.#connection.endpoint?.isRaftKv === false && (!isAsked || isOverdue);
+      if (needsScan && performance.now() >= this.#nextScanMs) await this.#scan().catch(falseIfPassing);
+      await sleep(ASKING.firstMs, this.#calls);
+    } catch (error) {
+      this.#fail(error as KvError);
+    }
+    this.#isAsking = false;
+  }
+
+  /** Moves to the store's revision if no key is newer than the map, and none is missing. */
+  async #scan(): Promise<void> {
+    const before = this.#revision;
+    const startMs = performance.now();
+    const request = { ...this.#range, min_mod_revision: before + 1, keys_only: true, limit: 1 };
+    const response = await this.#connection.read(RPCS.range, request, this.#connection.budgetOf(this.#calls));
+    const pauseMs = (performance.now() - startMs) * SCAN_PAUSE_FACTOR;
+    // The time may include an outage.
+    this.#nextScanMs = performance.now() + Math.min(TOUCH_MS, pauseMs);
+    const isUnchanged = response.kvs.length === 0 && Number(response.count) === this.#replica.keyCount;
+    if (!isUnchanged || this.#revision !== before || this.#error !== undefined || this.#watch === null)
+      return;
+    this.#revision = Math.max(before, revisionOf(response));
+    this.#announce();
+  }
+
+  #fail(error: KvError): void {
+    if (this.#isStopped()) return;
+    this.#setError(error);
+    this.#stop.abort();
+  }
+
+  /** A program that never reads `error` must not go on with old values unnoticed. */
+  #setError(error: KvError | undefined): void {
+    if (error !== undefined && error.code !== this.#error?.code && this.#revision > 0)
+      warn(`a mirror stays at revision ${this.#revision}: ${error.message}`);
+    this.#error = error;
+  }
+
+  #announce(hasChanges: boolean = false): void {
+    for (const waiter of this.#waiters) waiter();
+    const { isInTouch, error } = this;
+    if (!hasChanges && isInTouch === this.#announced.isInTouch && error === this.#announced.error) return;
+    this.#announced = { isInTouch, error };
+    // A listener may add and remove listeners.
+    for (const listener of Array.from(this.#listeners))
+      if (this.#listeners.has(listener)) void callSafely(listener);
+  }
+}
+
+function now(): Moment {
+  return { monotonicMs: performance.now(), wallMs: Date.now() };
+}
+
+function ageMs({ monotonicMs, wallMs }: Moment): number {
+  return Math.max(performance.now() - monotonicMs, Date.now() - wallMs);
+}
+
+/** Calls the program's code at once. Its failure must stop neither the mirror nor other listeners. */
+async function callSafely(callback: () => unknown): Promise<void> {
+  try {
+    await callback();
+  } catch (error) {
+    warn(`a callback of a mirror has failed: ${describeError(error)}`);
+  }
+}
+
+function warn(message: string): void {
+  process.emitWarning(message, "RaftKvWarning");
+}

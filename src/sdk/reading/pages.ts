@@ -1,0 +1,66 @@
+/** Reads a range at one revision in several calls. Each call has the whole timeout, so a slow consumer does not run out of time. */
+import type { KeyValue } from "../../../proto/etcd/kv.ts";
+import { defined } from "../../base/assert.ts";
+import { keyAfter, type Range } from "../arguments.ts";
+import { leftMs } from "../budget.ts";
+import type { Connection } from "../connection.ts";
+import { hasCode } from "../errors.ts";
+import { RPCS, revisionOf } from "../rpcs.ts";
+import type { CallOptions } from "../types.ts";
+
+/** etcd limits a page only by its keys. So pages begin small, and grow while they stay within the limits of bytes and time. */
+export const FIRST_PAGE_KEYS = 32;
+const MAX_PAGE_KEYS = 2048;
+const MAX_GROWTH = 4;
+const MAX_PAGE_BYTES = 2 * 1024 * 1024;
+/** The time of a smaller page is latency, which fewer keys would not shorten. */
+const MIN_PAGE_BYTES = 64 * 1024;
+const SHARE_OF_TIMEOUT = 1 / 4;
+
+export interface PageRequest extends Range {
+  readonly limit: number;
+  /** 0: the present. */
+  readonly revision: number;
+  readonly sort_order?: "DESCEND" | undefined;
+  readonly keys_only?: boolean;
+  readonly count_only?: boolean;
+}
+
+export interface Page {
+  readonly kvs: readonly KeyValue[];
+  readonly revision: number;
+  /** null: this page is the last one. */
+  readonly next: PageRequest | null;
+}
+
+export async function readPage(
+  connection: Connection,
+  request: PageRequest,
+  options: CallOptions,
+): Promise<Page> {
+  const { endpoint } = connection;
+  const budget = connection.budgetOf(options);
+  const wantedMs = leftMs(budget) * SHARE_OF_TIMEOUT;
+  const startMs = performance.now();
+  const response = await connection.read(RPCS.range, request, budget).catch((error: unknown) => {
+    // After a timeout on a connection that still works, the page may have been too large for the link.
+    const isConnected = endpoint !== null && endpoint === connection.endpoint;
+    if (hasCode(error, "unavailable") && isConnected && request.limit > 1) return null;
+    throw error;
+  });
+  if (response === null) return readPage(connection, { ...request, limit: 1 }, options);
+  const { kvs, more } = response;
+  const revision = request.revision || revisionOf(response);
+  if (!more) return { kvs, revision, next: null };
+  const { key } = defined(kvs.at(-1), "a page has keys");
+  const rest = request.sort_order === "DESCEND" ? { range_end: key } : { key: keyAfter(key) };
+  const limit = nextLimit(kvs, wantedMs / Math.max(1, performance.now() - startMs));
+  return { kvs, revision, next: { ...request, ...rest, revision, limit } };
+}
+
+/** `timeFactor`: how many times as long as the last page the next one may take. */
+function nextLimit(kvs: readonly KeyValue[], timeFactor: number): number {
+  const bytes = kvs.reduce((sum, { key, value }) => sum + key.length + value.length, 0);
+  const wantedBytes = Math.min(MAX_PAGE_BYTES, Math.max(MIN_PAGE_BYTES, bytes * timeFactor));
+  return Math.min(MAX_PAGE_KEYS, Math.ceil(kvs.length * Math.min(MAX_GROWTH, wantedBytes / bytes)));
+}

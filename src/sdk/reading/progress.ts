@@ -1,0 +1,32 @@
+/** Which servers can be asked for the progress of a watch. */
+import type { Connection } from "../connection.ts";
+import type { Endpoint } from "../endpoint.ts";
+import { hasCode } from "../errors.ts";
+import { RPCS } from "../rpcs.ts";
+import type { CallOptions } from "../types.ts";
+
+const known = new WeakMap<Endpoint, boolean>();
+
+/** Before 3.5.13, etcd answers a request for progress ahead of changes that it has yet to send. */
+export function hasOrderedProgress(version: string): boolean {
+  const [major = 0, minor = 0, patch = 0] = version.split(".").map((part) => Number.parseInt(part, 10));
+  return major > 3 || (major === 3 && (minor > 5 || (minor === 5 && patch >= 13)));
+}
+
+/** Resolves to false in doubt. */
+export async function reportsProgress(
+  connection: Connection,
+  endpoint: Endpoint,
+  options: CallOptions,
+): Promise<boolean> {
+  if (endpoint.isRaftKv) return true;
+  if (!known.has(endpoint)) {
+    const verdict = await connection.read(RPCS.status, {}, connection.budgetOf(options)).then(
+      ({ version }) => hasOrderedProgress(version),
+      // Only releases after 3.5.13 need a right for this call.
+      (error: unknown) => (hasCode(error, "permissionDenied") ? true : undefined),
+    );
+    if (verdict !== undefined && connection.endpoint === endpoint) known.set(endpoint, verdict);
+  }
+  return known.get(endpoint) === true;
+}

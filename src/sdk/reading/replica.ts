@@ -1,0 +1,52 @@
+/** The entries of a mirror. Changes are decoded aside, which may take turns of the event loop, and published in one synchronous step. */
+import type { KeyValue } from "../../../proto/etcd/kv.ts";
+import type { KvError } from "../errors.ts";
+import { invalidValue, nameOf, type Codec } from "../values.ts";
+
+/** A schema can turn a value into undefined. */
+const ABSENT = Symbol("absent");
+
+export class Replica<Value> {
+  readonly entries = new Map<string, Value>();
+  /** The keys whose latest value is not valid. */
+  readonly invalid = new Map<string, KvError>();
+  /** How many keys the store has at the published revision, also with invalid values. */
+  keyCount = 0;
+  readonly #staged = new Map<string, Value | typeof ABSENT>();
+  readonly #codec: Codec<Value, never>;
+  readonly #onInvalid: (error: KvError) => void;
+
+  constructor(codec: Codec<Value, never>, onInvalid: (error: KvError) => void) {
+    this.#codec = codec;
+    this.#onInvalid = onInvalid;
+  }
+
+  async stage(kvs: readonly KeyValue[]): Promise<void> {
+    for (const kv of kvs) {
+      const key = nameOf(kv.key);
+      let value: Value | typeof ABSENT = ABSENT;
+      try {
+        if (kv.version > 0n) value = await this.#codec.decode(kv.value);
+        this.invalid.delete(key);
+      } catch (cause) {
+        const error = invalidValue(kv, cause);
+        this.invalid.set(key, error);
+        this.#onInvalid(error);
+      }
+      // Keys that come and go must not pile up while nothing is published.
+      if (value === ABSENT && !this.entries.has(key)) this.#staged.delete(key);
+      else this.#staged.set(key, value);
+    }
+  }
+
+  /** Returns whether an entry was put or deleted. */
+  publish(): boolean {
+    const hasChanges = this.#staged.size > 0;
+    for (const [key, value] of this.#staged)
+      if (value === ABSENT) this.entries.delete(key);
+      else this.entries.set(key, value);
+    this.#staged.clear();
+    this.keyCount = this.entries.size + this.invalid.size;
+    return hasChanges;
+  }
+}

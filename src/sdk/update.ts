@@ -1,0 +1,151 @@
+/** Reads keys, and writes new values on the condition that no other write came between. */
+import type { KeyValue } from "../../proto/etcd/kv.ts";
+import type { Compare, TxnRequest } from "../../proto/etcd/rpc.ts";
+import { backoffMs, type Backoff } from "../base/backoff.ts";
+import { keyOf, requireOptions } from "./arguments.ts";
+import { abortError, following, leftMs, sleep, within, type Budget } from "./budget.ts";
+import type { Connection } from "./connection.ts";
+import { KvError, invalidArgument } from "./errors.ts";
+import { RPCS, revisionOf, type Sent } from "./rpcs.ts";
+import { transact } from "./transaction.ts";
+import type { Bytes, Guard, Store, WriteOptions } from "./types.ts";
+import { entryOf, type Codec } from "./values.ts";
+
+const CONFLICTS: Backoff = { firstMs: 2, maxMs: 50 };
+/** Of the old and the new values of an update. Larger ones might not fit into one request. */
+const MAX_COMPARED_BYTES = 256 * 1024;
+/** By default a transaction has at most 128 conditions. A guard takes one, and a key whose value is compared takes two. */
+const MAX_COMPARED_KEYS = 63;
+
+type ChangeOne<Value, Input> = (old: Value | undefined) => Input | Promise<Input>;
+type ChangeAll<Value, Input> = (old: (Value | undefined)[]) => readonly Input[] | Promise<readonly Input[]>;
+
+interface Update<Value, Input> {
+  readonly connection: Connection;
+  readonly codec: Codec<Value, Input>;
+  readonly keys: readonly Buffer[];
+  readonly guard: Guard | undefined;
+  readonly budget: Budget;
+}
+
+interface Updated<Input> {
+  readonly revision: number;
+  readonly values: readonly Input[];
+}
+
+export function newUpdate<Value, Input>(
+  connection: Connection,
+  codec: Codec<Value, Input>,
+): Store<Value, Input>["update"] {
+  /** The end of the last update of each key. Updates take turns, because at most one of them could succeed. */
+  const ends = new Map<string, Promise<unknown>>();
+
+  const inTurn = (
+    given: readonly Bytes[],
+    change: ChangeAll<Value, Input>,
+    options: WriteOptions,
+  ): Promise<Updated<Input>> => {
+    requireOptions(options, "guard");
+    const keys = Array.from(given, keyOf);
+    const budget = connection.budgetOf(options);
+    const names = keys.map((key) => key.toString("latin1"));
+    if (keys.length === 0) throw invalidArgument("an update needs at least one key");
+    if (new Set(names).size < names.length) throw invalidArgument("the keys of an update must differ");
+    const updated = within(Promise.all(names.map((name) => ends.get(name))), budget).then(() =>
+      update({ connection, codec, keys, guard: options.guard, budget }, change),
+    );
+    const ended: Promise<unknown> = within(updated, budget)
+      .catch(() => {})
+      .finally(() => {
+        for (const name of names) if (ends.get(name) === ended) ends.delete(name);
+      });
+    for (const name of names) ends.set(name, ended);
+    return updated;
+  };
+
+  return (async (keys: Bytes | Bytes[], change: unknown, options: WriteOptions = {}) => {
+    if (typeof change !== "function") throw invalidArgument("an update needs a function");
+    if (Array.isArray(keys)) return inTurn(keys, change as ChangeAll<Value, Input>, options);
+    const changeOne = change as ChangeOne<Value, Input>;
+    const { revision, values } = await inTurn([keys], async ([old]) => [await changeOne(old)], options);
+    return { revision, value: values[0] };
+  }) as Store<Value, Input>["update"];
+}
+
+async function update<Value, Input>(
+  { connection, codec, keys, guard, budget }: Update<Value, Input>,
+  change: ChangeAll<Value, Input>,
+): Promise<Updated<Input>> {
+  for (let conflicts = 1; ; conflicts++) {
+    const startMs = performance.now();
+    const old = await readAll(connection, keys, budget);
+    const { values, encoded } = await inTime(connection, budget, async () => {
+      const entries = await Promise.all(old.map((kv) => kv && entryOf(kv, codec)));
+      const changed = await change(entries.map((entry) => entry?.value));
+      if (!Array.isArray(changed) || changed.length !== keys.length)
+        throw invalidArgument(`the function of the update must return an array of ${keys.length} values`);
+      return {
+        values: changed,
+        encoded: await Promise.all(Array.from(changed, (each) => codec.encode(each))),
+      };
+    });
+    const response = await transact(connection, replacement(keys, old, encoded), guard, budget);
+    if (response.succeeded) return { revision: revisionOf(response), values };
+    await sleep(Math.random() * backoffMs(CONFLICTS, conflicts), budget);
+    // An attempt that the deadline cuts short would have an unknown outcome.
+    if (leftMs(budget) < 2 * (performance.now() - startMs)) {
+      const names = keys.map((key) => JSON.stringify(key.toString())).join(" or ");
+      throw new KvError("conflict", `other writes to ${names} came first, ${conflicts} times`);
+    }
+  }
+}
+
+/** Reads the keys at one revision. */
+async function readAll(
+  connection: Connection,
+  keys: readonly Buffer[],
+  budget: Budget,
+): Promise<readonly (KeyValue | undefined)[]> {
+  if (keys.length === 1) return [(await connection.read(RPCS.range, { key: keys[0] }, budget)).kvs[0]];
+  const success = keys.map((key) => ({ request_range: { key } }));
+  const { responses } = await transact(connection, { success }, undefined, budget);
+  return responses.map((each) => each.response_range?.kvs[0]);
+}
+
+function replacement(
+  keys: readonly Buffer[],
+  old: readonly (KeyValue | undefined)[],
+  values: readonly Buffer[],
+): Sent<TxnRequest> {
+  const compare = keys.map((key, at): Sent<Compare> => ({
+    key,
+    target: "MOD",
+    mod_revision: old[at]?.mod_revision ?? 0,
+  }));
+  const bytes = values.reduce((sum, value, at) => sum + value.length + (old[at]?.value.length ?? 0), 0);
+  // A restored cluster can have another value at the same revision.
+  if (bytes <= MAX_COMPARED_BYTES && keys.length <= MAX_COMPARED_KEYS)
+    for (const kv of old)
+      if (kv !== undefined) compare.push({ key: kv.key, target: "VALUE", value: kv.value });
+  const success = keys.map((key, at) => ({
+    request_put: { key, value: values[at], ignore_lease: old[at] !== undefined },
+  }));
+  return { compare, success };
+}
+
+/** Waits for the caller's code. Rejects with KvError if the budget or the client ends first. */
+async function inTime<Result extends object>(
+  connection: Connection,
+  budget: Budget,
+  work: () => Promise<Result>,
+): Promise<Result> {
+  const stop = following(budget.signal, connection.closed);
+  try {
+    const result = await within(work(), { ...budget, signal: stop.signal });
+    if (result !== undefined) return result;
+    if (stop.signal.aborted) throw abortError(stop.signal);
+    throw new KvError("unavailable", "timed out: the function of the update has not returned");
+  } finally {
+    stop.abort();
+  }
+}
