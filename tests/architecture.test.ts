@@ -20,6 +20,7 @@ const LAYERS = [
   "etcd-files",
   "net/grpc",
   "net",
+  "calling",
   "sdk",
   "auth",
   "routing",

@@ -16,7 +16,7 @@ import type { Guard } from "../auth/guard.ts";
 import type { CallOrigin } from "../auth/identity.ts";
 import { METHODS, pathsWhere, RPC } from "../net/methods.ts";
 import { MAX_ETCD_REQUEST_BYTES, MAX_RAISED_REQUEST_BYTES } from "../net/wire/arguments.ts";
-import type { Outgoing, Rpc, ServiceRpcs } from "../net/wire/wire.ts";
+import type { Outgoing, RpcTypes, ServiceRpcs } from "../net/wire/wire.ts";
 import type { CallRecord } from "../net/grpc/server/call-record.ts";
 import type { Declaration } from "../net/declaration.ts";
 import {
@@ -37,7 +37,7 @@ export interface CallContext extends CallOrigin {
 /** One function per RPC. A RaftKvError becomes a gRPC status, and a GrpcError stays one; any other error is a bug, and ends the process. */
 export type Handlers<S extends ServiceName> = {
   // limits/rate-reports.ts serves ReportRates.
-  readonly [M in keyof ServiceRpcs[S] as Exclude<M, "ReportRates">]: ServiceRpcs[S][M] extends Rpc<
+  readonly [M in keyof ServiceRpcs[S] as Exclude<M, "ReportRates">]: ServiceRpcs[S][M] extends RpcTypes<
     infer Request,
     infer Response
   >

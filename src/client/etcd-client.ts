@@ -1,13 +1,12 @@
-import { defined } from "../base/assert.ts";
 import { RaftKvError } from "../base/errors.ts";
+import { endingIn, isUnknownCall } from "../calling/meaning.ts";
 import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
-import { etcdSchema, methodIn } from "../net/wire/etcd-schema.ts";
 import { STATUS } from "../net/grpc/status.ts";
-import { RPC } from "../net/methods.ts";
+import { rpcByName, RPCS } from "../sdk/rpcs.ts";
 import { callingUser } from "./frontend-client.ts";
-import { FrontendConnection, isUnknownCall, statusOf, type RpcDefinition } from "./frontend-connection.ts";
+import { FrontendConnection } from "./frontend-connection.ts";
 import type { Messages, Services } from "../../proto/index.ts";
-import { MessageCodec, type CodecOptions } from "../net/wire/message-codec.ts";
+import type { CodecOptions } from "../net/wire/message-codec.ts";
 
 /** Integers are signed, and strings: they may have 64 bits, and commands print them as JSON. */
 const OPTIONS: CodecOptions = {
@@ -53,13 +52,6 @@ type EtcdRpcs = Prefixed<"KV", Services["etcdserverpb.KV"]> &
 
 type EtcdResponse<M extends keyof EtcdRpcs> = Received<EtcdRpcs[M]["response"]>;
 
-/** Every release of RaftKV answers it without a login or a leader, and etcd does not know it. */
-const RAFTKV_PROBE: RpcDefinition = {
-  path: RPC.FrontEnd.WhoAmI.path,
-  requestSerialize: () => Buffer.alloc(0),
-  responseDeserialize: () => ({}),
-};
-
 /** Calls the API of etcd at a frontend, for a command. */
 export class EtcdClient implements Disposable {
   readonly #connection: FrontendConnection;
@@ -75,8 +67,10 @@ export class EtcdClient implements Disposable {
     request: Sent<EtcdRpcs[M]["request"]> & object,
     timeoutMs?: number,
   ): Promise<EtcdResponse<M>> {
+    const [service = "", name = ""] = method.split("/");
+    const rpc = rpcByName(`etcdserverpb.${service}`, name, OPTIONS);
     try {
-      return (await this.#connection.call(definitionOf(method), request, timeoutMs)) as EtcdResponse<M>;
+      return (await this.#connection.call(rpc, request, timeoutMs)) as EtcdResponse<M>;
     } catch (error) {
       if (!(error instanceof RaftKvError) || error.code !== "permissionDenied" || !method.startsWith("KV/"))
         throw error;
@@ -95,7 +89,8 @@ export class EtcdClient implements Disposable {
    */
   async isAuthEnabled(): Promise<boolean> {
     try {
-      await this.#connection.call(RAFTKV_PROBE, {});
+      // Every release of RaftKV answers this without a login or a leader, and etcd does not know it.
+      await this.#connection.call(RPCS.whoAmI, {});
       return (await this.call("Auth/AuthStatus", {})).enabled;
     } catch (error) {
       if (!isUnknownCall(error)) throw error;
@@ -103,7 +98,7 @@ export class EtcdClient implements Disposable {
     try {
       await this.call("Auth/Authenticate", {});
     } catch (error) {
-      const status = statusOf(error);
+      const status = endingIn(error)?.status;
       if (status === STATUS.failedPrecondition) return false;
       if (status !== STATUS.invalidArgument) throw error;
     }
@@ -113,18 +108,4 @@ export class EtcdClient implements Disposable {
   [Symbol.dispose](): void {
     this.#connection[Symbol.dispose]();
   }
-}
-
-/** `name` is "Service/Method". proto-loader would describe all of etcd's messages first: a quarter of a command's time. */
-function definitionOf(name: string): RpcDefinition {
-  const [service = "", method = ""] = name.split("/");
-  const fullName = `etcdserverpb.${service}`;
-  const rpc = methodIn(etcdSchema(), fullName, method);
-  const request = MessageCodec.of(defined(rpc.resolvedRequestType, `no RPC ${name}`), OPTIONS);
-  const response = MessageCodec.of(defined(rpc.resolvedResponseType, `no RPC ${name}`), OPTIONS);
-  return {
-    path: `/${fullName}/${method}`,
-    requestSerialize: (message) => request.encode(message),
-    responseDeserialize: (bytes) => response.decode(bytes),
-  };
 }

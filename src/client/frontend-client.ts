@@ -7,6 +7,7 @@ import { schema } from "../net/wire/definition.ts";
 import { codeOfReply } from "../net/wire/error-codes.ts";
 import type { RequestOf, ResponseOf } from "../net/rpc-client.ts";
 import type { ServiceRpcs, WireCode } from "../net/wire/wire.ts";
+import { RPCS } from "../sdk/rpcs.ts";
 import { FrontendConnection } from "./frontend-connection.ts";
 import { protoLoader } from "./grpc-libraries.ts";
 
@@ -67,11 +68,7 @@ export class FrontendClient implements Disposable {
 
 /** Resolves to the user for whom `connection` calls; null if there is none, or rights do not count, or the call fails. */
 export async function callingUser(connection: FrontendConnection): Promise<string | null> {
-  const rpc = defined(frontEnd()["WhoAmI"], "no RPC FrontEnd.WhoAmI");
-  const rights = (await connection.call(rpc, {}).catch(() => null)) as ResponseOf<
-    "FrontEnd",
-    "WhoAmI"
-  > | null;
+  const rights = await connection.call(RPCS.whoAmI, {}).catch(() => null);
   return rights?.authEnabled === true && rights.user !== "" ? rights.user : null;
 }
 

@@ -1,24 +1,20 @@
-import type { ServiceDefinition, ServiceError } from "@grpc/grpc-js";
+import type { ServiceError } from "@grpc/grpc-js";
 import { RaftKvError, type ErrorCode } from "../base/errors.ts";
+import { endingOf, isUnknownCall } from "../calling/meaning.ts";
 import type { Dialer } from "../net/dialer.ts";
 import { splitAddress } from "../net/grpc/client/client-socket.ts";
 import { socketProblem } from "../net/grpc/socket-problem.ts";
-import { REASON_TRAILER, STATUS } from "../net/grpc/status.ts";
-import { codeOfStatus, reasonOf } from "../net/wire/error-codes.ts";
+import { STATUS } from "../net/grpc/status.ts";
+import { codeOfStatus } from "../net/wire/error-codes.ts";
 import { explanationOf } from "../net/wire/etcd-errors.ts";
-import type { RpcCodec } from "../net/wire/rpc-codec.ts";
-import { pathsWhere, RPC, pathOf } from "../net/methods.ts";
+import type { Rpc } from "../net/wire/rpc.ts";
+import { pathsWhere, RPC } from "../net/methods.ts";
 import type { Channel } from "../sdk/channel.ts";
 import { Connection, type ConnectionSettings } from "../sdk/connection.ts";
 import { Endpoint, type Dialing } from "../sdk/endpoint.ts";
 import { KvError } from "../sdk/errors.ts";
 import { onlyReads } from "../sdk/transaction.ts";
 import { grpcJs, openChannel } from "./grpc-libraries.ts";
-
-export type RpcDefinition = Pick<
-  ServiceDefinition[string],
-  "path" | "requestSerialize" | "responseDeserialize"
->;
 
 /** They change nothing, so their outcome is never in doubt. */
 const READS = pathsWhere(
@@ -37,6 +33,9 @@ function repetitionOf(path: string, request: object): "read" | "write" | null {
   if (LEADER_READS.has(path) || (path === RPC.KV.Txn.path && onlyReads(request))) return "read";
   return REPEATABLE_WRITES.has(path) ? "write" : null;
 }
+
+/** No address has accepted a connection, and TLS has failed at one of them. */
+export class TlsRefusal extends RaftKvError {}
 
 /** A command's connection to frontends or members. Errors are for people: they say what happened and what to do. */
 export class FrontendConnection implements Disposable {
@@ -59,7 +58,11 @@ export class FrontendConnection implements Disposable {
   }
 
   /** Resolves to the response. With one address, every call is sent once. Rejects with RaftKvError. */
-  async call(rpc: RpcDefinition, request: object, timeoutMs = this.#timeoutMs): Promise<object> {
+  async call<Request extends object, Response extends object>(
+    rpc: Rpc<Request, Response>,
+    request: NoInfer<Request>,
+    timeoutMs = this.#timeoutMs,
+  ): Promise<Response> {
     // Loading the library must not use up the timeout.
     grpcJs();
     const budget = { deadline: performance.now() + timeoutMs };
@@ -75,17 +78,12 @@ export class FrontendConnection implements Disposable {
 
   /** Makes a call that earlier releases lack. `purpose` continues the error "the cluster is too old". Rejects with RaftKvError. */
   async callIfKnown<Request extends object, Answer extends object>(
-    codec: RpcCodec<Request, Answer>,
+    rpc: Rpc<Request, Answer>,
     request: Request,
     purpose: string,
   ): Promise<Answer> {
     try {
-      const definition = {
-        path: pathOf(codec),
-        requestSerialize: codec.encodeRequest,
-        responseDeserialize: codec.decodeAnswer,
-      };
-      return (await this.call(definition, request)) as Answer;
+      return await this.call(rpc, request);
     } catch (error) {
       if (!isUnknownCall(error)) throw error;
       const why = `the cluster at ${this.#address} is too old ${purpose}: upgrade its members and frontends`;
@@ -117,7 +115,7 @@ export class FrontendConnection implements Disposable {
     if (code === "unknownOutcome") throw new RaftKvError(code, message, { cause });
     if (cause instanceof KvError) this.rethrow(cause);
     const status = cause instanceof Error && "metadata" in cause ? (cause as ServiceError) : null;
-    if (status !== null && (code !== "unavailable" || reasonIn(status) !== null))
+    if (status !== null && (code !== "unavailable" || endingOf(status).reason !== null))
       throw this.#explained(status, null, this.#timeoutMs);
     if (code !== "unavailable") throw new RaftKvError("failedPrecondition", message, { cause: error });
     const what = `the cluster at ${this.#addresses.join(", ")} did not answer within ${this.#timeoutMs / 1000} s`;
@@ -131,19 +129,21 @@ export class FrontendConnection implements Disposable {
 
   async #connect(timeoutMs: number, path: string | null): Promise<Endpoint> {
     const problems: string[] = [];
+    let hasTlsFailed = false;
     const shareMs = Math.ceil(timeoutMs / this.#addresses.length);
     for (const address of this.#addresses) {
       this.#endpoint?.abandon();
       this.#endpoint = new Endpoint(this.#dialing({}), address, shareMs);
       const outcome = await this.#endpoint.connect({ deadline: performance.now() + shareMs });
       if (outcome === "connected") return this.#endpoint;
+      hasTlsFailed ||= (this.#channel?.tlsError ?? null) !== null;
       // A member that waits for its cluster accepts the connection, and stays silent.
       const silence = `no answer from ${address} within ${shareMs / 1000} s: nothing was done; ${whereToLook(path)}`;
       problems.push(
         this.#whyNoAddress(address) ?? (outcome === "silent" ? silence : this.#whyNotConnected(address)),
       );
     }
-    throw new RaftKvError("unavailable", problems.join("; "));
+    throw new (hasTlsFailed ? TlsRefusal : RaftKvError)("unavailable", problems.join("; "));
   }
 
   #whyNoAddress(address: string): string | null {
@@ -180,7 +180,7 @@ export class FrontendConnection implements Disposable {
   /** `path` null: the call is known to have had no effect. */
   #explained(error: ServiceError, path: string | null, timeoutMs: number): RaftKvError {
     const address = this.#address;
-    const reason = reasonIn(error);
+    const { reason } = endingOf(error);
     const details = explanationOf(error.details, reason);
     const explain = (code: ErrorCode, message: string) => new RaftKvError(code, message, { cause: error });
     const unanswered = (message: string) => {
@@ -228,20 +228,6 @@ export class FrontendConnection implements Disposable {
   }
 }
 
-function reasonIn({ metadata, details }: ServiceError): ReturnType<typeof reasonOf> {
-  return reasonOf({ reason: String(metadata.get(REASON_TRAILER)[0] ?? ""), message: details });
-}
-
 function whereToLook(path: string | null): string {
   return path === RPC.FrontEnd.Status.path ? "see the log of that process" : 'see "raftkv status"';
-}
-
-/** Returns whether a call has failed because the other side does not have it, as one of an earlier release. */
-export function isUnknownCall(error: unknown): boolean {
-  return statusOf(error) === STATUS.unimplemented;
-}
-
-/** Returns the gRPC status with which a call has failed, if it has one. */
-export function statusOf(error: unknown): unknown {
-  return error instanceof RaftKvError ? Object(error.cause).code : undefined;
 }

@@ -1,6 +1,6 @@
 /** Calls the service Limits of raft.proto, at a frontend or a member. */
 import type { Dialer } from "../net/dialer.ts";
-import type { RpcCodec } from "../net/wire/rpc-codec.ts";
+import type { Rpc } from "../net/wire/rpc.ts";
 import { FrontendConnection } from "./frontend-connection.ts";
 
 /** Rejects with RaftKvError. */
@@ -10,7 +10,7 @@ export async function callLimits<Request extends object, Answer extends object>(
     timeout,
     dialer,
   }: { readonly address: string; readonly timeout: number; readonly dialer: Dialer },
-  rpc: RpcCodec<Request, Answer>,
+  rpc: Rpc<Request, Answer>,
   request: Request,
 ): Promise<Answer> {
   using connection = new FrontendConnection(address, timeout, dialer);

@@ -1,6 +1,6 @@
 /** What the declaration of a method says. The declarations are in methods.ts. */
 import { NO_KEYS, type RequestFormat, type BySchema } from "./requests/request-format.ts";
-import type { MethodNames, Rpc } from "./wire/wire.ts";
+import type { MethodNames, RpcTypes } from "./wire/wire.ts";
 import type { Decoded } from "./wire/etcd-codec.ts";
 import type { Services } from "../../proto/index.ts";
 
@@ -107,7 +107,7 @@ type Declared<Name, Rows> = {
 
 /** The request of a method as the pipeline decodes it by the schema. A service without a schema gets the bytes. */
 type GeneratedRequest<Name, M> = Name extends keyof Services
-  ? Services[Name][M & keyof Services[Name]] extends Rpc<infer Request, unknown>
+  ? Services[Name][M & keyof Services[Name]] extends RpcTypes<infer Request, unknown>
     ? Name extends `raft.${string}`
       ? Request
       : Decoded<Request>

@@ -21,7 +21,6 @@ import { GET_ARG, GET_KEY, PAST_CHANGES, PUT_MANY, PUT_ONE, withCodec } from "./
 import { LIST_LIMITS, REMOVE_LIMIT, SET_LIMIT } from "./wire/limit-codec.ts";
 import { MOMENT } from "./wire/history-codec.ts";
 import { NO_KEYS } from "./requests/request-format.ts";
-import { defined } from "../base/assert.ts";
 import type { ServiceName } from "./wire/definition.ts";
 
 export const RPC = {
@@ -219,12 +218,4 @@ export function pathsWhere(has: (row: Declaration, path: string) => boolean): Re
 /** Returns whether only members make the call. */
 export function isBetweenServers(path: string): boolean {
   return METHODS.get(path)?.peer !== undefined;
-}
-
-/** Returns the path of the method that is declared with a codec. */
-export function pathOf(codec: object): string {
-  return defined(
-    METHODS.values().find(({ format }) => format.codec === codec),
-    "no method has the codec",
-  ).path;
 }

@@ -6,21 +6,36 @@ import type { GrpcClient } from "./grpc/client/client.ts";
 import type { ConnectionSettings } from "./grpc/client/socket-connection.ts";
 import type { Traffic } from "./grpc/http2/stream.ts";
 import type { Metadata } from "./grpc/metadata.ts";
-import { STATUS } from "./grpc/status.ts";
+import { STATUS, type GrpcError } from "./grpc/status.ts";
 import { callUnary } from "./grpc/server/unary-call.ts";
 import { services, type ServiceName } from "./wire/definition.ts";
 import { codeOfStatus, reasonOf } from "./wire/error-codes.ts";
 import { pathsWhere } from "./methods.ts";
-import type { Rpc, ServiceRpcs, Outgoing } from "./wire/wire.ts";
+import type { Rpc } from "./wire/rpc.ts";
+import type { RpcTypes, ServiceRpcs, Outgoing } from "./wire/wire.ts";
 
 export type RequestOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
-  ServiceRpcs[S][M] extends Rpc<infer Request, unknown> ? Outgoing<Request> : never;
+  ServiceRpcs[S][M] extends RpcTypes<infer Request, unknown> ? Outgoing<Request> : never;
 export type ResponseOf<S extends ServiceName, M extends keyof ServiceRpcs[S]> =
-  ServiceRpcs[S][M] extends Rpc<unknown, infer Response> ? Response : never;
+  ServiceRpcs[S][M] extends RpcTypes<unknown, infer Response extends object> ? Response : never;
 
 const HIDE_TIMEOUT = pathsWhere(({ hidesTimeout }) => hidesTimeout === true);
 const MULTIPLEXED = pathsWhere(({ isMultiplexed }) => isMultiplexed === true);
 const NO_METADATA: Metadata = [];
+
+/** Returns the descriptor of a method of raft.proto, with the types of its messages. */
+export function nativeRpc<S extends ServiceName, M extends keyof ServiceRpcs[S] & string>(
+  service: S,
+  method: M,
+): Rpc<RequestOf<S, M>, ResponseOf<S, M>> {
+  return services[service][method] as Rpc<never, unknown> as Rpc<RequestOf<S, M>, ResponseOf<S, M>>;
+}
+
+/** Returns the error of a call that has ended with a status. `isUnprocessed`: see CallEnd. */
+export function errorOfStatus(address: string, cause: GrpcError, isUnprocessed: boolean): RaftKvError {
+  const code = isUnprocessed ? "unavailable" : codeOfStatus(cause.status, reasonOf(cause));
+  return new RaftKvError(code, `${address}: ${cause.message}`, { cause });
+}
 
 /** Calls one service of one process. It connects with the first call, and again when the connection is lost. */
 export class RpcClient<S extends ServiceName> {
@@ -38,7 +53,7 @@ export class RpcClient<S extends ServiceName> {
     address: string,
     dialer: Dialer = PLAIN_DIALER,
     traffic: Traffic = { sentBytes: 0, receivedBytes: 0 },
-    settings: Pick<ConnectionSettings, "pace" | "silenceMs"> = {},
+    settings: Pick<ConnectionSettings, "pace"> = {},
   ) {
     this.#traffic = traffic;
     this.address = address;
@@ -112,7 +127,6 @@ export class RpcClient<S extends ServiceName> {
   #errorOf({ error, isUnprocessed }: CallEnd): RaftKvError {
     const cause = defined(error, "a call without answer has an error");
     if (cause.status === STATUS.unauthenticated) this.dialer.urls?.refused(this.address);
-    const code = isUnprocessed ? "unavailable" : codeOfStatus(cause.status, reasonOf(cause));
-    return new RaftKvError(code, `${this.address}: ${cause.message}`, { cause });
+    return errorOfStatus(this.address, cause, isUnprocessed);
   }
 }

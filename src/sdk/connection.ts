@@ -4,10 +4,13 @@
  * A read is sent until it is answered. So is a write to RaftKV, always with the same ids, by which the cluster applies it once. etcd knows no
  * such ids, so there a write is sent again only if it certainly had no effect.
  */
+import { defined } from "../base/assert.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
+import { makeCall } from "../calling/call.ts";
+import { Login, type Account, type Authenticate } from "../calling/login.ts";
 import { CLIENT_CALL } from "../net/wire/client-call.ts";
-import { abortError, budgetOf, leftMs, sleep, within, type Budget } from "./budget.ts";
-import { Endpoint, type Dialing } from "./endpoint.ts";
+import { abortError, budgetOf, leftMs, sleep, within, type Budget, following } from "./budget.ts";
+import { Endpoint, type Dialing, type Headers } from "./endpoint.ts";
 import { KvError, hasCode } from "./errors.ts";
 import { failureOf, otherCluster, type Failure } from "./failure.ts";
 import { RPCS, revisionOf, type Rpc } from "./rpcs.ts";
@@ -17,14 +20,18 @@ import { WriteIds, type WriteId } from "./write-ids.ts";
 const RETRY: Backoff = { firstMs: 10, maxMs: 250 };
 /** Grows with each round of the addresses without an answer, so that a slow link gets through. */
 const PROBE: Backoff = { firstMs: 1000, maxMs: 16_000 };
-const MAX_LOGINS = 3;
+/**
+ * A rate limit holds a call, and refuses it a tenth of its time before the deadline, within 50 and 250 ms. If the refusal arrives too late,
+ * the outcome is unknown. So after one refusal, the next attempt needs so many times as long as that one took, within these bounds.
+ */
+const AFTER_OVERLOAD = { factor: 20, minMs: 200, maxMs: 2500 } as const;
 
 export interface ConnectionSettings extends Dialing {
   /** "host:port" */
   readonly addresses: readonly string[];
   /** The index of the address to try first. Absent: any. */
   readonly first?: number;
-  readonly login: { readonly name: string; readonly password: string } | null;
+  readonly login: Account | null;
   readonly timeoutMs: number;
 }
 
@@ -37,10 +44,28 @@ interface Write {
   retryScope: string | undefined;
 }
 
+/** How far a call has come. */
+interface Progress {
+  readonly budget: Budget;
+  readonly login: Login | null;
+  /** Attempts, and connections that have failed. */
+  rounds: number;
+  /** Of the last attempt. */
+  endpoint: Endpoint | null;
+  sentMs: number;
+  last: KvError | null;
+  /** The next attempt is sent only with so much time left. */
+  neededMs: number;
+  /** The addresses at which another cluster has answered. */
+  readonly foreign: string[];
+}
+
 export class Connection {
   /** Writes wait for these, so that a watch has every write that the client begins after it. */
   readonly startingWatches = new Set<Promise<unknown>>();
   readonly #settings: ConnectionSettings;
+  readonly #login: Login | null;
+  readonly #authenticate: Authenticate = (account) => this.read(RPCS.authenticate, account, this.budgetOf());
   readonly #closing = new AbortController();
   readonly #ids = new WriteIds();
   #endpoint: Endpoint | null = null;
@@ -52,8 +77,6 @@ export class Connection {
   /** Endpoints that were tried since the last answer, and did not fail at once. */
   #silences = 0;
   #openedMs = Infinity;
-  #token: string | null = null;
-  #loggingIn: Promise<void> | null = null;
   /** Of the last answer. */
   #revision = 0;
   /** Of the first answer. Revisions, leases and locks mean nothing in another cluster, so the client stays with this one, or with its standby after a takeover. */
@@ -62,11 +85,9 @@ export class Connection {
   #verified: Endpoint | null = null;
 
   constructor(settings: ConnectionSettings) {
-    const headersOf: Dialing["headersOf"] = (address) => ({
-      ...settings.headersOf(address),
-      ...(this.#token !== null && { token: this.#token }),
-    });
-    this.#settings = { ...settings, headersOf };
+    const { login: account } = settings;
+    this.#login = account && new Login(async () => [account], { nowMs: () => performance.now() });
+    this.#settings = { ...settings, headersOf: (address) => this.#withToken(settings.headersOf(address)) };
     this.#turn = settings.first ?? Math.floor(Math.random() * settings.addresses.length);
   }
 
@@ -125,19 +146,8 @@ export class Connection {
   }
 
   /** Resolves also if the cluster has no authentication. All calls share one login. */
-  logIn(): Promise<void> {
-    const { login } = this.#settings;
-    if (login === null) return Promise.resolve();
-    const authenticate = async (): Promise<void> => {
-      // etcd refuses a login that comes with an invalid token.
-      this.#token = null;
-      try {
-        this.#token = (await this.read(RPCS.authenticate, login, this.budgetOf())).token;
-      } catch (error) {
-        if (!hasCode(error, "failedPrecondition")) throw error;
-      }
-    };
-    return (this.#loggingIn ??= authenticate().finally(() => (this.#loggingIn = null)));
+  async logIn(): Promise<void> {
+    await this.#login?.logIn(this.#authenticate);
   }
 
   /** Rejects with KvError if addresses that answer at once are of different RaftKV clusters. Two clients could each choose one. */
@@ -169,39 +179,95 @@ export class Connection {
     budget: Budget,
     write: Write | null,
   ): Promise<Response> {
-    let last = null as KvError | null;
-    /** The addresses at which another cluster has answered. */
-    const foreign = new Set<string>();
-    const mayLogIn = this.#settings.login !== null && rpc.path !== RPCS.authenticate.path;
-    for (let failures = 0, logins = 0; ; failures++) {
-      if (failures > 0) await sleep(backoffMs(RETRY, failures) * (0.5 + Math.random()), budget);
-      if (mayLogIn && this.#loggingIn !== null) await within(this.#loggingIn, budget);
-      this.#requireTime(budget, last);
-      if (this.endpoint === null)
-        await within(this.#open(), budget).catch(
-          (error: KvError) => (last = foreign.size > 0 ? last : error),
-        );
-      if (last?.code === "unauthenticated" && logins === 0) throw last;
-      const { endpoint } = this;
-      if (endpoint === null) continue;
-      this.#requireTime(budget, last);
-      const token = this.#token;
-      const outcome = await this.#attempt(endpoint, rpc, request, budget, write);
-      if ("response" in outcome) return outcome.response;
-      last = outcome.error;
-      const isFinal =
-        outcome.remedy === null || (outcome.remedy === "login" && (!mayLogIn || ++logins > MAX_LOGINS));
+    const login = rpc.path === RPCS.authenticate.path ? null : this.#login;
+    const call: Progress = {
+      budget,
+      login,
+      rounds: 0,
+      endpoint: null,
+      sentMs: 0,
+      last: null,
+      neededMs: 0,
+      foreign: [],
+    };
+    try {
+      return await makeCall<Response, Failure>({
+        login,
+        authenticate: this.#authenticate,
+        prepare: () => this.#awaitEndpoint(call),
+        send: async () => {
+          const outcome = await this.#attempt(
+            defined(call.endpoint, "a call has an endpoint"),
+            rpc,
+            request,
+            budget,
+            write,
+          );
+          if ("error" in outcome) call.last = outcome.error;
+          return outcome;
+        },
+        within: (renewal) => within(renewal, budget),
+        retry: (failure) => this.#retry(call, failure, write),
+      });
+    } catch (error) {
       // A refusal names no cluster. It may come from another one, so the next call tries the next address.
-      if (isFinal && last.code === "unauthenticated" && this.#needsCheck(endpoint)) endpoint.abandon();
-      if (isFinal) throw last;
-      if (last.code === "clusterChanged") foreign.add(endpoint.address);
-      if (this.#settings.addresses.every((address) => foreign.has(address))) throw last;
-      // A call that its own budget has ended says nothing about the member.
-      this.#requireTime(budget, last);
-      if (outcome.remedy === "otherMember" && leftMs(budget) > RETRY.firstMs) endpoint.abandon();
-      if (write?.isDoubtful === true && write.retryScope === undefined) throw last;
-      if (outcome.remedy === "login" && token === this.#token) await within(this.logIn(), budget);
+      if (hasCode(error, "unauthenticated") && call.endpoint !== null && this.#needsCheck(call.endpoint))
+        call.endpoint.abandon();
+      throw error;
     }
+  }
+
+  /** Backs off, and resolves when the call has a token and an endpoint. */
+  async #awaitEndpoint(call: Progress): Promise<void> {
+    const { budget, login } = call;
+    do {
+      if (call.rounds > 0) await sleep(backoffMs(RETRY, call.rounds) * (0.5 + Math.random()), budget);
+      call.rounds += 1;
+      if (login?.token === null && login.pending !== null) await within(login.pending, budget);
+      if (call.neededMs > 0 && leftMs(budget) < call.neededMs) await this.#runOut(call);
+      this.#requireTime(budget, call.last);
+      if (this.endpoint === null)
+        await within(this.#open(), budget).catch((error: KvError) => {
+          if (call.foreign.length > 0) return;
+          if (error.code === "unauthenticated") throw error;
+          call.last = error;
+        });
+      call.endpoint = this.endpoint;
+    } while (call.endpoint === null);
+    this.#requireTime(budget, call.last);
+    call.sentMs = performance.now();
+  }
+
+  /** Waits for the deadline, so that a program which calls again at once is still held back. */
+  async #runOut({ budget, last }: Progress): Promise<void> {
+    const stop = following(budget.signal, this.closed);
+    await sleep(leftMs(budget), stop);
+    stop.abort();
+    this.#requireTime({ deadline: 0, signal: budget.signal }, last);
+  }
+
+  /** Leaves a member that has failed. Throws if the call must not be sent again. */
+  #retry(call: Progress, { error, remedy }: Failure, write: Write | null): void {
+    const { budget, foreign } = call;
+    const endpoint = defined(call.endpoint, "a call has an endpoint");
+    if (error.code === "clusterChanged") foreign.push(endpoint.address);
+    if (this.#settings.addresses.every((address) => foreign.includes(address))) throw error;
+    // A call that its own budget has ended says nothing about the member.
+    this.#requireTime(budget, error);
+    if (remedy === "otherMember" && leftMs(budget) > RETRY.firstMs) endpoint.abandon();
+    if (write?.isDoubtful === true && write.retryScope === undefined) throw error;
+    const { factor, minMs, maxMs } = AFTER_OVERLOAD;
+    const tookMs = performance.now() - call.sentMs;
+    call.neededMs = remedy === "waiting" ? Math.min(maxMs, Math.max(minMs, factor * tookMs)) : 0;
+  }
+
+  #withToken(headers: Headers): Headers {
+    if (this.#login === null) return headers;
+    const { token, pending } = this.#login;
+    if (token !== null) return { ...headers, token };
+    // A command brings its first token along. etcd refuses a login that comes with an invalid one.
+    const { token: _, ...others } = headers;
+    return pending === null ? headers : others;
   }
 
   async #attempt<Request, Response extends object>(
@@ -215,13 +281,11 @@ export class Connection {
     if (this.#needsCheck(endpoint) && !isPreliminary) {
       const check = await this.#attempt(endpoint, RPCS.members, {}, budget, null);
       if (!("response" in check)) return check;
-      this.#requireTime(budget, null);
-      if (!endpoint.isUsable)
-        return {
-          error: new KvError("unavailable", `${endpoint.address} has failed`),
-          effect: "none",
-          remedy: "otherMember",
-        };
+    }
+    this.#requireTime(budget, null);
+    if (!endpoint.isUsable) {
+      const error = new KvError("unavailable", `${endpoint.address} has failed`);
+      return { error, effect: "none", remedy: "otherMember" };
     }
     if (write !== null && endpoint.retryScope === undefined) {
       const refusal = await this.#awaitScope(write, endpoint, budget);

@@ -5,6 +5,7 @@ import { RAFT_SCHEMA } from "../../proto/schemas.ts";
 import { defined } from "../base/assert.ts";
 import { etcdSchema, methodIn, schemaIn } from "../net/wire/etcd-schema.ts";
 import { MessageCodec, type CodecOptions } from "../net/wire/message-codec.ts";
+import type { Rpc } from "../net/wire/rpc.ts";
 
 const SCALARS = { uint32: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" } as const;
 const ETCD_OPTIONS: CodecOptions = {
@@ -22,11 +23,7 @@ export type Sent<Value> = Value extends bigint
       ? readonly Sent<Element>[]
       : { readonly [Field in keyof Value]?: Sent<Value[Field]> | undefined };
 
-export interface Rpc<Request, Response> {
-  readonly path: string;
-  readonly requestSerialize: (request: Request) => Buffer;
-  readonly responseDeserialize: (bytes: Buffer) => Response;
-}
+export type { Rpc };
 
 type RpcOf<Types> = Types extends { request: infer Request; response: infer Response }
   ? Rpc<Sent<Request>, Response>
@@ -34,23 +31,28 @@ type RpcOf<Types> = Types extends { request: infer Request; response: infer Resp
 
 let raftSchema: protobuf.Namespace | null = null;
 
-/** The schema is parsed at the first call, because members load this module, too. */
+/** Returns the descriptor of a method, with the types of its messages. */
 export function rpc<Service extends keyof Services, Name extends keyof Services[Service] & string>(
   service: Service,
   name: Name,
 ): RpcOf<Services[Service][Name]> {
+  return rpcByName(service, name, ETCD_OPTIONS) as RpcOf<Services[Service][Name]>;
+}
+
+/** `options` are for etcd's messages. The schema is parsed at the first call, because members load this module, too. */
+export function rpcByName(service: string, name: string, options: CodecOptions): Rpc<object, object> {
   const isNative = service.startsWith("raft.");
   const codecOf = (side: "resolvedRequestType" | "resolvedResponseType"): MessageCodec => {
     const schema = isNative ? (raftSchema ??= schemaIn(RAFT_SCHEMA)) : etcdSchema();
     const type = methodIn(schema, service, name)[side];
-    return MessageCodec.of(defined(type, `no RPC ${name}`), isNative ? RAFT_OPTIONS : ETCD_OPTIONS);
+    return MessageCodec.of(defined(type, `no RPC ${name}`), isNative ? RAFT_OPTIONS : options);
   };
   let [request, response]: [MessageCodec?, MessageCodec?] = [];
   return {
     path: `/${service}/${name}`,
     requestSerialize: (message: object) => (request ??= codecOf("resolvedRequestType")).encode(message),
     responseDeserialize: (bytes: Buffer) => (response ??= codecOf("resolvedResponseType")).decode(bytes),
-  } as RpcOf<Services[Service][Name]>;
+  };
 }
 
 export const RPCS = {

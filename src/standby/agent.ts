@@ -6,13 +6,13 @@ import { Condition } from "../backup/agent/condition.ts";
 import { FailureLog } from "../backup/agent/failure-log.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
 import { expectedError, RaftKvError } from "../base/errors.ts";
-import { REFUSALS } from "../net/wire/etcd-errors.ts";
+import { isNamed } from "../calling/meaning.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
 import { align } from "./alignment.ts";
 import { refusal, requireRoot, STATUS_CALL } from "./calling/calls.ts";
 import { Claim, notesOf } from "./claim.ts";
 import { fenceOf } from "./calling/fence.ts";
-import { hasText, isPassing, type Link } from "./calling/link.ts";
+import { isPassing, type Link } from "./calling/link.ts";
 import type { FollowParts } from "./parts.ts";
 import { isTakingOver, phaseOf } from "./phase.ts";
 import { Session } from "./session.ts";
@@ -88,8 +88,7 @@ export class Agent {
       const notes = { source: parts.source.addresses, sourceClusterId: source.clusterId };
       this.#claim = await Claim.take(parts, this.#standby, null, notes);
     } catch (error) {
-      if (hasText(error, REFUSALS.notEmpty))
-        throw notEmpty("is not empty: it has keys, a history, leases or users");
+      if (isNamed(error, "notEmpty")) throw notEmpty("is not empty: it has keys, a history, leases or users");
       // Another agent may have begun at the same time.
       if ((await this.#standby.read()).state === null) throw error;
     }
@@ -205,7 +204,7 @@ export class Agent {
       if (name !== "sealed") next.observe(name === "held" ? { kind: "parted", reason } : { kind: "changed" });
     }
     // The source has given a key other numbers than the standby would.
-    if (hasText(error, REFUSALS.misfit)) next.note({ differentRevision: now.revision, differentMember: "" });
+    if (isNamed(error, "misfit")) next.note({ differentRevision: now.revision, differentMember: "" });
     await next.release({ fault, sessionFault: claim.notes.sessionFault });
     return true;
   }

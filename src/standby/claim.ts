@@ -2,14 +2,14 @@
 import { Condition } from "../backup/agent/condition.ts";
 import { defined } from "../base/assert.ts";
 import { expectedError, nullIfExpected, RaftKvError } from "../base/errors.ts";
+import { isNamed } from "../calling/meaning.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import { leaseItem } from "../engine/kv/standby/items.ts";
 import { EMPTY_STEP, encodeStep, type StandbyStep } from "../engine/kv/standby/standby-step.ts";
 import { codecOf } from "../net/wire/definition.ts";
-import { REFUSALS } from "../net/wire/etcd-errors.ts";
 import type { StandbyNotes, StandbyState } from "../net/wire/wire.ts";
 import { rpc } from "../sdk/rpcs.ts";
-import { CALL_MS, hasText, LONG_CALL_MS, type Link } from "./calling/link.ts";
+import { CALL_MS, LONG_CALL_MS, type Link } from "./calling/link.ts";
 import type { FollowParts } from "./parts.ts";
 import { nextPhase, phaseNotes, phaseOf, type Observation, type Phase, type PhaseNotes } from "./phase.ts";
 import type { StandbyClient } from "./standby-client.ts";
@@ -133,7 +133,7 @@ export class Claim implements Disposable {
     try {
       await this.step({ items: leaseItem({ id: UNUSED_LEASE, ttlSeconds: 0 }) });
     } catch (error) {
-      if (!hasText(error, REFUSALS.noSpace)) throw error;
+      if (!isNamed(error, "noSpace")) throw error;
       const advice =
         'Raise its quota or free its disk. If the source has shrunk, run "raftkv follow run --reload"';
       throw new RaftKvError("failedPrecondition", `${expectedError(error).message}. ${advice}`);

@@ -1,8 +1,9 @@
 /** Finds out whether a new connection to the source continues the history of the standby (Y3). A restore of etcd can keep its cluster id. */
+import { isCompacted } from "../calling/meaning.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import { itemsIn } from "../engine/kv/standby/items.ts";
 import { RPCS } from "../sdk/rpcs.ts";
-import { isCompacted, latestRevision } from "./calling/calls.ts";
+import { latestRevision } from "./calling/calls.ts";
 import { changesAfter, Compacted } from "./calling/changes.ts";
 import type { Claim } from "./claim.ts";
 import { Comparison } from "./comparison.ts";

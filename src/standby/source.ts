@@ -2,14 +2,14 @@
 import type { Condition } from "../backup/agent/condition.ts";
 import { askAll } from "../base/ask-all.ts";
 import { nullIfExpected, RaftKvError } from "../base/errors.ts";
+import { isNamed, isUnknownCall } from "../calling/meaning.ts";
 import { pause, type Clock } from "../engine/node/clock.ts";
 import { ofMajority } from "../net/meant-cluster.ts";
-import { REFUSALS } from "../net/wire/etcd-errors.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
 import { rpc } from "../sdk/rpcs.ts";
 import { latestRevision, refusal } from "./calling/calls.ts";
 import { notesOf } from "./claim.ts";
-import { hasText, isPassing, isUnimplemented, Link, type Side } from "./calling/link.ts";
+import { isPassing, Link, type Side } from "./calling/link.ts";
 import { advertisedAddresses, answererAt } from "./members.ts";
 import type { FollowParts } from "./parts.ts";
 import { isTakingOver, phaseOf } from "./phase.ts";
@@ -79,8 +79,7 @@ async function connectToAny(side: Side, clock: Clock, until: Condition | null): 
   const why = errors.map(({ message }) => message).join("; ");
   const advice = "Check that it runs and has a leader, and check SOURCE, --source-cacert and --source-cert";
   // During a takeover, a name or a balancer may have been moved to the standby already.
-  const isMoved = (error: RaftKvError): boolean =>
-    side.remembered !== undefined && hasText(error, REFUSALS.standby);
+  const isMoved = (error: RaftKvError): boolean => side.remembered !== undefined && isNamed(error, "standby");
   throw (
     errors.find((error): boolean => !isMoved(error) && !isPassing(error)) ??
     new RaftKvError("unavailable", `${why}. ${advice}`)
@@ -98,7 +97,7 @@ export async function readLimits({ budget, logins, certificateName }: Side, link
         limit && !limit.dryRun && users.has(limit.user) ? limit : [],
       );
   } catch (error) {
-    if (!isUnimplemented(error)) throw error;
+    if (!isUnknownCall(error)) throw error;
   }
 }
 

@@ -1,10 +1,11 @@
 /** Calls the standby. All its calls may be repeated, so they go to one member after the other. */
 import { RaftKvError } from "../base/errors.ts";
+import { isUnknownCall } from "../calling/meaning.ts";
 import { pause } from "../engine/node/clock.ts";
 import type { StandbyReply, StandbyState } from "../net/wire/wire.ts";
 import { rpc, type Rpc } from "../sdk/rpcs.ts";
 import { refusal, STATUS_CALL } from "./calling/calls.ts";
-import { CALL_MS, isPassing, isUnimplemented, Link, LONG_CALL_MS } from "./calling/link.ts";
+import { CALL_MS, isPassing, Link, LONG_CALL_MS } from "./calling/link.ts";
 import type { FollowParts } from "./parts.ts";
 
 const READ = rpc("raft.Standby", "ReadStandby");
@@ -83,7 +84,7 @@ export class StandbyClient implements Disposable {
     const link = new Link(standby, standby.addresses[this.#turn++ % standby.addresses.length] ?? "");
     this.#link = link;
     const { clusterId } = await link.call(READ, {}).catch((error: unknown) => {
-      if (!isUnimplemented(error)) throw error;
+      if (!isUnknownCall(error)) throw error;
       const why =
         "is not RaftKV 0.4 or later: --address names the standby, and SOURCE the cluster that it follows";
       throw new RaftKvError("failedPrecondition", `the standby at ${link.address} ${why}`);

@@ -1,6 +1,6 @@
 /** What an agent does beside copying revisions. */
+import { isCompacted } from "../calling/meaning.ts";
 import { PLACEHOLDER_TTL_SECONDS } from "../engine/kv/log-rules.ts";
-import { isCompacted } from "./calling/calls.ts";
 import { Comparison } from "./comparison.ts";
 import { alarmsOf, fenceOf } from "./calling/fence.ts";
 import { correctLeases, forgetInTurn, sourceLeases, standbyLeases } from "./leases.ts";

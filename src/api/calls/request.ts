@@ -4,7 +4,7 @@ import type { Declaration } from "../../net/declaration.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { KeyAccess } from "../../net/requests/request-format.ts";
 import { RaftKvError, describeError } from "../../base/errors.ts";
-import { type RpcDefinition, type ServiceName, services } from "../../net/wire/definition.ts";
+import { type FramedRpc, type ServiceName, services } from "../../net/wire/definition.ts";
 import type { ServerCall } from "../../net/grpc/server/server-call.ts";
 import { requestIn } from "../../net/wire/etcd-codec.ts";
 import { decoded } from "../../net/requests/request-cursor.ts";
@@ -12,7 +12,7 @@ import { decoded } from "../../net/requests/request-cursor.ts";
 export type Decoder<Request> = (call: Pick<ServerCall, "record">, bytes: Buffer) => Request;
 
 /** Returns the messages of a method of raft.proto. */
-export function schemaOf({ isNative, service, name }: Declaration): RpcDefinition | undefined {
+export function schemaOf({ isNative, service, name }: Declaration): FramedRpc | undefined {
   return isNative ? services[service as ServiceName][name] : undefined;
 }
 

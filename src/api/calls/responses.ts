@@ -1,7 +1,7 @@
 /** Sends the one response of a call, without holding more of it than its client has room for. */
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import type { LongMessage, ServerCall } from "../../net/grpc/server/server-call.ts";
-import type { RpcDefinition } from "../../net/wire/definition.ts";
+import type { FramedRpc } from "../../net/wire/definition.ts";
 import { followed } from "../load/long-answers.ts";
 
 /** Longer responses do not count as held: one alone could fill the memory budget, and would never be delivered. */
@@ -33,7 +33,7 @@ function* piecesOf(message: Buffer): Generator<Buffer> {
 }
 
 /** Long texts and lists are not copied until the client has room for them. */
-export function sendReply(call: ServerCall, response: object, frame: RpcDefinition["frameResponse"]): void {
+export function sendReply(call: ServerCall, response: object, frame: FramedRpc["frameResponse"]): void {
   const values: readonly unknown[] = Object.values(response);
   const mayWait = values.some(mayBeLong) && !values.some((value) => value instanceof Uint8Array);
   const { error, code, value } = response as Readonly<Record<string, unknown>>;

@@ -3,6 +3,7 @@ import type { RaftKvError } from "../../base/errors.ts";
 import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
 import type { Authenticator } from "../../auth/identity.ts";
 import type { Caller } from "../../auth/rights.ts";
+import { isNamed } from "../../calling/meaning.ts";
 import { putOutcome } from "../../client/attempt-outcome.ts";
 import type { Command, RoutedCall } from "../../engine/kv/commands/command.ts";
 import { encodeWrite } from "../../engine/kv/commands/write-codec.ts";
@@ -14,7 +15,6 @@ import type { Metadata } from "../../net/grpc/metadata.ts";
 import { callUnary } from "../../net/grpc/server/unary-call.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
-import { etcdError } from "../../net/wire/etcd-errors.ts";
 import type { GenericResponse } from "../../net/wire/wire.ts";
 import { formatCallIds, ROUTED_CALL } from "../../routing/call-ids.ts";
 import type { Silence } from "../../routing/leader-link.ts";
@@ -26,8 +26,6 @@ export type OldReply = Buffer | GrpcError | Silence;
 
 /** Keeps the receiver from passing the call on again. */
 const PASSED = "raftkv-passed";
-
-const NOT_LEADER = etcdError("not leader");
 
 /** Release 0.1 says "leader changed" of a write that may still commit (C7). */
 const DOUBTFUL: ReadonlySet<number> = new Set([
@@ -84,7 +82,7 @@ export class OldLeader {
         { timeoutMs, metadata },
         (answer, { error, isUnprocessed }) => {
           if (answer !== null) resolve(withoutHeader(answer));
-          else if (isUnprocessed || error?.message === NOT_LEADER.message) resolve("unseen");
+          else if (isUnprocessed || isNamed(error, "notLeader")) resolve("unseen");
           else resolve(error === null || DOUBTFUL.has(error.status) ? "lost" : error);
         },
       );

@@ -137,10 +137,10 @@ async function statusesAt(
   address: string,
 ): Promise<readonly LimitStatus[] | null> {
   const client = new RpcClient("KeyValueStore", address, authenticator.asServer);
-  const request = frameMessage(LIST_LIMITS.encodeRequest({ local: true }));
+  const request = frameMessage(LIST_LIMITS.requestSerialize({ local: true }));
   const answer = await new Promise<Buffer | null>((resolve) => {
     callUnary(client.grpc, RPC.Limits.ListLimits.path, request, { timeoutMs: MEMBER_TIMEOUT_MS }, resolve);
   });
   client.close();
-  return answer === null ? null : LIST_LIMITS.decodeAnswer(answer).limits;
+  return answer === null ? null : LIST_LIMITS.responseDeserialize(answer).limits;
 }

@@ -1,18 +1,23 @@
 /** The members that an agent reads from: those at its addresses, those behind a frontend, and those that a member names. */
 import { askAll } from "../../base/ask-all.ts";
-import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
+import { defined } from "../../base/assert.ts";
+import { nullIfExpected, RaftKvError, expectedError } from "../../base/errors.ts";
+import { callDirectly, DirectTransport } from "../../calling/direct.ts";
+import { type Account, type Authenticate, Login } from "../../calling/login.ts";
+import { isUnknownCall } from "../../calling/meaning.ts";
 import { reportedVersion, STAMPS_VERSION } from "../../engine/kv/cluster-version.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
+import { NO_CREDENTIALS } from "../../net/credentials.ts";
 import type { Dialer } from "../../net/dialer.ts";
-import { GrpcError, STATUS } from "../../net/grpc/status.ts";
-import { RpcClient, type RequestOf, type ResponseOf } from "../../net/rpc-client.ts";
+import type { CallOptions } from "../../net/grpc/client/client-call.ts";
+import { type RequestOf, type ResponseOf, errorOfStatus, nativeRpc } from "../../net/rpc-client.ts";
+import type { Rpc } from "../../net/wire/rpc.ts";
 import type { ServiceRpcs, BackupTarget, LogReply } from "../../net/wire/wire.ts";
+import { RPCS } from "../../sdk/rpcs.ts";
 
 const SEARCH_TIMEOUT_MS = 2000;
 /** A read on a connection that a firewall has forgotten would otherwise hold up the archive until its timeout. */
 const SILENCE_MS = 3000;
-/** A login costs a member a hash of the password. */
-const LOGIN_PAUSE_MS = 1000;
 
 /** Each received byte leaves several copies behind, and the collector by itself lets hundreds of megabytes pile up. */
 const COLLECT_AFTER_BYTES = 16 * 1024 * 1024;
@@ -46,28 +51,33 @@ interface Found {
   readonly clusterId: string | null;
 }
 
+/** The user for whom an agent calls. */
+export interface AgentUser {
+  readonly accounts: () => Promise<readonly Account[]>;
+  /** Of a login. */
+  readonly timeoutMs: number;
+}
+
 export class RemoteSources implements Sources {
   all: readonly Source[] = [];
   readonly #dialer: Dialer;
-  readonly #logIn: ((address: string) => Promise<void>) | null;
+  readonly #user: AgentUser | null;
   readonly #found: Map<string, Found>;
   /** The client addresses of the members, by cluster. They outlast the given addresses that led to them. */
   readonly #members = new Map<string, ReadonlySet<string>>();
   /** The cluster whose log the agent reads. */
   #followed = "";
-  readonly #clients = new Map<string, RpcClient<"Backup">>();
-  readonly #traffic = { sentBytes: 0, receivedBytes: 0 };
+  readonly #transports = new Map<string, DirectTransport>();
+  /** One for each address, so that a member that is cut off, or of another cluster, takes no token from the others. */
+  readonly #logins = new Map<string, Login>();
+  /** Since the last collection. */
+  #receivedBytes = 0;
   #sources = new Map<string, Source>();
-  #login = { done: Promise.resolve(), atMs: -Infinity };
 
-  /** `logIn` gives `dialer` a new token. It is called when a member refuses a call. */
-  constructor(
-    addresses: readonly string[],
-    dialer: Dialer,
-    logIn: ((address: string) => Promise<void>) | null,
-  ) {
+  /** Without a user, calls have the credentials of `dialer`. */
+  constructor(addresses: readonly string[], dialer: Dialer, user: AgentUser | null) {
     this.#dialer = dialer;
-    this.#logIn = logIn;
+    this.#user = user;
     this.#found = new Map(addresses.map((address) => [address, { memberIds: [], clusterId: null }]));
     this.#list();
   }
@@ -94,14 +104,11 @@ export class RemoteSources implements Sources {
   }
 
   close(): void {
-    for (const client of this.#clients.values()) client.close();
+    for (const transport of this.#transports.values()) transport.close();
   }
 
   async #isFrontend(address: string): Promise<boolean> {
-    const frontEnd = new RpcClient("FrontEnd", address, this.#dialer);
-    const { memberId, members, clusterId } = await frontEnd
-      .call("Status", {}, SEARCH_TIMEOUT_MS)
-      .finally(() => frontEnd.close());
+    const { memberId, members, clusterId } = await this.#probe(address, nativeRpc("FrontEnd", "Status"));
     // This connection was new, so it shows where the name leads now.
     const before = this.#found.get(address)?.clusterId ?? this.#followed;
     if (before !== "" && before !== clusterId) this.#disconnect(address);
@@ -130,9 +137,7 @@ export class RemoteSources implements Sources {
 
   /** A member that waits for its cluster lacks the service, too. */
   async #whyUnimplemented(address: string): Promise<RaftKvError> {
-    const member = new RpcClient("KeyValueStore", address, this.#dialer);
-    const status = await member.call("Status", {}, SEARCH_TIMEOUT_MS).catch(nullIfExpected);
-    member.close();
+    const status = await this.#probe(address, nativeRpc("KeyValueStore", "Status")).catch(nullIfExpected);
     const tooOld = "runs a release that is too old for a continuous backup";
     return status !== null && reportedVersion(status.supportedVersion) < STAMPS_VERSION
       ? new RaftKvError("failedPrecondition", `${address} ${tooOld}: upgrade the cluster`)
@@ -172,13 +177,14 @@ export class RemoteSources implements Sources {
     for (const address of addresses) if (!this.#found.has(address)) add(address, null);
     this.#sources = sources;
     this.all = [...sources.values()];
-    for (const address of this.#clients.keys()) if (!addresses.has(address)) this.#disconnect(address);
+    for (const address of this.#transports.keys()) if (!addresses.has(address)) this.#disconnect(address);
+    for (const address of this.#logins.keys()) if (!addresses.has(address)) this.#logins.delete(address);
   }
 
   /** Calls in flight still end. */
   #disconnect(address: string): void {
-    this.#clients.get(address)?.close();
-    this.#clients.delete(address);
+    this.#transports.get(address)?.close();
+    this.#transports.delete(address);
   }
 
   async #call<M extends keyof ServiceRpcs["Backup"]>(
@@ -187,33 +193,75 @@ export class RemoteSources implements Sources {
     request: RequestOf<"Backup", M>,
     timeoutMs: number,
   ): Promise<ResponseOf<"Backup", M>> {
-    if (this.#traffic.receivedBytes > COLLECT_AFTER_BYTES) {
-      this.#traffic.receivedBytes = 0;
+    if (this.#receivedBytes > COLLECT_AFTER_BYTES) {
+      this.#receivedBytes = 0;
       Bun.gc(true);
     }
-    const client = this.#clientOf(address);
+    const send = (): Promise<ResponseOf<"Backup", M>> =>
+      this.#transportTo(address).send(
+        nativeRpc("Backup", method),
+        request,
+        this.#options(address, timeoutMs),
+      );
     try {
-      return await client.call(method, request, timeoutMs);
+      return await callDirectly(send, this.#loginAt(address), (account) =>
+        this.#authenticate(address, account),
+      );
     } catch (error) {
-      if (!(error instanceof RaftKvError)) throw error;
-      if (error.cause instanceof GrpcError && error.cause.status === STATUS.unimplemented)
-        throw await this.#whyUnimplemented(address);
-      if (error.code !== "permissionDenied" || this.#logIn === null) throw error;
-      if (performance.now() > this.#login.atMs + LOGIN_PAUSE_MS)
-        this.#login = { done: this.#logIn(address), atMs: performance.now() };
-      await this.#login.done;
-      // A connection keeps the credentials that it was made with.
-      if (this.#clients.get(address) === client) this.#clients.delete(address);
-      client.close();
-      return this.#clientOf(address).call(method, request, timeoutMs);
+      throw isUnknownCall(error) ? await this.#whyUnimplemented(address) : error;
     }
   }
 
-  #clientOf(address: string): RpcClient<"Backup"> {
-    const client =
-      this.#clients.get(address) ??
-      new RpcClient("Backup", address, this.#dialer, this.#traffic, { silenceMs: SILENCE_MS });
-    this.#clients.set(address, client);
-    return client;
+  async #authenticate(address: string, account: Account): ReturnType<Authenticate> {
+    const { timeoutMs } = defined(this.#user, "only a user logs in");
+    const options = { timeoutMs, metadata: this.#dialer.credentials(address) };
+    const answer = await this.#transportTo(address)
+      .send(RPCS.authenticate, account, options)
+      .catch(expectedError);
+    if (!(answer instanceof RaftKvError)) return answer;
+    const code = answer.code === "invalidArgument" ? "permissionDenied" : answer.code;
+    throw new RaftKvError(code, `cannot log in: ${answer.message.replace("etcdserver: ", "")}`, {
+      cause: answer,
+    });
+  }
+
+  /** Makes a call without arguments on a connection of its own. */
+  async #probe<Response>(address: string, rpc: Rpc<object, Response>): Promise<Response> {
+    using transport = this.#newTransport(address);
+    return await transport.send(rpc, {}, this.#options(address, SEARCH_TIMEOUT_MS));
+  }
+
+  #options(address: string, timeoutMs: number): CallOptions {
+    return {
+      timeoutMs,
+      metadata: this.#loginAt(address)?.credentials(this.#dialer.credentials)(address) ?? [],
+    };
+  }
+
+  #loginAt(address: string): Login | null {
+    if (this.#user === null) return null;
+    const login = this.#logins.get(address) ?? new Login(this.#user.accounts, this.#dialer.network.clock);
+    this.#logins.set(address, login);
+    return login;
+  }
+
+  #transportTo(address: string): DirectTransport {
+    const transport = this.#transports.get(address) ?? this.#newTransport(address);
+    this.#transports.set(address, transport);
+    return transport;
+  }
+
+  #newTransport(address: string): DirectTransport {
+    // A proof of the secret counts only if it was made after the port has opened, so it is made with the connection.
+    const metadata = this.#user === null ? this.#dialer.credentials : NO_CREDENTIALS;
+    const client = this.#dialer.newClient(address, {
+      maxMessageBytes: Infinity,
+      silenceMs: SILENCE_MS,
+      metadata,
+    });
+    return new DirectTransport(client, {
+      errorOf: (status, isUnprocessed) => errorOfStatus(address, status, isUnprocessed),
+      received: (bytes) => (this.#receivedBytes += bytes),
+    });
   }
 }

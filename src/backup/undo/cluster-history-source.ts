@@ -1,7 +1,7 @@
 import type { ByteString } from "../../base/byte-string.ts";
 import { RaftKvError } from "../../base/errors.ts";
+import { meaningIn, isUnknownCall, isCompacted } from "../../calling/meaning.ts";
 import type { EtcdClient, EtcdKeyValue } from "../../client/etcd-client.ts";
-import { isUnknownCall } from "../../client/frontend-connection.ts";
 import type { HistoryCalls } from "../../client/history.ts";
 import type { ChangesQuery, Moment, MomentQuery } from "../../engine/kv/history/history-types.ts";
 import { onlyKeyOf, type KeyRange } from "../../engine/kv/key-range.ts";
@@ -115,14 +115,9 @@ export function storedKeyOf({ key, value, lease, mod_revision }: EtcdKeyValue): 
   };
 }
 
-export function isCompacted(error: unknown): error is RaftKvError {
-  return error instanceof RaftKvError && /revision (has been|\d+ is) compacted/.test(error.message);
-}
-
 /** Returns whether a smaller request, or one with a smaller answer, may succeed. */
 export function mayBeTooLarge(error: unknown): error is RaftKvError {
-  if (!(error instanceof RaftKvError) || error.message.includes("quota exceeded")) return false;
-  return error.code === "invalidArgument" && !isCompacted(error);
+  return error instanceof RaftKvError && meaningIn(error)?.code === "invalidArgument";
 }
 
 function withCompactionAdvice(error: unknown): unknown {

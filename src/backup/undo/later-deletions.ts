@@ -1,8 +1,7 @@
 import type { ByteString } from "../../base/byte-string.ts";
-import { isUnknownCall } from "../../client/frontend-connection.ts";
+import { isUnknownCall, isCompacted } from "../../calling/meaning.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { isCompacted } from "./cluster-history-source.ts";
 import { newestRevision, type HistorySource } from "./history-source.ts";
 import type { UndoStep } from "./undo-step.ts";
 

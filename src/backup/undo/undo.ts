@@ -8,6 +8,7 @@
  * The same comparisons make it safe to repeat a transaction whose outcome is unknown, and to repeat the whole undo.
  */
 import { RaftKvError } from "../../base/errors.ts";
+import { isNamed } from "../../calling/meaning.ts";
 import type { EtcdClient } from "../../client/etcd-client.ts";
 import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId, type Revision } from "../../engine/kv/key-version.ts";
@@ -150,9 +151,8 @@ export class Undo {
           for (const half of halvesOf(steps)) await this.#write(half, mustRead);
           return;
         }
-        if (mayBeTooLarge(error) && /too large|larger than/.test(error.message))
-          return this.applied.add(first, "tooLarge");
-        if (error.message.includes("requested lease not found")) {
+        if (isNamed(error, "resultTooLarge", "messageTooLarge")) return this.applied.add(first, "tooLarge");
+        if (isNamed(error, "leaseNotFound")) {
           for (const { lease } of steps) this.#leases.delete(lease);
           // Each such refusal shows that one more lease has ended.
           if ((refusals += 1) <= all.length) continue;

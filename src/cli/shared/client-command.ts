@@ -2,6 +2,7 @@
 import { X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { RaftKvError } from "../../base/errors.ts";
+import { type Account, Login, type Authenticate } from "../../calling/login.ts";
 import { EtcdClient } from "../../client/etcd-client.ts";
 import { FrontendClient } from "../../client/frontend-client.ts";
 import { SETTINGS } from "../../base/config/settings.ts";
@@ -23,7 +24,7 @@ import {
   type ValuesOf,
 } from "./command.ts";
 import { ALLOW_WEAK } from "./options.ts";
-import { withLogin, type GivenUser, type Login } from "./password.ts";
+import { withLogin, type GivenUser } from "./password.ts";
 import { filePath, reachableAddresses, seconds, utf8Text } from "./values.ts";
 
 /** The default of --secret: where servers of this directory keep it. */
@@ -90,7 +91,7 @@ type ChosenOptions = Omit<ConnectionOptions, "address" | "key"> & {
   readonly addresses: Parameter<readonly string[]>;
   readonly dialer: Parameter<Dialer>;
   /** null: without --user, or without authentication. */
-  readonly login: Parameter<Login | null>;
+  readonly login: Parameter<Account | null>;
 };
 type Connection = ValuesOf<ChosenOptions>;
 
@@ -172,16 +173,15 @@ async function logIn(
   using client = new EtcdClient(addresses, timeout, dialer);
   const enabled = await client.isAuthEnabled();
   if (!enabled) return { dialer, login: null };
-  let { credentials } = dialer;
-  const asUser = dialer.with((to) => credentials(to));
-  const authenticate = async (login: Login): Promise<Login> => {
-    using connection = new EtcdClient(addresses, timeout, asUser);
-    const { token } = await connection.call("Auth/Authenticate", login);
-    credentials = () => [["token", token]];
-    return login;
+  const authenticate: Authenticate = async (account) => {
+    using connection = new EtcdClient(addresses, timeout, dialer);
+    return await connection.call("Auth/Authenticate", account);
   };
-  const login = await withLogin(user, authenticate);
-  // Calls that are sent once, as those of a long download, need a token that is still valid.
-  setInterval(() => void authenticate(login).catch(() => {}), TOKEN_RENEWAL_MS).unref();
-  return { dialer: asUser, login };
+  return withLogin(user, async (account) => {
+    const login = new Login(async () => [account], dialer.network.clock);
+    await login.logIn(authenticate);
+    // Calls that are sent once, as those of a long download, need a token that is still valid.
+    setInterval(() => void login.logIn(authenticate).catch(() => {}), TOKEN_RENEWAL_MS).unref();
+    return { dialer: dialer.with(login.credentials(dialer.credentials)), login: account };
+  });
 }

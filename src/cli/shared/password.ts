@@ -3,16 +3,12 @@ import { closeSync, openSync, readSync, writeSync } from "node:fs";
 import { stat } from "node:fs/promises";
 import { ReadStream } from "node:tty";
 import { RaftKvError } from "../../base/errors.ts";
+import type { Account } from "../../calling/login.ts";
 
 const CTRL_C = "\u0003";
 const CTRL_U = "\u0015";
 const LINE_ENDS = new Set(["\r", "\n", "\u0004"]);
 const ERASERS = new Set(["\u007F", "\b"]);
-
-export interface Login {
-  readonly name: string;
-  readonly password: string;
-}
 
 export interface GivenUser {
   /** Without another source of a password, it may be NAME:PASSWORD. */
@@ -27,7 +23,7 @@ export interface GivenUser {
 /** Calls `logIn` with the name and password that --user and --password-file stand for. Rejects with RaftKvError. */
 export async function withLogin<T>(
   { name: user, passwordFile: file, password: ofEtcdctl, isFromVariable }: GivenUser,
-  logIn: (login: Login) => Promise<T>,
+  logIn: (login: Account) => Promise<T>,
 ): Promise<T> {
   const given = file === null ? process.env["RAFTKV_PASSWORD"] || ofEtcdctl : await passwordIn(file);
   const [, name, password] = /^([^:]+):(.+)$/s.exec(user) ?? [];

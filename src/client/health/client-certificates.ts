@@ -3,9 +3,9 @@
  * its handshake, so the client may have a new one already.
  */
 import { expectedError, RaftKvError } from "../../base/errors.ts";
+import { isUnknownCall } from "../../calling/meaning.ts";
 import type { ExpiringClient, MemberStatus } from "../../net/wire/wire.ts";
 import type { FrontendClient } from "../frontend-client.ts";
-import { isUnknownCall } from "../frontend-connection.ts";
 
 export async function clientCertificateNotes(
   frontend: FrontendClient,

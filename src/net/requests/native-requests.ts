@@ -5,7 +5,7 @@ import { type EncodedWrite, splitWrite } from "../../engine/kv/commands/write-co
 import type { GetKey, KeyValue, PutManyArgs, StringArg } from "../wire/wire.ts";
 import { type KeyAccess, type RequestFormat, putOf, readOf } from "./request-format.ts";
 import type { PutOperation } from "../../engine/kv/txn/transaction.ts";
-import type { RpcCodec } from "../wire/rpc-codec.ts";
+import type { ServedRpc } from "../wire/rpc.ts";
 import { singleKey } from "../../engine/kv/key-range.ts";
 
 export const GET_KEY: RequestFormat<GetKey> = { keys: ({ key }) => getting(key) };
@@ -26,9 +26,9 @@ export const PAST_CHANGES: RequestFormat<ChangesQuery> = {
 
 /** Returns the format of a method without keys, whose handler gets and returns other types than the messages. */
 export function withCodec<Request, Answer extends object>(
-  codec: RpcCodec<Request, Answer>,
+  codec: ServedRpc<Request, Answer>,
 ): RequestFormat<Request> {
-  return { codec, decode: codec.decodeRequest, encode: (answer) => codec.encodeAnswer(answer as Answer) };
+  return { decode: codec.requestDeserialize, encode: (answer) => codec.responseSerialize(answer as Answer) };
 }
 
 function getting(key: Buffer): KeyAccess {

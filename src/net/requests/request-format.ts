@@ -23,8 +23,6 @@ export interface KeyAccess {
 }
 
 export interface RequestFormat<Request> {
-  /** The codec with which clients call the method, if it has one of its own. */
-  readonly codec?: object;
   /** Throws GrpcError or RaftKvError. Absent: by the schema of the method. */
   decode?(bytes: Buffer, limits: RequestLimits): Request;
   /** Absent: the handler returns bytes, or a message of the schema. */

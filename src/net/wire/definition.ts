@@ -7,17 +7,12 @@ import { MAX_WRITES } from "./arguments.ts";
 import { firstWrites } from "../../engine/kv/commands/write-codec.ts";
 import { AS_CURSOR, MessageCodec } from "./message-codec.ts";
 import { BYTES_FIELDS, CURSOR_FIELD } from "../../../proto/field-types.ts";
+import type { ServedRpc } from "./rpc.ts";
 import type { ServiceRpcs } from "./wire.ts";
 import type { Messages } from "../../../proto/index.ts";
 
-/** An RPC with messages as in wire.ts. */
-export interface RpcDefinition {
-  /** "/raft.Service/Method" */
-  readonly path: string;
-  readonly requestSerialize: (message: object) => Buffer;
-  readonly requestDeserialize: (bytes: Buffer) => object;
-  readonly responseSerialize: (message: object) => Buffer;
-  readonly responseDeserialize: (bytes: Buffer) => object;
+/** A method of raft.proto, with messages as in wire.ts. */
+export interface FramedRpc extends ServedRpc<object, object> {
   /** Encodes a message together with its prefix (grpc/message.ts). */
   readonly frameRequest: (message: object) => Buffer;
   readonly frameResponse: (message: object) => Buffer;
@@ -25,7 +20,7 @@ export interface RpcDefinition {
   readonly shareRequest: (message: object) => Buffer | ByteChain;
 }
 
-type RpcDefinitions = Readonly<Record<string, RpcDefinition>>;
+type FramedRpcs = Readonly<Record<string, FramedRpc>>;
 
 export type ServiceName = keyof ServiceRpcs;
 
@@ -39,7 +34,7 @@ export const services = Object.fromEntries(
   (schema.lookup("raft") as protobuf.Namespace).nestedArray
     .filter((item) => item instanceof protobuf.Service)
     .map((service) => [service.name, serviceOf(service)]),
-) as { readonly [S in ServiceName]: RpcDefinitions & Readonly<Record<keyof ServiceRpcs[S], RpcDefinition>> };
+) as { readonly [S in ServiceName]: FramedRpcs & Readonly<Record<keyof ServiceRpcs[S], FramedRpc>> };
 
 /** Returns the codec of a message of raft.proto. */
 export function codecOf<Name extends keyof Messages & `raft.${string}`>(
@@ -55,11 +50,11 @@ function loadSchema(): protobuf.Namespace {
   return root;
 }
 
-function serviceOf({ methodsArray }: protobuf.Service): RpcDefinitions {
-  return withBoundedBatches(Object.fromEntries(methodsArray.map((rpc) => [rpc.name, definitionOf(rpc)])));
+function serviceOf({ methodsArray }: protobuf.Service): FramedRpcs {
+  return withBoundedBatches(Object.fromEntries(methodsArray.map((rpc) => [rpc.name, framedRpc(rpc)])));
 }
 
-function definitionOf(method: protobuf.Method): RpcDefinition {
+function framedRpc(method: protobuf.Method): FramedRpc {
   const { name, parent } = method;
   const request = lazyCodec(method.requestType);
   const response = lazyCodec(method.responseType);
@@ -87,7 +82,7 @@ function lazyCodec(type: string): () => MessageCodec {
  * Decodes at most one write more than a PutMany may have, which is enough to refuse it. An empty write takes two bytes,
  * so a message of 1.6 MB can contain 800,000 of them, which took two seconds to decode.
  */
-function withBoundedBatches(service: RpcDefinitions): RpcDefinitions {
+function withBoundedBatches(service: FramedRpcs): FramedRpcs {
   const method = service["PutMany"];
   if (method === undefined) return service;
   const requestDeserialize = (bytes: Buffer): object =>

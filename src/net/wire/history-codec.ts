@@ -13,7 +13,7 @@ import type { KeyRange } from "../../engine/kv/key-range.ts";
 import { NO_LEASE, type LeaseId } from "../../engine/kv/key-version.ts";
 import { rangeOf } from "../../engine/kv/txn/transaction-codec.ts";
 import { codecOf } from "./definition.ts";
-import type { RpcCodec } from "./rpc-codec.ts";
+import type { ServedRpc } from "./rpc.ts";
 import type {
   Change as WireChange,
   ChangesArgs,
@@ -22,9 +22,11 @@ import type {
   Stamp as WireStamp,
 } from "./wire.ts";
 
-export const CHANGES: RpcCodec<ChangesQuery, ChangesPage> = {
-  encodeRequest: ({ range, ...rest }) => codecOf("raft.ChangesArgs").encode({ ...rest, ...wireRange(range) }),
-  decodeRequest: (bytes) => {
+export const CHANGES: ServedRpc<ChangesQuery, ChangesPage> = {
+  path: "/raft.History/Changes",
+  requestSerialize: ({ range, ...rest }) =>
+    codecOf("raft.ChangesArgs").encode({ ...rest, ...wireRange(range) }),
+  requestDeserialize: (bytes) => {
     const { key, rangeEnd, ...rest } = codecOf("raft.ChangesArgs").decode(bytes);
     for (const name of ["firstRevision", "lastRevision", "limit"] as const)
       if (rest[name] < 0) throw invalid(`${name} must not be negative`);
@@ -32,24 +34,25 @@ export const CHANGES: RpcCodec<ChangesQuery, ChangesPage> = {
       throw invalid("key is empty: give a key, or a range with rangeEnd");
     return { ...rest, range: rangeOf(key.toString("latin1"), rangeEnd.toString("latin1")) };
   },
-  encodeAnswer: ({ changes, isPartial, ...rest }) =>
+  responseSerialize: ({ changes, isPartial, ...rest }) =>
     codecOf("raft.ChangesReply").encode({ ...rest, changes: changes.map(wireChange), partial: isPartial }),
-  decodeAnswer: (bytes) => {
+  responseDeserialize: (bytes) => {
     const { changes, partial, ...rest } = codecOf("raft.ChangesReply").decode(bytes);
     return { ...rest, changes: changes.map(changeOf), isPartial: partial };
   },
 };
 
-export const MOMENT: RpcCodec<MomentQuery, Moment> = {
-  encodeRequest: (query) => codecOf("raft.MomentArgs").encode(query),
-  decodeRequest: (bytes) => {
+export const MOMENT: ServedRpc<MomentQuery, Moment> = {
+  path: "/raft.History/Moment",
+  requestSerialize: (query) => codecOf("raft.MomentArgs").encode(query),
+  requestDeserialize: (bytes) => {
     const { revision, timeMs } = codecOf("raft.MomentArgs").decode(bytes);
     if (revision < 0) throw invalid("revision must not be negative");
     if (revision > 0 && timeMs !== 0) throw invalid("give either revision or timeMs");
     return revision > 0 ? { revision } : { timeMs };
   },
-  encodeAnswer: (moment) => codecOf("raft.MomentReply").encode(moment),
-  decodeAnswer: (bytes) => codecOf("raft.MomentReply").decode(bytes),
+  responseSerialize: (moment) => codecOf("raft.MomentReply").encode(moment),
+  responseDeserialize: (bytes) => codecOf("raft.MomentReply").decode(bytes),
 };
 
 function wireRange({ start, end }: KeyRange): Outgoing<ChangesArgs> {

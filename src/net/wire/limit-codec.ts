@@ -3,7 +3,7 @@ import { textOf } from "../../base/byte-string.ts";
 import { invalid } from "../../base/received.ts";
 import { MEASURES, type Limit, type Measure } from "../../engine/kv/limits.ts";
 import { codecOf } from "./definition.ts";
-import type { RpcCodec } from "./rpc-codec.ts";
+import type { ServedRpc } from "./rpc.ts";
 import type { Limit as LimitMessage, ListLimitsArgs, Outgoing } from "./wire.ts";
 
 export interface LimitChange {
@@ -27,31 +27,33 @@ export interface LimitList {
   readonly silentMembers: readonly string[];
 }
 
-/** Returns a new object for each method, because `pathOf` finds a method by its codec. */
-function changeRpc(): RpcCodec<Limit, LimitChange> {
+function changeRpc(path: string): ServedRpc<Limit, LimitChange> {
   return {
-    encodeRequest: (limit) => codecOf("raft.Limit").encode(messageOf(limit)),
-    decodeRequest: (bytes) => limitOf(codecOf("raft.Limit").decode(bytes)),
-    encodeAnswer: ({ former }) => codecOf("raft.LimitChange").encode({ former: former && messageOf(former) }),
-    decodeAnswer: (bytes) => {
+    path,
+    requestSerialize: (limit) => codecOf("raft.Limit").encode(messageOf(limit)),
+    requestDeserialize: (bytes) => limitOf(codecOf("raft.Limit").decode(bytes)),
+    responseSerialize: ({ former }) =>
+      codecOf("raft.LimitChange").encode({ former: former && messageOf(former) }),
+    responseDeserialize: (bytes) => {
       const { former } = codecOf("raft.LimitChange").decode(bytes);
       return { former: former && limitOf(former) };
     },
   };
 }
 
-export const SET_LIMIT: RpcCodec<Limit, LimitChange> = changeRpc();
-export const REMOVE_LIMIT: RpcCodec<Limit, LimitChange> = changeRpc();
+export const SET_LIMIT: ServedRpc<Limit, LimitChange> = changeRpc("/raft.Limits/SetLimit");
+export const REMOVE_LIMIT: ServedRpc<Limit, LimitChange> = changeRpc("/raft.Limits/RemoveLimit");
 
-export const LIST_LIMITS: RpcCodec<ListLimitsArgs, LimitList> = {
-  encodeRequest: (request) => codecOf("raft.ListLimitsArgs").encode(request),
-  decodeRequest: (bytes) => codecOf("raft.ListLimitsArgs").decode(bytes),
-  encodeAnswer: ({ limits, silentMembers }) =>
+export const LIST_LIMITS: ServedRpc<ListLimitsArgs, LimitList> = {
+  path: "/raft.Limits/ListLimits",
+  requestSerialize: (request) => codecOf("raft.ListLimitsArgs").encode(request),
+  requestDeserialize: (bytes) => codecOf("raft.ListLimitsArgs").decode(bytes),
+  responseSerialize: ({ limits, silentMembers }) =>
     codecOf("raft.LimitList").encode({
       limits: limits.map(({ limit, uses }) => ({ limit: messageOf(limit), uses })),
       silentMembers,
     }),
-  decodeAnswer: (bytes) => {
+  responseDeserialize: (bytes) => {
     const { limits, silentMembers } = codecOf("raft.LimitList").decode(bytes);
     return { limits: limits.map(({ limit, uses }) => ({ limit: limitOf(limit), uses })), silentMembers };
   },

@@ -7,7 +7,7 @@ import {
   type SizesQuery,
 } from "../../engine/kv/sizes/size-types.ts";
 import { codecOf } from "./definition.ts";
-import type { RpcCodec } from "./rpc-codec.ts";
+import type { ServedRpc } from "./rpc.ts";
 
 /** Each key is searched for these texts, within one step. */
 const MAX_SEARCHED_BYTES = 1024;
@@ -15,9 +15,11 @@ const MAX_SEARCHED_BYTES = 1024;
 const ARGS = codecOf("raft.ChildrenArgs");
 const REPLY = codecOf("raft.ChildrenReply");
 
-export const CHILDREN: RpcCodec<SizesQuery, Sizes> = {
-  encodeRequest: ({ range, ...rest }) => ARGS.encode({ ...rest, start: range.start, end: range.end ?? "" }),
-  decodeRequest: (bytes) => {
+export const CHILDREN: ServedRpc<SizesQuery, Sizes> = {
+  path: "/raft.Sizes/Children",
+  requestSerialize: ({ range, ...rest }) =>
+    ARGS.encode({ ...rest, start: range.start, end: range.end ?? "" }),
+  requestDeserialize: (bytes) => {
     const args = ARGS.decode(bytes);
     const { limit, byName, withoutDeleted } = args;
     if (limit < 0 || limit > MAX_CHILDREN) throw invalid(`limit must be from 0 to ${MAX_CHILDREN}`);
@@ -35,8 +37,8 @@ export const CHILDREN: RpcCodec<SizesQuery, Sizes> = {
       withoutDeleted,
     };
   },
-  encodeAnswer: (sizes) => REPLY.encode(sizes),
-  decodeAnswer: (bytes) => {
+  responseSerialize: (sizes) => REPLY.encode(sizes),
+  responseDeserialize: (bytes) => {
     const sizes = REPLY.decode(bytes);
     const children = sizes.children.map(({ name, isPrefix, stem, size }) => {
       return { name: name.toString("latin1"), isPrefix, stem: stem.toString("latin1"), size };

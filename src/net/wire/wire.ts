@@ -25,7 +25,7 @@ export type {
   TimeoutNowReply as WireTimeoutNowReply,
 } from "../../../proto/raft.ts";
 
-export interface Rpc<Request, Response> {
+export interface RpcTypes<Request, Response> {
   readonly request: Request;
   readonly response: Response;
 }

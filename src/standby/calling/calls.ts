@@ -1,8 +1,9 @@
 /** The calls of etcd's API that are made to both sides. */
 import { RaftKvError } from "../../base/errors.ts";
+import { isNamed } from "../../calling/meaning.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { revisionOf, rpc, RPCS } from "../../sdk/rpcs.ts";
-import { hasText, LONG_CALL_MS, type Link } from "./link.ts";
+import { LONG_CALL_MS, type Link } from "./link.ts";
 
 export type Callee = Pick<Link, "call">;
 
@@ -29,18 +30,14 @@ export async function countKeys(side: Callee, revision: Revision): Promise<numbe
 /** Resolves to whether authentication is enabled. A login that fails is no entry in etcd's log. */
 export async function asksForLogin(source: Link): Promise<boolean> {
   const answer = await source.callOnce(RPCS.authenticate, {}).catch((error: unknown) => error);
-  if (hasText(answer, "authentication is not enabled")) return false;
-  if (hasText(answer, "authentication failed, invalid user ID or password")) return true;
+  if (isNamed(answer, "authOff")) return false;
+  if (isNamed(answer, "wrongPassword")) return true;
   throw answer;
 }
 
 /** Logs in if that is needed. Rejects with SideError without the rights of root. */
 export async function requireRoot(source: Link): Promise<void> {
   if (source.isRaftKv || (await asksForLogin(source))) await source.call(USER_LIST, {});
-}
-
-export function isCompacted(error: unknown): boolean {
-  return hasText(error, "mvcc: required revision has been compacted");
 }
 
 /** Of etcd 3. */

@@ -1,6 +1,7 @@
 /** Reads the revisions of a cluster from one watch of all keys. */
 import { RaftKvError } from "../../base/errors.ts";
 import { bytesTag, MessageCursor } from "../../base/protobuf/message-cursor.ts";
+import { isCompacted } from "../../calling/meaning.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
 import { versionItem } from "../../engine/kv/standby/items.ts";
 import {
@@ -12,7 +13,7 @@ import {
 } from "../../engine/kv/txn/etcd-fields.ts";
 import { fieldOf, idOf, numberAt } from "../../etcd-files/items.ts";
 import { RPCS } from "../../sdk/rpcs.ts";
-import { ALL_KEYS, isCompacted, STATUS_CALL, versionOf } from "./calls.ts";
+import { ALL_KEYS, STATUS_CALL, versionOf } from "./calls.ts";
 import type { Link } from "./link.ts";
 
 /** All changes of one revision, in their order. */

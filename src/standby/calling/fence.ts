@@ -4,9 +4,9 @@
  */
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../base/errors.ts";
+import { isNamed } from "../../calling/meaning.ts";
 import { rpc, RPCS } from "../../sdk/rpcs.ts";
 import { latestRevision, STATUS_CALL, type Callee } from "./calls.ts";
-import { hasText } from "./link.ts";
 
 const ALARM = rpc("etcdserverpb.Maintenance", "Alarm");
 /** "RAFT", in the upper half of the id. */
@@ -51,7 +51,7 @@ export async function setFence(source: Callee, memberID: bigint, isRaised: boole
 /** Up to etcd 3.5, a change of the alarm NOSPACE turns the fence off, although it stays listed. No lease has the id 0, so this changes nothing. */
 export async function refusesWrites(source: Callee): Promise<boolean> {
   const answer = await source.call(RPCS.revoke, { ID: 0 }).catch((error: unknown) => error);
-  if (hasText(answer, "corrupt cluster")) return true;
-  if (hasText(answer, "requested lease not found")) return false;
+  if (isNamed(answer, "corrupt")) return true;
+  if (isNamed(answer, "leaseNotFound")) return false;
   throw answer;
 }

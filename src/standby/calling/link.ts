@@ -1,14 +1,12 @@
 /** One connection to the source or to the standby. It is never made again: the next process at the address may have another history. */
 import { Condition } from "../../backup/agent/condition.ts";
 import { RaftKvError, type ErrorCode } from "../../base/errors.ts";
+import { callDirectly, DirectTransport } from "../../calling/direct.ts";
+import { Login, type Account } from "../../calling/login.ts";
+import { classify, endingIn, endingOf, isDenial, type Meaning } from "../../calling/meaning.ts";
 import type { Dialer } from "../../net/dialer.ts";
-import type { CallOptions, ClientCall } from "../../net/grpc/client/client-call.ts";
-import { ClientStream } from "../../net/grpc/client/client-stream.ts";
-import type { GrpcClient } from "../../net/grpc/client/client.ts";
-import { frameMessage } from "../../net/grpc/message.ts";
-import { callUnary } from "../../net/grpc/server/unary-call.ts";
+import type { Metadata } from "../../net/grpc/metadata.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
-import type { EtcdErrorText } from "../../net/wire/etcd-errors.ts";
 import { RPCS, type Rpc } from "../../sdk/rpcs.ts";
 import type { Budget, KeySpan } from "./budget.ts";
 
@@ -24,15 +22,14 @@ const KEY_COST_BYTES = 256;
 /** The calls of `raftkv follow` that etcd writes to its log, unless they are logins without a name. RaftKV writes only the last two. */
 const LOGGED = /\.Auth\/|\/Alarm$|\/LeaseRevoke$/;
 
-const LACKS_RIGHTS = /user name (is empty|not found)|revision of auth store is old|authentication failed/;
-const REFUSALS: ReadonlySet<number> = new Set([
-  STATUS.invalidArgument,
-  STATUS.failedPrecondition,
-  STATUS.outOfRange,
-  STATUS.resourceExhausted,
-  STATUS.unimplemented,
-  STATUS.dataLoss,
-]);
+/** The others are "failedPrecondition". */
+const CODES: Partial<Record<Meaning["code"], ErrorCode>> = {
+  unauthenticated: "permissionDenied",
+  unavailable: "unavailable",
+  overloaded: "unavailable",
+  // The next session reads the leases again.
+  leaseExpired: "unavailable",
+};
 
 const HOW_TO_LOG_IN = {
   source: "give the rights of root with --source-user or --source-cert",
@@ -46,7 +43,7 @@ export interface Side {
   readonly addresses: readonly string[];
   readonly dialer: Dialer;
   /** Resolves to the logins that are tried, in turn, when a call lacks rights. */
-  readonly logins: () => Promise<readonly { readonly name: string; readonly password: string }[]>;
+  readonly logins: () => Promise<readonly Account[]>;
   /** The following are only for a source. */
   readonly budget?: Budget;
   /** The common name of the client certificate, which is the user of calls without a login. */
@@ -64,45 +61,28 @@ export function costOf({ key, value }: KeyValue): number {
 }
 
 /** Its code is "unavailable" if another attempt or another member may succeed. */
-export class SideError extends RaftKvError {
-  readonly status: GrpcError;
-
+class SideError extends RaftKvError {
   constructor({ name }: Side, address: string, status: GrpcError) {
-    const code = codeOf(status);
+    const code = isDenial(status)
+      ? "permissionDenied"
+      : (CODES[classify(endingOf(status)).code] ?? "failedPrecondition");
     const advice = code === "permissionDenied" ? `: ${HOW_TO_LOG_IN[name]}` : "";
     const why = status.message
       .replace(/^etcdserver: /, "")
       .replace(/: log in with .*/, "")
       .replace(`cannot reach ${address}`, "cannot connect");
-    super(code, `the ${name} at ${address}: ${why}${advice}`);
-    this.status = status;
+    super(code, `the ${name} at ${address}: ${why}${advice}`, { cause: status });
   }
-}
-
-function codeOf({ status, message }: GrpcError): ErrorCode {
-  if (status === STATUS.unauthenticated || status === STATUS.permissionDenied || LACKS_RIGHTS.test(message))
-    return "permissionDenied";
-  return REFUSALS.has(status) && !/too many requests|learner/.test(message)
-    ? "failedPrecondition"
-    : "unavailable";
-}
-
-export function hasText(error: unknown, text: EtcdErrorText): boolean {
-  return error instanceof SideError && error.status.message.endsWith(text);
 }
 
 export function isPassing(error: unknown): error is RaftKvError {
   return error instanceof RaftKvError && error.code === "unavailable";
 }
 
-export function isUnimplemented(error: unknown): boolean {
-  return error instanceof SideError && error.status.status === STATUS.unimplemented;
-}
-
 /** Returns whether an answer had more than MAX_MESSAGE_BYTES. */
 export function isTooLarge(error: unknown): boolean {
-  if (!(error instanceof SideError)) return false;
-  return error.status.status === STATUS.resourceExhausted && !error.status.message.startsWith("etcdserver");
+  const ending = endingIn(error);
+  return ending?.status === STATUS.resourceExhausted && ending.reason === null;
 }
 
 /** Everything rejects with SideError. */
@@ -116,18 +96,17 @@ export class Link implements Disposable {
   readonly budget: Budget | null;
   readonly #side: Side;
   readonly #waits: Condition;
-  readonly #client: GrpcClient;
-  readonly #calls = new Set<ClientCall>();
+  readonly #transport: DirectTransport;
+  readonly #login: Login;
   #connections = 0;
-  #token: string | null = null;
-  #loggingIn: Promise<void> | null = null;
 
   constructor(side: Side, address: string) {
     this.#side = side;
     this.address = address;
     this.budget = side.budget ?? null;
     this.#waits = new Condition(side.dialer.network.clock);
-    this.#client = side.dialer.newClient(address, {
+    this.#login = new Login(side.logins, side.dialer.network.clock);
+    const client = side.dialer.newClient(address, {
       maxMessageBytes: MAX_MESSAGE_BYTES,
       streamWindowBytes: WINDOW_BYTES,
       silenceMs: SILENCE_MS,
@@ -136,22 +115,22 @@ export class Link implements Disposable {
         return [];
       },
     });
+    this.#transport = new DirectTransport(client, {
+      errorOf: (status) => new SideError(side, address, status),
+      received: (bytes) => this.budget?.received(bytes),
+    });
   }
 
-  async call<Request, Response extends object>(
+  call<Request, Response extends object>(
     rpc: Rpc<Request, Response>,
     request: NoInfer<Request>,
     timeoutMs: number = CALL_MS,
   ): Promise<Response> {
-    const token = this.#token;
-    try {
-      return await this.callOnce(rpc, request, timeoutMs);
-    } catch (error) {
-      if (!(error instanceof SideError) || error.code !== "permissionDenied") throw error;
-      if (token === this.#token) this.#loggingIn ??= this.#logIn().finally(() => (this.#loggingIn = null));
-      await this.#loggingIn;
-      return this.callOnce(rpc, request, timeoutMs);
-    }
+    return callDirectly(
+      () => this.callOnce(rpc, request, timeoutMs),
+      this.#login,
+      (account) => this.callOnce(RPCS.authenticate, account, 2 * CALL_MS),
+    );
   }
 
   /** Reads keys for a comparison, at the pace of the budget. */
@@ -182,20 +161,9 @@ export class Link implements Disposable {
     request: NoInfer<Request>,
   ): AsyncGenerator<Buffer, void> {
     await this.#wait(this.budget?.call(false));
-    const stream = new ClientStream(this.#client, rpc.path, this.#options(Infinity, rpc.path));
-    this.#calls.add(stream.call);
-    try {
-      stream.call.send(frameMessage(rpc.requestSerialize(request)), rpc.path !== RPCS.watch.path);
-      for await (const message of stream) {
-        this.#requireSame();
-        this.budget?.received(message.length);
-        yield message;
-      }
-    } catch (error) {
-      throw error instanceof GrpcError ? new SideError(this.#side, this.address, error) : error;
-    } finally {
-      this.#calls.delete(stream.call);
-      stream.call.cancel();
+    for await (const message of this.#transport.stream(rpc, request, this.#metadata(rpc.path))) {
+      this.#requireSame();
+      yield message;
     }
   }
 
@@ -213,8 +181,7 @@ export class Link implements Disposable {
   [Symbol.dispose](): void {
     this.#connections = Infinity;
     this.#waits.end();
-    for (const call of this.#calls) call.cancel();
-    this.#client.close();
+    this.#transport[Symbol.dispose]();
   }
 
   /** As `call`, but never logs in. */
@@ -223,26 +190,19 @@ export class Link implements Disposable {
     request: Request,
     timeoutMs: number = CALL_MS,
   ): Promise<Response> {
-    const encoded = rpc.requestSerialize(request);
-    const message = frameMessage(encoded);
-    await this.#wait(this.budget?.call(this.#isLogged(rpc.path, encoded)));
-    const { promise, resolve, reject } = Promise.withResolvers<Buffer>();
-    const options = this.#options(timeoutMs, rpc.path);
-    const call = callUnary(this.#client, rpc.path, message, options, (answer, { error }) =>
-      error === null ? resolve(answer as Buffer) : reject(new SideError(this.#side, this.address, error)),
-    );
-    this.#calls.add(call);
-    const answer = await promise.finally(() => this.#calls.delete(call));
-    this.budget?.received(answer.length);
-    const response = rpc.responseDeserialize(answer);
+    await this.#wait(this.budget?.call(this.#isLogged(rpc, request)));
+    const response = await this.#transport.send(rpc, request, {
+      timeoutMs,
+      metadata: this.#metadata(rpc.path),
+    });
     this.#requireSame();
     this.requireCluster((response as { header?: { cluster_id: bigint } }).header?.cluster_id ?? 0n);
     return response;
   }
 
-  #isLogged(path: string, request: Uint8Array): boolean {
+  #isLogged<Request>({ path, requestSerialize }: Rpc<Request, unknown>, request: Request): boolean {
     if (this.isRaftKv && path.includes(".Auth/")) return false;
-    return LOGGED.test(path) && (path !== RPCS.authenticate.path || request.length > 0);
+    return LOGGED.test(path) && (path !== RPCS.authenticate.path || requestSerialize(request).length > 0);
   }
 
   async #wait(ms: number = 0): Promise<void> {
@@ -254,26 +214,9 @@ export class Link implements Disposable {
     if (this.#connections > 1) throw this.failure("the connection has ended");
   }
 
-  #options(timeoutMs: number, path: string): CallOptions {
+  #metadata(path: string): Metadata {
     // etcd refuses a login that comes with an invalid token.
-    const token = path === RPCS.authenticate.path ? null : this.#token;
-    return {
-      timeoutMs,
-      metadata: token === null ? this.#side.dialer.credentials(this.address) : [["token", token]],
-    };
-  }
-
-  async #logIn(): Promise<void> {
-    this.#token = null;
-    const logins = await this.#side.logins();
-    for (const login of logins) {
-      try {
-        this.#token = (await this.callOnce(RPCS.authenticate, login, 2 * CALL_MS)).token;
-        return;
-      } catch (error) {
-        if (hasText(error, "authentication is not enabled")) return;
-        if (login === logins.at(-1) || isPassing(error)) throw error;
-      }
-    }
+    const token = path === RPCS.authenticate.path ? null : this.#login.token;
+    return token === null ? this.#side.dialer.credentials(this.address) : [["token", token]];
   }
 }

@@ -1,10 +1,12 @@
 import { afterEach, expect, mock, spyOn, test } from "bun:test";
-import { RemoteSources } from "../../../src/backup/agent/sources.ts";
+import { RemoteSources, type AgentUser } from "../../../src/backup/agent/sources.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
+import { DirectTransport } from "../../../src/calling/direct.ts";
 import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
-import { RpcClient } from "../../../src/net/rpc-client.ts";
+import { errorOfStatus } from "../../../src/net/rpc-client.ts";
 import { defined } from "../../../src/base/assert.ts";
 import { GrpcError, STATUS } from "../../../src/net/grpc/status.ts";
+import { etcdError } from "../../../src/net/wire/etcd-errors.ts";
 
 afterEach(() => mock.restore());
 
@@ -12,7 +14,7 @@ afterEach(() => mock.restore());
 function setUp() {
   const clusters: Record<string, readonly number[]> = { ours: [1, 2] };
   const called: number[] = [];
-  spyOn(RpcClient.prototype, "call").mockImplementation(async function (this: RpcClient<"Backup">) {
+  spyOn(DirectTransport.prototype, "send").mockImplementation(async function (this: DirectTransport) {
     const port = Number(this.address.split(":")[1]);
     called.push(port);
     const [clusterId, ports] = Object.entries(clusters).find(([, each]) => each.includes(port)) ?? [];
@@ -62,22 +64,19 @@ test("another cluster at a former address does not lead the agent away", async (
 });
 
 /** `answer` stands in for all servers. */
-function scripted(
-  answer: (method: string, address: string) => object,
-  logIn: (() => Promise<void>) | null = null,
-) {
-  const open = new Set<RpcClient<"Backup">>();
-  const call = spyOn(RpcClient.prototype, "call").mockImplementation(async function (
-    this: RpcClient<"Backup">,
-    method: string,
+function scripted(answer: (method: string, address: string) => object, user: AgentUser | null = null) {
+  const open = new Set<DirectTransport>();
+  const call = spyOn(DirectTransport.prototype, "send").mockImplementation(async function (
+    this: DirectTransport,
+    { path }: { path: string },
   ) {
     open.add(this);
-    return { clusterId: "ours", clientUrls: [], ...answer(method, this.address) } as never;
+    return { clusterId: "ours", clientUrls: [], ...answer(path.replace(/.*\//, ""), this.address) } as never;
   });
-  spyOn(RpcClient.prototype, "close").mockImplementation(function (this: RpcClient<"Backup">) {
+  spyOn(DirectTransport.prototype, "close").mockImplementation(function (this: DirectTransport) {
     open.delete(this);
   });
-  const sources = new RemoteSources(["127.0.0.1:1"], PLAIN_DIALER, logIn);
+  const sources = new RemoteSources(["127.0.0.1:1"], PLAIN_DIALER, user);
   return { sources, call, open, first: () => defined(sources.all[0], "there is a source") };
 }
 
@@ -125,19 +124,47 @@ test.each([
   expect(open.size).toBe(1);
 });
 
-test("refused calls share one login, and are repeated on a new connection", async () => {
-  let code: "unavailable" | "permissionDenied" | null = "unavailable";
-  const logIn = mock(() => new Promise(setImmediate).then(() => void (code = null)));
-  spyOn(performance, "now").mockReturnValue(5000);
-  const { first, open } = scripted(() => {
-    if (code !== null) throw new RaftKvError(code, code, { cause: new GrpcError(STATUS.unavailable, "") });
-    return {};
-  }, logIn);
-  await expect(first().call("ReadLog", {}, 1)).rejects.toThrow("unavailable");
-  const refused = new Set(open);
-  code = "permissionDenied";
+const ROOT: AgentUser = { accounts: async () => [{ name: "root", password: "p" }], timeoutMs: 1 };
+const NEEDS_ROOT = errorOfStatus("a", new GrpcError(STATUS.permissionDenied, "needs the user root"), false);
+
+test("refused calls share one login, and are repeated with its token", async () => {
+  let isLoggedIn = false;
+  const { first, call } = scripted((method) => {
+    isLoggedIn ||= method === "Authenticate";
+    if (!isLoggedIn) throw NEEDS_ROOT;
+    return { token: "t" };
+  }, ROOT);
   await Promise.all([first().call("ReadLog", {}, 1), first().call("ReadHash", {}, 1)]);
-  expect([logIn.mock.calls.length, open.size, open.isDisjointFrom(refused)]).toEqual([1, 1, true]);
+  expect(call.mock.calls.map((each) => String(each[2].metadata))).toEqual(["", "", "", "token,t", "token,t"]);
+});
+
+test("a member that is cut off takes no token from the others", async () => {
+  let isLoggedIn = false;
+  const { sources, first, call } = scripted((method, address) => {
+    const text = method === "Authenticate" ? "no leader" : "invalid auth token";
+    if (address.endsWith(":2")) throw errorOfStatus(address, etcdError(text), false);
+    isLoggedIn ||= method === "Authenticate";
+    if (method === "ReadLog" && !isLoggedIn) throw NEEDS_ROOT;
+    return { token: "t", memberId: 0, clientUrls: ["http://127.0.0.1:2"] };
+  }, ROOT);
+  await sources.refresh();
+  await expect(sources.all[1]?.call("ReadLog", {}, 1)).rejects.toThrow("cannot log in");
+  await first().call("ReadLog", {}, 1);
+  expect(call.mock.lastCall?.[2].metadata).toEqual([["token", "t"]]);
+});
+
+test("a wrong password is a lack of rights, and is not tried for each call", async () => {
+  spyOn(performance, "now").mockReturnValue(5000);
+  const wrong = errorOfStatus("a", etcdError("authentication failed, invalid user ID or password"), false);
+  const { first, call } = scripted((method) => {
+    throw method === "Authenticate" ? wrong : NEEDS_ROOT;
+  }, ROOT);
+  for (const method of ["ReadLog", "ReadHash"] as const)
+    await expect(first().call(method, {}, 1)).rejects.toMatchObject({
+      code: "permissionDenied",
+      message: "cannot log in: a: authentication failed, invalid user ID or password",
+    });
+  expect(call).toHaveBeenCalledTimes(3);
 });
 
 test("without a login, a refused call fails at once", async () => {
@@ -151,7 +178,7 @@ test("without a login, a refused call fails at once", async () => {
 test("N2: a connection is replaced when its name has come to lead to another cluster", async () => {
   let named = "ours";
   const { sources } = scripted((method) => (method === "Status" ? { memberId: 0, clusterId: named } : {}));
-  const closed = spyOn(RpcClient.prototype, "close");
+  const closed = spyOn(DirectTransport.prototype, "close");
   await sources.refresh();
   await sources.refresh();
   expect(closed).toHaveBeenCalledTimes(2);

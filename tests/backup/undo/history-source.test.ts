@@ -3,6 +3,8 @@ import { mayBeTooLarge } from "../../../src/backup/undo/cluster-history-source.t
 import { findPoint, momentBefore, type HistorySource } from "../../../src/backup/undo/history-source.ts";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import type { Moment } from "../../../src/engine/kv/history/history-types.ts";
+import { STATUS } from "../../../src/net/grpc/status.ts";
+import { errorWith, etcdError } from "../../../src/net/wire/etcd-errors.ts";
 
 function pastWith(ofRevision: Moment, ofTime: Moment): HistorySource {
   const moment: HistorySource["moment"] = async (query) => ("revision" in query ? ofRevision : ofTime);
@@ -27,6 +29,9 @@ test("seconds since 1970 that were taken for a revision are refused with their f
 });
 
 test("a transaction that a quota refuses is not split, which would apply a part of it", () => {
-  const texts = ["request is too large", 'a:1: quota exceeded: the limit for the prefix "/i/" is 10 keys'];
-  expect(texts.map((text) => mayBeTooLarge(new RaftKvError("invalidArgument", text)))).toEqual([true, false]);
+  const quota = errorWith("other", STATUS.resourceExhausted, "etcdserver: quota exceeded");
+  const errors = [etcdError("request is too large"), quota].map(
+    (cause) => new RaftKvError("invalidArgument", "reworded", { cause }),
+  );
+  expect(errors.map(mayBeTooLarge)).toEqual([true, false]);
 });

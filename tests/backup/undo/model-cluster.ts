@@ -10,6 +10,7 @@ import type {
   MomentQuery,
 } from "../../../src/engine/kv/history/history-types.ts";
 import { isInRange, singleKey, type KeyRange } from "../../../src/engine/kv/key-range.ts";
+import { etcdError } from "../../../src/net/wire/etcd-errors.ts";
 
 export interface Write {
   readonly key: string;
@@ -101,7 +102,9 @@ export class ModelCluster {
     if (method === "Lease/LeaseTimeToLive")
       return { TTL: this.leases.has(BigInt(request.ID)) ? "9" : "-1", grantedTTL: "9" };
     if (request.success.length > this.maxOperations)
-      throw new RaftKvError("invalidArgument", "too many operations in txn request");
+      throw new RaftKvError("invalidArgument", "too many operations in txn request", {
+        cause: etcdError("too many operations in txn request"),
+      });
     if (request.compare === undefined)
       return {
         responses: request.success.map((each) => ({
@@ -121,13 +124,17 @@ export class ModelCluster {
       lease: BigInt(put?.lease ?? 0),
     }));
     if (writes.some(({ value }) => (value?.length ?? 0) > this.maxValueBytes))
-      throw new RaftKvError("invalidArgument", "request is too large");
+      throw new RaftKvError("invalidArgument", "request is too large", {
+        cause: etcdError("request is too large"),
+      });
     const now = this.at();
     const succeeded = compare.every(
       (each) => (now.get(each.key.toString("latin1"))?.revision ?? 0) === each.mod_revision,
     );
     if (succeeded && writes.some(({ lease }) => lease !== 0n && !this.leases.has(lease)))
-      throw new RaftKvError("failedPrecondition", "requested lease not found");
+      throw new RaftKvError("failedPrecondition", "requested lease not found", {
+        cause: etcdError("requested lease not found"),
+      });
     return { succeeded, header: { revision: String(succeeded ? this.write(writes, true) : this.revision) } };
   }
 
@@ -176,6 +183,8 @@ export class ModelCluster {
 
   #requireKept(revision: number): void {
     if (revision < this.compactedRevision)
-      throw new RaftKvError("invalidArgument", "mvcc: required revision has been compacted");
+      throw new RaftKvError("invalidArgument", "mvcc: required revision has been compacted", {
+        cause: etcdError("mvcc: required revision has been compacted"),
+      });
   }
 }

@@ -126,7 +126,57 @@ test("attempts back off, and a timeout has the last cause", async () => {
   using servers = new ScriptedServers();
   servers.a.refuse("Range", OVERLOADED);
   expect(await servers.codeOf(read(servers.connect(), { timeoutMs: 1000 }), 1010)).toBe("overloaded");
-  expect(servers.callsOf("Range")).toHaveLength(8);
+  expect(servers.callsOf("Range")).toHaveLength(7);
+});
+
+test.each([
+  [10_000, 9750],
+  [1000, 900],
+  [100, 75],
+  [1000, 60],
+])("C2: a write of %d ms that a rate refuses after %d ms is overloaded", async (timeoutMs, heldMs) => {
+  using servers = new ScriptedServers();
+  servers.a.before = (method) =>
+    method === "Put" && pause(servers.clock, heldMs).then(() => Promise.reject(OVERLOADED));
+  expect(await servers.codeOf(write(servers.connect(), { timeoutMs }), timeoutMs + 10)).toBe("overloaded");
+});
+
+test("C2: a rate refusal neither clears an earlier doubt nor covers a later attempt", async () => {
+  using servers = new ScriptedServers();
+  servers.a.refuse("Put", LOST_ANSWER);
+  servers.b.refuse("Put", OVERLOADED);
+  expect(await servers.codeOf(write(servers.connect(), { timeoutMs: 390 }))).toBe("unknownOutcome");
+  servers.a.before = (method) => {
+    if (method !== "Put") return;
+    servers.a.hang("Put");
+    throw OVERLOADED;
+  };
+  expect(await servers.codeOf(write(servers.connect(), { timeoutMs: 390 }))).toBe("unknownOutcome");
+});
+
+test("a client whose certificate is denied after `auth enable` logs in, and keeps its token at other denials", async () => {
+  using servers = new ScriptedServers();
+  const connection = servers.connect(LOGIN);
+  servers.a.refuse("Authenticate", {
+    code: STATUS.failedPrecondition,
+    details: "etcdserver: authentication is not enabled",
+  });
+  await servers.resultOf(connection.logIn());
+  servers.a.before = (method, metadata) =>
+    method === "Put" && !metadata.has("token") && Promise.reject(DENIED);
+  await servers.resultOf(write(connection));
+  servers.a.refuse("Put", DENIED);
+  await servers.pass(5000);
+  expect(await servers.codeOf(write(connection))).toBe("permissionDenied");
+  expect(servers.callsOf("Authenticate")).toHaveLength(2);
+});
+
+test("a command's first token is not sent with the login that replaces it", async () => {
+  using servers = new ScriptedServers();
+  servers.a.before = (method, metadata) =>
+    method !== "WhoAmI" && metadata.get("token") === "first" && Promise.reject(BAD_TOKEN);
+  await servers.resultOf(read(servers.connect({ ...LOGIN, headersOf: () => ({ token: "first" }) })));
+  expect(servers.calls.slice(1)).toEqual(["a Range", "a Authenticate", "a Range"]);
 });
 
 test("many waiting calls connect once in 50 ms, and leave no connection open", async () => {

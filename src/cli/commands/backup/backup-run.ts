@@ -81,7 +81,7 @@ export const backupRunCommand = command({
       name: "backup",
       async start() {
         if (!store.isEncrypting) log.warn(NOT_ENCRYPTED, { archive });
-        const sources = new RemoteSources(addresses, dialer, connection.logIn);
+        const sources = new RemoteSources(addresses, dialer, ofFrontend === null ? connection.user : null);
         const [isBucket, ended] = [archive.startsWith("s3://"), new AbortController()];
         const server = URL.parse(values["s3-endpoint"] ?? "")?.host;
         const agent = new Agent({

@@ -1,5 +1,6 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { RaftKvError } from "../../../base/errors.ts";
+import { isUnknownCall } from "../../../calling/meaning.ts";
 import { committedIndexOf, stopVerdict } from "../../../client/health/stopping.ts";
 import {
   backupLagOf,
@@ -19,7 +20,6 @@ import { givenMember, serverOf } from "../../shared/named-member.ts";
 import { done, type Done } from "../../shared/result.ts";
 import { backupLines, problemLine } from "./status.ts";
 import { archivesOf } from "../../../client/health/archives.ts";
-import { isUnknownCall } from "../../../client/frontend-connection.ts";
 import { compareAt } from "../../../client/health/member-calls.ts";
 import { systemClock } from "../../../net/system-clock.ts";
 import { clientCertificateNotes } from "../../../client/health/client-certificates.ts";

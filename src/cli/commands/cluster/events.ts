@@ -7,12 +7,14 @@ import { mergeJournals } from "../../../api/journal/merge.ts";
 import { readRecords } from "../../../api/journal/record-file.ts";
 import { levelOf } from "../../../base/observability/event-kinds.ts";
 import { printable } from "../../../base/observability/log-line.ts";
+import { isUnknownCall } from "../../../calling/meaning.ts";
 import { EVENTS_FILE, listServers, serverFiles } from "../../../engine/storage/server-files.ts";
+import { nativeRpc } from "../../../net/rpc-client.ts";
 import type { EventsReply, JournalEvent, JournalSource } from "../../../net/wire/wire.ts";
 import { flag, option } from "../../shared/command.ts";
 import { done, UsageError } from "../../shared/result.ts";
 import { directoryPath, pastPoint } from "../../shared/values.ts";
-import { FrontendConnection, isUnknownCall } from "../../../client/frontend-connection.ts";
+import { FrontendConnection } from "../../../client/frontend-connection.ts";
 import type { MemberId } from "../../../engine/raft/entry.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { RaftKvError, expectedError } from "../../../base/errors.ts";
@@ -20,7 +22,6 @@ import { chooseAddress } from "../../shared/connection/chosen-address.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { formatTime, localZone } from "../../../backup/undo/past-point.ts";
 import { printRemark, printText } from "../../shared/terminal.ts";
-import { services } from "../../../net/wire/definition.ts";
 
 const POLL_MS = 1000;
 const COLOURS = { info: [], warn: "yellow", error: "red" } as const;
@@ -85,13 +86,13 @@ export const eventsCommand = clientCommand({
 });
 
 async function askCluster(connection: FrontendConnection, sinceMs: number): Promise<EventsReply> {
-  const reply = (await connection.call(services.Journal.Events, { sinceMs }).catch((error: unknown) => {
+  const reply = await connection.call(nativeRpc("Journal", "Events"), { sinceMs }).catch((error: unknown) => {
     if (!isUnknownCall(error)) throw error;
     throw new RaftKvError(
       "failedPrecondition",
       "that member or frontend is too old to show events: upgrade it, or give another one with --address",
     );
-  })) as EventsReply;
+  });
   if (reply.members.some(({ error }) => error === "")) return reply;
   throw new RaftKvError(
     "unavailable",

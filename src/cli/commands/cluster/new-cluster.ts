@@ -1,9 +1,9 @@
 import { basename, dirname } from "node:path";
+import { isUnknownCall } from "../../../calling/meaning.ts";
 import { isChangingText } from "../../../net/legacy/error-texts.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { decodeText } from "../../../base/text.ts";
 import type { FrontendClient } from "../../../client/frontend-client.ts";
-import { isUnknownCall } from "../../../client/frontend-connection.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import type { MemberStatus } from "../../../net/wire/wire.ts";

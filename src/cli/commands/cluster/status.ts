@@ -1,3 +1,4 @@
+import { TlsRefusal } from "../../../client/frontend-connection.ts";
 import { backupLagOf, clusterProblems, type Problem } from "../../../client/problems.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import type { FrontendClient } from "../../../client/frontend-client.ts";
@@ -75,7 +76,7 @@ export async function clusterStatus(
   return frontend.call("Status", {}).catch(async (error: unknown) => {
     // The second request lacks our checks of certificates, so it must not reach a server that they have refused.
     const isSilent =
-      error instanceof RaftKvError && error.code === "unavailable" && !error.message.includes(" with TLS: ");
+      error instanceof RaftKvError && error.code === "unavailable" && !(error instanceof TlsRefusal);
     const why = isSilent ? await askWhyWaiting(address, tlsFiles) : null;
     throw why === null ? error : new RaftKvError("unavailable", why, { cause: error });
   });

@@ -2,8 +2,9 @@ import { existsSync, readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { integer } from "../../../base/config/value-reader.ts";
 import { RaftKvError } from "../../../base/errors.ts";
-import { FrontendConnection, isUnknownCall } from "../../../client/frontend-connection.ts";
-import { services } from "../../../net/wire/definition.ts";
+import { isUnknownCall } from "../../../calling/meaning.ts";
+import { FrontendConnection } from "../../../client/frontend-connection.ts";
+import { nativeRpc } from "../../../net/rpc-client.ts";
 import type { TopReply } from "../../../net/wire/wire.ts";
 import { MAX_ROWS, MAX_SECONDS } from "../../../net/wire/arguments.ts";
 import { clientCommand } from "../../shared/client-command.ts";
@@ -41,8 +42,8 @@ export const topCommand = clientCommand({
   async run({ once, at, interval, window, limit, json, address, timeout, dialer }) {
     const ask = async (connection: FrontendConnection): Promise<TopReply> => {
       try {
-        const rpc = services.Load.Top;
-        return (await connection.call(rpc, { seconds: window, limit, atMs: at?.timeMs })) as TopReply;
+        const rpc = nativeRpc("Load", "Top");
+        return await connection.call(rpc, { seconds: window, limit, atMs: at?.timeMs });
       } catch (error) {
         throw isUnknownCall(error) ? tooOld(address, "its load") : error;
       }

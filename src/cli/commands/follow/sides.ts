@@ -5,6 +5,7 @@ import { ScratchFile } from "../../../backup/archive/scratch-file.ts";
 import { limitSize } from "../../../base/config/amounts.ts";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
+import type { Account } from "../../../calling/login.ts";
 import { fetchFrom } from "../../../net/dialing/http-fetch.ts";
 import { Dialer } from "../../../net/dialer.ts";
 import { commonNameOf } from "../../../net/grpc/tls/tls-admission.ts";
@@ -17,7 +18,7 @@ import type { FollowParts } from "../../../standby/parts.ts";
 import { dialerOf, type ConnectionOptions } from "../../shared/client-command.ts";
 import { argument, option, type CommonValues, type ValuesOf } from "../../shared/command.ts";
 import { destinationOf, tlsFilesOf } from "../../shared/connection/destination.ts";
-import { askPassword, currentPassword, passwordIn, withLogin, type Login } from "../../shared/password.ts";
+import { askPassword, currentPassword, passwordIn, withLogin } from "../../shared/password.ts";
 import { UsageError } from "../../shared/result.ts";
 import { directoryPath, filePath, reachableAddresses, utf8Text } from "../../shared/values.ts";
 
@@ -103,7 +104,7 @@ export async function sourceSide(values: SourceValues): Promise<Side> {
   }
 }
 
-async function sourceLogin(user: string, file: string | null): Promise<Login> {
+async function sourceLogin(user: string, file: string | null): Promise<Account> {
   if (file !== null) return { name: user, password: await passwordIn(file) };
   const [, name = user, password] = /^([^:]+):(.+)$/s.exec(user) ?? [];
   return {
@@ -137,7 +138,7 @@ function ofSide(name: Side["name"], cause: unknown): RaftKvError {
 }
 
 /** The file is read again for each login. The former password is tried, too, because the standby gets a new one later. */
-function loginsOf(first: Login | null, file: string | null): Side["logins"] {
+function loginsOf(first: Account | null, file: string | null): Side["logins"] {
   let logins = first === null ? [] : [first];
   return async () => {
     const password = await currentPassword(file);

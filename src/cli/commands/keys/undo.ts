@@ -7,6 +7,7 @@ import { Undo, type UndoContext, type UndoGoal } from "../../../backup/undo/undo
 import { backoffMs, type Backoff } from "../../../base/backoff.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { RaftKvError } from "../../../base/errors.ts";
+import { isUnknownCall } from "../../../calling/meaning.ts";
 import { FrontendClient } from "../../../client/frontend-client.ts";
 import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
 import { clientCommand } from "../../shared/client-command.ts";
@@ -20,7 +21,6 @@ import { FROM_OPTIONS, openArchive, openCluster, pointToJson, pointToText } from
 import { commandToUndo, planText, resultText, samplesToJson, tallyToJson } from "./undo-report.ts";
 import { findArchivedPoint, historyToUndoFrom, isPastOf, hasSameStamp } from "./undo-source.ts";
 import { callBackup } from "../../shared/archive/backup-calls.ts";
-import { isUnknownCall } from "../../../client/frontend-connection.ts";
 import { sharedIndex } from "../../../backup/archive/ancestry.ts";
 
 /** The pauses between these retries add up to 13 s. */

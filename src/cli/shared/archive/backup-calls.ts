@@ -1,8 +1,6 @@
 /** Calls the service Backup of raft.proto for a command, at a frontend or a member. */
-import { defined } from "../../../base/assert.ts";
 import type { Dialer } from "../../../net/dialer.ts";
-import type { RequestOf, ResponseOf } from "../../../net/rpc-client.ts";
-import { services } from "../../../net/wire/definition.ts";
+import { type RequestOf, type ResponseOf, nativeRpc } from "../../../net/rpc-client.ts";
 import { FrontendConnection } from "../../../client/frontend-connection.ts";
 
 export interface BackupConnection {
@@ -18,8 +16,5 @@ export async function callBackup<M extends "ForgetArchive" | "ReadLineage">(
   request: RequestOf<"Backup", M>,
 ): Promise<ResponseOf<"Backup", M>> {
   using connection = new FrontendConnection(address, timeout, dialer);
-  return (await connection.call(
-    defined(services.Backup[method], "the method exists"),
-    request,
-  )) as ResponseOf<"Backup", M>;
+  return await connection.call(nativeRpc("Backup", method), request);
 }

@@ -1,18 +1,14 @@
 /** Which frontend or member a command calls. */
 import { describeError, RaftKvError } from "../../../base/errors.ts";
-import { FrontendConnection, type RpcDefinition } from "../../../client/frontend-connection.ts";
+import { FrontendConnection } from "../../../client/frontend-connection.ts";
 import type { Dialer } from "../../../net/dialer.ts";
-import { RPC } from "../../../net/methods.ts";
+import { nativeRpc } from "../../../net/rpc-client.ts";
 
 /** How much earlier each address is tried than the next one. */
 const HEAD_START_MS = 200;
 
 /** A member answers this call and a frontend refuses it, both without asking another process. */
-const PROBE: RpcDefinition = {
-  path: RPC.KeyValueStore.Status.path,
-  requestSerialize: () => Buffer.alloc(0),
-  responseDeserialize: () => ({}),
-};
+const PROBE = nativeRpc("KeyValueStore", "Status");
 
 /** Resolves to the first of the addresses that responds. Rejects with RaftKvError. */
 export async function chooseAddress(

@@ -5,8 +5,7 @@ import { onlyKeyOf, type KeyRange } from "../../../engine/kv/key-range.ts";
 import type { LeaseId, Revision } from "../../../engine/kv/key-version.ts";
 import type { KeyValue } from "../../model/key-history.ts";
 import type { Operation } from "../../../engine/kv/txn/transaction.ts";
-import type { RpcCodec } from "../../../net/wire/rpc-codec.ts";
-import { pathOf } from "../../../net/methods.ts";
+import type { Rpc } from "../../../net/wire/rpc.ts";
 
 export interface EtcdRequest {
   /** "Service/Method". */
@@ -21,8 +20,8 @@ export function request(method: string, ...fields: readonly Field[]): EtcdReques
 }
 
 /** Returns a request for a method of raft.proto. */
-export function nativeRequest<Query, Answer>(rpc: RpcCodec<Query, Answer>, query: Query): EtcdRequest {
-  return { method: pathOf(rpc).slice(1), body: rpc.encodeRequest(query) };
+export function nativeRequest<Query, Answer>(rpc: Rpc<Query, Answer>, query: Query): EtcdRequest {
+  return { method: rpc.path.slice(1), body: rpc.requestSerialize(query) };
 }
 
 /** Returns a field that is a message. */

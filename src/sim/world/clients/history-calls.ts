@@ -3,7 +3,7 @@ import type { Change, ChangesPage } from "../../../engine/kv/history/history-typ
 import { intersection, isEmptyRange, keysWithPrefix, type KeyRange } from "../../../engine/kv/key-range.ts";
 import { GrpcError } from "../../../net/grpc/status.ts";
 import { CHANGES, MOMENT } from "../../../net/wire/history-codec.ts";
-import type { RpcCodec } from "../../../net/wire/rpc-codec.ts";
+import type { Rpc } from "../../../net/wire/rpc.ts";
 import { CHILDREN } from "../../../net/wire/sizes-codec.ts";
 import { check } from "../../checks/violation.ts";
 import { contains } from "../../model/key-history.ts";
@@ -30,12 +30,12 @@ export async function readPast(client: DirectClient, userOf: UserOf = () => "roo
 /** Resolves to null if there is no response. Only `mayRefuse` justifies a refusal. */
 async function ask<Query extends object, Answer>(
   client: DirectClient,
-  rpc: RpcCodec<Query, Answer>,
+  rpc: Rpc<Query, Answer>,
   query: Query,
   mayRefuse: (error: string) => boolean = () => false,
 ): Promise<Answer | null> {
   const answer = await client.call(nativeRequest(rpc, query), query);
-  if (!(answer instanceof GrpcError)) return answer && rpc.decodeAnswer(answer.encoded);
+  if (!(answer instanceof GrpcError)) return answer && rpc.responseDeserialize(answer.encoded);
   check("History", refusalOf(answer) === null || mayRefuse(answer.message), () =>
     describe(query, answer.message),
   );

@@ -1,25 +1,21 @@
-import { expect, spyOn, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { rm } from "node:fs/promises";
 import { lastingConnection } from "../../../../src/cli/commands/backup/lasting-connection.ts";
 import { connectionOptions } from "../../../../src/cli/shared/client-command.ts";
-import { EtcdClient } from "../../../../src/client/etcd-client.ts";
 import { temporaryDirectory } from "../../temporary-directory.ts";
 
 test("each login reads --password-file again, and keeps the last password if the file is gone", async () => {
   await using directory = await temporaryDirectory();
   const [file, address] = [`${directory.path}/password`, "127.0.0.1:1"];
-  using call = spyOn(EtcdClient.prototype, "call").mockResolvedValue({ token: "t" } as never);
-  using _ = spyOn(EtcdClient.prototype, "isAuthEnabled").mockResolvedValue(true);
   await Bun.write(file, "old\n");
   const defaults = Object.entries(connectionOptions(5)).map(([name, each]) => [
     name,
     each.read(each.default, name),
   ]);
   const given = { address, user: "root", "password-file": file };
-  const { logIn } = await lastingConnection({ ...Object.fromEntries(defaults), given, httpsOption: null });
+  const { user } = await lastingConnection({ ...Object.fromEntries(defaults), given, httpsOption: null });
   for (const change of [() => Bun.write(file, "new\n"), () => Bun.write(file, ""), () => rm(file)]) {
     await change();
-    await logIn?.(address);
-    expect(call).toHaveBeenLastCalledWith("Auth/Authenticate", { name: "root", password: "new" });
+    expect(await user?.accounts()).toEqual([{ name: "root", password: "new" }]);
   }
 });

@@ -66,7 +66,7 @@ export async function listLimits(client: DirectClient): Promise<void> {
   const index = node?.appliedIndex ?? 0;
   const answer = await client.call(nativeRequest(LIST_LIMITS, { local: true }), {}, server);
   if (!(answer instanceof Fields) || server.node !== node) return;
-  const { limits } = LIST_LIMITS.decodeAnswer(answer.encoded);
+  const { limits } = LIST_LIMITS.responseDeserialize(answer.encoded);
   const [points, found] = [model.pointsFrom(index), textOf(limits.map(({ limit }) => limit))];
   check(
     "Limits",

@@ -31,9 +31,9 @@ const RIGHTS: Readonly<Record<string, (request: Fields) => readonly Right[]>> = 
   Get: (request) => [toKey("read", request.bytes(1))],
   Unlock: (request) => [toKey("write", request.bytes(1))],
   Leader: (request) => [{ kind: "read", range: keysWithPrefix(`${request.bytes(1)}/`) }],
-  Changes: ({ encoded }) => [{ kind: "readPart", range: CHANGES.decodeRequest(encoded).range }],
+  Changes: ({ encoded }) => [{ kind: "readPart", range: CHANGES.requestDeserialize(encoded).range }],
   Children: ({ encoded }) => {
-    const { prefix, range } = CHILDREN.decodeRequest(encoded);
+    const { prefix, range } = CHILDREN.requestDeserialize(encoded);
     return [{ kind: "readPart", range: intersection(keysWithPrefix(prefix), range) }];
   },
 };

@@ -1,0 +1,44 @@
+/** The loop of a call: send, log in if that helps, go elsewhere if that is allowed, and send again. */
+import type { Authenticate, Login } from "./login.ts";
+import { isDenial, type Meaning } from "./meaning.ts";
+
+const MAX_LOGINS = 3;
+
+interface Failed {
+  /** In the words of the caller, with the status among its causes. */
+  readonly error: Error;
+  readonly remedy: Meaning["remedy"];
+}
+
+/** The way of one call over a transport. Each method may end the call by throwing. */
+export interface Route<Response, Failure extends Failed = Failed> {
+  readonly login: Login | null;
+  readonly authenticate: Authenticate;
+  /** Resolves when the next attempt may be sent. */
+  prepare?(): Promise<void>;
+  send(): Promise<{ readonly response: Response } | Failure>;
+  /** Limits the wait for a login, which other calls may share. */
+  within?(login: Promise<boolean>): Promise<boolean | undefined>;
+  /** Called if waiting or another member may help. Absent: the call stays with its member, and is sent again only after a login. */
+  retry?(failure: Failure): void;
+}
+
+export async function makeCall<Response, Failure extends Failed>(
+  route: Route<Response, Failure>,
+): Promise<Response> {
+  const { login } = route;
+  for (let logins = 0; ;) {
+    if (route.prepare !== undefined) await route.prepare();
+    const token = login?.token ?? null;
+    const outcome = await route.send();
+    if ("response" in outcome) return outcome.response;
+    const { error, remedy } = outcome;
+    const mayLogIn = remedy === "login" ? logins < MAX_LOGINS : logins === 0 && isDenial(error);
+    if (login !== null && mayLogIn) {
+      logins += 1;
+      const renewal = login.renew(error, token, route.authenticate);
+      if ((await (route.within?.(renewal) ?? renewal)) === false) throw error;
+    } else if (remedy === null || remedy === "login" || route.retry === undefined) throw error;
+    else route.retry(outcome);
+  }
+}

@@ -1,0 +1,105 @@
+/** Calls that stay with one address, over RaftKV's own gRPC client. They have no clock but that of their dialer, so they run in the simulator. */
+import { defined } from "../base/assert.ts";
+import { expectedError, type RaftKvError } from "../base/errors.ts";
+import type { CallEnd, CallOptions, ClientCall } from "../net/grpc/client/client-call.ts";
+import { ClientStream } from "../net/grpc/client/client-stream.ts";
+import type { GrpcClient } from "../net/grpc/client/client.ts";
+import { frameMessage } from "../net/grpc/message.ts";
+import type { Metadata } from "../net/grpc/metadata.ts";
+import { callUnary } from "../net/grpc/server/unary-call.ts";
+import { GrpcError, STATUS } from "../net/grpc/status.ts";
+import type { Rpc } from "../net/wire/rpc.ts";
+import { RPCS } from "../sdk/rpcs.ts";
+import { makeCall } from "./call.ts";
+import type { Authenticate, Login } from "./login.ts";
+import { meaningIn } from "./meaning.ts";
+
+/** Makes a call whose attempts are `send`, and logs in if it is refused for that. Rejects as `send` and `authenticate`, with RaftKvError. */
+export function callDirectly<Response>(
+  send: () => Promise<Response>,
+  login: Login | null,
+  authenticate: Authenticate,
+): Promise<Response> {
+  return makeCall({
+    login,
+    authenticate,
+    send: () =>
+      send().then(
+        (response) => ({ response }),
+        (error: unknown) => ({ error: expectedError(error), remedy: meaningIn(error)?.remedy ?? null }),
+      ),
+  });
+}
+
+interface TransportOwner {
+  /** Returns an error in the words of the owner, whose cause is `status`. `isUnprocessed`: see CallEnd. */
+  errorOf(status: GrpcError, isUnprocessed: boolean): RaftKvError;
+  received(bytes: number): void;
+}
+
+/** Sends each call once. Everything rejects with the errors of its owner. */
+export class DirectTransport implements Disposable {
+  readonly address: string;
+  readonly #client: GrpcClient;
+  readonly #owner: TransportOwner;
+  readonly #calls = new Set<ClientCall>();
+
+  constructor(client: GrpcClient, owner: TransportOwner) {
+    this.address = client.address;
+    this.#client = client;
+    this.#owner = owner;
+  }
+
+  async send<Request, Response>(
+    rpc: Rpc<Request, Response>,
+    request: NoInfer<Request>,
+    options: CallOptions,
+  ): Promise<Response> {
+    const { promise, resolve } = Promise.withResolvers<readonly [Buffer | null, CallEnd]>();
+    const message = frameMessage(rpc.requestSerialize(request));
+    const call = callUnary(this.#client, rpc.path, message, options, (...outcome) => resolve(outcome));
+    this.#calls.add(call);
+    const [answer, { error, isUnprocessed }] = await promise;
+    this.#calls.delete(call);
+    if (answer === null) throw this.#owner.errorOf(defined(error, "a call has an outcome"), isUnprocessed);
+    this.#owner.received(answer.length);
+    try {
+      return rpc.responseDeserialize(answer);
+    } catch {
+      throw this.#owner.errorOf(new GrpcError(STATUS.unavailable, "invalid response"), false);
+    }
+  }
+
+  /** Yields the encoded responses to one request. */
+  async *stream<Request>(
+    rpc: Rpc<Request, unknown>,
+    request: NoInfer<Request>,
+    metadata: Metadata,
+  ): AsyncGenerator<Buffer, void> {
+    const stream = new ClientStream(this.#client, rpc.path, { timeoutMs: Infinity, metadata });
+    this.#calls.add(stream.call);
+    try {
+      stream.call.send(frameMessage(rpc.requestSerialize(request)), rpc.path !== RPCS.watch.path);
+      for await (const message of stream) {
+        this.#owner.received(message.length);
+        yield message;
+      }
+    } catch (error) {
+      throw error instanceof GrpcError ? this.#owner.errorOf(error, false) : error;
+    } finally {
+      this.#calls.delete(stream.call);
+      stream.call.cancel();
+    }
+  }
+
+  /** Calls in flight still end. */
+  close(): void {
+    this.#client.close();
+  }
+
+  /** Also cancels the calls in flight. */
+  [Symbol.dispose](): void {
+    for (const call of this.#calls) call.cancel();
+    this.close();
+  }
+}

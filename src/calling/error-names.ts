@@ -1,0 +1,41 @@
+/** etcd tells many errors apart only by their texts, which are part of its API. This table gives them names, by which all callers decide. */
+import { REFUSALS, type EtcdErrorText } from "../net/wire/etcd-errors.ts";
+
+const SHARED_TEXTS = {
+  ...REFUSALS,
+  noLeader: "no leader",
+  notLeader: "not leader",
+  authOff: "authentication is not enabled",
+  wrongPassword: "authentication failed, invalid user ID or password",
+  noUser: "user name is empty",
+  invalidToken: "invalid auth token",
+  denied: "permission denied",
+} as const satisfies Record<string, EtcdErrorText>;
+
+/** RaftKV never sends these. */
+const ETCD_TEXTS = {
+  learner: "rpc not supported for learner",
+  oldToken: "revision of auth store is old",
+  passwordless: "authentication failed, password was given for no password user",
+} as const;
+
+/** Texts with numbers in them. Released members send the first, and gRPC libraries the second, without a reason. */
+const PATTERNS = [
+  ["historyCompacted", /^revision \d+ is compacted:/],
+  ["messageTooLarge", /^[\w: ]*message [\w ]*larger than /],
+] as const;
+
+export type ErrorName = keyof typeof SHARED_TEXTS | keyof typeof ETCD_TEXTS | (typeof PATTERNS)[number][0];
+
+const NAMES: ReadonlyMap<string, ErrorName> = new Map(
+  Object.entries({ ...SHARED_TEXTS, ...ETCD_TEXTS }).map(([name, text]) => [text, name as ErrorName]),
+);
+
+/** The status, as the cancellation of a watch has it, and the Go package that has made the error. */
+const PREFIXES = /^(rpc error: code = \w+ desc = )?(etcdserver: |auth: )?/;
+
+/** Returns the name of the message of a status, or of the `cancel_reason` of a watch; null if it has none. */
+export function errorNameOf(message: string): ErrorName | null {
+  const text = message.replace(PREFIXES, "");
+  return NAMES.get(text) ?? PATTERNS.find(([, pattern]) => pattern.test(text))?.[0] ?? null;
+}

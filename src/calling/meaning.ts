@@ -1,0 +1,121 @@
+/** What the failure of one attempt means, for every caller and both transports. */
+import type { ServiceError } from "@grpc/grpc-js";
+import { GrpcError, REASON_TRAILER, STATUS } from "../net/grpc/status.ts";
+import { reasonOf } from "../net/wire/error-codes.ts";
+import type { Reason } from "../net/wire/etcd-errors.ts";
+import type { KvErrorCode } from "../sdk/errors.ts";
+import { errorNameOf, type ErrorName } from "./error-names.ts";
+
+/** How an attempt has ended. */
+export interface Ending {
+  /** One of STATUS. */
+  readonly status: number;
+  readonly reason: Reason | null;
+  readonly name: ErrorName | null;
+}
+
+export interface Meaning {
+  readonly code: KvErrorCode;
+  /**
+   * Of a write. "noneEver": the state machine has refused it, so no attempt with the same ids has taken effect.
+   * "unknownEver": the cluster no longer has the answer.
+   */
+  readonly effect: "none" | "noneEver" | "unknown" | "unknownEver";
+  /** What may make another attempt succeed; null: nothing. */
+  readonly remedy: "otherMember" | "waiting" | "login" | null;
+}
+
+type Row = readonly [Meaning["code"], Meaning["effect"], Meaning["remedy"]];
+
+const BY_NAME: ReadonlyMap<ErrorName | null, Row> = new Map<ErrorName, Row>([
+  ["noLeader", ["unavailable", "none", "otherMember"]],
+  ["learner", ["unavailable", "none", "otherMember"]],
+  ["compacted", ["compacted", "noneEver", null]],
+  ["historyCompacted", ["compacted", "none", null]],
+  ["leaseNotFound", ["leaseExpired", "noneEver", null]],
+  ["wrongPassword", ["unauthenticated", "none", null]],
+  ["passwordless", ["unauthenticated", "none", null]],
+  ["noUser", ["unauthenticated", "none", "login"]],
+  ["invalidToken", ["unauthenticated", "none", "login"]],
+  ["oldToken", ["unauthenticated", "none", "login"]],
+  ["denied", ["permissionDenied", "none", null]],
+]);
+
+const BY_REASON: ReadonlyMap<Reason | null, Row> = new Map<Reason, Row>([
+  ["damaged", ["unavailable", "unknown", "otherMember"]],
+  ["answerLost", ["unavailable", "unknownEver", "otherMember"]],
+  ["noUser", ["unauthenticated", "none", "login"]],
+  ["invalidToken", ["unauthenticated", "none", "login"]],
+  ["overloaded", ["overloaded", "none", "waiting"]],
+]);
+
+/** After any other status, the call may have been served. */
+const REFUSALS: Readonly<Record<number, KvErrorCode>> = {
+  [STATUS.invalidArgument]: "invalidArgument",
+  [STATUS.outOfRange]: "invalidArgument",
+  [STATUS.notFound]: "failedPrecondition",
+  [STATUS.failedPrecondition]: "failedPrecondition",
+  [STATUS.permissionDenied]: "permissionDenied",
+  [STATUS.unauthenticated]: "unauthenticated",
+  [STATUS.unimplemented]: "unsupported",
+};
+
+/** Only the effect depends on `isRaftKv`, and false is the cautious choice. */
+export function classify(ending: Ending, isRaftKv: boolean = false): Meaning {
+  const [code, effect, remedy] =
+    BY_NAME.get(ending.name) ?? BY_REASON.get(ending.reason) ?? byStatus(ending, isRaftKv);
+  return { code, effect, remedy };
+}
+
+function byStatus({ status, reason }: Ending, isRaftKv: boolean): Row {
+  // From etcd or its proxy, the same text is any deadline of Go, also that of a write that was proposed.
+  if (reason === "notProposed" && isRaftKv) return ["unavailable", "none", "otherMember"];
+  const refusal = REFUSALS[status];
+  if (refusal !== undefined) return [refusal, reason === "verdict" ? "noneEver" : "none", null];
+  if (status === STATUS.dataLoss) return ["dataLoss", "unknown", null];
+  if (status !== STATUS.resourceExhausted) return ["unavailable", "unknown", "otherMember"];
+  // etcd applies the write that exceeds its quota, and then reports this error.
+  if (reason !== null) return ["noSpace", isRaftKv ? "none" : "unknown", null];
+  // gRPC has this status for a request that is too large, but also for such a response, and for a connection that a server resets.
+  return ["invalidArgument", "unknown", null];
+}
+
+/** Reads the error of either transport. */
+export function endingOf(error: GrpcError | ServiceError): Ending {
+  if (error instanceof GrpcError)
+    return { status: error.status, reason: reasonOf(error), name: errorNameOf(error.message) };
+  const { code: status, details: message, metadata } = error;
+  const reason = String(metadata.get(REASON_TRAILER)[0] ?? "");
+  return { status, reason: reasonOf({ reason, message }), name: errorNameOf(message) };
+}
+
+/** Returns how the attempt has ended that is among the causes of an error; null if there is none, or if an earlier one may have taken effect. */
+export function endingIn(error: unknown): Ending | null {
+  if (!(error instanceof Error) || ("code" in error && error.code === "unknownOutcome")) return null;
+  if (error instanceof GrpcError) return endingOf(error);
+  return "metadata" in error ? endingOf(error as ServiceError) : endingIn(error.cause);
+}
+
+export function meaningIn(error: unknown): Meaning | null {
+  const ending = endingIn(error);
+  return ending && classify(ending);
+}
+
+export function isNamed(error: unknown, ...names: readonly ErrorName[]): boolean {
+  const name = endingIn(error)?.name;
+  return names.some((each) => each === name);
+}
+
+export function isCompacted(error: unknown): error is Error {
+  return meaningIn(error)?.code === "compacted";
+}
+
+/** Returns whether the other side does not have the method, as etcd or an earlier release. */
+export function isUnknownCall(error: unknown): boolean {
+  return meaningIn(error)?.code === "unsupported";
+}
+
+/** Returns whether the caller lacks a right. etcd says "userNotFound" of a certificate that names no user. */
+export function isDenial(error: unknown): boolean {
+  return meaningIn(error)?.code === "permissionDenied" || isNamed(error, "userNotFound");
+}
