@@ -14,8 +14,8 @@ interface Failed {
 export interface Route<Response, Failure extends Failed = Failed> {
   readonly login: Login | null;
   readonly authenticate: Authenticate;
-  /** Resolves when the next attempt may be sent. */
-  prepare?(): Promise<void>;
+  /** Resolves when the next attempt may be sent. null: it is sent in this turn. */
+  prepare?(): Promise<void> | null;
   send(): Promise<{ readonly response: Response } | Failure>;
   /** Limits the wait for a login, which other calls may share. */
   within?(login: Promise<boolean>): Promise<boolean | undefined>;
@@ -28,7 +28,8 @@ export async function makeCall<Response, Failure extends Failed>(
 ): Promise<Response> {
   const { login } = route;
   for (let logins = 0; ;) {
-    if (route.prepare !== undefined) await route.prepare();
+    const preparing = route.prepare?.() ?? null;
+    if (preparing !== null) await preparing;
     const token = login?.token ?? null;
     const outcome = await route.send();
     if ("response" in outcome) return outcome.response;

@@ -9,7 +9,7 @@ import type { Metadata } from "../net/grpc/metadata.ts";
 import { callUnary } from "../net/grpc/server/unary-call.ts";
 import { GrpcError, STATUS } from "../net/grpc/status.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
-import { RPCS } from "../sdk/rpcs.ts";
+import { RPCS } from "./rpcs.ts";
 import { makeCall } from "./call.ts";
 import type { Authenticate, Login } from "./login.ts";
 import { meaningIn } from "./meaning.ts";

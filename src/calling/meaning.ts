@@ -3,7 +3,7 @@ import type { ServiceError } from "@grpc/grpc-js";
 import { GrpcError, REASON_TRAILER, STATUS } from "../net/grpc/status.ts";
 import { reasonOf } from "../net/wire/error-codes.ts";
 import type { Reason } from "../net/wire/etcd-errors.ts";
-import type { KvErrorCode } from "../sdk/errors.ts";
+import type { KvErrorCode } from "./errors.ts";
 import { errorNameOf, type ErrorName } from "./error-names.ts";
 
 /** How an attempt has ended. */

@@ -2,7 +2,7 @@ import { RaftKvError } from "../base/errors.ts";
 import { endingIn, isUnknownCall } from "../calling/meaning.ts";
 import { type Dialer, PLAIN_DIALER } from "../net/dialer.ts";
 import { STATUS } from "../net/grpc/status.ts";
-import { rpcByName, RPCS } from "../sdk/rpcs.ts";
+import { rpcByName, RPCS } from "../calling/rpcs.ts";
 import { callingUser } from "./frontend-client.ts";
 import { FrontendConnection } from "./frontend-connection.ts";
 import type { Messages, Services } from "../../proto/index.ts";

@@ -7,7 +7,7 @@ import { schema } from "../net/wire/definition.ts";
 import { codeOfReply } from "../net/wire/error-codes.ts";
 import type { RequestOf, ResponseOf } from "../net/rpc-client.ts";
 import type { ServiceRpcs, WireCode } from "../net/wire/wire.ts";
-import { RPCS } from "../sdk/rpcs.ts";
+import { RPCS } from "../calling/rpcs.ts";
 import { FrontendConnection } from "./frontend-connection.ts";
 import { protoLoader } from "./grpc-libraries.ts";
 

@@ -9,10 +9,10 @@ import { codeOfStatus } from "../net/wire/error-codes.ts";
 import { explanationOf } from "../net/wire/etcd-errors.ts";
 import type { Rpc } from "../net/wire/rpc.ts";
 import { pathsWhere, RPC } from "../net/methods.ts";
-import type { Channel } from "../sdk/channel.ts";
-import { Connection, type ConnectionSettings } from "../sdk/connection.ts";
-import { Endpoint, type Dialing } from "../sdk/endpoint.ts";
-import { KvError } from "../sdk/errors.ts";
+import type { Channel } from "../calling/channel.ts";
+import { Connection, type ConnectionSettings } from "../calling/connection.ts";
+import { Endpoint, type Dialing } from "../calling/endpoint.ts";
+import { KvError } from "../calling/errors.ts";
 import { onlyReads } from "../sdk/transaction.ts";
 import { grpcJs, openChannel } from "./grpc-libraries.ts";
 

@@ -11,7 +11,7 @@ import { OS_NETWORK } from "../net/dialing/os-network.ts";
 import { pinnedAddress, serverRefusal, type ClientTls } from "../net/grpc/client/client-socket.ts";
 import { libraryError } from "../net/grpc/tls/tls-socket.ts";
 import { MAX_MESSAGE_BYTES } from "../net/wire/definition.ts";
-import { hostOf, SocketChannel, type Channel } from "../sdk/channel.ts";
+import { hostOf, SocketChannel, type Channel } from "../calling/channel.ts";
 
 export function grpcJs(): typeof Grpc {
   const library = require("@grpc/grpc-js") as typeof Grpc;

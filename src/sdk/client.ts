@@ -1,8 +1,8 @@
 import { bytesOf, keyOf, requireOptions } from "./arguments.ts";
-import { budgetOf, following, onAbort } from "./budget.ts";
-import type { Connection } from "./connection.ts";
+import { budgetOf, following, onAbort } from "../calling/budget.ts";
+import type { Connection } from "../calling/connection.ts";
 import { endable } from "./endable.ts";
-import { KvError } from "./errors.ts";
+import { KvError } from "../calling/errors.ts";
 import { Holdings } from "./holdings.ts";
 import {
   acquire,

@@ -1,4 +1,4 @@
-import { following } from "./budget.ts";
+import { following } from "../calling/budget.ts";
 
 /**
  * Returns the generator of `start`, whose `return()` and `throw()` first abort its signal. A plain generator queues both behind a pending

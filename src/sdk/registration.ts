@@ -1,11 +1,11 @@
 /** A key that exists for as long as its process runs and reaches the cluster. */
 import { backoffMs, type Backoff } from "../base/backoff.ts";
-import { following, sleep, type Budget } from "./budget.ts";
-import type { Connection } from "./connection.ts";
-import { KvError, hasCode } from "./errors.ts";
+import { following, sleep, type Budget } from "../calling/budget.ts";
+import type { Connection } from "../calling/connection.ts";
+import { KvError, hasCode } from "../calling/errors.ts";
 import type { HeldLease } from "./lease.ts";
 import { nextChange } from "./locks.ts";
-import { RPCS, revisionOf } from "./rpcs.ts";
+import { RPCS, revisionOf } from "../calling/rpcs.ts";
 import type { Registration } from "./types.ts";
 
 const RETRY: Backoff = { firstMs: 50, maxMs: 2000 };

@@ -1,11 +1,11 @@
 import { integerOf, keyOf, leaseIdOf, requireOptions } from "./arguments.ts";
-import type { Connection } from "./connection.ts";
-import { KvError, invalidArgument } from "./errors.ts";
+import type { Connection } from "../calling/connection.ts";
+import { KvError, invalidArgument } from "../calling/errors.ts";
 import { grant } from "./lease.ts";
 import { history, watch } from "./reading/changes.ts";
 import { count, listEntries, listKeys } from "./reading/lists.ts";
 import { LiveMirror } from "./reading/mirror.ts";
-import { RPCS, revisionOf } from "./rpcs.ts";
+import { RPCS, revisionOf } from "../calling/rpcs.ts";
 import { transact, transactionRequest } from "./transaction.ts";
 import type { Store } from "./types.ts";
 import { newUpdate } from "./update.ts";

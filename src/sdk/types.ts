@@ -1,5 +1,6 @@
 /** The surface of the client. Every name here is a promise to programs. */
-import type { KvError } from "./errors.ts";
+import type { CallOptions } from "../calling/budget.ts";
+import type { KvError } from "../calling/errors.ts";
 
 export interface ConnectOptions {
   /** "host:port" or URLs of members or frontends of one cluster. Default: 127.0.0.1:8001. */
@@ -21,10 +22,7 @@ export type Bytes = string | Uint8Array;
 export type Keys =
   { readonly key: Bytes; readonly prefix?: never } | { readonly prefix: Bytes; readonly key?: never };
 
-export interface CallOptions {
-  readonly timeoutMs?: number | undefined;
-  readonly signal?: AbortSignal | undefined;
-}
+export type { CallOptions };
 
 export interface ReadOptions extends CallOptions {
   /** Reads the past. Default: the present. */

@@ -6,14 +6,15 @@
 import type { KeyValue } from "../../proto/etcd/kv.ts";
 import type { WatchResponse } from "../../proto/etcd/rpc.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
+import { errorNameOf, type ErrorName } from "../calling/error-names.ts";
 import { integerOf, type Range } from "./arguments.ts";
-import { following, onAbort, sleep } from "./budget.ts";
-import type { Connection } from "./connection.ts";
-import type { Endpoint } from "./endpoint.ts";
-import { KvError, hasCode } from "./errors.ts";
-import { failureOf } from "./failure.ts";
+import { following, onAbort, sleep } from "../calling/budget.ts";
+import type { Connection } from "../calling/connection.ts";
+import type { Endpoint } from "../calling/endpoint.ts";
+import { KvError, hasCode } from "../calling/errors.ts";
+import { failureOf } from "../calling/failure.ts";
 import { reportsProgress } from "./reading/progress.ts";
-import { RPCS, revisionOf } from "./rpcs.ts";
+import { RPCS, revisionOf } from "../calling/rpcs.ts";
 import type { ChangesOptions } from "./types.ts";
 
 /** Above this, the stream is closed until the consumer has caught up. Flow control would hold up the other calls of the connection. */
@@ -23,7 +24,7 @@ const BYTES_PER_CHANGE = 400;
 const PROGRESS_MS = 5000;
 const RETRY: Backoff = { firstMs: 10, maxMs: 1000 };
 /** etcd reports these as the reason for refusing a watch. */
-const NEEDS_LOGIN = /invalid auth token|user name is empty|revision of auth store is old/;
+const NEEDS_LOGIN = new Set<ErrorName | null>(["invalidToken", "noUser", "oldToken"]);
 
 export interface RawEvent {
   readonly kv: KeyValue;
@@ -229,9 +230,10 @@ function cancellation(
     return new KvError("compacted", `changes before revision ${compacted} are gone`, {
       revision: Number(compacted),
     });
-  const isDenied = reason.includes("permission denied");
+  const name = errorNameOf(reason);
+  const isDenied = name === "denied";
   // RaftKV also denies a running watch whose token has ended. The next stream shows whether the right is gone.
-  if (NEEDS_LOGIN.test(reason) || (isDenied && wasAccepted)) return null;
+  if (NEEDS_LOGIN.has(name) || (isDenied && wasAccepted)) return null;
   return new KvError(isDenied ? "permissionDenied" : "failedPrecondition", `the watch has ended: ${reason}`);
 }
 

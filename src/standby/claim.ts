@@ -8,7 +8,7 @@ import { leaseItem } from "../engine/kv/standby/items.ts";
 import { EMPTY_STEP, encodeStep, type StandbyStep } from "../engine/kv/standby/standby-step.ts";
 import { codecOf } from "../net/wire/definition.ts";
 import type { StandbyNotes, StandbyState } from "../net/wire/wire.ts";
-import { rpc } from "../sdk/rpcs.ts";
+import { rpc } from "../calling/rpcs.ts";
 import { CALL_MS, LONG_CALL_MS, type Link } from "./calling/link.ts";
 import type { FollowParts } from "./parts.ts";
 import { nextPhase, phaseNotes, phaseOf, type Observation, type Phase, type PhaseNotes } from "./phase.ts";

@@ -1,6 +1,6 @@
 /** Compares the keys of both sides, with their values, revisions, versions and leases. HashKV would depend on their compactions. */
 import type { Revision } from "../engine/kv/key-version.ts";
-import { RPCS } from "../sdk/rpcs.ts";
+import { RPCS } from "../calling/rpcs.ts";
 import { ALL_KEYS, type Callee } from "./calling/calls.ts";
 import { costOf, isTooLarge, LONG_CALL_MS, type Link } from "./calling/link.ts";
 

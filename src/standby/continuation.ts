@@ -2,7 +2,7 @@
 import { isCompacted } from "../calling/meaning.ts";
 import type { Revision } from "../engine/kv/key-version.ts";
 import { itemsIn } from "../engine/kv/standby/items.ts";
-import { RPCS } from "../sdk/rpcs.ts";
+import { RPCS } from "../calling/rpcs.ts";
 import { latestRevision } from "./calling/calls.ts";
 import { changesAfter, Compacted } from "./calling/changes.ts";
 import type { Claim } from "./claim.ts";

@@ -4,7 +4,7 @@
  */
 import { crc32 } from "node:zlib";
 import type { RecordHead } from "../engine/kv/store/value-segment.ts";
-import { RPCS } from "../sdk/rpcs.ts";
+import { RPCS } from "../calling/rpcs.ts";
 import { ALL_KEYS, countKeys } from "./calling/calls.ts";
 import type { Claim } from "./claim.ts";
 import { lastChangedKeys } from "./continuation.ts";

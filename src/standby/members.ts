@@ -2,7 +2,7 @@
 import { formatAddress, isLocalAddress, parseUrl } from "../base/config/peers.ts";
 import { expectedError, nullIfExpected, RaftKvError } from "../base/errors.ts";
 import type { SourceMember } from "../net/wire/wire.ts";
-import { RPCS } from "../sdk/rpcs.ts";
+import { RPCS } from "../calling/rpcs.ts";
 import { STATUS_CALL, versionOf } from "./calling/calls.ts";
 import { isPassing, Link, type Side } from "./calling/link.ts";
 

@@ -15,7 +15,7 @@ import { checkSchema, leasesIn } from "../etcd-files/import.ts";
 import { compactedRevisionIn } from "../etcd-files/items.ts";
 import { raftkvContent } from "../etcd-files/raftkv-bucket.ts";
 import { SNAPSHOT_HASH_BYTES } from "../etcd-files/schema.ts";
-import { rpc } from "../sdk/rpcs.ts";
+import { rpc } from "../calling/rpcs.ts";
 import type { SnapshotUse } from "./calling/budget.ts";
 import { requireRoot, STATUS_CALL } from "./calling/calls.ts";
 import type { Changes } from "./calling/changes.ts";

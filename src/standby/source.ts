@@ -6,7 +6,7 @@ import { isNamed, isUnknownCall } from "../calling/meaning.ts";
 import { pause, type Clock } from "../engine/node/clock.ts";
 import { ofMajority } from "../net/meant-cluster.ts";
 import type { StandbyState } from "../net/wire/wire.ts";
-import { rpc } from "../sdk/rpcs.ts";
+import { rpc } from "../calling/rpcs.ts";
 import { latestRevision, refusal } from "./calling/calls.ts";
 import { notesOf } from "./claim.ts";
 import { isPassing, Link, type Side } from "./calling/link.ts";

@@ -2,8 +2,9 @@
 import { RaftKvError } from "../base/errors.ts";
 import { isUnknownCall } from "../calling/meaning.ts";
 import { pause } from "../engine/node/clock.ts";
+import type { Rpc } from "../net/wire/rpc.ts";
 import type { StandbyReply, StandbyState } from "../net/wire/wire.ts";
-import { rpc, type Rpc } from "../sdk/rpcs.ts";
+import { rpc } from "../calling/rpcs.ts";
 import { refusal, STATUS_CALL } from "./calling/calls.ts";
 import { CALL_MS, isPassing, Link, LONG_CALL_MS } from "./calling/link.ts";
 import type { FollowParts } from "./parts.ts";

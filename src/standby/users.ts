@@ -2,7 +2,7 @@
  * Copies users and roles. They have no events, and etcd writes every question about them to its log. So their revision is read from its metrics,
  * and only a snapshot has the hashes of their passwords.
  */
-import { rpc } from "../sdk/rpcs.ts";
+import { rpc } from "../calling/rpcs.ts";
 import { asksForLogin, USER_LIST, type Callee } from "./calling/calls.ts";
 import type { Link, Side } from "./calling/link.ts";
 import type { Connected, Looking } from "./claim.ts";

@@ -5,7 +5,7 @@ import { frameMessage } from "../../src/net/grpc/message.ts";
 import { unary } from "../../src/net/grpc/server/unary-method.ts";
 import { GrpcError, STATUS } from "../../src/net/grpc/status.ts";
 import { RPC } from "../../src/net/methods.ts";
-import { RPCS } from "../../src/sdk/rpcs.ts";
+import { RPCS } from "../../src/calling/rpcs.ts";
 import { closeAll, startServer } from "../net/grpc/serving.ts";
 
 afterEach(closeAll);

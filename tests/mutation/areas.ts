@@ -48,10 +48,12 @@ const AREAS: Readonly<Record<string, Area>> = {
   },
   sessions: {
     sources: [
-      "src/sdk/{client,connection,endpoint,failure,holdings,lease,locks,registration,write-ids}.ts",
+      "src/calling/{call,connection,endpoint,failure,login,meaning,write-ids}.ts",
+      "src/sdk/{client,holdings,lease,locks,registration}.ts",
       "src/engine/kv/retries/*.ts",
     ],
     tests: [
+      "calling/*",
       "sdk/sessions/*",
       "sdk/{client,faults,users}",
       "engine/kv/retries/*",

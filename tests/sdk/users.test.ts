@@ -2,11 +2,12 @@ import { expect } from "bun:test";
 import { CLIENT_CALL } from "../../src/net/wire/client-call.ts";
 import { connect } from "../../src/sdk/index.ts";
 import { startCluster } from "../../src/sdk/testing/index.ts";
-import { WriteIds } from "../../src/sdk/write-ids.ts";
+import { WriteIds } from "../../src/calling/write-ids.ts";
 import { EtcdApi } from "../any-etcd/etcd-api.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { EXECUTABLE } from "../harness/programs.ts";
 import { PATIENT } from "../harness/settings.ts";
+import { PASSWORD, TlsClients } from "../harness/tls-clients.ts";
 import { longTest } from "../long-test.ts";
 import { startProxy } from "./proxy.ts";
 
@@ -131,4 +132,22 @@ longTest("a revocation whose repetition is refused has an unknown outcome", asyn
   await enableUsers(stack, endpoints.join());
   proxy.cutsAt = () => false;
   expect(await outcome).toBe("unknownOutcome");
+});
+
+longTest("a client with a certificate and a password goes on after `auth enable`", async () => {
+  await using cluster = await Deployment.create({ settings: PATIENT, tls: true });
+  await cluster.startFrontend();
+  await cluster.startRaft(1);
+  const clients = new TlsClients(cluster);
+  const pem = (name: string) => Bun.file(`${clients.pathOf("guest")}/${name}`).text();
+  const tls = { ca: await pem("ca.crt"), cert: await pem("tls.crt"), key: await pem("tls.key") };
+  const options = { tls, user: "alice", password: PASSWORD, timeoutMs: 120_000 };
+  await using writer = await connect({ ...options, endpoints: cluster.frontendAddress });
+  await using watcher = await connect({ ...options, endpoints: cluster.address(0) });
+  const changes = watcher.watch({ prefix: "alice/" });
+  await Promise.all([changes.next(), watcher.put("alice/k", "before")]);
+  await clients.addUsers();
+  const written = await writer.put("alice/k", "after");
+  expect((await changes.next()).value).toMatchObject(written);
+  expect(await writer.put("bob/k", "").catch(({ code }) => code)).toBe("permissionDenied");
 });

@@ -13,7 +13,7 @@ import type { CallOptions } from "../../net/grpc/client/client-call.ts";
 import { type RequestOf, type ResponseOf, errorOfStatus, nativeRpc } from "../../net/rpc-client.ts";
 import type { Rpc } from "../../net/wire/rpc.ts";
 import type { ServiceRpcs, BackupTarget, LogReply } from "../../net/wire/wire.ts";
-import { RPCS } from "../../sdk/rpcs.ts";
+import { RPCS } from "../../calling/rpcs.ts";
 
 const SEARCH_TIMEOUT_MS = 2000;
 /** A read on a connection that a firewall has forgotten would otherwise hold up the archive until its timeout. */

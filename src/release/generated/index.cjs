@@ -81,7 +81,7 @@ __export(exports_sdk, {
 });
 module.exports = __toCommonJS(exports_sdk);
 
-// src/sdk/errors.ts
+// src/calling/errors.ts
 class KvError extends Error {
   name = "KvError";
   code;
@@ -162,7 +162,7 @@ function requireOptions(options, ...names) {
   requireOnly(options, ...names, "timeoutMs", "signal");
 }
 
-// src/sdk/budget.ts
+// src/calling/budget.ts
 var MAX_TIMER_MS = 2 ** 31 - 1;
 function budgetOf({ timeoutMs, signal }, defaultMs) {
   const ms = timeoutMs ?? defaultMs;
@@ -1055,7 +1055,7 @@ function fieldOf(field, options) {
 }
 var NONE = [];
 
-// src/sdk/rpcs.ts
+// src/calling/rpcs.ts
 var SCALARS = { uint32: "number", bool: "bool", enum: "enum", string: "string", bytes: "bytes" };
 var ETCD_OPTIONS = {
   kinds: { ...SCALARS, int64: "bigint", uint64: "unsigned" },
@@ -1064,11 +1064,14 @@ var ETCD_OPTIONS = {
 var RAFT_OPTIONS2 = { kinds: { ...SCALARS, int64: "number" }, maxFields: Infinity };
 var raftSchema = null;
 function rpc(service, name) {
+  return rpcByName(service, name, ETCD_OPTIONS);
+}
+function rpcByName(service, name, options) {
   const isNative = service.startsWith("raft.");
   const codecOf = (side) => {
     const schema = isNative ? raftSchema ??= schemaIn(RAFT_SCHEMA) : etcdSchema();
     const type = methodIn(schema, service, name)[side];
-    return MessageCodec.of(defined(type, `no RPC ${name}`), isNative ? RAFT_OPTIONS2 : ETCD_OPTIONS);
+    return MessageCodec.of(defined(type, `no RPC ${name}`), isNative ? RAFT_OPTIONS2 : options);
   };
   let [request, response] = [];
   return {
@@ -1437,10 +1440,60 @@ function explanationOf(message, reason) {
   return reason === "diskFull" ? `${text}: the disk is full. Delete keys and compact, or free disk space` : text;
 }
 var ANSWER_LOST = etcdError("request timed out, possibly due to previous leader failure");
+var REFUSALS = {
+  leaseNotFound: "requested lease not found",
+  leaseExists: "lease already exists",
+  corrupt: "corrupt cluster",
+  standby: STANDBY,
+  notEmpty: "the cluster is not empty",
+  superseded: "another agent has claimed the standby",
+  misfit: "the changes do not continue those of the standby",
+  noSpace: "mvcc: database space exceeded",
+  keyNotFound: "key not found",
+  compacted: "mvcc: required revision has been compacted",
+  futureRevision: "mvcc: required revision is a future revision",
+  resultTooLarge: "request is too large",
+  userExists: "user name already exists",
+  userNotFound: "user name not found",
+  roleExists: "role name already exists",
+  roleNotFound: "role name not found",
+  roleNotGranted: "role is not granted to the user",
+  permissionNotGranted: "permission is not granted to the role",
+  rootUserMissing: "root user does not exist",
+  rootRoleMissing: "root user does not have root role",
+  rootNeeded: "invalid auth management"
+};
+
+// src/calling/error-names.ts
+var SHARED_TEXTS = {
+  ...REFUSALS,
+  noLeader: "no leader",
+  notLeader: "not leader",
+  authOff: "authentication is not enabled",
+  wrongPassword: "authentication failed, invalid user ID or password",
+  noUser: "user name is empty",
+  invalidToken: "invalid auth token",
+  denied: "permission denied"
+};
+var ETCD_TEXTS = {
+  learner: "rpc not supported for learner",
+  oldToken: "revision of auth store is old",
+  passwordless: "authentication failed, password was given for no password user"
+};
+var PATTERNS = [
+  ["historyCompacted", /^revision \d+ is compacted:/],
+  ["messageTooLarge", /^[\w: ]*message [\w ]*larger than /]
+];
+var NAMES = new Map(Object.entries({ ...SHARED_TEXTS, ...ETCD_TEXTS }).map(([name, text]) => [text, name]));
+var PREFIXES = /^(rpc error: code = \w+ desc = )?(etcdserver: |auth: )?/;
+function errorNameOf(message) {
+  const text = message.replace(PREFIXES, "");
+  return NAMES.get(text) ?? PATTERNS.find(([, pattern]) => pattern.test(text))?.[0] ?? null;
+}
 
 // src/net/legacy/error-texts.ts
 var PREFIX = "etcdserver: ";
-var ETCD_TEXTS = new Map(Object.entries(ETCD_ERRORS));
+var ETCD_TEXTS2 = new Map(Object.entries(ETCD_ERRORS));
 var REASONS = new Map([
   ["context deadline exceeded", "notProposed"],
   ["this member stops, because a file of it is damaged", "damaged"],
@@ -1451,7 +1504,7 @@ var REASONS = new Map([
 function reasonOfText(message) {
   if (!message.startsWith(PREFIX))
     return REASONS.get(message) ?? null;
-  return ETCD_TEXTS.get(message.slice(PREFIX.length))?.[1] ?? "other";
+  return ETCD_TEXTS2.get(message.slice(PREFIX.length))?.[1] ?? "other";
 }
 
 // src/net/wire/error-codes.ts
@@ -1459,24 +1512,28 @@ function reasonOf({ reason, message }) {
   return reason === "" ? reasonOfText(message) : reason;
 }
 
-// src/sdk/failure.ts
-var BY_TEXT = new Map([
-  ["etcdserver: no leader", ["unavailable", "none", "otherMember"]],
-  ["etcdserver: rpc not supported for learner", ["unavailable", "none", "otherMember"]],
-  ["etcdserver: mvcc: required revision has been compacted", ["compacted", "noneEver", null]],
-  ["etcdserver: requested lease not found", ["leaseExpired", "noneEver", null]],
-  ["etcdserver: authentication failed, invalid user ID or password", ["unauthenticated", "none", null]],
-  ["etcdserver: revision of auth store is old", ["unauthenticated", "none", "login"]]
+// src/calling/meaning.ts
+var BY_NAME = new Map([
+  ["noLeader", ["unavailable", "none", "otherMember"]],
+  ["learner", ["unavailable", "none", "otherMember"]],
+  ["compacted", ["compacted", "noneEver", null]],
+  ["historyCompacted", ["compacted", "none", null]],
+  ["leaseNotFound", ["leaseExpired", "noneEver", null]],
+  ["wrongPassword", ["unauthenticated", "none", null]],
+  ["passwordless", ["unauthenticated", "none", null]],
+  ["noUser", ["unauthenticated", "none", "login"]],
+  ["invalidToken", ["unauthenticated", "none", "login"]],
+  ["oldToken", ["unauthenticated", "none", "login"]],
+  ["denied", ["permissionDenied", "none", null]]
 ]);
 var BY_REASON = new Map([
-  ["notProposed", ["unavailable", "none", "otherMember"]],
   ["damaged", ["unavailable", "unknown", "otherMember"]],
   ["answerLost", ["unavailable", "unknownEver", "otherMember"]],
   ["noUser", ["unauthenticated", "none", "login"]],
   ["invalidToken", ["unauthenticated", "none", "login"]],
   ["overloaded", ["overloaded", "none", "waiting"]]
 ]);
-var REFUSALS = {
+var REFUSALS2 = {
   [STATUS.invalidArgument]: "invalidArgument",
   [STATUS.outOfRange]: "invalidArgument",
   [STATUS.notFound]: "failedPrecondition",
@@ -1485,25 +1542,14 @@ var REFUSALS = {
   [STATUS.unauthenticated]: "unauthenticated",
   [STATUS.unimplemented]: "unsupported"
 };
-function failureOf(cause, { address, isRaftKv }) {
-  const { code: status, details } = cause;
-  const reason = reasonOf({ reason: String(cause.metadata.get(REASON_TRAILER)[0] ?? ""), message: details });
-  const [code, effect, remedy] = byText(details) ?? BY_REASON.get(reason) ?? byStatus(status, reason, isRaftKv);
-  return {
-    error: new KvError(code, `${address}: ${explanationOf(details, reason)}`, { cause }),
-    effect,
-    remedy
-  };
+function classify(ending, isRaftKv = false) {
+  const [code, effect, remedy] = BY_NAME.get(ending.name) ?? BY_REASON.get(ending.reason) ?? byStatus(ending, isRaftKv);
+  return { code, effect, remedy };
 }
-function otherCluster(address) {
-  const why = `${address} is of another cluster than before. If the cluster was restored or replaced, connect again`;
-  return { error: new KvError("clusterChanged", why), effect: "unknownEver", remedy: "otherMember" };
-}
-function byText(text) {
-  return /^revision \d+ is compacted:/.test(text) ? ["compacted", "none", null] : BY_TEXT.get(text);
-}
-function byStatus(status, reason, isRaftKv) {
-  const refusal = REFUSALS[status];
+function byStatus({ status, reason }, isRaftKv) {
+  if (reason === "notProposed" && isRaftKv)
+    return ["unavailable", "none", "otherMember"];
+  const refusal = REFUSALS2[status];
   if (refusal !== undefined)
     return [refusal, reason === "verdict" ? "noneEver" : "none", null];
   if (status === STATUS.dataLoss)
@@ -1513,6 +1559,46 @@ function byStatus(status, reason, isRaftKv) {
   if (reason !== null)
     return ["noSpace", isRaftKv ? "none" : "unknown", null];
   return ["invalidArgument", "unknown", null];
+}
+function endingOf(error) {
+  if (error instanceof GrpcError)
+    return { status: error.status, reason: reasonOf(error), name: errorNameOf(error.message) };
+  const { code: status, details: message, metadata } = error;
+  const reason = String(metadata.get(REASON_TRAILER)[0] ?? "");
+  return { status, reason: reasonOf({ reason, message }), name: errorNameOf(message) };
+}
+function endingIn(error) {
+  if (!(error instanceof Error) || "code" in error && error.code === "unknownOutcome")
+    return null;
+  if (error instanceof GrpcError)
+    return endingOf(error);
+  return "metadata" in error ? endingOf(error) : endingIn(error.cause);
+}
+function meaningIn(error) {
+  const ending = endingIn(error);
+  return ending && classify(ending);
+}
+function isNamed(error, ...names) {
+  const name = endingIn(error)?.name;
+  return names.some((each) => each === name);
+}
+function isDenial(error) {
+  return meaningIn(error)?.code === "permissionDenied" || isNamed(error, "userNotFound");
+}
+
+// src/calling/failure.ts
+function failureOf(cause, { address, isRaftKv }) {
+  const ending = endingOf(cause);
+  const { code, effect, remedy } = classify(ending, isRaftKv);
+  return {
+    error: new KvError(code, `${address}: ${explanationOf(cause.details, ending.reason)}`, { cause }),
+    effect,
+    remedy
+  };
+}
+function otherCluster(address) {
+  const why = `${address} is of another cluster than before. If the cluster was restored or replaced, connect again`;
+  return { error: new KvError("clusterChanged", why), effect: "unknownEver", remedy: "otherMember" };
 }
 
 // src/sdk/reading/progress.ts
@@ -1537,7 +1623,7 @@ var MAX_QUEUED_BYTES = 8 * 1024 * 1024;
 var BYTES_PER_CHANGE = 400;
 var PROGRESS_MS = 5000;
 var RETRY = { firstMs: 10, maxMs: 1000 };
-var NEEDS_LOGIN = /invalid auth token|user name is empty|revision of auth store is old/;
+var NEEDS_LOGIN = new Set(["invalidToken", "noUser", "oldToken"]);
 
 class Watch {
   #connection;
@@ -1715,8 +1801,9 @@ function cancellation({ compact_revision: compacted, cancel_reason: reason }, wa
     return new KvError("compacted", `changes before revision ${compacted} are gone`, {
       revision: Number(compacted)
     });
-  const isDenied = reason.includes("permission denied");
-  if (NEEDS_LOGIN.test(reason) || isDenied && wasAccepted)
+  const name = errorNameOf(reason);
+  const isDenied = name === "denied";
+  if (NEEDS_LOGIN.has(name) || isDenied && wasAccepted)
     return null;
   return new KvError(isDenied ? "permissionDenied" : "failedPrecondition", `the watch has ended: ${reason}`);
 }
@@ -2861,13 +2948,121 @@ function newClient(connection) {
   };
 }
 
+// src/calling/call.ts
+var MAX_LOGINS = 3;
+async function makeCall(route) {
+  const { login } = route;
+  for (let logins = 0;; ) {
+    const preparing = route.prepare?.() ?? null;
+    if (preparing !== null)
+      await preparing;
+    const token = login?.token ?? null;
+    const outcome = await route.send();
+    if ("response" in outcome)
+      return outcome.response;
+    const { error, remedy } = outcome;
+    const mayLogIn = remedy === "login" ? logins < MAX_LOGINS : logins === 0 && isDenial(error);
+    if (login !== null && mayLogIn) {
+      logins += 1;
+      const renewal = login.renew(error, token, route.authenticate);
+      if (await (route.within?.(renewal) ?? renewal) === false)
+        throw error;
+    } else if (remedy === null || remedy === "login" || route.retry === undefined)
+      throw error;
+    else
+      route.retry(outcome);
+  }
+}
+
+// src/calling/login.ts
+var PAUSE_MS = 1000;
+
+class Login {
+  #accounts;
+  #clock;
+  #token = null;
+  #isAuthOff = false;
+  #pending = null;
+  #pause = { untilMs: -Infinity };
+  constructor(accounts, clock) {
+    this.#accounts = accounts;
+    this.#clock = clock;
+  }
+  get token() {
+    return this.#token;
+  }
+  get pending() {
+    return this.#pending;
+  }
+  credentials(otherwise) {
+    return (address) => {
+      if (this.#token !== null)
+        return [["token", this.#token]];
+      return this.#isAuthOff ? otherwise(address) : [];
+    };
+  }
+  logIn(authenticate) {
+    return this.#pending ??= this.#tryAccounts(authenticate).finally(() => this.#pending = null);
+  }
+  async renew(refusal, sentToken, authenticate) {
+    if (this.#token !== null && this.#token !== sentToken)
+      return true;
+    if (meaningIn(refusal)?.remedy === "login") {
+      this.#token = null;
+      return this.logIn(authenticate);
+    }
+    if (this.#token !== null && isNamed(refusal, "denied"))
+      return false;
+    return this.#logInAfterDenial(authenticate);
+  }
+  async#logInAfterDenial(authenticate) {
+    if (this.#pending === null && this.#clock.nowMs() < this.#pause.untilMs) {
+      if (this.#pause.refusal !== undefined)
+        throw this.#pause.refusal;
+      if (this.#token !== null)
+        return false;
+    }
+    try {
+      const hasAccount = await this.logIn(authenticate);
+      this.#pause = { untilMs: this.#clock.nowMs() + PAUSE_MS };
+      return hasAccount;
+    } catch (refusal) {
+      if (isFinal(refusal))
+        this.#pause = { untilMs: this.#clock.nowMs() + PAUSE_MS, refusal };
+      throw refusal;
+    }
+  }
+  async#tryAccounts(authenticate) {
+    const accounts = await this.#accounts();
+    for (const [at, account] of accounts.entries()) {
+      try {
+        this.#token = await authenticate(account).then(({ token }) => token, nullIfAuthOff);
+        this.#isAuthOff = this.#token === null;
+        return true;
+      } catch (error) {
+        if (at === accounts.length - 1 || !isFinal(error))
+          throw error;
+      }
+    }
+    return false;
+  }
+}
+function nullIfAuthOff(error) {
+  if (meaningIn(error)?.code === "failedPrecondition")
+    return null;
+  throw error;
+}
+function isFinal(error) {
+  return meaningIn(error)?.remedy === null;
+}
+
 // src/net/wire/client-call.ts
 var CLIENT_CALL = "raftkv-client-call";
 function formatClientCall({ secret, user, call, pending, sinceRevision }) {
   return `${secret}/${user}/${call}/${pending}/${sinceRevision ?? ""}`;
 }
 
-// src/sdk/unary.ts
+// src/calling/unary.ts
 function callUnary(channel, { path, responseDeserialize }, {
   message,
   metadata,
@@ -2907,7 +3102,7 @@ function failed(status) {
   return { error: Object.assign(new Error(status.details), status) };
 }
 
-// src/sdk/silence.ts
+// src/calling/silence.ts
 var CHECK_MS2 = 500;
 var SMALL_BYTES = 16 * 1024;
 var CONTROL_BYTES = 256;
@@ -2964,7 +3159,7 @@ class Silence {
   }
 }
 
-// src/sdk/tls-problem.ts
+// src/calling/tls-problem.ts
 var PROBLEMS = [
   [/^ERR_TLS_CERT_ALTNAME_INVALID$/, "the server's certificate does not match the host of the endpoint"],
   [/^CERT_HAS_EXPIRED$/, "the server's certificate has expired"],
@@ -2995,7 +3190,7 @@ function tlsProblemOf(error) {
   return problem === undefined ? null : `${problem} (${code})`;
 }
 
-// src/sdk/endpoint.ts
+// src/calling/endpoint.ts
 var IDLE_MS = 2000;
 
 class Endpoint {
@@ -3165,7 +3360,7 @@ class Endpoint {
   }
 }
 
-// src/sdk/write-ids.ts
+// src/calling/write-ids.ts
 var import_node_crypto = require("node:crypto");
 class WriteIds {
   #secret = import_node_crypto.randomBytes(16).toString("hex");
@@ -3192,14 +3387,16 @@ class WriteIds {
   }
 }
 
-// src/sdk/connection.ts
+// src/calling/connection.ts
 var RETRY4 = { firstMs: 10, maxMs: 250 };
 var PROBE = { firstMs: 1000, maxMs: 16000 };
-var MAX_LOGINS = 3;
+var AFTER_OVERLOAD = { factor: 20, minMs: 200, maxMs: 2500 };
 
 class Connection {
   startingWatches = new Set;
   #settings;
+  #login;
+  #authenticate = (account) => this.read(RPCS.authenticate, account, this.budgetOf());
   #closing = new AbortController;
   #ids = new WriteIds;
   #endpoint = null;
@@ -3210,17 +3407,13 @@ class Connection {
   #turn;
   #silences = 0;
   #openedMs = Infinity;
-  #token = null;
-  #loggingIn = null;
   #revision = 0;
   #clusterId;
   #verified = null;
   constructor(settings) {
-    const headersOf = (address) => ({
-      ...settings.headersOf(address),
-      ...this.#token !== null && { token: this.#token }
-    });
-    this.#settings = { ...settings, headersOf };
+    const { login: account } = settings;
+    this.#login = account && new Login(async () => [account], { nowMs: () => performance.now() });
+    this.#settings = { ...settings, headersOf: (address) => this.#withToken(settings.headersOf(address)) };
     this.#turn = settings.first ?? Math.floor(Math.random() * settings.addresses.length);
   }
   get closed() {
@@ -3259,20 +3452,8 @@ class Connection {
     if (this.#openWrites > 0)
       await within(new Promise((resolve) => this.#writesEnded = resolve), budget);
   }
-  logIn() {
-    const { login } = this.#settings;
-    if (login === null)
-      return Promise.resolve();
-    const authenticate = async () => {
-      this.#token = null;
-      try {
-        this.#token = (await this.read(RPCS.authenticate, login, this.budgetOf())).token;
-      } catch (error) {
-        if (!hasCode(error, "failedPrecondition"))
-          throw error;
-      }
-    };
-    return this.#loggingIn ??= authenticate().finally(() => this.#loggingIn = null);
+  async logIn() {
+    await this.#login?.logIn(this.#authenticate);
   }
   async requireOneCluster() {
     const { addresses } = this.#settings;
@@ -3289,45 +3470,96 @@ class Connection {
     this.#endpoint?.abandon();
   }
   async#call(rpc, request, budget, write) {
-    let last = null;
-    const foreign = new Set;
-    const mayLogIn = this.#settings.login !== null && rpc.path !== RPCS.authenticate.path;
-    for (let failures = 0, logins = 0;; failures++) {
-      if (failures > 0)
-        await sleep(backoffMs(RETRY4, failures) * (0.5 + Math.random()), budget);
-      if (mayLogIn && this.#loggingIn !== null)
-        await within(this.#loggingIn, budget);
-      this.#requireTime(budget, last);
-      if (this.endpoint === null)
-        await within(this.#open(), budget).catch((error) => last = foreign.size > 0 ? last : error);
-      if (last?.code === "unauthenticated" && logins === 0)
-        throw last;
-      const { endpoint } = this;
-      if (endpoint === null)
-        continue;
-      this.#requireTime(budget, last);
-      const token = this.#token;
-      const outcome = await this.#attempt(endpoint, rpc, request, budget, write);
-      if ("response" in outcome)
-        return outcome.response;
-      last = outcome.error;
-      const isFinal = outcome.remedy === null || outcome.remedy === "login" && (!mayLogIn || ++logins > MAX_LOGINS);
-      if (isFinal && last.code === "unauthenticated" && this.#needsCheck(endpoint))
-        endpoint.abandon();
-      if (isFinal)
-        throw last;
-      if (last.code === "clusterChanged")
-        foreign.add(endpoint.address);
-      if (this.#settings.addresses.every((address) => foreign.has(address)))
-        throw last;
-      this.#requireTime(budget, last);
-      if (outcome.remedy === "otherMember" && leftMs(budget) > RETRY4.firstMs)
-        endpoint.abandon();
-      if (write?.isDoubtful === true && write.retryScope === undefined)
-        throw last;
-      if (outcome.remedy === "login" && token === this.#token)
-        await within(this.logIn(), budget);
+    const login = rpc.path === RPCS.authenticate.path ? null : this.#login;
+    const call = {
+      budget,
+      login,
+      rounds: 0,
+      endpoint: this.endpoint,
+      sentMs: 0,
+      last: null,
+      neededMs: 0,
+      foreign: []
+    };
+    try {
+      return await makeCall({
+        login,
+        authenticate: this.#authenticate,
+        prepare: () => {
+          const isReady = call.rounds === 0 && call.endpoint !== null && !login?.pending;
+          return isReady ? null : this.#awaitEndpoint(call);
+        },
+        send: async () => {
+          this.#requireTime(budget, call.last);
+          call.rounds += 1;
+          call.sentMs = performance.now();
+          const outcome = await this.#attempt(defined(call.endpoint, "a call has an endpoint"), rpc, request, budget, write);
+          if ("error" in outcome)
+            call.last = outcome.error;
+          return outcome;
+        },
+        within: (renewal) => within(renewal, budget),
+        retry: (failure) => this.#retry(call, failure, write)
+      });
+    } catch (error) {
+      if (hasCode(error, "unauthenticated") && call.endpoint !== null && this.#needsCheck(call.endpoint))
+        call.endpoint.abandon();
+      throw error;
     }
+  }
+  async#awaitEndpoint(call) {
+    const { budget, login } = call;
+    do {
+      if (call.rounds > 0)
+        await sleep(backoffMs(RETRY4, call.rounds) * (0.5 + Math.random()), budget);
+      if (login?.token === null && login.pending !== null)
+        await within(login.pending, budget);
+      if (call.neededMs > 0 && leftMs(budget) < call.neededMs)
+        await this.#runOut(call);
+      this.#requireTime(budget, call.last);
+      if (this.endpoint === null)
+        await within(this.#open(), budget).catch((error) => {
+          if (call.foreign.length > 0)
+            return;
+          if (error.code === "unauthenticated")
+            throw error;
+          call.last = error;
+        });
+      call.endpoint = this.endpoint;
+      if (call.endpoint === null)
+        call.rounds += 1;
+    } while (call.endpoint === null);
+  }
+  async#runOut({ budget, last }) {
+    const stop = following(budget.signal, this.closed);
+    await sleep(leftMs(budget), stop);
+    stop.abort();
+    this.#requireTime({ deadline: 0, signal: budget.signal }, last);
+  }
+  #retry(call, { error, remedy }, write) {
+    const { budget, foreign } = call;
+    const endpoint = defined(call.endpoint, "a call has an endpoint");
+    if (error.code === "clusterChanged")
+      foreign.push(endpoint.address);
+    if (this.#settings.addresses.every((address) => foreign.includes(address)))
+      throw error;
+    this.#requireTime(budget, error);
+    if (remedy === "otherMember" && leftMs(budget) > RETRY4.firstMs)
+      endpoint.abandon();
+    if (write?.isDoubtful === true && write.retryScope === undefined)
+      throw error;
+    const { factor, minMs, maxMs } = AFTER_OVERLOAD;
+    const tookMs = performance.now() - call.sentMs;
+    call.neededMs = remedy === "waiting" ? Math.min(maxMs, Math.max(minMs, factor * tookMs)) : 0;
+  }
+  #withToken(headers) {
+    if (this.#login === null)
+      return headers;
+    const { token, pending } = this.#login;
+    if (token !== null)
+      return { ...headers, token };
+    const { token: _, ...others } = headers;
+    return pending === null ? headers : others;
   }
   async#attempt(endpoint, rpc, request, budget, write) {
     const isPreliminary = rpc.path === RPCS.members.path || rpc.path === RPCS.authenticate.path;
@@ -3336,12 +3568,10 @@ class Connection {
       if (!("response" in check))
         return check;
       this.#requireTime(budget, null);
-      if (!endpoint.isUsable)
-        return {
-          error: new KvError("unavailable", `${endpoint.address} has failed`),
-          effect: "none",
-          remedy: "otherMember"
-        };
+    }
+    if (!endpoint.isUsable) {
+      const error = new KvError("unavailable", `${endpoint.address} has failed`);
+      return { error, effect: "none", remedy: "otherMember" };
     }
     if (write !== null && endpoint.retryScope === undefined) {
       const refusal = await this.#awaitScope(write, endpoint, budget);
@@ -3430,7 +3660,7 @@ var import_node_net = require("node:net");
 var import_node_tls = require("node:tls");
 var grpc = __toESM(require("@grpc/grpc-js"), 1);
 
-// src/sdk/channel.ts
+// src/calling/channel.ts
 var SCHEME = "raftkv";
 var RESOLVE = "raftkv.resolve";
 var OPTIONS2 = {

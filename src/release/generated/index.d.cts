@@ -18,6 +18,13 @@ declare class KvError extends Error {
     });
 }
 
+/** The deadline and the signal of a call, and waits that respect both. */
+
+interface CallOptions {
+    readonly timeoutMs?: number | undefined;
+    readonly signal?: AbortSignal | undefined;
+}
+
 /** The surface of the client. Every name here is a promise to programs. */
 
 interface ConnectOptions {
@@ -46,10 +53,7 @@ type Keys = {
     readonly prefix: Bytes;
     readonly key?: never;
 };
-interface CallOptions {
-    readonly timeoutMs?: number | undefined;
-    readonly signal?: AbortSignal | undefined;
-}
+
 interface ReadOptions extends CallOptions {
     /** Reads the past. Default: the present. */
     readonly revision?: number | undefined;

@@ -5,10 +5,10 @@
 import { backoffMs, type Backoff } from "../../base/backoff.ts";
 import { describeError } from "../../base/errors.ts";
 import { integerOf, rangeOf, requireOptions, requireType, type Range } from "../arguments.ts";
-import { abortError, following, leftMs, onAbort, sleep, within, type Budget } from "../budget.ts";
-import type { Connection } from "../connection.ts";
-import { KvError, hasCode, invalidArgument } from "../errors.ts";
-import { RPCS, revisionOf } from "../rpcs.ts";
+import { abortError, following, leftMs, onAbort, sleep, within, type Budget } from "../../calling/budget.ts";
+import type { Connection } from "../../calling/connection.ts";
+import { KvError, hasCode, invalidArgument } from "../../calling/errors.ts";
+import { RPCS, revisionOf } from "../../calling/rpcs.ts";
 import type { CallOptions, Mirror, MirrorOptions } from "../types.ts";
 import type { Codec } from "../values.ts";
 import { Watch, clusterChanged, falseIfPassing } from "../watch.ts";

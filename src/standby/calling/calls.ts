@@ -2,7 +2,7 @@
 import { RaftKvError } from "../../base/errors.ts";
 import { isNamed } from "../../calling/meaning.ts";
 import type { Revision } from "../../engine/kv/key-version.ts";
-import { revisionOf, rpc, RPCS } from "../../sdk/rpcs.ts";
+import { revisionOf, rpc, RPCS } from "../../calling/rpcs.ts";
 import { LONG_CALL_MS, type Link } from "./link.ts";
 
 export type Callee = Pick<Link, "call">;

@@ -12,7 +12,7 @@ import {
   WATCH_RESPONSE,
 } from "../../engine/kv/txn/etcd-fields.ts";
 import { fieldOf, idOf, numberAt } from "../../etcd-files/items.ts";
-import { RPCS } from "../../sdk/rpcs.ts";
+import { RPCS } from "../../calling/rpcs.ts";
 import { ALL_KEYS, STATUS_CALL, versionOf } from "./calls.ts";
 import type { Link } from "./link.ts";
 

@@ -5,7 +5,7 @@
 import { crc32 } from "node:zlib";
 import { RaftKvError } from "../../base/errors.ts";
 import { isNamed } from "../../calling/meaning.ts";
-import { rpc, RPCS } from "../../sdk/rpcs.ts";
+import { rpc, RPCS } from "../../calling/rpcs.ts";
 import { latestRevision, STATUS_CALL, type Callee } from "./calls.ts";
 
 const ALARM = rpc("etcdserverpb.Maintenance", "Alarm");

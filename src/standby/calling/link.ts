@@ -7,7 +7,8 @@ import { classify, endingIn, endingOf, isDenial, type Meaning } from "../../call
 import type { Dialer } from "../../net/dialer.ts";
 import type { Metadata } from "../../net/grpc/metadata.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
-import { RPCS, type Rpc } from "../../sdk/rpcs.ts";
+import { RPCS } from "../../calling/rpcs.ts";
+import type { Rpc } from "../../net/wire/rpc.ts";
 import type { Budget, KeySpan } from "./budget.ts";
 
 export const CALL_MS = 3000;

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { STATUS } from "../../../src/net/grpc/status.ts";
-import { Endpoint } from "../../../src/sdk/endpoint.ts";
-import { failureOf } from "../../../src/sdk/failure.ts";
-import { RPCS } from "../../../src/sdk/rpcs.ts";
+import { Endpoint } from "../../../src/calling/endpoint.ts";
+import { failureOf } from "../../../src/calling/failure.ts";
+import { RPCS } from "../../../src/calling/rpcs.ts";
 import { DENIED, ScriptedServers, statusOf, WITHOUT_LEADER } from "./scripted-servers.ts";
 
 const FOREVER = { deadline: Infinity };

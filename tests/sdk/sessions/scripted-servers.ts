@@ -4,10 +4,10 @@ import { expect, mock, spyOn } from "bun:test";
 import { pause, type Clock, type Timer } from "../../../src/engine/node/clock.ts";
 import { STATUS } from "../../../src/net/grpc/status.ts";
 import { CLIENT_CALL } from "../../../src/net/wire/client-call.ts";
-import type { Channel } from "../../../src/sdk/channel.ts";
-import { Connection, type ConnectionSettings } from "../../../src/sdk/connection.ts";
-import type { KvError } from "../../../src/sdk/errors.ts";
-import { RPCS } from "../../../src/sdk/rpcs.ts";
+import type { Channel } from "../../../src/calling/channel.ts";
+import { Connection, type ConnectionSettings } from "../../../src/calling/connection.ts";
+import type { KvError } from "../../../src/calling/errors.ts";
+import { RPCS } from "../../../src/calling/rpcs.ts";
 import { VirtualTime } from "../../virtual-time.ts";
 import { ModelStore, type ModelRequest, type Refusal } from "./model-store.ts";
 

@@ -1,7 +1,7 @@
 /** A real etcd and its standby. `make test-long` tries each story with one version at most, and `make soak` with all. */
 import { join } from "node:path";
 import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
-import { rpc, RPCS } from "../../../src/sdk/rpcs.ts";
+import { rpc, RPCS } from "../../../src/calling/rpcs.ts";
 import { STATUS_CALL, USER_LIST, type Callee } from "../../../src/standby/calling/calls.ts";
 import { Link } from "../../../src/standby/calling/link.ts";
 import { Deployment } from "../../harness/deployment.ts";

@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import { rpc, RPCS } from "../../../src/sdk/rpcs.ts";
+import { rpc, RPCS } from "../../../src/calling/rpcs.ts";
 import { ALL_KEYS } from "../../../src/standby/calling/calls.ts";
 import { UNCHECKED_RIGHTS } from "../../../src/standby/takeover/plan.ts";
 import { RESTART_MS } from "../../../src/standby/takeover/stop-check.ts";

@@ -1,7 +1,7 @@
 import { RaftKvError } from "../../../base/errors.ts";
 import type { KeyValue } from "../../../../proto/etcd/kv.ts";
 import { FrontendConnection } from "../../../client/frontend-connection.ts";
-import { hasCode } from "../../../sdk/errors.ts";
+import { hasCode } from "../../../calling/errors.ts";
 import { Watch } from "../../../sdk/watch.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { clientCommand } from "../../shared/client-command.ts";

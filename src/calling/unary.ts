@@ -2,7 +2,7 @@
 import type * as Grpc from "@grpc/grpc-js";
 import { describeError } from "../base/errors.ts";
 import { STATUS } from "../net/grpc/status.ts";
-import type { Rpc } from "./rpcs.ts";
+import type { Rpc } from "../net/wire/rpc.ts";
 
 export type Attempt<Response> = { readonly response: Response } | { readonly error: Grpc.ServiceError };
 

@@ -23,8 +23,6 @@ export type Sent<Value> = Value extends bigint
       ? readonly Sent<Element>[]
       : { readonly [Field in keyof Value]?: Sent<Value[Field]> | undefined };
 
-export type { Rpc };
-
 type RpcOf<Types> = Types extends { request: infer Request; response: infer Response }
   ? Rpc<Sent<Request>, Response>
   : never;

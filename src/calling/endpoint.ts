@@ -1,12 +1,13 @@
 /** One connection to a member or a frontend. It is never made again: a new connection may reach another program, and gets a new Endpoint. */
 import type * as Grpc from "@grpc/grpc-js";
 import { STATUS } from "../net/grpc/status.ts";
+import type { Rpc } from "../net/wire/rpc.ts";
 import { leftMs, onAbort, type Budget } from "./budget.ts";
 import { callUnary, type Attempt } from "./unary.ts";
 import type { Channel } from "./channel.ts";
 import { KvError } from "./errors.ts";
 import { failureOf } from "./failure.ts";
-import { RPCS, type Rpc } from "./rpcs.ts";
+import { RPCS } from "./rpcs.ts";
 import { CHECK_MS, Silence } from "./silence.ts";
 import { tlsProblemOf } from "./tls-problem.ts";
 

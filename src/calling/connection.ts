@@ -6,15 +6,24 @@
  */
 import { defined } from "../base/assert.ts";
 import { backoffMs, type Backoff } from "../base/backoff.ts";
-import { makeCall } from "../calling/call.ts";
-import { Login, type Account, type Authenticate } from "../calling/login.ts";
+import type { Rpc } from "../net/wire/rpc.ts";
+import { makeCall } from "./call.ts";
+import { Login, type Account, type Authenticate } from "./login.ts";
 import { CLIENT_CALL } from "../net/wire/client-call.ts";
-import { abortError, budgetOf, leftMs, sleep, within, type Budget, following } from "./budget.ts";
+import {
+  abortError,
+  budgetOf,
+  leftMs,
+  sleep,
+  within,
+  type Budget,
+  following,
+  type CallOptions,
+} from "./budget.ts";
 import { Endpoint, type Dialing, type Headers } from "./endpoint.ts";
 import { KvError, hasCode } from "./errors.ts";
 import { failureOf, otherCluster, type Failure } from "./failure.ts";
-import { RPCS, revisionOf, type Rpc } from "./rpcs.ts";
-import type { CallOptions } from "./types.ts";
+import { RPCS, revisionOf } from "./rpcs.ts";
 import { WriteIds, type WriteId } from "./write-ids.ts";
 
 const RETRY: Backoff = { firstMs: 10, maxMs: 250 };
@@ -184,7 +193,7 @@ export class Connection {
       budget,
       login,
       rounds: 0,
-      endpoint: null,
+      endpoint: this.endpoint,
       sentMs: 0,
       last: null,
       neededMs: 0,
@@ -194,8 +203,14 @@ export class Connection {
       return await makeCall<Response, Failure>({
         login,
         authenticate: this.#authenticate,
-        prepare: () => this.#awaitEndpoint(call),
+        prepare: () => {
+          const isReady = call.rounds === 0 && call.endpoint !== null && !login?.pending;
+          return isReady ? null : this.#awaitEndpoint(call);
+        },
         send: async () => {
+          this.#requireTime(budget, call.last);
+          call.rounds += 1;
+          call.sentMs = performance.now();
           const outcome = await this.#attempt(
             defined(call.endpoint, "a call has an endpoint"),
             rpc,
@@ -222,7 +237,6 @@ export class Connection {
     const { budget, login } = call;
     do {
       if (call.rounds > 0) await sleep(backoffMs(RETRY, call.rounds) * (0.5 + Math.random()), budget);
-      call.rounds += 1;
       if (login?.token === null && login.pending !== null) await within(login.pending, budget);
       if (call.neededMs > 0 && leftMs(budget) < call.neededMs) await this.#runOut(call);
       this.#requireTime(budget, call.last);
@@ -233,9 +247,8 @@ export class Connection {
           call.last = error;
         });
       call.endpoint = this.endpoint;
+      if (call.endpoint === null) call.rounds += 1;
     } while (call.endpoint === null);
-    this.#requireTime(budget, call.last);
-    call.sentMs = performance.now();
   }
 
   /** Waits for the deadline, so that a program which calls again at once is still held back. */
@@ -281,8 +294,8 @@ export class Connection {
     if (this.#needsCheck(endpoint) && !isPreliminary) {
       const check = await this.#attempt(endpoint, RPCS.members, {}, budget, null);
       if (!("response" in check)) return check;
+      this.#requireTime(budget, null);
     }
-    this.#requireTime(budget, null);
     if (!endpoint.isUsable) {
       const error = new KvError("unavailable", `${endpoint.address} has failed`);
       return { error, effect: "none", remedy: "otherMember" };

@@ -1,9 +1,13 @@
 /** The deadline and the signal of a call, and waits that respect both. */
 import { KvError, hasCode, invalidArgument } from "./errors.ts";
-import type { CallOptions } from "./types.ts";
 
 /** A longer timer would fire at once. */
 const MAX_TIMER_MS = 2 ** 31 - 1;
+
+export interface CallOptions {
+  readonly timeoutMs?: number | undefined;
+  readonly signal?: AbortSignal | undefined;
+}
 
 export interface Budget {
   /** On the clock of `performance.now()`. */

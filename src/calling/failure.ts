@@ -1,6 +1,6 @@
 /** The failure of one attempt over grpc-js, as programs see it. */
 import type { ServiceError } from "@grpc/grpc-js";
-import { classify, endingOf, type Meaning } from "../calling/meaning.ts";
+import { classify, endingOf, type Meaning } from "./meaning.ts";
 import { explanationOf } from "../net/wire/etcd-errors.ts";
 import { KvError } from "./errors.ts";
 
