@@ -1,5 +1,5 @@
 import { bytesOf, keyOf, requireOptions } from "./arguments.ts";
-import { budgetOf, following, onAbort } from "../calling/budget.ts";
+import { budgetOf, onAbort } from "../calling/budget.ts";
 import type { Connection } from "../calling/connection.ts";
 import { endable } from "./endable.ts";
 import { KvError } from "../calling/errors.ts";
@@ -65,9 +65,9 @@ export function newClient(connection: Connection): Client {
     holdings.close(budgetOf({ timeoutMs: options?.timeoutMs }, CLOSE_MS).deadline);
 
   return {
-    ...newStore(connection, TEXT),
-    bytes: newStore(connection, BYTES),
-    json: (schema) => newStore(connection, jsonCodec(schema)),
+    ...newStore(connection, TEXT, closing),
+    bytes: newStore(connection, BYTES, closing),
+    json: (schema) => newStore(connection, jsonCodec(schema), closing),
     async lease(options = {}) {
       requireOptions(options, "ttl");
       return holdings.newLease(options.ttl, connection.budgetOf(options));
@@ -101,9 +101,7 @@ export function newClient(connection: Connection): Client {
     campaign,
     leader: async (name, options = {}) => leaderOf((await firstIn(connection, name, options))[0]),
     observe: (name, options = {}) =>
-      endable(options.signal, (signal) =>
-        observe(connection, name, { ...options, signal: following(signal, closing).signal }),
-      ),
+      endable(options.signal, (signal) => observe(connection, name, { ...options, signal }), closing),
     close,
     [Symbol.asyncDispose]: close,
   };

@@ -2,15 +2,16 @@ import { following } from "../calling/budget.ts";
 
 /**
  * Returns the generator of `start`, whose `return()` and `throw()` first abort its signal. A plain generator queues both behind a pending
- * `next()`, which on a quiet key never settles.
+ * `next()`, which on a quiet key never settles. The signal also follows `closing`.
  */
 export function endable<Item>(
   signal: AbortSignal | undefined,
   start: (signal: AbortSignal) => AsyncGenerator<Item>,
+  closing?: AbortSignal,
 ): AsyncGenerator<Item> {
   // The generator refuses an invalid signal when it is first read.
   if (signal !== undefined && typeof signal?.addEventListener !== "function") return start(signal);
-  const stop = following(signal);
+  const stop = following(signal, closing);
   const inner = start(stop.signal);
   let isEnded = false;
   const end = (): void => {

@@ -11,10 +11,11 @@ import type { Store } from "./types.ts";
 import { newUpdate } from "./update.ts";
 import { entryOf, type Codec } from "./values.ts";
 
-/** Returns the calls on keys, for one form of values. */
+/** Returns the calls on keys, for one form of values. Watches end with `closing`, because `close` may wait for their consumer. */
 export function newStore<Value, Input>(
   connection: Connection,
   codec: Codec<Value, Input>,
+  closing: AbortSignal,
 ): Store<Value, Input> {
   return {
     async get(key, options = {}) {
@@ -78,7 +79,7 @@ export function newStore<Value, Input>(
     keys: (options) => listKeys(connection, options),
     count: (options) => count(connection, options),
     mirror: (options) => LiveMirror.open(connection, options, codec),
-    watch: (options) => watch(connection, options, codec),
+    watch: (options) => watch(connection, options, codec, closing),
     history: (options) => history(connection, options, codec),
   };
 }

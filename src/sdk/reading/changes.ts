@@ -21,13 +21,16 @@ export function watch<Value>(
   connection: Connection,
   options: Keys & WatchOptions,
   codec: Codec<Value, never>,
+  closing: AbortSignal,
 ): AsyncGenerator<WatchEvent<Value>> {
   requireOptions(options, "key", "prefix", "fromRevision", "previous", "onInvalid");
   requireType(options.previous, "boolean", "previous");
   requireType(options.onInvalid, "function", "onInvalid");
   const range = rangeOf(options);
-  return endable(options.signal, (signal) =>
-    eventsOf(new Watch(connection, range, { ...options, signal }), options, codec),
+  return endable(
+    options.signal,
+    (signal) => eventsOf(new Watch(connection, range, { ...options, signal }), options, codec),
+    closing,
   );
 }
 

@@ -106,3 +106,12 @@ test("close with a wrong timeout leaves the client open", async () => {
   expect(await servers.codeOf(kv.close({ timeoutMs: -1 }))).toBe("invalidArgument");
   expect(await servers.codeOf(kv.lease())).toBe("ok");
 });
+
+test("close ends the watch of a work, which then releases its lock", async () => {
+  using servers = new ScriptedServers();
+  const kv = newClient(servers.connect());
+  const working = kv.withLock("l", () => Array.fromAsync(kv.watch({ key: "quiet" })));
+  await servers.pass(100);
+  await servers.resultOf(Promise.all([kv.close(), working]), 50);
+  expect(servers.store.keys.size).toBe(0);
+});
