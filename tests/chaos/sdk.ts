@@ -1,5 +1,5 @@
 /**
- * Drives the TypeScript client through kills, pauses and cut connections:
+ * Drives the TypeScript client, and the programs of its manual, through kills, pauses and cut connections:
  *
  *   bun tests/chaos/sdk.ts [--runs N] [--minutes N | --seconds N] [--seed N]
  *
@@ -9,13 +9,17 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { on } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { parseArgs } from "node:util";
 import { Random } from "../../src/base/random.ts";
-import { connect, type Change, type Client } from "../../src/sdk/index.ts";
+import { connect, type Client } from "../../src/sdk/index.ts";
 import { startCluster, type TestCluster } from "../../src/sdk/testing/index.ts";
 import { EXECUTABLE } from "../harness/programs.ts";
+import { installClient } from "../release/packages.ts";
 import { startProxy } from "../sdk/proxy.ts";
+import { startPrograms } from "./sdk-programs.ts";
 
 /** Only ends a run that hangs after its last repair. */
 const HANG_MS = 600_000;
@@ -59,13 +63,20 @@ async function repeat(stop: AbortSignal, step: () => Promise<unknown>): Promise<
   }
 }
 
-/** Reads up to the key "end". Every revision of a run has one change, so the revisions must be consecutive. */
-async function checkChanges(changes: AsyncIterable<Change<string>>, first: number): Promise<void> {
+/** Reads up to the key "end". The revisions must be consecutive, and each must have its keys once and end with its mark. */
+async function checkChanges(changes: ReturnType<Client["watch"]>, first: number): Promise<void> {
   /** The fencing tokens by key, oldest first. */
   const queue = new Map<string, number>();
+  const keysOfRevision = new Set<string>();
   let next = first;
-  for await (const { type, key, value, revision } of changes) {
-    assert.equal(revision, next++, `a watch has a gap or a repeat at revision ${revision}`);
+  for await (const { type, key, value, revision, isLastOfRevision } of changes) {
+    assert.equal(revision, next, `a watch has a gap or a repeat at revision ${revision}`);
+    assert(!keysOfRevision.has(key), `a watch repeats ${key} at revision ${revision}`);
+    keysOfRevision.add(key);
+    if (isLastOfRevision) {
+      keysOfRevision.clear();
+      next += 1;
+    }
     if (key === "end") return;
     if (type === "delete") queue.delete(key);
     else if (key.startsWith("lock/")) queue.set(key, revision);
@@ -108,7 +119,20 @@ async function takeFromPausedHolder(
   return count;
 }
 
-async function run(seed: number, seconds: number): Promise<string> {
+async function hideWrites(
+  { endpoints }: TestCluster,
+  proxies: readonly Proxy[],
+  write: (kv: Client) => Promise<void>,
+): Promise<void> {
+  await using direct = await connect({ endpoints, timeoutMs: Infinity });
+  for (const proxy of proxies) proxy.cut();
+  await write(direct);
+  const body = JSON.stringify(await direct.put("compacted", ""));
+  const response = await fetch(`http://${endpoints[0]}/v3/kv/compaction`, { method: "POST", body });
+  assert(response.ok, await response.text());
+}
+
+async function run(seed: number, seconds: number, directory: string): Promise<string> {
   await using stack = new AsyncDisposableStack();
   const cluster = stack.use(await startCluster({ members: 3, executable: EXECUTABLE }));
   const proxies = await Promise.all(cluster.endpoints.map(async (each) => stack.use(await startProxy(each))));
@@ -118,6 +142,13 @@ async function run(seed: number, seconds: number): Promise<string> {
   const clients = [kv, await newClient(), await newClient()];
   const { revision: first } = await kv.put("begin", "");
   const stop = new AbortController();
+  const programs = await startPrograms({
+    kv,
+    directory,
+    endpoints,
+    stack,
+    hideWrites: (write) => hideWrites(cluster, proxies, write),
+  });
 
   const injectFaults = async (): Promise<number> => {
     const random = new Random(seed);
@@ -137,11 +168,12 @@ async function run(seed: number, seconds: number): Promise<string> {
   const atAll = async (step: (client: Client) => Promise<unknown>): Promise<number> =>
     (await Promise.all(clients.map((each) => repeat(stop.signal, () => step(each))))).reduce((a, b) => a + b);
   const work = async (): Promise<string> => {
-    const [faults, updates, puts, pauses] = await Promise.all([
+    const [faults, updates, puts, pauses, ...steps] = await Promise.all([
       injectFaults(),
       atAll((client) => client.json<number>().update("counter", (old = 0) => old + 1)),
       atAll((client) => client.put("puts", "")),
       takeFromPausedHolder(kv, endpoints, stop.signal),
+      ...programs.map(async ({ name, step }) => `${await repeat(stop.signal, step)} ${name}`),
     ]);
     const stored = {
       updates: Number((await kv.get("counter"))?.value),
@@ -149,14 +181,16 @@ async function run(seed: number, seconds: number): Promise<string> {
     };
     assert.deepEqual(stored, { updates, puts });
     await kv.put("end", "");
-    return `${faults} faults, ${updates} updates, ${puts} puts, ${pauses} paused holders`;
+    return `${faults} faults, ${updates} updates, ${puts} puts, ${pauses} paused holders, ${steps.join(", ")}`;
   };
   // Later watches catch up under faults.
   const watches = clients.map(async (client, at) => {
     await Bun.sleep((at * seconds * 1000) / clients.length);
     await checkChanges(client.watch({ prefix: "", fromRevision: first }), first);
   });
-  return (await Promise.all([work(), ...watches]))[0];
+  const [summary] = await Promise.all([work(), ...watches]);
+  for (const program of programs) await program.finish();
+  return summary;
 }
 
 const text = { type: "string" } as const;
@@ -171,7 +205,10 @@ assert(
 );
 // The handlers of "exit" end a paused holder.
 for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
+const directory = mkdtempSync(join(tmpdir(), "raftkv-programs-"));
+process.on("exit", () => rmSync(directory, { recursive: true }));
+await installClient(directory);
 for (let seed = firstSeed; seed < firstSeed + runs; seed++) {
   process.stdout.write(`bun tests/chaos/sdk.ts --seconds ${seconds} --seed ${seed}\n`);
-  process.stdout.write(`seed ${seed}: ok; ${await run(seed, seconds)}\n`);
+  process.stdout.write(`seed ${seed}: ok; ${await run(seed, seconds, directory)}\n`);
 }

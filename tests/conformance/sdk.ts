@@ -17,8 +17,29 @@ export async function testSdk(): Promise<void> {
   await reportCase("sdk: a write to etcd with an unknown outcome is not repeated", () =>
     loseAnswer(etcd.clientAddress(0)),
   );
-  for (const [name, cluster] of Object.entries({ etcd, raftkv }))
+  for (const [name, cluster] of Object.entries({ etcd, raftkv })) {
+    await reportCase(`sdk: one tryLock wins, and a registered key returns, at ${name}`, () =>
+      tryAndRegister(cluster.clientAddress(0)),
+    );
     await reportCase(`sdk: locks exclude etcdctl lock, at ${name}`, () => contend(cluster.clientAddress(0)));
+  }
+}
+
+async function tryAndRegister(endpoint: string): Promise<void> {
+  await using kv = await connect({ endpoints: endpoint, timeoutMs });
+  const tried = await Promise.all(Array.from({ length: 10 }, () => kv.tryLock("try", { ttl: 600 })));
+  const queue = await Array.fromAsync(kv.list({ prefix: "try/" }), (entry) => entry.createRevision);
+  assert.equal(queue.length, 1);
+  assert.deepEqual(
+    tried.flatMap((lock) => lock?.fencingToken ?? []),
+    queue,
+  );
+  const registration = await kv.register("instance", "up", { ttl: 600 });
+  const body = JSON.stringify({ ID: String((await kv.get("instance"))?.lease) });
+  assert((await fetch(`http://${endpoint}/v3/lease/revoke`, { method: "POST", body })).ok);
+  await waitFor("the key", () => kv.get("instance"));
+  await registration.close();
+  assert.equal(await kv.get("instance"), undefined);
 }
 
 async function loseAnswer(endpoint: string): Promise<void> {
