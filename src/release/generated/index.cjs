@@ -212,10 +212,10 @@ async function sleep(ms, { deadline = Infinity, signal }) {
 }
 
 // src/sdk/endable.ts
-function endable(signal, start) {
+function endable(signal, start, closing) {
   if (signal !== undefined && typeof signal?.addEventListener !== "function")
     return start(signal);
-  const stop = following(signal);
+  const stop = following(signal, closing);
   const inner = start(stop.signal);
   let isEnded = false;
   const end = () => {
@@ -2170,12 +2170,12 @@ function entryToJson() {
 }
 
 // src/sdk/reading/changes.ts
-function watch(connection, options, codec) {
+function watch(connection, options, codec, closing) {
   requireOptions(options, "key", "prefix", "fromRevision", "previous", "onInvalid");
   requireType(options.previous, "boolean", "previous");
   requireType(options.onInvalid, "function", "onInvalid");
   const range = rangeOf(options);
-  return endable(options.signal, (signal) => eventsOf(new Watch(connection, range, { ...options, signal }), options, codec));
+  return endable(options.signal, (signal) => eventsOf(new Watch(connection, range, { ...options, signal }), options, codec), closing);
 }
 async function* eventsOf(source, options, codec) {
   const decode = (event) => options.previous === true ? withPrevious(event, codec) : changeOf(event.kv, codec);
@@ -2825,7 +2825,7 @@ async function inTime(connection, budget, work) {
 }
 
 // src/sdk/store.ts
-function newStore(connection, codec) {
+function newStore(connection, codec, closing) {
   return {
     async get(key, options = {}) {
       requireOptions(options, "revision");
@@ -2875,7 +2875,7 @@ function newStore(connection, codec) {
     keys: (options) => listKeys(connection, options),
     count: (options) => count(connection, options),
     mirror: (options) => LiveMirror.open(connection, options, codec),
-    watch: (options) => watch(connection, options, codec),
+    watch: (options) => watch(connection, options, codec, closing),
     history: (options) => history(connection, options, codec)
   };
 }
@@ -2912,9 +2912,9 @@ function newClient(connection) {
   };
   const close = async (options) => holdings.close(budgetOf({ timeoutMs: options?.timeoutMs }, CLOSE_MS).deadline);
   return {
-    ...newStore(connection, TEXT),
-    bytes: newStore(connection, BYTES),
-    json: (schema) => newStore(connection, jsonCodec(schema)),
+    ...newStore(connection, TEXT, closing),
+    bytes: newStore(connection, BYTES, closing),
+    json: (schema) => newStore(connection, jsonCodec(schema), closing),
     async lease(options = {}) {
       requireOptions(options, "ttl");
       return holdings.newLease(options.ttl, connection.budgetOf(options));
@@ -2942,7 +2942,7 @@ function newClient(connection) {
     },
     campaign,
     leader: async (name, options = {}) => leaderOf((await firstIn(connection, name, options))[0]),
-    observe: (name, options = {}) => endable(options.signal, (signal) => observe(connection, name, { ...options, signal: following(signal, closing).signal })),
+    observe: (name, options = {}) => endable(options.signal, (signal) => observe(connection, name, { ...options, signal }), closing),
     close,
     [Symbol.asyncDispose]: close
   };
