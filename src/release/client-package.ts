@@ -1,7 +1,8 @@
 /** Writes the npm package raftkv-client, which is the module "raftkv" without the server: `bun src/release/client-package.ts TARBALL`. */
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { dependencies, license, version } from "../../package.json";
+
+const { dependencies, license, version } = JSON.parse(read("../../package.json"));
 
 export const CLIENT_MANIFEST = {
   name: "raftkv-client",

@@ -71,6 +71,7 @@ for (const [name, entry] of Object.entries(ENTRIES)) {
   const exported = Object.keys(await import(resolve(entry))).join(", ");
   await emit(`${OUTPUT}/${name}.cjs`, HEADER + (await codeOf(entry, exported)));
   await emit(`${OUTPUT}/${name}.d.cts`, HEADER + (await typesOf(entry)));
-  await emit(`${OUTPUT}/${name}.mjs`, `${HEADER}export { ${exported} } from "./${name}.cjs";\n`);
-  await emit(`${OUTPUT}/${name}.d.mts`, `${HEADER}export * from "./${name}.cjs";\n`);
+  const specifier = JSON.stringify(`./${name}.cjs`);
+  await emit(`${OUTPUT}/${name}.mjs`, `${HEADER}export { ${exported} } from ${specifier};\n`);
+  await emit(`${OUTPUT}/${name}.d.mts`, `${HEADER}export * from ${specifier};\n`);
 }
