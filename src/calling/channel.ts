@@ -3,6 +3,7 @@
  * handshake, or has data for a paused peer, and the process cannot exit. So the sockets pass through a resolver and credentials of this file.
  */
 import type { Socket } from "node:net";
+import { Duplex } from "node:stream";
 import type * as Grpc from "@grpc/grpc-js";
 import { describeError } from "../base/errors.ts";
 import { STATUS } from "../net/grpc/status.ts";
@@ -29,6 +30,8 @@ export interface Channel {
   readonly receivedBytes: number;
   /** The first error of a socket with TLS. The library keeps only a text. */
   readonly tlsError: Error | null;
+  /** Absent unless a server has accepted the connection and sent nothing. etcd does so if only one side uses TLS. */
+  readonly tlsAdvice?: string | undefined;
   /** Forbids further connections, which could reach another program. */
   pin(): void;
   /** Destroys all sockets, in whatever state they are. */
@@ -68,7 +71,10 @@ export class SocketChannel implements Channel {
       waitForReady: async () => {
         if (!this.#mayConnect) throw new Error("the connection has ended");
       },
-      connect: async (plain) => ({ socket: await this.#adopt(plain), secure: settings.secure !== null }),
+      connect: async (plain) => ({
+        socket: counting(await this.#adopt(plain)),
+        secure: settings.secure !== null,
+      }),
       getCallCredentials: () => grpc.CallCredentials.createEmpty(),
       destroy: (): void => {},
     });
@@ -84,6 +90,11 @@ export class SocketChannel implements Channel {
 
   get receivedBytes(): number {
     return [...this.#sockets].reduce((sum, { bytesRead }) => sum + bytesRead, 0);
+  }
+
+  get tlsAdvice(): string | undefined {
+    if (this.#sockets.size === 0 || this.receivedBytes > 0) return undefined;
+    return `check whether the server ${this.#settings.secure === null ? "needs" : "uses"} TLS`;
   }
 
   pin(): void {
@@ -129,6 +140,30 @@ export class SocketChannel implements Channel {
       throw error;
     }
   }
+}
+
+/** Returns a stream through which `bytesRead` of the socket goes on counting. Bun's HTTP/2 would read past it, from the native handle. */
+function counting(socket: Socket): Socket {
+  if (process.versions["bun"] === undefined || socket.destroyed) return socket;
+  const stream = new Duplex({
+    // The windows of HTTP/2 limit what is buffered.
+    read(): void {},
+    write(bytes: Buffer, _, done): void {
+      socket.write(bytes);
+      done();
+    },
+    final: (done) => void socket.end(done),
+    destroy(error, done): void {
+      socket.destroy();
+      done(error);
+    },
+  });
+  stream.on("error", () => {});
+  socket.on("data", (bytes) => stream.push(bytes));
+  socket.on("error", (error) => stream.destroy(error));
+  socket.on("close", () => stream.destroy());
+  // An idle connection does not keep the process alive.
+  return Object.assign(stream, { ref: () => socket.ref(), unref: () => socket.unref() }) as Socket;
 }
 
 class ChannelResolver implements Grpc.experimental.Resolver {

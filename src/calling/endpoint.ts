@@ -202,14 +202,20 @@ export class Endpoint {
     else if (this.#heardMs < sentMs) this.abandon();
   }
 
-  /** Reports and returns the failure of the first call, if TLS is its cause. */
+  /** Returns the failure of the first call if TLS may be its cause, and reports it if that is certain. */
   #tlsFailure(status: Grpc.ServiceError): KvError | null {
     const { onTlsFailure } = this.#dialing;
-    const { tlsError } = this.#channel;
+    if (onTlsFailure === undefined) return null;
+    const { tlsError, tlsAdvice } = this.#channel;
     // RaftKV accepts the connection, so that it can tell the client what is wrong.
     const isRefused = status.code === STATUS.unauthenticated && failureOf(status, this).remedy === null;
     const problem = isRefused ? status.details : tlsProblemOf(tlsError);
-    if (onTlsFailure === undefined || problem === null) return null;
+    if (problem === null) {
+      if (status.code !== STATUS.unavailable || tlsAdvice === undefined) return null;
+      return new KvError("unavailable", `${this.address} has closed the connection: ${tlsAdvice}`, {
+        cause: status,
+      });
+    }
     const error = new KvError("unavailable", `${this.address}: ${problem}`, { cause: tlsError ?? status });
     // Another IP address of the name may only be slow.
     if (status.code !== STATUS.deadlineExceeded) onTlsFailure(this.address, error);
