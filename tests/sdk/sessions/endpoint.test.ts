@@ -65,6 +65,42 @@ test.each(["answers", "events"])(
   },
 );
 
+test.each([
+  ["a download", 0, 10_000, true],
+  ["an upload that the server acknowledges", 1_000_000, 13, true],
+  ["only the pings of a proxy", 0, 17, false],
+])("a probe waits on a link that carries %s", async (_, requestBytes, arrivingBytes, isUsable) => {
+  using servers = new ScriptedServers();
+  const endpoint = await opened(servers);
+  servers.a.hang();
+  void endpoint.send(RPCS.put, Buffer.alloc(requestBytes) as never, FOREVER);
+  const arriving = setInterval(() => (servers.a.sentBytes += arrivingBytes), 400);
+  await servers.pass(20_000);
+  expect(endpoint.isUsable).toBe(isUsable);
+  clearInterval(arriving);
+  await servers.pass(5500);
+  expect([endpoint.isUsable, servers.a.connections, servers.timers.size]).toEqual([false, 0, 0]);
+});
+
+test.each([
+  ["open", 6000],
+  ["cancelled", 6000],
+  ["answered", 2000],
+])("with a large request that is %s, a silent server is left within %d ms", async (state, ms) => {
+  using servers = new ScriptedServers();
+  const endpoint = await opened(servers);
+  if (state !== "answered") servers.a.hang();
+  const deadline = state === "cancelled" ? performance.now() + 10 : Infinity;
+  void endpoint.send(RPCS.put, Buffer.alloc(1_000_000) as never, { deadline });
+  await servers.pass(20);
+  servers.a.hang();
+  void endpoint.send(RPCS.range, {}, FOREVER);
+  await servers.pass(ms - 600);
+  expect(endpoint.isUsable).toBe(true);
+  await servers.pass(600);
+  expect(endpoint.isUsable).toBe(false);
+});
+
 test("C2: a call that cannot be repeated outlasts its endpoint", async () => {
   using servers = new ScriptedServers();
   const endpoint = await opened(servers);
