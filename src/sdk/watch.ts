@@ -154,6 +154,8 @@ export class Watch implements AsyncIterable<KeyValue> {
       state.wake?.();
     });
     stream.on("error", (cause: Parameters<typeof failureOf>[0]) => {
+      // grpc-js can deliver a message after a cancellation. The stream then fails without a status.
+      if (!Object.hasOwn(cause, "metadata")) return finish();
       const { error, remedy } = failureOf(cause, endpoint);
       finish(remedy === null ? error : null);
     });
