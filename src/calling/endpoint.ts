@@ -157,7 +157,11 @@ export class Endpoint {
     const open = { sentMs: Infinity, cancel: (): void => stream.cancel() };
     this.#calls.add(open);
     stream.on("data", () => this.#answered());
-    stream.on("status", () => this.#ended(open));
+    stream.once("status", () => {
+      this.#ended(open);
+      // grpc-js reports a cancellation in the turn in which a stream was made, but starts the stream all the same.
+      setImmediate(open.cancel);
+    });
     return stream;
   }
 

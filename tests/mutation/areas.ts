@@ -48,7 +48,7 @@ const AREAS: Readonly<Record<string, Area>> = {
   },
   sessions: {
     sources: [
-      "src/calling/{call,connection,endpoint,failure,login,meaning,write-ids}.ts",
+      "src/calling/{call,connection,endpoint,failure,login,meaning,silence,write-ids}.ts",
       "src/sdk/{client,holdings,lease,locks,registration}.ts",
       "src/engine/kv/retries/*.ts",
     ],

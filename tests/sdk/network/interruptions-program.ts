@@ -1,6 +1,6 @@
 /**
  * Interrupts every kind of call at each of its steps on the wire, and prints what went wrong. No call has a timeout, so whatever is left
- * behind stays. The seed decides whether a call has to connect first, and how many turns pass between a step and its fault.
+ * behind stays. The seed decides whether a call has to connect first, and how many turns and microtasks pass between a step and its fault.
  */
 import { setImmediate as nextTurn, setTimeout as sleep } from "node:timers/promises";
 import { Random } from "../../../src/base/random.ts";
@@ -29,7 +29,7 @@ const FAULTS: readonly Fault[] = [
   { member: "down", program: "abort" },
   { member: "down", program: "close" },
 ];
-const INTERRUPTED: readonly string[] = ["aborted", "closed", "unknownOutcome", "lockLost"];
+const INTERRUPTED: ReadonlySet<string> = new Set(["aborted", "closed", "unknownOutcome", "lockLost"]);
 const PATIENCE_MS = 40_000;
 /** How long the client tries to revoke a lease that it gives up. */
 const REVOKE_MS = 2000;
@@ -44,6 +44,7 @@ interface Case {
   readonly step: number;
   readonly mustConnect: boolean;
   readonly turns: number;
+  readonly microtasks: number;
 }
 
 const { port, seed }: Record<"port" | "seed", number> = JSON.parse(process.argv[2] ?? "");
@@ -74,6 +75,7 @@ async function interrupt(each: Case, scene: Omit<Scene, "signal">, relay: FrameR
     if (member === "cut") relay.cut();
     else if (member !== undefined) relay.silence();
     for (let turn = 0; turn < each.turns; turn++) await nextTurn();
+    for (let task = 0; task < each.microtasks; task++) await Promise.resolve();
     if (program === "abort") controller.abort();
     if (program === "close") await scene.kv.close({ timeoutMs: 100 });
   };
@@ -85,8 +87,7 @@ async function interrupt(each: Case, scene: Omit<Scene, "signal">, relay: FrameR
   const call = Promise.resolve(CALLS[each.call]?.({ ...scene, signal: controller.signal }));
   relay.onStep();
   await settled("the call", call).catch((error: unknown) => {
-    if (program === undefined || !(error instanceof KvError) || !INTERRUPTED.includes(error.code))
-      throw error;
+    if (program === undefined || !(error instanceof KvError) || !INTERRUPTED.has(error.code)) throw error;
   });
   relay.onStep = () => {};
   await settled("close()", struck);
@@ -140,11 +141,11 @@ const random = new Random(seed);
 const cases: Case[] = [];
 for (const [index, call] of Object.keys(CALLS).entries()) {
   const mustConnect = (seed + index) % 2 === 0;
-  const steps = await run({ call, fault: {}, step: -1, mustConnect, turns: 0 });
+  const steps = await run({ call, fault: {}, step: -1, mustConnect, turns: 0, microtasks: 0 });
   // Before `connect` has resolved, there is nothing to close.
   for (const fault of FAULTS.filter(({ program }) => call !== "connect" || program !== "close"))
     for (let step = 0; step < steps; step++)
-      cases.push({ call, fault, step, mustConnect, turns: random.int(0, 3) });
+      cases.push({ call, fault, step, mustConnect, turns: random.int(0, 3), microtasks: random.int(0, 20) });
 }
 const queue = random.shuffle(cases).values();
 await Promise.all(
@@ -155,4 +156,4 @@ await Promise.all(
 await other.close();
 await expectNone("after close()", openResources).catch((error: unknown) => problems.push(String(error)));
 for (const relay of relays) relay.cut();
-console.log(JSON.stringify({ cases: cases.length, problems } satisfies Report));
+process.stdout.write(JSON.stringify({ cases: cases.length, problems } satisfies Report));

@@ -34,7 +34,7 @@ const ACTIONS = {
 async function run({ action = "put", pid = NaN, staysOpen = false, ...options }: Task): Promise<Outcome> {
   const startMs = performance.now();
   const result = await connect(options)
-    .then((kv) => ACTIONS[action](kv, pid).finally(() => staysOpen || kv.close()))
+    .then<unknown>((kv) => ACTIONS[action](kv, pid).finally(() => staysOpen || kv.close()))
     .then(
       () => "ok",
       ({ code, message }: KvError) => `${code}: ${message}`,
@@ -44,4 +44,4 @@ async function run({ action = "put", pid = NaN, staysOpen = false, ...options }:
 
 const outcomes: Outcome[] = [];
 for (const task of JSON.parse(process.argv[2] ?? "")) outcomes.push(await run(task));
-console.log(JSON.stringify(outcomes));
+process.stdout.write(JSON.stringify(outcomes));
