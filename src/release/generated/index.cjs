@@ -1726,6 +1726,8 @@ class Watch {
       state.wake?.();
     });
     stream.on("error", (cause) => {
+      if (!Object.hasOwn(cause, "metadata"))
+        return finish();
       const { error, remedy } = failureOf(cause, endpoint);
       finish(remedy === null ? error : null);
     });
@@ -3295,7 +3297,10 @@ class Endpoint {
     const open = { sentMs: Infinity, cancel: () => stream.cancel() };
     this.#calls.add(open);
     stream.on("data", () => this.#answered());
-    stream.on("status", () => this.#ended(open));
+    stream.once("status", () => {
+      this.#ended(open);
+      setImmediate(open.cancel);
+    });
     return stream;
   }
   abandon() {
@@ -3341,11 +3346,18 @@ class Endpoint {
   }
   #tlsFailure(status) {
     const { onTlsFailure } = this.#dialing;
-    const { tlsError } = this.#channel;
+    if (onTlsFailure === undefined)
+      return null;
+    const { tlsError, tlsAdvice } = this.#channel;
     const isRefused = status.code === STATUS.unauthenticated && failureOf(status, this).remedy === null;
     const problem = isRefused ? status.details : tlsProblemOf(tlsError);
-    if (onTlsFailure === undefined || problem === null)
-      return null;
+    if (problem === null) {
+      if (status.code !== STATUS.unavailable || tlsAdvice === undefined)
+        return null;
+      return new KvError("unavailable", `${this.address} has closed the connection: ${tlsAdvice}`, {
+        cause: status
+      });
+    }
     const error = new KvError("unavailable", `${this.address}: ${problem}`, { cause: tlsError ?? status });
     if (status.code !== STATUS.deadlineExceeded)
       onTlsFailure(this.address, error);
@@ -3661,6 +3673,7 @@ var import_node_tls = require("node:tls");
 var grpc = __toESM(require("@grpc/grpc-js"), 1);
 
 // src/calling/channel.ts
+var import_node_stream = require("node:stream");
 var SCHEME = "raftkv";
 var RESOLVE = "raftkv.resolve";
 var OPTIONS2 = {
@@ -3691,7 +3704,10 @@ class SocketChannel {
         if (!this.#mayConnect)
           throw new Error("the connection has ended");
       },
-      connect: async (plain) => ({ socket: await this.#adopt(plain), secure: settings.secure !== null }),
+      connect: async (plain) => ({
+        socket: counting(await this.#adopt(plain)),
+        secure: settings.secure !== null
+      }),
       getCallCredentials: () => grpc.CallCredentials.createEmpty(),
       destroy: () => {}
     });
@@ -3703,6 +3719,11 @@ class SocketChannel {
   }
   get receivedBytes() {
     return [...this.#sockets].reduce((sum, { bytesRead }) => sum + bytesRead, 0);
+  }
+  get tlsAdvice() {
+    if (this.#sockets.size === 0 || this.receivedBytes > 0)
+      return;
+    return `check whether the server ${this.#settings.secure === null ? "needs" : "uses"} TLS`;
   }
   pin() {
     this.#mayConnect = false;
@@ -3744,6 +3765,27 @@ class SocketChannel {
       throw error;
     }
   }
+}
+function counting(socket) {
+  if (process.versions["bun"] === undefined || socket.destroyed)
+    return socket;
+  const stream = new import_node_stream.Duplex({
+    read() {},
+    write(bytes, _, done) {
+      socket.write(bytes);
+      done();
+    },
+    final: (done) => void socket.end(done),
+    destroy(error, done) {
+      socket.destroy();
+      done(error);
+    }
+  });
+  stream.on("error", () => {});
+  socket.on("data", (bytes) => stream.push(bytes));
+  socket.on("error", (error) => stream.destroy(error));
+  socket.on("close", () => stream.destroy());
+  return Object.assign(stream, { ref: () => socket.ref(), unref: () => socket.unref() });
 }
 
 class ChannelResolver {
