@@ -100,6 +100,7 @@ const REAL_FAULTS: readonly Part[] = [
     tools: [...NETWORKS, "go"],
   },
   { name: "outages", minutes: 35, command: "make outages", tools: [...NETWORKS, "go", "strace"] },
+  { name: "endurance", minutes: 60, command: "make scale ARGS='-program raftkv -only endurance'", tools: ["go"] },
   { name: "narrow-links", minutes: 2, command: "bun tests/chaos/narrow-links.ts", tools: NETWORKS },
 ];
 
@@ -131,6 +132,12 @@ const BENCHMARKS: readonly Part[] = [
     command:
       "make scale ARGS='-report-only -keys 1000 -later 100 -only fill,restart,restore,follow-small,accounting-memory'",
     tools: ["go"],
+  },
+  {
+    name: "benchmark/steady",
+    minutes: 2,
+    command: "make scale ARGS='-steady 5s -only steady,steady-slow-disk,steady-half-core,steady-rollout'",
+    tools: ["root", "go", "strace"],
   },
   {
     name: "benchmark/sweep",

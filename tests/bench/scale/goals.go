@@ -48,6 +48,7 @@ var goalSteps = []goalStep{
 	{"follow-small", followSmall},
 	{"follow-large", followLarge},
 	{"follow-cost", followCost},
+	{"endurance", endurance},
 }
 
 // smallValue is the size of a value where the cost of a call counts, which large values would hide.

@@ -18,6 +18,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"raftkv/tests/harness/launcher"
 )
 
 var (
@@ -28,7 +30,8 @@ var (
 	growth    = flag.Int("grow", 1, "the step grow multiplies the keys by this")
 	settle    = flag.Duration("settle", time.Minute, "how long the step reclaim waits for disk space")
 	withTLS   = flag.Bool("tls", false, "client certificates on both ports, as kubeadm sets them up; leaves out the steps with goals")
-	verbose   = flag.Bool("v", false, "show the errors that members log")
+	verbose   = flag.Bool("v", false, "show the errors that members log, and the slow calls of the steady load")
+	steadyFor = flag.Duration("steady", 45*time.Second, "how long each of the two halves of the steady load lasts")
 
 	tools       = flag.String("tools", "", "the directory of etcd, etcdctl and etcdutl; without it, the steps with goals are left out")
 	bun         = flag.String("bun", "bun", "the executable of Bun, for the step accounting-memory")
@@ -38,6 +41,7 @@ var (
 	loadFor     = flag.Duration("load", 5*time.Second, "how long the steps lost, stamps, agent-cpu, accounting, limited and follow-lag load a cluster; a situation of follow-cost lasts four times as long")
 	laterWrites = flag.Int("later", 100_000, "puts after the first base, in the steps restore and agent-memory")
 	quietFor    = flag.Duration("quiet", 15*time.Second, "how long the step quiet waits")
+	endureFor   = flag.Duration("endure", time.Hour, "how long the step endurance lasts; it runs only with -only")
 )
 
 type result struct {
@@ -120,7 +124,8 @@ func chosenSteps() (chosen []step, goals []goalStep) {
 		if *withTLS && slices.Contains(wanted, s.name) {
 			refuse("the step %s does not run with -tls", s.name)
 		}
-		if *tools == "" || *withTLS || len(wanted) > 0 && !slices.Contains(wanted, s.name) {
+		isWanted := slices.Contains(wanted, s.name) || len(wanted) == 0 && s.name != "endurance"
+		if *tools == "" || *withTLS || !isWanted {
 			continue
 		}
 		if _, err := os.Stat(*earlier); s.name != "stamps" || err == nil {
@@ -142,6 +147,9 @@ func chosenSteps() (chosen []step, goals []goalStep) {
 	if *loadFor <= 0 || *quietFor <= 0 || *laterWrites < 0 {
 		refuse("-load and -quiet must be above 0, and -later at least 0")
 	}
+	if *steadyFor < time.Second || *endureFor < time.Second {
+		refuse("-steady and -endure must be at least 1s")
+	}
 	if flag.NArg() != 1 {
 		refuse("expected flags and one program, but got %q", flag.Args())
 	}
@@ -153,6 +161,20 @@ func refuse(format string, values ...any) {
 	os.Exit(2)
 }
 
+// runSteps prints the results of steps that share one cluster.
+func runSteps(config launcher.Config, prepare func(*launcher.Member) (undo func()), steps ...step) {
+	cluster := launcher.New(config)
+	for _, member := range cluster.Members {
+		undo := prepare(member)
+		defer undo()
+	}
+	t := serve(cluster)
+	defer t.end()
+	for _, s := range steps {
+		fmt.Println(string(must(json.Marshal(measure(t, s)))))
+	}
+}
+
 func main() {
 	flag.Parse()
 	if *isSweep {
@@ -161,16 +183,17 @@ func main() {
 	chosen, goals := chosenSteps()
 	directory := must(os.MkdirTemp("", "scale"))
 	defer os.RemoveAll(directory)
-	if len(chosen) > 0 {
-		var flags []string
-		if *withTLS {
-			flags = makeCertificates(directory)
+	var flags []string
+	if *withTLS {
+		flags = makeCertificates(directory)
+	}
+	if shared := slices.DeleteFunc(slices.Clone(chosen), func(s step) bool { return s.prepare != nil }); len(shared) > 0 {
+		runSteps(configure(directory, flag.Arg(0), members, flags...), unchanged, shared...)
+	}
+	for _, s := range chosen {
+		if s.prepare != nil {
+			runSteps(configure(directory, flag.Arg(0), members, flags...), s.prepare, s)
 		}
-		t := launch(directory, flag.Arg(0), members, flags...)
-		for _, s := range chosen {
-			fmt.Println(string(must(json.Marshal(measure(t, s)))))
-		}
-		t.end()
 	}
 	for _, s := range goals {
 		own := must(os.MkdirTemp(directory, s.name))

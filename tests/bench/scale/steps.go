@@ -10,6 +10,8 @@ import (
 	"time"
 
 	etcd "go.etcd.io/etcd/client/v3"
+
+	"raftkv/tests/harness/launcher"
 )
 
 const prefix = "/registry/pods/"
@@ -20,6 +22,8 @@ type step struct {
 	isSlow    bool // It runs only with -all or -only.
 	needsKeys bool // The keys are written first if they are missing.
 	isQuiet   bool // The bystander does not write.
+	// With it, the step gets a new cluster, after the other steps. It changes each member before the start.
+	prepare func(*launcher.Member) (undo func())
 }
 
 var steps = []step{
@@ -52,6 +56,10 @@ var steps = []step{
 	{name: "versions", run: versions, isSlow: true, isQuiet: true},
 	{name: "expiry", run: expiry, isSlow: true},
 	{name: "million", run: million, isSlow: true, isQuiet: true},
+	{name: "steady", run: steady, isSlow: true, isQuiet: true, prepare: unchanged},
+	{name: "steady-slow-disk", run: steady, isSlow: true, isQuiet: true, prepare: withSlowDisk},
+	{name: "steady-half-core", run: steady, isSlow: true, isQuiet: true, prepare: withHalfCore},
+	{name: "steady-rollout", run: rollout, isSlow: true, isQuiet: true, prepare: unchanged},
 }
 
 func key(i int) string { return fmt.Sprintf("%sns-%03d/pod-%08d", prefix, i%1000, i) }
