@@ -3,7 +3,7 @@ import { budgetOf, onAbort } from "../calling/budget.ts";
 import type { Connection } from "../calling/connection.ts";
 import { endable } from "./endable.ts";
 import { KvError } from "../calling/errors.ts";
-import { Holdings } from "./holdings.ts";
+import { CLOSE_MS, Holdings } from "./holdings.ts";
 import {
   acquire,
   acquireIfFree,
@@ -18,8 +18,6 @@ import { HeldRegistration } from "./registration.ts";
 import { newStore } from "./store.ts";
 import type { CallOptions, Client, CloseOptions, LeaseOptions } from "./types.ts";
 import { BYTES, TEXT, jsonCodec } from "./values.ts";
-
-const CLOSE_MS = 5000;
 
 export function newClient(connection: Connection): Client {
   const holdings = new Holdings(connection);

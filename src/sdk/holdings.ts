@@ -8,8 +8,8 @@ import type { HeldLock } from "./locks.ts";
 
 /** How long the holder of a lock without a work has to release it. The client cannot see when such a holder has stopped. */
 const RELEASE_MS = 250;
-/** How long `close` waits for a work that has called it. If the work awaits that call, it cannot end. */
-const CALLING_WORK_MS = 1000;
+/** The default timeout of `close`. */
+export const CLOSE_MS = 5000;
 
 /** A running function of `withLock`. */
 interface Work {
@@ -25,11 +25,12 @@ export class Holdings {
   readonly #renewed = new Set<HeldLease>();
   /** No longer renewed, but the cluster may still have them. */
   readonly #expiring = new Set<HeldLease>();
-  readonly #locksWithoutWork = new Set<HeldLock>();
+  readonly #locksWithoutWork = new WeakMap<HeldLease, HeldLock>();
   readonly #works = new Set<Work>();
   /** The works from within which the present code was called. */
   readonly #enclosing = new AsyncLocalStorage<readonly Work[]>();
   #closed: Promise<void> | null = null;
+  #deadline: number | undefined;
 
   constructor(connection: Connection) {
     this.#connection = connection;
@@ -67,8 +68,7 @@ export class Holdings {
   /** Keeps a lock until its signal fires. It is not revoked then, because its holder needs time to stop. */
   keep(lock: HeldLock): HeldLock {
     this.closing.throwIfAborted();
-    this.#locksWithoutWork.add(lock);
-    onAbort(lock.lease.signal, () => this.#locksWithoutWork.delete(lock));
+    this.#locksWithoutWork.set(lock.lease, lock);
     onAbort(lock.signal, () => {
       if (!this.closing.aborted) lock.lease.stopRenewing();
     });
@@ -99,8 +99,11 @@ export class Holdings {
 
   /** The deadline of the first call counts. Never rejects. */
   close(deadline: number): Promise<void> {
-    for (const { awaited } of this.#enclosingWorks())
-      void sleep(CALLING_WORK_MS, { signal: awaited.signal }).then(() => awaited.abort());
+    this.#deadline ??= deadline;
+    // A work that awaits this call cannot end. It looks the same as a signal handler that the work has installed, so a finite timeout stays.
+    if (this.#deadline === Infinity)
+      for (const { awaited } of this.#enclosingWorks())
+        void sleep(CLOSE_MS, { signal: awaited.signal }).then(() => awaited.abort());
     this.#closed ??= this.#giveUp(deadline);
     this.#closing.abort(new KvError("closed", "the client is closed"));
     return this.#closed;
@@ -108,7 +111,7 @@ export class Holdings {
 
   async #giveUp(deadline: number): Promise<void> {
     const works = Array.from(this.#works, ({ awaited }) => awaited.signal);
-    const locks = Array.from(this.#locksWithoutWork, ({ lease }) => lease.signal);
+    const locks = this.#livingLeases().flatMap((lease) => this.#locksWithoutWork.get(lease)?.released ?? []);
     await Promise.all([
       allAborted(works, deadline),
       allAborted(locks, Math.min(deadline, performance.now() + RELEASE_MS)),
@@ -117,11 +120,13 @@ export class Holdings {
     const running = [...this.#works];
     for (const { awaited } of running) awaited.abort();
     // The leases of a work that still runs are left to expire. A revocation would let a second holder start at once.
-    const unused = [...this.#renewed, ...this.#expiring].filter(
-      (lease) => lease.remainingMs > 0 && !running.some(({ leases }) => leases.has(lease)),
-    );
+    const unused = this.#livingLeases().filter((lease) => !running.some(({ leases }) => leases.has(lease)));
     await Promise.all(unused.map((lease) => lease[Symbol.asyncDispose]()));
     this.#connection.close();
+  }
+
+  #livingLeases(): readonly HeldLease[] {
+    return [...this.#renewed, ...this.#expiring].filter((lease) => lease.remainingMs > 0);
   }
 
   #enclosingWorks(): readonly Work[] {

@@ -26,6 +26,8 @@ export interface HeldLock extends Lock {
   readonly lease: HeldLease;
   /** Unlike `signal`, it does not follow `abort`. */
   readonly lost: AbortSignal;
+  /** Aborted when the holder calls `release`. */
+  readonly released: AbortSignal;
   /** Asks the holder to stop, by aborting `signal`. The lock stays held. */
   abort(reason: unknown): void;
 }
@@ -164,12 +166,17 @@ function hold(connection: Connection, lease: HeldLease, guard: Guard, revision: 
     }
   };
   watchKey().catch(lose);
-  const release = (): Promise<void> => lease[Symbol.asyncDispose]();
+  const released = new AbortController();
+  const release = (): Promise<void> => {
+    released.abort();
+    return lease[Symbol.asyncDispose]();
+  };
   const stop = following(signal);
   return {
     signal: stop.signal,
     abort: (reason) => stop.abort(reason),
     lost: signal,
+    released: released.signal,
     guard,
     lease,
     fencingToken: guard.fencingToken,

@@ -1197,17 +1197,18 @@ class HeldLease {
 
 // src/sdk/holdings.ts
 var RELEASE_MS = 250;
-var CALLING_WORK_MS = 1000;
+var CLOSE_MS = 5000;
 
 class Holdings {
   #connection;
   #closing = new AbortController;
   #renewed = new Set;
   #expiring = new Set;
-  #locksWithoutWork = new Set;
+  #locksWithoutWork = new WeakMap;
   #works = new Set;
   #enclosing = new import_node_async_hooks.AsyncLocalStorage;
   #closed = null;
+  #deadline;
   constructor(connection) {
     this.#connection = connection;
   }
@@ -1240,8 +1241,7 @@ class Holdings {
   }
   keep(lock) {
     this.closing.throwIfAborted();
-    this.#locksWithoutWork.add(lock);
-    onAbort(lock.lease.signal, () => this.#locksWithoutWork.delete(lock));
+    this.#locksWithoutWork.set(lock.lease, lock);
     onAbort(lock.signal, () => {
       if (!this.closing.aborted)
         lock.lease.stopRenewing();
@@ -1266,15 +1266,17 @@ class Holdings {
     }
   }
   close(deadline) {
-    for (const { awaited } of this.#enclosingWorks())
-      sleep(CALLING_WORK_MS, { signal: awaited.signal }).then(() => awaited.abort());
+    this.#deadline ??= deadline;
+    if (this.#deadline === Infinity)
+      for (const { awaited } of this.#enclosingWorks())
+        sleep(CLOSE_MS, { signal: awaited.signal }).then(() => awaited.abort());
     this.#closed ??= this.#giveUp(deadline);
     this.#closing.abort(new KvError("closed", "the client is closed"));
     return this.#closed;
   }
   async#giveUp(deadline) {
     const works = Array.from(this.#works, ({ awaited }) => awaited.signal);
-    const locks = Array.from(this.#locksWithoutWork, ({ lease }) => lease.signal);
+    const locks = this.#livingLeases().flatMap((lease) => this.#locksWithoutWork.get(lease)?.released ?? []);
     await Promise.all([
       allAborted(works, deadline),
       allAborted(locks, Math.min(deadline, performance.now() + RELEASE_MS))
@@ -1283,9 +1285,12 @@ class Holdings {
     const running = [...this.#works];
     for (const { awaited } of running)
       awaited.abort();
-    const unused = [...this.#renewed, ...this.#expiring].filter((lease) => lease.remainingMs > 0 && !running.some(({ leases }) => leases.has(lease)));
+    const unused = this.#livingLeases().filter((lease) => !running.some(({ leases }) => leases.has(lease)));
     await Promise.all(unused.map((lease) => lease[Symbol.asyncDispose]()));
     this.#connection.close();
+  }
+  #livingLeases() {
+    return [...this.#renewed, ...this.#expiring].filter((lease) => lease.remainingMs > 0);
   }
   #enclosingWorks() {
     return (this.#enclosing.getStore() ?? []).filter((work) => this.#works.has(work));
@@ -1916,12 +1921,17 @@ function hold(connection, lease, guard, revision) {
     }
   };
   watchKey().catch(lose);
-  const release = () => lease[Symbol.asyncDispose]();
+  const released = new AbortController;
+  const release = () => {
+    released.abort();
+    return lease[Symbol.asyncDispose]();
+  };
   const stop = following(signal);
   return {
     signal: stop.signal,
     abort: (reason) => stop.abort(reason),
     lost: signal,
+    released: released.signal,
     guard,
     lease,
     fencingToken: guard.fencingToken,
@@ -2883,7 +2893,6 @@ function newStore(connection, codec, closing) {
 }
 
 // src/sdk/client.ts
-var CLOSE_MS = 5000;
 function newClient(connection) {
   const holdings = new Holdings(connection);
   const { closing } = holdings;

@@ -56,7 +56,24 @@ test.each([
     const closing = kv.close({ timeoutMs: Infinity });
     await (awaits ? closing : kv.put("l/1", ""));
   });
-  expect([await servers.codeOf(working, 1200), servers.store.keys.size]).toEqual([code, keys]);
+  expect([await servers.codeOf(working, awaits ? 5200 : 100), servers.store.keys.size]).toEqual([code, keys]);
+});
+
+test.each([
+  [undefined, 4000],
+  [{ timeoutMs: 30_000 }, 8000],
+])("close(%j) in a handler that a work has installed waits %d ms for that work", async (options, ms) => {
+  using servers = new ScriptedServers();
+  const kv = newClient(servers.connect());
+  const working = kv.withLock("l", async ({ guard }) => {
+    void pause(servers.clock, 10).then(() => kv.close(options));
+    await pause(servers.clock, ms);
+    await kv.put("result", "", { guard });
+  });
+  expect([await servers.codeOf(working, ms + 100), [...servers.store.keys.keys()]]).toEqual([
+    "ok",
+    ["result"],
+  ]);
 });
 
 test("close ends waiters and observers at once, and refuses new locks and leases", async () => {
@@ -83,6 +100,19 @@ test("close gives the holder of a plain lock a moment, and then releases it", as
   await servers.pass(200);
   expect([signal.aborted, servers.store.keys.size]).toEqual([true, 1]);
   expect([await servers.codeOf(closing, 100), servers.store.keys.size]).toEqual(["ok", 0]);
+});
+
+test("close gives that moment also after the program has aborted the lock, until it is released", async () => {
+  using servers = new ScriptedServers();
+  const kv = newClient(servers.connect());
+  const shutdown = new AbortController();
+  const lock = await servers.resultOf(kv.lock("l", { signal: shutdown.signal }));
+  shutdown.abort();
+  const closing = kv.close();
+  await servers.pass(100);
+  expect(servers.store.keys.size).toBe(1);
+  void lock.release();
+  expect([await servers.codeOf(closing, 50), servers.store.keys.size]).toEqual(["ok", 0]);
 });
 
 test("close lets a write and a release in flight finish, and begins no other write", async () => {
