@@ -1,6 +1,6 @@
 /** The loop of a call: send, log in if that helps, go elsewhere if that is allowed, and send again. */
 import type { Authenticate, Login } from "./login.ts";
-import { isDenial, type Meaning } from "./meaning.ts";
+import { isDenial, isNamed, type Meaning } from "./meaning.ts";
 
 const MAX_LOGINS = 3;
 
@@ -35,10 +35,12 @@ export async function makeCall<Response, Failure extends Failed>(
     if ("response" in outcome) return outcome.response;
     const { error, remedy } = outcome;
     const mayLogIn = remedy === "login" ? logins < MAX_LOGINS : logins === 0 && isDenial(error);
-    if (login !== null && mayLogIn) {
+    if (mayLogIn) {
       logins += 1;
-      const renewal = login.renew(error, token, route.authenticate);
-      if ((await (route.within?.(renewal) ?? renewal)) === false) throw error;
+      const renewal = login?.renew(error, token, route.authenticate);
+      const isRenewed = renewal !== undefined && (await (route.within?.(renewal) ?? renewal)) !== false;
+      // etcd also says this of a certificate, if any user or role changes during the call.
+      if (!isRenewed && !isNamed(error, "oldToken")) throw error;
     } else if (remedy === null || remedy === "login" || route.retry === undefined) throw error;
     else route.retry(outcome);
   }

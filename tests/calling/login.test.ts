@@ -81,3 +81,13 @@ test("a failed login keeps a valid token, and a user never falls back to the sec
   expect(await after("wrong", BAD_TOKEN)).toBe("");
   expect(await after("off", NO_USER)).toBe("secret,root");
 });
+
+test("a call with only a certificate is sent again if etcd's users have changed while it ran", async () => {
+  const old = new GrpcError(STATUS.invalidArgument, "etcdserver: revision of auth store is old");
+  expect(await setUp().call(old)).toBe("call call fulfilled");
+  expect(await setUp().call(old, old, old, old)).toBe("call call call call rejected");
+  expect(await setUp("right").call(old)).toBe("call right call fulfilled");
+  const answers = [() => Promise.reject(errorOfStatus("a", old, false))];
+  const send = async (): Promise<string> => answers.pop()?.() ?? "ok";
+  expect(await callDirectly(send, null, () => expect.unreachable())).toBe("ok");
+});
