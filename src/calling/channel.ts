@@ -43,6 +43,8 @@ export interface ChannelSettings {
   readonly lookUp: (host: string) => Promise<readonly string[]>;
   /** Makes the TLS handshake, and rejects if the server is refused. null: without TLS. */
   readonly secure: ((plain: Socket) => Promise<Socket>) | null;
+  /** See `Dialing.dial`. */
+  readonly round: number;
   readonly options?: Grpc.ChannelOptions;
 }
 
@@ -116,7 +118,7 @@ export class SocketChannel implements Channel {
   async #resolve(address: string): Promise<Resolution> {
     const port = Number(address.slice(address.lastIndexOf(":") + 1));
     const ips = await this.#settings.lookUp(hostOf(address));
-    const endpoints = ips.map((host) => {
+    const endpoints = inTurn(ips, this.#settings.round).map((host) => {
       const connect = new AbortController();
       this.#connects.push(connect);
       // The library passes this object to `net.connect`. Only the signal reaches a socket that is still connecting.
@@ -140,6 +142,14 @@ export class SocketChannel implements Channel {
       throw error;
     }
   }
+}
+
+/** The first IP address of a name may accept connections, and have no leader. Sorting keeps a rotation by DNS from undoing this one. */
+function inTurn(ips: readonly string[], round: number): readonly string[] {
+  if (round === 0) return ips;
+  const sorted = ips.toSorted();
+  const first = round % ips.length;
+  return [...sorted.slice(first), ...sorted.slice(0, first)];
 }
 
 /** Returns a stream through which `bytesRead` of the socket goes on counting. Bun's HTTP/2 would read past it, from the native handle. */

@@ -82,7 +82,8 @@ export class Connection {
   #openWrites = 0;
   #refusesWrites = false;
   #writesEnded = (): void => {};
-  #turn: number;
+  readonly #first: number;
+  #dials = 0;
   /** Endpoints that were tried since the last answer, and did not fail at once. */
   #silences = 0;
   #openedMs = Infinity;
@@ -97,7 +98,7 @@ export class Connection {
     const { login: account } = settings;
     this.#login = account && new Login(async () => [account], { nowMs: () => performance.now() });
     this.#settings = { ...settings, headersOf: (address) => this.#withToken(settings.headersOf(address)) };
-    this.#turn = settings.first ?? Math.floor(Math.random() * settings.addresses.length);
+    this.#first = settings.first ?? Math.floor(Math.random() * settings.addresses.length);
   }
 
   get closed(): AbortSignal {
@@ -385,10 +386,12 @@ export class Connection {
       else if (sinceMs >= 0) await sleep(RETRY.firstMs * 5 - sinceMs, { signal: this.closed });
       this.#openedMs = performance.now();
       const probeMs = backoffMs(PROBE, 1 + Math.floor(this.#silences / addresses.length));
+      const dials = this.#dials++;
       const endpoint = new Endpoint(
         this.#settings,
-        addresses[this.#turn++ % addresses.length] ?? "",
+        addresses[(this.#first + dials) % addresses.length] ?? "",
         probeMs,
+        Math.floor(dials / addresses.length),
       );
       await endpoint.open(this.closed);
       if (this.closed.aborted) endpoint.abandon();

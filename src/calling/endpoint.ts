@@ -19,7 +19,8 @@ export type Headers = Readonly<Record<string, string>>;
 export interface Dialing {
   /** A parameter, because members load this module, and must not load the library. */
   readonly grpc: typeof Grpc;
-  readonly dial: (address: string) => Channel;
+  /** `round`: how often the address has been left before. Each round prefers another IP address of its name. */
+  readonly dial: (address: string, round: number) => Channel;
   /** Returns the metadata of every call. */
   readonly headersOf: (address: string) => Headers;
   /** Called when either side refuses the TLS of the other. With it, such an endpoint counts as unavailable: certificates get replaced. */
@@ -55,11 +56,11 @@ export class Endpoint {
   #isAbandoned = false;
 
   /** `probeMs`: how long the other side may take for a call that needs no work. */
-  constructor(dialing: Dialing, address: string, probeMs: number) {
+  constructor(dialing: Dialing, address: string, probeMs: number, round: number = 0) {
     this.address = address;
     this.#dialing = dialing;
     this.#probeMs = probeMs;
-    this.#channel = dialing.dial(address);
+    this.#channel = dialing.dial(address, round);
     this.#silence = new Silence(probeMs);
   }
 

@@ -165,9 +165,9 @@ export class FrontendConnection implements Disposable {
     const { tls, credentials } = this.#dialer;
     return {
       grpc: grpcJs(),
-      dial: (address) => {
+      dial: (address, round) => {
         this.#address = address;
-        this.#channel = openChannel(address, tls);
+        this.#channel = openChannel(address, tls, round);
         return this.#channel;
       },
       headersOf: (address) => ({

@@ -19,9 +19,10 @@ export function dialingWith(tls: TlsOptions | null): Pick<Dialing, "grpc" | "dia
   const context = tls === null ? null : contextOf(tls);
   return {
     grpc,
-    dial: (address) =>
+    dial: (address, round) =>
       new SocketChannel(grpc, address, {
         lookUp,
+        round,
         secure: context === null ? null : (plain) => secured(plain, hostOf(address), context),
       }),
   };
