@@ -2973,10 +2973,11 @@ async function makeCall(route) {
       return outcome.response;
     const { error, remedy } = outcome;
     const mayLogIn = remedy === "login" ? logins < MAX_LOGINS : logins === 0 && isDenial(error);
-    if (login !== null && mayLogIn) {
+    if (mayLogIn) {
       logins += 1;
-      const renewal = login.renew(error, token, route.authenticate);
-      if (await (route.within?.(renewal) ?? renewal) === false)
+      const renewal = login?.renew(error, token, route.authenticate);
+      const isRenewed = renewal !== undefined && await (route.within?.(renewal) ?? renewal) !== false;
+      if (!isRenewed && !isNamed(error, "oldToken"))
         throw error;
     } else if (remedy === null || remedy === "login" || route.retry === undefined)
       throw error;
@@ -3221,11 +3222,11 @@ class Endpoint {
   #askAgain;
   #isProbing = false;
   #isAbandoned = false;
-  constructor(dialing, address, probeMs) {
+  constructor(dialing, address, probeMs, round = 0) {
     this.address = address;
     this.#dialing = dialing;
     this.#probeMs = probeMs;
-    this.#channel = dialing.dial(address);
+    this.#channel = dialing.dial(address, round);
     this.#silence = new Silence(probeMs);
   }
   async connect(budget) {
@@ -3425,7 +3426,8 @@ class Connection {
   #openWrites = 0;
   #refusesWrites = false;
   #writesEnded = () => {};
-  #turn;
+  #first;
+  #dials = 0;
   #silences = 0;
   #openedMs = Infinity;
   #revision = 0;
@@ -3435,7 +3437,7 @@ class Connection {
     const { login: account } = settings;
     this.#login = account && new Login(async () => [account], { nowMs: () => performance.now() });
     this.#settings = { ...settings, headersOf: (address) => this.#withToken(settings.headersOf(address)) };
-    this.#turn = settings.first ?? Math.floor(Math.random() * settings.addresses.length);
+    this.#first = settings.first ?? Math.floor(Math.random() * settings.addresses.length);
   }
   get closed() {
     return this.#closing.signal;
@@ -3663,7 +3665,8 @@ class Connection {
         await sleep(RETRY4.firstMs * 5 - sinceMs, { signal: this.closed });
       this.#openedMs = performance.now();
       const probeMs = backoffMs(PROBE, 1 + Math.floor(this.#silences / addresses.length));
-      const endpoint = new Endpoint(this.#settings, addresses[this.#turn++ % addresses.length] ?? "", probeMs);
+      const dials = this.#dials++;
+      const endpoint = new Endpoint(this.#settings, addresses[(this.#first + dials) % addresses.length] ?? "", probeMs, Math.floor(dials / addresses.length));
       await endpoint.open(this.closed);
       if (this.closed.aborted)
         endpoint.abandon();
@@ -3753,7 +3756,7 @@ class SocketChannel {
   async#resolve(address) {
     const port = Number(address.slice(address.lastIndexOf(":") + 1));
     const ips = await this.#settings.lookUp(hostOf(address));
-    const endpoints = ips.map((host) => {
+    const endpoints = inTurn(ips, this.#settings.round).map((host) => {
       const connect = new AbortController;
       this.#connects.push(connect);
       return { addresses: [{ host, port, signal: connect.signal }] };
@@ -3774,6 +3777,13 @@ class SocketChannel {
       throw error;
     }
   }
+}
+function inTurn(ips, round) {
+  if (round === 0)
+    return ips;
+  const sorted = ips.toSorted();
+  const first = round % ips.length;
+  return [...sorted.slice(first), ...sorted.slice(0, first)];
 }
 function counting(socket) {
   if (process.versions["bun"] === undefined || socket.destroyed)
@@ -3839,8 +3849,9 @@ function dialingWith(tls) {
   const context = tls === null ? null : contextOf(tls);
   return {
     grpc,
-    dial: (address) => new SocketChannel(grpc, address, {
+    dial: (address, round) => new SocketChannel(grpc, address, {
       lookUp,
+      round,
       secure: context === null ? null : (plain) => secured(plain, hostOf(address), context)
     })
   };
