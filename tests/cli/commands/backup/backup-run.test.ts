@@ -1,7 +1,9 @@
 import { expect, test } from "bun:test";
 import { existsSync } from "node:fs";
+import { EtcdApi } from "../../../any-etcd/etcd-api.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { EXECUTABLE } from "../../../harness/programs.ts";
+import { PATIENT } from "../../../harness/settings.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { longTest } from "../../../long-test.ts";
 import { runCommand } from "../../command-answer.ts";
@@ -39,6 +41,41 @@ longTest.each(["backup run", "--backup-to"])(
     expect((await cluster.status(0, 30_000)).archives).toMatchObject([{ intervalMs: 150 }]);
   },
 );
+
+longTest("an agent with --user goes on after `auth enable`, and after a new password", async () => {
+  await using cluster = await Deployment.create({ settings: PATIENT });
+  await cluster.startFrontend();
+  await cluster.startRaft(1);
+  const file = `${cluster.directory}/password`;
+  await Bun.write(file, "old");
+  const login = ["--user", "root", "--password-file", file];
+  cluster.spawn("agent", [
+    EXECUTABLE,
+    "backup",
+    "run",
+    "archive",
+    "--address",
+    cluster.frontendAddress,
+    ...login,
+  ]);
+  const archivePut = async (): Promise<void> => {
+    expect(await cluster.run("put", "k", "v", "--timeout", "60", ...login)).toMatchObject({ code: 0 });
+    await waitFor("the put is archived", async () =>
+      (await cluster.status(0, 30_000)).archives.some(({ lagMs, mayLagMore }) => lagMs === 0 && !mayLagMore),
+    );
+  };
+  await archivePut();
+  const api = new EtcdApi(cluster.address(0));
+  cluster.defer(() => api.close());
+  await api.call("Auth/UserAdd", { name: "root", password: "old" });
+  await api.call("Auth/UserGrantRole", { user: "root", role: "root" });
+  await api.call("Auth/AuthEnable");
+  await archivePut();
+  const { token } = await api.call("Auth/Authenticate", { name: "root", password: "old" });
+  await api.call("Auth/UserChangePassword", { name: "root", password: "new" }, { metadata: { token } });
+  await Bun.write(file, "new");
+  await archivePut();
+});
 
 test.each([
   ["--prove-every", "60"],
