@@ -3,7 +3,7 @@ import { existsSync, symlinkSync } from "node:fs";
 import { join } from "node:path";
 import type { Deployment } from "../../harness/deployment.ts";
 import { waitFor } from "../../harness/waiting.ts";
-import type { Outcome, Task } from "./tasks-program.ts";
+import type { Task } from "./tasks-program.ts";
 
 export const RUNTIMES: readonly string[] = ["node", "bun"];
 
@@ -32,11 +32,10 @@ export async function runProgram<Output>(
 }
 
 /** Resolves to the result of each task. */
-export async function runTasks(
+export function runTasks(
   cluster: Deployment,
   runtime: string,
   tasks: readonly Task[],
 ): Promise<readonly string[]> {
-  const outcomes = await runProgram<readonly Outcome[]>(cluster, runtime, "tasks", tasks);
-  return outcomes.map(({ result }) => result);
+  return runProgram(cluster, runtime, "tasks", tasks);
 }
