@@ -30,7 +30,7 @@ const RETRY: Backoff = { firstMs: 10, maxMs: 250 };
 /** Grows with each round of the addresses without an answer, so that a slow link gets through. */
 const PROBE: Backoff = { firstMs: 1000, maxMs: 16_000 };
 /**
- * A rate limit holds a call, and refuses it a tenth of its time before the deadline, within 50 and 250 ms. If the refusal arrives too late,
+ * A rate limit holds a call, and refuses it a third of its time before the deadline, or 2 s. If the refusal arrives too late,
  * the outcome is unknown. So after one refusal, the next attempt needs so many times as long as that one took, within these bounds.
  */
 const AFTER_OVERLOAD = { factor: 20, minMs: 200, maxMs: 2500 } as const;

@@ -30,6 +30,9 @@ const MAX_ASIDE_BYTES = 64 * 1024 * 1024;
 /** About so many may still wait for each rate, up to twice the above in all: one flood must not take all places. */
 const RESERVED_BYTES = 4 * 1024 * 1024;
 
+/** A waiting call is refused when a third of its time is left, or this much. */
+const MAX_MARGIN_MS = 2000;
+
 const UNITS: Readonly<Record<Rate, string>> = {
   writesPerSecond: "writes",
   writeBytesPerSecond: "written bytes",
@@ -196,7 +199,8 @@ class GatedCall implements CallHandler {
     const { remainingMs } = call;
     if (remainingMs === null) return;
     // The error must arrive before the client gives up, and a call that passes at the last moment needs time to be served.
-    const marginMs = Math.min(250, Math.max(remainingMs / 10, Math.min(50, remainingMs / 4)));
+    // In a burst, this call has reached the member late, and thousands of refusals leave together.
+    const marginMs = Math.min(MAX_MARGIN_MS, remainingMs / 3);
     this.#deadline = gate.parts.clock.setTimer(remainingMs - marginMs, () =>
       this.#refuseBecause("has delayed the call until its deadline"),
     );

@@ -78,14 +78,14 @@ test.each([
   [PUT, putOf("/a/k")],
   [NATIVE_PUT, putOf("/a/k")],
   [TXN, encodeMessage([[3, encodeMessage([[2, putOf("/a/k")]])]])],
-])("Q3: %s is refused at its deadline, with the name of the limit", async (path, request) => {
+])("Q3: %s is refused 2 s before its deadline, with the name of the limit", async (path, request) => {
   using port = await gated();
   // Without a deadline, these wait for 200 s.
   for (let n = 0; n < 200; n++) void port.send(PUT, putOf("/a/k"));
   await port.untilWaiting(200);
   const answer = port.send(path, request, 100_000);
   await port.untilWaiting(201);
-  await port.clock.advance(100_000);
+  await port.clock.advance(98_000);
   expect(await answer).toContain(
     'the limit of 1 writes per second for the prefix "/a/" has delayed the call until its deadline: nothing was written',
   );
