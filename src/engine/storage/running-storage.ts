@@ -7,6 +7,7 @@ import type { HardState } from "../raft/hard-state.ts";
 import { type SnapshotPosition, endsBefore } from "../raft/snapshot-position.ts";
 import type { CommitFiles } from "./log/commit-files.ts";
 import { FileScrubber } from "./file-scrubber.ts";
+import type { SyncNamed } from "./fs/durable-files.ts";
 import type { FileSystem, Lock } from "./fs/file-system.ts";
 import { raisedAtAfter, raisedTo, versionAt } from "./raised-format.ts";
 import { Scrubber } from "./values/scrubber.ts";
@@ -130,6 +131,10 @@ export class RunningStorage implements Storage {
 
   spill(segments: SegmentSet): Promise<void> {
     return this.#parts.valueFiles.spill(segments);
+  }
+
+  writeBack(minBytes: number): Promise<void> {
+    return this.#parts.valueFiles.writeBack(minBytes);
   }
 
   spareCopy(name: ValueName): Copy {
@@ -312,8 +317,11 @@ export class RunningStorage implements Storage {
     assert(snapshot.index <= log.lastIndex, "the log has the last entry that the snapshot covers");
     // Recovery refuses a log that ends before the snapshot: it must have lost its end.
     await log.sync();
-    await this.#useSnapshot(this.#prepared, snapshot, (named) => stateFile.save(named));
-    await log.compact(through);
+    await log.compact(through, (names) =>
+      this.#useSnapshot(this.#prepared, snapshot, (named, syncName) =>
+        stateFile.save({ ...named, log: names }, syncName),
+      ),
+    );
   }
 
   async #install(snapshot: SnapshotPosition): Promise<void> {
@@ -324,8 +332,9 @@ export class RunningStorage implements Storage {
     // A snapshot that contradicts the log may be less up to date than its end.
     if (endsBefore(snapshot, { index: log.lastIndex, term: log.lastTerm }))
       await this.#parts.endMark.retreat(snapshot);
-    await this.#useSnapshot({ ...snapshotOf(content, numbers), path, release }, snapshot, (named) =>
-      log.replace(snapshot, (names) => stateFile.save({ ...named, log: names, raisedAt })),
+    const received = { ...snapshotOf(content, numbers), path, release };
+    await this.#useSnapshot(received, snapshot, (named, syncName) =>
+      log.replace(snapshot, (names) => stateFile.save({ ...named, log: names, raisedAt }, syncName)),
     );
   }
 
@@ -333,7 +342,7 @@ export class RunningStorage implements Storage {
   async #useSnapshot(
     finished: Finished | null,
     position: SnapshotPosition,
-    save: (named: Pick<ServerState, "snapshot" | "segments">) => Promise<void>,
+    save: (named: Pick<ServerState, "snapshot" | "segments">, syncName: SyncNamed) => Promise<void>,
   ): Promise<void> {
     const { retryingFs, directory, valueFiles, lingering } = this.#parts;
     const { path, release, ...snapshot } = defined(finished, "a snapshot is finished before it is used");
@@ -349,8 +358,8 @@ export class RunningStorage implements Storage {
     );
     const name = snapshotName(position.index, previous?.name);
     await renameOver(retryingFs, path, `${directory}/${name}`, "neverUsed");
-    await retryingFs.syncDirectory(directory);
-    await save({ snapshot: name, segments: segments === null ? undefined : numbers });
+    const syncName: SyncNamed = () => retryingFs.syncDirectory(directory);
+    await save({ snapshot: name, segments: segments === null ? undefined : numbers }, syncName);
     this.#snapshot = { ...snapshot, name };
     if (this.#prepared === finished) this.#prepared = null;
     valueFiles.named(numbers);

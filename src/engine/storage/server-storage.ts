@@ -24,7 +24,7 @@
  *   create     the directories, the snapshot if there is one, the state file
  *   persist    term and vote, then the changes of the log in order, one sync, and the mark. Nothing is acknowledged before that.
  *     append, truncate    see disk-log.ts
- *     compact             sync the log, rename the snapshot, name it, delete the one before it; then the log's old segments
+ *     compact             sync the log, rename the snapshot, name it and the remaining log, delete the one before it and the old log files
  *     install             rename the snapshot, name it and no log, delete the one before it and the whole log
  *   checkpoint sync the value segments and the directory, write and sync the snapshot file, then "compact"
  *   force      see forced-cluster.ts
@@ -68,7 +68,7 @@ import { retryingFileSystem, type WhenFull } from "./fs/retrying-file-system.ts"
 import type { Reserve } from "./fs/reserve.ts";
 import { unusable } from "./refusal.ts";
 import { RunningStorage } from "./running-storage.ts";
-import { DiskLog, type LogOptions } from "./log/disk-log.ts";
+import { DiskLog, type LogOptions, type LogParts } from "./log/disk-log.ts";
 import {
   isRebuildFile,
   isServerData,
@@ -210,7 +210,7 @@ export async function openServerStorage(
     const known = await commitFiles.take(found);
     const copyState = (next: ServerState): Promise<void> => writeStateCopy(plainFs, directory, next);
     const stateFile = new StateFile(retryingFs, files.stateFile, state, copyState);
-    const saveNames = (log: readonly string[]): Promise<void> => stateFile.save({ log });
+    const saveNames: LogParts["saveNames"] = (log, syncNamed) => stateFile.save({ log }, syncNamed);
     const log = await DiskLog.open(
       { fs: retryingFs, readingFs: fs, directory, owner: identity, saveNames },
       found,

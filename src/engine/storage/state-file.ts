@@ -29,7 +29,7 @@ import { crc32 } from "node:zlib";
 
 import type { LogIndex } from "../raft/entry.ts";
 import type { HardState } from "../raft/hard-state.ts";
-import { replaceFile } from "./fs/durable-files.ts";
+import { replaceFile, type SyncNamed } from "./fs/durable-files.ts";
 import type { FileSystem } from "./fs/file-system.ts";
 import { decodeFormat1State } from "./legacy/format1-state.ts";
 import { checksumText } from "./text-record.ts";
@@ -84,10 +84,10 @@ export class StateFile {
   }
 
   /** Replaces these parts of the content. They are durable when this resolves. */
-  async save(changes: Partial<ServerState>): Promise<void> {
+  async save(changes: Partial<ServerState>, syncNamed?: SyncNamed): Promise<void> {
     const next = { ...this.#current, ...changes };
     this.#isSaving = true;
-    await replaceFile(this.#fs, this.path, encodeStateFile(next));
+    await replaceFile(this.#fs, this.path, encodeStateFile(next), syncNamed);
     await this.#onSaved(next);
     this.#current = next;
     this.#isSaving = false;

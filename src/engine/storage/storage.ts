@@ -97,6 +97,11 @@ export interface Storage {
   readLog(from: LogIndex, limits: EntryLimits): Promise<OldEntries | null>;
   /** Writes and closes what `segments.needsStorage` is about, without a sync. Rejects as SnapshotWriter does. */
   spill(segments: SegmentSet): Promise<void>;
+  /**
+   * Syncs the files of segments that have grown by `minBytes`, which is above 0. Otherwise a checkpoint writes them all at once, and
+   * the log waits for the disk meanwhile. Rejects as `persist` does.
+   */
+  writeBack(minBytes: number): Promise<void>;
   /** See SpareCopies.lookUp. */
   spareCopy(name: ValueName): Copy;
   /** Checks the next piece of the value segments. Resolves to whether it was the last. Rejects with RaftKvError. */

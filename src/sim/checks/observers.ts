@@ -165,6 +165,7 @@ export function observeStorage(storage: Storage, observer: StorageObserver): Sto
       return read;
     },
     spill: (segments) => storage.spill(segments),
+    writeBack: (minBytes) => storage.writeBack(minBytes),
     spareCopy: (name) => storage.spareCopy(name),
     scrub: () => storage.scrub(),
     fileScrubber: storage.fileScrubber,

@@ -76,6 +76,8 @@ export class FakeStorage implements Storage {
     return null;
   }
 
+  async writeBack(): Promise<void> {}
+
   /** The values stay in memory. */
   async spill(segments: SegmentSet): Promise<void> {
     segments.takeUnused();

@@ -88,6 +88,7 @@ export class Member {
     for (const segments of [store.segments, ...this.#retired]) {
       if (segments.needsStorage) await untilThereIsRoom(() => this.storage.spill(segments));
     }
+    await this.storage.writeBack(store.segments.tuning.chunkBytes);
   }
 
   /** `pause` is called between its steps. */

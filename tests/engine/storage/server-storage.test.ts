@@ -344,8 +344,9 @@ const REPLACE_STATE = "writeFile, syncFile, rename, syncDirectory, writeFile cop
 test("P2: a new segment is durable before the state file names it, and is named before it gets an entry", async () => {
   const { storage, operations } = await watched(() => null, { maxLogFileBytes: 1 });
   await storage.persist(group(null, append(...puts(4, 1, 1))));
-  const created = "openAppend 4, append 4, sync 4, syncDirectory";
-  expect(textOf(operations)).toBe(`${created}, ${REPLACE_STATE}, close 1, append 4, sync 4, overwrite mark`);
+  const created = "openAppend 4, append 4, writeFile, syncFile, sync 4, syncDirectory";
+  const named = "rename, syncDirectory, writeFile copy";
+  expect(textOf(operations)).toBe(`${created}, ${named}, close 1, append 4, sync 4, overwrite mark`);
 });
 
 test("P2: a truncation removes segments from the state file before it deletes them", async () => {

@@ -87,7 +87,7 @@ export const diskMutants: readonly Mutant[] = [
     rule: "P2",
     what: "The new state file is renamed before its bytes are durable.",
     file: "src/engine/storage/fs/durable-files.ts",
-    find: "  await fs.syncFile(temporary);\n",
+    find: "fs.syncFile(temporary), ",
     replace: "",
   },
   {
@@ -96,8 +96,8 @@ export const diskMutants: readonly Mutant[] = [
     rule: "P2",
     what: "The directory is not synced before the state file names a new segment.",
     file: "src/engine/storage/log/disk-log.ts",
-    find: "      await fs.syncDirectory(directory);\n      await saveNames",
-    replace: "      await saveNames",
+    find: ", fs.syncDirectory(directory)]",
+    replace: "]",
   },
   {
     name: "log-file-named-before-synced",
@@ -105,9 +105,8 @@ export const diskMutants: readonly Mutant[] = [
     rule: "P2",
     what: "The state file names a new segment before the header of the segment is durable.",
     file: "src/engine/storage/log/disk-log.ts",
-    find: "      await file.sync();\n      await fs.syncDirectory(directory);\n      await saveNames([...this.#logFiles, next].map(({ name }) => name));\n",
-    replace:
-      "      await fs.syncDirectory(directory);\n      await saveNames([...this.#logFiles, next].map(({ name }) => name));\n      await file.sync();\n",
+    find: "Promise.all([file.sync(), fs.syncDirectory(directory)]));",
+    replace: "fs.syncDirectory(directory));\n      await file.sync();",
     focus: ROLLING_POWER_LOSSES,
   },
   {

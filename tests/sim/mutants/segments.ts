@@ -1,5 +1,5 @@
 import type { SimulationSettings } from "../../../src/sim/settings.ts";
-import { FULL_DISKS, SNAPSHOT_CRASHES, targeting } from "./focus.ts";
+import { FAILING_FSYNCS, FULL_DISKS, SNAPSHOT_CRASHES, targeting } from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
 /** Segments that are soon collected, and work that takes many steps. */
@@ -63,6 +63,16 @@ export const segmentMutants: readonly Mutant[] = [
     focus: CHECKPOINTS,
   },
   {
+    name: "write-back-error-forgotten",
+    seed: 5,
+    rule: "P5",
+    what: "A failed write-back is ignored, and the next checkpoint trusts its own fsync of the segment.",
+    file: "src/engine/storage/values/growing-file.ts",
+    find: ".catch(ignoreVanished)",
+    replace: ".catch(() => {})",
+    focus: { ...FAILING_FSYNCS, ...TINY_STORE },
+  },
+  {
     name: "segment-names-not-synced",
     seed: 3914,
     rule: "G1",
@@ -73,8 +83,8 @@ export const segmentMutants: readonly Mutant[] = [
     also: [
       {
         file: "src/engine/storage/running-storage.ts",
-        find: "await retryingFs.syncDirectory(directory);",
-        replace: "if (segments === null) await retryingFs.syncDirectory(directory);",
+        find: "() => retryingFs.syncDirectory(directory)",
+        replace: "async () => segments ?? retryingFs.syncDirectory(directory)",
       },
     ],
     focus: CHECKPOINTS,

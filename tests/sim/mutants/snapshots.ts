@@ -20,9 +20,9 @@ export const snapshotMutants: readonly Mutant[] = [
     rule: "S2",
     what: "Log files are deleted before the snapshot that replaces them is in use.",
     file: "src/engine/storage/running-storage.ts",
-    find: "    await this.#useSnapshot(this.#prepared, snapshot, (named) => stateFile.save(named));\n    await log.compact(through);",
+    find: "    await log.compact(through,",
     replace:
-      "    await log.compact(through);\n    await this.#useSnapshot(this.#prepared, snapshot, (named) => stateFile.save(named));",
+      "    await log.compact(through, (names) => stateFile.save({ log: names }));\n    await log.compact(through,",
     focus: SNAPSHOT_CRASHES,
   },
   {
@@ -52,8 +52,8 @@ export const snapshotMutants: readonly Mutant[] = [
     rule: "P1",
     what: "A snapshot is used before the last entries that it covers are durable in the log.",
     file: "src/engine/storage/running-storage.ts",
-    find: "    await log.sync();\n    await this.#useSnapshot(this.#prepared",
-    replace: "    await this.#useSnapshot(this.#prepared",
+    find: "    await log.sync();\n    await log.compact(",
+    replace: "    await log.compact(",
     focus: SNAPSHOT_CRASHES,
   },
   {
@@ -62,8 +62,8 @@ export const snapshotMutants: readonly Mutant[] = [
     rule: "P2",
     what: "The directory is not synced before the state file names a new snapshot.",
     file: "src/engine/storage/running-storage.ts",
-    find: "    await retryingFs.syncDirectory(directory);\n    await save(",
-    replace: "    await save(",
+    find: "() => retryingFs.syncDirectory(directory)",
+    replace: "async () => {}",
     focus: SNAPSHOT_CRASHES,
   },
   {
@@ -392,8 +392,8 @@ export const snapshotMutants: readonly Mutant[] = [
     rule: "S1",
     what: "The state file names a received snapshot before it gives up the log, which ends before that snapshot.",
     file: "src/engine/storage/running-storage.ts",
-    find: "stateFile.save({ ...named, log: names, raisedAt })",
-    replace: "stateFile.save({ ...named, raisedAt }).then(() => stateFile.save({ log: names }))",
+    find: "stateFile.save({ ...named, log: names, raisedAt }, syncName)",
+    replace: "stateFile.save({ ...named, raisedAt }, syncName).then(() => stateFile.save({ log: names }))",
     focus: LEFT_BEHIND,
   },
   {

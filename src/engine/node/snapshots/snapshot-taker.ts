@@ -20,6 +20,7 @@ import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { SnapshotWriter } from "../../storage/storage.ts";
 import { tightLogBytes } from "../upkeep/disk-policy.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
+import { isOwnSlot } from "./snapshot-slots.ts";
 import type { LogFeed } from "../feed/log-feed.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { RevisionStore } from "../../kv/store/revision-store.ts";
@@ -197,17 +198,18 @@ export class SnapshotTaker {
   }
 
   /** `share`: how much the log must have grown, relative to the state. */
-  #isDue({ snapshotIndex }: RaftStatus, share: number): boolean {
+  #isDue(status: RaftStatus, share: number): boolean {
     const { snapshots, machine, storage } = this.#node;
-    const newEntries = machine.appliedIndex - snapshotIndex;
+    const { appliedIndex } = machine;
+    const newEntries = appliedIndex - status.snapshotIndex;
     const newBytes = this.#appliedBytes - this.#coveredBytes;
     const lastBytes = storage.snapshotFile?.size ?? 0;
     const writtenKeys = this.#takesCheckpoints ? 0 : machine.size;
-    return (
-      newEntries > 0 &&
-      (newEntries >= Math.max(snapshots.entries, writtenKeys * share) ||
-        newBytes >= Math.max(snapshots.bytes, lastBytes * share))
+    const progress = Math.max(
+      newEntries / Math.max(snapshots.entries, writtenKeys * share),
+      newBytes / Math.max(snapshots.bytes, lastBytes * share),
     );
+    return newEntries > 0 && (progress >= 1 || isOwnSlot(status, { appliedIndex, newEntries, progress }));
   }
 
   get #takesCheckpoints(): boolean {

@@ -12,6 +12,8 @@ import { PinLimit } from "./pin-limit.ts";
 const COLLECT_PAUSE_MS = 2;
 /** After a write that found the disk full. */
 const RETRY_MS = 500;
+/** A file is written back when it has grown by so many chunks. An fsync of the log may have to wait until the disk has taken them. */
+const WRITE_BACK_CHUNKS = 1.5;
 
 export class StoreUpkeep {
   readonly pinLimit: PinLimit;
@@ -21,6 +23,7 @@ export class StoreUpkeep {
   /** Of the machine's `nextStore`. */
   #next: SegmentSet | null = null;
   #spilling: Promise<void> | null = null;
+  #writingBack: Promise<void> | null = null;
   /** Set while nothing is written, and while nothing is collected. */
   #retry: Timer | null = null;
   #pause: Timer | null = null;
@@ -104,12 +107,14 @@ export class StoreUpkeep {
     this.pinLimit.stop();
     for (const timer of [this.#retry, this.#pause]) timer?.cancel();
     await this.#spilling;
+    await this.#writingBack;
   }
 
   async #spill(segments: SegmentSet): Promise<void> {
     const { storage, clock, wake } = this.#node;
     try {
       await storage.spill(segments);
+      if (!this.#isStopped) this.#writingBack ??= this.#writeBack(segments);
     } catch (error) {
       // The values stay in memory. They cannot grow far: the log needs the same disk.
       if (this.#isTemporary(error))
@@ -122,6 +127,12 @@ export class StoreUpkeep {
     this.#spilling = null;
     if (this.#pause === null && this.#retry === null && (segments.needsStorage || this.#next !== null))
       wake();
+  }
+
+  async #writeBack({ tuning }: SegmentSet): Promise<void> {
+    const { storage, fail } = this.#node;
+    await storage.writeBack(WRITE_BACK_CHUNKS * tuning.chunkBytes).catch(fail);
+    this.#writingBack = null;
   }
 
   /** Returns whether to try again. Any other error than a lack of space or descriptors stops the node. */

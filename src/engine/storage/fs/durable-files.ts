@@ -12,17 +12,25 @@ export function temporaryPath(path: string): string {
   return `${path}.tmp`;
 }
 
+/** Makes durable what the new content of a file refers to. It runs beside the sync of that content, which saves a wait for the disk. */
+export type SyncNamed = () => Promise<unknown>;
+
 /**
  * Replaces a file as a whole, or creates it. At every instant, and after a power loss, `path` has the old content or the
  * new one. The new one is durable when this resolves.
  */
-export async function replaceFile(fs: FileSystem, path: string, data: Uint8Array): Promise<void> {
+export async function replaceFile(
+  fs: FileSystem,
+  path: string,
+  data: Uint8Array,
+  syncNamed?: SyncNamed,
+): Promise<void> {
   const temporary = temporaryPath(path);
   // After a power loss during the last rename, this name may still belong to the file that is now at `path`.
   if (fs.exists(temporary)) await removeFile(fs, temporary, "noData");
   await fs.writeFile(temporary, data);
   // Before the rename: otherwise a power loss could leave the new name with a part of the content.
-  await fs.syncFile(temporary);
+  await Promise.all([fs.syncFile(temporary), syncNamed?.()]);
   await renameOver(fs, temporary, path, "covered");
   await fs.syncDirectory(dirname(path));
 }

@@ -90,7 +90,7 @@ export function buffersOf(data: Appended): readonly Uint8Array[] {
   return data instanceof Uint8Array ? [data] : data;
 }
 
-/** A file that is open for appending. One call at a time. */
+/** A file that is open for appending. One call at a time, but `append` may run beside `sync`. */
 export interface AppendFile {
   /** In bytes, without what `pad` has written. */
   readonly size: number;

@@ -26,12 +26,12 @@ import { logFileName } from "../server-files.ts";
 import { cutFile, removeFile } from "../fs/removal.ts";
 import { needsReplacement } from "../read-outcome.ts";
 import { nullIfExpected } from "../../../base/errors.ts";
-import { replaceFile } from "../fs/durable-files.ts";
+import { replaceFile, type SyncNamed } from "../fs/durable-files.ts";
 import type { LingeringFiles } from "../copies/lingering-files.ts";
 
 const DEFAULT_MAX_LOG_FILE_BYTES = 16 * 1024 * 1024;
-/** The padding is as long as the log file so far, up to this. It pays only if it lasts for several appends. */
-const MAX_PADDING_BYTES = 512 * 1024;
+/** The padding is as long as the log file so far, up to this: a commit waits for it. It pays only if it lasts for several appends. */
+const MAX_PADDING_BYTES = 128 * 1024;
 const MIN_PADDED_APPENDS = 8;
 /** A write ends with the record that reaches this size, so that one buffer serves all writes. */
 const WRITE_BYTES = 1024 * 1024;
@@ -64,7 +64,7 @@ export interface LogParts {
   readonly directory: string;
   readonly owner: LogOwner;
   /** Replaces the list of log files in the state file. */
-  readonly saveNames: (names: readonly string[]) => Promise<void>;
+  readonly saveNames: (names: readonly string[], syncNamed?: SyncNamed) => Promise<void>;
 }
 
 /** Gets log files in place of their deletion. */
@@ -219,13 +219,14 @@ export class DiskLog {
     this.#dirty = false;
   }
 
-  /** Removes the log files that have no entry after `through`, durably. A snapshot covers them. */
-  async compact(through: LogIndex): Promise<void> {
+  /** Removes the log files that have no entry after `through`, durably. `save` also names the snapshot that covers them. */
+  async compact(through: LogIndex, save: LogParts["saveNames"]): Promise<void> {
     const { lastIndex, lastTerm } = this;
     const kept = this.#logFiles.filter(
       ({ firstIndex, offsets }) => firstIndex + offsets.length > through + 1,
     );
-    await this.#keep(kept, (covered) => this.kept.add(covered));
+    await save(kept.map(({ name }) => name));
+    await this.#drop(kept, (covered) => this.kept.add(covered));
     const [first] = kept;
     this.#base =
       first === undefined
@@ -320,9 +321,8 @@ export class DiskLog {
     await orClose(file, async () => {
       assert(file.size === 0, "a new log file did not exist");
       await file.append(encodeLogFileHeader(owner, firstIndex, next.previousTerm));
-      await file.sync();
-      await fs.syncDirectory(directory);
-      await saveNames([...this.#logFiles, next].map(({ name }) => name));
+      const names = [...this.#logFiles, next].map(({ name }) => name);
+      await saveNames(names, () => Promise.all([file.sync(), fs.syncDirectory(directory)]));
     });
     await this.#file?.close();
     this.#logFiles = [...this.#logFiles, next];
@@ -331,10 +331,10 @@ export class DiskLog {
   }
 
   /** Names only these log files in the state file, then deletes the others. */
-  async #keep(kept: readonly LogFile[], takeOver?: TakeOver): Promise<void> {
+  async #keep(kept: readonly LogFile[]): Promise<void> {
     if (kept.length === this.#logFiles.length) return;
     await this.#parts.saveNames(kept.map(({ name }) => name));
-    await this.#drop(kept, takeOver);
+    await this.#drop(kept);
   }
 
   /** Deletes all log files but these, which are the only ones that the state file names. */

@@ -1,6 +1,6 @@
 /**
- * The files of a running server's value segments. A segment gets a number when its first bytes are written. Nothing is synced
- * before a checkpoint, because the log has the same data until then.
+ * The files of a running server's value segments. A segment gets a number when its first bytes are written. Nothing counts as
+ * durable before a checkpoint has synced it. The log has the same data until then.
  *
  * The files of a number are deleted when the state file does not name it, no store has a segment with it, and nothing holds it.
  * They are set aside instead if they were collected without a copy of each value (P15).
@@ -16,7 +16,8 @@ import {
   type ValueSegment,
 } from "../../kv/store/value-segment.ts";
 import { DraftFile } from "../fs/draft-file.ts";
-import type { AppendFile, FileSystem } from "../fs/file-system.ts";
+import type { FileSystem } from "../fs/file-system.ts";
+import { GrowingFile } from "./growing-file.ts";
 import { openPart, PIECE_BYTES, spoolFileOf, type FilePart, verifyPart } from "./segment-reading.ts";
 import { valueFileName } from "../server-files.ts";
 import { needsReplacement, outcomeOf } from "../read-outcome.ts";
@@ -34,7 +35,7 @@ interface Filed {
   readonly number: number;
   values: FilePart | null;
   /** Open until the segment is sealed and synced: a sync reports only errors of writes through the same descriptor for certain. */
-  readonly appenders: Partial<Record<SegmentPart, AppendFile>>;
+  readonly appenders: Partial<Record<SegmentPart, GrowingFile>>;
   readonly syncedBytes: Record<SegmentPart, number>;
 }
 
@@ -139,6 +140,12 @@ export class ValueFiles {
     });
   }
 
+  /** Implements Storage.writeBack. It is not queued, because values pile up in memory while a spill waits. */
+  async writeBack(minBytes: number): Promise<void> {
+    const files = [...this.#filed.values()].flatMap(({ appenders }) => Object.values(appenders));
+    for (const file of files) if (file.dirtyBytes >= minBytes) await file.writeBack();
+  }
+
   /** Makes the segments durable as far as they were frozen, and adds their numbers to `numbers`. Rejects as AppendFile. */
   makeDurable(frozen: readonly FrozenSegment[], numbers: number[]): Promise<void> {
     // The checkpoint may be given up while this waits behind a spill, which closes what nothing holds.
@@ -187,7 +194,7 @@ export class ValueFiles {
     if (filed.values === null) {
       this.#hasNewNames = true;
       for (const part of SEGMENT_PARTS)
-        filed.appenders[part] ??= await this.#fs.openAppend(this.pathOf(filed.number, part));
+        filed.appenders[part] ??= new GrowingFile(await this.#fs.openAppend(this.pathOf(filed.number, part)));
       filed.values = await openPart(this.#fs, this.pathOf(filed.number, "values"), 0, true);
       segment.values.file = spoolFileOf(filed.values);
     }

@@ -15,7 +15,7 @@ import { tidy } from "../../kv/stores.ts";
 /** An entry counts 100 bytes when it is applied, and 32 in the log. Each step of the disk takes 1 ms; a snapshot has three. */
 class Server extends FakeContext {
   readonly snapshots = { entries: 1000, bytes: 1000, keepEntries: 0 };
-  readonly status = { snapshotIndex: 0, firstLogIndex: 1, lastLogIndex: 0 };
+  readonly status = { id: 0, configuration: MEMBERS, snapshotIndex: 0, firstLogIndex: 1, lastLogIndex: 0 };
   /** The last discarded entry of each compaction. */
   readonly discarded: number[] = [];
   readonly raft = {

@@ -17,3 +17,21 @@ test("values are written again after a pause if the disk was full", async () => 
   }
   expect(node.failures).toEqual([]);
 });
+
+test("P5, G13: values are written during a write-back, whose failure stops the node", async () => {
+  const node = new FakeContext();
+  const fsync = Promise.withResolvers<void>();
+  const writeBack = spyOn(node.storage, "writeBack").mockResolvedValueOnce().mockReturnValue(fsync.promise);
+  const spill = spyOn(node.storage, "spill");
+  const upkeep = new StoreUpkeep(node.context);
+  for (let chunks = 0; chunks < 4; chunks++) {
+    node.machine.store.segments.writeFailed();
+    upkeep.update();
+    await node.pass(300);
+  }
+  expect([spill.mock.calls.length, writeBack.mock.calls.length]).toEqual([4, 2]);
+  const error = new RaftKvError("io", "EIO");
+  fsync.reject(error);
+  await upkeep.stop();
+  expect(node.failures).toEqual([error]);
+});

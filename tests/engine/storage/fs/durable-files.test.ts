@@ -23,6 +23,14 @@ test("P2: a power loss that leaves both names of a renamed file does not endange
   expect(String(Buffer.from((await disk.mount().readFile(PATH)) ?? []))).toBe("one");
 });
 
+test("P2: a file is not replaced unless what it names is durable", async () => {
+  const fs = new MemoryDisk().mount();
+  const error = new RaftKvError("io", "EIO");
+  const failLate = (): Promise<void> => Bun.sleep(1).then(() => Promise.reject(error));
+  await expect(replaceFile(fs, PATH, Buffer.from("one"), failLate)).rejects.toBe(error);
+  expect(fs.exists(PATH)).toBe(false);
+});
+
 test("P5: creating a directory fails if the name of its parent cannot be synced", async () => {
   const fs = new MemoryDisk().mount();
   await fs.makeDirectory("/parent");

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { ORIGIN } from "../../../../src/engine/raft/snapshot-position.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { encodeLogFileHeader, readLogFile } from "../../../../src/engine/storage/log/log-file.ts";
-import { DiskLog } from "../../../../src/engine/storage/log/disk-log.ts";
+import { DiskLog, type LogParts } from "../../../../src/engine/storage/log/disk-log.ts";
 import { logFileName } from "../../../../src/engine/storage/server-files.ts";
 import { read } from "../recovery/damaged-server.ts";
 import { encodeLogRecord, IDENTITY, noop, puts } from "../sample-log.ts";
@@ -17,11 +17,14 @@ async function logOf(entries = ENTRIES, maxLogFileBytes = 450) {
   await fs.makeDirectory("/log");
   await fs.syncDirectory("/");
   const saved: (readonly string[])[] = [];
-  const parts = {
+  const parts: LogParts = {
     fs,
     directory: "/log",
     owner: IDENTITY,
-    saveNames: async (names: readonly string[]) => void saved.push(names),
+    saveNames: async (names, syncNamed) => {
+      await syncNamed?.();
+      saved.push(names);
+    },
   };
   const log = await DiskLog.open(
     parts,
@@ -40,9 +43,9 @@ test.each([
   [6, []],
 ])("S2: a compaction through entry %d keeps the log files %j", async (through, kept) => {
   const { fs, log, saved } = await logOf();
-  await log.compact(through);
+  await log.compact(through, async (names) => void saved.push(names));
   expect(await fs.listDirectory("/log")).toEqual(kept.map(logFileName));
-  expect(saved.slice(3)).toEqual(kept.length === 3 ? [] : [kept.map(logFileName)]);
+  expect(saved.slice(3)).toEqual([kept.map(logFileName)]);
   const [first = 7] = kept;
   if (kept.length > 0) await log.truncate(first);
   expect([log.lastIndex, log.lastTerm]).toEqual([first - 1, first - 1]);

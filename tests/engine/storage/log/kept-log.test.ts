@@ -35,7 +35,7 @@ async function filledLog() {
 test("entries that a follower lacks can be read after a compaction, from any place and within the limits", async () => {
   const { log } = await filledLog();
   await log.kept.keep(1, Infinity);
-  await log.compact(10);
+  await log.compact(10, async () => {});
   for (let from = 1; from <= 11; from++) {
     for (const limits of [{ through: 11 }, { maxEntries: 2 }, { maxBytes: 1 }]) {
       const read = await log.read(from, { ...ANY, ...limits });
@@ -53,7 +53,7 @@ test("entries that a follower lacks can be read after a compaction, from any pla
 test("files go as the follower catches up, and the last ones when the log closes", async () => {
   const { log, files } = await filledLog();
   await log.kept.keep(1, Infinity);
-  await log.compact(12);
+  await log.compact(12, async () => {});
   const second = log.kept.logFiles[1]?.firstIndex ?? 0;
   const all = await files();
   await log.kept.keep(second - 1, Infinity);
@@ -70,7 +70,7 @@ test.each([
 ])("nothing is kept if %s", async (_, from, maxBytes) => {
   const { log, files } = await filledLog();
   await log.kept.keep(from, maxBytes);
-  await log.compact(12);
+  await log.compact(12, async () => {});
   expect([await files(), await log.read(5, ANY)]).toEqual([[], null]);
 });
 

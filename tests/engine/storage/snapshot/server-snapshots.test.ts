@@ -215,7 +215,7 @@ function textOf(operations: readonly FileOperation[]): string {
   return words.join(", ");
 }
 
-const REPLACE_STATE = "writeFile, syncFile, rename, syncDirectory, writeFile copy";
+const NAME_SNAPSHOT = "writeFile, syncFile, syncDirectory, rename, syncDirectory, writeFile copy";
 
 test("P2, S2: a snapshot and its name are durable before the state file names it; old files are deleted after that", async () => {
   const { storage, operations } = await watched();
@@ -227,8 +227,8 @@ test("P2, S2: a snapshot and its name are durable before the state file names it
   operations.length = 0;
   await storage.persist(group(null, compact(3, 1)));
   const expected = [
-    `rename snapshot 3.tmp, syncDirectory, ${REPLACE_STATE}, removeFile snapshot 1`,
-    `${REPLACE_STATE}, removeFile log 2, removeFile log 3, overwrite mark`,
+    `rename snapshot 3.tmp, ${NAME_SNAPSHOT}, removeFile snapshot 1`,
+    "removeFile log 2, removeFile log 3, overwrite mark",
   ];
   expect(textOf(operations)).toBe(expected.join(", "));
 });
@@ -248,7 +248,7 @@ test("P2, S2: an install replaces the names of the log by that of the snapshot, 
   const { info } = await receive(storage, { index: 9, term: 2 });
   operations.length = 0;
   await storage.persist(group(null, install(info)));
-  const expected = `rename snapshot 9.part, syncDirectory, ${REPLACE_STATE}, close log 1, removeFile log 1, overwrite mark`;
+  const expected = `rename snapshot 9.part, ${NAME_SNAPSHOT}, close log 1, removeFile log 1, overwrite mark`;
   expect(textOf(operations)).toBe(expected);
 });
 

@@ -1,0 +1,53 @@
+import { VanishedFileError, type Appended, type AppendFile } from "../fs/file-system.ts";
+
+/** A file of a segment that is open for appending. Its syncs run beside the appends, one after the other. */
+export class GrowingFile {
+  readonly #file: AppendFile;
+  /** Stays rejected after a failure, because the kernel reports a lost write only once (P5). */
+  #lastSync: Promise<void> = Promise.resolve();
+  #sizeAtLastSync = 0;
+  #isClosed = false;
+
+  constructor(file: AppendFile) {
+    this.#file = file;
+  }
+
+  get size(): number {
+    return this.#file.size;
+  }
+
+  /** How much a write-back would write. */
+  get dirtyBytes(): number {
+    return this.#isClosed ? 0 : this.size - this.#sizeAtLastSync;
+  }
+
+  append(data: Appended): Promise<void> {
+    return this.#file.append(data);
+  }
+
+  /** As AppendFile.sync. Also rejects if an earlier sync or write-back has failed. */
+  sync(): Promise<void> {
+    return this.#afterLastSync(() => this.#file.sync());
+  }
+
+  /** Leaves less for the next `sync` to write. A file without a name is no failure yet: its segment may be repaired before then. */
+  writeBack(): Promise<void> {
+    return this.#afterLastSync(() => this.#file.sync().catch(ignoreVanished));
+  }
+
+  async close(): Promise<void> {
+    this.#isClosed = true;
+    await this.#lastSync.catch(() => {});
+    await this.#file.close();
+  }
+
+  #afterLastSync(sync: () => Promise<void>): Promise<void> {
+    this.#sizeAtLastSync = this.size;
+    this.#lastSync = this.#lastSync.then(sync);
+    return this.#lastSync;
+  }
+}
+
+function ignoreVanished(error: unknown): void {
+  if (!(error instanceof VanishedFileError)) throw error;
+}

@@ -1,0 +1,56 @@
+import { expect, test } from "bun:test";
+import { isOwnSlot } from "../../../../src/engine/node/snapshots/snapshot-slots.ts";
+import { fill, NodeCluster } from "../node-cluster.ts";
+
+const THRESHOLD = 8000;
+
+/** Returns the indexes of a member's snapshots. The member after the voters is a learner. */
+function snapshotsOf(id: number, voters: number, first: number = 0): readonly number[] {
+  const configuration = Array.from({ length: voters + 1 }, (_, at) => ({
+    id: at,
+    address: "",
+    voter: at < voters,
+  }));
+  const indexes = [first];
+  for (let appliedIndex = first; indexes.length <= 20; appliedIndex++) {
+    const newEntries = appliedIndex - (indexes.at(-1) ?? 0);
+    const progress = newEntries / THRESHOLD;
+    if (progress >= 1 || isOwnSlot({ id, configuration }, { appliedIndex, newEntries, progress }))
+      indexes.push(appliedIndex);
+  }
+  return indexes.slice(1);
+}
+
+function smallestGap(indexes: readonly number[]): number {
+  const sorted = indexes.toSorted((a, b) => a - b);
+  return Math.min(...sorted.slice(1).map((index, at) => index - (sorted[at] ?? 0)));
+}
+
+test.each([2, 3, 5, 7])(
+  "S8: the snapshots of %d voters stay apart, wherever their last ones were",
+  (voters) => {
+    for (const offset of [0, 1, 333]) {
+      const all = Array.from({ length: voters }, (_, id) => snapshotsOf(id, voters, id * offset));
+      expect(smallestGap(all.flat())).toBeGreaterThan(THRESHOLD / 32 / voters);
+      for (const own of all) expect(smallestGap(own)).toBeGreaterThanOrEqual(7000);
+    }
+  },
+);
+
+test("the only voter and a learner take no snapshot early", () => {
+  expect([snapshotsOf(0, 1), snapshotsOf(3, 3)].map(smallestGap)).toEqual([THRESHOLD, THRESHOLD]);
+});
+
+test("S8: three members take their snapshots at different entries, before the threshold", async () => {
+  const cluster = new NodeCluster(3, { entries: 256 });
+  const ids = [0, 1, 2];
+  const leader = (): number => ids.findIndex((id) => cluster.node(id).status().role === "leader");
+  await cluster.until(() => leader() >= 0);
+  for (let puts = 0; puts < 253; puts++) {
+    await fill(cluster, leader(), 1);
+    await cluster.clock.advance(20);
+  }
+  const indexes = ids.map((id) => cluster.node(id).status().snapshotIndex);
+  expect(Math.min(...indexes)).toBeGreaterThanOrEqual(224);
+  expect(smallestGap(indexes)).toBeGreaterThanOrEqual(5);
+});
