@@ -57,6 +57,9 @@ test: export BUN_JSC_thresholdForJITAfterWarmUp := 3000
 test: export BUN_JSC_thresholdForOptimizeAfterWarmUp := 10000
 test: export BUN_JSC_thresholdForFTLOptimizeAfterWarmUp := 1000000
 
+# A warm-up takes seconds of CPU time at each start of a member. Its own tests turn it on.
+test test-long differ: export RAFTKV_WARM_UP := 0
+
 # The two suites run side by side. The trap passes Ctrl-C on, which the shell hides from background processes.
 test: build $(VENV_STAMP) ## Run the quick tests; the last line counts them
 	@rm -rf $(REPORTS) && mkdir -p $(REPORTS)

@@ -12,7 +12,7 @@ if [ -e .git ] && commit=$(git rev-parse --short=7 HEAD 2>/dev/null); then
 fi
 
 # With bytecode, a process does not parse the program when it starts.
-# cli/dispatch.ts ends the JIT policy, and server/services.ts that of a member.
+# cli/dispatch.ts ends the JIT policy, and server/warm-up/ that of a member.
 # No --splitting: beside the web pages, some chunks then cannot be found.
 exec "$bun" build src/main.ts --compile --production --minify --sourcemap --bytecode --format=esm --compile-jit-policy 100 \
   --no-compile-autoload-dotenv --no-compile-autoload-bunfig \

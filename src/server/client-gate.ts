@@ -22,6 +22,8 @@ interface Closure {
 export class ClientGate {
   /** Whether the member can be ready without a vote. */
   servesAsLearner = false;
+  /** Resolves when readiness no longer waits for the warm-up, which refuses no call; null: there is none. */
+  warm: Promise<void> | null = null;
   readonly #closures = new Set<Closure>();
 
   get isClosed(): boolean {
@@ -60,6 +62,7 @@ export class ClientGate {
   health(source: HealthSource): HealthSource {
     return {
       ...source,
+      untilWarm: () => this.warm,
       read: async () => this.#closures.values().next().value?.why ?? source.read?.() ?? null,
       isLearner: () => !this.servesAsLearner && source.isLearner?.() === true,
     };

@@ -64,22 +64,6 @@ interface Access extends Pick<Services, "guard" | "users" | "needsSecret"> {
   readonly rights: Rights;
 }
 
-/** More than the checks with which a start is awaited. */
-const CALLS_IN_USE = 32;
-
-/**
- * Keeps the reluctant compiler of the start (release/compile.sh) until a client writes, or clients make many calls. Compiling the path
- * of a heartbeat takes more CPU time than it saves in a minute, and the first writes discard much of that code.
- */
-function compileWhenUsed({ system }: ServerProcess, { node }: Engine, finished: FinishedCalls): void {
-  let callsLeft = CALLS_IN_USE;
-  const count = (calls: number): void => {
-    if (callsLeft > 0 && (callsLeft -= calls) <= 0) system.compileEagerly();
-  };
-  finished.listen(() => count(1));
-  node.observe({ applied: () => count(CALLS_IN_USE) });
-}
-
 export function buildServices(server: ServerProcess, files: MemberFiles, engine: Engine): Services {
   const { options, log, addresses, authenticator, system } = server;
   const { clock, timeOfDay, randomInt, newSecret } = system;
@@ -94,7 +78,6 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
   const finished = new FinishedCalls(guard);
   server.metrics.calls.finished = finished;
   finished.listen(callLog(log, options.config.slow, clock));
-  compileWhenUsed(server, engine, finished);
   server.metrics.work.onApplied = applyLog(log, options.config.slow);
   const accounting = options.config.hasAccounting
     ? new Accounting({ calls: finished, clock, timeOfDay, randomInt })

@@ -60,6 +60,12 @@ export interface System {
   readonly createEngine: (parts: EngineParts) => Engine;
 }
 
+/** The part of a System through which nothing on the machine can be changed. */
+export type TimeAndChance = Pick<
+  System,
+  "clock" | "timeOfDay" | "randomInt" | "randomId" | "newSecret" | "newRouterId"
+>;
+
 export { systemClock };
 
 /** Finding the limit reads a dozen files, so its result counts for so long. */

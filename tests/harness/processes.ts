@@ -85,6 +85,8 @@ export class LoggedProcess {
     this.#child = Bun.spawn([...command], {
       ...(name === undefined ? {} : { argv0: name }),
       cwd: directory,
+      // A warm-up takes seconds of CPU time.
+      env: { RAFTKV_WARM_UP: "0", ...process.env },
       stdin: "ignore",
       stdout: log,
       stderr: log,

@@ -11,6 +11,8 @@ export interface HealthSource {
   /** Returns whether the server has not caught up since its start. */
   readonly isBehind?: () => boolean;
   readonly isLearner?: () => boolean;
+  /** Resolves when /readyz may answer. It waits instead of failing, because the next probe may come many seconds later. */
+  readonly untilWarm?: () => Promise<void> | null;
 }
 
 export type Answer = (query: URLSearchParams) => Response | Promise<Response>;
@@ -93,7 +95,13 @@ function answersOf(
   const included = (query: URLSearchParams) =>
     all.filter(([name]) => !query.getAll("exclude").includes(name));
   return [
-    [`/${type}`, async (query) => run(type, included(query), await kindsOf(source), query)],
+    [
+      `/${type}`,
+      async (query) => {
+        await source.untilWarm?.();
+        return run(type, included(query), await kindsOf(source), query);
+      },
+    ],
     ...all.map((one): readonly [string, Answer] => [
       `/${type}/${one[0]}`,
       async (query) => run(type, [one], await kindsOf(source), query),

@@ -61,7 +61,7 @@ const LATE_OPTIMISING: Readonly<Record<string, string>> = {
 
 /**
  * With a whole core, both compilers begin early. The path of a call has hundreds of functions, and is four times as slow until they are
- * optimised. A function notices the end of the start's JIT policy (server/services.ts) only at its next checkpoint.
+ * optimised. A function notices the end of the start's JIT policy (server/warm-up/) only at its next checkpoint.
  */
 const EARLY_OPTIMISING: Readonly<Record<string, string>> = {
   BUN_JSC_thresholdForJITAfterWarmUp: "150",

@@ -167,7 +167,7 @@ class Child {
     const variables = Object.entries(process.env).filter(([name]) => !IGNORED_VARIABLES.test(name));
     this.process = import_node_child_process.spawn("/bin/sh", ["-c", script, "raftkv-testing", ...args], {
       detached: true,
-      env: Object.fromEntries(variables),
+      env: { RAFTKV_WARM_UP: "0", ...Object.fromEntries(variables) },
       stdio: ["pipe", output, output]
     });
     this.#ended = new Promise((done) => {

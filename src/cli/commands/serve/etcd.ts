@@ -45,6 +45,7 @@ import type { CliCommand } from "../../shared/command.ts";
 import { commandHelp } from "../../shared/help.ts";
 import { done } from "../../shared/result.ts";
 import { bumpOf } from "../../shared/revision-bump.ts";
+import { chooseWarmUp } from "./warm-up-choice.ts";
 import { VERSION } from "../version.ts";
 import { followMemberDirectory } from "../../../server/placeholder-db.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
@@ -159,6 +160,7 @@ async function optionsOf(
     hasPlaceholderDb: true,
     version: VERSION,
     pages: pageResponse,
+    warmUp: chooseWarmUp(),
     stop,
   };
 }

@@ -43,6 +43,7 @@ import {
   peerList,
   reachableAddress,
 } from "../../shared/values.ts";
+import { chooseWarmUp } from "./warm-up-choice.ts";
 import { VERSION } from "../version.ts";
 
 const MAX_PORT = 65_535;
@@ -188,6 +189,7 @@ export const serverCommand = command({
           isOpen,
           version: VERSION,
           pages: pageResponse,
+          warmUp: chooseWarmUp(),
           stop,
         };
         const server = await (values["auto-rejoin"]
