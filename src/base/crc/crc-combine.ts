@@ -1,21 +1,27 @@
-const POLYNOMIAL = 0xedb88320;
+const POLYNOMIAL = 0xedb88320 | 0;
+
+/** Element n is x^(8 * 2^n). Bit 31 stands for x^0. It grows as needed. */
+const factors: number[] = [1 << 23];
 
 /** Returns the CRC-32 of two byte sequences in a row, from the CRC-32 of each and the length of the second. */
 export function combineCrc32(first: number, second: number, secondBytes: number): number {
-  // Appending n bytes multiplies the first remainder by x^(8n). Bit 31 stands for x^0.
-  let [shifted, factor] = [first, 1 << 23];
-  for (let rest = secondBytes; rest > 0; rest = Math.floor(rest / 2)) {
+  // Appending n bytes multiplies the first remainder by x^(8n).
+  let shifted = first | 0;
+  for (let rest = secondBytes, bit = 0; rest > 0; rest = Math.floor(rest / 2), bit++) {
+    const factor = factors[bit] as number;
     if (rest % 2 === 1) shifted = product(shifted, factor);
-    factor = product(factor, factor);
+    if (bit + 1 === factors.length) factors.push(product(factor, factor));
   }
   return (shifted ^ second) >>> 0;
 }
 
+/** Uses masks, because the CPU cannot predict branches on the bits of a checksum. */
 function product(left: number, right: number): number {
-  let [sum, term] = [0, right];
-  for (let bit = 31; bit >= 0; bit--) {
-    if ((left >>> bit) & 1) sum ^= term;
-    term = term & 1 ? (term >>> 1) ^ POLYNOMIAL : term >>> 1;
+  let sum = 0;
+  let term = right;
+  for (let rest = left; rest !== 0; rest <<= 1) {
+    sum ^= term & (rest >> 31);
+    term = (term >>> 1) ^ (POLYNOMIAL & -(term & 1));
   }
   return sum;
 }

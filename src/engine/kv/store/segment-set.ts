@@ -200,8 +200,8 @@ export class SegmentSet {
     let checksum = 0;
     if (typeof value !== "string" && value.length >= SHARED_VALUE_SHARE * this.tuning.chunkBytes) {
       const bytes = value.bytes.subarray(value.start, value.start + value.length);
-      values.share(bytes);
       checksum = crc32(bytes);
+      values.share(bytes, checksum);
     } else if (value.length > 0) {
       const at = values.reserve(value.length, this.tuning.chunkBytes);
       const { tail } = values;

@@ -1,5 +1,6 @@
 import { crc32 } from "node:zlib";
 import { defined } from "../../../base/assert.ts";
+import { combineCrc32 } from "../../../base/crc/crc-combine.ts";
 
 /** The file behind a spool. Both methods throw RaftKvError. */
 export interface SpoolFile {
@@ -95,11 +96,11 @@ export class Spool {
     return this.#size - length - last.offset;
   }
 
-  /** Appends bytes without copying them. They must never change. */
-  share(bytes: Buffer): void {
+  /** Appends bytes without copying them. They must never change. `checksum` is their CRC-32. */
+  share(bytes: Buffer, checksum: number): void {
     this.closeChunk();
     this.#chunks.push({ bytes, whole: null, offset: this.#size });
-    this.#checksum = crc32(bytes, this.#checksum);
+    this.#checksum = combineCrc32(this.#checksum, checksum, bytes.length);
     this.#size += bytes.length;
     this.#summedBytes = this.#size;
     this.#isLastShared = true;

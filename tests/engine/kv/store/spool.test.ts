@@ -26,7 +26,7 @@ test("copied and shared bytes reach the file, and are readable meanwhile, also i
           bytes.copy(spool.tail, at);
         } else if (kind === "share") {
           // Also with the size of a chunk, it must not be filled again.
-          spool.share(bytes);
+          spool.share(bytes, crc32(bytes));
           shared.push([bytes, Buffer.from(bytes)]);
         } else if (kind === "begin") writing ??= spool.unwritten(length % 2 === 0 ? spool.size : 0);
         else if (writing !== null) {
