@@ -132,6 +132,7 @@ ceiling: build ## Measure how many cores etcd needs to keep up with a member's b
 cost: build ## Count the work for an operation, beside etcd; ARGS names further executables; needs Go, h2load and perf
 	$(BUN) tests/bench/cost/print-simulated.ts
 	$(PYTHON) tests/bench/cost/cost.py dist/raftkv $(ARGS)
+	$(PYTHON) tests/bench/cost/passes.py dist/raftkv $(ARGS)
 
 conformance: build $(VENV_STAMP) ## Run the parts of make soak that test gRPC, the API of etcd, Kubernetes and S3; needs root
 	$(BUN) tests/tiers/soak.ts conformance

@@ -104,7 +104,11 @@ class Members(Launcher):
 
     def revision(self) -> int:
         """Returns the highest revision among the members."""
-        return max(int(_status(url)["header"]["revision"]) for url in self.urls)
+        return max(self.revisions())
+
+    def revisions(self) -> list[int]:
+        """Returns the revision of each member."""
+        return [int(_status(url)["header"]["revision"]) for url in self.urls]
 
     def _ready_leader(self) -> int | None:
         assert all(child.poll() is None for child in self._children), f"a member ended:\n{_tail(self.log)}"

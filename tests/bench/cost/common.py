@@ -1,4 +1,4 @@
-"""What cost.py and light.py share."""
+"""What the programs of this folder share."""
 
 import argparse
 import contextlib
@@ -22,10 +22,10 @@ class Cluster:
         self.leader_pid = members.pids[leader]
         self.follower = next(url for n, url in enumerate(members.urls) if n != leader)
 
-    def put(self, count: int, connections: int = 1, streams: int = 1) -> float:
+    def put(self, count: int, connections: int = 1, streams: int = 1, request: bytes = PUT) -> float:
         """Returns the puts per second."""
         first = self.members.revision()
-        rate = h2load(self.follower, "Put", PUT, calls=count, connections=connections, streams=streams)
+        rate = h2load(self.follower, "Put", request, calls=count, connections=connections, streams=streams)
         if self.members.revision() - first != count:
             sys.exit("puts have failed")
         return rate
