@@ -15,13 +15,14 @@ import { hasIntactHeader, MAX_HEADER_BYTES, type LogFile } from "./log/log-file.
 import { keepWhileRunning } from "./rebuild/damaged-files.ts";
 import type { StreamedFile } from "./snapshot/snapshot-stream.ts";
 import { decodeStateFile, type StateFile, encodeStateFile } from "./state-file.ts";
-import { PIECE_BYTES, SumCheck } from "./values/segment-reading.ts";
+import { SumCheck } from "./values/segment-reading.ts";
 import { succeeds } from "./read-outcome.ts";
 import { unusable, corrupted } from "./refusal.ts";
 import type { EndMark } from "./log/end-mark.ts";
 
-/** Decoding so many takes a few milliseconds. */
-const PIECE_ENTRIES = 4096;
+/** Calls wait while a piece of the log is decoded, which takes far longer than a checksum of as many bytes. */
+const PIECE_BYTES = 128 * 1024;
+const PIECE_ENTRIES = 512;
 
 interface DamagedFile {
   readonly what: "checkpoint" | "log" | "state";
@@ -141,9 +142,8 @@ export class FileScrubber {
     for (const pieces of [this.#checkCheckpoint(), this.#checkLog()]) {
       for await (const bytes of pieces) {
         unpausedBytes += bytes;
-        if (unpausedBytes < PIECE_BYTES / 2) continue;
-        unpausedBytes = 0;
-        yield;
+        // An entry that is larger than a piece is followed by several pauses.
+        for (; unpausedBytes >= PIECE_BYTES / 2; unpausedBytes -= PIECE_BYTES) yield;
       }
     }
   }

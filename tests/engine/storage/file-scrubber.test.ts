@@ -48,6 +48,18 @@ async function pass(scrubber: FileScrubber): Promise<void> {
   while (!(await scrubber.step()));
 }
 
+test.each([4096, 1024 * 1024])(
+  "2 MiB of log with values of %d bytes are checked in 16 steps",
+  async (bytes) => {
+    const { member, scrubber } = await sample();
+    for (let size = 0; size < 2 * 1024 * 1024; size += bytes) await member.write(put("a", "x".repeat(bytes)));
+    await member.write(put("a", "last"));
+    let pauses = 0;
+    while (!(await scrubber.step())) pauses += 1;
+    expect(pauses).toBe(16);
+  },
+);
+
 test("intact files are left alone", async () => {
   const { scrubber, found } = await sample();
   await pass(scrubber);

@@ -256,7 +256,7 @@ export const segmentMutants: readonly Mutant[] = [
     rule: "G7",
     what: "Damage in data that nobody reads is not found.",
     file: "src/engine/node/repair/scrub-scheduler.ts",
-    find: "[{ step: () => node.storage.scrub() }]",
+    find: "[{ step: () => node.storage.scrub(), pauseMs: PAUSE_MS }]",
     replace: "[]",
     focus: DAMAGE,
   },

@@ -10,6 +10,8 @@ import type { NodeContext } from "../node-parts.ts";
 
 /** Between two pieces that are checked: at most 4 MB/s. */
 const PAUSE_MS = 250;
+/** The same rate for the files other than segments, whose pieces are smaller. */
+const FILE_PAUSE_MS = PAUSE_MS / 8;
 /** Between two passes: this long, or so many times as long as the last one took. */
 const MIN_REST_MS = 10_000;
 const REST_FACTOR = 5;
@@ -20,6 +22,7 @@ const RETRY_MS = 500;
 interface Pass {
   /** Checks the next piece. Resolves to whether it was the last. */
   readonly step: () => Promise<boolean>;
+  readonly pauseMs: number;
   timer?: Timer;
   running?: Promise<void>;
 }
@@ -36,9 +39,9 @@ export class ScrubScheduler {
     this.#node = node;
     const scrubber = node.storage.fileScrubber;
     this.#scrubber = scrubber;
-    this.#passes = [{ step: () => node.storage.scrub() }];
+    this.#passes = [{ step: () => node.storage.scrub(), pauseMs: PAUSE_MS }];
     if (scrubber === undefined) return;
-    this.#passes.push({ step: () => scrubber.step() });
+    this.#passes.push({ step: () => scrubber.step(), pauseMs: FILE_PAUSE_MS });
     scrubber.onDamage = ({ path }) => {
       node.onEvent({ kind: "fileDamaged", path });
       this.#remind();
@@ -77,11 +80,11 @@ export class ScrubScheduler {
     if (this.#isStopped) return;
     const { clock, fail } = this.#node;
     pass.timer = clock.setTimer(delayMs, () => {
-      const restMs = Math.max(MIN_REST_MS, REST_FACTOR * pieces * PAUSE_MS);
+      const restMs = Math.max(MIN_REST_MS, REST_FACTOR * pieces * pass.pauseMs);
       pass.running = pass.step().then(
         (isOver) => {
           if (this.#scrubber?.hasDamage === true) this.#remind();
-          return isOver ? this.#plan(pass, restMs, 0) : this.#plan(pass, PAUSE_MS, pieces + 1);
+          return isOver ? this.#plan(pass, restMs, 0) : this.#plan(pass, pass.pauseMs, pieces + 1);
         },
         (error: unknown) => (isDiskFull(error) ? this.#plan(pass, RETRY_MS, pieces) : fail(error)),
       );
