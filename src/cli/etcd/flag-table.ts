@@ -160,7 +160,7 @@ export const HONOURED = {
   "snapshot-count": option(
     "N",
     goInteger(0),
-    "Take a snapshot after this many log entries; 0: RaftKV decides",
+    "Take a snapshot after this many log entries, or up to an eighth earlier; 0: RaftKV decides",
   ),
   "auto-compaction-mode": option(
     "MODE",

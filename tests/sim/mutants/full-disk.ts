@@ -36,8 +36,8 @@ export const fullDiskMutants: readonly Mutant[] = [
     rule: "P6",
     what: "A server ends when its disk is full.",
     file: "src/engine/node/upkeep/disk-space.ts",
-    find: "    if (this.#isClosed) return Promise.reject(error);",
-    replace: "    if (this.#isClosed || !this.#isClosed) return Promise.reject(error);",
+    find: "    if (this.#isClosed) return Promise.reject(refusal);",
+    replace: "    if (this.#isClosed || !this.#isClosed) return Promise.reject(refusal);",
     focus: targeting("fillLeadersDisk"),
   },
   {

@@ -20,7 +20,11 @@ export class DiskSpace {
   #onChange: (isFull: boolean, why: string) => void = () => {};
   #isFull = false;
   #refusals = 0;
-  #waiting: { readonly timer: Timer; readonly giveUp: () => void } | null = null;
+  #waiting: {
+    readonly timer: Timer;
+    readonly retry: PromiseWithResolvers<void>;
+    readonly error: RaftKvError;
+  } | null = null;
   #isClosed = false;
 
   constructor(clock: Clock) {
@@ -42,21 +46,22 @@ export class DiskSpace {
   }
 
   /**
-   * Called when a write was refused with `error`, a "diskFull". Resolves when it is time to repeat it; rejects with
-   * `error` when the server stops. One call at a time.
+   * Called when a write was refused with `refusal`, a "diskFull". Resolves when it is time to repeat it; rejects with
+   * `refusal` when the server stops. Calls at the same time share one wait.
    */
-  whenFull(error: RaftKvError): Promise<void> {
-    if (this.#isClosed) return Promise.reject(error);
-    this.#change(true, error.message);
+  whenFull(refusal: RaftKvError): Promise<void> {
+    if (this.#isClosed) return Promise.reject(refusal);
+    this.#change(true, refusal.message);
+    if (this.#waiting !== null) return this.#waiting.retry.promise;
     this.#refusals += 1;
     const delayMs = backoffMs(BACKOFF, this.#refusals);
-    return new Promise((resolve, reject) => {
-      const retry = (): void => {
-        this.#waiting = null;
-        resolve();
-      };
-      this.#waiting = { timer: this.#clock.setTimer(delayMs, retry), giveUp: () => reject(error) };
+    const retry = Promise.withResolvers<void>();
+    const timer = this.#clock.setTimer(delayMs, () => {
+      this.#waiting = null;
+      retry.resolve();
     });
+    this.#waiting = { timer, retry, error: refusal };
+    return retry.promise;
   }
 
   /** Called when a write has succeeded. */
@@ -65,11 +70,11 @@ export class DiskSpace {
     this.#change(false, "");
   }
 
-  /** Rejects the pending call of `whenFull`, and all later ones. */
+  /** Rejects the pending calls of `whenFull`, and all later ones. */
   close(): void {
     this.#isClosed = true;
     this.#waiting?.timer.cancel();
-    this.#waiting?.giveUp();
+    this.#waiting?.retry.reject(this.#waiting.error);
     this.#waiting = null;
   }
 

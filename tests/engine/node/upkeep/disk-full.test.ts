@@ -181,6 +181,15 @@ describe("the pause between attempts to write", () => {
     expect(changes).toEqual([true, false, true]);
   });
 
+  test("is shared by two writes, and a stop ends it for both", async () => {
+    const clock = new VirtualClock();
+    const space = new DiskSpace(clock);
+    const outcomes = Promise.allSettled([space.whenFull(error), space.whenFull(error)]);
+    space.close();
+    expect(clock.timerCount).toBe(0);
+    expect(await outcomes).toMatchObject([{ reason: error }, { reason: error }]);
+  });
+
   test("ends when the server stops", async () => {
     const space = new DiskSpace(new VirtualClock());
     const waiting = space.whenFull(error).catch((reason: unknown) => reason);
