@@ -54,7 +54,8 @@ export const snapshotMutants: readonly Mutant[] = [
     file: "src/engine/storage/running-storage.ts",
     find: "    await log.sync();\n    await log.compact(",
     replace: "    await log.compact(",
-    focus: SNAPSHOT_CRASHES,
+    // A whole snapshot must be written during one slow write of the log.
+    focus: { ...SNAPSHOT_CRASHES, disk: { ...diskOf(50, 200), slow: 0.02, slowMaxUs: 100_000 } },
   },
   {
     name: "snapshot-name-not-synced",
