@@ -22,7 +22,7 @@ interface Closure {
 export class ClientGate {
   /** Whether the member can be ready without a vote. */
   servesAsLearner = false;
-  /** Resolves when readiness no longer waits for the warm-up, which refuses no call; null: there is none. */
+  /** Resolves when readiness no longer waits for the warm-up, which refuses no call; null: it does not wait. */
   warm: Promise<void> | null = null;
   readonly #closures = new Set<Closure>();
 

@@ -199,7 +199,8 @@ export async function startServer(options: ServerOptions, openPorts?: OpenPorts)
     const warmedUp = options.warmUp({ system, log, use, stop: stopping.signal });
     const isNew = files.recovered.hardState.currentTerm === 0;
     const leftMs = startMs + RESTART_READY_MS - clock.nowMs();
-    server.gate.warm = isNew ? warmedUp : Promise.race([warmedUp, pause(clock, leftMs)]);
+    const waited = isNew ? warmedUp : Promise.race([warmedUp, pause(clock, leftMs)]);
+    server.gate.warm = waited.finally(() => (server.gate.warm = null));
   }
   const membership = { clock, node, members, addresses: server.addresses, authenticator, log, clusterId };
   // A server that joined may have been added by a client of etcd. One that had other options before has published those.

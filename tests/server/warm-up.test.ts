@@ -117,14 +117,17 @@ test.each([
   );
 });
 
-test("only /readyz waits for the warm-up, and it reports the health after the wait", async () => {
+test("only a passing /readyz waits for the warm-up, and it reports the health after the wait", async () => {
   const warm = Promise.withResolvers<void>();
   let isBehind = false;
   const answers = probes({ problems: () => [], isBehind: () => isBehind, untilWarm: () => warm.promise });
-  const statusOf = async (path: string) => (await answers.get(path)?.(new URLSearchParams()))?.status;
+  const statusOf = async (path: string, query = "") =>
+    (await answers.get(path)?.(new URLSearchParams(query)))?.status;
   const ready = statusOf("/readyz");
   expect([await statusOf("/livez"), await statusOf("/health")]).toEqual([200, 200]);
+  expect(await statusOf("/readyz", "exclude=warm_up")).toBe(200);
   isBehind = true;
+  expect(await statusOf("/readyz")).toBe(503);
   warm.resolve();
   expect(await ready).toBe(503);
 });

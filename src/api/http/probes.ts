@@ -58,6 +58,8 @@ const BEHIND = "this member has not caught up since its start";
 /** etcd has no such checks, so they are listed only when they fail. */
 const STANDBY = "standby";
 const WRITE = "write";
+/** Never fails, but can be excluded like a check. */
+const WARM_UP = "warm_up";
 
 /** Of all ports of the process. */
 const healthCounts = { success: 0, failures: 0 };
@@ -98,7 +100,7 @@ function answersOf(
     [
       `/${type}`,
       async (query) => {
-        await source.untilWarm?.();
+        if (!query.getAll("exclude").includes(WARM_UP)) await awaitWarmUp(source, included(query));
         return run(type, included(query), await kindsOf(source), query);
       },
     ],
@@ -107,6 +109,18 @@ function answersOf(
       async (query) => run(type, [one], await kindsOf(source), query),
     ]),
   ];
+}
+
+/** Does not wait if a check fails anyway: the prober could time out, and would not learn the reason. */
+async function awaitWarmUp(
+  source: HealthSource,
+  checks: readonly (readonly [string, Check])[],
+): Promise<void> {
+  const warm = source.untilWarm?.() ?? null;
+  if (warm === null) return;
+  const kinds = await kindsOf(source);
+  const failures = Promise.all(checks.map(async ([, check]) => check(kinds)));
+  await Promise.race([warm, failures.then((all) => (all.every((each) => each === null) ? warm : undefined))]);
 }
 
 async function run(
