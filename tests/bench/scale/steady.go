@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -88,19 +87,7 @@ func withHalfCore(member *launcher.Member) (undo func()) {
 
 func unchanged(*launcher.Member) (undo func()) { return func() {} }
 
-func awaitReadyz(member *launcher.Member) {
-	client := http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{TLSClientConfig: clientTLS.Clone()}}
-	defer client.CloseIdleConnections()
-	must(0, member.Await(startTimeout, 100*time.Millisecond, func() bool {
-		response, err := client.Get(member.ClientURL + "/readyz")
-		return err == nil && response.Body.Close() == nil && response.StatusCode == http.StatusOK
-	}))
-}
-
 func newSteadyLoad(t *trial) *steadyLoad {
-	for _, member := range t.Members {
-		awaitReadyz(member)
-	}
 	return &steadyLoad{trial: t, putAt: map[int64]int{}}
 }
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -51,13 +52,25 @@ func launch(parent, program string, size int, flags ...string) *trial {
 	return serve(launcher.New(configure(parent, program, size, flags...)))
 }
 
-// serve returns when all members answer.
+// serve returns when all members answer, and say that they are ready.
 func serve(c *launcher.Cluster) *trial {
 	must(0, c.Start())
 	must(0, c.AwaitReady(startTimeout))
+	for _, member := range c.Members {
+		awaitReadyz(member)
+	}
 	t := &trial{Cluster: c, client: must(launcher.Connect(c.Members))}
 	t.firstError.Store("")
 	return t
+}
+
+func awaitReadyz(member *launcher.Member) {
+	client := http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{TLSClientConfig: clientTLS.Clone()}}
+	defer client.CloseIdleConnections()
+	must(0, member.Await(startTimeout, 100*time.Millisecond, func() bool {
+		response, err := client.Get(member.ClientURL + "/readyz")
+		return err == nil && response.Body.Close() == nil && response.StatusCode == http.StatusOK
+	}))
 }
 
 // end kills the members, and removes their files.
