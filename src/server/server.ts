@@ -131,6 +131,7 @@ export async function startServer(options: ServerOptions, openPorts?: OpenPorts)
   try {
     if (joined !== null) await joined.prepare();
     await Promise.race([ended.promise, node.replay()]);
+    use.replayed();
     await placeholderDb?.update();
     closeUntilRoot(server, engine);
     closeUntilStandby(server, engine);

@@ -4,6 +4,7 @@ import { probes } from "../../src/api/http/probes.ts";
 import type { Clock } from "../../src/engine/node/clock.ts";
 import type { WarmingMember } from "../../src/server/options.ts";
 import { OS_SYSTEM, systemClock } from "../../src/server/system.ts";
+import { ClientUse } from "../../src/server/warm-up/client-use.ts";
 import { scratchClock } from "../../src/server/warm-up/scratch-clock.ts";
 import { scratchFiles } from "../../src/server/warm-up/scratch-files.ts";
 import { shouldWarmUp, warmUp } from "../../src/server/warm-up/warm-up.ts";
@@ -130,4 +131,22 @@ test("only a passing /readyz waits for the warm-up, and it reports the health af
   expect(await statusOf("/readyz")).toBe(503);
   warm.resolve();
   expect(await ready).toBe(503);
+});
+
+test("new writes make a member busy, and replayed ones do not", () => {
+  const listeners: (() => void)[] = [];
+  const use = new ClientUse(
+    { observe: ({ applied }) => void listeners.push(applied as () => void) },
+    { listen: () => {} },
+    () => {},
+  );
+  const apply = (count: number): void => {
+    for (let n = 0; n < count; n++) listeners[0]?.();
+  };
+  apply(1000);
+  use.replayed();
+  apply(99);
+  expect(use.isBusy).toBe(false);
+  apply(1);
+  expect(use.isBusy).toBe(true);
 });

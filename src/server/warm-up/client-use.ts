@@ -3,6 +3,8 @@ import type { Node } from "../../engine/node/node.ts";
 
 /** More than the checks with which a start is awaited. */
 const CALLS_IN_USE = 32;
+/** So many writes during a restart and its warm-up show a busy cluster, whose commits may wait for this member. */
+const BUSY_WRITES = 100;
 
 /** Notices when clients begin to use a member. */
 export class ClientUse {
@@ -21,8 +23,13 @@ export class ClientUse {
     });
   }
 
+  /** Forgets the writes of the replayed log, which say nothing about the present load. */
+  replayed(): void {
+    this.#writes = 0;
+  }
+
   /** Whether other work would delay clients. Their calls then get the code compiled. */
   get isBusy(): boolean {
-    return this.#calls >= CALLS_IN_USE;
+    return this.#calls >= CALLS_IN_USE || this.#writes >= BUSY_WRITES;
   }
 }
