@@ -1,6 +1,8 @@
 /** Starts server processes. */
 import { closeSync, fstatSync, openSync } from "node:fs";
-import { cgroupCores } from "../../base/cgroup.ts";
+import { totalmem } from "node:os";
+import { cgroupCores, cgroupMemoryBytes } from "../../base/cgroup.ts";
+import { AMPLE_MEMORY_BYTES } from "../../engine/node/upkeep/ballast.ts";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -69,10 +71,27 @@ const EARLY_OPTIMISING: Readonly<Record<string, string>> = {
   BUN_JSC_maximumExecutionCountsBetweenCheckpointsForBaseline: "60",
 };
 
-/** Returns the environment variables of a server with a CPU quota of so many cores. */
-export function serverEnvironment(cores: number = cgroupCores()): Readonly<Record<string, string>> {
-  if (cores >= 1) return { ...SERVER_ENVIRONMENT, ...EARLY_OPTIMISING };
-  return cores <= STARVED_CORES ? { ...SERVER_ENVIRONMENT, ...LATE_OPTIMISING } : SERVER_ENVIRONMENT;
+/**
+ * A full collection stops a member for about 50 ms. While the heap is small, the log in memory causes one every few seconds, and these decide
+ * the 99th percentile. So a member with memory to spare has none below a heap of 128 MB, and fewer minor ones, of which no timer adds more.
+ */
+const RARE_COLLECTIONS: Readonly<Record<string, string>> = {
+  BUN_JSC_largeHeapSize: "1200000000",
+  BUN_JSC_gcMaxHeapSize: "41943040",
+  BUN_JSC_percentCPUPerMBForEdenTimer: "0.00001",
+};
+
+/** Returns the environment variables of a server with a CPU quota of so many cores, and so much memory. */
+export function serverEnvironment(
+  cores: number = cgroupCores(),
+  memoryBytes: number = Math.min(totalmem(), cgroupMemoryBytes()),
+): Readonly<Record<string, string>> {
+  return {
+    ...SERVER_ENVIRONMENT,
+    ...(cores >= 1 && EARLY_OPTIMISING),
+    ...(cores <= STARVED_CORES && LATE_OPTIMISING),
+    ...(memoryBytes >= AMPLE_MEMORY_BYTES && RARE_COLLECTIONS),
+  };
 }
 
 /** How much of the end of a log to search for an error, and how much of the error to quote. */

@@ -11,8 +11,8 @@ const MIB = 1024 * 1024;
 
 /** Up to a fifth of this remains as garbage between two collections. */
 const BALLAST_BYTES = 512 * MIB;
-/** With less, the index may need the memory. */
-const MIN_MEMORY_BYTES = 2048 * MIB;
+/** From this limit on, a member spends memory on rarer collections. With less, the index may need it. */
+export const AMPLE_MEMORY_BYTES = 2048 * MIB;
 
 /** The ballast is held while each STEP_BYTES arrive within STEP_MS, in entries of this mean size or more. */
 const LARGE_ENTRY_BYTES = 32 * 1024;
@@ -44,7 +44,7 @@ export class Ballast {
     const atMs = this.#clock.nowMs();
     this.#start = { index, storedBytes, atMs };
     const areLarge = bytes >= LARGE_ENTRY_BYTES * (index - start.index);
-    if (areLarge && atMs - start.atMs <= STEP_MS && this.#memoryLimitBytes() >= MIN_MEMORY_BYTES)
+    if (areLarge && atMs - start.atMs <= STEP_MS && this.#memoryLimitBytes() >= AMPLE_MEMORY_BYTES)
       this.#hold();
   }
 
