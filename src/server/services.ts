@@ -2,7 +2,6 @@
 import { Passwords } from "../auth/passwords.ts";
 import { connectionLog } from "../base/observability/connection-log.ts";
 import type { Logger } from "../base/observability/logger.ts";
-import { Ballast } from "../engine/node/upkeep/ballast.ts";
 import { Guard } from "../auth/guard.ts";
 import type { TurnQueue } from "../net/grpc/server/turn-queue.ts";
 import type { Handlers } from "../api/rpc-server.ts";
@@ -124,9 +123,7 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
       options.autoJoin !== null && call.connection.localPort === options.listening.port,
   });
   const rates = rateLimits(server, engine, files.identity.clusterId, rights, etcd.limitTally);
-  const ballast = ballastOf(server, engine);
   const stop = (): void => {
-    ballast.drop();
     rates.stop();
     etcd.stop();
     accounting?.stop();
@@ -147,15 +144,6 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
     checkPeers: checkMembers,
     stop,
   };
-}
-
-function ballastOf({ system }: ServerProcess, { machine, onApplied }: Engine): Ballast {
-  const ballast = new Ballast(system.clock, system.memoryLimitBytes);
-  onApplied(() => {
-    const { size, collectedBytes } = machine.store.segments;
-    ballast.applied(machine.appliedIndex, size + collectedBytes);
-  });
-  return ballast;
 }
 
 function seriesRecorder(

@@ -2,7 +2,6 @@
 import { closeSync, fstatSync, openSync } from "node:fs";
 import { totalmem } from "node:os";
 import { cgroupCores, cgroupMemoryBytes } from "../../base/cgroup.ts";
-import { AMPLE_MEMORY_BYTES } from "../../engine/node/upkeep/ballast.ts";
 import { describeError, RaftKvError } from "../../base/errors.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
@@ -71,6 +70,8 @@ const EARLY_OPTIMISING: Readonly<Record<string, string>> = {
   BUN_JSC_maximumExecutionCountsBetweenCheckpointsForBaseline: "60",
 };
 
+/** With less, the index may need the memory. */
+const AMPLE_MEMORY_BYTES = 2 * 1024 ** 3;
 /**
  * A full collection stops a member for about 50 ms. While the heap is small, the log in memory causes one every few seconds, and these decide
  * the 99th percentile. So a member with memory to spare has none below a heap of 128 MB, and fewer minor ones, of which no timer adds more.
