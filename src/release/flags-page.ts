@@ -23,7 +23,7 @@ flag is an error.
 - **Tokens.** Without \`--auth-token-ttl\`, a simple token lasts 24 hours. Changing a password invalidates the tokens of that user.
 - **Leases** of two minutes or more keep their remaining time when the leader changes, without any flag. The leader saves that time every
   10 s to 5 minutes, depending on the TTL. The first renewal after that waits for a write to the log. Shorter leases restart with their full TTL.
-- **systemd** gets \`READY=1\` when the member has caught up with a leader. The start timeout does not run out while the member
+- **systemd** gets \`READY=1\` when the member has caught up with a leader, after a limited wait for its [warm-up](sizing.md#the-warm-up). The start timeout does not run out while the member
   reads its files, or waits for the other members to create or convert a cluster.`;
 
 export function flagsPage(): string {
