@@ -14,8 +14,11 @@ import { hasSameLeader, positionOf } from "./calling/position.ts";
 const OVERLAP = 64;
 /** Of each revision. Two transactions can have a key in common, such as a counter. */
 const KEYS_PER_REVISION = 4;
-/** Large values or a rate limit end the overlap early. A restore needs an election, so it gets more time after one. */
-const OVERLAP_MS = { sameLeader: 500, otherLeader: 2000 } as const;
+/**
+ * Large values or a rate limit end the overlap early. A restore needs an election, so after one there is time for all of its reads,
+ * also at a source that is 50 ms away.
+ */
+const OVERLAP_MS = { sameLeader: 500, otherLeader: 15_000 } as const;
 
 /** "compacted": the standby's revision is gone. "parted": it is another history. "different": the same changes have led to other keys. */
 export type Continuation = "continued" | "compacted" | "parted" | "different";
