@@ -143,7 +143,9 @@ export class Agent {
         await this.#claim.save({}, { kind: "changed" });
         continue;
       }
-      if (state.isOpen || isIdle || state.agent === this.#claim?.agent) return state;
+      // The first step of a claim keeps the notes of the one before.
+      const isReleased = isIdle && state.sequence > 1;
+      if (state.isOpen || isReleased || state.agent === this.#claim?.agent) return state;
 
       const silenceMs = isTakingOver(phaseOf(state)) ? TAKEOVER_SILENCE_MS : SILENCE_MS;
       const step = `${state.agent} ${state.sequence}`;

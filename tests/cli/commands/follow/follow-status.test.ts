@@ -73,9 +73,8 @@ longTest(
       ];
     };
     await source.kill([0]);
-    expect((await raftkv("follow", "takeover", source.clientUrl(0), "--source-is-lost", "--yes")).code).toBe(
-      0,
-    );
+    const takeover = await raftkv("follow", "takeover", source.clientUrl(0), "--source-is-lost", "--yes");
+    expect(takeover.code, takeover.stderr).toBe(0);
     expect(await reports()).toEqual([0, undefined, undefined]);
 
     await source.start(0);
