@@ -22,6 +22,8 @@ type generator struct {
 	sure bool
 	// What is left of the size limit for this request.
 	room int
+	// isRestricted is set while other users than root call.
+	isRestricted bool
 }
 
 // A family is a set of keys with one prefix.
@@ -85,6 +87,15 @@ func (g *generator) keyOf(f family) []byte {
 
 // span returns a key, and the end of a range or nil. With wide, it can be a whole family, or more.
 func (g *generator) span(wide bool) (key, end []byte) {
+	key, end = g.anySpan(wide)
+	// etcd's tree of permissions can miss the one that covers a range whose end is before its key, depending on the shape of the tree.
+	if g.isRestricted && len(end) > 1 && bytes.Compare(end, key) < 0 {
+		return end, key
+	}
+	return key, end
+}
+
+func (g *generator) anySpan(wide bool) (key, end []byte) {
 	f := g.family()
 	if g.room -= 2 * len(f.prefix); g.room < 0 {
 		f = g.families[3]

@@ -40,6 +40,8 @@ func (t *test) users() {
 			t.logIn(user)
 		}
 	}
+	t.isRestricted = true
+	defer func() { t.isRestricted = false }()
 	for range 60 {
 		c := t.caller()
 		if c.user = pick(t.generator, userNames...); t.percent(8) {
