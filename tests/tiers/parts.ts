@@ -100,7 +100,12 @@ const REAL_FAULTS: readonly Part[] = [
     tools: [...NETWORKS, "go"],
   },
   { name: "outages", minutes: 35, command: "make outages", tools: [...NETWORKS, "go", "strace"] },
-  { name: "endurance", minutes: 60, command: "make scale ARGS='-program raftkv -only endurance'", tools: ["go"] },
+  {
+    name: "endurance",
+    minutes: 60,
+    command: "make scale ARGS='-program raftkv -only endurance'",
+    tools: ["go"],
+  },
   { name: "narrow-links", minutes: 2, command: "bun tests/chaos/narrow-links.ts", tools: NETWORKS },
 ];
 
