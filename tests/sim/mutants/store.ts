@@ -1,4 +1,14 @@
-import { FORWARDS, LEASES, targeting, TRANSFERS, WATCHES } from "./focus.ts";
+import {
+  diskOf,
+  FORWARDS,
+  INSTALLS,
+  LEASES,
+  networkOf,
+  PLAIN,
+  targeting,
+  TRANSFERS,
+  WATCHES,
+} from "./focus.ts";
 import type { Mutant } from "./mutant.ts";
 
 /** Rules W1 to W6 and I3: watches, leases and history; and the transactions of C1. */
@@ -41,7 +51,13 @@ export const storeMutants: readonly Mutant[] = [
     file: "src/engine/watch/watch-hub.ts",
     find: "if (hasGap) yield* this.#removeAll(store.revision, pace);",
     replace: "",
-    focus: { ...WATCHES, history: { revisions: 1, bytes: 1000 } },
+    focus: {
+      ...INSTALLS,
+      watchers: 8,
+      faults: ["partition", "oneWayPartition"],
+      disk: diskOf(50, 1000),
+      network: networkOf(100, 1000),
+    },
   },
   {
     name: "watch-splits-revision",
@@ -151,7 +167,16 @@ export const storeMutants: readonly Mutant[] = [
     file: "src/engine/lease/lease-clock.ts",
     find: "if (time.endsAtMs <= this.#nowMs()) return 0;",
     replace: "",
-    focus: LEASES,
+    // The slow disk leaves time between the end of a lease and its revocation.
+    focus: {
+      ...PLAIN,
+      ...LEASES,
+      faults: [],
+      faultPhaseUs: 20_000_000,
+      leaseholders: 30,
+      disk: { ...diskOf(50, 1000), slow: 0.1, slowMaxUs: 500_000 },
+      network: networkOf(100, 1000),
+    },
   },
   {
     name: "revocation-proposed-once",
