@@ -136,7 +136,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "forked-members-pass-check",
-    seed: 5,
+    seed: 2,
     rule: "D6",
     what: "A member follows a leader with another history, and `check` ignores the comparison.",
     file: "src/client/problems.ts",
@@ -166,7 +166,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "stuck-member-passes-check",
-    seed: 5,
+    seed: 2,
     rule: "D6",
     what: "A member with another history refuses entries for ever, and `check` ignores its failed read.",
     file: "src/client/problems.ts",
@@ -238,7 +238,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "only-noops-are-waypoints",
-    seed: 2,
+    seed: 1,
     rule: "K5",
     what: "Two histories that begin the same term at the same index have the same waypoints.",
     file: "src/engine/kv/state/lineage.ts",

@@ -5,7 +5,7 @@ import type { Mutant } from "./mutant.ts";
 export const clientMutants: readonly Mutant[] = [
   {
     name: "routed-retry-applied-twice",
-    seed: 41436,
+    seed: 1,
     rule: "C1",
     what: "A call that a frontend repeats takes effect again.",
     file: "src/engine/kv/retries/sessions.ts",
@@ -33,7 +33,7 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "repeat-writes-again",
-    seed: 41436,
+    seed: 1,
     rule: "C1",
     what: "A retry is answered as one, but its value is written again.",
     file: "src/engine/kv/state-machine.ts",
@@ -52,7 +52,7 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "unknown-reported-as-refused",
-    seed: 6073,
+    seed: 13,
     rule: "C2",
     what: "When a leader steps down, it reports puts in its log as not done.",
     file: "src/engine/node/pending-proposals.ts",
@@ -92,7 +92,7 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "puts-not-answered-on-step-down",
-    seed: 3914,
+    seed: 2,
     rule: "C5",
     what: "Pending puts get no answer when the leader steps down.",
     file: "src/engine/node/node.ts",
@@ -112,7 +112,7 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "pending-moved-back",
-    seed: 5905,
+    seed: 2,
     rule: "C1",
     what: "A late call makes the servers forget which earlier calls were answered.",
     file: "src/engine/kv/retries/sessions.ts",
@@ -122,7 +122,7 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "forgotten-call-applied",
-    seed: 3914,
+    seed: 1,
     rule: "C1",
     what: "A call that no longer fits in the retry window takes effect again.",
     file: "src/engine/kv/retries/sessions.ts",
@@ -132,7 +132,7 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "expired-reported-as-done",
-    seed: 5905,
+    seed: 3,
     rule: "C2",
     what: "An expired write is reported as done.",
     file: "src/engine/kv/state-machine.ts",
@@ -182,7 +182,7 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "given-up-puts-count",
-    seed: 5905,
+    seed: 3,
     rule: "I3",
     what: "Puts that a deposed leader gave up take capacity until the next start.",
     file: "src/engine/node/pending-proposals.ts",

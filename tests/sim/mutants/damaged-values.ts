@@ -43,7 +43,7 @@ export const damagedValueMutants: readonly Mutant[] = [
   },
   {
     name: "damaged-value-compares-false",
-    seed: 3914,
+    seed: 1,
     rule: "G11",
     what: "A comparison with a damaged value fails, and does not wait for a copy.",
     file: "src/engine/kv/txn/transaction-run.ts",

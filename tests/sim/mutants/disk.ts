@@ -37,7 +37,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "recovered-state-not-synced",
-    seed: 13080,
+    seed: 11,
     rule: "P1",
     what: "A renamed state file counts as durable although the process died before it synced the directory.",
     file: "src/engine/storage/recovery/left-overs.ts",
@@ -138,7 +138,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "truncation-not-synced",
-    seed: 6073,
+    seed: 12,
     rule: "P3",
     what: "New entries overwrite truncated ones that may still be on the disk.",
     file: "src/engine/storage/log/disk-log.ts",
@@ -148,7 +148,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "torn-tail-refused",
-    seed: 7923,
+    seed: 6,
     rule: "P3",
     what: "A torn write is treated as corruption.",
     file: "src/engine/storage/log/log-file.ts",
@@ -159,7 +159,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "lost-shared-sector-refused",
-    seed: 8792,
+    seed: 1,
     rule: "P3",
     what: "A torn write is treated as corruption if only its first sector is lost, which also holds durable entries.",
     file: "src/engine/storage/log/log-file.ts",
@@ -179,7 +179,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "torn-tail-left",
-    seed: 8792,
+    seed: 1,
     rule: "P3",
     what: "A torn write is not cut off, and the next entries are appended after it.",
     file: "src/engine/storage/log/disk-log.ts",
@@ -189,7 +189,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "synced-claims-too-much",
-    seed: 5905,
+    seed: 6,
     rule: "P4",
     what: "Every record states that the previous one is durable.",
     file: "src/engine/storage/log/disk-log.ts",
@@ -209,7 +209,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "corrupt-record-dropped",
-    seed: 8335,
+    seed: 5,
     rule: "P4",
     what: "A damaged record is cut off with everything after it, although it was durable.",
     file: "src/engine/storage/log/log-file.ts",
@@ -219,7 +219,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "damaged-last-record-dropped",
-    seed: 8335,
+    seed: 9,
     rule: "P4",
     what: "A complete last record with a wrong checksum is taken for a torn write, although it was durable.",
     file: "src/engine/storage/log/log-file.ts",
@@ -229,7 +229,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "state-checksum-ignored",
-    seed: 6309,
+    seed: 1,
     rule: "P4",
     what: "The checksum of the state file is not verified.",
     file: "src/engine/storage/state-file.ts",
@@ -246,7 +246,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "fsync-retried",
-    seed: 3914,
+    seed: 1,
     rule: "P5",
     what: "A failed fsync is repeated, and its success is trusted.",
     file: "src/engine/storage/log/disk-log.ts",
@@ -256,7 +256,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "temporary-preferred",
-    seed: 6309,
+    seed: 6,
     rule: "P7",
     what: "A leftover temporary file is taken for the newer state file.",
     file: "src/engine/storage/recovery/server-recovery.ts",
@@ -310,7 +310,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "last-entry-at-stop-outdated",
-    seed: 6583,
+    seed: 10,
     rule: "P4",
     what: "A server that stops notes its last entry, and later refuses to start without it, although it was truncated.",
     file: "src/engine/storage/running-storage.ts",
@@ -348,7 +348,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "first-entry-counts-as-removed",
-    seed: 6073,
+    seed: 14,
     rule: "S2",
     what: "After a compaction, the log on disk cannot truncate its first entry.",
     file: "src/engine/storage/log/disk-log.ts",
@@ -358,7 +358,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "older-state-accepted",
-    seed: 3914,
+    seed: 3,
     rule: "P4",
     what: "A server starts with an older copy of its state file, and deletes the log that it does not name.",
     file: "src/engine/storage/recovery/left-overs.ts",

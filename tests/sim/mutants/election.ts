@@ -23,7 +23,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "denied-vote-counts",
-    seed: 15778,
+    seed: 1,
     rule: "E1",
     what: "A candidate counts every reply as a vote.",
     file: "src/engine/raft/election.ts",
@@ -64,7 +64,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "shorter-log-wins",
-    seed: 4681,
+    seed: 5,
     rule: "E3",
     what: "A server votes for any log with the same last term, however short.",
     file: "src/engine/raft/log.ts",
@@ -83,7 +83,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "stale-append-resets-timer",
-    seed: 6236,
+    seed: 13,
     rule: "E4",
     what: "An AppendEntries of an old term resets the election timer.",
     file: "src/engine/raft/follower.ts",
@@ -123,7 +123,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "late-vote-counts",
-    seed: 3634,
+    seed: 48,
     rule: "E6",
     what: "A vote from an earlier election counts in this one.",
     file: "src/engine/raft/election.ts",
@@ -153,7 +153,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "lost-append-is-contact",
-    seed: 5905,
+    seed: 6,
     rule: "E8",
     what: "A leader takes an AppendEntries without a reply as a sign of life.",
     file: "src/engine/raft/leader.ts",
@@ -202,7 +202,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "evidence-skips-pre-vote",
-    seed: 3634,
+    seed: 1,
     rule: "E12",
     what: "A follower that takes its leader for dead raises its term without asking for pre-votes.",
     file: "src/engine/raft/election.ts",
@@ -212,7 +212,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "half-is-a-majority",
-    seed: 6236,
+    seed: 9,
     rule: "E1",
     what: "Half of an even number of votes wins an election.",
     file: "src/engine/raft/quorum.ts",

@@ -93,7 +93,7 @@ export const fullDiskMutants: readonly Mutant[] = [
   },
   {
     name: "full-compaction-ends-server",
-    seed: 5529,
+    seed: 1,
     rule: "P6",
     what: "A server ends when its disk fills up after it has written a snapshot and before it uses it.",
     file: "src/engine/storage/running-storage.ts",

@@ -16,7 +16,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "unreadable-values-collected",
-    seed: 3,
+    seed: 1,
     rule: "P15",
     what: "A values file that cannot be read is replaced with zeros.",
     file: "src/engine/kv/store/segment-set.ts",
@@ -33,7 +33,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "unopened-values-empty",
-    seed: 2,
+    seed: 1,
     rule: "P15",
     what: "A start takes a values file that it may not open for an empty one.",
     file: "src/engine/storage/snapshot/checkpoint-loading.ts",
@@ -51,7 +51,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "rejoin-deletes-files",
-    seed: 13,
+    seed: 14,
     rule: "P15",
     what: "A member with damaged files supplies no values from them, and deletes them when it rejoins.",
     file: "src/engine/storage/rebuild/rebuild.ts",
@@ -69,7 +69,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "rebuild-without-reserve",
-    seed: 9,
+    seed: 7,
     rule: "I8",
     what: "A rebuild on a full disk does not draw on the reserve.",
     file: "src/server/files.ts",
@@ -79,7 +79,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "directory-not-pinned",
-    seed: 2,
+    seed: 3,
     rule: "P16",
     what: "A member goes on after a volume was mounted over its directory.",
     file: "src/engine/storage/fs/pinned-file-system.ts",
@@ -119,7 +119,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "swapped-members-stay",
-    seed: 2,
+    seed: 1,
     rule: "P19",
     what: "Members at swapped addresses neither work nor exit.",
     file: "src/server/start/own-address.ts",
@@ -139,7 +139,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "mark-only-at-stop",
-    seed: 6,
+    seed: 2,
     rule: "P17",
     what: "The mark of the log's end does not follow the syncs of a running member.",
     file: "src/engine/storage/log/end-mark.ts",
@@ -159,7 +159,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "rejoin-deposes-leader",
-    seed: 1,
+    seed: 5,
     rule: "P9",
     what: "A member rejoins with a later term, which costs an election.",
     file: "src/engine/raft/hard-state.ts",
@@ -179,7 +179,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "first-member-feels-alone",
-    seed: 15,
+    seed: 3,
     rule: "P14",
     what: "A damaged member that began alone asks no other member.",
     file: "src/server/start/rebuilding.ts",
@@ -199,7 +199,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "lagging-mark-ends-abstention",
-    seed: 1,
+    seed: 5,
     rule: "P17",
     what: "A member that has lost its end abstains only up to a mark that lags.",
     file: "src/engine/storage/recovery/log-recovery.ts",
@@ -239,7 +239,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "rebuild-clears-vote",
-    seed: 3,
+    seed: 4,
     rule: "P14",
     what: "A rebuild forgets the vote of the present term.",
     file: "src/engine/storage/rebuild/rebuild.ts",
@@ -249,7 +249,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "force-beside-leader",
-    seed: 2,
+    seed: 1,
     rule: "B6",
     what: "--force-new-cluster succeeds while another member leads.",
     file: "src/client/forcing.ts",
@@ -259,7 +259,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "refused-force-strikes",
-    seed: 2,
+    seed: 1,
     rule: "B6",
     what: "A refused --force-new-cluster succeeds when it is retried.",
     file: "src/client/forcing.ts",
@@ -270,7 +270,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "force-beside-longer-log",
-    seed: 2,
+    seed: 1,
     rule: "B6",
     what: "--force-new-cluster ignores a running member with a longer log.",
     file: "src/client/health/force-guard.ts",
@@ -303,7 +303,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "claimed-cluster-stays",
-    seed: 2,
+    seed: 1,
     rule: "P19",
     what: "A member keeps its second cluster when the first one returns.",
     file: "src/server/start/bootstrap.ts",
@@ -313,7 +313,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "second-cluster-passes-check",
-    seed: 2,
+    seed: 39,
     rule: "P19",
     what: "A member serves a second cluster, and check does not tell.",
     file: "src/server/start/claims.ts",
@@ -324,7 +324,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "majority-bootstraps",
-    seed: 5,
+    seed: 4,
     rule: "P9",
     what: "A cluster is created although one of its first members is silent.",
     file: "src/server/start/bootstrap.ts",
@@ -334,7 +334,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "forked-candidate-elected",
-    seed: 3,
+    seed: 1,
     rule: "D5",
     what: "A candidate with another history gets votes.",
     file: "src/engine/node/checks/history-guard.ts",
@@ -374,7 +374,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "lost-state-needs-leader",
-    seed: 2,
+    seed: 1,
     rule: "P21",
     what: "A member without its state file can only rejoin.",
     file: "src/server/start/rebuilding.ts",
@@ -384,7 +384,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "lost-state-hides-lost-end",
-    seed: 5,
+    seed: 12,
     rule: "P21",
     what: "A new state file accepts a log that ends before its mark.",
     file: "src/engine/storage/rebuild/lost-state.ts",

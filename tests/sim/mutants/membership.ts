@@ -96,7 +96,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "removed-leader-stays",
-    seed: 1357,
+    seed: 2,
     rule: "M4",
     what: "A removed leader stays leader.",
     file: "src/engine/raft/transfer.ts",
@@ -106,7 +106,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "removed-leader-counts-itself",
-    seed: 8258,
+    seed: 12,
     rule: "M4",
     what: "A leader that is being removed counts itself as a voter.",
     file: "src/engine/raft/leader.ts",
@@ -176,7 +176,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "removed-server-never-candidate",
-    seed: 8808,
+    seed: 30,
     rule: "M4",
     what: "A server that is being removed starts no election, even if no other server can win.",
     file: "src/engine/raft/election.ts",
@@ -203,7 +203,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "added-as-voter",
-    seed: 41436,
+    seed: 1,
     rule: "M5",
     what: "A new server votes from the start.",
     file: "src/engine/raft/membership.ts",
@@ -221,7 +221,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "address-of-new-member-missing",
-    seed: 41436,
+    seed: 2,
     rule: "M5",
     what: "The transport does not get the address of a new member.",
     file: "src/engine/node/messenger.ts",
@@ -230,7 +230,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "joiner-votes-at-once",
-    seed: 8331,
+    seed: 5,
     rule: "P9",
     what: "A server that joins under the id of a removed one votes before it has caught up.",
     file: "src/engine/raft/hard-state.ts",
@@ -252,7 +252,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "change-answered-early",
-    seed: 41436,
+    seed: 1,
     rule: "M3",
     what: "A change is reported as done when it is in the leader's log.",
     file: "src/engine/node/proposer.ts",
@@ -262,7 +262,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "unfinished-change-denied",
-    seed: 6073,
+    seed: 3,
     rule: "C2",
     what: "A leader that steps down reports a change as not made, although it may still be committed.",
     file: "src/engine/node/proposer.ts",
@@ -272,7 +272,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "refused-change-made",
-    seed: 4681,
+    seed: 1,
     rule: "M2",
     what: "A change that is refused because too few voters respond is in the log already.",
     file: "src/engine/raft/membership.ts",
@@ -283,7 +283,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "voter-before-committed",
-    seed: 4681,
+    seed: 3,
     rule: "M5",
     what: "A leader says that a server is a voter already while its promotion is not committed.",
     file: "src/engine/raft/membership.ts",
@@ -293,7 +293,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "change-never-answered",
-    seed: 6073,
+    seed: 3,
     rule: "C5",
     what: "A leader that steps down leaves operators waiting for their changes.",
     file: "src/engine/node/proposer.ts",
@@ -321,7 +321,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "compacted-history-starts-with-latest",
-    seed: 3914,
+    seed: 1,
     rule: "M3",
     what: "A server that compacts its log forgets the members before a change that is not committed yet.",
     file: "src/engine/raft/configuration-history.ts",
@@ -331,7 +331,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "replaced-server-uses-old-members",
-    seed: 5141,
+    seed: 1,
     rule: "P9",
     what: "A replaced server goes back to earlier members while it reads the log again.",
     file: "src/engine/raft/configuration-history.ts",
@@ -354,7 +354,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "first-change-twice",
-    seed: 41436,
+    seed: 13,
     rule: "P9",
     what: "A replaced server ends when it gets the change after which it was created.",
     file: "src/engine/raft/configuration-history.ts",

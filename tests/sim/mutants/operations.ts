@@ -28,7 +28,7 @@ const LONG_LEASES: Partial<SimulationSettings> = {
 export const operationMutants: readonly Mutant[] = [
   {
     name: "place-of-value-kept",
-    seed: 5529,
+    seed: 1,
     rule: "G4",
     what: "A comparison of many values keeps their places, while their segment is collected.",
     file: "src/engine/kv/store/stored-version.ts",
@@ -60,7 +60,7 @@ export const operationMutants: readonly Mutant[] = [
   },
   {
     name: "old-revision-not-pinned",
-    seed: 1357,
+    seed: 5,
     rule: "G4",
     what: "A read of an old revision pins the present one.",
     file: "src/api/etcd/kv/kv-service.ts",
@@ -70,7 +70,7 @@ export const operationMutants: readonly Mutant[] = [
   },
   {
     name: "untold-changes-not-pinned",
-    seed: 14,
+    seed: 1,
     rule: "W7",
     what: "Changes are freed while the hub is still telling earlier ones.",
     file: "src/engine/watch/watch-hub.ts",
@@ -82,7 +82,7 @@ export const operationMutants: readonly Mutant[] = [
   },
   {
     name: "renewal-waits-for-long-write",
-    seed: 1357,
+    seed: 2,
     rule: "W5",
     what: "A lease ends while its renewals wait for a write to be applied.",
     file: "src/api/etcd/lease/lease-service.ts",
@@ -92,7 +92,7 @@ export const operationMutants: readonly Mutant[] = [
   },
   {
     name: "inherited-time-not-undone",
-    seed: 3634,
+    seed: 3,
     rule: "W5",
     what: "A renewal leaves the time that an earlier leader has saved.",
     file: "src/engine/lease/lease-times.ts",
@@ -102,7 +102,7 @@ export const operationMutants: readonly Mutant[] = [
   },
   {
     name: "expiry-ends-next-lease",
-    seed: 1357,
+    seed: 2,
     rule: "W5",
     what: "The expiry of a lease revokes a newer one with the same id.",
     file: "src/engine/lease/lease-clock.ts",

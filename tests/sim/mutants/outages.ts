@@ -23,7 +23,7 @@ export const outageMutants: readonly Mutant[] = [
   },
   {
     name: "restart-needs-dns",
-    seed: 3,
+    seed: 5,
     rule: "N1",
     what: "A member that starts ignores the saved addresses.",
     file: "src/server/peer-hint.ts",
@@ -67,7 +67,7 @@ export const outageMutants: readonly Mutant[] = [
   },
   {
     name: "only-first-address",
-    seed: 2,
+    seed: 1,
     rule: "N1",
     what: "Only the first address of a name is tried.",
     file: "src/net/dialing/dial.ts",

@@ -5,7 +5,7 @@ import type { Mutant } from "./mutant.ts";
 export const readMutants: readonly Mutant[] = [
   {
     name: "read-without-round",
-    seed: 3914,
+    seed: 2,
     rule: "L1",
     what: "A leader answers a read without confirming that it still leads.",
     file: "src/engine/raft/reads.ts",
@@ -15,7 +15,7 @@ export const readMutants: readonly Mutant[] = [
   },
   {
     name: "reads-before-noop",
-    seed: 3914,
+    seed: 1,
     rule: "L2",
     what: "A read at a new leader does not wait for the leader's no-op.",
     file: "src/engine/raft/reads.ts",
@@ -35,7 +35,7 @@ export const readMutants: readonly Mutant[] = [
   },
   {
     name: "read-joins-round",
-    seed: 3914,
+    seed: 2,
     rule: "L3",
     what: "A read is confirmed by a round that began before it.",
     file: "src/engine/raft/read-rounds.ts",
@@ -45,7 +45,7 @@ export const readMutants: readonly Mutant[] = [
   },
   {
     name: "another-terms-answer-confirms",
-    seed: 5141,
+    seed: 3,
     rule: "L1",
     what: "A reply from a later term confirms the leader.",
     file: "src/engine/raft/state.ts",
@@ -63,7 +63,7 @@ export const readMutants: readonly Mutant[] = [
   },
   {
     name: "read-index-of-noop",
-    seed: 41436,
+    seed: 1,
     rule: "L4",
     what: "A read sees only what was committed when the leader was elected.",
     file: "src/engine/raft/reads.ts",
@@ -81,7 +81,7 @@ export const readMutants: readonly Mutant[] = [
   },
   {
     name: "reader-joins-request",
-    seed: 3914,
+    seed: 3,
     rule: "L3",
     what: "A read uses the answer to a read index request that was sent before the read arrived.",
     file: "src/engine/node/linearizable-reads.ts",
@@ -101,7 +101,7 @@ export const readMutants: readonly Mutant[] = [
   },
   {
     name: "confirmed-reads-never-answered",
-    seed: 6073,
+    seed: 2,
     rule: "C5",
     what: "A confirmed read at a deposed leader waits for an entry that may never arrive.",
     file: "src/engine/node/linearizable-reads.ts",
@@ -121,7 +121,7 @@ export const readMutants: readonly Mutant[] = [
   },
   {
     name: "read-when-committed",
-    seed: 5141,
+    seed: 4,
     rule: "L4",
     what: "A read is answered when its index is committed, not when it is applied.",
     file: "src/engine/node/linearizable-reads.ts",

@@ -6,7 +6,7 @@ import { NEVER_US } from "../../../src/sim/settings.ts";
 export const rejoinMutants: readonly Mutant[] = [
   {
     name: "abstaining-votes",
-    seed: 5141,
+    seed: 1,
     rule: "P9",
     what: "A server that lost its votes with its disk votes.",
     file: "src/engine/raft/election.ts",
@@ -16,7 +16,7 @@ export const rejoinMutants: readonly Mutant[] = [
   },
   {
     name: "abstaining-is-candidate",
-    seed: 5141,
+    seed: 1,
     rule: "P9",
     what: "A server that lost entries with its disk starts an election.",
     file: "src/engine/raft/election.ts",
@@ -56,7 +56,7 @@ export const rejoinMutants: readonly Mutant[] = [
   },
   {
     name: "replaced-in-old-term",
-    seed: 41,
+    seed: 31,
     rule: "P9",
     what: "A replaced server starts in a term that is not above those of all others.",
     file: "src/server/legacy/rejoin-by-term.ts",

@@ -34,7 +34,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "truncates-matching-entries",
-    seed: 3634,
+    seed: 1,
     rule: "R3",
     what: "A follower replaces matching entries, and so drops those after an old, reordered request.",
     file: "src/engine/raft/follower.ts",
@@ -52,7 +52,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "match-index-falls",
-    seed: 3914,
+    seed: 15,
     rule: "R5",
     what: "A late success lowers the matchIndex of a follower.",
     file: "src/engine/raft/progress.ts",
@@ -71,7 +71,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "log-not-matched",
-    seed: 5141,
+    seed: 3,
     rule: "R6",
     what: "A follower accepts entries whatever the term of the previous one.",
     file: "src/engine/raft/follower.ts",
@@ -128,7 +128,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "window-shrinks",
-    seed: 3634,
+    seed: 5,
     rule: "R7",
     what: "Messages that are answered or lost during a snapshot count as in flight for ever.",
     file: "src/engine/raft/progress.ts",
@@ -139,7 +139,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "late-fsync-counts",
-    seed: 3914,
+    seed: 37,
     rule: "R8",
     what: "The fsync of truncated entries acknowledges the entries that replaced them.",
     file: "src/engine/raft/durability.ts",
@@ -167,7 +167,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "back-off-one-too-few",
-    seed: 3634,
+    seed: 1,
     rule: "R10",
     what: "After a conflict the leader continues one entry too late.",
     file: "src/engine/raft/leader.ts",

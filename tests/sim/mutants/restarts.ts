@@ -55,7 +55,7 @@ export const restartMutants: readonly Mutant[] = [
   },
   {
     name: "rebuild-drops-damaged-end",
-    seed: 8335,
+    seed: 4,
     rule: "P14",
     what: "A rebuild takes the last readable entry for the end of the log.",
     file: "src/engine/storage/rebuild/rebuild.ts",

@@ -17,7 +17,7 @@ const WRITES = "src/routing/write-routing.ts";
 export const routingMutants: readonly Mutant[] = [
   {
     name: "no-resend-in-new-term",
-    seed: 4681,
+    seed: 3,
     rule: "F7",
     what: "A write that waits for the former leader is not sent to the next one.",
     file: WRITES,

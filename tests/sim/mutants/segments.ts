@@ -112,7 +112,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "dead-bits-not-saved",
-    seed: 3914,
+    seed: 1,
     rule: "G2",
     what: "A checkpoint does not say which records are dead.",
     file: "src/engine/kv/state/kv-state.ts",
@@ -122,7 +122,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "dead-bits-not-frozen",
-    seed: 3914,
+    seed: 1,
     rule: "G2",
     what: "A checkpoint calls records dead that have died while it was written.",
     file: "src/engine/kv/store/value-segment.ts",
@@ -132,7 +132,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "segment-with-history-collected",
-    seed: 3914,
+    seed: 6,
     rule: "G2",
     what: "Changes of the history are collected into a base segment.",
     file: "src/engine/kv/store/segment-set.ts",
@@ -142,7 +142,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "named-segment-deleted",
-    seed: 3914,
+    seed: 52,
     rule: "G3",
     what: "A collected segment is deleted before the next checkpoint.",
     file: "src/engine/storage/values/value-files.ts",
@@ -162,7 +162,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "repeated-checkpoint-deletes-itself",
-    seed: 4681,
+    seed: 52,
     rule: "G3",
     what: "A checkpoint at the index of the last one gets its name, and is deleted in its place.",
     file: "src/engine/storage/running-storage.ts",
@@ -242,7 +242,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "segment-checksum-not-checked",
-    seed: 8258,
+    seed: 3,
     rule: "G6",
     what: "The files of a segment are loaded, sent and scrubbed without their checksums.",
     file: "src/engine/storage/values/segment-reading.ts",
@@ -252,7 +252,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "never-scrubbed",
-    seed: 5905,
+    seed: 1,
     rule: "G7",
     what: "Damage in data that nobody reads is not found.",
     file: "src/engine/node/repair/scrub-scheduler.ts",

@@ -27,7 +27,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "old-snapshot-removed-first",
-    seed: 4681,
+    seed: 1,
     rule: "S1",
     what: "The old snapshot is deleted before the new one is in use.",
     file: "src/engine/storage/running-storage.ts",
@@ -99,7 +99,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "missing-snapshot-accepted",
-    seed: 8792,
+    seed: 4,
     rule: "S2",
     what: "A server that has lost its snapshot starts without it.",
     file: "src/engine/storage/recovery/server-recovery.ts",
@@ -125,7 +125,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "log-removed-before-install",
-    seed: 8331,
+    seed: 2,
     rule: "S1",
     what: "The log is deleted before the state file names the snapshot that replaces it.",
     file: "src/engine/storage/log/disk-log.ts",
@@ -227,7 +227,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "conflicting-log-kept",
-    seed: 5529,
+    seed: 3,
     rule: "S3",
     what: "A follower takes its own log for the entries of the snapshot, because it is as long.",
     file: "src/engine/raft/snapshots.ts",
@@ -279,7 +279,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "heartbeats-starve",
-    seed: 4681,
+    seed: 5,
     rule: "S6",
     what: "A leader sends no heartbeats to a follower that gets a snapshot.",
     file: "src/engine/raft/leader.ts",
@@ -302,7 +302,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "snapshot-never-resent",
-    seed: 3914,
+    seed: 4,
     rule: "S6",
     what: "A leader waits forever for the reply to a lost snapshot.",
     file: "src/engine/raft/snapshots.ts",
@@ -339,7 +339,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "two-transfers-at-once",
-    seed: 6735,
+    seed: 5,
     rule: "S6",
     what: "A transfer begins while a chunk of the previous one to the same follower is in flight.",
     file: "src/engine/node/snapshots/snapshot-sender.ts",
@@ -349,7 +349,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "log-of-followers-removed",
-    seed: 5141,
+    seed: 1,
     rule: "S6",
     what: "A leader discards entries that a follower needs after the snapshot that it gets.",
     file: "src/engine/node/snapshots/snapshot-taker.ts",

@@ -15,7 +15,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "claim-keeps-staged-parts",
-    seed: 3,
+    seed: 5,
     rule: "Y2",
     what: "The parts of an interrupted load stay for the next agent.",
     file: "src/engine/kv/standby/take-step.ts",
@@ -77,7 +77,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "abort-keeps-seal",
-    seed: 1,
+    seed: 2,
     rule: "Y5",
     what: "The standby stays sealed when an abort lifts the fence.",
     file: "src/standby/takeover/exits.ts",
@@ -151,7 +151,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "unseen-fence-is-trusted",
-    seed: 5,
+    seed: 6,
     rule: "Y5",
     what: "A takeover opens the standby although it has lost sight of its fence.",
     file: "src/standby/takeover/takeover.ts",
@@ -229,7 +229,7 @@ export const standbyMutants: readonly Mutant[] = [
   },
   {
     name: "watch-far-behind",
-    seed: 2,
+    seed: 1,
     rule: "Y6",
     what: "An agent catches up any backlog by its watch.",
     file: "src/standby/alignment.ts",

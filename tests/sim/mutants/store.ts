@@ -35,7 +35,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "slow-watch-gets-change-twice",
-    seed: 6236,
+    seed: 18,
     rule: "W1",
     what: "A watch whose client reads slowly gets a change again.",
     file: "src/engine/watch/range-watch.ts",
@@ -61,7 +61,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "watch-splits-revision",
-    seed: 3914,
+    seed: 1,
     rule: "W2",
     what: "A watch that catches up gets a part of a revision.",
     file: "src/engine/watch/range-watch.ts",
@@ -81,7 +81,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "compacted-before-watches-know",
-    seed: 6236,
+    seed: 9,
     rule: "W3",
     what: "A compaction ends watches that were in step.",
     file: "src/engine/node/applier.ts",
@@ -180,7 +180,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "revocation-proposed-once",
-    seed: 8258,
+    seed: 6,
     rule: "W6",
     what: "A lease stays for ever if the command that revokes it is lost.",
     file: "src/engine/lease/lease-clock.ts",
@@ -227,7 +227,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "failed-transaction-runs-again",
-    seed: 3914,
+    seed: 1,
     rule: "C1",
     what: "A transaction that has changed nothing runs again when it is repeated, also after its client had the answer.",
     file: "src/engine/kv/state-machine.ts",

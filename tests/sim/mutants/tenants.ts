@@ -24,7 +24,7 @@ export const tenantMutants: readonly Mutant[] = [
   },
   {
     name: "write-only-sees-history",
-    seed: 3914,
+    seed: 1,
     rule: "H4",
     what: "A right to write shows the history of the keys.",
     file: "src/auth/rights.ts",
@@ -64,7 +64,7 @@ export const tenantMutants: readonly Mutant[] = [
   },
   {
     name: "write-bytes-without-value",
-    seed: 5529,
+    seed: 2,
     rule: "Q3",
     what: "A rate of written bytes counts only keys.",
     file: "src/api/limits/request-cost.ts",

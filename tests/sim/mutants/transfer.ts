@@ -35,7 +35,7 @@ export const transferMutants: readonly Mutant[] = [
   },
   {
     name: "old-timeout-now-accepted",
-    seed: 4681,
+    seed: 18,
     rule: "E5",
     what: "A server starts an election because a leader of an earlier term asked for it.",
     file: "src/engine/raft/election.ts",
@@ -45,7 +45,7 @@ export const transferMutants: readonly Mutant[] = [
   },
   {
     name: "pre-vote-during-transfer",
-    seed: 1357,
+    seed: 2,
     rule: "E9",
     what: "A server that must take over asks for pre-votes, which are denied because there is a leader.",
     file: "src/engine/raft/election.ts",
@@ -107,7 +107,7 @@ export const transferMutants: readonly Mutant[] = [
   },
   {
     name: "stops-without-transfer",
-    seed: 3634,
+    seed: 3,
     rule: "F4",
     what: "A leader stops without transferring leadership.",
     file: "src/engine/node/node.ts",
