@@ -247,15 +247,23 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "late-fsync-counts-after-install",
-    seed: 3914,
+    seed: 6,
     rule: "R8",
     what: "The fsync of entries that a snapshot replaced acknowledges the entries after the snapshot.",
     file: "src/engine/raft/durability.ts",
     find: "    this.#forgetFrom(commitIndex + 1);\n",
     replace: "",
+    // Entries commit slowly, so the log of a deposed leader reaches beyond the next leader's snapshot.
     focus: {
-      ...LEFT_BEHIND,
-      disk: { latencyMinUs: 50, latencyMaxUs: 20_000, fsyncError: 0, slow: 0.1, slowMaxUs: 500_000 },
+      ...INSTALLS,
+      clients: 30,
+      keys: 30,
+      thinkTimeUs: 1000,
+      maxBatchEntries: 1,
+      maxInflight: 1,
+      faults: ["partition", "pause"],
+      disk: diskOf(5000, 20_000),
+      network: networkOf(10_000, 30_000),
     },
   },
   {
