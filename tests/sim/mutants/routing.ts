@@ -57,7 +57,7 @@ export const routingMutants: readonly Mutant[] = [
   },
   {
     name: "lost-forward-counts-as-unseen",
-    seed: 8352,
+    seed: 3,
     rule: "C2",
     what: "A write whose message got no reply counts as not sent.",
     file: WRITES,
@@ -74,7 +74,7 @@ export const routingMutants: readonly Mutant[] = [
   },
   {
     name: "unknown-outcome-says-leader-changed",
-    seed: 5905,
+    seed: 2,
     rule: "C7",
     what: "A write that may still commit gets an error on which clients send it again.",
     file: "src/api/etcd/store-access.ts",
@@ -84,7 +84,7 @@ export const routingMutants: readonly Mutant[] = [
   },
   {
     name: "new-ids-on-resend",
-    seed: 6236,
+    seed: 6,
     rule: "C1",
     what: "A write that waits for the former leader goes to the next one with other ids.",
     file: WRITES,
@@ -96,7 +96,7 @@ export const routingMutants: readonly Mutant[] = [
   },
   {
     name: "frontend-ids-dropped",
-    seed: 3914,
+    seed: 1,
     rule: "C1",
     what: "A member gives its own ids to a call that a frontend may send again.",
     file: "src/api/etcd/store-access.ts",
@@ -116,7 +116,7 @@ export const routingMutants: readonly Mutant[] = [
   },
   {
     name: "abandoned-write-reported-committed",
-    seed: 3914,
+    seed: 3,
     rule: "R4",
     what: "A leader that gives up on forwarded writes replies that they are committed.",
     file: "src/routing/forward-handler.ts",
