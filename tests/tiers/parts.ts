@@ -12,6 +12,9 @@ const KUBERNETES: readonly Tool[] = [...NETWORKS, "go", "curl", "kube-apiserver"
 
 const testsWith = (pattern: string): string => `$(grep -rlE --include='*.test.ts' '${pattern}' tests)`;
 
+/** The functions that declare long tests. The long tier loads only the files that name one. */
+export const LONG_DECLARERS = "longTest|testSeeds|browserTests|withEachServer";
+
 export const LONG_TESTS: Part = {
   name: "tests",
   minutes: 6,
@@ -19,7 +22,7 @@ export const LONG_TESTS: Part = {
     "RAFTKV_LONG_TESTS=1 bun test --parallel=3 --timeout 600000",
     `--reporter=junit --reporter-outfile=${LONG_REPORT}`,
     `--test-name-pattern '${RegExp.escape(LONG_LABEL)}'`,
-    testsWith("longTest|testSeeds|browserTests"),
+    testsWith(LONG_DECLARERS),
   ].join(" "),
   tools: [...NETWORKS, "chromium", "go", "helm", "openssl", "promtool", "strace"],
 };
