@@ -26,7 +26,13 @@ export async function runJob(job: Job, directory: string): Promise<readonly Outc
     [...ISOLATED, process.execPath, join(import.meta.dir, "run/worker.ts"), JSON.stringify(job)],
     {
       // RAFTKV_EXECUTABLE keeps the harness from running make.
-      env: { ...LATE_JIT, PATH: process.env["PATH"], TMPDIR: directory, RAFTKV_EXECUTABLE: job.program },
+      env: {
+        ...LATE_JIT,
+        RAFTKV_WARM_UP: process.env["RAFTKV_WARM_UP"] ?? "1",
+        PATH: process.env["PATH"],
+        TMPDIR: directory,
+        RAFTKV_EXECUTABLE: job.program,
+      },
       stderr: "pipe",
       timeout: JOB_TIMEOUT_MS,
       killSignal: "SIGKILL",

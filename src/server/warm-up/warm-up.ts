@@ -28,7 +28,7 @@ export function shouldWarmUp({ setting, hasJit, cores, memoryBytes }: WarmUpCond
   return !isOff && hasJit && cores >= MIN_CORES && memoryBytes >= MIN_MEMORY_BYTES;
 }
 
-/** Resolves when the scratch cluster is gone. A failure is only logged. */
+/** Resolves when the scratch cluster is gone. A failed call or member is only logged, but a bug in a handler ends the process. */
 export async function warmUp(
   { system, log, use, stop }: WarmingMember,
   maxRounds: number = ROUNDS,

@@ -40,8 +40,7 @@ var activities = []activity{
 		return err
 	}},
 	{"watches", 20, func(ctx context.Context, t *trial, n int) error {
-		created := <-t.client.Watch(ctx, fmt.Sprint("/w/", n), etcd.WithPrefix(), etcd.WithCreatedNotify())
-		return created.Err()
+		return awaitWatch(ctx, t.client, fmt.Sprint("/w/", n))
 	}},
 	{"locks", 1, func(ctx context.Context, t *trial, n int) error {
 		session, err := concurrency.NewSession(t.client, concurrency.WithContext(ctx))
@@ -54,8 +53,7 @@ var activities = []activity{
 	{"connections", 5, func(ctx context.Context, t *trial, n int) error {
 		other := t.connect(n % members)
 		defer other.Close()
-		created := <-other.Watch(ctx, "/pods/", etcd.WithPrefix(), etcd.WithCreatedNotify())
-		return created.Err()
+		return awaitWatch(ctx, other, "/pods/")
 	}},
 	{"abandoned", 0.5, func(ctx context.Context, t *trial, _ int) error {
 		ctx, cancel := context.WithTimeout(ctx, 3*time.Millisecond)
@@ -81,6 +79,14 @@ var activities = []activity{
 	}},
 }
 
+func awaitWatch(ctx context.Context, client *etcd.Client, prefix string) error {
+	first := <-client.Watch(ctx, prefix, etcd.WithPrefix(), etcd.WithCreatedNotify())
+	if !first.Created {
+		return fmt.Errorf("the watch was not created: %v", first.Err())
+	}
+	return first.Err()
+}
+
 var resources = []struct {
 	name string
 	of   func(*launcher.Member) int
@@ -99,6 +105,9 @@ func endurance(program, directory string) (goals []goal) {
 	var load sync.WaitGroup
 	load.Go(func() {
 		for range t.client.Watch(running, "/", etcd.WithPrefix(), etcd.WithPrevKV()) {
+		}
+		if running.Err() == nil {
+			panic("the watch of all keys has ended")
 		}
 	})
 	for _, a := range activities {
