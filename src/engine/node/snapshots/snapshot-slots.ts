@@ -1,7 +1,7 @@
 /**
  * Spreads the snapshots of the voters, whose logs reach the threshold with the same entry (S8). The indexes of the log are divided into
- * slots, which go to the voters in turn, with a gap after each. A voter takes a snapshot early, in a slot of its own. So no snapshot is
- * ever delayed, and no message or clock is needed.
+ * slots, which go to the voters in turn, with a gap after each. A voter takes a snapshot early, in a slot of its own. So the log never
+ * exceeds the threshold for it, and no message or clock is needed.
  */
 import type { LogIndex } from "../../raft/entry.ts";
 import type { RaftStatus } from "../../raft/raft.ts";
@@ -29,4 +29,10 @@ export function isOwnSlot(
   const roundEntries = 2 ** Math.floor(Math.log2((EARLY_SHARE * newEntries) / progress));
   if (voters.length < 2 || roundEntries < slots) return false;
   return Math.floor((appliedIndex / roundEntries) * slots) % slots === 2 * voters.indexOf(id);
+}
+
+/** Returns the share of the voters whose turn comes before this member's. */
+export function shareBefore({ id, configuration }: Pick<RaftStatus, "id" | "configuration">): number {
+  const voters = configuration.filter(({ voter }) => voter).map((member) => member.id);
+  return voters.includes(id) ? voters.indexOf(id) / voters.length : 0;
 }

@@ -20,7 +20,7 @@ import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import type { SnapshotWriter } from "../../storage/storage.ts";
 import { tightLogBytes } from "../upkeep/disk-policy.ts";
 import { CancellableWaits } from "./cancellable-waits.ts";
-import { isOwnSlot } from "./snapshot-slots.ts";
+import { isOwnSlot, shareBefore } from "./snapshot-slots.ts";
 import type { LogFeed } from "../feed/log-feed.ts";
 import type { NodeContext } from "../node-parts.ts";
 import type { RevisionStore } from "../../kv/store/revision-store.ts";
@@ -91,6 +91,8 @@ export class SnapshotTaker {
   /** When the last snapshot was begun, and `collectedBytes` of the segments then. */
   #lastMs = -Infinity;
   #collectedBytes = 0;
+  /** Since when a checkpoint is owed. */
+  #owedMs: number | null = null;
 
   constructor(node: NodeContext, feed: LogFeed) {
     this.#feed = feed;
@@ -117,6 +119,7 @@ export class SnapshotTaker {
     if (this.#appliedBytes - this.#quietBytes > QUIET_SHARE * machine.store.segments.tuning.segmentBytes) {
       [this.#quietMs, this.#quietBytes] = [nowMs, this.#appliedBytes];
     }
+    this.#owedMs = this.owesCheckpoint ? (this.#owedMs ?? nowMs) : null;
     if (this.#node.storage.keepsLog) this.#keepLog();
     if (this.#waits.isCancelled || this.#running !== null || diskSpace.isFull) return;
     if (nowMs < this.#notBeforeMs || machine.isApplying || machine.appliedIndex === 0) return;
@@ -125,7 +128,8 @@ export class SnapshotTaker {
     const share = nowMs - this.#busyMs < IDLE_MS ? SHARE : IDLE_SHARE;
     const dropsLog = this.#mayDropLog(status, nowMs) || this.#mustDropLog(status, nowMs);
     const isWanted = dropsLog || this.#callers.length > 0;
-    if (!isWanted && !this.#isDue(status, share) && !this.#freesSpace(nowMs) && !this.#mends(nowMs)) return;
+    if (!isWanted && !this.#isDue(status, share) && !this.#freesSpace(status, nowMs) && !this.#mends(nowMs))
+      return;
     const configuration = this.#appliedConfiguration();
     if (configuration.length === 0) {
       const why = "this server has not caught up with a cluster yet; retry later";
@@ -217,10 +221,14 @@ export class SnapshotTaker {
   }
 
   /** Returns whether a checkpoint would let files go: collected segments, or a snapshot from before the cluster version rose. */
-  #freesSpace(nowMs: number): boolean {
+  #freesSpace(status: RaftStatus, nowMs: number): boolean {
     const { storage, diskSpace } = this.#node;
     const pauseMs = diskSpace.isTight ? TIGHT_RECLAIM_MS : RECLAIM_MS;
     if (!this.#takesCheckpoints || nowMs < this.#lastMs + pauseMs) return false;
+    // After a compaction, all members collect at the same time (S8).
+    const isBusy = nowMs < this.#busyMs + RECLAIM_MS;
+    const turnMs = (this.#owedMs ?? -Infinity) + shareBefore(status) * RECLAIM_MS;
+    if (isBusy && !diskSpace.isTight && nowMs < turnMs) return false;
     return this.owesCheckpoint || storage.snapshotFile?.hasKeys === true;
   }
 
