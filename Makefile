@@ -164,7 +164,7 @@ dist/raftkv-%: | $(BUN_STAMP)
 	@mv $@.source/dist/raftkv $@ && rm -rf $@.source
 
 # An archive carries the manual and the files that it links to.
-MANUAL := LICENSE README.md config.ini src/README.md src/RULES.md src/sdk/types.ts src/web/README.md tests/README.md \
+MANUAL := LICENSE README.md config.ini src/README.md src/RULES.md src/sdk/types.ts src/web/README.md tests/README.md tests/bench/README.md \
 	$(wildcard docs/* proto/README.md proto/*.proto proto/etcd/*.proto)
 
 # Bun downloads its runtime for another platform from npm.

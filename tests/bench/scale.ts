@@ -20,7 +20,7 @@
  *
  * `make sweep` passes -sweep, which runs scale/sweep.go instead of the steps.
  *
- * ETCD_TOOLS=DIR names etcd, etcdctl and etcdutl. The members keep their files in TMPDIR. docs/performance.md describes the steps.
+ * ETCD_TOOLS=DIR names etcd, etcdctl and etcdutl. The members keep their files in TMPDIR. tests/bench/README.md describes the steps.
  */
 import { $ } from "bun";
 import { mkdtemp, rm, symlink } from "node:fs/promises";

@@ -1,4 +1,4 @@
-"""Counts the work of three members for one operation. See "Counts" in docs/performance.md. It needs h2load and perf.
+"""Counts the work of three members for one operation. See "Counts" in tests/bench/README.md. It needs h2load and perf.
 
 make cost [ARGS="OTHER-RAFTKV --no-etcd"]
 """

@@ -1,4 +1,4 @@
-"""Counts how often a member passes over each byte of a large value. See "Counts" in docs/performance.md.
+"""Counts how often a member passes over each byte of a large value. See "Counts" in tests/bench/README.md.
 
 python3 tests/bench/cost/passes.py RAFTKV...
 """

@@ -1,4 +1,4 @@
-// The step that measures what a standby costs its source. docs/performance.md has the method.
+// The step that measures what a standby costs its source. tests/bench/README.md has the method.
 package main
 
 import (
