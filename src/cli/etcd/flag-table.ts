@@ -51,9 +51,7 @@ function optionalFlag(help: string): Parameter<boolean | null> {
 /** The flags that RaftKV adds. They also count beside --config-file, so that etcd's file can stay as it is. */
 export const OWN_FLAGS = {
   insecure: flag("Not in etcd: let other machines connect without a certificate"),
-  "allow-weak-certificates": flag(
-    "Not in etcd: accept certificates with SHA-1 or short keys, as release 0.3 did",
-  ),
+  "allow-weak-certificates": flag("Not in etcd: accept certificates with SHA-1 or short keys"),
   rejoin: flag(
     "Not in etcd: create the files of this member again after its disk was lost, while a majority is running",
   ),
@@ -91,7 +89,7 @@ export const OWN_FLAGS = {
   ),
   "require-auth": flag("Not in etcd: refuse calls at the client ports while authentication is disabled"),
   "await-standby": flag(
-    'Not in etcd: refuse clients of a new cluster until "raftkv follow run" has claimed it, at a peer port',
+    'Not in etcd: refuse clients of a new cluster until "raftkv follow run" has connected to a peer port',
   ),
   restore: option(
     "FILE|ARCHIVE",
@@ -137,7 +135,7 @@ export const HONOURED = {
     "All members, as NAME=URL,NAME=URL. If not given, only this one. With --auto-join, also one NAME=URL with {n} in both",
   ),
   "discovery-srv": option("DOMAIN", label, "Take the members from the SRV records of this domain"),
-  "discovery-srv-name": option("SUFFIX", label, "Add this to the names of those records after a dash"),
+  "discovery-srv-name": option("SUFFIX", label, "A suffix for the service name in the SRV records"),
   "initial-cluster-state": option(
     "STATE",
     oneOf(["new", "existing"]),
@@ -212,7 +210,7 @@ export const HONOURED = {
     "Log to stderr, stdout or files. default and systemd/journal mean stderr",
     "default",
   ),
-  "log-output": option("TARGETS", texts, "As in etcd 3.4: counts if --log-outputs is default"),
+  "log-output": option("TARGETS", texts, "The name of --log-outputs in etcd 3.4"),
   "log-format": option(
     "FORMAT",
     oneOf(["json", "console"]),
@@ -239,7 +237,7 @@ export const HONOURED = {
   "client-cert-allowed-cn": option(
     "NAMES",
     texts,
-    "Serve only clients whose certificate has one of these common names. In etcd, only the file has this: allowed-cn",
+    "Serve only clients whose certificate has one of these common names",
   ),
   "client-cert-allowed-hostname": option(
     "NAMES",
@@ -269,7 +267,7 @@ export const HONOURED = {
     "Serve only members whose certificate is valid for one of these hosts",
   ),
   "peer-skip-client-san-verification": optionalFlag(
-    "Do not compare a member's certificate with the address that it calls from. If not given, only converted members compare",
+    "Do not compare a peer's certificate with its source address. On by default, except in members converted from etcd",
   ),
   "tls-min-version": option("VERSION", tlsVersion, "The oldest version of TLS: TLS1.2 or TLS1.3", "TLS1.2"),
   "tls-max-version": option("VERSION", tlsVersion, "The newest version of TLS"),
