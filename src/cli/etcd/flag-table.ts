@@ -153,7 +153,11 @@ export const HONOURED = {
     "simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=5m",
     "simple",
   ),
-  "auth-token-ttl": option("SECONDS", goInteger(0), "A simple token ends when it was not used for this long"),
+  "auth-token-ttl": option(
+    "SECONDS",
+    goInteger(0),
+    "Expire a simple token after this idle time. If not given, it lasts 24 hours",
+  ),
   "bcrypt-cost": option("N", goInteger(0), "The cost of new password hashes, from 4 to 31", "10"),
   "snapshot-count": option(
     "N",

@@ -53,4 +53,4 @@ export const MEMBER = argument(
 );
 
 /** For servers, frontends and the commands that call them. */
-export const ALLOW_WEAK = flag("Accept certificates with SHA-1 or short keys, as release 0.3 did");
+export const ALLOW_WEAK = flag("Accept certificates with SHA-1 or short keys");
