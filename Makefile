@@ -69,7 +69,7 @@ test: build $(VENV_STAMP) ## Run the quick tests; the last line counts them
 	wait $$pytest; python=$$?; trap - INT TERM; cat $(REPORTS)/python.txt; \
 	$(BUN) tests/tiers/quick.ts $$bun $$python
 
-test-long: build ## Run the long tests of CI, and install what they need; ARGS names parts; needs root
+test-long: build $(VENV_STAMP) ## Run the long tests of CI, and install what they need; ARGS names parts; needs root
 	$(BUN) tests/tiers/long.ts $(ARGS)
 
 tools: install ## Install the programs that make lint and make test use, with apt

@@ -55,6 +55,13 @@ export async function realEtcdutl(): Promise<string> {
   return path;
 }
 
+/** Resolves to etcd's command-line client. Needs Go. */
+export async function realEtcdctl(): Promise<string> {
+  const path = join(TOOLS, "etcdctl");
+  await $`go build -C ${join(ROOT, "tests")} -buildvcs=false -o ${path} ./conformance/go/etcdctl`;
+  return path;
+}
+
 function make(target: string): string {
   const { success, stdout, stderr } = Bun.spawnSync(["make", "-s", target], {
     cwd: ROOT,

@@ -1,13 +1,8 @@
-import { readFileSync } from "node:fs";
-import { join } from "node:path";
+import { blocksIn, readPage } from "../manual/pages.ts";
 
 /** Returns the code blocks of docs/clients.md that have this language. */
 export function examplesIn(language: "js" | "ts"): readonly string[] {
-  const page = readFileSync(join(import.meta.dir, "../../docs/clients.md"), "utf8");
-  return Array.from(
-    page.matchAll(new RegExp(`^\`{3}${language}\n(.+?)^\`{3}`, "gms")),
-    ([, code = ""]) => code,
-  );
+  return blocksIn(readPage("docs/clients.md"), language);
 }
 
 /** Returns the programs of that page by the name of their file. Their first line is the command that runs them. */
