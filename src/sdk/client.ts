@@ -63,9 +63,9 @@ export function newClient(connection: Connection): Client {
     holdings.close(budgetOf({ timeoutMs: options?.timeoutMs }, CLOSE_MS).deadline);
 
   return {
-    ...newStore(connection, TEXT, closing),
-    bytes: newStore(connection, BYTES, closing),
-    json: (schema) => newStore(connection, jsonCodec(schema), closing),
+    ...newStore(connection, TEXT, holdings),
+    bytes: newStore(connection, BYTES, holdings),
+    json: (schema) => newStore(connection, jsonCodec(schema), holdings),
     async lease(options = {}) {
       requireOptions(options, "ttl");
       return holdings.newLease(options.ttl, connection.budgetOf(options));

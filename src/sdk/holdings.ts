@@ -29,6 +29,10 @@ export class Holdings {
   readonly #works = new Set<Work>();
   /** The works from within which the present code was called. */
   readonly #enclosing = new AsyncLocalStorage<readonly Work[]>();
+  /** A write can take several calls, and the connection knows only the one in flight. */
+  #openWrites = 0;
+  #refusesWrites = false;
+  readonly #writesEnded = new AbortController();
   #closed: Promise<void> | null = null;
   #deadline: number | undefined;
 
@@ -49,6 +53,20 @@ export class Holdings {
     } finally {
       stop.abort();
     }
+  }
+
+  /** Returns a write for whose calls `close` waits. */
+  awaitedAtClose<Write extends (...args: never[]) => Promise<unknown>>(write: Write): Write {
+    return (async (...args) => {
+      if (this.#refusesWrites) throw new KvError("closed", "the client is closed");
+      this.#openWrites += 1;
+      try {
+        return await write(...args);
+      } finally {
+        this.#openWrites -= 1;
+        if (this.#refusesWrites && this.#openWrites === 0) this.#writesEnded.abort();
+      }
+    }) as Write;
   }
 
   async newLease(ttl: number | undefined, budget: Budget): Promise<HeldLease> {
@@ -116,6 +134,8 @@ export class Holdings {
       allAborted(works, deadline),
       allAborted(locks, Math.min(deadline, performance.now() + RELEASE_MS)),
     ]);
+    this.#refusesWrites = true;
+    if (this.#openWrites > 0) await allAborted([this.#writesEnded.signal], deadline);
     await this.#connection.finishWrites({ deadline });
     const running = [...this.#works];
     for (const { awaited } of running) awaited.abort();

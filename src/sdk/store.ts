@@ -1,6 +1,7 @@
 import { integerOf, keyOf, leaseIdOf, requireOptions } from "./arguments.ts";
 import type { Connection } from "../calling/connection.ts";
 import { KvError, invalidArgument } from "../calling/errors.ts";
+import type { Holdings } from "./holdings.ts";
 import { grant } from "./lease.ts";
 import { history, watch } from "./reading/changes.ts";
 import { count, listEntries, listKeys } from "./reading/lists.ts";
@@ -11,13 +12,13 @@ import type { Store } from "./types.ts";
 import { newUpdate } from "./update.ts";
 import { entryOf, type Codec } from "./values.ts";
 
-/** Returns the calls on keys, for one form of values. Watches end with `closing`, because `close` may wait for their consumer. */
+/** Returns the calls on keys, for one form of values. Watches end when `close` begins, because it may wait for their consumer. */
 export function newStore<Value, Input>(
   connection: Connection,
   codec: Codec<Value, Input>,
-  closing: AbortSignal,
+  holdings: Holdings,
 ): Store<Value, Input> {
-  return {
+  const store: Store<Value, Input> = {
     async get(key, options = {}) {
       requireOptions(options, "revision");
       const request = { key: keyOf(key), revision: integerOf(options.revision, "revision") };
@@ -79,7 +80,14 @@ export function newStore<Value, Input>(
     keys: (options) => listKeys(connection, options),
     count: (options) => count(connection, options),
     mirror: (options) => LiveMirror.open(connection, options, codec),
-    watch: (options) => watch(connection, options, codec, closing),
+    watch: (options) => watch(connection, options, codec, holdings.closing),
     history: (options) => history(connection, options, codec),
+  };
+  return {
+    ...store,
+    put: holdings.awaitedAtClose(store.put),
+    delete: holdings.awaitedAtClose(store.delete),
+    update: holdings.awaitedAtClose(store.update),
+    transaction: holdings.awaitedAtClose(store.transaction),
   };
 }

@@ -221,7 +221,7 @@ test("an update whose function hangs ends with its timeout, its signal or its cl
     await codeOf(
       client.update(
         "hung",
-        hang(() => client.close()),
+        hang(() => client.close({ timeoutMs: 50 })),
       ),
     ),
   ).toBe("closed");

@@ -1207,6 +1207,9 @@ class Holdings {
   #locksWithoutWork = new WeakMap;
   #works = new Set;
   #enclosing = new import_node_async_hooks.AsyncLocalStorage;
+  #openWrites = 0;
+  #refusesWrites = false;
+  #writesEnded = new AbortController;
   #closed = null;
   #deadline;
   constructor(connection) {
@@ -1222,6 +1225,20 @@ class Holdings {
     } finally {
       stop.abort();
     }
+  }
+  awaitedAtClose(write) {
+    return async (...args) => {
+      if (this.#refusesWrites)
+        throw new KvError("closed", "the client is closed");
+      this.#openWrites += 1;
+      try {
+        return await write(...args);
+      } finally {
+        this.#openWrites -= 1;
+        if (this.#refusesWrites && this.#openWrites === 0)
+          this.#writesEnded.abort();
+      }
+    };
   }
   async newLease(ttl, budget) {
     const lease = await this.untilClosing(budget, (step) => HeldLease.grant(this.#connection, ttl, step));
@@ -1281,6 +1298,9 @@ class Holdings {
       allAborted(works, deadline),
       allAborted(locks, Math.min(deadline, performance.now() + RELEASE_MS))
     ]);
+    this.#refusesWrites = true;
+    if (this.#openWrites > 0)
+      await allAborted([this.#writesEnded.signal], deadline);
     await this.#connection.finishWrites({ deadline });
     const running = [...this.#works];
     for (const { awaited } of running)
@@ -2837,8 +2857,8 @@ async function inTime(connection, budget, work) {
 }
 
 // src/sdk/store.ts
-function newStore(connection, codec, closing) {
-  return {
+function newStore(connection, codec, holdings) {
+  const store = {
     async get(key, options = {}) {
       requireOptions(options, "revision");
       const request = { key: keyOf(key), revision: integerOf(options.revision, "revision") };
@@ -2887,8 +2907,15 @@ function newStore(connection, codec, closing) {
     keys: (options) => listKeys(connection, options),
     count: (options) => count(connection, options),
     mirror: (options) => LiveMirror.open(connection, options, codec),
-    watch: (options) => watch(connection, options, codec, closing),
+    watch: (options) => watch(connection, options, codec, holdings.closing),
     history: (options) => history(connection, options, codec)
+  };
+  return {
+    ...store,
+    put: holdings.awaitedAtClose(store.put),
+    delete: holdings.awaitedAtClose(store.delete),
+    update: holdings.awaitedAtClose(store.update),
+    transaction: holdings.awaitedAtClose(store.transaction)
   };
 }
 
@@ -2923,9 +2950,9 @@ function newClient(connection) {
   };
   const close = async (options) => holdings.close(budgetOf({ timeoutMs: options?.timeoutMs }, CLOSE_MS).deadline);
   return {
-    ...newStore(connection, TEXT, closing),
-    bytes: newStore(connection, BYTES, closing),
-    json: (schema) => newStore(connection, jsonCodec(schema), closing),
+    ...newStore(connection, TEXT, holdings),
+    bytes: newStore(connection, BYTES, holdings),
+    json: (schema) => newStore(connection, jsonCodec(schema), holdings),
     async lease(options = {}) {
       requireOptions(options, "ttl");
       return holdings.newLease(options.ttl, connection.budgetOf(options));

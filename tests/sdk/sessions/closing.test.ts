@@ -145,3 +145,26 @@ test("close ends the watch of a work, which then releases its lock", async () =>
   await servers.resultOf(Promise.all([kv.close(), working]), 50);
   expect(servers.store.keys.size).toBe(0);
 });
+
+test("close lets writes of several steps finish", async () => {
+  using servers = new ScriptedServers();
+  const kv = newClient(servers.connect());
+  servers.a.before = () => pause(servers.clock, 100);
+  const writes = Promise.allSettled([
+    kv.put("expiring", "", { ttl: 60 }),
+    kv.update("count", () => "1"),
+    kv.json().update("slow", () => pause(servers.clock, 1000).then(() => 1)),
+  ]);
+  await servers.resultOf(kv.close(), 2000);
+  expect((await servers.resultOf(writes)).filter(({ status }) => status === "rejected")).toEqual([]);
+  expect([...servers.store.keys.keys()].toSorted()).toEqual(["count", "expiring", "slow"]);
+});
+
+test("close ends an update that hangs at its timeout", async () => {
+  using servers = new ScriptedServers();
+  const kv = newClient(servers.connect());
+  const updating = kv.update("k", forever);
+  const closing = kv.close({ timeoutMs: 1000 });
+  expect(await servers.codeOf(updating, 900)).toBe("pending");
+  expect([await servers.codeOf(updating, 200), await servers.codeOf(closing)]).toEqual(["closed", "ok"]);
+});
