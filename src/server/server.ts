@@ -88,15 +88,20 @@ const COMPILED_START_BYTES = 8 * 1024 * 1024;
 /**
  * Recovers the server's state and starts to serve. Rejects with RaftKvError: "failedPrecondition" or "corruption" when
  * the state cannot be used, "io" when a file or the port cannot be opened, and with the errors of createServer.
- * A caller that may try again passes `openPorts`, which then stay open.
+ * A caller that may try again passes `openPorts`, which then stay open. `earlier` has the events of a caller that has created the files.
  */
-export async function startServer(options: ServerOptions, openPorts?: OpenPorts): Promise<RunningServer> {
+export async function startServer(
+  options: ServerOptions,
+  openPorts?: OpenPorts,
+  earlier: Journal["events"] = [],
+): Promise<RunningServer> {
   if (openPorts === undefined) return startWithPorts(options.system, (own) => startServer(options, own));
   const { id, stateDirectory, version, listening, system } = options;
   const { clock } = system;
   const startMs = clock.nowMs();
   const ended = Promise.withResolvers<void>();
   const server = newProcess(options, ended.reject, openPorts);
+  for (const event of earlier) server.journal.receive(event);
   const { log, authenticator } = server;
   // Before the files: with an expired certificate, a start may wait for other members without end.
   const unwatchCertificates = server.certificates.start();

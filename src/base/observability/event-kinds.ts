@@ -24,6 +24,8 @@ export const EVENT_KINDS = {
   promoted: { level: "info", redacted: null },
   moved: { level: "info", redacted: "got another address" },
   rejoined: { level: "warn", redacted: null },
+  restored: { level: "warn", redacted: null },
+  converted: { level: "info", redacted: null },
   restoreUndone: { level: "warn", redacted: null },
   removed: { level: "info", redacted: null },
   upgraded: { level: "info", redacted: null },

@@ -180,8 +180,9 @@ class JoiningMember {
       throw new NeedsRebuildError(error, "the files could not be used: starting again to check them");
     }
     await this.#answerAs(null);
+    const restores = this.#server.journal?.events.filter(({ kind }) => kind === "restored");
     return this.#whileChosen("resume", own, (stop) =>
-      startServer({ ...this.#options, id: own.id, creation: null, stop }, this.#ports).catch(
+      startServer({ ...this.#options, id: own.id, creation: null, stop }, this.#ports, restores).catch(
         (error: unknown) => {
           if (stop.aborted && !(error instanceof NeedsRebuildError)) return nullIfExpected(error);
           this.#failedStart = { error: expectedError(error), atMs: clock.nowMs() };

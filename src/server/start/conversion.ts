@@ -70,6 +70,7 @@ export async function convert(server: NewServer, conversion: Conversion, stop: A
   log.info("converting the files of etcd", { directory: etcd.path, member: etcd.memberId });
   const setAside = await new ConvertingServer(server, conversion, log, stop).run();
   log.info("converted the files of etcd", { setAside });
+  server.journal?.keep({ kind: "converted", text: "converted the files of etcd" });
   if (etcd.isFenced) log.info("dropped the fence of etcd, which stays in its files", { setAside });
   if (etcd.hasV2Keys)
     log.warn("keys of etcd's API v2 were not converted: RaftKV does not serve that API", { setAside });

@@ -24,6 +24,7 @@ import { makeDirectoryDurably } from "../../engine/storage/fs/durable-files.ts";
 import { removeFile } from "../../engine/storage/fs/removal.ts";
 import { serverFiles } from "../../engine/storage/server-files.ts";
 import { pathsWhere } from "../../net/methods.ts";
+import type { Journal } from "../../api/journal/journal.ts";
 import { STARTING_REASON } from "../../client/server-clients.ts";
 import { GrpcError, STATUS } from "../../net/grpc/status.ts";
 
@@ -47,6 +48,8 @@ export interface NewServer extends TlsPorts {
   readonly further?: NonNullable<Listening["further"]>;
   /** Those of its process. Absent: its ports close when it has its files. */
   readonly openPorts?: OpenPorts;
+  /** That of its process. Absent: no events are recorded. */
+  readonly journal?: Pick<Journal, "keep" | "events">;
   /** Decides who may call while the port is held. Absent: there are no users. */
   readonly authority?: Authority;
   /** For the calls that are answered meanwhile. */

@@ -56,7 +56,7 @@ export async function openBackup(
 }
 
 export function logRestored(
-  { id }: NewServer,
+  { id, journal }: NewServer,
   path: string,
   { state, archived }: RestoreSource,
   bump: number,
@@ -68,6 +68,11 @@ export function logRestored(
     at: archived.timeMs === 0 ? null : timeText(archived.timeMs),
   };
   log.info("restored a backup", { path, keys, revision, ...origin });
+  journal?.keep({
+    kind: "restored",
+    member: id,
+    text: `restored a backup, and began at revision ${revision}`,
+  });
   if (bump === 0) log.warn(UNBUMPED_RISK);
 }
 

@@ -136,3 +136,22 @@ longTest("the events tell that a member has forced a new cluster", async () => {
   const { stdout } = await raftkv(["events", "--endpoints", members.clientUrl(0)]);
   expect(stdout).toContain("forced a new cluster");
 });
+
+for (const extra of [[], ["--auto-join"]]) {
+  longTest(`the events tell of a restore once, with the flags [${extra.join()}]`, async () => {
+    await using members = await Deployment.create({ style: "etcd" });
+    const run = async (n: number, ...args: string[]): Promise<string> =>
+      (await members.run(...args, "--address", members.clientAddress(n))).stdout;
+    await members.start(0);
+    await run(0, "put", "key", "value");
+    await run(0, "snapshot", "save", "backup");
+    expect(await run(0, "events")).not.toContain("restored");
+    for (let starts = 0; starts < 2; starts++) {
+      const member = await members.start(1, { flags: ["--restore=backup", ...extra] });
+      expect((await run(1, "events")).match(/restored a backup.*/g)).toEqual([
+        "restored a backup, and began at revision 2",
+      ]);
+      await member.stop("SIGTERM");
+    }
+  });
+}

@@ -1,6 +1,7 @@
 import { afterEach, beforeEach, expect, test } from "bun:test";
 import { mkdtemp, readdir, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
+import { Journal } from "../../../src/api/journal/journal.ts";
 import { Authenticator } from "../../../src/auth/identity.ts";
 import { Addresses } from "../../../src/client/addresses.ts";
 import { defaultConfig } from "../../../src/base/config/config.ts";
@@ -50,8 +51,10 @@ async function converted(name: string, stop: AbortSignal = new AbortController()
     tls: null,
     hosts: ["127.0.0.1"],
     port: basePort + id,
+    journal: new Journal({ ...OS_SYSTEM, id, processId: name, log: OS_SYSTEM.createLogger("server") }),
   };
   await convert(server, { etcd, ...members }, stop);
+  expect(server.journal.events).toMatchObject([{ kind: "converted", member: id }]);
   return server;
 }
 
