@@ -608,6 +608,8 @@ export interface ClusterStatus {
   readonly events: readonly ClusterEvent[];
   readonly memberId?: number;
   readonly changing?: boolean;
+  readonly certificateFile?: string;
+  readonly certificateSecondsLeft?: number;
 }
 
 export interface Comparison {

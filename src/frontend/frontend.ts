@@ -241,6 +241,7 @@ async function serve(
     membership,
     servers,
     version,
+    certificates,
     authorizeStart,
     savedRightsOf,
   });

@@ -10,6 +10,7 @@ import { failedStartReply, OK_REPLY, type FrontendReply } from "../../client/fro
 import type { Membership } from "../../client/membership.ts";
 import { withNames } from "../../client/member-names.ts";
 import { type JournalHandlers, statusEvents } from "../journal/journal-service.ts";
+import type { CertificateWatch } from "../../net/certificate-watch.ts";
 import { expiringClientsHandler } from "./expiring-clients.ts";
 
 /** How long WhoAmI waits for the first answer of a server. */
@@ -61,6 +62,8 @@ export interface FrontEndServiceOptions {
   readonly membership: Membership;
   readonly servers: ServerManager;
   readonly version: string;
+  /** Absent at a member, which reports its certificates in its vitals. */
+  readonly certificates?: Pick<CertificateWatch, "first">;
   /** Rejects with GrpcError if the caller may not start or stop servers on this machine, which may erase a cluster. */
   readonly authorizeStart: (call: CallContext) => Promise<void>;
   /** Resolves to the rights of the caller according to the files of this machine. */
@@ -153,7 +156,7 @@ async function removeMember(
 }
 
 async function clusterStatus(
-  { current, servers, version, timeline }: FrontEndServiceOptions,
+  { current, servers, version, timeline, certificates }: FrontEndServiceOptions,
   call: CallContext,
 ): Promise<Partial<ClusterStatus>> {
   const { connection } = current;
@@ -166,7 +169,9 @@ async function clusterStatus(
   const members: MemberStatus[] = [];
   for (const member of await connection.observe())
     members.push({ ...member, name: "", etcdId: "", supervised: servers.supervises(member) });
+  const first = certificates?.first;
   return {
+    ...(first && { certificateFile: first.file, certificateSecondsLeft: first.secondsLeft }),
     clusterId: connection.cluster.clusterId,
     members: withNames(members),
     version,

@@ -89,10 +89,10 @@ function near(kind: Kind, used: number, limit: number, text: string): readonly W
   return used >= share * limit ? [[kind, `uses ${Math.floor((100 * used) / limit)} % of ${text}`]] : [];
 }
 
-function certificateWarnings({
+export function certificateWarnings({
   certificateFile,
   certificateSecondsLeft = Infinity,
-}: Vitals): readonly Warning[] {
+}: Pick<Vitals, "certificateFile" | "certificateSecondsLeft">): readonly Warning[] {
   if (certificateSecondsLeft >= CERTIFICATE_WARNING_SECONDS) return [];
   const advice = `Replace ${certificateFile}; that needs no restart.`;
   if (certificateSecondsLeft < 0)

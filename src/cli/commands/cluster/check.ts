@@ -51,7 +51,7 @@ export const checkCommand = clientCommand({
   async run(values) {
     const { stop, timeout, dialer } = values;
     const endMs = systemClock.nowMs() + timeout;
-    const { main, strangers, notes } = await survey(values);
+    const { main, strangers, frontendProblems, notes } = await survey(values);
     const { address, members, arrivedMs } = main;
     const flags = callFlagsOf(values, address);
     using frontend = new FrontendClient(address, timeout, dialer);
@@ -67,6 +67,7 @@ export const checkCommand = clientCommand({
       ...source.problems.map((text) => problem("sourceRuns", null, text)),
       ...strangers.map((stranger) => strangerProblem(main, stranger, callFlagsOf(values, stranger.address))),
       ...clusterProblems(members, arrivedMs, verdicts, flags),
+      ...frontendProblems,
     ];
     return attention(members, problems, [
       ...notes,

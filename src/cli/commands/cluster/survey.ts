@@ -2,7 +2,8 @@
 import { askAll } from "../../../base/ask-all.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { FrontendClient } from "../../../client/frontend-client.ts";
-import type { ServedCluster } from "../../../client/problems.ts";
+import { certificateWarnings } from "../../../client/health/vital-warnings.ts";
+import { problem, type Problem, type ServedCluster } from "../../../client/problems.ts";
 import type { Dialer } from "../../../net/dialer.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import { clusterStatus } from "./status.ts";
@@ -23,6 +24,7 @@ export interface Survey {
   readonly main: ServedCluster & { readonly arrivedMs: number };
   /** The answers of other clusters. */
   readonly strangers: readonly ServedCluster[];
+  readonly frontendProblems: readonly Problem[];
   readonly notes: readonly string[];
 }
 
@@ -31,8 +33,11 @@ export async function survey({ addresses, timeout, dialer, tlsFiles }: Connectio
   const outcomes = await askAll(addresses, async (address) => {
     const timeoutMs = address === addresses[0] ? timeout : Math.min(timeout / 2, FURTHER_ADDRESS_MS);
     using frontend = new FrontendClient(address, timeoutMs, dialer);
-    const { clusterId, members } = await clusterStatus(frontend, address, tlsFiles);
-    return { address, clusterId, members, arrivedMs: Date.now() };
+    const status = await clusterStatus(frontend, address, tlsFiles);
+    const problems = certificateWarnings(status).map(([kind, text]) =>
+      problem(kind, null, `The frontend at ${address} ${text}`),
+    );
+    return { address, clusterId: status.clusterId, members: status.members, problems, arrivedMs: Date.now() };
   });
   const answers = outcomes.flatMap(({ answer }) => (answer instanceof RaftKvError ? [] : [answer]));
   const [main] = answers.toSorted(
@@ -43,6 +48,7 @@ export async function survey({ addresses, timeout, dialer, tlsFiles }: Connectio
     // Another view of the same cluster would hide that the first address is cut off.
     main: answers.find(({ clusterId }) => clusterId === main.clusterId) ?? main,
     strangers: answers.filter(({ clusterId }) => clusterId !== main.clusterId),
+    frontendProblems: answers.flatMap(({ problems }) => problems),
     notes: outcomes
       .filter(({ answer }) => answer instanceof RaftKvError)
       .map(({ member }) => `${member} reports no cluster, so it is not checked.`),

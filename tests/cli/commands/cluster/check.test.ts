@@ -286,3 +286,23 @@ longTest(
     await operator.runPrinted(output.replaceAll(String.raw`\"`, '"'), "snapshot save");
   },
 );
+
+longTest("check warns of a frontend's own certificate, until it is renewed", async () => {
+  await using cluster = await Deployment.create();
+  const issue = async (days: number): Promise<void> => {
+    const command = [EXECUTABLE, "cert", "server", "localhost", `--out=for-${days}`, `--days=${days}`];
+    expect(await cluster.spawn("cert", command).ended).toMatchObject({ code: 0 });
+    await cp(`${cluster.directory}/for-${days}`, `${cluster.directory}/used`, { recursive: true });
+  };
+  await issue(10);
+  cluster.launchFrontend("--start=1", "--tls=used");
+  const operator = new Operator(cluster, "--tls=used");
+  expect(await operator.finds("certificateExpires", `The frontend at ${cluster.frontendAddress}`)).toMatch(
+    /expires in 10 days. Replace .*tls\.crt/,
+  );
+  await issue(40);
+  await waitFor("the warning ends", async () => {
+    const { stdout } = await cluster.run("check", "--tls=used");
+    return stdout.includes("backup:") && !stdout.includes("The frontend at");
+  });
+});
