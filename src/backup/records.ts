@@ -11,6 +11,7 @@ import { RaftKvError } from "../base/errors.ts";
 import { bytesFromBase64, bytesFromJson } from "../base/json-bytes.ts";
 import type { Write } from "../engine/kv/commands/command.ts";
 import { describeFormat } from "../engine/storage/refusal.ts";
+import { printable } from "../base/observability/printable.ts";
 
 export interface LineContent extends Write {
   /** null: the key has no lease. */
@@ -59,7 +60,7 @@ export function parseJson(bytes: Uint8Array, place: RecordPlace): unknown {
     return text.trim() === "" ? undefined : JSON.parse(text);
   } catch (error) {
     if (!(error instanceof SyntaxError)) throw new LineError(place, "it is not UTF-8 text");
-    const cause = error.message.replace(/^JSON Parse error: /, "").replaceAll(/\p{Cc}/gu, " ");
+    const cause = printable(error.message.replace(/^JSON Parse error: /, ""));
     throw new LineError(place, `it is not JSON: ${shortened(cause)}`);
   }
 }

@@ -1,5 +1,5 @@
 /** Counts and logs the calls that reach a limit at this member, for quotas and rates alike. */
-import { printable } from "../../base/observability/log-line.ts";
+import { printable } from "../../base/observability/printable.ts";
 import type { Logger } from "../../base/observability/logger.ts";
 import { counter, type Metric, type Sample } from "../../base/observability/metrics.ts";
 import {

@@ -9,6 +9,7 @@
  * The first setting of a section may follow its header on the same line. Letter case does not matter in names.
  */
 import { RaftKvError } from "../errors.ts";
+import { printable } from "../observability/printable.ts";
 
 export interface IniSetting {
   /** "" before the first section. */
@@ -72,7 +73,7 @@ export function badSetting(path: string, { section, key, value }: IniSetting, ex
 
 function badLine(path: string, what: string, expected: string): RaftKvError {
   const line = `${path}: ${what}: expected ${expected}`;
-  return new RaftKvError("invalidArgument", line.replaceAll(/[\p{Cc}\u2028\u2029]/gu, " "));
+  return new RaftKvError("invalidArgument", printable(line));
 }
 
 function placeOf(section: string, key: string): string {
@@ -80,5 +81,6 @@ function placeOf(section: string, key: string): string {
 }
 
 function shown(value: string): string {
-  return JSON.stringify(value.length > MAX_SHOWN_LENGTH ? `${value.slice(0, MAX_SHOWN_LENGTH)}…` : value);
+  const text = printable(JSON.stringify(value)).slice(1, -1);
+  return text.length > MAX_SHOWN_LENGTH ? `"${text.slice(0, MAX_SHOWN_LENGTH)}…"` : `"${text}"`;
 }

@@ -7,6 +7,7 @@
  *
  *   12:00:00.000 WARN  server.storage  removed an incomplete record  file=log-1.bin bytes=17
  */
+import { printable } from "./printable.ts";
 
 /** From the least to the most important. */
 export const LOG_LEVELS = ["debug", "info", "warn", "error"] as const;
@@ -29,7 +30,7 @@ export interface LogEvent {
 /** Returns the line for programs, with its newline. */
 export function jsonLine({ timeMs, level, logger, message, fields }: LogEvent): string {
   const head = { time: new Date(timeMs).toISOString(), level, logger, message };
-  if (Object.keys(fields).length === 0) return `${JSON.stringify(head)}\n`;
+  if (Object.keys(fields).length === 0) return `${printable(JSON.stringify(head))}\n`;
   try {
     return `${printable(JSON.stringify({ ...head, fields }, toPlain))}\n`;
   } catch (error) {
@@ -40,14 +41,18 @@ export function jsonLine({ timeMs, level, logger, message, fields }: LogEvent): 
 /** Returns the line for a terminal, with its newline. Its time is UTC, as in the JSON form. */
 export function humanLine({ timeMs, level, logger, message, fields }: LogEvent): string {
   const time = new Date(timeMs).toISOString().slice(11, 23);
-  const parts = [`${time} ${level.toUpperCase().padEnd(5)} ${logger}`, oneLine(message), fieldsText(fields)];
+  const parts = [
+    `${time} ${level.toUpperCase().padEnd(5)} ${logger}`,
+    printable(message),
+    fieldsText(fields),
+  ];
   return `${parts.filter((part) => part !== "").join("  ")}\n`;
 }
 
 /** Returns "name=value" for each field, on one line. */
 export function fieldsText(fields: LogFields): string {
   return Object.entries(fields)
-    .map(([name, value]) => `${oneLine(name)}=${printable(humanValue(value))}`)
+    .map(([name, value]) => `${printable(name)}=${printable(humanValue(value))}`)
     .join(" ");
 }
 
@@ -81,7 +86,7 @@ function toPlain(_name: string, value: unknown): unknown {
 function humanValue(value: unknown): string {
   if (value instanceof Error) {
     const code = "code" in value && value.code !== undefined ? ` (${String(value.code)})` : "";
-    return oneLine(`${value.message}${code}`);
+    return `${value.message}${code}`;
   }
   if (typeof value === "string") return /^[\w.:/@+-]+$/.test(value) ? value : JSON.stringify(value);
   try {
@@ -89,17 +94,4 @@ function humanValue(value: unknown): string {
   } catch (error) {
     return `unprintable: ${String(error)}`;
   }
-}
-
-/** JSON leaves these as they are: control characters above U+007E, line separators, and what sets the direction of a line. */
-const UNPRINTABLE = /[\p{Cc}\u2028-\u202E\u2066-\u2069]/gu;
-
-/** Returns JSON that a terminal shows as text. */
-export function printable(json: string): string {
-  return json.replaceAll(UNPRINTABLE, (found) => `\\u${found.charCodeAt(0).toString(16).padStart(4, "0")}`);
-}
-
-/** Replaces line breaks, and control characters that a terminal would obey. */
-function oneLine(text: string): string {
-  return text.replaceAll(/[\p{Cc}\u2028\u2029]+/gu, " ");
 }

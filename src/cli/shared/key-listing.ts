@@ -4,7 +4,7 @@ import { bytesToJson } from "../../base/json-bytes.ts";
 import { keyToText, valueToText } from "./keys.ts";
 import { done, type CommandResult } from "./result.ts";
 import { renderTable } from "./table.ts";
-import { printText } from "./terminal.ts";
+import { printData } from "./terminal.ts";
 
 /**
  * Prints keys in their order, all from the same moment: a table, or a line of JSON for each. `fields` is added to each line of
@@ -20,7 +20,7 @@ export async function printKeys(
   const rows: (readonly string[])[] = [];
   for await (const page of past.keys(query)) {
     if (!json) for (const pair of page) rows.push(cellsOf(pair, keysOnly));
-    else if (!(await printText(page.map((pair) => jsonLine(pair, keysOnly, fields)).join("")))) break;
+    else if (!(await printData(page.map((pair) => jsonLine(pair, keysOnly, fields)).join("")))) break;
   }
   if (json) return { kind: "done", exitCode: 0, output: { stdout: null, stderr: null, json: null } };
   return done(renderTable(keysOnly ? ["KEY"] : ["KEY", "VALUE"], rows), {});

@@ -3,6 +3,7 @@ import { bytesFromBase64, bytesToJson, type JsonBytes } from "../../base/json-by
 import { keysWithPrefix } from "../../engine/kv/key-range.ts";
 import { flag } from "./command.ts";
 import { UsageError } from "./result.ts";
+import { printable } from "../../base/observability/printable.ts";
 
 /** The option of commands whose arguments are keys. */
 export const BASE64_OPTION = {
@@ -32,13 +33,10 @@ export function keyToJson(bytes: Buffer): JsonBytes {
   return bytesToJson(bytes.toString("latin1"));
 }
 
-/** Control characters, and those that set the direction of the rest of a line. */
-const UNPRINTABLE = /[\p{Cc}\u202A-\u202E\u2066-\u2069]/gu;
-
 /** Returns one line for people. Control characters are escaped, and bytes that are not text look as with --json. */
 export function keyToText(bytes: Buffer): string {
   const json = keyToJson(bytes);
-  return typeof json === "string" ? json.replaceAll(UNPRINTABLE, escaped) : JSON.stringify(json);
+  return typeof json === "string" ? printable(json) : JSON.stringify(json);
 }
 
 const MAX_SHOWN = 60;
@@ -47,9 +45,4 @@ const MAX_SHOWN = 60;
 export function valueToText(value: Buffer): string {
   const line = keyToText(value);
   return line.length > MAX_SHOWN ? `${line.slice(0, MAX_SHOWN).toWellFormed()}…` : line;
-}
-
-function escaped(character: string): string {
-  const quoted = JSON.stringify(character).slice(1, -1);
-  return quoted === character ? `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}` : quoted;
 }

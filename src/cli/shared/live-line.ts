@@ -1,3 +1,5 @@
+import { printable } from "../../base/observability/printable.ts";
+
 const INTERVAL_MS = 200;
 export const ERASE_LINE = "\r\u001B[K";
 const MEBIBYTE = 1024 * 1024;
@@ -11,7 +13,7 @@ export class LiveLine implements Disposable {
     const nowMs = performance.now();
     if (!process.stderr.isTTY || nowMs - this.#shownAtMs < INTERVAL_MS) return;
     this.#shownAtMs = nowMs;
-    process.stderr.write(`${ERASE_LINE}${text}`);
+    process.stderr.write(`${ERASE_LINE}${printable(text)}`);
   }
 
   /** Removes the line. */

@@ -3,8 +3,8 @@ import { serverId, type ValueReader } from "../../base/config/value-reader.ts";
 import { nullIfExpected, RaftKvError } from "../../base/errors.ts";
 import type { MemberId } from "../../engine/raft/entry.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
-import { keyToText } from "./keys.ts";
 import type { FrontendClient } from "../../client/frontend-client.ts";
+import { printable } from "../../base/observability/printable.ts";
 
 /** A server id, a name, or the hexadecimal id of etcd's API. */
 export type GivenMember = MemberId | string;
@@ -45,7 +45,7 @@ export async function detailsOf(frontend: FrontendClient, id: MemberId | null): 
 export const NAME_HEADINGS: readonly string[] = ["NAME", "ETCD ID"];
 
 export function nameCells({ name, etcdId }: MemberStatus): readonly (string | null)[] {
-  return [name ? keyToText(Buffer.from(name)) : null, etcdId || null];
+  return [name || null, etcdId || null];
 }
 
 export function namesToJson({ name, etcdId }: MemberStatus): object {
@@ -54,5 +54,5 @@ export function namesToJson({ name, etcdId }: MemberStatus): object {
 
 function describe(member: MemberStatus): string {
   const [name, etcdId] = nameCells(member);
-  return `${name ? `${name} ` : ""}at ${member.address}${etcdId ? `, etcd id ${etcdId}` : ""}`;
+  return `${name ? `${printable(name)} ` : ""}at ${member.address}${etcdId ? `, etcd id ${etcdId}` : ""}`;
 }

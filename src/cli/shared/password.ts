@@ -4,6 +4,7 @@ import { stat } from "node:fs/promises";
 import { ReadStream } from "node:tty";
 import { RaftKvError } from "../../base/errors.ts";
 import type { Account } from "../../calling/login.ts";
+import { printableLines } from "../../base/observability/printable.ts";
 
 const CTRL_C = "\u0003";
 const CTRL_U = "\u0015";
@@ -66,7 +67,7 @@ export function askPassword(prompt: string, option: string): string {
   stream.setRawMode(true);
   let line: string | null = null;
   try {
-    writeSync(terminal, prompt);
+    writeSync(terminal, printableLines(prompt));
     line = readLine(terminal);
   } finally {
     stream.setRawMode(false);

@@ -5,7 +5,7 @@ export type CommandResult = Done | Job | Service;
 
 /** What a command prints. With --json that is `json` alone. */
 export interface Output {
-  /** The result, without its last newline. */
+  /** The result, without its last newline. A string is always escaped, and bytes only at a terminal. */
   readonly stdout: string | Uint8Array | null;
   /** A remark or an error for people. */
   readonly stderr: string | null;

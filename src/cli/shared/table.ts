@@ -1,4 +1,5 @@
-import { styleText } from "node:util";
+import { coloured } from "./terminal.ts";
+import { printable } from "../../base/observability/printable.ts";
 
 /** null is shown as "-". Columns with numbers are aligned to the right. */
 export type Cell =
@@ -7,7 +8,7 @@ export type Cell =
 /** Longer cells do not widen their column. One key of a megabyte would add as much to every line. */
 const MAX_WIDTH = 200;
 
-/** Returns a table for stdout, coloured if that is a terminal. */
+/** Returns a table for stdout, coloured if that is a terminal. Each row is one line. */
 export function renderTable(headings: readonly string[], rows: readonly (readonly Cell[])[]): string {
   const columns = headings.map((heading, at) => {
     const cells = rows.map((row) => row[at] ?? null);
@@ -23,7 +24,7 @@ export function renderTable(headings: readonly string[], rows: readonly (readonl
       .map(({ width, isNumeric }, at) => {
         const cell = cells[at] ?? null;
         const text = isNumeric ? plain(cell).padStart(width) : plain(cell).padEnd(width);
-        return typeof cell === "object" && cell !== null ? styleText(cell.colour, text) : text;
+        return typeof cell === "object" && cell !== null ? coloured(cell.colour, text) : text;
       })
       .join("  ")
       .trimEnd();
@@ -32,5 +33,5 @@ export function renderTable(headings: readonly string[], rows: readonly (readonl
 
 function plain(cell: Cell): string {
   if (cell === null) return "-";
-  return typeof cell === "object" ? cell.text : String(cell);
+  return printable(typeof cell === "object" ? cell.text : String(cell));
 }

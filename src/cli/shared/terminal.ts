@@ -1,36 +1,71 @@
+/** Prints for all commands. Names, keys and errors may contain escape codes, so all text is escaped here. */
+import type { styleText } from "node:util";
 import { RaftKvError } from "../../base/errors.ts";
+import { printableLines } from "../../base/observability/printable.ts";
 import { ERASE_LINE } from "./live-line.ts";
 import type { Output } from "./result.ts";
+
+const ESC = "\u001B";
+
+/** Stands for ESC in the command's own codes until they are written. It is random, so that no stored text can contain it. */
+const TRUSTED_ESC = crypto.randomUUID();
+
+/** Marks escape codes that the terminal is to obey. Only the functions of this file can print the result. */
+export function trustedCodes(codes: string): string {
+  return codes.replaceAll(ESC, TRUSTED_ESC);
+}
+
+/** Colours the text if stdout is a terminal. Only the functions of this file can print the result. */
+export function coloured(colour: Parameters<typeof styleText>[0], text: string): string {
+  // Members load this file too, and should not keep node:util in memory for it.
+  const util = process.getBuiltinModule("node:util");
+  return trustedCodes(util.styleText(colour, printableLines(text)));
+}
+
+function escapedText(text: string): string {
+  return printableLines(text).replaceAll(TRUSTED_ESC, ESC);
+}
+
+/** Returns JSON or a value unchanged for a pipe or a file, and escaped for a terminal. */
+export function dataForStdout(data: string | Uint8Array): string | Uint8Array {
+  return process.stdout.isTTY ? printableLines(Buffer.from(data).toString()) : data;
+}
 
 /** Prints the output as text or JSON. Resolves when all of it is written, so that the process may exit. */
 export async function print({ stdout, stderr, json }: Output, asJson: boolean): Promise<void> {
   if (asJson) {
-    if (json !== null) await write(Bun.stdout, `${JSON.stringify(json)}\n`);
+    if (json !== null) await printData(`${JSON.stringify(json)}\n`);
     return;
   }
-  if (stdout !== null) await write(Bun.stdout, Buffer.concat([Buffer.from(stdout), Buffer.from("\n")]));
-  if (stderr !== null) await write(Bun.stderr, `${stderr}\n`);
+  if (typeof stdout === "string") await printText(`${stdout}\n`);
+  else if (stdout !== null) await printData(Buffer.concat([stdout, Buffer.from("\n")]));
+  if (stderr !== null) await write(Bun.stderr, `${escapedText(stderr)}\n`);
 }
 
 /** Prints a part of the output of a command that is still running. Resolves to false if nobody reads it any more. */
 export function printText(text: string): Promise<boolean> {
-  return write(Bun.stdout, text);
+  return write(Bun.stdout, escapedText(text));
+}
+
+/** Prints JSON or a value, which a program gets byte for byte. Resolves to false if nobody reads it any more. */
+export function printData(data: string | Uint8Array): Promise<boolean> {
+  return write(Bun.stdout, dataForStdout(data));
 }
 
 /** Prints a line for people on stderr, also with --json. It replaces a LiveLine. */
 export async function printRemark(line: string): Promise<void> {
-  await write(Bun.stderr, `${process.stderr.isTTY ? ERASE_LINE : ""}${line}\n`);
+  await write(Bun.stderr, `${process.stderr.isTTY ? ERASE_LINE : ""}${escapedText(line)}\n`);
 }
 
 /** Asks a person, and throws RaftKvError unless the answer is yes. A program that gives the input or takes the output is not asked. */
 export function confirmAtTerminal(question: string): void {
   if (!process.stdin.isTTY || !process.stdout.isTTY) return;
-  requireYes(prompt(`${question} [y/N]:`));
+  requireYes(prompt(`${escapedText(question)} [y/N]:`));
 }
 
 /** Asks on stderr, in a job: prompt() would block the handler of Ctrl-C. Rejects with RaftKvError unless the answer is yes. */
 export async function askAtTerminal(question: string, signal: AbortSignal): Promise<void> {
-  await write(Bun.stderr, `${question} [y/N]: `);
+  await write(Bun.stderr, `${escapedText(question)} [y/N]: `);
   const { createInterface } = await import("node:readline");
   const lines = createInterface({ input: process.stdin, terminal: false, signal });
   const answer = await new Promise<string | null>((resolve) => {

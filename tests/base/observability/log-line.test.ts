@@ -84,7 +84,7 @@ describe("a line at a terminal", () => {
 
   test("I1: contains no line breaks and no control characters", () => {
     const line = humanLine(event({ a: "x\ny", error: new Error("p\n\u001b[2Jq") }, "one\ntwo\u001b[31m"));
-    expect(line).toEndWith('one two [31m  a="x\\ny" error=p [2Jq\n');
+    expect(line).toEndWith('one\\ntwo\\u001b[31m  a="x\\ny" error=p\\n\\u001b[2Jq\n');
     const circle: Record<string, unknown> = {};
     circle["self"] = circle;
     expect(humanLine(event({ circle, gone: undefined }))).toContain("circle=unprintable: ");

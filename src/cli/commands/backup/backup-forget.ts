@@ -4,7 +4,6 @@ import { callBackup } from "../../shared/archive/backup-calls.ts";
 import { archivesOf } from "../../../client/health/archives.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { optionalArgument } from "../../shared/command.ts";
-import { keyToText } from "../../shared/keys.ts";
 import { done } from "../../shared/result.ts";
 import { freeText } from "../../shared/values.ts";
 
@@ -45,7 +44,7 @@ export const backupForgetCommand = clientCommand({
       );
     }
     await callBackup(values, "ForgetArchive", { clusterId, archive: name });
-    return done(`forgot the archive ${keyToText(Buffer.from(name))}; its objects stay`, {
+    return done(`forgot the archive ${name}; its objects stay`, {
       ok: true,
       archive: name,
     });

@@ -15,7 +15,6 @@ import { FrontendClient } from "../../../client/frontend-client.ts";
 import type { MemberStatus, MemberVerdict } from "../../../net/wire/wire.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { option } from "../../shared/command.ts";
-import { keyToText } from "../../shared/keys.ts";
 import { givenMember, serverOf } from "../../shared/named-member.ts";
 import { done, type Done } from "../../shared/result.ts";
 import { backupLines, problemLine } from "./status.ts";
@@ -27,6 +26,7 @@ import { callFlagsOf } from "../../shared/connection/call-flags.ts";
 import { formerSourceReport } from "../follow/former-source.ts";
 import { survey } from "./survey.ts";
 import type { CallFlags } from "../../../client/health/command-text.ts";
+import { printable } from "../../../base/observability/printable.ts";
 
 /** How long the followers get to receive what was committed when the command began. */
 const CATCH_UP_MS = 500;
@@ -103,7 +103,7 @@ function attention(
   const unchecked = members.flatMap(({ id, server }) => (server !== null && !server.vitals ? [id] : []));
   const lines = [
     ...(ok ? ["Nothing needs attention."] : problems.map(problemLine)),
-    ...notes.map((note) => `note: ${keyToText(Buffer.from(note))}`),
+    ...notes.map((note) => `note: ${printable(note)}`),
     ...unchecked.map(
       (id) =>
         `note: The fsyncs, memory, connections and certificates of server ${id} are not checked: it, or the process at --address, is too old.`,
@@ -138,6 +138,6 @@ async function stopAnswer(
     canStop ? `Server ${name} can be stopped now.` : `Do not stop server ${name} now.`,
     ...reasons,
   ];
-  const text = lines.map((line) => keyToText(Buffer.from(line))).join("\n");
+  const text = lines.map((line) => printable(line)).join("\n");
   return { ...done(text, { ok: canStop, id, reasons }), exitCode: canStop ? 0 : 1 };
 }

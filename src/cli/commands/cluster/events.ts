@@ -1,12 +1,11 @@
 import { setTimeout as sleep } from "node:timers/promises";
-import { styleText } from "node:util";
 import { EventList, decodeEvents } from "../../../api/journal/event-list.ts";
 import { droppedWarnings, eventsSince } from "../../../api/journal/journal-service.ts";
 import { MAX_JOURNAL_BYTES } from "../../../api/journal/journal.ts";
 import { mergeJournals } from "../../../api/journal/merge.ts";
 import { readRecords } from "../../../api/journal/record-file.ts";
 import { levelOf } from "../../../base/observability/event-kinds.ts";
-import { printable } from "../../../base/observability/log-line.ts";
+import { printable } from "../../../base/observability/printable.ts";
 import { isUnknownCall } from "../../../calling/meaning.ts";
 import { EVENTS_FILE, listServers, serverFiles } from "../../../engine/storage/server-files.ts";
 import { nativeRpc } from "../../../net/rpc-client.ts";
@@ -21,7 +20,7 @@ import { RaftKvError, expectedError } from "../../../base/errors.ts";
 import { chooseAddress } from "../../shared/connection/chosen-address.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { formatTime, localZone } from "../../../backup/undo/past-point.ts";
-import { printRemark, printText } from "../../shared/terminal.ts";
+import { printRemark, printText, coloured } from "../../shared/terminal.ts";
 
 const POLL_MS = 1000;
 const COLOURS = { info: [], warn: "yellow", error: "red" } as const;
@@ -143,9 +142,7 @@ async function printNew(
     const { events = [], members = [] } = reply instanceof RaftKvError ? {} : reply;
     for (const event of events.filter(({ id }) => !printed.has(id))) {
       printed.add(event.id);
-      const line = json
-        ? printable(JSON.stringify(eventJson(event, members, zone)))
-        : eventLine(event, members, zone);
+      const line = json ? JSON.stringify(eventJson(event, members, zone)) : eventLine(event, members, zone);
       if (!(await printText(`${line}\n`))) return;
     }
     await sleep(POLL_MS, null, { signal }).catch(() => {});
@@ -176,7 +173,7 @@ function eventLine(event: JournalEvent, members: readonly JournalSource[], zone:
     ...(author.length === 0 ? [] : [`(${author.join(" ")})`]),
     ...(repeats === 0 ? [] : [`(${repeats + 1} times until ${formatTime(lastMs, zone).slice(11, 19)})`]),
   ];
-  return `${formatTime(timeMs, zone)}  ${styleText(COLOURS[levelOf(kind)], printable(parts.join(" ")))}`;
+  return `${formatTime(timeMs, zone)}  ${coloured(COLOURS[levelOf(kind)], printable(parts.join(" ")))}`;
 }
 
 function eventJson(event: JournalEvent, members: readonly JournalSource[], zone: string): object {

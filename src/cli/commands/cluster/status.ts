@@ -7,7 +7,6 @@ import { reportedVersion } from "../../../engine/kv/cluster-version.ts";
 import { leaderOf } from "../../../net/wire/leader-of.ts";
 import type { ClusterStatus, MemberStatus } from "../../../net/wire/wire.ts";
 import { clientCommand } from "../../shared/client-command.ts";
-import { keyToText } from "../../shared/keys.ts";
 import { done } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
 import { NAME_HEADINGS, nameCells } from "../../shared/named-member.ts";
@@ -15,6 +14,7 @@ import { archivesOf, archiveText } from "../../../client/health/archives.ts";
 import type { TlsFiles } from "../../../net/grpc/tls/tls-credentials.ts";
 import { standbyNotes } from "../../../client/health/standby.ts";
 import { callFlagsOf } from "../../shared/connection/call-flags.ts";
+import { printable } from "../../../base/observability/printable.ts";
 
 const HEADINGS = [
   "ID",
@@ -84,13 +84,13 @@ export async function clusterStatus(
 
 export function backupLines(members: readonly MemberStatus[]): string {
   return archivesOf(members)
-    .map((archive) => keyToText(Buffer.from(`backup: ${archiveText(archive)}`)))
+    .map((archive) => printable(`backup: ${archiveText(archive)}`))
     .join("\n");
 }
 
-/** The name of a member may have control characters. */
+/** The name of a member may have a newline. */
 export function problemLine({ severity, text }: Problem): string {
-  return `${severity}: ${keyToText(Buffer.from(text))}`;
+  return `${severity}: ${printable(text)}`;
 }
 
 function versionText(version: number | null, members: readonly MemberStatus[]): string {

@@ -2,6 +2,7 @@
 import type { ClientLoad, LoadFigures, MemberLoad, PrefixLoad, TopReply } from "../../../net/wire/wire.ts";
 import { formatTime } from "../../../backup/undo/past-point.ts";
 import { keyToJson, keyToText } from "../../shared/keys.ts";
+import { printable } from "../../../base/observability/printable.ts";
 
 /** Infinity: there is no limit. */
 export interface Screen {
@@ -177,10 +178,6 @@ function short(value: number): string {
 
 function time(ms: number): string {
   return ms < 999.5 ? `${short(ms)}ms` : `${short(ms / 1000)}s`;
-}
-
-function printable(text: string): string {
-  return keyToText(Buffer.from(text));
 }
 
 /** Cuts a text to a width on the screen, where some characters take two places. */

@@ -10,14 +10,14 @@ import { MAX_ROWS, MAX_SECONDS } from "../../../net/wire/arguments.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { flag, option } from "../../shared/command.ts";
 import { done } from "../../shared/result.ts";
-import { printRemark, printText } from "../../shared/terminal.ts";
+import { printRemark, printText, trustedCodes, printData } from "../../shared/terminal.ts";
 import { pastTime, seconds } from "../../shared/values.ts";
 import { topJson, topText, type Screen } from "./top-view.ts";
 
 /** The terminal's second screen, without a cursor and without wrapping, and back. */
-const ENTER_SCREEN = "\u001B[?1049h\u001B[?25l\u001B[?7l";
-const LEAVE_SCREEN = "\u001B[?7h\u001B[?25h\u001B[?1049l";
-const CLEAR_SCREEN = "\u001B[H\u001B[J";
+const ENTER_SCREEN = trustedCodes("\u001B[?1049h\u001B[?25l\u001B[?7l");
+const LEAVE_SCREEN = trustedCodes("\u001B[?7h\u001B[?25h\u001B[?1049l");
+const CLEAR_SCREEN = trustedCodes("\u001B[H\u001B[J");
 
 const MIN_INTERVAL_MS = 100;
 const CTRL_C = 3;
@@ -122,7 +122,7 @@ async function follow(
       if (isLive) return printText(`${CLEAR_SCREEN}${line}`);
       return printRemark(line).then(() => true);
     }
-    if (json) return printText(`${JSON.stringify(topJson(reply))}\n`);
+    if (json) return printData(`${JSON.stringify(topJson(reply))}\n`);
     if (isLive) return printText(`${CLEAR_SCREEN}${topText(reply, screenSize())}`);
     return printText(`${topText(reply, { ...screenSize(), rows: Infinity })}\n\n`);
   };

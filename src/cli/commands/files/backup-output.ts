@@ -6,6 +6,7 @@ import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { stateFileServer } from "../../../engine/storage/server-files.ts";
 import type { Output } from "../../shared/result.ts";
 import { writeOutputFile } from "../../../backup/output-file.ts";
+import { dataForStdout } from "../../shared/terminal.ts";
 
 /** The files of a state directory and of etcd's data directory that a cluster needs. */
 const STATE_FILE = /^(?:server_\d+\.json|users_\d+\.jsonl|cluster\.json|secret|raftkv-id|member)$/;
@@ -29,7 +30,7 @@ export async function writeBackup(
 ): Promise<readonly string[]> {
   if (isStdout(file)) {
     // Bun takes an empty chunk for an empty file, and truncates what stdout refers to.
-    for await (const chunk of chunks) if (chunk.length > 0) await Bun.write(Bun.stdout, chunk);
+    for await (const chunk of chunks) if (chunk.length > 0) await Bun.write(Bun.stdout, dataForStdout(chunk));
     return [];
   }
   if (await belongsToServer(fs, file))

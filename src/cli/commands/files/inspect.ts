@@ -23,7 +23,7 @@ import { inputFile } from "../../../backup/backup-input.ts";
 import { argument, command } from "../../shared/command.ts";
 import type { Done } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
-import { printText } from "../../shared/terminal.ts";
+import { printData } from "../../shared/terminal.ts";
 import { filePath } from "../../shared/values.ts";
 
 export const inspectCommand = command({
@@ -58,7 +58,7 @@ export const inspectCommand = command({
       return {
         kind: "done",
         exitCode: stderr === null ? 0 : 1,
-        output: { stdout: lines, stderr, json: JSON.parse(exactJson(log)) },
+        output: { stdout: Buffer.from(lines), stderr, json: JSON.parse(exactJson(log)) },
       };
     }
     const records = fileRecords(fs, path);
@@ -88,14 +88,14 @@ async function printRecords(records: AsyncIterable<object>, asJson: boolean): Pr
     for await (const record of records) {
       lines += `${exactJson(record)}\n`;
       if (lines.length < PRINTED_LENGTH) continue;
-      if (!(await printText(lines))) break;
+      if (!(await printData(lines))) break;
       lines = "";
     }
   } catch (error) {
     damage = faultOf(error);
   }
   if (asJson && damage !== null) lines += `${exactJson({ damage })}\n`;
-  await printText(lines);
+  await printData(lines);
   const stderr = damage === null ? null : faultLine(damage);
   return { kind: "done", exitCode: damage === null ? 0 : 1, output: { stdout: null, stderr, json: null } };
 }

@@ -12,7 +12,8 @@ export const getCommand = clientCommand({
   name: "get",
   summary: "Print the value of a key",
   details:
-    "A newline follows the value. If the key does not exist, stdout stays empty and the exit code is 1. With --prefix, " +
+    "A pipe or a file gets the exact value and a newline. At a terminal, control characters are escaped. " +
+    "If the key does not exist, stdout stays empty and the exit code is 1. With --prefix, " +
     'the output is that of "raftkv list".',
   arguments: { key: argument(utf8Text, "The key, or the prefix") },
   options: {

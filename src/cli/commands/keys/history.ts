@@ -17,7 +17,7 @@ import { argument, flag, option } from "../../shared/command.ts";
 import { argumentBytes, BASE64_OPTION, keyToText, valueToText } from "../../shared/keys.ts";
 import { UsageError } from "../../shared/result.ts";
 import { renderTable, type Cell } from "../../shared/table.ts";
-import { printRemark, printText } from "../../shared/terminal.ts";
+import { printRemark, printText, printData } from "../../shared/terminal.ts";
 import { pastPoint, utf8Text } from "../../shared/values.ts";
 import { FROM_OPTIONS, openHistorySource } from "./past-options.ts";
 
@@ -62,7 +62,7 @@ export const historyCommand = clientCommand({
       count += changes.length;
       isPartial ||= page.isPartial;
       if (json) {
-        if (!(await printText(changes.map((change) => jsonLine(change, zone)).join("")))) break;
+        if (!(await printData(changes.map((change) => jsonLine(change, zone)).join("")))) break;
         continue;
       }
       for (const change of changes) rows.push(cellsOf(change, zone, prefix));

@@ -15,9 +15,10 @@ export const lockCommand = clientCommand({
   details:
     "Waits until the lock is free, runs the command, and releases the lock. The exit code is that of the command, which " +
     "gets the signals SIGINT, SIGTERM and SIGHUP.\n\n" +
-    "The command never runs without the lock: if the cluster cannot be reached for two thirds of --ttl, the command gets " +
-    "SIGTERM, and at the end of that time SIGKILL. It gets SIGKILL at once if the key of the lock is deleted. " +
-    "But if raftkv itself is killed with SIGKILL, the command goes on.",
+    "If the lock cannot be renewed for two thirds of --ttl, the command gets SIGTERM, and SIGKILL when all of --ttl has " +
+    "passed. It gets SIGKILL as soon as raftkv learns that the key of the lock was deleted.\n\n" +
+    "The command can still run while another process has the lock: if raftkv is killed with SIGKILL, if raftkv or its " +
+    "machine is paused, or until raftkv learns of a deleted key.",
   arguments: { name: argument(utf8Text, "The name of the lock") },
   rest: "COMMAND",
   options: {

@@ -15,7 +15,7 @@ import {
   valueToText,
 } from "../../shared/keys.ts";
 import { isMember } from "../../shared/connection/chosen-address.ts";
-import { printText } from "../../shared/terminal.ts";
+import { printText, printData } from "../../shared/terminal.ts";
 import { utf8Text } from "../../shared/values.ts";
 
 export const watchCommand = clientCommand({
@@ -56,7 +56,7 @@ export const watchCommand = clientCommand({
         const options = { signal, startsLocally, onOutage, ...(from !== null && { fromRevision: from }) };
         try {
           for await (const kv of new Watch(frontend.failover(login, !startsLocally), range, options))
-            if (!(await printText(json ? jsonLine(kv) : textLine(kv)))) break;
+            if (!(await (json ? printData(jsonLine(kv)) : printText(textLine(kv))))) break;
         } catch (error) {
           if (!hasCode(error, "compacted", "permissionDenied", "unauthenticated")) frontend.rethrow(error);
           throw new RaftKvError(

@@ -113,7 +113,7 @@ export const limitListCommand = clientCommand({
   async run(values) {
     const { limits, silentMembers } = await callLimits(values, LIST_LIMITS, { local: false });
     const table = renderTable(["FOR", "MEASURE", "LIMIT", "USED", "REACHED", "MODE"], limits.flatMap(rowsOf));
-    const silent = silentMembers.map((name) => keyToText(Buffer.from(name))).join(", ");
+    const silent = silentMembers.join(", ");
     const json = limits.map(({ limit, uses }) => ({
       ...limitJson(limit),
       used: Object.fromEntries(uses.map(({ measure, used }) => [measure, used ?? null])),

@@ -167,7 +167,7 @@ test("of a log file, the entries before any damage are printed as lines of JSON"
   await flipBit(log, size - 5);
   const damaged = await runCommand(["inspect", log]);
   expect([damaged.exitCode, damaged.output.stderr]).toEqual([1, expect.stringContaining(`${log}: byte `)]);
-  expect(damaged.output.stdout).toBe(lines.slice(0, -1).join("\n"));
+  expect(String(damaged.output.stdout)).toBe(lines.slice(0, -1).join("\n"));
 });
 
 test("P10: a missing path and a directory without a cluster are refused in one line", async () => {

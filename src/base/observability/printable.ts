@@ -1,0 +1,19 @@
+/** Escapes the characters that a terminal would obey. The escapes are those of JSON, so JSON keeps its meaning. */
+
+/** Control characters, line separators, and the characters that set the direction of a line. */
+const UNPRINTABLE = /[\p{Cc}\u2028-\u202E\u2066-\u2069]/gu;
+
+/** Returns the text as one line. Escaping the result again does not change it. */
+export function printable(text: string): string {
+  return text.replaceAll(UNPRINTABLE, escaped);
+}
+
+/** Escapes like `printable`, but keeps newlines and tabs. */
+export function printableLines(text: string): string {
+  return text.replaceAll(UNPRINTABLE, (found) => (found === "\n" || found === "\t" ? found : escaped(found)));
+}
+
+function escaped(character: string): string {
+  const quoted = JSON.stringify(character).slice(1, -1);
+  return quoted === character ? `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}` : quoted;
+}

@@ -1,0 +1,67 @@
+import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { Deployment } from "../../harness/deployment.ts";
+import { raftkvAtTerminal } from "../terminal-session.ts";
+import { raftkv } from "../raftkv-process.ts";
+
+setDefaultTimeout(300_000);
+
+const RAW = "a\u001B[31m\u009B\u202E\rz";
+const ESCAPED = String.raw`a\u001b[31m\u009b\u202e\rz`;
+
+let cluster: Deployment;
+
+beforeAll(async () => {
+  cluster = await Deployment.create();
+  await cluster.startFrontend();
+  await cluster.startRaft(1);
+  await cluster.put("key", RAW);
+});
+
+afterAll(() => cluster.close());
+
+async function piped(...args: readonly string[]): Promise<string> {
+  const { stdout, stderr } = await cluster.run(...args);
+  return stdout + stderr;
+}
+
+async function shown(...args: readonly string[]): Promise<string> {
+  const session = await raftkvAtTerminal(
+    [...args, "--address", cluster.frontendAddress],
+    [],
+    cluster.directory,
+  );
+  return session.shown;
+}
+
+test("names are escaped in sentences and tables, and cannot add a row", async () => {
+  expect(await piped("role", "add", RAW)).toBe(`created the role ${ESCAPED}\n`);
+  expect(await shown("role", "list")).toBe(`ROLE\n${ESCAPED}\n`);
+  await piped("user", "add", `${RAW}\nroot`, "--without-password");
+  expect(await piped("user", "list")).toBe(`USER\n${ESCAPED}\\nroot\n`);
+});
+
+test("errors are escaped", async () => {
+  expect(await piped("import", RAW)).toContain(ESCAPED);
+});
+
+test("a value is escaped only at a terminal", async () => {
+  expect(await piped("get", "key")).toBe(`${RAW}\n`);
+  expect(await shown("get", "key")).toBe(`${ESCAPED}\n`);
+  await cluster.put("lines", "ü\n\tb");
+  expect(await shown("get", "lines")).toBe("ü\n\tb\n");
+});
+
+test.each(["get key --json", "list --json", "export -"])(
+  "the JSON of %s is unchanged in a pipe",
+  async (line) => {
+    expect(await piped(...line.split(" "))).toContain(JSON.stringify(RAW));
+    expect(await shown(...line.split(" "))).toContain(`"${ESCAPED}"`);
+  },
+);
+
+test("the colours of a command reach the terminal", async () => {
+  const { stdout } = await raftkv(["status", "--address", cluster.frontendAddress], {
+    env: { FORCE_COLOR: "1" },
+  });
+  expect(stdout).toContain("\u001B[32mleader");
+});
