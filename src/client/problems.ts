@@ -15,12 +15,12 @@ import {
   discardAdvice,
   latestOf,
   majorityAdvice,
-  nameSuffix,
   spareVoters,
   type Situation,
 } from "./health/advice.ts";
 import { etcdctl, NO_FLAGS, raftkv, spaceAdvice, type CallFlags } from "./health/command-text.ts";
 import { incidentNotes, incidentWarnings } from "./health/incidents.ts";
+import { byId, type Naming } from "./health/naming.ts";
 
 /** The most severe first. An error means that writes fail, at one server or at all. */
 const KINDS = {
@@ -118,11 +118,6 @@ const NEED_SPACE: ReadonlySet<ProblemKind> = new Set([
 /** The members report at different moments, so under load they differ by fewer entries than this. */
 const BEHIND_ENTRIES = 10_000;
 
-/** Returns how a sentence names a server. */
-type Naming = (id: number) => string;
-
-const byId: Naming = (id) => `Server ${id}`;
-
 export const NO_LEADER: Problem = problem(
   "noLeader",
   null,
@@ -131,13 +126,14 @@ export const NO_LEADER: Problem = problem(
 
 /** Returns the problems that a client of this one server meets. */
 export function serverProblems(server: ServerHealth): readonly Problem[] {
+  const naming = byId([]);
   const leader = server.leaderId === undefined ? [NO_LEADER] : [];
   return sorted([
     ...leader,
     ...(server.standby ? [problem("standby", null, "A standby takes no writes.")] : []),
-    ...alarmProblems(server, byId, { members: [], flags: NO_FLAGS }),
-    ...historyProblems(server, byId),
-    ...ownProblems(server, byId),
+    ...alarmProblems(server, naming, { members: [], flags: NO_FLAGS }),
+    ...historyProblems(server, naming),
+    ...ownProblems(server, naming),
   ]);
 }
 
@@ -148,8 +144,8 @@ export function clusterProblems(
   /** Of `compareMembers`, if it has run. */
   verdicts?: readonly MemberVerdict[],
   flags: CallFlags = NO_FLAGS,
+  naming: Naming = byId(members),
 ): readonly Problem[] {
-  const named: Naming = (id) => `${byId(id)}${nameSuffix(members, id)}`;
   const leaderId = leaderOf({ members });
   const servers = members.flatMap(({ server }) => server ?? []);
   // A server that is behind may still have an alarm that has ended.
@@ -161,30 +157,34 @@ export function clusterProblems(
       // Such a member refuses to start, and the problem of its alarm has the advice.
       const hasAlarm = latest?.diverged?.some((each) => each.id === id) === true;
       const text = hasAlarm ? `does not serve at ${address}.` : absenceText(situation, member);
-      return [problem("unreachable", id, `${named(id)} ${text}`)];
+      return [problem("unreachable", id, `${naming.subject(id)} ${text}`)];
     }
     const isCutOff = leaderId !== null && leaderId !== id && leaderId !== server.leaderId;
-    const cutOff = `${named(id)} has no contact with the leader. If that lasts, check the network between them.`;
+    const cutOff = `${naming.subject(id)} has no contact with the leader. If that lasts, check the network between them.`;
     const lag = (latest?.lastApplied ?? 0) - server.lastApplied;
     const isBehind = lag >= BEHIND_ENTRIES && !isCutOff && !server.abstains;
-    const behind = `${named(id)} is ${lag} entries behind. If that lasts, check its disk, its CPU and its network.`;
+    const behind = `${naming.subject(id)} is ${lag} entries behind. If that lasts, check its disk, its CPU and its network.`;
     return [
       ...(isCutOff ? [problem("cutOff", id, cutOff)] : []),
-      ...linkWarnings(server, members).map((text) => problem("cutOff", id, `${named(id)} ${text}`)),
-      ...(isBehind ? [problem("behind", id, behind)] : []),
-      ...vitalWarnings(server).map(([kind, text]) => problem(kind, id, `${named(id)} ${text}`)),
-      ...incidentWarnings(server, flags).map(([kind, text]) => problem(kind, id, `${named(id)} ${text}`)),
-      ...clockWarnings(server, servers, callerMs).map((text) =>
-        problem("clockWrong", id, `${named(id)} ${text}`),
+      ...linkWarnings(server, members, naming).map((text) =>
+        problem("cutOff", id, `${naming.subject(id)} ${text}`),
       ),
-      ...ownProblems(server, named),
-      ...(leaderId === null || leaderId === id ? historyProblems(server, named) : []),
-      ...(verdicts === undefined ? [] : verdictProblems(id, verdicts, named)),
+      ...(isBehind ? [problem("behind", id, behind)] : []),
+      ...vitalWarnings(server).map(([kind, text]) => problem(kind, id, `${naming.subject(id)} ${text}`)),
+      ...incidentWarnings(server, flags).map(([kind, text]) =>
+        problem(kind, id, `${naming.subject(id)} ${text}`),
+      ),
+      ...clockWarnings(server, servers, callerMs).map((text) =>
+        problem("clockWrong", id, `${naming.subject(id)} ${text}`),
+      ),
+      ...ownProblems(server, naming),
+      ...(leaderId === null || leaderId === id ? historyProblems(server, naming) : []),
+      ...(verdicts === undefined ? [] : verdictProblems(id, verdicts, naming)),
     ];
   };
   const problems = sorted([
-    ...(leaderId === null ? [withoutLeader(situation)] : []),
-    ...(latest === undefined ? [] : alarmProblems(latest, named, situation)),
+    ...(leaderId === null ? [withoutLeader(situation, naming)] : []),
+    ...(latest === undefined ? [] : alarmProblems(latest, naming, situation)),
     ...(servers.some(({ vitals }) => vitals?.hasRefusingQuota) ? [limitProblem(flags)] : []),
     ...archivesOf(members)
       .flatMap((archive) => archiveWarnings(archive, flags))
@@ -192,7 +192,7 @@ export function clusterProblems(
     ...(latest?.standby ? standbyProblems(latest.standby, flags) : []).map(({ kind, text }) =>
       problem(kind, null, text),
     ),
-    ...versionProblems(servers),
+    ...versionProblems(servers, naming),
     ...members.flatMap(memberProblems),
   ]);
   const first = problems.find(({ kind }) => NEED_SPACE.has(kind));
@@ -210,13 +210,12 @@ function limitProblem(flags: CallFlags): Problem {
 export function clusterNotes(
   members: readonly MemberStatus[],
   flags: CallFlags = NO_FLAGS,
+  naming: Naming = byId(members),
 ): readonly string[] {
   const isDelaying = members.some(({ server }) => server?.vitals?.hasDelayingRate);
   const delays = `The rate of a limit has delayed calls within the last minute. ${raftkv(flags, "limit", "list")} shows which, and ${raftkv(flags, "top")} shows the clients. If they need more, raise that limit.`;
   const incidents = members.flatMap(({ id, server }) =>
-    server === null
-      ? []
-      : incidentNotes(server, flags).map((text) => `${byId(id)}${nameSuffix(members, id)} ${text}`),
+    server === null ? [] : incidentNotes(server, flags).map((text) => `${naming.subject(id)} ${text}`),
   );
   return [...standbyNotes(members), ...(isDelaying ? [delays] : []), ...incidents];
 }
@@ -227,7 +226,7 @@ export function backupLagOf(members: readonly MemberStatus[]): number | null {
   return lags.length === 0 ? null : Math.max(...lags);
 }
 
-function versionProblems(servers: readonly ServerStatus[]): readonly Problem[] {
+function versionProblems(servers: readonly ServerStatus[], naming: Naming): readonly Problem[] {
   const releases = Map.groupBy(
     servers,
     ({ version, supportedVersion }) => `${version} (up to cluster version ${supportedVersion || 1})`,
@@ -235,7 +234,7 @@ function versionProblems(servers: readonly ServerStatus[]): readonly Problem[] {
   if (releases.size < 2) return [];
   const each = Array.from(
     releases,
-    ([release, all]) => `${release} at server ${all.map(({ id }) => id).join(", ")}`,
+    ([release, all]) => `${release} at ${naming.mention(all.map(({ id }) => id))}`,
   );
   return [
     problem(
@@ -251,19 +250,19 @@ export function turnsClientsAway(problems: readonly Problem[]): boolean {
   return problems.some(({ kind }) => kind === "diskHangs" || kind === "commitHangs" || kind === "standby");
 }
 
-function withoutLeader(situation: Situation): Problem {
+function withoutLeader(situation: Situation, naming: Naming): Problem {
   const spare = spareVoters(situation.members);
   if (spare >= 0) return NO_LEADER;
   const slow = situation.members.find((member) => maySlowlyLead(member, situation));
   if (slow !== undefined) {
-    const text = `No leader has answered in time, but a voter still follows server ${slow.id}. The members may only be slow: check their load and their network, and ask again.`;
+    const text = `No leader has answered in time, but a voter still follows ${naming.mention([slow.id])}. The members may only be slow: check their load and their network, and ask again.`;
     return problem("noLeader", null, text);
   }
   const missing = `${-spare} more ${spare === -1 ? "server" : "servers"}`;
   return problem(
     "noMajority",
     null,
-    `There is no majority. Writes need ${missing}. ${majorityAdvice(situation)}`,
+    `There is no majority. Writes need ${missing}. ${majorityAdvice(situation, naming)}`,
   );
 }
 
@@ -296,7 +295,7 @@ export function strangerProblem(main: ServedCluster, stranger: ServedCluster, fl
 
 function alarmProblems(
   { alarms = [], diverged = [], forked = [], standby }: ServerHealth,
-  named: Naming,
+  naming: Naming,
   situation: Situation,
 ): readonly Problem[] {
   const disarm = etcdctl(situation.flags, "alarm", "disarm");
@@ -313,7 +312,7 @@ function alarmProblems(
         problem(
           "diverged",
           id,
-          `${named(id)} has the alarm CORRUPT: its data differs from that of the majority. ${discardAdvice(situation, id)}`,
+          `${naming.subject(id)} has the alarm CORRUPT: its data differs from that of the majority. ${discardAdvice(situation, id)}`,
         ),
       ),
   ];
@@ -322,17 +321,21 @@ function alarmProblems(
 const ROLLED_BACK =
   'Disks were rolled back, and it may have the only copy of acknowledged writes. Save its data before you replace it: see its log, and "Disks that were rolled back" in the manual.';
 
-function historyProblems({ id: own, forked = [] }: ServerHealth, named: Naming): readonly Problem[] {
+function historyProblems({ id: own, forked = [] }: ServerHealth, naming: Naming): readonly Problem[] {
   return forked.map(({ id }) =>
-    problem("otherHistory", id, `${named(id)} has another history than server ${own}. ${ROLLED_BACK}`),
+    problem(
+      "otherHistory",
+      id,
+      `${naming.subject(id)} has another history than ${naming.mention([own])}. ${ROLLED_BACK}`,
+    ),
   );
 }
 
-function verdictProblems(id: number, verdicts: readonly MemberVerdict[], named: Naming): readonly Problem[] {
+function verdictProblems(id: number, verdicts: readonly MemberVerdict[], naming: Naming): readonly Problem[] {
   const { state, why = "it did not respond" } = verdicts.find((each) => each.id === id) ?? {};
   if (state === "equal") return [];
-  const differs = `${named(id)} differs from other members: ${why}. Save the data of each, and see "The alarm CORRUPT" in the manual.`;
-  const unknown = `${named(id)} was not compared with the others: ${why}. If that lasts, read its log.`;
+  const differs = `${naming.subject(id)} differs from other members: ${why}. Save the data of each, and see "The alarm CORRUPT" in the manual.`;
+  const unknown = `${naming.subject(id)} was not compared with the others: ${why}. If that lasts, read its log.`;
   return [state === "differs" ? problem("keysDiffer", id, differs) : problem("notCompared", id, unknown)];
 }
 
@@ -348,7 +351,7 @@ function ownProblems(
     diskFailing,
     damagedValues = 0,
   }: ServerHealth,
-  named: Naming,
+  naming: Naming,
 ): readonly Problem[] {
   const all: readonly (readonly [boolean, ProblemKind, string])[] = [
     [stall === "disk", "diskHangs", "waits for a write to its disk, which hangs. Check the disk."],
@@ -382,7 +385,7 @@ function ownProblems(
   ];
   return all
     .filter(([applies]) => applies)
-    .map(([, kind, text]) => problem(kind, id, `${named(id)} ${text}`));
+    .map(([, kind, text]) => problem(kind, id, `${naming.subject(id)} ${text}`));
 }
 
 export function problem(kind: ProblemKind, serverId: number | null, text: string): Problem {

@@ -7,6 +7,7 @@ import type { SeriesPoint } from "../../src/net/wire/wire.ts";
 import { periodOf, queryOf } from "../../src/web/dashboard/charts/period.ts";
 import { CHARTS, stepsOf } from "../../src/web/dashboard/charts/series.ts";
 import { stoppedAt } from "../../src/web/dashboard/events/journal.ts";
+import { memberName } from "../../src/client/health/naming.ts";
 
 const IDLE: SeriesPoint = {
   timeMs: 0,
@@ -123,5 +124,15 @@ test("a change names its time, its lease, and as much of its author as the membe
     "Jan 2, 2020, 14:05:06 · from 10.0.0.1:5 · by alice",
     "Jan 2, 2020, 14:05:06 · lease 20000000000001 expired",
     "Jan 2, 2020, 14:05:06 · lease ff revoked · by alice",
+  ]);
+});
+
+test("a member has its id only where its name does not identify it", () => {
+  const members = ["m1", "default", "default", ""].map((name, id) => ({ id, name }));
+  expect([0, 1, 3, 4].map((id) => memberName(members, id))).toEqual([
+    "m1",
+    "default (id 1)",
+    "member 3",
+    "member 4",
   ]);
 });

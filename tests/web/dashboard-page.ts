@@ -28,7 +28,7 @@ export function shows(within: Page | Locator, text: string | RegExp): Promise<vo
   return within.getByText(text).first().waitFor();
 }
 
-/** Waits until the page shows a leader other than `former`, and returns its name, such as "Server 1". */
+/** Waits until the page shows a leader other than `former`, and returns its name, such as "server-1". */
 export async function shownLeader(page: Page, former = ""): Promise<string> {
   return page.locator(`[data-role=Leader]:not([aria-label="${former}"]) h2`).innerText();
 }

@@ -10,6 +10,7 @@ import {
   shownLeader,
   shows,
 } from "./dashboard-page.ts";
+import { PATIENT } from "../harness/settings.ts";
 
 const longTest = browserTests();
 
@@ -76,7 +77,7 @@ longTest(
     page.on("dialog", (dialog) => void dialog.accept());
     const leader = await shownLeader(page);
     await shows(page.locator("[data-role=Follower]"), /\d ms$/);
-    const [stopped = "", killed = ""] = ["Server 0", "Server 1", "Server 2"].filter(
+    const [stopped = "", killed = ""] = ["server-0", "server-1", "server-2"].filter(
       (name) => name !== leader,
     );
     await button(region(page, stopped), "Stop").click();
@@ -85,7 +86,7 @@ longTest(
     await shows(region(page, killed), "Unreachable");
     await shows(page, "No majority");
     // The chart has the errors of members, and a frontend without a leader sends them no writes.
-    const survivor = Number(leader.replace("Server ", ""));
+    const survivor = Number(leader.replace("server-", ""));
     const etcd = site.adopt(new EtcdApi(site.cluster.address(survivor)), (api) => api.close());
     const writing = setInterval(() => void etcd.call("KV/Put", { key: bytes("a") }).catch(() => {}), 200);
     site.defer(() => clearInterval(writing));
@@ -93,10 +94,11 @@ longTest(
     expect(await region(page, "Throughput").locator("dd").first().innerText()).toBe("0/s");
     await shows(page, `The figures of ${killed} are missing`);
     await shows(page, `The records of ${killed} are missing`);
+    expect(await page.locator("main").innerText()).not.toMatch(/(server|member) \d+ /i);
     await inspect(page, "no-majority");
     await page.setViewportSize({ width: 375, height: 740 });
     const topOf = async (name: string): Promise<number> => (await region(page, name).boundingBox())?.y ?? NaN;
-    expect(await topOf("Problems")).toBeLessThan(await topOf("Server 0"));
+    expect(await topOf("Problems")).toBeLessThan(await topOf("server-0"));
 
     await page.getByRole("link", { name: "Keys" }).click();
     await shows(region(page, "Problems"), "There is no majority");
@@ -110,3 +112,20 @@ longTest(
     forgetFailedRequests(errors);
   },
 );
+
+longTest("slow calls are listed only on request", async (page) => {
+  await using site = await deploy(1, `${PATIENT}[Log]\nslow_call_ms = 1\n`);
+  // Hashing a password takes more than a millisecond.
+  await site.etcd.call("Auth/UserAdd", { name: "alice", password: "password" });
+  await site.cluster.put("large", "x".repeat(1_000_000));
+  await page.goto(site.url);
+  const events = region(page, "Events");
+  await shows(events, "server-0 was elected");
+  expect(await events.innerText()).not.toContain("slow call");
+  await page.getByLabel("Show warnings from the logs").check();
+  await shows(events, "slow call");
+  await page.getByLabel("Show warnings from the logs").uncheck();
+  await page.getByLabel("Search events").fill("slow");
+  await shows(events, "slow call");
+  await page.close();
+});

@@ -50,12 +50,12 @@ longTest(
     await page.goto(`${site.url}#cluster?range=5m`);
     await shows(page, "There is no cluster yet");
     await inspect(page, "no-cluster");
-    await button(page, "Start 3 servers").click();
+    await button(page, "Start 3 members").click();
     await shows(page, "Healthy");
     const load = site.cluster.run("bench", "--rate", "100", "--reads", "0.7", "--duration", "20");
     await shows(region(page, "Throughput"), /^[1-9].*\/s$/);
     await shows(region(page, "Latency"), /\d ms$/);
-    await shows(region(page, "Server 0"), /\d MB$/);
+    await shows(region(page, "server-0"), /\d MB$/);
 
     const first = await shownLeader(page);
     await button(page, "Make leader").first().press("Enter");
@@ -78,7 +78,7 @@ longTest(
     await shows(region(page, "Events").getByRole("list"), first);
     await page.getByLabel("Search events").fill("");
     await site.cluster.startServer(3);
-    await shows(page, "Server 3 was added");
+    await shows(page, "server-3 was added");
     expect(errors).toEqual([]);
 
     await site.cluster.stopFrontend("SIGKILL");

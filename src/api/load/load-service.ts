@@ -11,6 +11,7 @@ import type { Identity } from "../../engine/storage/identity.ts";
 import { type MemberAnswer, askMembers } from "../ask-members.ts";
 import { KEPT_MS, MINUTE_MS, RECENT_MS, startOf, stepFor } from "../series/points.ts";
 import type { SeriesRecorder } from "../series/series-recorder.ts";
+import { memberName } from "../../client/health/naming.ts";
 
 const DEFAULT_SECONDS = 5;
 const DEFAULT_ROWS = 20;
@@ -45,7 +46,7 @@ export function loadService(current: CurrentCluster, own: OwnLoad | null): Handl
       return askMembers(request, (all) => {
         const answers = all.map((answer) => onlyAt(atMs, answer));
         if ((own === null || atMs !== undefined) && answers.every(({ reply }) => reply === null)) {
-          const reasons = answers.map(({ id, error }) => `member ${id}: ${error}`);
+          const reasons = answers.map(({ id, error }) => `${memberName(own?.names() ?? [], id)}: ${error}`);
           throw new RaftKvError("failedPrecondition", `no member has told its load: ${reasons.join("; ")}`);
         }
         return { ...addedUp(answers, limit, own?.names() ?? []), ...(atMs !== undefined && { atMs }) };

@@ -8,6 +8,7 @@ import type { MemberStatus, ServerStatus } from "../../net/wire/wire.ts";
 import { bestSurvivor } from "../survivor.ts";
 import { quotedCommand, raftkv, type CallFlags } from "./command-text.ts";
 import { causeSentence, failureText, isHiddenByNetwork } from "./connections.ts";
+import { byId, nameSuffix, type Naming } from "./naming.ts";
 
 /** With fewer voters, the others may not have every committed entry, so no member can rejoin. */
 export const MIN_VOTERS = 3;
@@ -34,12 +35,6 @@ export function canVote({ voter, server }: MemberStatus): boolean {
 export function spareVoters(members: readonly MemberStatus[]): number {
   const voters = members.filter(({ voter }) => voter);
   return voters.filter(canVote).length - majority(voters.length);
-}
-
-/** Returns what follows "Server 2". A default name would only repeat that. */
-export function nameSuffix(members: readonly Pick<MemberStatus, "id" | "name">[], id: number): string {
-  const name = members.find((member) => member.id === id)?.name;
-  return name && name !== `server-${id}` ? ` (${name})` : "";
 }
 
 /** Returns what follows the name of a member without a status. It may run all the same, behind a firewall or paused. */
@@ -96,14 +91,14 @@ export function replacementAdvice({ members, flags }: Situation, member: MemberS
 }
 
 /** Returns the sentences for a cluster without a majority. */
-export function majorityAdvice({ members }: Situation): string {
+export function majorityAdvice({ members }: Situation, naming: Naming = byId(members)): string {
   const survivor = bestSurvivor(members.flatMap(({ server }) => server ?? []));
   const ofMembers = members.flatMap(({ server }) => server?.vitals?.recoveryAdvice ?? []);
   if (ofMembers.length > 0) return ofMembers.find(Boolean) ?? NO_ADVICE_YET;
   const chosen =
     survivor === null
       ? "the member with the most complete log"
-      : `server ${survivor.id}${nameSuffix(members, survivor.id)}, whose log is the most complete of those that answer,`;
+      : `${naming.target(survivor.id)}, whose log is the most complete of those that answer,`;
   const force = members.every(({ supervised }) => supervised)
     ? `stop the frontend, and start it once with "--start ${members.length} ${FORCE_FLAGS}"`
     : `stop all members, and start ${chosen} once with "${FORCE_FLAGS}"`;
@@ -111,17 +106,21 @@ export function majorityAdvice({ members }: Situation): string {
     (members.some(isHiddenByNetwork) ? "Repair the connections first. " : "") +
     `Bringing the other members back with their files loses nothing. If their files are lost for good, ${force}. ` +
     "That loses the history, and the acknowledged writes that only the others had. " +
-    unrankedAdvice(members, survivor) +
+    unrankedAdvice(members, survivor, naming) +
     'An archive or a stopped member may have more: see "A lost majority" in the manual first.'
   );
 }
 
 /** A member that waits with damaged files reports no log, and may have the best one. */
-function unrankedAdvice(members: readonly MemberStatus[], survivor: ServerStatus | null): string {
+function unrankedAdvice(
+  members: readonly MemberStatus[],
+  survivor: ServerStatus | null,
+  naming: Naming,
+): string {
   const waiting = members.filter(({ waitsFor, supervised }) => waitsFor && !supervised).map(({ id }) => id);
   if (waiting.length === 0 || survivor?.lastLogTerm === undefined) return "";
   const end = `term ${survivor.lastLogTerm}, index ${survivor.lastLogIndex}`;
-  return `But if "raftkv inspect" shows a survivor beyond ${end} in the directory of server ${waiting.join(" or ")}, force that one instead. `;
+  return `But if "raftkv inspect" shows a survivor beyond ${end} in the directory of ${naming.mention(waiting, " or ")}, force that one instead. `;
 }
 
 /** Returns the sentences for a member with damaged files, in case no other member can ever supply the data. */

@@ -1,6 +1,7 @@
 /** Why one process cannot connect to a member, and what to do. */
 import type { MemberStatus, ServerStatus } from "../../net/wire/wire.ts";
 import { quotedCommand } from "./command-text.ts";
+import { byId, type Naming } from "./naming.ts";
 
 type PeerFailure = ServerStatus["peerFailures"][number];
 
@@ -34,10 +35,11 @@ export function failureText({ cause, detail }: PeerFailure, address: string): st
 export function linkWarnings(
   { peerFailures = [] }: ServerStatus,
   members: readonly MemberStatus[],
+  naming: Naming = byId(members),
 ): readonly string[] {
   return peerFailures.flatMap((failure) => {
     const other = members.find(({ id }) => id === failure.id);
     if (other === undefined || (other.server?.uptimeMs ?? 0) < SETTLING_MS) return [];
-    return `cannot connect to server ${other.id} at ${other.address}: ${failureText(failure, other.address)}`;
+    return `cannot connect to ${naming.mention([other.id])} at ${other.address}: ${failureText(failure, other.address)}`;
   });
 }

@@ -4,11 +4,13 @@ import { Charts } from "./charts/charts.tsx";
 import { queryOf, type Period } from "./charts/period.ts";
 import { EventList } from "./events/event-list.tsx";
 import { stoppedAt, useJournal } from "./events/journal.ts";
-import { formatMinute, formatMoment, formatServer } from "./format.ts";
+import { formatMinute, formatMoment } from "./format.ts";
 import { healthOf } from "./health.ts";
 import { ProblemList } from "./problem-list.tsx";
 import { ServerCard, type ClusterProps } from "./server-card.tsx";
 import { archivesOf, archiveText } from "../../client/health/archives.ts";
+import { memberName, byName } from "../../client/health/naming.ts";
+import { NO_FLAGS } from "../../client/health/command-text.ts";
 
 interface ClusterViewProps extends ClusterProps {
   /** The last poll has failed. */
@@ -31,10 +33,10 @@ export function ClusterView({ isStale, problems, rights, period, ...cluster }: C
     if (stoppedMs === null) return problem;
     return {
       ...problem,
-      text: `${formatServer(members, serverId)} was stopped cleanly at ${formatMoment(stoppedMs)}. Start it.`,
+      text: `${memberName(members, serverId)} was stopped cleanly at ${formatMoment(stoppedMs)}. Start it.`,
     };
   };
-  const notes = isStale ? [] : clusterNotes(members);
+  const notes = isStale ? [] : clusterNotes(members, NO_FLAGS, byName(members));
   const archives = isStale ? [] : archivesOf(members);
   const [tone, label, detail] = isStale
     ? ["muted", "Unknown", "This is the last known state."]
@@ -70,11 +72,13 @@ export function ClusterView({ isStale, problems, rights, period, ...cluster }: C
         </p>
       ))}
       {memberId !== undefined && (
-        <p class="muted small">Server {memberId} serves this page. It cannot start or stop servers.</p>
+        <p class="muted small">
+          {memberName(members, memberId)} serves this page. It cannot start or stop members.
+        </p>
       )}
       <div class="stack past">
         <EventList {...journal} />
-        <Charts period={period} events={events}>
+        <Charts names={members} period={period} events={events}>
           {period.atMs === null ? (
             <span class="grow muted small">Select a time in a chart to see who caused the load.</span>
           ) : (

@@ -1,6 +1,4 @@
 import type { ByteString } from "../../base/byte-string.ts";
-import { nameSuffix } from "../../client/health/advice.ts";
-import type { MemberStatus } from "../../net/wire/wire.ts";
 
 export const formatCount = new Intl.NumberFormat("en").format;
 
@@ -35,10 +33,6 @@ const formatDay = new Intl.DateTimeFormat("en", { dateStyle: "medium" }).format;
 export function formatMoment(timeMs: number): string {
   const day = formatDay(timeMs);
   return day === formatDay(Date.now()) ? formatTime(timeMs) : `${day}, ${formatTime(timeMs)}`;
-}
-
-export function formatServer(members: readonly Pick<MemberStatus, "id" | "name">[], id: number): string {
-  return `Server ${id}${nameSuffix(members, id)}`;
 }
 
 export function formatKeyCount(count: number): string {

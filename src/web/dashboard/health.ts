@@ -2,6 +2,7 @@ import { type Problem } from "../../client/problems.ts";
 import { spareVoters } from "../../client/health/advice.ts";
 import { leaderOf } from "../../net/wire/leader-of.ts";
 import type { MemberStatus } from "../../net/wire/wire.ts";
+import { memberName } from "../../client/health/naming.ts";
 
 /** A class of the stylesheet. */
 export type Tone = "good" | "warning" | "bad" | "accent" | "muted";
@@ -17,8 +18,8 @@ export function healthOf(
   const [spare, leaderId] = [spareVoters(members), leaderOf({ members })];
   const tolerance =
     spare > 0
-      ? `The cluster survives the loss of ${spare} ${spare === 1 ? "server" : "servers"}`
+      ? `The cluster survives the loss of ${spare} ${spare === 1 ? "member" : "members"}`
       : "The next failure stops the cluster";
-  const detail = leaderId === null ? "" : `Server ${leaderId} leads. ${tolerance}.`;
+  const detail = leaderId === null ? "" : `${memberName(members, leaderId)} leads. ${tolerance}.`;
   return worst === undefined ? ["good", "Healthy", detail] : [toneOf(worst), worst.title, detail];
 }

@@ -13,6 +13,8 @@ import { KeysView } from "./keys/keys-view.tsx";
 import { LoadView } from "./load/load-view.tsx";
 import { NoCluster } from "./no-cluster.tsx";
 import { ProblemList } from "./problem-list.tsx";
+import { byName } from "../../client/health/naming.ts";
+import { NO_FLAGS } from "../../client/health/command-text.ts";
 
 const VIEWS = ["Keys", "Load"] as const;
 
@@ -46,7 +48,10 @@ function Dashboard() {
     setTimeout(() => setRecentChanges((count) => count - 1), FAST_FOR_MS);
   };
 
-  const problems = status?.clusterId && error === null ? clusterProblems(status.members) : [];
+  const problems =
+    status?.clusterId && error === null
+      ? clusterProblems(status.members, null, undefined, NO_FLAGS, byName(status.members))
+      : [];
   const leaderless = problems.find(({ kind }) => kind === "noMajority" || kind === "noLeader");
 
   const content = () => {

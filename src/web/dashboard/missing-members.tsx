@@ -1,4 +1,4 @@
-import { formatServer } from "./format.ts";
+import { memberName } from "../../client/health/naming.ts";
 
 interface Source {
   readonly id: number;
@@ -17,7 +17,7 @@ export function MissingMembers({
   readonly members: readonly Source[];
 }) {
   const lines = members.flatMap(({ id, error, warnings = [] }) => {
-    const server = formatServer(members, id);
+    const server = memberName(members, id);
     const missing = error === "" ? [] : [`The ${what} of ${server} are missing: ${error}`];
     return [...missing, ...warnings.filter(Boolean).map((warning) => `${server}: ${warning}`)];
   });

@@ -17,18 +17,18 @@ export function NoCluster({ status, mayManage, onChange }: ClusterProps) {
 
   return (
     <section class="card empty">
-      <h1 aria-live="polite">{isStarting ? "Waiting for the servers…" : "There is no cluster yet"}</h1>
+      <h1 aria-live="polite">{isStarting ? "Waiting for the members…" : "There is no cluster yet"}</h1>
       {!isStarting && !mayManage && <p class="muted">The user root can start one.</p>}
       {!isStarting && mayManage && (
         <>
           <p class="muted">
-            Start one on this machine. Three servers survive the loss of one, five the loss of two.
+            Start one on this machine. Three members survive the loss of one, five the loss of two.
           </p>
           <div class="row">
             <button class="primary" onClick={() => run(() => create(3))}>
-              Start 3 servers
+              Start 3 members
             </button>
-            <button onClick={() => run(() => create(5))}>Start 5 servers</button>
+            <button onClick={() => run(() => create(5))}>Start 5 members</button>
           </div>
         </>
       )}

@@ -7,6 +7,7 @@ import { manage } from "./api.ts";
 import { formatCount, formatDuration } from "./format.ts";
 import type { Tone } from "./health.ts";
 import { useAction } from "./hooks.ts";
+import { memberName } from "../../client/health/naming.ts";
 
 export interface ClusterProps {
   readonly status: ClusterStatus;
@@ -44,16 +45,17 @@ const FACTS: Readonly<Record<string, (server: ServerStatus, leader: ServerStatus
 export function ServerCard(props: ServerProps) {
   const { status, member, mayManage, isStopped } = props;
   const { id, address, voter, server, name, etcdId } = member;
+  const title = memberName(status.members, id);
   const isLeader = leaderOf(status) === id;
   const [tone, role] = roleOf(server, isLeader, isStopped);
   const leader = status.members.find((each) => each.id === leaderOf(status))?.server ?? null;
   const committed = Math.max(...status.members.map((each) => each.server?.commitIndex ?? 0));
   const behind = committed - (server?.lastApplied ?? 0);
   return (
-    <section class="card stack server" data-role={role} aria-label={`Server ${id}`}>
+    <section class="card stack server" data-role={role} aria-label={title}>
       <div>
         <div class="row">
-          <h2 class="grow">Server {id}</h2>
+          <h2 class="grow">{title}</h2>
           {!voter && <span class="badge muted">Non-voter</span>}
           {server?.abstains && <span class="badge warning">Catching up</span>}
           {server?.diskFull && <span class="badge bad">Disk full</span>}
@@ -61,7 +63,10 @@ export function ServerCard(props: ServerProps) {
         </div>
         {etcdId && (
           <p class="row muted small">
-            <span class="grow">{name || "not started"}</span>
+            <span class="grow" title="The id in raftkv's commands and logs">
+              id {id}
+              {!name && ", not started"}
+            </span>
             <span title="The id that etcdctl shows">etcd id {etcdId}</span>
           </p>
         )}
@@ -100,7 +105,9 @@ function Controls({ status, member, onChange }: ServerProps) {
     const isNeeded = canVote(member) && spareVoters(status.members) === 0;
     if (
       isNeeded &&
-      !confirm(`Without server ${id}, the cluster has no majority and stops serving. Continue?`)
+      !confirm(
+        `Without ${memberName(status.members, id)}, the cluster has no majority and stops serving. Continue?`,
+      )
     )
       return;
     await manage("StopServer", { id, kill });
@@ -123,7 +130,7 @@ function Controls({ status, member, onChange }: ServerProps) {
         {supervised &&
           (reachable
             ? button("Stop", "Shut down cleanly. A leader first transfers leadership.", () => stop(false))
-            : button("Start", "Start the server with the data on its disk.", start, "primary"))}
+            : button("Start", "Start the member with the data on its disk.", start, "primary"))}
         {supervised &&
           button(
             "Kill",
@@ -134,7 +141,7 @@ function Controls({ status, member, onChange }: ServerProps) {
         {canVote(member) &&
           leaderId !== null &&
           leaderId !== id &&
-          button("Make leader", "Transfer leadership to this server.", () =>
+          button("Make leader", "Transfer leadership to this member.", () =>
             manage("TransferLeadership", { to: id }),
           )}
       </div>

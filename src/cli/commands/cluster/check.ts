@@ -10,7 +10,7 @@ import {
   strangerProblem,
   type Problem,
 } from "../../../client/problems.ts";
-import { nameSuffix } from "../../../client/health/advice.ts";
+import { nameSuffix } from "../../../client/health/naming.ts";
 import { FrontendClient } from "../../../client/frontend-client.ts";
 import type { MemberStatus, MemberVerdict } from "../../../net/wire/wire.ts";
 import { clientCommand } from "../../shared/client-command.ts";

@@ -118,7 +118,7 @@ function dataOf(times: readonly number[], lines: readonly Line[]): Plot.AlignedD
   return [[...times], ...lines.map(({ values }) => [...values])];
 }
 
-/** Shades the chosen minute, and marks the events. The most severe are drawn last, so that no other hides them. */
+/** Shades the chosen minute, and marks the events above the lines. The most severe are drawn last, so that no other hides them. */
 function drawMarks(plot: Plot, { events, atMs, times: [startMs = 0] }: ChartProps): void {
   const { ctx, bbox } = plot;
   const pixel = devicePixelRatio;
@@ -130,14 +130,12 @@ function drawMarks(plot: Plot, { events, atMs, times: [startMs = 0] }: ChartProp
     ctx.fillStyle = colour("accent");
     ctx.fillRect(xOf(atMs), bbox.top, Math.max(3 * pixel, xOf(atMs + MINUTE_MS) - xOf(atMs)), bbox.height);
   }
+  ctx.globalAlpha = 1;
   for (const tone of ["muted", "accent", "warning", "bad"]) {
     ctx.fillStyle = colour(tone);
     const marked = events.filter((event) => event.tone === tone && event.timeMs >= startMs);
     for (const x of new Set(marked.map(({ timeMs }) => xOf(timeMs)))) {
-      ctx.globalAlpha = 0.25;
-      ctx.fillRect(x, bbox.top, pixel, bbox.height);
-      ctx.globalAlpha = 1;
-      ctx.fillRect(x - 2 * pixel, bbox.top - 6 * pixel, 5 * pixel, 6 * pixel);
+      ctx.fillRect(x - 2 * pixel, bbox.top - 10 * pixel, 5 * pixel, 6 * pixel);
     }
   }
   ctx.restore();

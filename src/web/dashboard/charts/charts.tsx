@@ -7,12 +7,15 @@ import { MissingMembers } from "../missing-members.tsx";
 import { Chart } from "./chart.tsx";
 import { choosePeriod, RANGES, type Period } from "./period.ts";
 import { CHARTS, stepsOf } from "./series.ts";
+import { memberName, type NamedMember } from "../../../client/health/naming.ts";
 
 /** Each poll asks all members for the whole range, so longer ranges are polled less often. */
 const POLLS_PER_RANGE = 60;
 const MAX_POLL_MS = 60_000;
 
 interface ChartsProps {
+  /** The series from a frontend lack the names of members that are down. */
+  readonly names: readonly NamedMember[];
   /** By default, all charts. */
   readonly titles?: readonly string[];
   readonly period: Period;
@@ -21,11 +24,15 @@ interface ChartsProps {
   readonly children: ComponentChildren;
 }
 
-export function Charts({ titles, period: { range, atMs }, events, children }: ChartsProps) {
+export function Charts({ names, titles, period: { range, atMs }, events, children }: ChartsProps) {
   const seconds = RANGES.get(range) ?? 0;
   const fetchSeries = async () => {
     const reply = await call<SeriesReply>("raftkv/Series", { seconds });
-    return { ...reply, times: stepsOf(reply, seconds) };
+    const members = reply.members.map((member) => ({
+      ...member,
+      name: member.name || memberName(names, member.id),
+    }));
+    return { ...reply, members, times: stepsOf(reply, seconds) };
   };
   const pauseMs = Math.min(MAX_POLL_MS, (1000 * seconds) / POLLS_PER_RANGE);
   const { value: series, error } = usePolling(fetchSeries, pauseMs, range);

@@ -2,6 +2,7 @@
 import { formatSize } from "../../../base/config/amounts.ts";
 import type { MemberSeries, SeriesPoint, SeriesReply } from "../../../net/wire/wire.ts";
 import { formatDuration, formatRate, formatRounded } from "../format.ts";
+import { memberName } from "../../../client/health/naming.ts";
 
 /** Members take a sample every 5 seconds. A sum over a younger step would lack some members. */
 const SETTLED_MS = 6000;
@@ -79,7 +80,10 @@ function ofCluster(measures: Readonly<Record<string, Measure>>): ChartKind["line
 
 function perMember(measure: Measure): ChartKind["linesOf"] {
   return (members, times) =>
-    members.map(({ id, points }) => ({ label: `Server ${id}`, values: valuesOf(points, times, measure) }));
+    members.map(({ id, points }) => ({
+      label: memberName(members, id),
+      values: valuesOf(points, times, measure),
+    }));
 }
 
 function valuesOf(

@@ -1,5 +1,5 @@
 import { useState } from "preact/hooks";
-import { formatMoment } from "../format.ts";
+import { formatCount, formatMoment } from "../format.ts";
 import type { Polled } from "../hooks.ts";
 import { MissingMembers } from "../missing-members.tsx";
 import type { Journal } from "./journal.ts";
@@ -9,7 +9,10 @@ const PAGE = 100;
 export function EventList({ value: journal, error }: Polled<Journal>) {
   const [search, setSearch] = useState("");
   const [limit, setLimit] = useState(PAGE);
-  const found = (journal?.events ?? []).filter(({ kind, text, detail }) =>
+  const [showsWarnings, setShowsWarnings] = useState(false);
+  const { events = [], withLogWarnings = [] } = journal ?? {};
+  const warnings = withLogWarnings.length - events.length;
+  const found = (showsWarnings || search !== "" ? withLogWarnings : events).filter(({ kind, text, detail }) =>
     `${kind} ${text} ${detail}`.toLowerCase().includes(search.toLowerCase()),
   );
   return (
@@ -27,6 +30,12 @@ export function EventList({ value: journal, error }: Polled<Journal>) {
       <MissingMembers what="records" members={journal?.members ?? []} />
       {journal?.isRedacted && (
         <p class="muted small">Log in as root to see all events, with their authors.</p>
+      )}
+      {warnings > 0 && search === "" && (
+        <label class="row small warning">
+          <input type="checkbox" checked={showsWarnings} onChange={() => setShowsWarnings(!showsWarnings)} />
+          Show warnings from the logs ({formatCount(warnings)})
+        </label>
       )}
       {journal !== null && found.length === 0 && <p class="muted">No events were found.</p>}
       <ol class="lines events" tabIndex={0} aria-label="Events, the latest first">

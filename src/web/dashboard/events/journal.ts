@@ -2,10 +2,11 @@ import { useEffect, useState } from "preact/hooks";
 import { levelOf } from "../../../base/observability/event-kinds.ts";
 import type { ClusterStatus, EventsReply, JournalEvent } from "../../../net/wire/wire.ts";
 import { call, type Rights } from "../api.ts";
-import { formatCount, formatMoment, formatServer, messageOf, utf8Of } from "../format.ts";
+import { formatCount, formatMoment, messageOf, utf8Of } from "../format.ts";
 import type { Tone } from "../health.ts";
 import { usePolling, type Polled } from "../hooks.ts";
 import { formatName } from "../load/name.ts";
+import { memberName } from "../../../client/health/naming.ts";
 
 const POLL_MS = 30_000;
 
@@ -25,7 +26,9 @@ export interface ShownEvent extends JournalEvent {
 }
 
 export interface Journal extends EventsReply {
+  /** Without the warnings that are only lines of a log, such as slow calls. Under load, those outnumber all other events. */
   readonly events: readonly ShownEvent[];
+  readonly withLogWarnings: readonly ShownEvent[];
 }
 
 export function useJournal({ members }: ClusterStatus, { authEnabled, user }: Rights): Polled<Journal> {
@@ -37,7 +40,8 @@ export function useJournal({ members }: ClusterStatus, { authEnabled, user }: Ri
   }, [state]);
   const fetchJournal = async (): Promise<Journal> => {
     const reply = await call<EventsReply>(authEnabled && user === "" ? "raftkv/Timeline" : "raftkv/Events");
-    return { ...reply, events: reply.events.map((event) => shownEvent(event, reply.members)) };
+    const all = reply.events.map((event) => shownEvent(event, reply.members));
+    return { ...reply, events: all.filter(({ kind }) => kind !== "warning"), withLogWarnings: all };
   };
   return usePolling(fetchJournal, state === settled ? POLL_MS : FAST_POLL_MS, `${state} ${authEnabled}`);
 }
@@ -54,7 +58,7 @@ function shownEvent(event: JournalEvent, members: EventsReply["members"]): Shown
   return {
     ...event,
     tone: kind === "elected" ? "accent" : TONES[levelOf(kind)],
-    text: member === undefined ? messageOf(text) : `${formatServer(members, member)} ${text}`,
+    text: member === undefined ? messageOf(text) : `${memberName(members, member)} ${text}`,
     detail: details.filter(Boolean).join(" · "),
   };
 }

@@ -44,7 +44,7 @@ function ClusterLoad({ status, rights, period }: LoadViewProps) {
   return (
     <>
       <h1>Load</h1>
-      <Charts titles={["Calls", "CPU"]} period={period} events={journal?.events ?? []}>
+      <Charts names={status.members} titles={["Calls", "CPU"]} period={period} events={journal?.events ?? []}>
         <MinuteField atMs={period.atMs} />
         <button aria-label="Previous minute" onClick={() => move(-1)}>
           ‹
