@@ -1,4 +1,5 @@
 /** Turns the certificates of a process into what its ports and its connections need. */
+import { constants } from "node:crypto";
 import type { ClientTls } from "./grpc/client/client-socket.ts";
 import { TlsCredentials, type TlsFiles, type TlsProtocol } from "./grpc/tls/tls-credentials.ts";
 import type { ServerTls } from "./grpc/tls/tls-port.ts";
@@ -25,9 +26,11 @@ export function clientTls(
 /** `needsClientCertificate`: serve only clients with a certificate of a trusted CA. Throws as `clientTls`. */
 export function serverTls(options: TlsOptions, needsClientCertificate: boolean): ServerTls {
   const { files, protocol, onProblem, allowsWeak, ...others } = options;
+  // A resumed session would keep the client's certificates of its first handshake, also if they have expired or were renewed since.
+  const secureOptions = needsClientCertificate ? constants.SSL_OP_NO_TICKET : 0;
   return {
     ...others,
-    credentials: new TlsCredentials(files, onProblem, protocol, allowsWeak),
+    credentials: new TlsCredentials(files, onProblem, { ...protocol, secureOptions }, allowsWeak),
     needsClientCertificate,
   };
 }

@@ -1,4 +1,4 @@
-import { constants, createPrivateKey, X509Certificate } from "node:crypto";
+import { createPrivateKey, X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { createSecureContext, type SecureContext, type SecureContextOptions } from "node:tls";
 import { describeError, RaftKvError } from "../../../base/errors.ts";
@@ -20,7 +20,7 @@ export interface TlsFiles {
 /** Default: TLS 1.2 and later, with the ciphers of the runtime. `ciphers` concerns only TLS 1.2. */
 export type TlsProtocol = Pick<
   SecureContextOptions,
-  "minVersion" | "maxVersion" | "ciphers" | "ecdhCurve" | "sigalgs"
+  "minVersion" | "maxVersion" | "ciphers" | "ecdhCurve" | "sigalgs" | "secureOptions"
 >;
 
 export interface CertificateEnd {
@@ -147,9 +147,7 @@ function contextOf(
   if (privateKey.asymmetricKeyType !== "rsa" && usable(files.cert, () => forbidsSignatures(certificate))) {
     throw new RaftKvError("failedPrecondition", `${files.cert} cannot be used: ${HOW_TO_ALLOW_SIGNATURES}`);
   }
-  // A resumed session would keep the client's certificates of its first handshake, also if they have expired or were renewed since.
-  const secureOptions = files.ca === null ? 0 : constants.SSL_OP_NO_TICKET;
-  return usable(files.cert, () => createSecureContext({ ...options, cert, key, secureOptions }));
+  return usable(files.cert, () => createSecureContext({ ...options, cert, key }));
 }
 
 function endOf({ validTo }: X509Certificate): number {

@@ -113,6 +113,16 @@ needs("OpenSSL 3", HAS_OPENSSL).describe("a port", () => {
     },
   );
 
+  test.each(["-tls1_2", "-tls1_3"])(
+    "resumes a session if it asks for no certificate: %s",
+    async (version) => {
+      const files = await issueChain(directory, {});
+      const [port, session] = [serveWith(files, {}, false), `${directory}/resumed${version}`];
+      await request(port, files, version, "-sess_out", session);
+      expect(await request(port, files, version, "-sess_in", session)).toMatch(/Reused, TLS.*HTTP\/1.1 200/s);
+    },
+  );
+
   test("refuses SHA-1 in the handshake, unless weak certificates are allowed", async () => {
     const files = await issueChain(directory, { leaf: RSA });
     const flags = ["-tls1_2", "-client_sigalgs", "RSA+SHA1"];
