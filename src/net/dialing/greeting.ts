@@ -3,7 +3,7 @@ import { defined } from "../../base/assert.ts";
 import type { CallEnd } from "../grpc/client/client-call.ts";
 import type { ClientConnection } from "../grpc/client/connector.ts";
 import { UnaryResponse } from "../grpc/server/unary-call.ts";
-import { STATUS } from "../grpc/status.ts";
+import { NEEDS_HTTP2, STATUS } from "../grpc/status.ts";
 import { services } from "../wire/definition.ts";
 import type { ServerStatus } from "../wire/wire.ts";
 import type { Network } from "./network.ts";
@@ -45,6 +45,7 @@ function judgeStatus(
 function judgeError({ error }: CallEnd): Greeted | DialFailure {
   // A port gives this status to every call of a connection that its TLS settings refuse.
   if (error?.status === STATUS.unauthenticated) return { cause: "tls", detail: error.message };
+  if (error === NEEDS_HTTP2) return { cause: "refused", detail: error.message };
   if (error?.status === STATUS.deadlineExceeded) return { cause: "silent", detail: error.message };
   return { processId: null };
 }

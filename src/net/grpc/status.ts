@@ -88,3 +88,9 @@ export function decodeStatusMessage(text: string): string {
   );
   return Buffer.from(bytes, "latin1").toString("utf8");
 }
+
+/** A port answers a gRPC call over HTTP/1 with the HTTP status 505, which a proxy passes on. */
+export const NEEDS_HTTP2: GrpcError = new GrpcError(
+  STATUS.unavailable,
+  "a proxy forwards gRPC calls as HTTP/1, but they need HTTP/2: configure it to forward TCP or HTTP/2",
+);

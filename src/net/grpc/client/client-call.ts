@@ -9,7 +9,14 @@ import { valueOf } from "../http2/request-head.ts";
 import type { SharedContent, Stream, StreamEnd, StreamListener } from "../http2/stream.ts";
 import { MessageReader, type MessageReceiver } from "../message.ts";
 import { metadataFields, metadataOf, type Metadata } from "../metadata.ts";
-import { DATA_LOSS_TRAILER, decodeStatusMessage, GrpcError, REASON_TRAILER, STATUS } from "../status.ts";
+import {
+  DATA_LOSS_TRAILER,
+  decodeStatusMessage,
+  GrpcError,
+  NEEDS_HTTP2,
+  REASON_TRAILER,
+  STATUS,
+} from "../status.ts";
 import { formatTimeout, MAX_TIMER_MS } from "../timeout.ts";
 
 export interface CallOptions {
@@ -279,7 +286,12 @@ function fromHttpStatus(httpStatus: string): GrpcError {
     case "403":
       return new GrpcError(STATUS.permissionDenied, message);
     case "404":
-      return new GrpcError(STATUS.unimplemented, message);
+      return new GrpcError(
+        STATUS.unimplemented,
+        `${message}: check the address, and that any proxy forwards TCP or HTTP/2`,
+      );
+    case "505":
+      return NEEDS_HTTP2;
     case "429":
     case "502":
     case "503":

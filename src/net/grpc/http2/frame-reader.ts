@@ -1,6 +1,9 @@
 import { ConnectionError, DEFAULT_MAX_FRAME_BYTES, ERROR, Frame, FRAME_HEADER_BYTES } from "./frame.ts";
 import { RecordReader } from "./record-reader.ts";
 
+const ANSWERS_HTTP1 =
+  "the port answers with HTTP/1: check the address, and that any proxy forwards TCP or HTTP/2";
+
 /** Holds a few hundred small calls. */
 const SLICE_BYTES = 32 * 1024;
 
@@ -30,7 +33,11 @@ export class FrameReader extends RecordReader {
   protected recordBytes(bytes: Buffer, at: number): number {
     const payloadBytes = bytes.readUInt32BE(at) >>> 8;
     if (payloadBytes > DEFAULT_MAX_FRAME_BYTES) {
-      throw new ConnectionError(ERROR.frameSize, `a frame of ${payloadBytes} bytes`);
+      const isHttp1 = bytes.toString("latin1", at, at + 4) === "HTTP";
+      throw new ConnectionError(
+        ERROR.frameSize,
+        isHttp1 ? ANSWERS_HTTP1 : `a frame of ${payloadBytes} bytes`,
+      );
     }
     return FRAME_HEADER_BYTES + payloadBytes;
   }

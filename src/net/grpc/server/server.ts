@@ -20,7 +20,7 @@ import {
 import { Listener } from "./listener.ts";
 import { ServerCall, type Method } from "./server-call.ts";
 import { socketProblem } from "../socket-problem.ts";
-import { GrpcError, STATUS } from "../status.ts";
+import { GrpcError, NEEDS_HTTP2, STATUS } from "../status.ts";
 import { TLS_START, type ServerTls } from "../tls/tls-port.ts";
 import { TurnQueue } from "./turn-queue.ts";
 
@@ -176,7 +176,7 @@ export class GrpcServer {
           this.#dropped(socket, reason);
           socket.destroy();
         });
-        const handle = this.#httpHandler(refusal);
+        const handle = refusal === null ? this.#http1Handler(socket) : this.#httpHandler(refusal);
         const connection = new Http1Connection(socket, {
           memory,
           handle,
@@ -235,6 +235,16 @@ export class GrpcServer {
 
   #httpHandler(refusal: string | null): HttpHandler {
     return refusal === null ? this.#options.http : () => new Response(`${refusal}\n`, { status: 403 });
+  }
+
+  /** A 404 for a gRPC call would tell its client that the method is unknown. */
+  #http1Handler(socket: ByteStream): HttpHandler {
+    return (request) => {
+      const isCall = request.method === "POST" && isGrpc(request.header("content-type"));
+      if (!isCall) return this.#options.http(request);
+      this.#refused(socket, NEEDS_HTTP2.message);
+      return new Response(`${NEEDS_HTTP2.message}\n`, { status: 505 });
+    };
   }
 
   /** With a `refusal`, the first call gets it as its error, and the connection closes. */
