@@ -106,12 +106,15 @@ interface ClientCommandDefinition<Arguments extends Parameters, Options extends 
   readonly timeoutSeconds: number;
   /** Returns whether the ETCDCTL_ variables may count, which they must not when the command only reads files. Absent: they may. */
   readonly usesVariables?: (options: ValuesOf<Options> & CommonValues) => boolean;
+  /** For a command that needs no majority: how to run it when the cluster does not answer the login. */
+  readonly withoutLogin?: string;
 }
 
 /** Defines a command that calls a frontend. */
 export function clientCommand<Arguments extends Parameters, Options extends Parameters>({
   timeoutSeconds,
   usesVariables,
+  withoutLogin,
   ...definition
 }: ClientCommandDefinition<Arguments, Options>): CliCommand {
   return command<Arguments, Options, ConnectionOptions>({
@@ -120,7 +123,7 @@ export function clientCommand<Arguments extends Parameters, Options extends Para
     async run(values) {
       const destination = await destinationOf(values, usesVariables?.(values));
       const { tlsFiles } = destination;
-      const connection = await prepare(values, destination);
+      const connection = await prepare(values, destination, withoutLogin);
       const { address, addresses, dialer } = connection;
       using etcd = new EtcdClient(addresses, values.timeout, dialer);
       using frontend = new FrontendClient(address, values.timeout, dialer);
@@ -133,6 +136,7 @@ export function clientCommand<Arguments extends Parameters, Options extends Para
 async function prepare(
   connection: ValuesOf<ConnectionOptions>,
   { addresses: given, tlsFiles, user }: Destination,
+  withoutLogin: string | undefined,
 ): Promise<Pick<Connection, "address" | "addresses" | "dialer" | "login">> {
   const dialer = dialerOf(connection, tlsFiles);
   const address = await chooseAddress(given, connection.timeout, dialer);
@@ -142,8 +146,9 @@ async function prepare(
     return { address, addresses, ...(await logIn({ ...connection, addresses, dialer }, user)) };
   } catch (error) {
     if (!(error instanceof RaftKvError)) throw error;
-    // Without a leader, some commands work, but only without --user.
-    throw new RaftKvError(error.code, `cannot log in: ${error.message}`, { cause: error });
+    const hasAdvice = withoutLogin !== undefined && error.code === "unavailable";
+    const advice = hasAdvice ? `. A login needs a majority of the members. ${withoutLogin}` : "";
+    throw new RaftKvError(error.code, `cannot log in: ${error.message}${advice}`, { cause: error });
   }
 }
 

@@ -46,6 +46,7 @@ export const checkCommand = clientCommand({
       "Only answer whether the member with this name or id can be stopped now",
     ),
   },
+  withoutLogin: "Instead of --user, use --secret FILE on the machine of a member, or a client certificate",
   timeoutSeconds: 30,
   examples: ["check", "check --stop 2"],
   async run(values) {

@@ -46,6 +46,8 @@ export const eventsCommand = clientCommand({
   },
   timeoutSeconds: 5,
   examples: ["events --since 12h", "events --follow --json", "events --files raft_state"],
+  withoutLogin:
+    "Instead of --user, use --secret FILE on the machine of a member or a client certificate, or read the journals with --files DIRECTORY",
   usesVariables: ({ files }) => files === null,
   async run({ since, follow, files, json, addresses, timeout, dialer }) {
     if (since?.kind === "revision")

@@ -37,6 +37,7 @@ export const statusCommand = clientCommand({
     "of its newest snapshot. A star marks the leader. The first line names servers that support another version than the cluster has. " +
     "Problems are listed below the table. They do not change the exit code, as they do for raftkv check.",
   timeoutSeconds: 5,
+  withoutLogin: "This command also works without --user",
   async run(values) {
     const { address, tlsFiles, frontend } = values;
     const { clusterId, version, members } = await clusterStatus(frontend, address, tlsFiles);

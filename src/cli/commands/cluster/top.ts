@@ -37,6 +37,7 @@ export const topCommand = clientCommand({
     window: option("SECONDS", integer(1, MAX_SECONDS), "How far to look back, without --at", "5"),
     limit: option("ROWS", integer(1, MAX_ROWS), "The most rows of each table", "20"),
   },
+  withoutLogin: "Instead of --user, use --secret FILE on the machine of a member, or a client certificate",
   timeoutSeconds: 5,
   examples: ["top", "top --at 03:10", "top --once --json", "top --once --window 30 --limit 100"],
   async run({ once, at, interval, window, limit, json, address, timeout, dialer }) {

@@ -2,6 +2,9 @@ import { expect, setDefaultTimeout, test } from "bun:test";
 import { appendFileSync, mkdirSync, writeFileSync } from "node:fs";
 import { RpcServer } from "../../../../src/api/rpc-server.ts";
 import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
+import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
+import { RPC } from "../../../../src/net/methods.ts";
+import { etcdError } from "../../../../src/net/wire/etcd-errors.ts";
 import { longTest } from "../../../long-test.ts";
 import { raftkv, spawnRaftkv } from "../../raftkv-process.ts";
 import { temporaryDirectory } from "../../temporary-directory.ts";
@@ -67,4 +70,17 @@ longTest("--follow goes on at another address when its member stops", async () =
   const [used, other] = (await next()).includes(one.text) ? [one, two] : [two, one];
   await used[Symbol.asyncDispose]();
   expect(await next()).toContain(other.text);
+});
+
+test.concurrent.each([
+  ["request timed out", true],
+  ["permission denied", false],
+] as const)("a login that ends with %s names the ways without a majority: %p", async (error, hasAdvice) => {
+  await using stack = new AsyncDisposableStack();
+  const server = stack.adopt(new RpcServer(), (each) => each.close());
+  server.addMethods([[RPC.Auth.Authenticate.path, unary((_, call) => call.fail(etcdError(error)))]]);
+  const address = `127.0.0.1:${await server.listen(["127.0.0.1"], 0)}`;
+  const { stderr } = await raftkv(["events", "--address", address, "--user", "root:pw", "--timeout", "50"]);
+  expect(stderr).toContain("cannot log in");
+  expect(/--secret.*--files/s.test(stderr)).toBe(hasAdvice);
 });
