@@ -10,6 +10,8 @@ export class KnownUsers {
   readonly #save: (auth: AuthState) => Promise<void>;
   #saved: AuthState;
   #saving = Promise.resolve();
+  #borrowed: AuthState | null = null;
+  #fallback: AuthState | null = null;
 
   /** `saved` are the users from before the restart. `save` replaces them durably, and never rejects. */
   constructor(machine: KnownState, saved: AuthState, save: (auth: AuthState) => Promise<void>) {
@@ -18,13 +20,27 @@ export class KnownUsers {
     this.#save = save;
   }
 
+  /** The users against which calls are checked. */
   get auth(): AuthState {
+    const { own } = this;
+    if (this.#borrowed !== null && this.#borrowed.revision > own.revision) return this.#borrowed;
+    return this.#fallback === null || own.isEnabled ? own : this.#fallback;
+  }
+
+  /** The users in this server's files. */
+  get own(): AuthState {
     const { auth } = this.#machine;
     return auth.revision < this.#saved.revision ? this.#saved : auth;
   }
 
   get store(): KnownState["store"] {
     return this.#machine.store;
+  }
+
+  /** Uses another member's users while they are newer, and otherwise `fallback` while authentication is disabled. Saves neither. */
+  borrow(users: AuthState | null, fallback: AuthState | null): void {
+    this.#borrowed = users;
+    this.#fallback = fallback;
   }
 
   /** Called when entries were applied. */

@@ -4,6 +4,9 @@
  */
 import type { HealthSource } from "../api/http/probes.ts";
 import type { Guard } from "../auth/guard.ts";
+import { HeldCall } from "../net/grpc/server/held-call.ts";
+import type { Method } from "../net/grpc/server/server-call.ts";
+import type { GrpcServerOptions } from "../net/grpc/server/server.ts";
 import { pathsWhere } from "../net/methods.ts";
 import { etcdError } from "../net/wire/etcd-errors.ts";
 
@@ -25,6 +28,7 @@ export class ClientGate {
   /** Resolves when readiness no longer waits for the warm-up, which refuses no call; null: it does not wait. */
   warm: Promise<void> | null = null;
   readonly #closures = new Set<Closure>();
+  #hold: Promise<void> | null = null;
 
   get isClosed(): boolean {
     return this.#closures.size > 0;
@@ -43,6 +47,33 @@ export class ClientGate {
 
   async untilOpen(): Promise<void> {
     for (const { ended } of this.#closures) await ended;
+  }
+
+  /** Lets the calls of clients wait for `ended`, which must resolve within seconds. Probes do not notice it. */
+  holdUntil(ended: Promise<void>): void {
+    this.#hold = ended.finally(() => (this.#hold = null));
+  }
+
+  /** Returns the methods of a port behind this gate. The rights of a held call are checked again when it goes on. */
+  methodsOf({ methods, authorize }: GrpcServerOptions): GrpcServerOptions["methods"] {
+    const holding =
+      (hold: Promise<void>, path: string, method: Method): Method =>
+      (call) => {
+        const held = new HeldCall(call, () => {});
+        const checked: Method = () => {
+          authorize?.(call, path);
+          return method(call);
+        };
+        void hold.then(() => held.release(checked));
+        return held;
+      };
+    return {
+      get: (path) => {
+        const method = methods.get(path);
+        if (this.#hold === null || method === undefined || !CLIENT_CALLS.has(path)) return method;
+        return holding(this.#hold, path, method);
+      },
+    };
   }
 
   /** Returns the guard of a port behind this gate. */

@@ -16,6 +16,7 @@ import type { CallHandler, Method, ServerCall } from "../net/grpc/server/server-
 import { methodOf, type GrpcServerOptions } from "../net/grpc/server/server.ts";
 import type { TurnQueue } from "../net/grpc/server/turn-queue.ts";
 import { pathsWhere } from "../net/methods.ts";
+import type { ClientGate } from "./client-gate.ts";
 import type { System } from "./system.ts";
 
 /** A client of HTTP/1 that has given up looks like one that still waits, so its call must not be held for ever. */
@@ -105,7 +106,7 @@ export class OpenPort {
   }
 
   /** Returns a server for `serve`. The TLS and the limits of the first one that serves stay in effect. */
-  newServer(options: RpcServerOptions): RpcServer {
+  newServer(options: RpcServerOptions, gate: ClientGate | null = null): RpcServer {
     const shared: GrpcPort = {
       serve: (connection) => this.#transport?.serve(connection),
       listen: (hosts, port) => defined(this.#transport, "the port has a server").listen(hosts, port),
@@ -114,7 +115,7 @@ export class OpenPort {
     };
     const given: GrpcServerOptions[] = [];
     const transport = (grpcOptions: GrpcServerOptions): GrpcPort => {
-      given.push(grpcOptions);
+      given.push(gate === null ? grpcOptions : { ...grpcOptions, methods: gate.methodsOf(grpcOptions) });
       return shared;
     };
     const server = new RpcServer({ ...options, queue: this.queue, transport });

@@ -66,12 +66,14 @@ export class PeerWatch {
     this.#clusterId = clusterId;
   }
 
-  /** Resolves when `stop` is aborted. */
-  async run(stop: AbortSignal): Promise<void> {
+  /** Resolves when `stop` is aborted. Calls `onLeaderless` repeatedly while the member has no leader. */
+  async run(stop: AbortSignal, onLeaderless: () => void = () => {}): Promise<void> {
     const { clock } = this.#server.authenticator.dialer.network;
     while (!stop.aborted) {
       for (const member of othersOf(this.#node)) this.#look(member);
-      await nextPoll(clock, this.#node.status().leaderId === null ? LEADERLESS_LOOK_MS : LOOK_MS);
+      const isLeaderless = this.#node.status().leaderId === null;
+      if (isLeaderless) onLeaderless();
+      await nextPoll(clock, isLeaderless ? LEADERLESS_LOOK_MS : LOOK_MS);
     }
   }
 
@@ -147,7 +149,7 @@ export class PeerWatch {
   }
 }
 
-function othersOf(node: Pick<Node, "status">): readonly Member[] {
+export function othersOf(node: Pick<Node, "status">): readonly Member[] {
   const { id, configuration } = node.status();
   return configuration.filter((member) => member.id !== id);
 }

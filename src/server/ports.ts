@@ -44,7 +44,7 @@ export class Ports {
     const add = (at: Port, kind: "peer" | "client", position: number): RpcServer => {
       const isForClients = kind === "client";
       const open = this.#openPorts.at(kind, position);
-      const server: RpcServer = open.newServer({
+      const options: RpcServerOptions = {
         ...at,
         guard: at.guard && process.gate.before(at.guard, kind),
         maxRequestBytes: process.options.requestLimits.maxBytes,
@@ -61,7 +61,8 @@ export class Ports {
         onRefused,
         onDropped: connectionLog(process.log, "connection closed"),
         observe: (path, call) => process.metrics.calls.begin(path, call),
-      });
+      };
+      const server: RpcServer = open.newServer(options, process.gate);
       this.#all.push({ server, at, open, isForClients });
       if (at.serves === "metrics") return server;
       server.add("KeyValueStore", keyValueStore);

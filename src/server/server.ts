@@ -50,6 +50,7 @@ import { faultOf } from "../engine/storage/read-outcome.ts";
 import { ReplacedDirectoryError } from "../engine/storage/fs/pinned-file-system.ts";
 import { keepPeerHint, recallAddresses } from "./peer-hint.ts";
 import { PeerWatch } from "./peer-watch.ts";
+import { UsersWatch } from "./membership/users-watch.ts";
 import { Audit } from "../api/journal/audit.ts";
 import { Journal } from "../api/journal/journal.ts";
 import { Recorder } from "./recording/recorder.ts";
@@ -131,6 +132,8 @@ export async function startServer(
     : null;
   if (placeholderDb !== null) engine.onApplied(() => void placeholderDb.update());
   checkAddress(server, node);
+  const usersWatch = new UsersWatch(server, engine, services, files.identity.clusterId);
+  server.gate.holdUntil(usersWatch.asked);
   const joined =
     options.autoJoin && new ServingMember(server, options.autoJoin, files, node, services.members);
   try {
@@ -221,7 +224,9 @@ export async function startServer(
   watchOwnAddress({ ...membership, processId: server.processId }, stopping.signal).catch(ended.reject);
   watchDirectory(files, clock, stopping.signal).catch(ended.reject);
   keepPeerHint(server, files, node, stopping.signal).catch(ended.reject);
-  new PeerWatch(server, node, clusterId).run(stopping.signal).catch(ended.reject);
+  const askForUsers = (): void => usersWatch.mayBeBehind(stopping.signal);
+  askForUsers();
+  new PeerWatch(server, node, clusterId).run(stopping.signal, askForUsers).catch(ended.reject);
   new SetAsideKeeper(server, files, engine).run(stopping.signal).catch(ended.reject);
   const becomeReady = async (): Promise<void> => {
     if (options.rootPassword !== null) await addRoot(server, engine, services.checkPeers, stopping.signal);

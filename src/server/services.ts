@@ -42,6 +42,7 @@ import { continuedCluster } from "../api/native/standby-service.ts";
 export interface Services {
   readonly guard: Guard;
   readonly users: KnownUsers;
+  readonly rights: Rights;
   readonly members: Members;
   readonly finished: FinishedCalls;
   /** Where the calls at the port for servers wait for their turn, and the long work of all clients. */
@@ -59,9 +60,8 @@ export interface Services {
 }
 
 /** Who calls, and what they may do. */
-interface Access extends Pick<Services, "guard" | "users" | "needsSecret"> {
+interface Access extends Pick<Services, "guard" | "users" | "rights" | "needsSecret"> {
   readonly tokens: Tokens;
-  readonly rights: Rights;
 }
 
 export function buildServices(server: ServerProcess, files: MemberFiles, engine: Engine): Services {
@@ -132,6 +132,7 @@ export function buildServices(server: ServerProcess, files: MemberFiles, engine:
   return {
     guard,
     users,
+    rights,
     members,
     finished,
     queue,
@@ -267,8 +268,8 @@ function nativeContext(
       secretPath: acceptsOnlyCertificates(options.listening) ? "" : secretPath,
       // A proof of the secret is for one port, so it does not pass a tunnel.
       refusesCaller: needsSecret && (options.via.length > 0 || !authenticator.isFromServer(call)),
-      users: authenticator.isFromServer(call) ? encodeUsers(users.auth) : "",
-      authEnabled: users.auth.isEnabled,
+      users: authenticator.isFromServer(call) ? encodeUsers(users.own) : "",
+      authEnabled: users.own.isEnabled,
       formerClusters: identity.formerClusters ?? [],
     }),
   };

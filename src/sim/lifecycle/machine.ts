@@ -38,6 +38,8 @@ export interface Flags {
   state: "new" | "existing" | "rejoin";
   autoRejoin: boolean;
   forceNewCluster: boolean;
+  /** --secret, with which AuthEnable does not need every voter. */
+  secret?: string;
   /** The path of a backup. */
   restore?: string;
   /** Returns what --auto-join gives to the process with this clock. */
@@ -209,6 +211,7 @@ export class Machine {
       description: { name: host, clientUrls: [`http://${this.address}`] },
       forced: flags.forceNewCluster ? { bump: 0 } : null,
       autoJoin: flags.autoJoin?.(clock) ?? null,
+      secretPath: flags.secret ?? null,
       autoRejoins: flags.autoRejoin,
       asksForRestore: Boolean(flags.restore),
       hasEtcdFlags: true,

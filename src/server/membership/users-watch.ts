@@ -1,0 +1,135 @@
+/**
+ * A member that was down or cut off may have missed AuthEnable, or the revocation of a right. Catching up needs a leader, and can take
+ * minutes. Until then, the member asks the other members for their users, and checks its clients against the newest (B12).
+ *
+ * These users stay in memory: after a majority was rolled back, they may be from a history that the log never reaches.
+ */
+import { nullIfExpected } from "../../base/errors.ts";
+import { AuthState } from "../../engine/kv/auth/auth-state.ts";
+import { nextPoll, pause } from "../../engine/node/clock.ts";
+import type { Node } from "../../engine/node/node.ts";
+import type { Member, MemberId } from "../../engine/raft/entry.ts";
+import { RpcClient } from "../../net/rpc-client.ts";
+import type { Engine } from "../engine.ts";
+import type { ServerProcess } from "../options.ts";
+import { othersOf } from "../peer-watch.ts";
+import type { Services } from "../services.ts";
+import { decodeUsers } from "../start/first-users.ts";
+
+/** After a start, a member whose peers are silent holds the calls of clients for so long. */
+const ANSWER_MS = 2000;
+const POLL_MS = 500;
+const LEADER_POLL_MS = 50;
+
+interface Answer {
+  readonly isLeader: boolean;
+  /** null: the member has none that could be newer. "withheld": authentication is enabled, but this member cannot prove who it is. */
+  readonly users: AuthState | "withheld" | null;
+}
+
+export class UsersWatch {
+  readonly #server: ServerProcess;
+  readonly #node: Node;
+  readonly #machine: Engine["machine"];
+  readonly #services: Pick<Services, "users" | "rights">;
+  readonly #clusterId: string;
+  readonly #asked = Promise.withResolvers<void>();
+  readonly #reported = new Map<MemberId, Answer["users"]>();
+  #isBorrowing = false;
+  /** Has authentication enabled, and accepts no token. */
+  #noUsers: AuthState | null = null;
+
+  constructor(server: ServerProcess, { node, machine }: Engine, services: Services, clusterId: string) {
+    this.#server = server;
+    this.#node = node;
+    this.#machine = machine;
+    this.#services = services;
+    this.#clusterId = clusterId;
+  }
+
+  /** Resolves when the member has learned what it can at its start. */
+  get asked(): Promise<void> {
+    return this.#asked.promise;
+  }
+
+  /** Asks the other members until this one has caught up. Call it at the start, and whenever the member has no leader. */
+  mayBeBehind(stop: AbortSignal): void {
+    if (this.#isBorrowing) return;
+    this.#isBorrowing = true;
+    this.#borrowUntilCaughtUp(stop)
+      .catch(this.#server.end)
+      .finally(() => (this.#isBorrowing = false));
+  }
+
+  async #borrowUntilCaughtUp(stop: AbortSignal): Promise<void> {
+    const caughtUp = new AbortController();
+    this.#keepAsking(AbortSignal.any([stop, caughtUp.signal])).catch(this.#server.end);
+    while (!stop.aborted && !(await this.#hasCaughtUp()))
+      await nextPoll(this.#server.system.clock, LEADER_POLL_MS);
+    // A member that stops still answers calls.
+    if (stop.aborted) return;
+    caughtUp.abort();
+    this.#reported.clear();
+    this.#borrow();
+    this.#asked.resolve();
+  }
+
+  async #hasCaughtUp(): Promise<boolean> {
+    if (this.#node.status().leaderId === null) return false;
+    return othersOf(this.#node).length === 0 || (await this.#node.read()).kind === "ready";
+  }
+
+  async #keepAsking(stop: AbortSignal): Promise<void> {
+    const learnFrom = async (member: Member): Promise<void> => {
+      const answer = await this.#ask(member).catch(nullIfExpected);
+      if (answer === null || stop.aborted) return;
+      this.#reported.set(member.id, answer.users);
+      this.#borrow();
+      // A follower without authentication may have missed AuthEnable, too.
+      if (answer.isLeader || this.#services.users.auth.isEnabled) this.#asked.resolve();
+    };
+    for (; !stop.aborted; await pause(this.#server.system.clock, POLL_MS)) {
+      await Promise.all(othersOf(this.#node).map(learnFrom));
+      if (!stop.aborted) this.#asked.resolve();
+    }
+  }
+
+  /** Resolves to null if a server of another cluster has the member's address. Rejects with RaftKvError. */
+  async #ask(member: Member): Promise<Answer | null> {
+    const address = this.#server.addresses.reached(member);
+    const client = new RpcClient("KeyValueStore", address, this.#server.authenticator.asServer);
+    const [status, check] = await Promise.all([
+      client.call("Status", {}, ANSWER_MS),
+      client.call("CheckPeer", {}, ANSWER_MS),
+    ]).finally(() => client.close());
+    if (status.clusterId !== this.#clusterId) return null;
+    const isLeader = status.role === "leader";
+    if (check.users !== "") return { isLeader, users: decodeUsers(check.users, address) };
+    // A member that is behind may have missed AuthDisable.
+    const mayBeAhead = status.lastLogIndex > this.#machine.appliedIndex;
+    return { isLeader, users: check.authEnabled && mayBeAhead ? "withheld" : null };
+  }
+
+  #borrow(): void {
+    const { users, rights } = this.#services;
+    const reported = [...this.#reported.values()];
+    const [newest = null] = reported
+      .filter((each) => each instanceof AuthState)
+      .toSorted((a, b) => b.revision - a.revision);
+    const wasEnabled = users.auth.isEnabled;
+    users.borrow(newest, reported.includes("withheld") ? this.#withoutUsers() : null);
+    rights.applied();
+    if (!wasEnabled && users.auth.isEnabled)
+      this.#server.log.info("clients need a login: another member reports that authentication is enabled");
+  }
+
+  #withoutUsers(): AuthState {
+    this.#noUsers ??= new AuthState({
+      revision: 1,
+      tokenKey: this.#server.system.newSecret(),
+      users: new Map(),
+      roles: new Map(),
+    });
+    return this.#noUsers;
+  }
+}

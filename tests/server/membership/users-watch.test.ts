@@ -1,0 +1,188 @@
+import { expect, test } from "bun:test";
+import { defined } from "../../../src/base/assert.ts";
+import { RpcClient } from "../../../src/net/rpc-client.ts";
+import type { Machine } from "../../../src/sim/lifecycle/machine.ts";
+import type { Site } from "../../../src/sim/lifecycle/site.ts";
+import { settingsOf } from "../../../src/sim/settings.ts";
+import { nested, request } from "../../../src/sim/world/clients/etcd-messages.ts";
+import { Deployment } from "../../harness/deployment.ts";
+import { waitFor } from "../../harness/waiting.ts";
+import { longTest } from "../../long-test.ts";
+import { atSite } from "../recording/simulated-site.ts";
+
+const NEEDS_LOGIN = "etcdserver: user name is empty";
+
+/** Runs a story with five members, so that `late` and `witness` are no majority. */
+function withKey(story: (site: Site, late: Machine, witness: Machine) => Promise<void>) {
+  const run = async (site: Site) => {
+    const [witness] = site.machines;
+    for (const machine of site.machines) {
+      machine.flags.initialCluster = site.machines.map(({ address }) => address);
+      machine.flags.secret = "/secret";
+      machine.start();
+    }
+    await site.adopt(witness);
+    await site.call(witness, request("KV/Put", [1, "key"], [2, "value"]));
+    await site.sleep(2000);
+    await story(site, defined(site.machines[4], "the fifth member"), witness);
+  };
+  return atSite(1, run, settingsOf(1), 5);
+}
+
+function loseMajority(site: Site): void {
+  for (const machine of site.machines.slice(1, 4)) machine.kill();
+}
+
+async function start(site: Site, machine: Machine): Promise<void> {
+  machine.start();
+  while (!site.network.ports.has(machine.address)) await site.sleep(1);
+}
+
+/** Resolves to the number of keys in a serializable read, or to its error. */
+async function read(site: Site, machine: Machine, dialer = site.authenticator.dialer) {
+  const answer = await site.call(machine, request("KV/Range", [1, "key"], [7, 1]), dialer);
+  return typeof answer === "string" ? answer : answer.messages(2).length;
+}
+
+const asUser = (site: Site, name: string) =>
+  site.authenticator.dialer.with(() => [
+    ["raftkv-as", `user ${name}`],
+    ["raftkv-proof", "proof"],
+  ]);
+
+test.each(["with", "without"])(
+  "a member that has missed AuthEnable needs a login at once, %s a majority",
+  (majority) =>
+    withKey(async (site, late) => {
+      await late.stop();
+      await site.enableAuthentication();
+      if (majority === "without") loseMajority(site);
+      await start(site, late);
+      const native = new RpcClient("KeyValueStore", late.address, site.authenticator.dialer);
+      const answers = await Promise.all([
+        read(site, late),
+        read(site, late, asUser(site, "root")),
+        native.call("Get", { arg: Buffer.from("key") }, 2000).then(({ found }) => found),
+        native.call("TakeSnapshot", {}, 2000).catch(({ code }) => code),
+      ]);
+      expect(answers).toEqual([NEEDS_LOGIN, 1, false, "permissionDenied"]);
+    }),
+);
+
+test("a member that reaches nobody serves, until it reaches a member that knows of AuthEnable", () =>
+  withKey(async (site, late) => {
+    await late.stop();
+    await site.enableAuthentication();
+    loseMajority(site);
+    site.cutOff.add(site.machines[0].host);
+    await start(site, late);
+    await site.sleep(500);
+    expect(await read(site, late)).toBe(1);
+    site.cutOff.clear();
+    await site.sleep(3000);
+    expect(await read(site, late)).toBe(NEEDS_LOGIN);
+  }));
+
+test("a running member that was cut off learns of AuthEnable without a leader", () =>
+  withKey(async (site, late) => {
+    site.cutOff.add(late.host);
+    await site.enableAuthentication();
+    loseMajority(site);
+    await site.sleep(5000);
+    site.cutOff.clear();
+    await site.sleep(3000);
+    expect(await read(site, late)).toBe(NEEDS_LOGIN);
+  }));
+
+test("a member refuses a user that was deleted while it was down", () =>
+  withKey(async (site, late, witness) => {
+    await site.call(witness, request("Auth/UserAdd", [1, "ann"], nested(3, [1, 1])));
+    await site.call(witness, request("Auth/UserGrantRole", [1, "ann"], [2, "root"]));
+    await site.enableAuthentication();
+    expect(await read(site, late, asUser(site, "ann"))).toBe(1);
+    await late.stop();
+    await site.call(witness, request("Auth/UserDelete", [1, "ann"]));
+    loseMajority(site);
+    await site.sleep(2000);
+    await start(site, late);
+    expect(await read(site, late, asUser(site, "ann"))).toBe("etcdserver: permission denied");
+  }));
+
+function withoutProof(machine: Machine): void {
+  const proofs = { proofFor: () => null, isProven: () => true };
+  machine.system = { secretFile: { open: () => proofs, create: () => {}, copy: () => {} } };
+}
+
+test("a member needs a login although the others withhold their users from it", () =>
+  withKey(async (site, late) => {
+    await late.stop();
+    await site.enableAuthentication();
+    loseMajority(site);
+    await site.sleep(2000);
+    withoutProof(late);
+    await start(site, late);
+    expect(await read(site, late)).toBe(NEEDS_LOGIN);
+  }));
+
+test.each(["sends", "withholds"])(
+  "a member that has missed AuthDisable, and %s its users, closes no other one",
+  (how) =>
+    withKey(async (site, late, witness) => {
+      await site.enableAuthentication();
+      await late.stop();
+      await site.call(witness, request("Auth/AuthDisable"));
+      await witness.stop();
+      loseMajority(site);
+      if (how === "withholds") withoutProof(witness);
+      await start(site, late);
+      await start(site, witness);
+      expect(await read(site, witness)).toBe(1);
+    }),
+);
+
+test.each(["all others are stopped", "one other is silent"])(
+  "a restart waits for no timeout if %s",
+  (state) =>
+    withKey(async (site, late, witness) => {
+      await late.stop();
+      if (state === "one other is silent") site.cutOff.add(witness.host);
+      else for (const machine of site.machines) machine.kill();
+      await site.sleep(3000);
+      await start(site, late);
+      const startMs = site.clock.nowMs();
+      expect(await read(site, late)).toBe(1);
+      expect(site.clock.nowMs() - startMs).toBeLessThan(100);
+    }),
+);
+
+longTest(
+  "a process with --insecure needs a login in its first answer, and events names the ways around it",
+  async () => {
+    await using cluster = await Deployment.create({ style: "etcd" });
+    const options = { peers: [0, 1, 2, 3], flags: ["--insecure"] };
+    await cluster.bootstrap(options.peers, options);
+    const key = btoa("key");
+    await cluster.call(3, "kv/put", { key, value: key });
+    await cluster.stop([3]);
+    await cluster.call(0, "auth/user/add", { name: "root", password: "password" });
+    await cluster.call(0, "auth/user/grant", { user: "root", role: "root" });
+    await cluster.call(0, "auth/enable", {});
+    await cluster.kill([1, 2]);
+    await waitFor("no member leads", async () => (await cluster.status(0)).leaderId === undefined);
+    cluster.launch(3, options);
+    await waitFor("the port is open", () => fetch(`${cluster.clientUrl(3)}/version`));
+    const answer = await cluster
+      .call(3, "kv/range", { key, serializable: true })
+      .then(JSON.stringify, String);
+    expect(answer).toContain(NEEDS_LOGIN);
+    const { stderr } = await cluster.run(
+      "events",
+      "--address",
+      cluster.clientUrl(0),
+      "--user",
+      "root:password",
+    );
+    expect(stderr).toMatch(/cannot log in.*--secret.*--files/s);
+  },
+  120_000,
+);
