@@ -336,6 +336,7 @@ export class RunningStorage implements Storage {
     await this.#useSnapshot(received, snapshot, (named, syncName) =>
       log.replace(snapshot, (names) => stateFile.save({ ...named, log: names, raisedAt }, syncName)),
     );
+    this.#parts.spareCopies.searchAgain();
   }
 
   /** Gives a finished snapshot its name, lets `save` name it in the state file, and deletes the one before it. */

@@ -2,6 +2,7 @@
  * Knows the acknowledged writes, and where their copies are. Each value names its write and has a fixed form, so a search of the bytes
  * of a volume finds the intact copies without any code of the storage.
  */
+import { RECORD_HEAD_BYTES } from "../../engine/kv/store/value-segment.ts";
 import { Violation } from "../checks/violation.ts";
 import type { Environment } from "../environment.ts";
 import { MemoryFile } from "../world/memory-disk.ts";
@@ -100,7 +101,10 @@ export class Ledger {
     });
   }
 
-  /** The offset of a value is the sum of the lengths in the records before it, and nothing repairs a keys file that is set aside. */
+  /**
+   * Nothing repairs a keys file that is set aside. A value must be found if the records up to its own are intact, or else its own record,
+   * the next record and the next value.
+   */
   #unlocatedOn(volume: Volume): ReadonlySet<number> {
     const writes = new Set<number>();
     for (const { path, parent, name, file } of volume.files()) {
@@ -108,8 +112,20 @@ export class Ledger {
       if (intact === undefined || !path.includes("/set-aside-")) continue;
       const keys = parent.get(name.replace(".values", ".keys"));
       const present = keys instanceof MemoryFile ? textOf(keys) : "";
-      for (const { 0: key, 1: write, index } of intact.matchAll(KEY))
-        if (!present.startsWith(intact.slice(0, index + key.length))) writes.add(Number(write));
+      const values = textOf(file);
+      const records = Array.from(intact.matchAll(KEY), ({ 0: key, 1: write, index }) => ({
+        write: Number(write),
+        start: Math.max(0, index - RECORD_HEAD_BYTES),
+        end: index + key.length,
+      }));
+      for (const [at, { write, start, end }] of records.entries()) {
+        const next = records[at + 1];
+        const hasLandmark =
+          next !== undefined &&
+          present.includes(intact.slice(start, next.end)) &&
+          values.includes(valueOf(write) + valueOf(next.write));
+        if (!hasLandmark && !present.startsWith(intact.slice(0, end))) writes.add(write);
+      }
     }
     return writes;
   }

@@ -14,7 +14,7 @@ function addFile(parent: MemoryDirectory, name: string, text: string): VolumeFil
   return { path: name, name, parent, file };
 }
 
-test("a last copy counts as lost only if it is set aside, and its keys file is damaged at or before its record", () => {
+test("a last copy counts as lost only if it is set aside, and its damaged keys file cannot locate it", () => {
   const timeline = new Timeline();
   const faults = new FaultCounter(timeline);
   const ledger = new Ledger({
@@ -31,11 +31,15 @@ test("a last copy counts as lost only if it is set aside, and its keys file is d
   own.root.set("server_0", before);
   addFile(other.root, "segment-1.values", valueOf(4));
   addFile(before, "segment-1.values", [1, 2, 3, 4].map(valueOf).join(""));
-  const keys = addFile(before, "segment-1.keys", "key1 key2 key3 key4");
-  ledger.damage(own, keys, () => keys.file.overwrite(5, new Uint8Array(1)));
+  const keys = addFile(
+    before,
+    "segment-1.keys",
+    [1, 2, 3, 4].map((write) => `key${write}`.padStart(48)).join(""),
+  );
+  ledger.damage(own, keys, () => keys.file.overwrite(50, new Uint8Array(1)));
   expect([...ledger.lost()]).toEqual([]);
   after.set("set-aside-1", before);
   own.root.set("server_0", after);
-  expect([...ledger.lost()]).toEqual([2, 3]);
+  expect([...ledger.lost()]).toEqual([2]);
   expect([...ledger.destroyed]).toEqual([]);
 });

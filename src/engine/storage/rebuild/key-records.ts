@@ -1,5 +1,5 @@
 import type { ValueName } from "../../kv/damaged-values.ts";
-import { readRecordHead, RECORD_HEAD_BYTES } from "../../kv/store/value-segment.ts";
+import { readRecordHead, RECORD_HEAD_BYTES, type RecordHead } from "../../kv/store/value-segment.ts";
 
 export interface KeyRecord extends ValueName {
   /** Where the value begins in the values file. */
@@ -24,4 +24,30 @@ export async function* keyRecordsOf(chunks: AsyncIterable<Uint8Array>): AsyncGen
     rest = bytes.subarray(at);
     yield records;
   }
+}
+
+/** Yields all that looks like the head of a record, also after damage: it trusts no length to find the next one. */
+export async function* plausibleHeadsOf(
+  chunks: AsyncIterable<Uint8Array>,
+): AsyncGenerator<readonly RecordHead[]> {
+  let rest = Buffer.alloc(0);
+  for await (const chunk of chunks) {
+    const bytes = Buffer.concat([rest, chunk]);
+    const heads: RecordHead[] = [];
+    let at = 0;
+    while (at + RECORD_HEAD_BYTES <= bytes.length) {
+      const head = plausibleHeadAt(bytes, at);
+      if (head !== null) heads.push(head);
+      at += head === null ? 1 : RECORD_HEAD_BYTES;
+    }
+    rest = bytes.subarray(at);
+    yield heads;
+  }
+}
+
+function plausibleHeadAt(bytes: Buffer, at: number): RecordHead | null {
+  const modRevision = bytes.readDoubleLE(at);
+  if (!Number.isSafeInteger(modRevision) || modRevision < 1) return null;
+  const head = readRecordHead(bytes, at);
+  return Number.isSafeInteger(head.createRevision) && Number.isSafeInteger(head.version) ? head : null;
 }

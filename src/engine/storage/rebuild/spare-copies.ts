@@ -1,7 +1,8 @@
 /**
  * Finds copies of damaged values outside a member's store: in its log, and in the files that it has set aside (G12). That needs no state
- * file and no checkpoint, because the key, the length and the checksum identify a value.
+ * file and no checkpoint, because the key, the length and the checksum identify a value. Without an intact keys file, see landmarks.ts.
  */
+import { basename } from "node:path";
 import { byteStringOf, type ByteString } from "../../../base/byte-string.ts";
 import { nullIfExpected } from "../../../base/errors.ts";
 import { decodeCommand } from "../../kv/commands/command-codec.ts";
@@ -11,6 +12,7 @@ import { decodeLogRecord, END } from "../log/log-record.ts";
 import { isLogFile, isValueFile, type ServerFiles } from "../server-files.ts";
 import { chunksOf, localSource, type FileSource } from "./file-source.ts";
 import { keyRecordsOf } from "./key-records.ts";
+import { LandmarkSearch } from "./landmarks.ts";
 import { listSetAside } from "./set-aside.ts";
 import { possiblePuts } from "../../kv/commands/declarations.ts";
 
@@ -21,12 +23,17 @@ const MAX_ABSENT = 1_000_000;
 /** By key. */
 type Wanted = ReadonlyMap<ByteString, readonly ValueName[]>;
 
+interface KeysFile {
+  readonly source: FileSource;
+  readonly name: string;
+}
+
 export class SpareCopies {
   readonly #fs: FileSystem;
   readonly #files: ServerFiles;
   readonly #readsOwnSegments: boolean;
   readonly #found = new Map<string, Uint8Array>();
-  readonly #absent = new Set<string>();
+  #absent = new Set<string>();
   readonly #queued = new Map<string, ValueName>();
   #isSearching = false;
 
@@ -54,6 +61,11 @@ export class SpareCopies {
     return this.#known(idOf(name)) ?? "unknown";
   }
 
+  /** Forgets which values were not found. The keys files of a received snapshot may locate them. */
+  searchAgain(): void {
+    this.#absent = new Set();
+  }
+
   #known(id: string): Copy | null {
     return this.#found.get(id) ?? (this.#absent.has(id) ? "none" : null);
   }
@@ -68,13 +80,15 @@ export class SpareCopies {
     if (this.#found.values().reduce((sum, { length }) => sum + length, 0) > MAX_FOUND_BYTES)
       this.#found.clear();
     if (this.#absent.size > MAX_ABSENT) this.#absent.clear();
+    // `searchAgain` also discards the result of a search that is in flight.
+    const absent = this.#absent;
     const hasReadAll =
       aside !== null &&
       (await this.#search(
         aside,
         Map.groupBy(names, ({ key }) => key),
       ));
-    for (const id of hasReadAll ? names.map(idOf) : []) if (!this.#found.has(id)) this.#absent.add(id);
+    for (const id of hasReadAll ? names.map(idOf) : []) if (!this.#found.has(id)) absent.add(id);
     this.#isSearching = false;
   }
 
@@ -87,34 +101,77 @@ export class SpareCopies {
       hasReadAll = false;
       return nullIfExpected(error);
     };
+    const keysFiles: KeysFile[] = [];
+    /** The paths of the values files that the keys file beside them does not describe to the end. */
+    const unindexed: string[] = [];
     for (const place of places) {
       const source = localSource(this.#fs, place);
       for (const name of (await this.#fs.listDirectory(place.directory).catch(failed)) ?? []) {
         if (isLogFile(name)) await this.#searchLog(source, name, wanted).catch(failed);
-        else if (withSegments.includes(place) && isValueFile(name) && name.endsWith(".keys"))
-          await this.#searchSegment(source, name, withSegments, wanted).catch(failed);
-      }
-    }
-    return hasReadAll;
-  }
-
-  /** A values file that an operator has put back is set aside without its keys file, so all `places` are tried. */
-  async #searchSegment(
-    source: FileSource,
-    keysName: string,
-    places: readonly ServerFiles[],
-    wanted: Wanted,
-  ): Promise<void> {
-    for await (const records of keyRecordsOf(chunksOf(source, keysName))) {
-      for (const { offset, ...name } of records.filter(({ key }) => wanted.has(key))) {
-        if (wanted.get(name.key)?.some((each) => idOf(each) === idOf(name)) !== true) continue;
-        for (const { directory } of places) {
-          const file = await this.#fs.openRead(`${directory}/${keysName.replace(".keys", ".values")}`);
-          if (file !== null)
-            this.#offer(name, await file.read(offset, name.valueLength).finally(() => file.close()));
+        if (!isValueFile(name)) continue;
+        if (name.endsWith(".keys")) keysFiles.unshift({ source, name });
+        else if (withSegments.includes(place)) {
+          const path = `${place.directory}/${name}`;
+          const keys = { source, name: keysNameOf(path) };
+          if ((await this.#searchSegment(keys, path, wanted).catch(failed)) !== true) unindexed.push(path);
         }
       }
     }
+    // A values file that an operator has put back is set aside without its keys file, which may be in another directory.
+    for (const path of unindexed)
+      for (const keys of keysFiles.filter(({ name }) => name === keysNameOf(path)))
+        await this.#searchSegment(keys, path, wanted).catch(failed);
+    await this.#searchByLandmarks(keysFiles, unindexed, wanted, failed);
+    return hasReadAll;
+  }
+
+  /** Resolves to whether the lengths in the keys file add up to the size of the values file. */
+  async #searchSegment(keys: KeysFile, valuesPath: string, wanted: Wanted): Promise<boolean> {
+    const file = await this.#fs.openRead(valuesPath);
+    if (file === null) return true;
+    const byChecksum = Map.groupBy(this.#missing(wanted), ({ valueChecksum }) => valueChecksum);
+    let size = 0;
+    try {
+      for await (const records of keyRecordsOf(chunksOf(keys.source, keys.name))) {
+        for (const record of records) {
+          size += record.valueLength;
+          for (const name of [
+            ...(wanted.get(record.key) ?? []),
+            ...(byChecksum.get(record.valueChecksum) ?? []),
+          ])
+            if (mayName(record, name) && record.offset <= file.size && !this.#found.has(idOf(name)))
+              this.#offer(name, await file.read(record.offset, name.valueLength));
+        }
+      }
+      return size === file.size;
+    } finally {
+      await file.close();
+    }
+  }
+
+  async #searchByLandmarks(
+    keysFiles: readonly KeysFile[],
+    valuesPaths: readonly string[],
+    wanted: Wanted,
+    failed: (error: unknown) => null,
+  ): Promise<void> {
+    const missing = this.#missing(wanted);
+    if (missing.length === 0 || valuesPaths.length === 0) return;
+    const search = new LandmarkSearch(missing);
+    for (const { source, name } of keysFiles) await search.readKeys(chunksOf(source, name)).catch(failed);
+    for (const path of valuesPaths) {
+      const file = await this.#fs.openRead(path).catch(failed);
+      if (file !== null)
+        await search
+          .searchValues(file)
+          .finally(() => file.close())
+          .catch(failed);
+    }
+    for (const [name, bytes] of search.found) this.#offer(name, bytes);
+  }
+
+  #missing(wanted: Wanted): readonly ValueName[] {
+    return [...wanted.values()].flat().filter((name) => !this.#found.has(idOf(name)));
   }
 
   async #searchLog(source: FileSource, fileName: string, wanted: Wanted): Promise<void> {
@@ -137,6 +194,16 @@ export class SpareCopies {
   #offer(name: ValueName, bytes: Uint8Array): void {
     if (isCopy(name, bytes)) this.#found.set(idOf(name), bytes);
   }
+}
+
+function keysNameOf(valuesPath: string): string {
+  return `${basename(valuesPath, ".values")}.keys`;
+}
+
+/** Returns whether two of the key, the checksum and the revision agree. The third may be damaged in the record. */
+function mayName(record: ValueName, name: ValueName): boolean {
+  const fields = ["key", "valueChecksum", "modRevision"] as const;
+  return fields.filter((field) => record[field] === name[field]).length >= 2;
 }
 
 /** Without the revision, so that a value is also found after a put that has kept it. */

@@ -1,0 +1,27 @@
+import { crc32 } from "node:zlib";
+import { combineCrc32 } from "./crc-combine.ts";
+
+const CRC_OF_ZERO = crc32(Uint8Array.of(0));
+const BYTE_STEPS = Int32Array.from({ length: 256 }, (_, byte) => crc32(Uint8Array.of(byte)) ^ CRC_OF_ZERO);
+
+/** The CRC-32 of a window that moves over a sequence byte by byte. */
+export class RollingCrc32 {
+  /** By byte: what it adds to the checksum of the window behind it. */
+  readonly #leavingTerms: Int32Array;
+  #checksum: number;
+
+  constructor(firstWindow: Uint8Array) {
+    this.#checksum = crc32(firstWindow) | 0;
+    this.#leavingTerms = BYTE_STEPS.map((step) => combineCrc32(step ^ CRC_OF_ZERO, 0, firstWindow.length));
+  }
+
+  get checksum(): number {
+    return this.#checksum >>> 0;
+  }
+
+  roll(leaving: number, entering: number): void {
+    const step = BYTE_STEPS[(this.#checksum ^ entering) & 0xff] as number;
+    const extended = (this.#checksum >>> 8) ^ step ^ CRC_OF_ZERO;
+    this.#checksum = extended ^ (this.#leavingTerms[leaving] as number);
+  }
+}

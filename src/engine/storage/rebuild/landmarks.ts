@@ -1,0 +1,121 @@
+/**
+ * Locates values in a values file whose keys file is damaged or missing (G12).
+ *
+ * A value's own CRC-32 must not be sought at every offset: in 128 MiB, other bytes match it once in 32 searches. So the search is for
+ * landmarks: the values that any keys file lists beside the wanted one. They give a few offsets, at which its own checksum decides.
+ */
+import { RollingCrc32 } from "../../../base/crc/rolling-crc.ts";
+import { isCopy, type ValueName } from "../../kv/damaged-values.ts";
+import type { ReadFile } from "../fs/file-system.ts";
+import { plausibleHeadsOf } from "./key-records.ts";
+
+/** On each side, because the nearest one may be damaged, too. */
+const NEIGHBOURS = 2;
+/** Their product bounds the offsets that are tried for a value in a file, and so the chance of a false match. */
+const MAX_LANDMARKS = 16;
+const MAX_OCCURRENCES = 8;
+/** Up to this length, different values have different checksums. */
+const UNIQUE_BYTES = 4;
+/** Takes about a millisecond to scan. */
+const CHUNK_BYTES = 256 * 1024;
+const FILTER_MASK = 0xffff;
+
+type ValueSum = Pick<ValueName, "valueLength" | "valueChecksum">;
+
+interface Landmark extends ValueSum {
+  readonly wanted: ValueName;
+  /** From the start of the landmark to the start of the wanted value. */
+  readonly distance: number;
+}
+
+export class LandmarkSearch {
+  readonly found: Map<ValueName, Uint8Array> = new Map();
+  readonly #byChecksum: ReadonlyMap<number, readonly ValueName[]>;
+  readonly #landmarks: ReadonlyMap<ValueName, Map<string, Landmark>>;
+
+  constructor(names: readonly ValueName[]) {
+    this.#byChecksum = Map.groupBy(names, ({ valueChecksum }) => valueChecksum);
+    this.#landmarks = new Map(names.map((name) => [name, new Map()]));
+    for (const name of names) if (name.valueLength <= UNIQUE_BYTES) this.#addLandmark(name, name, 0);
+  }
+
+  /** Takes landmarks from a keys file, which may be damaged. */
+  async readKeys(chunks: AsyncIterable<Uint8Array>): Promise<void> {
+    /** The nearest first. */
+    const recent: ValueSum[] = [];
+    for await (const heads of plausibleHeadsOf(chunks)) {
+      for (const head of heads.filter(({ valueLength }) => valueLength > 0)) {
+        let distance = 0;
+        for (const earlier of recent) {
+          distance += earlier.valueLength;
+          this.#addLandmark(head, earlier, distance);
+          this.#addLandmark(earlier, head, -distance);
+        }
+        if (recent.unshift(head) > NEIGHBOURS) recent.pop();
+      }
+    }
+  }
+
+  /** Adds the copies in a values file to `found`. Reads the file once for each length of a landmark. */
+  async searchValues(file: ReadFile): Promise<void> {
+    for (const name of this.#landmarks.keys())
+      for (const offset of [0, file.size - name.valueLength]) await this.#tryOffset(file, name, offset);
+    const all = this.#landmarks.values().flatMap((landmarks) => landmarks.values());
+    for (const [length, landmarks] of Map.groupBy(all, ({ valueLength }) => valueLength)) {
+      const needed = landmarks.filter(({ wanted }) => !this.found.has(wanted));
+      if (needed.length === 0 || length > file.size) continue;
+      const offsets = await offsetsOf(
+        file,
+        length,
+        needed.map(({ valueChecksum }) => valueChecksum),
+      );
+      for (const { wanted, valueChecksum, distance } of needed)
+        for (const offset of offsets.get(valueChecksum) ?? [])
+          await this.#tryOffset(file, wanted, offset + distance);
+    }
+  }
+
+  #addLandmark(value: ValueSum, { valueLength, valueChecksum }: ValueSum, distance: number): void {
+    for (const wanted of this.#byChecksum.get(value.valueChecksum) ?? []) {
+      const landmarks = this.#landmarks.get(wanted);
+      if (landmarks !== undefined && landmarks.size < MAX_LANDMARKS)
+        landmarks.set(`${valueLength} ${valueChecksum} ${distance}`, {
+          wanted,
+          valueLength,
+          valueChecksum,
+          distance,
+        });
+    }
+  }
+
+  async #tryOffset(file: ReadFile, name: ValueName, offset: number): Promise<void> {
+    if (this.found.has(name) || offset < 0 || offset + name.valueLength > file.size) return;
+    const bytes = await file.read(offset, name.valueLength);
+    if (isCopy(name, bytes)) this.found.set(name, bytes);
+  }
+}
+
+/** Resolves to the first offsets at which `length` bytes have each of the checksums. */
+async function offsetsOf(
+  file: ReadFile,
+  length: number,
+  checksums: readonly number[],
+): Promise<ReadonlyMap<number, readonly number[]>> {
+  const offsets = new Map(checksums.map((checksum): [number, number[]] => [checksum, []]));
+  // Spares most bytes a lookup in the map.
+  const filter = new Uint8Array(FILTER_MASK + 1);
+  for (const checksum of checksums) filter[checksum & FILTER_MASK] = 1;
+  const window = new RollingCrc32(await file.read(0, length));
+  offsets.get(window.checksum)?.push(0);
+  const scan = (start: number, leaving: Uint8Array, entering: Uint8Array): void => {
+    for (let at = 0; at < entering.length; at++) {
+      window.roll(leaving[at] as number, entering[at] as number);
+      if (filter[window.checksum & FILTER_MASK] === 0) continue;
+      const known = offsets.get(window.checksum);
+      if (known !== undefined && known.length < MAX_OCCURRENCES) known.push(start + at + 1);
+    }
+  };
+  for (let start = 0; start + length < file.size; start += CHUNK_BYTES)
+    scan(start, await file.read(start, CHUNK_BYTES), await file.read(start + length, CHUNK_BYTES));
+  return offsets;
+}
