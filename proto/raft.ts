@@ -734,6 +734,7 @@ export interface LogReply {
   readonly keys: number;
   readonly runningChecksum: number;
   readonly waypoints: readonly BackupWaypoint[];
+  readonly timeOfDayMs?: number;
 }
 
 export interface BackupWaypoint {

@@ -13,7 +13,7 @@ import type { SnapshotInfo } from "../engine/storage/snapshot/snapshot-stream.ts
 
 export interface ArchiveSource {
   /** Called only if there is something to restore: a member that has data must start without the archive. */
-  readonly open: () => Promise<ObjectStore>;
+  readonly open: (signal?: AbortSignal) => Promise<ObjectStore>;
   /** See chooseCluster. */
   readonly clusterId: string | null;
   /** null: the latest state. */

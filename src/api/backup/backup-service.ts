@@ -159,6 +159,7 @@ async function readLog(context: BackupContext, args: ReadLogArgs): Promise<Parti
   const waitMs = Math.min(counter("waitMs", args.waitMs), MAX_WAIT_MS);
   const from = counter("from", args.from);
   const wantsEntries = from > 0 && args.clusterId === identity.clusterId;
+  const timeOfDayMs = node.time.ownMs;
   const isCurrent = (!wantsEntries || feed.isNearEnd(from)) && (await catchesUp(context));
   if (wantsEntries && isCurrent) await feed.untilApplied(from, waitMs);
   const batch = wantsEntries ? await feed.read(from) : { entries: [], mark: feed.present };
@@ -174,6 +175,7 @@ async function readLog(context: BackupContext, args: ReadLogArgs): Promise<Parti
     isGone: batch === null,
     isCurrent,
     isLeader: node.status().role === "leader",
+    ...(timeOfDayMs !== undefined && { timeOfDayMs }),
   };
 }
 

@@ -4,6 +4,7 @@
  *   read     the log, into a bounded queue (log-reader.ts)
  *   upload   the queue (log-queue.ts)
  *   list     the folder: find where to continue (continuation.ts), and notice objects that are lost or altered (folder-watch.ts)
+ *   note     after each listing that the cluster is still quiet (quiet-notes.ts)
  *   tend     the folder: add bases and hashes
  *   prove    that it can be restored (prover.ts)
  *   tidy     the archive: remove old objects, and merge small ones (tidying.ts)
@@ -20,7 +21,7 @@ import { sharedIndex, hasForeignPart } from "../archive/ancestry.ts";
 import { readCatalogue, writeBase, writeHash, writeNote } from "../archive/archive-objects.ts";
 import { sizesSinceBase, type HistoryCatalogue } from "../archive/catalogue.ts";
 import { timeSinceBase } from "../archive/times.ts";
-import { formatObjectName, historyFolder, traced, type HistoryName } from "../archive/layout.ts";
+import { formatObjectName, historyFolder, noteFormat, traced, type HistoryName } from "../archive/layout.ts";
 import { MissingKey } from "../objects/encryption.ts";
 import { baseChunks } from "./base-download.ts";
 import { currentState, findContinuation } from "./continuation.ts";
@@ -28,6 +29,7 @@ import { FolderWatch, RIVAL } from "./folder-watch.ts";
 import { LogQueue } from "./log-queue.ts";
 import { LogReader } from "./log-reader.ts";
 import { Prover } from "./prover.ts";
+import { QuietNotes } from "./quiet-notes.ts";
 import type { Source } from "./sources.ts";
 import { keepTidying } from "./tidying.ts";
 import { FailureLog } from "./failure-log.ts";
@@ -59,6 +61,7 @@ export class ClusterBackup {
   readonly #queue: LogQueue;
   readonly #reader: LogReader;
   readonly #prover: Prover;
+  readonly #quiet: QuietNotes;
   readonly #watch: FolderWatch;
   readonly #listing: FailureLog;
   readonly #tending: FailureLog;
@@ -102,6 +105,7 @@ export class ClusterBackup {
       clusterId,
       this.#failureLog("read the log"),
     );
+    this.#quiet = new QuietNotes(parts, this.#condition, this.#queue, this.#reader);
   }
 
   /** The archive can restore every write up to this entry. */
@@ -209,13 +213,7 @@ export class ClusterBackup {
   }
 
   async #sayGoodbye(timeMs: number): Promise<void> {
-    const index = this.#queue.nextIndex - 1;
-    this.#queue.flushThrough(index);
-    const noteQuiet = async (): Promise<void> => {
-      if (await this.#condition.until(() => this.#queue.neededIndex > index))
-        await writeNote(this.#parts.store, { ...this.#history, kind: "quiet", index, timeMs });
-    };
-    const steps = [this.#report(), noteQuiet()];
+    const steps = [this.#report(), this.#quiet.atStop(this.#history, timeMs)];
     if (this.#owesHash || this.#queue.uploadedBytes > this.#hashedBytes) steps.push(this.#storeHash());
     await Promise.race([
       Promise.all(steps.map((step) => step.catch(nullIfExpected))),
@@ -281,7 +279,8 @@ export class ClusterBackup {
         ?.spans.at(-1)
     )?.bases.at(-1);
     const hasOtherKeys = base !== undefined && (await store.hasOtherKeys?.(base.name)) === true;
-    for (const origin of origins) await writeNote(store, { ...origin, timeMs: Math.floor(wallMs()) });
+    const stamp = { ...noteFormat(member.waypoints.length > 0), timeMs: Math.floor(wallMs()) };
+    for (const origin of origins) await writeNote(store, { ...origin, ...stamp });
     this.#reader.adopt(member);
     this.#history = { clusterId, branch: history.branch };
     if (span === undefined || base === undefined) {
@@ -322,6 +321,7 @@ export class ClusterBackup {
     if (await this.#watch.findsHarm(folder.objects)) this.#prover.suspect();
     this.#planBase(folder, base, neededIndex, uploadedBytes);
     this.#condition.changed();
+    void this.#quiet.afterListing(this.#history, folder.spans.at(-1)?.last);
     await this.#watch.lookAtOthers(this.#parts, folder, () => reader.isInCluster());
   }
 

@@ -8,7 +8,7 @@ import { entriesFromWire } from "../../net/wire/codec.ts";
 import { kinshipOf, sharedIndex, hasForeignPart } from "../archive/ancestry.ts";
 import { historyCatalogueOf, type HistoryCatalogue } from "../archive/catalogue.ts";
 import { lastKnownIndex, originOf } from "../archive/choice.ts";
-import { historyFolder, type Mark, type OriginName } from "../archive/layout.ts";
+import { historyFolder, noteFormat, type Mark, type OriginName } from "../archive/layout.ts";
 import type { Source, Sources } from "./sources.ts";
 import { readCatalogue, writeNote } from "../archive/archive-objects.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
@@ -73,6 +73,8 @@ export async function noteSurvival(
     if (await isRunning())
       await writeNote(store, {
         kind: "origin",
+        // Every release that reads the origin of the other history must read this answer to it.
+        ...noteFormat(originOf(other, own)?.format !== 1),
         clusterId,
         branch,
         index: 0,

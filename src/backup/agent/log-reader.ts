@@ -35,6 +35,8 @@ export class LogReader {
   isAtLeader = false;
   /** When the last call began whose answer had every acknowledged write. */
   caughtUpMs = -Infinity;
+  /** The member's clock when that call arrived. Infinity: the member has not reported it. */
+  caughtUpTimeOfDayMs = Infinity;
   /** When a source has last served; at first, the start. */
   servedMs: number;
   /** The cluster that now runs at the agent's addresses in place of this one. It has the same id if only its history differs. */
@@ -206,7 +208,10 @@ export class LogReader {
     this.#checksum = checksum;
     const trace = traced(keys, checksum, waypointAt(waypoints, from + entries.length - 1));
     this.#lacking.clear();
-    if (reply.isCurrent && from + entries.length > reply.appliedIndex) this.caughtUpMs = askedMs;
+    if (reply.isCurrent && from + entries.length > reply.appliedIndex) {
+      this.caughtUpMs = askedMs;
+      this.caughtUpTimeOfDayMs = reply.timeOfDayMs ?? Infinity;
+    }
     if (entries.length > 0) queue.add({ entries, revision, timeMs, ...trace });
   }
 

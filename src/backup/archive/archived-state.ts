@@ -15,11 +15,12 @@ import {
   type ArchivePoint,
   originOf,
 } from "./choice.ts";
-import { coverageText, markText, missingText } from "./coverage-text.ts";
+import { coverageText, markText, missingText, timeText } from "./coverage-text.ts";
 import type { DamagedObjects } from "./log-reading.ts";
 import { Replay, type ArchiveReading } from "./replay.ts";
 import { confirmBefore, confirmUntraced, confirmAcrossGaps } from "./confirmation.ts";
 import { entriesAt } from "./times.ts";
+import { quietUntilMs } from "./quiet-time.ts";
 import { noteForks } from "./forks.ts";
 
 export interface ArchivedState extends AsyncDisposable {
@@ -53,7 +54,9 @@ export async function openArchivedState(
   const warnings = Array.from(new Set(damaged.values()), (why) => `${why}. Other objects were used instead`);
   if (point !== null && endsBeforeTime(reading, cluster, point, replay, entry?.endMs)) {
     await replay[Symbol.asyncDispose]();
-    const why = `the archive ends at ${markText(replay.mark)}, and cannot tell whether the cluster wrote more`;
+    const quietMs = quietUntilMs(cluster, (reading.wallMs ?? Date.now)());
+    const since = quietMs > replay.mark.timeMs ? ` after ${timeText(quietMs)}` : "";
+    const why = `the archive ends at ${markText(replay.mark)}, and cannot tell whether the cluster wrote more${since}`;
     throw new RaftKvError(
       "failedPrecondition",
       `${pointText(point)} cannot be restored from ${store.location}: ${why}. For its last state, use --at ${replay.mark.revision}`,
@@ -104,14 +107,7 @@ export function endsBeforeTime(
   endMs: number = mark.timeMs,
 ): boolean {
   if (point.kind !== "time" || point.timeMs <= endMs || mark.index < lastKnownIndex(history)) return false;
-  // A note counts only as far as the clocks of its agent, of the storage and of this machine agree.
-  return !history.notes.some(
-    (note) =>
-      note.kind === "quiet" &&
-      note.index >= mark.index &&
-      note.timeMs <= wallMs() &&
-      point.timeMs <= Math.min(note.timeMs, note.modifiedMs ?? Infinity),
-  );
+  return point.timeMs > quietUntilMs(history, wallMs());
 }
 
 /** Returns what can be restored without the damaged objects. */

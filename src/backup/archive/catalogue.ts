@@ -104,7 +104,7 @@ export function historyCatalogueOf(
   return { clusterId, branch, notes, spans, gaps, objects, bytes };
 }
 
-/** Returns the last entry that a stopping agent has seen in the archive. */
+/** Returns the last entry that an agent has seen in the archive when it noted a quiet cluster. */
 export function quietIndex(notes: HistoryCatalogue["notes"]): LogIndex {
   return notes.reduce((most, { kind, index }) => (kind === "quiet" ? Math.max(most, index) : most), 0);
 }

@@ -8,6 +8,7 @@
  *   <history>/quiet/<index>-<time>.v2                                         empty: see QuietName
  *
  * <history> is the id of the cluster, with ".2" for its second history. Without a trace, a base or log has the format 1.
+ * So have the notes of such a cluster, which can still return to release 0.3: that ignores them, but refuses an archive with any ".v2".
  * Indexes have 16 digits, so that names sort in the order of the log. <revision> and <time> are those after the last entry. Times are
  * milliseconds since 1970. 0 means unknown. <first time> is 1 if the clocks were set back within the object.
  * The number after "v" is the format. Every object is in an envelope (../objects/).
@@ -66,11 +67,21 @@ export interface HashName extends HistoryName {
   readonly index: LogIndex;
 }
 
+interface NoteFormat {
+  /** Absent: 2. */
+  readonly format?: 1;
+}
+
+/** Returns the field of a note's name. A cluster has a lineage from cluster version 4 on. */
+export function noteFormat(hasLineage: boolean): NoteFormat {
+  return hasLineage ? {} : { format: 1 };
+}
+
 /**
  * The history has the entries up to `index` in common with the folder `parent`, which ended at `parentIndex` when this one began.
  * If `parentIndex` is 0, this history was still running after the other one had begun.
  */
-export interface OriginName extends HistoryName {
+export interface OriginName extends HistoryName, NoteFormat {
   readonly kind: "origin";
   readonly index: LogIndex;
   readonly parent: string;
@@ -79,8 +90,8 @@ export interface OriginName extends HistoryName {
   readonly timeMs: number;
 }
 
-/** When an agent stopped at this time, the cluster had no write after the entry. */
-export interface QuietName extends HistoryName {
+/** Until this time, the cluster had no write after the entry. */
+export interface QuietName extends HistoryName, NoteFormat {
   readonly kind: "quiet";
   readonly index: LogIndex;
   readonly timeMs: number;
@@ -96,7 +107,9 @@ const FIELDS: Readonly<Record<string, RegExp>> = {
   log1: /^\d{16}-\d{16}(?:-\d+){3}$/,
   log2: /^\d{16}-\d{16}(?:-\d+){6}$/,
   hash1: /^\d{16}$/,
+  origin1: /^\d{16}-\d+-\d+-.+$/,
   origin2: /^\d{16}-\d+-\d+-.+$/,
+  quiet1: /^\d{16}-\d+$/,
   quiet2: /^\d{16}-\d+$/,
 };
 
@@ -115,8 +128,12 @@ export function formatObjectName(object: ObjectName): string {
     ...fieldsOf(object),
     ...(trace === undefined ? [] : [trace.keys, trace.checksum, trace.waypoint]),
   ];
-  const format = trace === undefined && `${object.kind}1` in FIELDS ? 1 : ARCHIVE_FORMAT;
-  return `${historyFolder(object)}/${object.kind}/${fields.join("-")}.v${format}`;
+  return `${historyFolder(object)}/${object.kind}/${fields.join("-")}.v${formatOf(object)}`;
+}
+
+function formatOf(object: ObjectName): number {
+  if (object.kind === "origin" || object.kind === "quiet") return object.format ?? ARCHIVE_FORMAT;
+  return object.kind === "hash" || object.trace === undefined ? 1 : ARCHIVE_FORMAT;
 }
 
 function fieldsOf(object: ObjectName): readonly (string | number)[] {
@@ -144,9 +161,10 @@ export function parseObjectName(name: string): ObjectName | null {
   const [a = 0, b = 0, c = 0, d = 0, e = 0] = fields.map(Number);
   const history = { clusterId, ...(branch !== undefined && { branch: Number(branch) }) };
   if (kind === "hash") return { kind, ...history, index: a };
+  const note = { ...history, ...noteFormat(format !== "1"), index: a };
   if (kind === "origin")
-    return { kind, ...history, index: a, parentIndex: b, timeMs: c, parent: fields.slice(3).join("-") };
-  if (kind === "quiet") return { kind, ...history, index: a, timeMs: b };
+    return { kind, ...note, parentIndex: b, timeMs: c, parent: fields.slice(3).join("-") };
+  if (kind === "quiet") return { kind, ...note, timeMs: b };
   const [keys = 0, checksum = 0, waypoint = 0] = format === "1" ? [] : fields.slice(-3).map(Number);
   if (checksum >= 2 ** 32) return null;
   const common = { ...history, ...traced(keys, checksum, waypoint) };

@@ -13,7 +13,7 @@ import {
 } from "../archive/catalogue.ts";
 import type { ObjectStore } from "../objects/object-store.ts";
 import { Ages, type AgentClocks } from "./ages.ts";
-import { expiredObjects } from "./expiry.ts";
+import { expiredObjects, outdatedNotes } from "./expiry.ts";
 import { coveredLogs, mergeLogs, type Merging } from "./merging.ts";
 import { ObjectChecks } from "./object-checks.ts";
 import { RaftKvError } from "../../base/errors.ts";
@@ -96,7 +96,7 @@ export class ArchiveUpkeep {
     const isSettled = (each: ArchiveObject): boolean => isStoredFor(each, Math.min(GRACE_MS, keepMs));
     for await (const group of coveredLogs(checks, rest, isSettled))
       if (!(await this.#delete(group)) && this.#refusals >= MAX_REFUSALS) break;
-    await this.#delete(own.notes.filter(({ kind }) => kind === "quiet").slice(0, -1));
+    await this.#delete(outdatedNotes(own, this.#options.clock.wallMs()));
     if (merges) await mergeLogs(this.#merging, rest);
     if (checks.failure !== null) throw checks.failure;
     return own.spans.at(-1)?.last.index ?? 0;

@@ -2,7 +2,7 @@
  * Decides which objects are older than the period that is kept. Every state of the period needs only the newest base from before the
  * period, the anchor, and what follows it. Nothing expires without an intact anchor, so the last state of a quiet cluster stays.
  */
-import type { ArchiveObject, BaseObject, HistoryCatalogue } from "../archive/catalogue.ts";
+import type { ArchiveObject, BaseObject, HistoryCatalogue, Listed } from "../archive/catalogue.ts";
 import type { ObjectChecks } from "./object-checks.ts";
 
 /** Returns whether every clock says that the object is from before the period. */
@@ -23,6 +23,15 @@ export async function expiredObjects(
   for (const other of others) expired.push(await expiredOf(other, isOld, checks));
   // Bases go first. If the log went first, a base that is left would pass for the end of an earlier cluster.
   return expired.flat().toSorted((a, b) => Number(b.kind === "base") - Number(a.kind === "base"));
+}
+
+/** Returns the notes of a quiet cluster that a later one replaces. A note from the future replaces none that a restore would use. */
+export function outdatedNotes({ notes }: HistoryCatalogue, nowMs: number): readonly Listed[] {
+  const quiet = notes
+    .filter(({ kind }) => kind === "quiet")
+    .toSorted((a, b) => a.index - b.index || a.timeMs - b.timeMs);
+  const usable = quiet.findLast(({ timeMs }) => timeMs <= nowMs);
+  return quiet.slice(0, -1).filter((note) => note !== usable);
 }
 
 async function expiredOf(

@@ -4,6 +4,7 @@ import { readCatalogue } from "../../backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../backup/archive/archived-state.ts";
 import { pointText, type ArchivePoint } from "../../backup/archive/choice.ts";
 import type { ArchiveReading } from "../../backup/archive/replay.ts";
+import { hasJumps } from "../../backup/archive/times.ts";
 import { nullIfExpected } from "../../base/errors.ts";
 import { RpcClient } from "../../net/rpc-client.ts";
 import { check } from "../checks/violation.ts";
@@ -18,6 +19,9 @@ import { statesBetween, TruePast, type TrueState } from "./true-past.ts";
 const MESSAGE_MS = 50;
 /** About what is written after a rollback. */
 const RECENT_REVISIONS = 12;
+/** After a partition, an agent waits up to 30 s for the calls that were lost. */
+const NOTED_MS = 45_000;
+const NOTE_POLL_MS = 3500;
 const HARMED_OBJECTS = 4;
 
 interface Moment {
@@ -59,6 +63,22 @@ export class Auditor {
       ...random.shuffle(this.#moments).slice(0, 3),
       ...this.#moments.slice(-2),
     ]);
+  }
+
+  /** While an agent runs, a time after the last write becomes restorable (K3). No fault may be active, and no write in flight. */
+  async checkQuietTime(archive: SimArchive): Promise<void> {
+    const present = await this.read(this.#site.machines[0]);
+    const timeMs = trueTimeMs(this.#site.environment.timeline);
+    if (present === null) return;
+    for (let waitedMs = 0; waitedMs < NOTED_MS; waitedMs += NOTE_POLL_MS) {
+      await this.#site.sleep(NOTE_POLL_MS);
+      const reading = archive.frozen();
+      // After a jump of the clocks, a time can be ambiguous.
+      if ((await readCatalogue(reading.store)).some((history) => hasJumps(history, timeMs))) return;
+      for (const id of (await historiesIn(reading)).toReversed())
+        if ((await this.#restore(reading, id, { kind: "time", timeMs })) === present) return;
+    }
+    check("Green means proven", false, () => `${archive.name} does not cover the quiet time ${timeMs}`);
   }
 
   /** Harms each of the newest objects in a copy of the archive, which no agent repairs before it is restored (K2). */

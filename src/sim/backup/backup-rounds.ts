@@ -72,6 +72,7 @@ export class BackupRounds {
       await this.#auditor.checkRestores(this.#archives[0]);
       faults.count("recovered");
     }
+    await this.#auditor.checkQuietTime(this.#archives[0]);
     await this.#outliveAgent(this.#archives[0]);
   }
 

@@ -62,7 +62,7 @@ test("the archive stays within a second while a base hangs", async () => {
   expect(bases).toBe(1);
 });
 
-test("a quiet cluster uploads nothing and is not behind, also with a new leader, saved TTLs and a new agent", async () => {
+test("a quiet cluster uploads only notes and is not behind, also with a new leader, saved TTLs and a new agent", async () => {
   const [cluster, agent] = await archived();
   await cluster.pass(500);
   cluster.store.calls.length = 0;
@@ -74,7 +74,9 @@ test("a quiet cluster uploads nothing and is not behind, also with a new leader,
   agent.kill();
   cluster.startAgent();
   await cluster.pass(2000);
-  expect(cluster.store.calls.filter((call) => call.startsWith("put"))).toEqual([]);
+  expect(cluster.store.calls.filter((call) => call.startsWith("put") && !call.includes("/quiet/"))).toEqual(
+    [],
+  );
   expect(IDS.map((id) => cluster.member(id).node.feed.archive.lagMs)).toEqual([0, 0, 0]);
 });
 

@@ -92,13 +92,9 @@ test("K6: a proof waits for one hash of the latest state, which follows its entr
   member.elect();
   await backup.pass(6000);
   expect(seen).toEqual(["hash 3, hash 6", "hash 3, hash 6"]);
-  expect([...store.objects.keys()].map((name) => name.split("/")[1])).toEqual([
-    "base",
-    "hash",
-    "log",
-    "log",
-    "hash",
-  ]);
+  expect(
+    [...store.objects.keys()].map((name) => name.split("/")[1]).filter((kind) => kind !== "quiet"),
+  ).toEqual(["base", "hash", "log", "log", "hash"]);
   expect(member.calls.filter((call) => call === "ReadHash")).toHaveLength(2);
 });
 
@@ -135,11 +131,12 @@ test("a base is stored as soon as the log is large enough, after the entries tha
     await backup.write("x".repeat(550));
     expect(store.summary("a/base")).toBe(bases);
   }
-  expect([...store.objects.keys()].slice(-3).map((name) => name.split("/")[1])).toEqual([
-    "log",
-    "base",
-    "hash",
-  ]);
+  expect(
+    [...store.objects.keys()]
+      .map((name) => name.split("/")[1])
+      .filter((kind) => kind !== "quiet")
+      .slice(-3),
+  ).toEqual(["log", "base", "hash"]);
   expect(new Set(backup.proofs).size).toBe(3);
 });
 

@@ -32,13 +32,20 @@ export class MountedStore extends FaultyStore {
     return this.#isAccepted ? super.put(...args) : Promise.reject(new ReplacedArchive(this));
   }
 
-  /** Returns the objects of a folder, such as "base 3, hash 3, log 4-5". */
+  /** Returns the objects of a folder, such as "base 3, hash 3, log 4-5". It leaves out the notes of a quiet cluster. */
   summary(prefix: string = "a/"): string {
     const names = [...this.objects.keys()].filter((name) => name.startsWith(prefix)).toSorted();
     return names
       .flatMap((name) => parseObjectName(name) ?? [])
+      .filter(({ kind }) => kind !== "quiet")
       .map((each) => `${each.kind} ${each.kind === "log" ? `${each.firstIndex}-` : ""}${each.index}`)
       .join(", ");
+  }
+
+  /** Returns the entries after which notes say that the cluster was quiet. */
+  quietIndexes(folder: string = "a"): readonly number[] {
+    const names = [...this.objects.keys()].filter((name) => name.startsWith(`${folder}/quiet/`));
+    return [...new Set(names.flatMap((name) => parseObjectName(name)?.index ?? []))];
   }
 
   lose(pattern: RegExp): void {

@@ -32,7 +32,8 @@ test("an agent waits for a leader at its own addresses, and warns after three se
 test("a stop right after the start stores a base", async () => {
   const backup = new ScriptedBackup();
   expect(await backup.outcomeOf(backup.start().agent.stop(), 500)).toBeUndefined();
-  expect(backup.store.summary()).toBe("base 3, hash 3, quiet 3");
+  expect(backup.store.summary()).toBe("base 3, hash 3");
+  expect(backup.store.quietIndexes()).toEqual([3]);
 });
 
 test("K3: a stop uploads at once, adds a hash and a note, reports, and leaves nothing running", async () => {
@@ -40,7 +41,8 @@ test("K3: a stop uploads at once, adds a hash and a note, reports, and leaves no
   await backup.write("6");
   member.write("7");
   expect(await backup.outcomeOf(Promise.all([agent.stop(), running]), 100)).toBeArray();
-  expect(store.summary()).toBe("base 3, hash 3, hash 7, log 4-5, log 6-7, quiet 7");
+  expect(store.summary()).toBe("base 3, hash 3, hash 7, log 4-5, log 6-7");
+  expect(store.quietIndexes()).toEqual([3, 7]);
   expect(backup.report).toMatchObject({ archivedIndex: 7 });
   const calls = [member.calls.length, store.calls.length, 1];
   await backup.pass(10_000);
@@ -48,11 +50,11 @@ test("K3: a stop uploads at once, adds a hash and a note, reports, and leaves no
 });
 
 test.each([
-  [false, "base 3, hash 3, log 4-4, quiet 4"],
-  [true, "base 3, hash 3"],
+  [false, "base 3, hash 3, log 4-4", [3, 4]],
+  [true, "base 3, hash 3", [3]],
 ])(
   "K3: the note of a stop follows its entry, also one that is no write (uploads hang: %p)",
-  async (hangs, stored) => {
+  async (hangs, stored, noted) => {
     const backup = new ScriptedBackup();
     const { agent } = backup.start();
     await backup.pass(500);
@@ -60,6 +62,7 @@ test.each([
     backup.store.before = (_, name) => (hangs && name.includes("/log/") ? new Promise(() => {}) : undefined);
     expect(await backup.outcomeOf(agent.stop(), 1200)).toBeUndefined();
     expect(backup.store.summary()).toBe(stored);
+    expect(backup.store.quietIndexes()).toEqual(noted);
   },
 );
 
@@ -67,7 +70,7 @@ test("a stop waits for a slow member that still serves", async () => {
   const { backup, store, member, agent } = await runningBackup();
   Object.assign(member, { maxEntries: 1, delayMs: 300 }).write(..."678901");
   expect(await backup.outcomeOf(agent.stop(), 5000)).toBeUndefined();
-  expect(store.summary("a/quiet")).toBe("quiet 11");
+  expect(store.quietIndexes()).toEqual([3, 11]);
 });
 
 test("K3: a stop gives a silent cluster a second, uploads what it has read, and writes no note", async () => {
@@ -79,6 +82,7 @@ test("K3: a stop gives a silent cluster a second, uploads what it has read, and 
   expect(await backup.outcomeOf(stopped, 900)).toBe("pending");
   expect(await backup.outcomeOf(stopped, 300)).toContain("could not read them from a member");
   expect(store.summary()).toBe("base 3, hash 3, log 4-5, log 6-6");
+  expect(store.quietIndexes()).toEqual([3]);
 });
 
 test("a stop gives a full archive ten seconds", async () => {
@@ -110,7 +114,7 @@ test("a stop after a change of clusters is about the new one", async () => {
   member.reply = { clusterId: "b" };
   await backup.pass(2000);
   expect(await backup.outcomeOf(agent.stop(), 500)).toBeUndefined();
-  expect([store.summary("a/quiet"), store.summary("b/quiet")]).toEqual(["", "quiet 5"]);
+  expect([store.quietIndexes("a"), store.quietIndexes("b")]).toEqual([[3], [5]]);
   expect(backup.linesWith("warn")).toEqual([
     expect.stringContaining("another cluster has replaced this one"),
   ]);

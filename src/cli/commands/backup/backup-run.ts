@@ -1,6 +1,7 @@
 import { randomUUID } from "node:crypto";
 import { resolve } from "node:path";
 import { Authenticator } from "../../../auth/identity.ts";
+import { listingIntervalMs } from "../../../backup/archive/quiet-time.ts";
 import { oneOf, type ValueReader } from "../../../base/config/value-reader.ts";
 import { nullIfExpected } from "../../../base/errors.ts";
 import { LOG_LEVELS } from "../../../base/observability/log-line.ts";
@@ -24,10 +25,6 @@ import { ArchiveKey } from "../../../backup/objects/encryption.ts";
 
 const NOT_ENCRYPTED =
   "the archive is not encrypted, and holds secrets: every value, the hashes of passwords, and the key that signs tokens. Encrypt it with --archive-key";
-
-/** A listing of a bucket costs as much as an upload. */
-const LIST_BUCKET_MS = 30_000;
-const LIST_DIRECTORY_MS = 3000;
 
 const agentTls: ValueReader<AgentTls> = { expected: "JSON", read: (text) => JSON.parse(text) as AgentTls };
 
@@ -89,7 +86,7 @@ export const backupRunCommand = command({
           archiveArguments: archiveArgumentsOf(archive, values),
           wallMs: Date.now,
           intervalMs: values.interval,
-          listEveryMs: isBucket ? LIST_BUCKET_MS : LIST_DIRECTORY_MS,
+          listEveryMs: listingIntervalMs(archive),
           proveEveryMs: 1000 * values["prove-every"],
           prove: (base) => proveInChild(archive, values, key, base, ended.signal),
           store,

@@ -9,7 +9,8 @@ import {
 import { FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
 import { command } from "../../shared/command.ts";
 import { clusterText, coverageJson, coverageRows, shownClusters, type Row } from "./coverage.ts";
-import { historyId, keysOf } from "../../../backup/archive/coverage-text.ts";
+import { historyId, keysOf, timeText } from "../../../backup/archive/coverage-text.ts";
+import { quietUntilMs } from "../../../backup/archive/quiet-time.ts";
 import { candidatesOf } from "../../../backup/archive/choice.ts";
 import { saveLatestCommand } from "../../../backup/archive/choice-advice.ts";
 
@@ -65,8 +66,10 @@ function rowsOf(cluster: HistoryCatalogue, nowMs: number): readonly Row[] {
   const age = ageMs(cluster, nowMs);
   const { bases, logObjects } = countsOf(cluster);
   const lag = age === null ? "unknown" : `the last archived write is ${durationText(age)} old`;
+  const quiet = quietUntil(cluster, nowMs);
   return [
     ...coverageRows(cluster),
+    ...(quiet === null ? [] : [["quiet", `no further write until ${quiet}`] as const]),
     ...(keysOf(cluster) === null ? [] : [["keys", `${keysOf(cluster)}`] as const]),
     ["lag", lag],
     ["size", `${formatSize(cluster.bytes)}; bases: ${bases}, log objects: ${logObjects}`],
@@ -77,9 +80,15 @@ function jsonOf(cluster: HistoryCatalogue, nowMs: number): object {
   return {
     ...coverageJson(cluster),
     lastWriteAgeMs: ageMs(cluster, nowMs),
+    quietUntil: quietUntil(cluster, nowMs),
     bytes: cluster.bytes,
     ...countsOf(cluster),
   };
+}
+
+function quietUntil(cluster: HistoryCatalogue, nowMs: number): string | null {
+  const timeMs = quietUntilMs(cluster, nowMs);
+  return timeMs === 0 || cluster.gaps.at(-1)?.before === null ? null : timeText(timeMs);
 }
 
 function ageMs({ spans }: HistoryCatalogue, nowMs: number): number | null {

@@ -19,7 +19,7 @@ export async function saveArchivedState(
   signal: AbortSignal,
 ): Promise<Done> {
   using line = new LiveLine();
-  const reading = { ...commandReading(line, signal), store: await open() };
+  const reading = { ...commandReading(line, signal), store: await open(signal) };
   await using archived = await openArchivedState(reading, chosen, point);
   const { header, machine, mark } = archived.replay;
   let [bytes, checksum] = [0, 0];

@@ -16,12 +16,8 @@ import { EtcdClient } from "../../../client/etcd-client.ts";
 import { HistoryClient } from "../../../client/history.ts";
 import type { Revision } from "../../../engine/kv/key-version.ts";
 import type { Dialer } from "../../../net/dialer.ts";
-import {
-  ARCHIVE_OPTIONS,
-  archiveLocation,
-  openArchiveObjects,
-} from "../../shared/archive/archive-options.ts";
-import { commandReading, FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
+import { ARCHIVE_OPTIONS, archiveLocation } from "../../shared/archive/archive-options.ts";
+import { commandReading, openArchiveAt, FROM_CLUSTER } from "../../shared/archive/restore-options.ts";
 import { option, type ValuesOf } from "../../shared/command.ts";
 import { LiveLine } from "../../shared/live-line.ts";
 import { UsageError } from "../../shared/result.ts";
@@ -67,6 +63,7 @@ export function openCluster(
 /** Resolves to the archive of --from; to null without it. `choose` picks one of its clusters. */
 export async function openArchive(
   values: FromValues,
+  point: PastPoint | null,
   cleanup: AsyncDisposableStack,
   choose: (
     location: string,
@@ -78,7 +75,7 @@ export async function openArchive(
     if (values["from-cluster"] !== null) throw new UsageError("--from-cluster needs --from ARCHIVE");
     return null;
   }
-  const store = await openArchiveObjects(values.from, values, "read");
+  const store = await openArchiveAt(values.from, values, point, signal);
   const clusters = await readCatalogue(store);
   const cluster = await choose(store.location, clusters);
   const others = clusters
@@ -106,7 +103,7 @@ export async function openHistorySource(
 ): Promise<HistorySource> {
   const choose = (location: string, clusters: readonly HistoryCatalogue[]): HistoryCatalogue =>
     chooseCluster(location, clusters, values["from-cluster"], point);
-  return (await openArchive(values, cleanup, choose, signal)) ?? openCluster(values, cleanup).cluster;
+  return (await openArchive(values, point, cleanup, choose, signal)) ?? openCluster(values, cleanup).cluster;
 }
 
 /** What --at and --from have chosen. */

@@ -79,7 +79,7 @@ export const undoCommand = clientCommand({
           isTraced = sharedIndex(history, running) > 0;
           return history;
         };
-        const source = (await openArchive(values, cleanup, choose, signal)) ?? cluster;
+        const source = (await openArchive(values, point, cleanup, choose, signal)) ?? cluster;
         if (isOwnArchive && !isTraced)
           isOwnArchive = await hasSameStamp(source, cluster, values["from-cluster"] !== null, kind);
         const found = await (isOwnArchive

@@ -1,5 +1,9 @@
 /** The options with which a command reads one state of an archive. */
 import { statSync } from "node:fs";
+import { setTimeout } from "node:timers/promises";
+import type { ArchivePoint } from "../../../backup/archive/choice.ts";
+import { awaitCoverage } from "../../../backup/archive/quiet-time.ts";
+import type { ObjectStore } from "../../../backup/objects/object-store.ts";
 import type { ArchiveReading } from "../../../backup/archive/replay.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import type { ArchiveSource } from "../../../backup/restore-source.ts";
@@ -28,15 +32,31 @@ export const RESTORE_OPTIONS = {
 
 export type RestoreValues = ValuesOf<typeof RESTORE_OPTIONS>;
 
+/** Opens an archive for reading. For a time of the last seconds, it waits for the next upload of a running agent. */
+export async function openArchiveAt(
+  location: string,
+  values: ValuesOf<typeof ARCHIVE_OPTIONS>,
+  point: ArchivePoint | null,
+  signal?: AbortSignal,
+): Promise<ObjectStore> {
+  const store = await openArchiveObjects(location, values, "read");
+  const pause = async (ms: number): Promise<void> => {
+    await setTimeout(ms);
+    if (signal?.aborted === true) throw new RaftKvError("unavailable", "interrupted");
+  };
+  if (point?.kind === "time") await awaitCoverage(store, point.timeMs, { wallMs: Date.now, pause });
+  return store;
+}
+
 /** Its `open` rejects with UsageError for a time in the future. */
 export function archiveSourceOf(location: string, values: RestoreValues): ArchiveSource {
   const { at: point, "from-cluster": clusterId } = values;
-  const open = async (): ReturnType<ArchiveSource["open"]> => {
+  const open = async (signal?: AbortSignal): ReturnType<ArchiveSource["open"]> => {
     if (point?.kind === "time" && point.timeMs > Date.now())
       throw new UsageError(
         '--at is in the future. A time without a day is of today; write "yesterday 14:05" for the day before',
       );
-    return openArchiveObjects(location, values, "read");
+    return openArchiveAt(location, values, point, signal);
   };
   return { open, clusterId, point };
 }

@@ -1,0 +1,76 @@
+/** Records until when a cluster had no further write. Without that, an archive cannot tell a quiet cluster from a dead agent (K3). */
+import type { LogIndex } from "../../engine/raft/entry.ts";
+import { writeNote } from "../archive/archive-objects.ts";
+import { noteFormat, type HistoryName, type Mark } from "../archive/layout.ts";
+import type { AgentParts } from "./agent-parts.ts";
+import type { Condition } from "./condition.ts";
+import { FailureLog } from "./failure-log.ts";
+import type { LogQueue } from "./log-queue.ts";
+import type { LogReader } from "./log-reader.ts";
+
+export class QuietNotes {
+  readonly #parts: AgentParts;
+  readonly #condition: Condition;
+  readonly #queue: LogQueue;
+  readonly #reader: LogReader;
+  readonly #failures: FailureLog;
+  #isNoting = false;
+  #isStopping = false;
+
+  constructor(parts: AgentParts, condition: Condition, queue: LogQueue, reader: LogReader) {
+    this.#parts = parts;
+    this.#condition = condition;
+    this.#queue = queue;
+    this.#reader = reader;
+    this.#failures = new FailureLog(parts.clock, parts.log, "note that the cluster is quiet");
+  }
+
+  /** Writes a note if a member confirms that no write has followed `end`, the last entry that a listing has shown. Logs a failure. */
+  async afterListing(history: HistoryName, end: Mark | undefined): Promise<void> {
+    if (end === undefined || this.#isNoting) return;
+    const { clock, wallMs, listEveryMs } = this.#parts;
+    // Both clocks are read before the member is asked: the steady one may stand still while this machine is suspended.
+    const agentMs = wallMs();
+    const startMs = clock.nowMs();
+    this.#isNoting = true;
+    try {
+      const isRead = await this.#condition.until(() => this.#reader.caughtUpMs > startMs, listEveryMs);
+      const timeMs = this.#confirmed(agentMs);
+      if (!isRead || !this.#hasNoWriteAfter(end.index) || timeMs <= end.timeMs) return;
+      await this.#write(history, end.index, timeMs);
+      this.#failures.succeeded();
+    } catch (error) {
+      this.#failures.failed(error);
+    } finally {
+      this.#isNoting = false;
+    }
+  }
+
+  /** Uploads all entries that were read, and then a note. The reader must have caught up since `agentMs`. Rejects as the store. */
+  async atStop(history: HistoryName, agentMs: number): Promise<void> {
+    this.#isStopping = true;
+    const index = this.#queue.nextIndex - 1;
+    const timeMs = this.#confirmed(agentMs);
+    this.#queue.flushThrough(index);
+    if (await this.#condition.until(() => this.#queue.neededIndex > index))
+      await this.#write(history, index, timeMs);
+  }
+
+  /** Returns the earlier of the agent's time and the member's, so that one clock that is ahead claims nothing. */
+  #confirmed(agentMs: number): number {
+    return Math.floor(Math.min(agentMs, this.#reader.caughtUpTimeOfDayMs));
+  }
+
+  #hasNoWriteAfter(index: LogIndex): boolean {
+    if (this.#isStopping || this.#condition.hasEnded() || this.#reader.successor !== null) return false;
+    const { neededIndex, writtenIndex, nextIndex } = this.#queue;
+    const isWriteQueued = writtenIndex < nextIndex - 1;
+    // Another agent may have uploaded the queued entries that are no writes.
+    return !isWriteQueued && neededIndex - 1 <= index && index < nextIndex;
+  }
+
+  #write(history: HistoryName, index: LogIndex, timeMs: number): Promise<void> {
+    const format = noteFormat(this.#reader.lineage.waypoints.length > 0);
+    return writeNote(this.#parts.store, { ...history, ...format, kind: "quiet", index, timeMs });
+  }
+}

@@ -1,0 +1,105 @@
+import { expect, test } from "bun:test";
+import { readHistoryCatalogue, writeLog } from "../../../src/backup/archive/archive-objects.ts";
+import { awaitCoverage, quietUntilMs } from "../../../src/backup/archive/quiet-time.ts";
+import { outdatedNotes } from "../../../src/backup/upkeep/expiry.ts";
+import { defined } from "../../../src/base/assert.ts";
+import { pause } from "../../../src/engine/node/clock.ts";
+import { historiesOf, quietName, secondMs } from "../archive/sample-names.ts";
+import { ScriptedBackup } from "./scripted-backup.ts";
+import { noopAt } from "./scripted-member.ts";
+
+async function quietBackup() {
+  const backup = new ScriptedBackup();
+  const { store, member, clock } = backup;
+  const wallMs = () => secondMs(1) + clock.nowMs();
+  store.nowMs = wallMs;
+  const { agent } = backup.start({ intervalMs: 60_000 });
+  await backup.pass(300);
+  await backup.write("4");
+  await backup.pass(2000);
+  const coveredMs = async () => quietUntilMs(await readHistoryCatalogue(store, "a"), wallMs());
+  const wait = (timeMs: number) => awaitCoverage(store, timeMs, { wallMs, pause: (ms) => pause(clock, ms) });
+  return { backup, store, member, agent, wallMs, coveredMs, wait };
+}
+
+test.each<[string, boolean, (backup: ScriptedBackup) => unknown]>([
+  ["nothing happens", true, () => {}],
+  ["a leader is elected", true, ({ member }) => member.elect()],
+  [
+    "another agent has uploaded an election",
+    true,
+    ({ member, store }) => {
+      member.elect();
+      return writeLog(store, {
+        clusterId: "a",
+        entries: [noopAt(5)],
+        revision: 4,
+        firstTimeMs: 0,
+        timeMs: 0,
+      });
+    },
+  ],
+  ["a write waits for its upload", false, ({ member }) => member.write("5")],
+  ["no member answers", false, ({ member }) => member.fail()],
+  ["the member has no leader", false, ({ member }) => (member.reply = { isCurrent: false })],
+  ["another cluster answers", false, ({ member }) => (member.reply = { clusterId: "b" })],
+  ["the agent's clock is ahead", false, ({ member }) => (member.reply = { timeOfDayMs: secondMs(30) })],
+  [
+    "the last write is lost with its note",
+    false,
+    ({ member, store }) => {
+      member.fail("TakeBase");
+      store.lose(/log|quiet/);
+    },
+  ],
+])("K3: if %s, a running agent covers the time after the archived writes: %p", async (_, covers, change) => {
+  const { backup, wallMs, coveredMs } = await quietBackup();
+  await change(backup);
+  const timeMs = wallMs();
+  await backup.pass(5000);
+  expect((await coveredMs()) > timeMs).toBe(covers);
+});
+
+test("K7: a note that cannot be written is logged, and is no fault of the archive", async () => {
+  const { backup, store } = await quietBackup();
+  store.isFull = true;
+  await backup.pass(5000);
+  expect(backup.linesWith("cannot note")).toHaveLength(1);
+  expect(backup.report).toMatchObject({ fault: "", archivedIndex: 4 });
+});
+
+test("K3: a restore of the present waits for the next note, but not for an agent that has fallen silent", async () => {
+  const { backup, agent, wallMs, coveredMs, wait } = await quietBackup();
+  const timeMs = wallMs();
+  expect(await backup.outcomeOf(wait(timeMs), 3100)).toBeUndefined();
+  expect(await coveredMs()).toBeGreaterThanOrEqual(timeMs);
+  expect(await backup.outcomeOf(wait(timeMs))).toBeUndefined();
+  agent.end();
+  expect(await backup.outcomeOf(wait(wallMs()), 8100)).toBeUndefined();
+  expect(await backup.outcomeOf(wait(wallMs()))).toBeUndefined();
+});
+
+test("K4: a note from the future does not replace the newest usable one", () => {
+  const [history] = historiesOf(quietName(3, 10), quietName(3, 20), quietName(3, 90));
+  expect(outdatedNotes(defined(history, "it has notes"), secondMs(30))).toMatchObject([quietName(3, 10)]);
+});
+
+test.each([
+  [3, "v1", { waypoints: [], checksum: 0 }],
+  [4, "v2", {}],
+])("O1: at cluster version %d, all notes end in %s", async (_, ending, lineage) => {
+  const backup = new ScriptedBackup();
+  const { member, store } = backup;
+  const lineageAt = member.lineageAt.bind(member);
+  member.lineageAt = (index) => ({ ...lineageAt(index), ...lineage });
+  for (const clusterId of ["a", "b", "a"]) {
+    member.reply = { clusterId };
+    const { agent } = backup.start();
+    await backup.pass(3000);
+    expect(await backup.outcomeOf(agent.stop(), 2000)).toBeUndefined();
+  }
+  const notes = [...store.objects.keys()].filter((name) => /quiet|origin/.test(name));
+  expect(new Set(notes.map((name) => name.replace(/\/\d.*\./, " ")))).toEqual(
+    new Set(["a/quiet", "b/quiet", "a/origin", "b/origin"].map((folder) => `${folder} ${ending}`)),
+  );
+});
