@@ -321,7 +321,7 @@ export class ClusterBackup {
     if (await this.#watch.findsHarm(folder.objects)) this.#prover.suspect();
     this.#planBase(folder, base, neededIndex, uploadedBytes);
     this.#condition.changed();
-    void this.#quiet.afterListing(this.#history, folder.spans.at(-1)?.last);
+    void this.#quiet.afterListing(this.#history, folder);
     await this.#watch.lookAtOthers(this.#parts, folder, () => reader.isInCluster());
   }
 

@@ -1,12 +1,17 @@
 /** Records until when a cluster had no further write. Without that, an archive cannot tell a quiet cluster from a dead agent (K3). */
 import type { LogIndex } from "../../engine/raft/entry.ts";
 import { writeNote } from "../archive/archive-objects.ts";
-import { noteFormat, type HistoryName, type Mark } from "../archive/layout.ts";
+import type { HistoryCatalogue } from "../archive/catalogue.ts";
+import { noteFormat, type HistoryName } from "../archive/layout.ts";
 import type { AgentParts } from "./agent-parts.ts";
 import type { Condition } from "./condition.ts";
 import { FailureLog } from "./failure-log.ts";
 import type { LogQueue } from "./log-queue.ts";
 import type { LogReader } from "./log-reader.ts";
+
+/** With so many notes, the old ones are not being deleted, as under a retention lock. Each makes every later listing longer. */
+const MANY_NOTES = 300;
+const RARE_NOTE_MS = 3_600_000;
 
 export class QuietNotes {
   readonly #parts: AgentParts;
@@ -16,6 +21,7 @@ export class QuietNotes {
   readonly #failures: FailureLog;
   #isNoting = false;
   #isStopping = false;
+  #notedMs = -Infinity;
 
   constructor(parts: AgentParts, condition: Condition, queue: LogQueue, reader: LogReader) {
     this.#parts = parts;
@@ -25,10 +31,12 @@ export class QuietNotes {
     this.#failures = new FailureLog(parts.clock, parts.log, "note that the cluster is quiet");
   }
 
-  /** Writes a note if a member confirms that no write has followed `end`, the last entry that a listing has shown. Logs a failure. */
-  async afterListing(history: HistoryName, end: Mark | undefined): Promise<void> {
+  /** Writes a note if a member confirms that no write has followed the last entry that a listing has shown. Logs a failure. */
+  async afterListing(history: HistoryName, { spans, notes }: HistoryCatalogue): Promise<void> {
+    const end = spans.at(-1)?.last;
     if (end === undefined || this.#isNoting) return;
     const { clock, wallMs, listEveryMs } = this.#parts;
+    if (notes.length >= MANY_NOTES && clock.nowMs() < this.#notedMs + RARE_NOTE_MS) return;
     // Both clocks are read before the member is asked: the steady one may stand still while this machine is suspended.
     const agentMs = wallMs();
     const startMs = clock.nowMs();
@@ -38,6 +46,7 @@ export class QuietNotes {
       const timeMs = this.#confirmed(agentMs);
       if (!isRead || !this.#hasNoWriteAfter(end.index) || timeMs <= end.timeMs) return;
       await this.#write(history, end.index, timeMs);
+      this.#notedMs = startMs;
       this.#failures.succeeded();
     } catch (error) {
       this.#failures.failed(error);

@@ -1,9 +1,11 @@
 import { expect, test } from "bun:test";
-import { readHistoryCatalogue, writeLog } from "../../../src/backup/archive/archive-objects.ts";
+import { readHistoryCatalogue, writeLog, writeNote } from "../../../src/backup/archive/archive-objects.ts";
 import { awaitCoverage, quietUntilMs } from "../../../src/backup/archive/quiet-time.ts";
 import { outdatedNotes } from "../../../src/backup/upkeep/expiry.ts";
 import { defined } from "../../../src/base/assert.ts";
+import { RaftKvError } from "../../../src/base/errors.ts";
 import { pause } from "../../../src/engine/node/clock.ts";
+import { longTest } from "../../long-test.ts";
 import { historiesOf, quietName, secondMs } from "../archive/sample-names.ts";
 import { ScriptedBackup } from "./scripted-backup.ts";
 import { noopAt } from "./scripted-member.ts";
@@ -67,6 +69,42 @@ test("K7: a note that cannot be written is logged, and is no fault of the archiv
   expect(backup.linesWith("cannot note")).toHaveLength(1);
   expect(backup.report).toMatchObject({ fault: "", archivedIndex: 4 });
 });
+
+longTest(
+  "K3: notes do not pile up while the storage refuses deletes, and are frequent again afterwards",
+  async () => {
+    const { backup, store, wallMs, coveredMs } = await quietBackup();
+    const noteCount = () => [...store.objects.keys()].filter((name) => name.includes("/quiet/")).length;
+    store.before = (operation) => {
+      if (operation === "delete") throw new RaftKvError("unavailable", "the object is locked");
+    };
+    await backup.pass(20 * 60_000);
+    expect(noteCount()).toBe(300);
+    store.before = () => {};
+    await backup.pass(5 * 60_000);
+    expect(wallMs() - (await coveredMs())).toBeLessThan(5000);
+  },
+);
+
+longTest(
+  "K3: an archive with many notes that cannot be deleted gets one an hour, and one at a stop",
+  async () => {
+    const backup = new ScriptedBackup();
+    const { store } = backup;
+    for (let timeMs = 1; timeMs <= 300; timeMs++)
+      await writeNote(store, { kind: "quiet", clusterId: "a", index: 3, timeMs });
+    const earlier = store.mount();
+    store.delete = () => Promise.reject(new RaftKvError("unavailable", "the object is locked"));
+    const { agent } = backup.start({ listEveryMs: 60_000 });
+    await backup.pass(90_000);
+    for (const [name, object] of earlier) store.objects.set(name, object);
+    const { size } = store.objects;
+    await backup.pass(65 * 60_000);
+    expect(store.objects.size).toBe(size + 1);
+    expect(await backup.outcomeOf(agent.stop(), 2000)).toBeUndefined();
+    expect(store.objects.size).toBe(size + 2);
+  },
+);
 
 test("K3: a restore of the present waits for the next note, but not for an agent that has fallen silent", async () => {
   const { backup, agent, wallMs, coveredMs, wait } = await quietBackup();
