@@ -1,3 +1,4 @@
+import { isTerminal } from "../../base/observability/is-terminal.ts";
 import { printable } from "../../base/observability/printable.ts";
 
 const INTERVAL_MS = 200;
@@ -11,14 +12,14 @@ export class LiveLine implements Disposable {
   /** Replaces the text, at most five times a second. */
   show(text: string): void {
     const nowMs = performance.now();
-    if (!process.stderr.isTTY || nowMs - this.#shownAtMs < INTERVAL_MS) return;
+    if (!isTerminal("stderr") || nowMs - this.#shownAtMs < INTERVAL_MS) return;
     this.#shownAtMs = nowMs;
     process.stderr.write(`${ERASE_LINE}${printable(text)}`);
   }
 
   /** Removes the line. */
   [Symbol.dispose](): void {
-    if (process.stderr.isTTY) process.stderr.write(ERASE_LINE);
+    if (isTerminal("stderr")) process.stderr.write(ERASE_LINE);
   }
 }
 

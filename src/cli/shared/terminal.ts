@@ -1,5 +1,6 @@
 /** Prints for all commands. Names, keys and errors may contain escape codes, so all text is escaped here. */
 import type { styleText } from "node:util";
+import { isTerminal } from "../../base/observability/is-terminal.ts";
 import { RaftKvError } from "../../base/errors.ts";
 import { printableLines } from "../../base/observability/printable.ts";
 import { ERASE_LINE } from "./live-line.ts";
@@ -17,6 +18,8 @@ export function trustedCodes(codes: string): string {
 
 /** Colours the text if stdout is a terminal. Only the functions of this file can print the result. */
 export function coloured(colour: Parameters<typeof styleText>[0], text: string): string {
+  // styleText reads process.stdout: see isTerminal.
+  if (!isTerminal("stdout") && process.env["FORCE_COLOR"] === undefined) return printableLines(text);
   // Members load this file too, and should not keep node:util in memory for it.
   const util = process.getBuiltinModule("node:util");
   return trustedCodes(util.styleText(colour, printableLines(text)));
@@ -28,7 +31,7 @@ function escapedText(text: string): string {
 
 /** Returns JSON or a value unchanged for a pipe or a file, and escaped for a terminal. */
 export function dataForStdout(data: string | Uint8Array): string | Uint8Array {
-  return process.stdout.isTTY ? printableLines(Buffer.from(data).toString()) : data;
+  return isTerminal("stdout") ? printableLines(Buffer.from(data).toString()) : data;
 }
 
 /** Prints the output as text or JSON. Resolves when all of it is written, so that the process may exit. */
@@ -54,12 +57,12 @@ export function printData(data: string | Uint8Array): Promise<boolean> {
 
 /** Prints a line for people on stderr, also with --json. It replaces a LiveLine. */
 export async function printRemark(line: string): Promise<void> {
-  await write(Bun.stderr, `${process.stderr.isTTY ? ERASE_LINE : ""}${escapedText(line)}\n`);
+  await write(Bun.stderr, `${isTerminal("stderr") ? ERASE_LINE : ""}${escapedText(line)}\n`);
 }
 
 /** Asks a person, and throws RaftKvError unless the answer is yes. A program that gives the input or takes the output is not asked. */
 export function confirmAtTerminal(question: string): void {
-  if (!process.stdin.isTTY || !process.stdout.isTTY) return;
+  if (!process.stdin.isTTY || !isTerminal("stdout")) return;
   requireYes(prompt(`${escapedText(question)} [y/N]:`));
 }
 

@@ -1,5 +1,7 @@
 import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { constants } from "node:fs";
 import { Deployment } from "../../harness/deployment.ts";
+import { EXECUTABLE } from "../../harness/programs.ts";
 import { raftkvAtTerminal } from "../terminal-session.ts";
 import { raftkv } from "../raftkv-process.ts";
 
@@ -65,3 +67,14 @@ test("the colours of a command reach the terminal", async () => {
   });
   expect(stdout).toContain("\u001B[32mleader");
 });
+
+test.each(["get key", "list --json", "export -", "snapshot save -", "status", "events"])(
+  "%s leaves its pipe blocking, so that the next program of a script can fill it",
+  async (line) => {
+    const script = '{ "$@" && cat /proc/self/fdinfo/1; } 2>&1 | cat';
+    const command = [EXECUTABLE, ...line.split(" "), "--address", cluster.frontendAddress];
+    const shell = Bun.spawn(["sh", "-c", script, "sh", ...command], { cwd: cluster.directory });
+    const flags = /flags:\t(\d+)/.exec(await shell.stdout.text())?.[1] ?? "";
+    expect(Number.parseInt(flags, 8)).toBe(constants.O_WRONLY);
+  },
+);

@@ -1,5 +1,6 @@
 import { existsSync, readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
+import { isTerminal } from "../../../base/observability/is-terminal.ts";
 import { integer } from "../../../base/config/value-reader.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { isUnknownCall } from "../../../calling/meaning.ts";
@@ -83,7 +84,7 @@ function tooOld(address: string, what: string): RaftKvError {
 /** Returns a signal that the key q aborts. In a pipe, the keys are left to the other programs, such as a pager. */
 function quitKey(): Disposable & { readonly signal: AbortSignal } {
   const quit = new AbortController();
-  const keys = process.stdout.isTTY && process.stdin.isTTY && isInForeground() ? process.stdin : null;
+  const keys = isTerminal("stdout") && process.stdin.isTTY && isInForeground() ? process.stdin : null;
   const onKeys = (typed: Buffer): void => {
     // In raw mode, the terminal sends no signals.
     if (typed.includes(CTRL_C)) process.kill(process.pid, "SIGINT");
@@ -116,7 +117,7 @@ async function follow(
   json: boolean,
   signal: AbortSignal,
 ): Promise<void> {
-  const isLive = process.stdout.isTTY && !json && process.env["TERM"] !== "dumb";
+  const isLive = isTerminal("stdout") && !json && process.env["TERM"] !== "dumb";
   const show = async (reply: TopReply | RaftKvError): Promise<boolean> => {
     if (reply instanceof RaftKvError) {
       const line = `raftkv: ${reply.message}; trying again`;
@@ -144,6 +145,7 @@ async function follow(
 }
 
 function screenSize(): Screen {
-  const { isTTY, columns, rows } = process.stdout;
-  return { columns: (isTTY && columns) || Infinity, rows: (isTTY && rows) || Infinity };
+  if (!isTerminal("stdout")) return { columns: Infinity, rows: Infinity };
+  const { columns, rows } = process.stdout;
+  return { columns: columns || Infinity, rows: rows || Infinity };
 }

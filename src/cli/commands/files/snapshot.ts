@@ -1,4 +1,5 @@
 /** `raftkv snapshot …`: backups of a whole cluster. */
+import { isTerminal } from "../../../base/observability/is-terminal.ts";
 import { inputFile } from "../../../backup/backup-input.ts";
 import { backupOutput, isStdout, outputName, writeBackup } from "./backup-output.ts";
 import { resolve } from "node:path";
@@ -62,7 +63,7 @@ export const snapshotSaveCommand = clientCommand({
   run: async ({ file, address, timeout, dialer, json, "data-dir": directory, from, ...values }) => ({
     kind: "job",
     async run(signal) {
-      if (isStdout(file) && process.stdout.isTTY)
+      if (isStdout(file) && isTerminal("stdout"))
         throw new UsageError("a snapshot is not for a terminal: redirect stdout, or name a file");
       if (from !== null && directory !== null)
         throw new UsageError("--from and --data-dir exclude each other");

@@ -1,3 +1,4 @@
+import { isTerminal } from "../../../base/observability/is-terminal.ts";
 import type { HistoryCatalogue } from "../../../backup/archive/catalogue.ts";
 import { spoolDirectory } from "../../../backup/backup-input.ts";
 import { findPoint, type FoundPoint } from "../../../backup/undo/history-source.ts";
@@ -124,12 +125,12 @@ async function mayRetry(failures: number): Promise<boolean> {
 }
 
 async function confirm(undo: Undo, json: boolean, signal: AbortSignal): Promise<void> {
-  if (!process.stdin.isTTY || !process.stderr.isTTY)
+  if (!process.stdin.isTTY || !isTerminal("stderr"))
     throw new RaftKvError(
       "failedPrecondition",
       "nothing was changed: there is no terminal to ask at, so give --yes",
     );
-  if (json || !process.stdout.isTTY) await printRemark(planText(undo.planned));
+  if (json || !isTerminal("stdout")) await printRemark(planText(undo.planned));
   await askAtTerminal("Go on?", signal);
 }
 
@@ -195,9 +196,9 @@ class Progress implements Disposable {
   readonly show: UndoContext["onProgress"] = (phase, keys) => {
     const text = `${phase}: ${keys}${this.#total === null ? "" : ` of ${this.#total}`} keys`;
     this.#line.show(text);
-    if (process.stderr.isTTY || performance.now() - this.#loggedAtMs < LOG_INTERVAL_MS) return;
+    if (isTerminal("stderr") || performance.now() - this.#loggedAtMs < LOG_INTERVAL_MS) return;
     this.#loggedAtMs = performance.now();
-    process.stderr.write(`${text}\n`);
+    printRemark(text).catch(() => {});
   };
 
   /** Removes the line, so that the plan can be printed. */
