@@ -22,6 +22,8 @@ export function* keyHash(machine: StateReader, revision: Revision, pace: Pace): 
   const { store } = machine;
   const frozen = machine.freezeStore();
   try {
+    // A compaction takes the first step while it is applied, so that step only pins the store.
+    yield;
     const { compactedRevision } = frozen;
     const hasKeys = compactedRevision > 0 && (yield* store.countAt(ALL_KEYS, revision, pace)) > 0;
     const isReplaced = yield* replacedUpTo(store, frozen, hasKeys ? revision : 0, pace);

@@ -42,14 +42,20 @@ test("all servers have the same hash at a revision, also after a compaction", as
   expect(at4[0]).toMatchObject({ compact_revision: "-1", hash_revision: "4" });
   expect(await hashes("0")).toEqual(await hashes(header.revision));
   await client.call("KV/Compact", { revision: 4, physical: true });
-  const compacted = await hashes("4");
-  for (const each of compacted) expect(each).toEqual({ ...compacted[0], compact_revision: "4" });
+  expect(await hashes("4")).toEqual(at4);
+  const later = await hashes("0");
+  for (const each of later) expect(each).toEqual({ ...later[0], compact_revision: "4" });
   expect(await failure(client.call("Maintenance/HashKV", { revision: 3 }))).toBe(
     "11 etcdserver: mvcc: required revision has been compacted",
   );
   expect(await failure(client.call("Maintenance/HashKV", { revision: 100 }))).toBe(
     "11 etcdserver: mvcc: required revision is a future revision",
   );
+  const unasked = String(await client.put("k", "4"));
+  await client.call("KV/Compact", { revision: unasked, physical: true });
+  const kept = await hashes(unasked);
+  for (const each of kept) expect(each).toEqual({ ...kept[0], compact_revision: "4" });
+  expect(await hashes("4")).toEqual(at4);
   expect((await client.call("Maintenance/Hash")).hash).not.toBe(0);
   expect((await client.call("Maintenance/Defragment")).header).toBeNull();
 });

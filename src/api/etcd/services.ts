@@ -22,6 +22,7 @@ import { authService } from "./auth/auth-service.ts";
 import { clusterChanges } from "./cluster/cluster-changes.ts";
 import { clusterService } from "./cluster/cluster-service.ts";
 import { electionService } from "./locks/election-service.ts";
+import { CompactionHashes } from "./cluster/compaction-hashes.ts";
 import { hashService } from "./cluster/hash-service.ts";
 import { ResponseHeaders } from "./header.ts";
 import { kvService } from "./kv/kv-service.ts";
@@ -95,6 +96,11 @@ export class EtcdServices {
     const quotaUsage = new QuotaUsage(machine);
     node.observe({ afterTurn: () => quotaUsage.step() && node.wake(), halted: () => quotaUsage.stop() });
     routing.forwardHandler.gate = new QuotaGate({ node, machine, usage: quotaUsage, tally: this.limitTally });
+    const hashes = new CompactionHashes(machine, queue);
+    // A restart can apply many compactions again.
+    machine.onCompacting = (revision, isOfClient) =>
+      hashes.compacting(revision, isOfClient && node.hasResumed);
+    node.observe({ halted: () => hashes.stop() });
     const hasLeader = (): boolean => node.status().leaderId !== null;
     const context = { ...options, hasLeader, access, headers, hub, leaseClock, clusterId };
     options.onApplied(() => {
@@ -113,7 +119,7 @@ export class EtcdServices {
       ...clusterChanges(context),
       alarmMethod(context),
       snapshotMethod(context),
-      ...hashService(context, node.hasher),
+      ...hashService(context, node.hasher, hashes),
       ...authService(context),
       ...limitService({ ...context, limitTally: this.limitTally, quotaUsage }),
       ...historyService(context, options.timeOfDay),

@@ -2,7 +2,7 @@ import { assert, AssertionError, defined } from "../../base/assert.ts";
 import type { ByteString } from "../../base/byte-string.ts";
 import type { AuthChange } from "./auth/auth-change.ts";
 import { AuthState } from "./auth/auth-state.ts";
-import { change, type ChangeOutcome } from "./commands/change.ts";
+import { change, compactionRefusal, type ChangeOutcome } from "./commands/change.ts";
 import { ClusterInfo } from "./cluster-info.ts";
 import {
   STAMPS_VERSION,
@@ -54,6 +54,8 @@ const EXPIRED: CommandResult = { kind: "expired" };
 export class KvStateMachine {
   /** Called before the load of a standby replaces the store. */
   onReplacing: (() => void) | null = null;
+  /** Called before a compaction takes effect. */
+  onCompacting: ((revision: Revision, isOfClient: boolean) => void) | null = null;
   #store = new RevisionStore();
   #nextStore: RevisionStore | null = null;
   #retries: RetryWindow;
@@ -320,6 +322,8 @@ export class KvStateMachine {
         this.#running = { command, steps: this.#takeStep(command.step) };
         return null;
       default:
+        if (command.kind === "compact" && compactionRefusal(this.#store, command.revision) === null)
+          this.onCompacting?.(command.revision, isOfClient(command));
         this.#running = {
           command,
           steps: change(this.#store, command, this.#appliedIndex + 1, this.#clusterInfo.version),

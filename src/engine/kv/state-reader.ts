@@ -9,6 +9,7 @@ type Readable =
   | "auth"
   | "clusterInfo"
   | "lineage"
+  | "onCompacting"
   | "isApplying"
   | "isRepetition"
   | "mayHaveForgotten"

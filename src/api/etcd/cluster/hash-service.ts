@@ -6,6 +6,7 @@ import { revisionRefusal } from "../../../engine/kv/txn/range-read.ts";
 import type { StateHasher } from "../../../engine/node/checks/state-hasher.ts";
 import { NO_PERMISSIONS } from "../../../auth/rights.ts";
 import { inSteps } from "../long-range.ts";
+import type { CompactionHashes, RevisionHash } from "./compaction-hashes.ts";
 import type { EtcdContext } from "../context.ts";
 import type { Etcd } from "../../../net/wire/etcd-codec.ts";
 import { etcdError, REFUSALS } from "../../../net/wire/etcd-errors.ts";
@@ -22,10 +23,14 @@ import { nearestInteger } from "../../../base/protobuf/message-cursor.ts";
 /** How many keys are hashed in one step. */
 const STEP = 1024;
 
-export function hashService(context: EtcdContext, hasher: StateHasher): readonly ServedMethod[] {
+export function hashService(
+  context: EtcdContext,
+  hasher: StateHasher,
+  kept: CompactionHashes,
+): readonly ServedMethod[] {
   return [
     serveUnary(context, RPC.Maintenance.Hash, hash(context)),
-    serveUnary(context, RPC.Maintenance.HashKV, hashKv(context, hasher)),
+    serveUnary(context, RPC.Maintenance.HashKV, hashKv(context, hasher, kept)),
   ];
 }
 
@@ -40,7 +45,11 @@ function hash(context: EtcdContext): Handler {
   };
 }
 
-function hashKv(context: EtcdContext, hasher: StateHasher): Handler<Etcd["HashKVRequest"]> {
+function hashKv(
+  context: EtcdContext,
+  hasher: StateHasher,
+  kept: CompactionHashes,
+): Handler<Etcd["HashKVRequest"]> {
   return async (request, call) => {
     const { access, machine, headers } = context;
     const wanted = nearestInteger(request.revision);
@@ -54,16 +63,24 @@ function hashKv(context: EtcdContext, hasher: StateHasher): Handler<Etcd["HashKV
       });
     }
     const revision = wanted > 0 ? wanted : machine.revision;
-    const { compactedRevision } = machine.store;
+    const isOfIndex = call.header(INDEX_HASH_HEADER) !== null;
+    const earlier = isOfIndex ? undefined : kept.at(wanted);
+    const compute = async (): Promise<RevisionHash> => {
+      const { store } = machine;
+      const { compactedRevision } = store;
+      const isEtcdHash = !isOfIndex && machine.clusterInfo.version >= ETCD_HASH_VERSION;
+      const computed = {
+        hash: await hashAt(context, revision, call, isOfIndex ? indexHash : keyHash),
+        compactedRevision,
+      };
+      if (isEtcdHash) kept.answered(store, revision, computed);
+      return computed;
+    };
+    const found = earlier === undefined ? await compute() : ((await earlier) ?? (await compute()));
     const fields = {
-      hash: await hashAt(
-        context,
-        revision,
-        call,
-        call.header(INDEX_HASH_HEADER) === null ? keyHash : indexHash,
-      ),
+      hash: found.hash,
       // Before the first compaction it is -1.
-      compact_revision: compactedRevision || -1,
+      compact_revision: found.compactedRevision || -1,
       hash_revision: revision,
     };
     return headers.message(machine.revision, "HashKVResponse", fields);

@@ -13,7 +13,7 @@ import type {
   PutManyCommand,
   StandbyCommand,
 } from "./command.ts";
-import type { LeaseId } from "../key-version.ts";
+import type { LeaseId, Revision } from "../key-version.ts";
 import type { RevisionStore } from "../store/revision-store.ts";
 import { singleKey } from "../key-range.ts";
 import { sortedKeys } from "../sorting.ts";
@@ -70,14 +70,20 @@ export function* change(
     }
     case "compact": {
       const { revision } = command;
-      if (revision <= store.compactedRevision) return { kind: "refused", why: "compacted" };
-      if (revision > store.revision) return { kind: "refused", why: "futureRevision" };
+      const why = compactionRefusal(store, revision);
+      if (why !== null) return { kind: "refused", why };
       store.compact(revision);
       return { kind: "done", result: EMPTY };
     }
     default:
       return unreachable(command);
   }
+}
+
+/** Returns why the store cannot be compacted to a revision; null if it can. */
+export function compactionRefusal(store: RevisionStore, revision: Revision): CommandRefusal | null {
+  if (revision <= store.compactedRevision) return "compacted";
+  return revision > store.revision ? "futureRevision" : null;
 }
 
 /** Entries of release 0.1 can lack an id. Then the lease gets the first free one from its log index on. */

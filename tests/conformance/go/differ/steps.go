@@ -192,6 +192,10 @@ func (t *test) compareAll() {
 	if t.compacted > 0 {
 		judge = t.ours[0]
 	}
+	if t.compacted == t.revision {
+		// Only members that have not restarted still have the hash from before the compaction.
+		request.Revision = 0
+	}
 	judge.await()
 	want := judge.root().ask(request)
 	for _, m := range t.ours {

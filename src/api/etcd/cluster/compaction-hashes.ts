@@ -1,0 +1,99 @@
+/**
+ * Keeps what HashKV answered for a revision before that revision was compacted. As in etcd, the hashes of the last ten compactions
+ * stay in memory. Each names the compacted revision that it was computed with, and only hashes that agree in that can be compared.
+ *
+ * etcd hashes all values at every compaction. In a large store that would take seconds, and delay the freeing of space. So there, and for
+ * automatic compactions, a hash is kept only if a client has asked for it.
+ */
+import { RaftKvError } from "../../../base/errors.ts";
+import { LINEAGE_VERSION } from "../../../engine/kv/cluster-version.ts";
+import type { Revision } from "../../../engine/kv/key-version.ts";
+import { FifoMap } from "../../../engine/kv/retries/fifo-map.ts";
+import type { StateReader } from "../../../engine/kv/state-reader.ts";
+import type { Steps } from "../../../engine/kv/steps.ts";
+import type { StoreReader } from "../../../engine/kv/store/store-reader.ts";
+import { keyHash } from "../../../etcd-files/key-hash.ts";
+import type { TurnQueue } from "../../../net/grpc/server/turn-queue.ts";
+
+const KEPT_COMPACTIONS = 10;
+const KEPT_ANSWERS = 1024;
+
+/** A store up to this size is hashed at each compaction of a client. */
+const SMALL_STORE_BYTES = 16 * 1024 * 1024;
+
+export interface RevisionHash {
+  readonly hash: number;
+  readonly compactedRevision: Revision;
+}
+
+class StoreHashes {
+  readonly answers = new FifoMap<RevisionHash, Revision>(KEPT_ANSWERS);
+  /** null: the hash could not be computed. */
+  readonly compactions = new FifoMap<Promise<RevisionHash | null>, Revision>(KEPT_COMPACTIONS);
+}
+
+export class CompactionHashes {
+  readonly #machine: StateReader;
+  readonly #queue: TurnQueue;
+  /** The load of a standby replaces the store with one that can have another history. */
+  readonly #byStore = new WeakMap<StoreReader, StoreHashes>();
+  #isStopped = false;
+
+  constructor(machine: StateReader, queue: TurnQueue) {
+    this.#machine = machine;
+    this.#queue = queue;
+  }
+
+  /** Returns undefined unless one of the last compactions was to this revision. */
+  at(revision: Revision): Promise<RevisionHash | null> | undefined {
+    return this.#of(this.#machine.store).compactions.get(revision);
+  }
+
+  answered(store: StoreReader, revision: Revision, answer: RevisionHash): void {
+    this.#of(store).answers.set(revision, answer);
+  }
+
+  /** Called before the store is compacted. Without `mayCompute`, only an earlier answer is kept. */
+  compacting(revision: Revision, mayCompute: boolean): void {
+    const { store, clusterInfo } = this.#machine;
+    // Before this version, `raftkv check` may compare these hashes, and needs the same compacted revision from all members.
+    if (clusterInfo.version < LINEAGE_VERSION) return;
+    const { answers, compactions } = this.#of(store);
+    const answer = answers.get(revision);
+    if (answer?.compactedRevision === store.compactedRevision)
+      void compactions.set(revision, Promise.resolve(answer));
+    else if (mayCompute && store.usage.liveBytes <= SMALL_STORE_BYTES)
+      void compactions.set(revision, this.#compute(revision));
+  }
+
+  /** Called before the files of the store are closed. */
+  stop(): void {
+    this.#isStopped = true;
+  }
+
+  /** Gives up at a damaged value: waiting for a copy would keep the compacted versions. */
+  async #compute(revision: Revision): Promise<RevisionHash | null> {
+    const { store } = this.#machine;
+    const { compactedRevision } = store;
+    const steps: Steps<number | null> = keyHash(this.#machine, revision, store.newPace());
+    const isWanted = (): boolean => !this.#isStopped && this.at(revision) !== undefined;
+    try {
+      let step = steps.next();
+      while (step.done !== true) {
+        const isDamaged = step.value !== undefined;
+        step = await this.#queue.run(
+          () => (isDamaged || !isWanted() ? steps.return(null) : steps.next()),
+          this,
+        );
+      }
+      return step.value === null ? null : { hash: step.value, compactedRevision };
+    } catch (error) {
+      if (error instanceof RaftKvError) return null;
+      throw error;
+    }
+  }
+
+  #of(store: StoreReader): StoreHashes {
+    return this.#byStore.getOrInsertComputed(store, () => new StoreHashes());
+  }
+}
