@@ -51,15 +51,17 @@ export function* responseInSteps(
   header: Buffer,
   result: OperationResult,
   pace: Pace,
-): Generator<number | DamagedValue, Buffer | LongMessage, void> {
+): Generator<number | DamagedValue | void, Buffer | LongMessage, void> {
   const count = versionCount(result);
   const encoded = (): Buffer => Buffer.concat([header, encodeResult(result)]);
   // Without versions, a response is about as long as its request.
   if (count === 0) return encoded();
   if (count <= FEW_KEYS && resultBytes(result, SMALL_BYTES) <= SMALL_BYTES) return yield* patiently(encoded);
+  const lists = listsOf(result);
+  for (const list of lists) yield* list.find();
   const body = yield* measure(result, pace);
   // Not every client reads a status that arrives within a message, so known damage fails the call before it.
-  for (const list of listsOf(result)) yield* patiently(() => list.checkKnown());
+  for (const list of lists) yield* patiently(() => list.checkKnown());
   const { byteLength, pieces } = joined([whole(header), body]);
   if (body.byteLength > SMALL_BYTES) return { byteLength, pieces: gathered(pieces) };
   const parts: Uint8Array[] = [];

@@ -50,6 +50,9 @@ const HTTP_STATUS: ReadonlyMap<number, number> = new Map([
 /** A longer answer is sent in chunks. */
 const MAX_WHOLE_BYTES = 512 * 1024;
 
+/** The size of the chunks of an answer, after the first. Larger ones outlive minor garbage collections when many clients read at once. */
+const CHUNK_BYTES = 32 * 1024;
+
 /** Some clients expect each line of a stream in one chunk. Only longer lines are split. */
 const MAX_WHOLE_LINE_BYTES = 8 * 1024 * 1024;
 
@@ -215,7 +218,8 @@ class Body {
 
   async #next(): Promise<Buffer | null> {
     const responses = this.#responses;
-    const maxLength = this.#isStream ? MAX_WHOLE_LINE_BYTES : MAX_WHOLE_BYTES;
+    const maxWhole = this.#isStream ? MAX_WHOLE_LINE_BYTES : MAX_WHOLE_BYTES;
+    const maxLength = this.#isCut ? CHUNK_BYTES : maxWhole;
     const parts: string[] = [];
     let length = 0;
     try {

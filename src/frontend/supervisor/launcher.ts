@@ -82,6 +82,14 @@ const RARE_COLLECTIONS: Readonly<Record<string, string>> = {
   BUN_JSC_percentCPUPerMBForEdenTimer: "0.00001",
 };
 
+const SCARCE_MEMORY_BYTES = 512 * 1024 ** 2;
+/** With less memory than that, the garbage of many large answers would reach the limit before it is returned to the system. */
+const EARLY_FREEING: Readonly<Record<string, string>> = {
+  BUN_JSC_gcMaxHeapSize: "8388608",
+  MIMALLOC_PURGE_DELAY: "10",
+  MIMALLOC_PURGE_HOLES_MIN_INTERVAL: "100",
+};
+
 /** Returns the environment variables of a server with a CPU quota of so many cores, and so much memory. */
 export function serverEnvironment(
   cores: number = cgroupCores(),
@@ -91,6 +99,7 @@ export function serverEnvironment(
     ...SERVER_ENVIRONMENT,
     ...(cores >= 1 && EARLY_OPTIMISING),
     ...(cores <= STARVED_CORES && LATE_OPTIMISING),
+    ...(memoryBytes < SCARCE_MEMORY_BYTES && EARLY_FREEING),
     ...(memoryBytes >= AMPLE_MEMORY_BYTES && RARE_COLLECTIONS),
   };
 }

@@ -109,7 +109,7 @@ async function sendSorted(
   const result = await inSteps(queue, stream.call, reading, pin);
   const { versions } = result;
   let end = 0;
-  function* sendChunk(maxKeys: number): Generator<number | DamagedValue, boolean, void> {
+  function* sendChunk(maxKeys: number): Generator<number | DamagedValue | void, boolean, void> {
     const start = end;
     for (let bytes = 0; end < Math.min(versions.length, start + maxKeys); end++) {
       const { key, valueLength } = versions.at(end);
@@ -135,7 +135,7 @@ function* respond(
   header: Buffer | null,
   pin: ClientPin,
   chunk: RangeResult,
-): Generator<number | DamagedValue, void, void> {
+): Generator<number | DamagedValue | void, void, void> {
   const response = yield* responseInSteps(header ?? Buffer.alloc(0), chunk, pin.store.newPace());
   call.sendLong(
     underPin(

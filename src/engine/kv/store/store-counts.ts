@@ -9,4 +9,6 @@ export class StoreCounts {
   transactions = 0;
   /** Changes that have left the history. */
   compactedChanges = 0;
+  /** The size of the values that puts have kept. Each is read and written again. */
+  copiedBytes = 0;
 }

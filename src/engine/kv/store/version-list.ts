@@ -1,4 +1,6 @@
+import { assert } from "../../../base/assert.ts";
 import type { LiveVersion } from "../key-version.ts";
+import { complete, type Steps } from "../steps.ts";
 import type { ShownVersion, StoreReader, VersionId, VersionView } from "./store-reader.ts";
 import { THRESHOLDS } from "./tuning.ts";
 
@@ -8,22 +10,44 @@ export type Shown = "all" | "keysAndLeases" | "keys";
 /** The rows of a long list are fetched so many at a time: a power of 2. */
 const PREFETCHED = 32;
 
+/** Long lists are typed. An array takes twice the memory, and leaves several times as much garbage while it grows. */
+export type VersionIds = VersionId[] | Uint32Array;
+
+/** Versions that were counted, and are still to be found. */
+interface Postponed {
+  readonly length: number;
+  readonly search: () => Steps<VersionList>;
+}
+
 /** Live versions in a result. They take a number each, and can be read until the turn ends, or under a pin. */
 export class VersionList {
   readonly shown: Shown;
   readonly #store: StoreReader;
-  readonly #ids: readonly VersionId[];
+  #content: Readonly<VersionIds> | Postponed;
   #view: VersionView | null = null;
   #prefetchedFrom = -1;
 
-  constructor(store: StoreReader, ids: readonly VersionId[], shown: Shown = "all") {
+  constructor(store: StoreReader, content: Readonly<VersionIds> | Postponed, shown: Shown = "all") {
     this.shown = shown;
     this.#store = store;
-    this.#ids = ids;
+    this.#content = content;
   }
 
   get length(): number {
-    return this.#ids.length;
+    return this.#content.length;
+  }
+
+  /** Finds postponed versions in steps. Otherwise the first read finds them at once. */
+  *find(): Steps<void> {
+    if (!("search" in this.#content)) return;
+    const found = yield* this.#content.search();
+    assert(found.length === this.length, "a postponed range has the keys that were counted");
+    this.#content = found.#content;
+  }
+
+  get #ids(): Readonly<VersionIds> {
+    if ("search" in this.#content) complete(this.find());
+    return this.#content as Readonly<VersionIds>;
   }
 
   at(position: number): LiveVersion {

@@ -4,7 +4,7 @@ import type { Revision } from "../key-version.ts";
 import { positionOfLowest, positionsByNumber } from "../sorting.ts";
 import type { Pace, Steps } from "../steps.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
-import { VersionList, type Shown } from "../store/version-list.ts";
+import { VersionList, type Shown, type VersionIds } from "../store/version-list.ts";
 import type { RangeOperation, RangeResult } from "./transaction.ts";
 import { sortByValue } from "./value-order.ts";
 
@@ -47,12 +47,7 @@ export function* readRange(
   const revision = operation.revision > 0 ? operation.revision : present;
   // One more than the limit shows that there are more.
   const enough = limit > 0 && isCutInKeyOrder(operation) ? limit + 1 : Infinity;
-  let ids: VersionId[] = [];
-  if (!countOnly) {
-    const isBackwards = sortBy === "key" && order === "descending";
-    const found = (id: VersionId): boolean => !isWithinBounds(store, id, operation) || ids.push(id) < enough;
-    yield* store.visitAt(range, revision, isBackwards, pace, found);
-  }
+  let ids = countOnly ? [] : yield* findIds(store, operation, revision, enough, pace);
   const hasAll = !countOnly && ids.length < enough && !hasBounds(operation);
   const count = hasAll ? ids.length : yield* store.countAt(range, revision, pace);
   const direction = order === "descending" ? -1 : 1;
@@ -66,10 +61,71 @@ export function* readRange(
       shown === 1
         ? [yield* positionOfLowest(all.length, numberAt, pace)]
         : yield* positionsByNumber(all.length, numberAt, pace);
-    ids = Array.from({ length: shown }, (_, at) => all[positions[at] as number] as VersionId);
+    ids = all.slice(0, shown);
+    for (let at = 0; at < shown; at++) ids[at] = all[positions[at] as number] as VersionId;
   }
-  ids.length = shown;
+  if (ids.length > shown) ids = ids.slice(0, shown);
   return { kind: "range", revision: present, versions: listOf(store, ids, operation), more, count };
+}
+
+/** Returns the first `enough` versions within the bounds. */
+function* findIds(
+  store: StoreReader,
+  operation: RangeOperation,
+  revision: Revision,
+  enough: number,
+  pace: Pace,
+): Steps<VersionIds> {
+  const { range, order, sortBy } = operation;
+  let ids = [] as VersionIds;
+  let length = 0;
+  let capacity = pace.stepKeys;
+  const found = (id: VersionId): boolean => {
+    if (!isWithinBounds(store, id, operation)) return true;
+    if (length === capacity) {
+      const expected = hasBounds(operation) ? 0 : store.count(range);
+      capacity = Math.min(enough, Math.max(2 * length, expected));
+      const larger = new Uint32Array(capacity);
+      larger.set(ids);
+      ids = larger;
+    }
+    ids[length++] = id;
+    return length < enough;
+  };
+  yield* store.visitAt(range, revision, sortBy === "key" && order === "descending", pace, found);
+  return ids.length > length ? ids.slice(0, length) : ids;
+}
+
+/** Returns whether the result is probably long, and the number of its keys is known without finding them. */
+export function isWorthPostponing(store: StoreReader, operation: RangeOperation): boolean {
+  const { range, limit, countOnly, sortBy } = operation;
+  // A sort takes much memory. Entries sort one at a time, and their answers would all sort at once.
+  if (countOnly || sortBy !== "key" || hasBounds(operation)) return false;
+  return (limit <= 0 || limit > store.stepKeys) && store.count(range) > store.stepKeys;
+}
+
+/**
+ * Returns what `readRange` does, but only counts the keys. They are found when the result is read. So that costs nothing at members that
+ * do not answer the client, or after a restart, and later entries do not wait for it.
+ */
+export function* postponedRange(
+  store: StoreReader,
+  operation: RangeOperation,
+  present: Revision,
+  pace: Pace,
+): Steps<RangeResult> {
+  const { range, limit, revision, keysOnly } = operation;
+  const count = yield* store.countAt(range, revision > 0 ? revision : present, pace);
+  const more = limit > 0 && count > limit;
+  function* search(): Steps<VersionList> {
+    return (yield* readRange(store, operation, present, store.newPace())).versions;
+  }
+  const versions = new VersionList(
+    store,
+    { length: more ? limit : count, search },
+    keysOnly ? "keys" : "all",
+  );
+  return { kind: "range", revision: present, versions, more, count };
 }
 
 /** Returns whether the limit applies before any sorting. Without an order, etcd sorts only the first keys. */
@@ -77,7 +133,7 @@ function isCutInKeyOrder(operation: RangeOperation): boolean {
   return operation.sortBy === "key" || (operation.order === "none" && !hasBounds(operation));
 }
 
-function listOf(store: StoreReader, ids: VersionId[], operation: RangeOperation): VersionList {
+function listOf(store: StoreReader, ids: VersionIds, operation: RangeOperation): VersionList {
   // etcd leaves out the leases only if it does not need the values for the order.
   const withoutValues: Shown = operation.sortBy === "value" ? "keysAndLeases" : "keys";
   return new VersionList(store, ids, operation.keysOnly ? withoutValues : "all");

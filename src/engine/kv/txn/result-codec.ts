@@ -86,6 +86,8 @@ export function resultBytes(result: OperationResult, maxBytes: number): number {
   let bytes = result.kind === "put" ? 0 : numberBytes(result.count);
   if (result.kind === "range") bytes += numberBytes(Number(result.more));
   const list = result.kind === "range" ? result.versions : result.former;
+  // Each version takes more than a byte. So a long list that is postponed need not be found.
+  if (list.length > maxBytes) return list.length;
   for (let at = 0; at < list.length && bytes <= maxBytes; at++)
     bytes += versionBytes(list.view(at), list.shown);
   return bytes;

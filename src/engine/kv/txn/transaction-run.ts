@@ -10,7 +10,7 @@ import { byteStringOf, type ByteRange, type ByteString } from "../../../base/byt
 import { onlyKeyOf } from "../key-range.ts";
 import { NO_LEASE, type LiveVersion, type Revision } from "../key-version.ts";
 import { exceedsImpliedLimit } from "../legacy/result-size.ts";
-import { readKey, readRange, revisionRefusal } from "./range-read.ts";
+import { isWorthPostponing, postponedRange, readKey, readRange, revisionRefusal } from "./range-read.ts";
 import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
 import { DamagedValue, isCopy } from "../damaged-values.ts";
 import type { LostValue } from "../store/segment-set.ts";
@@ -25,6 +25,7 @@ import type {
   PutOperation,
   PutResult,
   RangeOperation,
+  RangeResult,
   Transaction,
   TransactionRefusal,
   TransactionResult,
@@ -81,7 +82,7 @@ export function* runTransaction(run: Run, transaction: Transaction): Steps<Trans
   if (isTooLarge) return { kind: "refused", why: "resultTooLarge" };
   if (operations.length > 1) store.counts.transactions += 1;
   for (const { kind } of operations) if (kind === "range") store.counts.ranges += 1;
-  return { kind: "done", result: yield* perform(run, decided) };
+  return { kind: "done", result: yield* perform(run, decided, operations) };
 }
 
 /** Returns the operations that the comparisons choose. Changes nothing. */
@@ -234,16 +235,22 @@ function* resultKeys({ store, revision, pace }: Run, operations: readonly Single
   return sum;
 }
 
-function* perform(run: Run, { succeeded, operations }: Decided): Steps<TransactionResult> {
+/** `all`: the operations of the whole transaction. */
+function* perform(
+  run: Run,
+  { succeeded, operations }: Decided,
+  all: readonly Single[],
+): Steps<TransactionResult> {
   const { store, writer, pace, revision } = run;
   const results: OperationResult[] = [];
   for (const operation of operations) {
-    if (operation.kind === "decided") results.push(yield* perform(run, operation));
-    else if (operation.kind === "put")
-      results.push(
-        put(store, writerOf(run), operation, operation.value ?? (yield* keptValue(store, operation))),
-      );
-    else if (operation.kind === "delete") {
+    if (operation.kind === "decided") results.push(yield* perform(run, operation, all));
+    else if (operation.kind === "put") {
+      const value = operation.value ?? (yield* keptValue(store, operation));
+      results.push(put(store, writerOf(run), operation, value));
+      // The size of a request does not limit the values that it keeps. Their copies are written between the steps.
+      if (operation.value === null && pace.spend(value.length / BYTES_PER_KEY)) yield;
+    } else if (operation.kind === "delete") {
       const former: VersionId[] = [];
       let count = 0;
       const deleted = (id: VersionId): void => {
@@ -262,11 +269,27 @@ function* perform(run: Run, { succeeded, operations }: Decided): Steps<Transacti
       results.push(yield* sortedByValue(run, operation));
     else {
       const present = writer?.reachedRevision ?? revision;
-      results.push(readKey(store, operation, present) ?? (yield* readRange(store, operation, present, pace)));
+      results.push(readKey(store, operation, present) ?? (yield* rangeOf(run, operation, present, all)));
     }
     if (pace.spend(4)) yield;
   }
   return { kind: "transaction", succeeded, results };
+}
+
+/** An entry postpones a long range if the revision that it reads is final. */
+function rangeOf(
+  { store, writer, pace }: Run,
+  operation: RangeOperation,
+  present: Revision,
+  all: readonly Single[],
+): Steps<RangeResult> {
+  const isFinal = (): boolean =>
+    operation.revision > 0 ||
+    present === store.revision ||
+    all.findLastIndex(({ kind }) => kind !== "range") < all.indexOf(operation);
+  return writer !== undefined && isWorthPostponing(store, operation) && isFinal()
+    ? postponedRange(store, operation, present, pace)
+    : readRange(store, operation, present, pace);
 }
 
 function writerOf({ writer }: Run): StoreWriter {
@@ -295,6 +318,7 @@ function* keptValue(store: StoreReader, { key }: PutOperation): Steps<ByteRange 
     const bytes = Buffer.allocUnsafe(version?.valueLength ?? 0);
     try {
       version?.readValue(bytes, 0, true);
+      store.counts.copiedBytes += bytes.length;
       return { bytes, start: 0, length: bytes.length };
     } catch (error) {
       if (!(error instanceof DamagedValue) || error.search === "abandoned") throw error;

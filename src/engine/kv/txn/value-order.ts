@@ -9,6 +9,7 @@ import { positionsByNumber, sortedInSteps } from "../sorting.ts";
 import { BYTES_PER_KEY, type Pace, type Steps } from "../steps.ts";
 import type { StoreReader, VersionId } from "../store/store-reader.ts";
 import { THRESHOLDS } from "../store/tuning.ts";
+import type { VersionIds } from "../store/version-list.ts";
 
 /** A summary has a rank, the next bytes in words of 4, and how many of those the value has: one more if it goes on. */
 const WORDS = 8;
@@ -21,7 +22,7 @@ const GOES_ON = NEXT_BYTES + 1;
  */
 export function* sortByValue(
   store: StoreReader,
-  ids: VersionId[],
+  ids: VersionIds,
   direction: number,
   count: number,
   pace: Pace,
@@ -77,7 +78,7 @@ function* positionsOf(
   return positions;
 }
 
-function* summariesOf(store: StoreReader, ids: readonly VersionId[], pace: Pace): Steps<Int32Array> {
+function* summariesOf(store: StoreReader, ids: VersionIds, pace: Pace): Steps<Int32Array> {
   const summaries = new Int32Array(WORDS * ids.length);
   const pivotId = ids[ids.length >> 1] as VersionId;
   const pivot = Buffer.allocUnsafe(store.numberOf(pivotId, "valueLength"));

@@ -14,6 +14,8 @@ const COLLECT_PAUSE_MS = 2;
 const RETRY_MS = 500;
 /** A file is written back when it has grown by so many chunks. An fsync of the log may have to wait until the disk has taken them. */
 const WRITE_BACK_CHUNKS = 1.5;
+/** While segments are being written, puts may copy so many chunks of the values that they keep. */
+const MAX_COPIED_CHUNKS = 16;
 
 export class StoreUpkeep {
   readonly pinLimit: PinLimit;
@@ -23,6 +25,8 @@ export class StoreUpkeep {
   /** Of the machine's `nextStore`. */
   #next: SegmentSet | null = null;
   #spilling: Promise<void> | null = null;
+  /** The store's `copiedBytes` when `#spilling` began. */
+  #copiedBeforeSpill = 0;
   #writingBack: Promise<void> | null = null;
   /** Set while nothing is written, and while nothing is collected. */
   #retry: Timer | null = null;
@@ -72,12 +76,20 @@ export class StoreUpkeep {
     if (segments !== undefined) this.#spilling = this.#spill(segments);
   }
 
-  /** Whether the load of a standby must wait for the disk. Otherwise its values would pile up in memory. */
+  /** Whether applying must wait for the disk. Otherwise the load of a standby, or the values that puts keep, would pile up in memory. */
   get isBehind(): boolean {
+    if (this.#hasManyCopies) return true;
     return (
       this.#node.machine.nextStore?.segments.needsStorage === true &&
       (this.#spilling !== null || this.#retry !== null)
     );
+  }
+
+  /** False between the attempts on a full disk, because later entries may free space. */
+  get #hasManyCopies(): boolean {
+    if (this.#spilling === null) return false;
+    const { counts, segments } = this.#node.machine.store;
+    return counts.copiedBytes - this.#copiedBeforeSpill > MAX_COPIED_CHUNKS * segments.tuning.chunkBytes;
   }
 
   /** Called before the store is replaced. */
@@ -111,7 +123,8 @@ export class StoreUpkeep {
   }
 
   async #spill(segments: SegmentSet): Promise<void> {
-    const { storage, clock, wake } = this.#node;
+    const { storage, clock, wake, machine } = this.#node;
+    this.#copiedBeforeSpill = machine.store.counts.copiedBytes;
     try {
       await storage.spill(segments);
       if (!this.#isStopped) this.#writingBack ??= this.#writeBack(segments);
@@ -124,6 +137,7 @@ export class StoreUpkeep {
         });
     }
     this.#retired = this.#retired.filter(({ hasRetired }) => hasRetired);
+    if (this.#hasManyCopies) wake();
     this.#spilling = null;
     if (this.#pause === null && this.#retry === null && (segments.needsStorage || this.#next !== null))
       wake();

@@ -1,6 +1,8 @@
 import { expect, spyOn, test } from "bun:test";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { StoreUpkeep } from "../../../../src/engine/node/upkeep/store-upkeep.ts";
+import { put } from "../../kv/command-arbitrary.ts";
+import { applyAll } from "../../kv/machines.ts";
 import { FakeContext } from "../fake-context.ts";
 
 test("values are written again after a pause if the disk was full", async () => {
@@ -34,4 +36,34 @@ test("P5, G13: values are written during a write-back, whose failure stops the n
   fsync.reject(error);
   await upkeep.stop();
   expect(node.failures).toEqual([error]);
+});
+
+test.each([
+  ["copies of kept values wait", null, true],
+  ["values from the log do not wait", "w".repeat(1_000_000), false],
+])("%s for a slow write of the segments", async (_, value, waits) => {
+  const node = new FakeContext();
+  const { machine } = node;
+  const written = Promise.withResolvers<void>();
+  spyOn(node.storage, "spill").mockReturnValueOnce(written.promise);
+  const upkeep = new StoreUpkeep(node.context);
+  const keys = Array.from({ length: 12 }, (_key, n) => `k${n}`);
+  applyAll(
+    machine,
+    keys.map((key) => put(key, "v".repeat(1_000_000))),
+  );
+  upkeep.update();
+  const success = keys.map((key) => ({ kind: "put", key, value, lease: null, wantsFormer: false }) as const);
+  const operation = { kind: "transaction", compare: [], success, failure: [] } as const;
+  let result = machine.begin(machine.appliedIndex + 1, {
+    kind: "operation",
+    operation,
+    request: null,
+    routed: null,
+  });
+  while (result === null && !upkeep.isBehind) result = machine.resume();
+  expect([upkeep.isBehind, machine.isApplying]).toEqual([waits, waits]);
+  written.resolve();
+  await node.pass(1);
+  expect(upkeep.isBehind).toBe(false);
 });
