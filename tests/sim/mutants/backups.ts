@@ -214,8 +214,8 @@ export const backupMutants: readonly Mutant[] = [
     rule: "K3",
     what: "The note of an agent that has stopped vouches for all later times.",
     file: "src/backup/archive/archived-state.ts",
-    find: "point.timeMs <= Math.min(note.timeMs, note.modifiedMs ?? Infinity)",
-    replace: "true",
+    find: "return point.timeMs > quietUntilMs(history, wallMs());",
+    replace: "return quietUntilMs(history, wallMs()) === 0;",
     focus: among(3, "agentDown"),
   },
   {
