@@ -22,13 +22,17 @@ interface Closure {
   readonly ended: Promise<void>;
 }
 
+const refuse: Method = () => {
+  throw etcdError("no leader");
+};
+
 export class ClientGate {
   /** Whether the member can be ready without a vote. */
   servesAsLearner = false;
   /** Resolves when readiness no longer waits for the warm-up, which refuses no call; null: it does not wait. */
   warm: Promise<void> | null = null;
   readonly #closures = new Set<Closure>();
-  #hold: Promise<void> | null = null;
+  #hold: Promise<boolean> | null = null;
 
   get isClosed(): boolean {
     return this.#closures.size > 0;
@@ -49,22 +53,25 @@ export class ClientGate {
     for (const { ended } of this.#closures) await ended;
   }
 
-  /** Lets the calls of clients wait for `ended`, which must resolve within seconds. Probes do not notice it. */
-  holdUntil(ended: Promise<void>): void {
-    this.#hold = ended.finally(() => (this.#hold = null));
+  /** Lets the calls of clients wait for `ended`, which must resolve within seconds. After false, all are refused. Probes do not notice it. */
+  holdUntil(ended: Promise<boolean>): void {
+    this.#hold = ended.then((mayServe) => {
+      if (mayServe) this.#hold = null;
+      return mayServe;
+    });
   }
 
   /** Returns the methods of a port behind this gate. The rights of a held call are checked again when it goes on. */
   methodsOf({ methods, authorize }: GrpcServerOptions): GrpcServerOptions["methods"] {
     const holding =
-      (hold: Promise<void>, path: string, method: Method): Method =>
+      (hold: Promise<boolean>, path: string, method: Method): Method =>
       (call) => {
         const held = new HeldCall(call, () => {});
         const checked: Method = () => {
           authorize?.(call, path);
           return method(call);
         };
-        void hold.then(() => held.release(checked));
+        void hold.then((mayServe) => held.release(mayServe ? checked : refuse));
         return held;
       };
     return {

@@ -33,7 +33,7 @@ export class UsersWatch {
   readonly #machine: Engine["machine"];
   readonly #services: Pick<Services, "users" | "rights">;
   readonly #clusterId: string;
-  readonly #asked = Promise.withResolvers<void>();
+  readonly #asked = Promise.withResolvers<boolean>();
   readonly #reported = new Map<MemberId, Answer["users"]>();
   #isBorrowing = false;
   /** Has authentication enabled, and accepts no token. */
@@ -47,8 +47,8 @@ export class UsersWatch {
     this.#clusterId = clusterId;
   }
 
-  /** Resolves when the member has learned what it can at its start. */
-  get asked(): Promise<void> {
+  /** Resolves to true when the member has learned what it can at its start, or to false if it stops before that. */
+  get asked(): Promise<boolean> {
     return this.#asked.promise;
   }
 
@@ -63,15 +63,18 @@ export class UsersWatch {
 
   async #borrowUntilCaughtUp(stop: AbortSignal): Promise<void> {
     const caughtUp = new AbortController();
+    const giveUp = (): void => this.#asked.resolve(false);
+    stop.addEventListener("abort", giveUp);
     this.#keepAsking(AbortSignal.any([stop, caughtUp.signal])).catch(this.#server.end);
     while (!stop.aborted && !(await this.#hasCaughtUp()))
       await nextPoll(this.#server.system.clock, LEADER_POLL_MS);
     // A member that stops still answers calls.
     if (stop.aborted) return;
+    stop.removeEventListener("abort", giveUp);
     caughtUp.abort();
     this.#reported.clear();
     this.#borrow();
-    this.#asked.resolve();
+    this.#asked.resolve(true);
   }
 
   async #hasCaughtUp(): Promise<boolean> {
@@ -86,11 +89,11 @@ export class UsersWatch {
       this.#reported.set(member.id, answer.users);
       this.#borrow();
       // A follower without authentication may have missed AuthEnable, too.
-      if (answer.isLeader || this.#services.users.auth.isEnabled) this.#asked.resolve();
+      if (answer.isLeader || this.#services.users.auth.isEnabled) this.#asked.resolve(true);
     };
     for (; !stop.aborted; await pause(this.#server.system.clock, POLL_MS)) {
       await Promise.all(othersOf(this.#node).map(learnFrom));
-      if (!stop.aborted) this.#asked.resolve();
+      if (!stop.aborted) this.#asked.resolve(true);
     }
   }
 

@@ -186,3 +186,18 @@ longTest(
   },
   120_000,
 );
+
+test("a member that is stopped while it holds calls refuses them at once", () =>
+  withKey(async (site, late) => {
+    await late.stop();
+    await site.enableAuthentication();
+    for (const machine of site.machines) machine.pause();
+    await start(site, late);
+    const answer = read(site, late);
+    await site.sleep(200);
+    const startMs = site.clock.nowMs();
+    const stopped = late.stop();
+    expect(await answer).toBe("etcdserver: no leader");
+    expect(site.clock.nowMs() - startMs).toBeLessThan(100);
+    await stopped;
+  }));
