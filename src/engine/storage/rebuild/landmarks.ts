@@ -29,14 +29,21 @@ interface Landmark extends ValueSum {
 }
 
 export class LandmarkSearch {
-  readonly found: Map<ValueName, Uint8Array> = new Map();
+  /** By `sumOf`. */
+  readonly #found = new Map<string, Uint8Array>();
   readonly #byChecksum: ReadonlyMap<number, readonly ValueName[]>;
   readonly #landmarks: ReadonlyMap<ValueName, Map<string, Landmark>>;
 
-  constructor(names: readonly ValueName[]) {
+  constructor(allNames: readonly ValueName[]) {
+    // Equal values are sought once. Otherwise each of their records would be compared with each of their names.
+    const names = [...new Map(allNames.map((name) => [sumOf(name), name])).values()];
     this.#byChecksum = Map.groupBy(names, ({ valueChecksum }) => valueChecksum);
     this.#landmarks = new Map(names.map((name) => [name, new Map()]));
     for (const name of names) if (name.valueLength <= UNIQUE_BYTES) this.#addLandmark(name, name, 0);
+  }
+
+  copyOf(name: ValueName): Uint8Array | null {
+    return this.#found.get(sumOf(name)) ?? null;
   }
 
   /** Takes landmarks from a keys file, which may be damaged. */
@@ -56,13 +63,20 @@ export class LandmarkSearch {
     }
   }
 
-  /** Adds the copies in a values file to `found`. Reads the file once for each length of a landmark. */
-  async searchValues(file: ReadFile): Promise<void> {
+  /**
+   * Reads a values file at most once for each length of a landmark. Skips the landmarks in `fruitless`, and adds those that locate
+   * nothing in this file.
+   */
+  async searchValues(file: ReadFile, fruitless: Set<string>): Promise<void> {
+    const all = [...this.#landmarks.values()].flatMap((landmarks) => landmarks.values().toArray());
+    const bySum = Map.groupBy(all, sumOf);
     for (const name of this.#landmarks.keys())
-      for (const offset of [0, file.size - name.valueLength]) await this.#tryOffset(file, name, offset);
-    const all = this.#landmarks.values().flatMap((landmarks) => landmarks.values());
+      for (const offset of [0, file.size - name.valueLength])
+        await this.#tryOffset(file, name, offset, bySum);
     for (const [length, landmarks] of Map.groupBy(all, ({ valueLength }) => valueLength)) {
-      const needed = landmarks.filter(({ wanted }) => !this.found.has(wanted));
+      const needed = landmarks.filter(
+        (each) => this.copyOf(each.wanted) === null && !fruitless.has(idOf(each)),
+      );
       if (needed.length === 0 || length > file.size) continue;
       const offsets = await offsetsOf(
         file,
@@ -71,7 +85,8 @@ export class LandmarkSearch {
       );
       for (const { wanted, valueChecksum, distance } of needed)
         for (const offset of offsets.get(valueChecksum) ?? [])
-          await this.#tryOffset(file, wanted, offset + distance);
+          await this.#tryOffset(file, wanted, offset + distance, bySum);
+      for (const each of needed) if (this.copyOf(each.wanted) === null) fruitless.add(idOf(each));
     }
   }
 
@@ -88,11 +103,31 @@ export class LandmarkSearch {
     }
   }
 
-  async #tryOffset(file: ReadFile, name: ValueName, offset: number): Promise<void> {
-    if (this.found.has(name) || offset < 0 || offset + name.valueLength > file.size) return;
-    const bytes = await file.read(offset, name.valueLength);
-    if (isCopy(name, bytes)) this.found.set(name, bytes);
+  /** A value that is found locates its neighbours without a scan. */
+  async #tryOffset(
+    file: ReadFile,
+    first: ValueName,
+    firstOffset: number,
+    bySum: ReadonlyMap<string, readonly Landmark[]>,
+  ): Promise<void> {
+    const candidates = [{ name: first, offset: firstOffset }];
+    for (const { name, offset } of candidates) {
+      if (this.copyOf(name) !== null || offset < 0 || offset + name.valueLength > file.size) continue;
+      const bytes = await file.read(offset, name.valueLength);
+      if (!isCopy(name, bytes)) continue;
+      this.#found.set(sumOf(name), bytes);
+      for (const { wanted, distance } of bySum.get(sumOf(name)) ?? [])
+        candidates.push({ name: wanted, offset: offset + distance });
+    }
   }
+}
+
+function sumOf({ valueLength, valueChecksum }: ValueSum): string {
+  return `${valueLength} ${valueChecksum}`;
+}
+
+function idOf(landmark: Landmark): string {
+  return `${sumOf(landmark)} ${landmark.distance} ${sumOf(landmark.wanted)}`;
 }
 
 /** Resolves to the first offsets at which `length` bytes have each of the checksums. */

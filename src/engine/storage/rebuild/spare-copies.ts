@@ -34,6 +34,8 @@ export class SpareCopies {
   readonly #readsOwnSegments: boolean;
   readonly #found = new Map<string, Uint8Array>();
   #absent = new Set<string>();
+  /** By values file: the landmarks that have located nothing. While any file is unreadable, the search is repeated without them. */
+  readonly #fruitless = new Map<string, Set<string>>();
   readonly #queued = new Map<string, ValueName>();
   #isSearching = false;
 
@@ -64,6 +66,7 @@ export class SpareCopies {
   /** Forgets which values were not found. The keys files of a received snapshot may locate them. */
   searchAgain(): void {
     this.#absent = new Set();
+    this.#fruitless.clear();
   }
 
   #known(id: string): Copy | null {
@@ -89,6 +92,7 @@ export class SpareCopies {
         Map.groupBy(names, ({ key }) => key),
       ));
     for (const id of hasReadAll ? names.map(idOf) : []) if (!this.#found.has(id)) absent.add(id);
+    if (hasReadAll) this.#fruitless.clear();
     this.#isSearching = false;
   }
 
@@ -129,16 +133,13 @@ export class SpareCopies {
   async #searchSegment(keys: KeysFile, valuesPath: string, wanted: Wanted): Promise<boolean> {
     const file = await this.#fs.openRead(valuesPath);
     if (file === null) return true;
-    const byChecksum = Map.groupBy(this.#missing(wanted), ({ valueChecksum }) => valueChecksum);
+    const byWrite = Map.groupBy(this.#missing(wanted), writeOf);
     let size = 0;
     try {
       for await (const records of keyRecordsOf(chunksOf(keys.source, keys.name))) {
         for (const record of records) {
           size += record.valueLength;
-          for (const name of [
-            ...(wanted.get(record.key) ?? []),
-            ...(byChecksum.get(record.valueChecksum) ?? []),
-          ])
+          for (const name of [...(wanted.get(record.key) ?? []), ...(byWrite.get(writeOf(record)) ?? [])])
             if (mayName(record, name) && record.offset <= file.size && !this.#found.has(idOf(name)))
               this.#offer(name, await file.read(record.offset, name.valueLength));
         }
@@ -163,11 +164,14 @@ export class SpareCopies {
       const file = await this.#fs.openRead(path).catch(failed);
       if (file !== null)
         await search
-          .searchValues(file)
+          .searchValues(file, this.#fruitless.getOrInsert(`${file.size} ${path}`, new Set()))
           .finally(() => file.close())
           .catch(failed);
     }
-    for (const [name, bytes] of search.found) this.#offer(name, bytes);
+    for (const name of missing) {
+      const bytes = search.copyOf(name);
+      if (bytes !== null) this.#offer(name, bytes);
+    }
   }
 
   #missing(wanted: Wanted): readonly ValueName[] {
@@ -198,6 +202,11 @@ export class SpareCopies {
 
 function keysNameOf(valuesPath: string): string {
   return `${basename(valuesPath, ".values")}.keys`;
+}
+
+/** Finds a record whose key is damaged. The checksum alone may be that of very many equal values. */
+function writeOf({ modRevision, valueChecksum }: ValueName): string {
+  return `${modRevision} ${valueChecksum}`;
 }
 
 /** Returns whether two of the key, the checksum and the revision agree. The third may be damaged in the record. */

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { crc32 } from "node:zlib";
+import { RaftKvError } from "../../../../src/base/errors.ts";
 import { RECORD_HEAD_BYTES, writeRecordHead } from "../../../../src/engine/kv/store/value-segment.ts";
 import { makeDirectoryDurably } from "../../../../src/engine/storage/fs/durable-files.ts";
 import { setAside } from "../../../../src/engine/storage/rebuild/set-aside.ts";
@@ -39,7 +40,22 @@ async function setAsideSegment(values: readonly string[], keys: Uint8Array | nul
   if (keys !== null) await fs.writeFile(`${FILES.directory}/${names[1]}`, keys);
   await setAside(fs, FILES, names);
   const spares = new SpareCopies(fs, FILES, false);
+  const disk = { readBytes: 0, failsForKeys: false };
+  const openRead = fs.openRead.bind(fs);
+  fs.openRead = async (path) => {
+    if (disk.failsForKeys && path.endsWith(valueFileName(1, "keys"))) throw new RaftKvError("io", "EIO");
+    const file = await openRead(path);
+    if (file === null || !path.endsWith(".values")) return file;
+    const read = async (offset: number, maxBytes: number) => {
+      const bytes = await file.read(offset, maxBytes);
+      disk.readBytes += bytes.length;
+      return bytes;
+    };
+    return { ...file, read };
+  };
   return {
+    disk,
+    spares,
     /** The records are in a segment of another number, at other offsets. */
     async receiveSnapshot(listed: readonly string[]) {
       await fs.writeFile(`${FILES.directory}/${valueFileName(7, "keys")}`, keysOf(["another", ...listed]));
@@ -88,4 +104,28 @@ test("G12: other bytes with the checksum of a value are no copy", async () => {
   const segment = await setAsideSegment([`a ${twin} rides`, ...VALUES], null);
   await segment.receiveSnapshot([...VALUES, value]);
   expect(await segment.copiesOf([value])).toEqual(["none"]);
+});
+
+test("G12: a file that stays unreadable does not repeat the scans of the others", async () => {
+  const segment = await setAsideSegment(VALUES, keysOf([]));
+  await segment.receiveSnapshot([...VALUES, "absent"]);
+  segment.disk.failsForKeys = true;
+  expect(await segment.copiesOf(["absent"])).toEqual(["unknown"]);
+  segment.disk.readBytes = 0;
+  expect(await segment.copiesOf(["absent"])).toEqual(["unknown"]);
+  expect(segment.disk.readBytes).toBeLessThan(VALUES.join("").length);
+  expect(await segment.copiesOf(VALUES)).toEqual(VALUES);
+});
+
+test.each([
+  ["of many lengths need no scan each", (at: number) => "x".repeat(10 + at), 4],
+  ["that are equal are sought once", () => "the same value", 0.1],
+])("G12: adjacent values %s", async (_, valueAt, maxPasses) => {
+  const values = Array.from({ length: 100 }, (_value, at) => `<${valueAt(at)}>`);
+  const { spares, disk, ...segment } = await setAsideSegment(values, null);
+  await segment.receiveSnapshot(values);
+  const copies = () => values.map(nameOf).map((name) => Buffer.from(spares.lookUp(name)).toString());
+  while (copies().includes("unknown")) await Bun.sleep(0);
+  expect(copies()).toEqual(values);
+  expect(disk.readBytes).toBeLessThan(maxPasses * values.join("").length);
 });
