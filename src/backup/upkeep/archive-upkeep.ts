@@ -84,9 +84,7 @@ export class ArchiveUpkeep {
     for (const each of silent)
       if (each.spans.length <= 1 && (await noteForks(store, each, new Map()))) unforked.push(each);
     const expired = new Set(await expiredObjects(own, unforked, isOld, checks));
-    let isRemoved = true;
-    for (const group of Map.groupBy(expired, ({ kind }) => kind === "base").values())
-      isRemoved &&= await this.#delete(group);
+    const isRemoved = await this.#deleteExpired(expired);
     if (expired.size > 0 && isRemoved) {
       const ids = new Set(Array.from(expired, (each) => each.clusterId));
       log.info("removed old objects from the archive", { objects: expired.size, clusters: [...ids].join() });
@@ -100,6 +98,16 @@ export class ArchiveUpkeep {
     if (merges) await mergeLogs(this.#merging, rest);
     if (checks.failure !== null) throw checks.failure;
     return own.spans.at(-1)?.last.index ?? 0;
+  }
+
+  /** Resolves to whether all are gone. */
+  async #deleteExpired(expired: Iterable<ArchiveObject>): Promise<boolean> {
+    const { hash = [], base = [], log = [] } = Object.groupBy(expired, ({ kind }) => kind);
+    // A hash without its base would show as a gap. But a hash that is still locked must not keep older objects.
+    const areHashesGone = await this.#delete(hash);
+    this.#refusals = 0;
+    // If the log went before the bases, a base that is left would pass for the end of an earlier cluster.
+    return (await this.#delete(base)) && (await this.#delete(log)) && areHashesGone;
   }
 
   /** Resolves to whether all are gone. */

@@ -9,7 +9,7 @@ import type { ObjectChecks } from "./object-checks.ts";
 type IsOld = (object: ArchiveObject) => boolean;
 
 /**
- * Resolves to the expired objects of these clusters, in the order in which they must be deleted. Each keeps its last state: one that
+ * Resolves to the expired objects of these clusters. Each keeps its last state: one that
  * has written nothing for long may be quiet, and not gone.
  */
 export async function expiredObjects(
@@ -21,8 +21,7 @@ export async function expiredObjects(
   const expired = [await expiredOf(own, isOld, checks)];
   // What cannot be read stays: another cluster may have another key.
   for (const other of others) expired.push(await expiredOf(other, isOld, checks));
-  // Bases go first. If the log went first, a base that is left would pass for the end of an earlier cluster.
-  return expired.flat().toSorted((a, b) => Number(b.kind === "base") - Number(a.kind === "base"));
+  return expired.flat();
 }
 
 /** Returns the notes of a quiet cluster that a later one replaces. A note from the future replaces none that a restore would use. */

@@ -9,7 +9,7 @@ import {
 import { catalogueOf, type ArchiveObject } from "../../../src/backup/archive/catalogue.ts";
 import { EnvelopeStore } from "../../../src/backup/objects/envelope.ts";
 import { ArchiveUpkeep } from "../../../src/backup/upkeep/archive-upkeep.ts";
-import { nullIfExpected } from "../../../src/base/errors.ts";
+import { nullIfExpected, RaftKvError } from "../../../src/base/errors.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import { encodeMessage } from "../../../src/base/protobuf/message-writer.ts";
 import { Random } from "../../../src/base/random.ts";
@@ -111,6 +111,29 @@ test("what is before the newest base from before the period goes", async () => {
   expect(world.bases()).toEqual(["one 121", "one 181", "one 241"]);
   expect(world.objects("hash").map(({ index }) => index)).toEqual([121, 181, 241]);
   expect(await readCatalogue(world.store)).toMatchObject([{ spans: [{ last: { index: 271 } }], gaps: [] }]);
+});
+
+test("no gap appears while objects expire", async () => {
+  const world = new World();
+  await world.live(270);
+  const gapCounts = new Set<number>();
+  world.fake.before = (operation) => {
+    if (operation === "delete")
+      gapCounts.add(catalogueOf(world.objects()).flatMap(({ gaps }) => gaps).length);
+  };
+  await world.agent().run("one", false);
+  expect([...gapCounts]).toEqual([0]);
+});
+
+test("hashes that cannot be deleted keep no base or log", async () => {
+  const world = new World();
+  await world.live(270);
+  for (let index = 2; index < 100; index++) await writeHash(world.store, "one", index, "hash");
+  world.fake.before = (operation, name) => {
+    if (operation === "delete" && name.includes("/hash/")) throw new RaftKvError("io", "locked");
+  };
+  await expect(world.agent().run("one", false)).rejects.toThrow("locked");
+  expect([world.bases()[0], world.objects("log")[0]?.index]).toEqual(["one 121", 122]);
 });
 
 test("a quiet cluster keeps its last state for ever, and gets no upload", async () => {
