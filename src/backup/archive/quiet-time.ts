@@ -27,13 +27,15 @@ export function quietUntilMs(history: HistoryCatalogue, nowMs: number): number {
 export interface Waiting {
   readonly wallMs: () => number;
   readonly pause: (ms: number) => Promise<void>;
+  /** Called once, before the first pause. */
+  readonly onWait: (maxMs: number) => Promise<void>;
 }
 
 /** Waits while an agent seems to run whose next upload will cover a recent time. The caller must still check that. Rejects as readCatalogue. */
 export async function awaitCoverage(
   store: ReadableStore,
   timeMs: number,
-  { wallMs, pause }: Waiting,
+  { wallMs, pause, onWait }: Waiting,
 ): Promise<void> {
   const silenceMs = listingIntervalMs(store.location) + NOTING_MS;
   // An agent skips a note if a write arrives during its listing.
@@ -44,8 +46,10 @@ export async function awaitCoverage(
     const uploads = [...history.objects, ...history.notes];
     return endMs < timeMs && uploads.some(({ modifiedMs = 0 }) => Math.abs(nowMs - modifiedMs) < silenceMs);
   };
-  for (let ageMs = wallMs() - timeMs; ageMs >= 0 && ageMs < maxWaitMs; ageMs += POLL_MS) {
+  const firstAgeMs = wallMs() - timeMs;
+  for (let ageMs = firstAgeMs; ageMs >= 0 && ageMs < maxWaitMs; ageMs += POLL_MS) {
     if (!(await readCatalogue(store)).some(isAwaited)) return;
+    if (ageMs === firstAgeMs) await onWait(maxWaitMs - ageMs);
     await pause(POLL_MS);
   }
 }

@@ -1,4 +1,4 @@
-import { expect, test } from "bun:test";
+import { expect, mock, test } from "bun:test";
 import { readHistoryCatalogue, writeLog, writeNote } from "../../../src/backup/archive/archive-objects.ts";
 import { awaitCoverage, quietUntilMs } from "../../../src/backup/archive/quiet-time.ts";
 import { outdatedNotes } from "../../../src/backup/upkeep/expiry.ts";
@@ -20,8 +20,10 @@ async function quietBackup() {
   await backup.write("4");
   await backup.pass(2000);
   const coveredMs = async () => quietUntilMs(await readHistoryCatalogue(store, "a"), wallMs());
-  const wait = (timeMs: number) => awaitCoverage(store, timeMs, { wallMs, pause: (ms) => pause(clock, ms) });
-  return { backup, store, member, agent, wallMs, coveredMs, wait };
+  const onWait = mock();
+  const wait = (timeMs: number) =>
+    awaitCoverage(store, timeMs, { wallMs, pause: (ms) => pause(clock, ms), onWait });
+  return { backup, store, member, agent, wallMs, coveredMs, wait, onWait };
 }
 
 test.each<[string, boolean, (backup: ScriptedBackup) => unknown]>([
@@ -107,11 +109,12 @@ longTest(
 );
 
 test("K3: a restore of the present waits for the next note, but not for an agent that has fallen silent", async () => {
-  const { backup, agent, wallMs, coveredMs, wait } = await quietBackup();
+  const { backup, agent, wallMs, coveredMs, wait, onWait } = await quietBackup();
   const timeMs = wallMs();
   expect(await backup.outcomeOf(wait(timeMs), 3100)).toBeUndefined();
   expect(await coveredMs()).toBeGreaterThanOrEqual(timeMs);
   expect(await backup.outcomeOf(wait(timeMs))).toBeUndefined();
+  expect(onWait.mock.calls).toEqual([[16_000]]);
   agent.end();
   expect(await backup.outcomeOf(wait(wallMs()), 8100)).toBeUndefined();
   expect(await backup.outcomeOf(wait(wallMs()))).toBeUndefined();

@@ -11,6 +11,7 @@ import { RaftKvError } from "../../../base/errors.ts";
 import { option, type ValuesOf } from "../command.ts";
 import type { LiveLine } from "../live-line.ts";
 import { UsageError } from "../result.ts";
+import { printRemark } from "../terminal.ts";
 import { pastPoint } from "../values.ts";
 import { ARCHIVE_OPTIONS, archiveLocation, givenS3Flag, openArchiveObjects } from "./archive-options.ts";
 
@@ -44,8 +45,15 @@ export async function openArchiveAt(
     await setTimeout(ms);
     if (signal?.aborted === true) throw new RaftKvError("unavailable", "interrupted");
   };
-  if (point?.kind === "time") await awaitCoverage(store, point.timeMs, { wallMs: Date.now, pause });
+  if (point?.kind === "time")
+    await awaitCoverage(store, point.timeMs, { wallMs: Date.now, pause, onWait: explainWait });
   return store;
+}
+
+function explainWait(maxMs: number): Promise<void> {
+  return printRemark(
+    `the archive does not cover that time yet: waiting up to ${Math.ceil(maxMs / 1000)} s for the backup agent's next upload`,
+  );
 }
 
 /** Its `open` rejects with UsageError for a time in the future. */
