@@ -8,6 +8,9 @@ import type { Output } from "./result.ts";
 
 const ESC = "\u001B";
 
+/** The values of FORCE_COLOR that turn colours on, as in Node.js. */
+const FORCING_VALUES: ReadonlySet<string> = new Set(["", "1", "2", "3", "true"]);
+
 /** Stands for ESC in the command's own codes until they are written. It is random, so that no stored text can contain it. */
 const TRUSTED_ESC = crypto.randomUUID();
 
@@ -18,11 +21,12 @@ export function trustedCodes(codes: string): string {
 
 /** Colours the text if stdout is a terminal. Only the functions of this file can print the result. */
 export function coloured(colour: Parameters<typeof styleText>[0], text: string): string {
-  // styleText reads process.stdout: see isTerminal.
-  if (!isTerminal("stdout") && process.env["FORCE_COLOR"] === undefined) return printableLines(text);
+  // To validate the stream, styleText reads process.stdout: see isTerminal.
+  const validateStream = isTerminal("stdout");
+  if (!validateStream && !FORCING_VALUES.has(process.env["FORCE_COLOR"] ?? "0")) return printableLines(text);
   // Members load this file too, and should not keep node:util in memory for it.
   const util = process.getBuiltinModule("node:util");
-  return trustedCodes(util.styleText(colour, printableLines(text)));
+  return trustedCodes(util.styleText(colour, printableLines(text), { validateStream }));
 }
 
 function escapedText(text: string): string {

@@ -42,6 +42,19 @@ test("names are escaped in sentences and tables, and cannot add a row", async ()
   expect(await piped("user", "list")).toBe(`USER\n${ESCAPED}\\nroot\n`);
 });
 
+test("a name cannot add a line to a sentence", async () => {
+  const name = "ann\nforged";
+  for (const args of [
+    ["user", "add", name, "--without-password"],
+    ["role", "add", name],
+    ["user", "grant", name, name],
+    ["user", "revoke", name, name],
+    ["role", "delete", name],
+    ["user", "delete", name],
+  ])
+    expect(await piped(...args)).toMatch(/^.*ann\\nforged.*\n$/);
+});
+
 test("errors are escaped", async () => {
   expect(await piped("import", RAW)).toContain(ESCAPED);
 });
@@ -73,7 +86,10 @@ test.each(["get key", "list --json", "export -", "snapshot save -", "status", "e
   async (line) => {
     const script = '{ "$@" && cat /proc/self/fdinfo/1; } 2>&1 | cat';
     const command = [EXECUTABLE, ...line.split(" "), "--address", cluster.frontendAddress];
-    const shell = Bun.spawn(["sh", "-c", script, "sh", ...command], { cwd: cluster.directory });
+    const shell = Bun.spawn(["sh", "-c", script, "sh", ...command], {
+      cwd: cluster.directory,
+      env: { ...process.env, FORCE_COLOR: "1" },
+    });
     const flags = /flags:\t(\d+)/.exec(await shell.stdout.text())?.[1] ?? "";
     expect(Number.parseInt(flags, 8)).toBe(constants.O_WRONLY);
   },

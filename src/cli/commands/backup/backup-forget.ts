@@ -1,4 +1,5 @@
 import { resolve } from "node:path";
+import { printable } from "../../../base/observability/printable.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { callBackup } from "../../shared/archive/backup-calls.ts";
 import { archivesOf } from "../../../client/health/archives.ts";
@@ -44,7 +45,7 @@ export const backupForgetCommand = clientCommand({
       );
     }
     await callBackup(values, "ForgetArchive", { clusterId, archive: name });
-    return done(`forgot the archive ${name}; its objects stay`, {
+    return done(`forgot the archive ${printable(name)}; its objects stay`, {
       ok: true,
       archive: name,
     });

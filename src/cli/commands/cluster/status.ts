@@ -52,7 +52,7 @@ export const statusCommand = clientCommand({
     const parts = [
       `${heading}, ${versionText(clusterVersion, members)}`,
       renderTable(HEADINGS, rows),
-      ...standbyNotes(members),
+      ...standbyNotes(members).map((note) => printable(note)),
       ...(backupLagMs === null ? [] : [backupLines(members)]),
       ...(problems.length === 0 ? [] : [problems.map(problemLine).join("\n")]),
     ];

@@ -1,4 +1,5 @@
 import { crc32 } from "node:zlib";
+import { printable } from "../../../base/observability/printable.ts";
 import { openArchivedState } from "../../../backup/archive/archived-state.ts";
 import { markText } from "../../../backup/archive/coverage-text.ts";
 import type { ArchiveSource } from "../../../backup/restore-source.ts";
@@ -34,7 +35,9 @@ export async function saveArchivedState(
   const users = usersWithoutBcrypt(machine.auth);
   const warnings = [
     ...archived.warnings,
-    ...(users.length === 0 ? [] : [`these users need a new password to log in to etcd: ${users.join(", ")}`]),
+    ...(users.length === 0
+      ? []
+      : [`these users need a new password to log in to etcd: ${printable(users.join(", "))}`]),
     ...(await writeBackup(fs, file, chunks())),
   ];
   const { clusterId, position } = header;

@@ -1,3 +1,4 @@
+import { printable } from "../../../base/observability/printable.ts";
 import { timeText } from "../../../backup/archive/coverage-text.ts";
 import { phaseOf } from "../../../client/health/standby-phase.ts";
 import { costText, holdReasonOf, lagMsOf, standbyProblems } from "../../../client/health/standby.ts";
@@ -40,7 +41,7 @@ export const followStatusCommand = command({
       : { problems: standbyProblems(state).map(({ text }) => text), notes: [] };
     const lines = [...linesOf(state), ...problems, ...notes.map((note) => `note: ${note}`)];
     return {
-      ...done(lines.join("\n"), { ...jsonOf(state), problems, notes }),
+      ...done(lines.map((line) => printable(line)).join("\n"), { ...jsonOf(state), problems, notes }),
       exitCode: Number(problems.length > 0),
     };
   },

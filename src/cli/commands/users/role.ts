@@ -1,4 +1,5 @@
 /** `raftkv role …`: manages roles and their permissions. */
+import { printable } from "../../../base/observability/printable.ts";
 import type { EtcdPermission } from "../../../client/etcd-client.ts";
 import { oneOf } from "../../../base/config/value-reader.ts";
 import { keysWithPrefix } from "../../../engine/kv/key-range.ts";
@@ -59,7 +60,7 @@ export const roleAddCommand = clientCommand({
   examples: ["role add web"],
   async run({ role, etcd }) {
     await etcd.call("Auth/RoleAdd", { name: role });
-    return done(`created the role ${role}`, { ok: true, role });
+    return done(`created the role ${printable(role)}`, { ok: true, role });
   },
 });
 
@@ -79,7 +80,7 @@ export const roleGrantCommand = clientCommand({
     const range = selectedRange(key, options);
     const perm = { permType: ACCESS[access], ...range };
     await etcd.call("Auth/RoleGrantPermission", { name: role, perm });
-    const text = `the role ${role} may ${ACCESS_TEXT[perm.permType]} ${describeKeys(range)}`;
+    const text = `the role ${printable(role)} may ${ACCESS_TEXT[perm.permType]} ${describeKeys(range)}`;
     return done(text, { ok: true, role });
   },
 });
@@ -96,7 +97,10 @@ export const roleRevokeCommand = clientCommand({
   async run({ role, key, etcd, ...options }) {
     const range = selectedRange(key, options);
     await etcd.call("Auth/RoleRevokePermission", { role, ...range });
-    return done(`the role ${role} has lost its right to ${describeKeys(range)}`, { ok: true, role });
+    return done(`the role ${printable(role)} has lost its right to ${describeKeys(range)}`, {
+      ok: true,
+      role,
+    });
   },
 });
 
@@ -108,7 +112,7 @@ export const roleDeleteCommand = clientCommand({
   examples: ["role delete web"],
   async run({ role, etcd }) {
     await etcd.call("Auth/RoleDelete", { role });
-    return done(`deleted the role ${role}`, { ok: true, role });
+    return done(`deleted the role ${printable(role)}`, { ok: true, role });
   },
 });
 

@@ -1,4 +1,5 @@
 /** `raftkv user …`: manages users. */
+import { printable } from "../../../base/observability/printable.ts";
 import { RaftKvError } from "../../../base/errors.ts";
 import { clientCommand } from "../../shared/client-command.ts";
 import { argument, flag, option } from "../../shared/command.ts";
@@ -61,7 +62,7 @@ export const userAddCommand = clientCommand({
 
     const password = withoutPassword ? "" : await newPassword(name, file);
     await etcd.call("Auth/UserAdd", { name, password, options: { no_password: withoutPassword } });
-    return done(`created the user ${name}`, { ok: true, name });
+    return done(`created the user ${printable(name)}`, { ok: true, name });
   },
 });
 
@@ -76,7 +77,7 @@ export const userPasswordCommand = clientCommand({
   async run({ name, [NEW_PASSWORD_FILE]: file, etcd }) {
     const password = await newPassword(name, file);
     await etcd.call("Auth/UserChangePassword", { name, password });
-    return done(`changed the password of ${name}`, { ok: true, name });
+    return done(`changed the password of ${printable(name)}`, { ok: true, name });
   },
 });
 
@@ -89,7 +90,7 @@ export const userGrantCommand = clientCommand({
   examples: ["user grant alice web"],
   async run({ name, role, etcd }) {
     await etcd.call("Auth/UserGrantRole", { user: name, role });
-    return done(`${name} has the role ${role} now`, { ok: true, name, role });
+    return done(`${printable(name)} has the role ${printable(role)} now`, { ok: true, name, role });
   },
 });
 
@@ -101,7 +102,11 @@ export const userRevokeCommand = clientCommand({
   examples: ["user revoke alice web"],
   async run({ name, role, etcd }) {
     await etcd.call("Auth/UserRevokeRole", { name, role });
-    return done(`${name} does not have the role ${role} any more`, { ok: true, name, role });
+    return done(`${printable(name)} does not have the role ${printable(role)} any more`, {
+      ok: true,
+      name,
+      role,
+    });
   },
 });
 
@@ -113,7 +118,7 @@ export const userDeleteCommand = clientCommand({
   examples: ["user delete alice"],
   async run({ name, etcd }) {
     await etcd.call("Auth/UserDelete", { name });
-    return done(`deleted the user ${name}`, { ok: true, name });
+    return done(`deleted the user ${printable(name)}`, { ok: true, name });
   },
 });
 
