@@ -36,6 +36,9 @@ needs("OpenSSL 3", HAS_OPENSSL).test(
     await strict.stop("SIGKILL");
     await members.start(1, { peers: [0, 1], flags: [...flags, ALLOW] });
     await waitFor("the command puts a key", async () => (await command(ALLOW, "put", "a", "b")) === "OK\n");
+    const restore = ["snapshot", "restore", "backup", `--to=${members.address(0)}`, "--order=none:restore"];
+    const sender = members.spawn("sender", [EXECUTABLE, ...restore, "--tls=.", ALLOW]);
+    await waitFor("m0 answers the sender of a backup", () => sender.output().includes("belongs to cluster"));
   },
 );
 

@@ -139,6 +139,11 @@ longTest("neither the size nor a restore changes the pods of members", async () 
   );
 });
 
+longTest("a restore accepts weak certificates if the backup agent does", async () => {
+  const all = await render("recover=a:restore,backup.extraArgs[0]=--allow-weak-certificates");
+  expect(argsOf(find(all, "StatefulSet", "raftkv-backup"), 1)).toContain("--allow-weak-certificates");
+});
+
 longTest.each(["none", "a", "a@1"])(
   "the values of the order %s:restore do not apply to a later one",
   async (key) => {

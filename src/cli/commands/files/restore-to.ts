@@ -15,6 +15,7 @@ import { clientTls } from "../../../net/tls.ts";
 import { keepSendingRestore } from "../../../server/membership/recovery/restore-transfer.ts";
 import { restoredArchiveOf, type RestoreValues } from "../../shared/archive/restore-options.ts";
 import { option, type ValuesOf } from "../../shared/command.ts";
+import { ALLOW_WEAK } from "../../shared/options.ts";
 import { UsageError, type Service } from "../../shared/result.ts";
 import { filePath, freeText, reachableAddresses } from "../../shared/values.ts";
 
@@ -26,13 +27,14 @@ export const RESTORE_TO_OPTIONS = {
   ),
   order: option("ID:restore", freeText, "With --to: the order that the members have"),
   tls: option("DIRECTORY", filePath, "With --to: the files ca.crt, tls.crt and tls.key of a member"),
+  "allow-weak-certificates": ALLOW_WEAK,
 };
 
 type Values = ValuesOf<typeof RESTORE_TO_OPTIONS> & RestoreValues;
 
 /** Throws UsageError. */
 export function restoreTo(source: string, values: Values): Service {
-  const { to, order, tls } = values;
+  const { to, order, tls, "allow-weak-certificates": allowsWeak } = values;
   const [address, ...further] = to ?? [];
   const parsed = parseOrder(order ?? "");
   if (address === undefined || further.length > 0) throw new UsageError("--to needs one address");
@@ -43,7 +45,7 @@ export function restoreTo(source: string, values: Values): Service {
   configureLogging("info");
   const log = createLogger("restore");
   const files = { ca: `${tls}/ca.crt`, cert: `${tls}/tls.crt`, key: `${tls}/tls.key` };
-  const plain = new Dialer(clientTls({ files, allowsPlain: false, allowsWeak: false, onProblem: () => {} }));
+  const plain = new Dialer(clientTls({ files, allowsPlain: false, allowsWeak, onProblem: () => {} }));
   const dialer = new Authenticator({ dialer: plain, secretPath: null }).asServer;
   const replaced = parsed.clusterId === NO_CLUSTER ? null : parsed.clusterId;
   const read = (): AsyncIterable<Uint8Array> => snapshotOf(source, values, replaced, log);

@@ -51,7 +51,7 @@ volumes:
     - "--from-cluster={{ . }}"
     {{- end }}
     {{- range $root.Values.backup.extraArgs }}
-    {{- if and (hasPrefix "--s3-" .) (hasPrefix "s3://" $source) }}
+    {{- if or (eq "--allow-weak-certificates" .) (and (hasPrefix "--s3-" .) (hasPrefix "s3://" $source)) }}
     - {{ quote . }}
     {{- end }}
     {{- end }}
