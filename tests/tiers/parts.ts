@@ -92,8 +92,23 @@ const COMPATIBILITY: readonly Part[] = [
   { name: "differ/standby", minutes: 10, command: "make differ ARGS='-follow -for 10m'", tools: ["go"] },
 ];
 
+const TORTURE_MINUTES = {
+  "kill-all": 25,
+  damage: 15,
+  "bit-flips": 15,
+  "disk-full": 5,
+  "store-full": 5,
+  "crash-points": 5,
+  mistakes: 20,
+};
+
 const REAL_FAULTS: readonly Part[] = [
-  { name: "torture", minutes: 40, command: "make torture", tools: ["root", "strace"] },
+  ...Object.entries(TORTURE_MINUTES).map(([name, minutes]): Part => ({
+    name: `torture/${name}`,
+    minutes,
+    command: `bun tests/torture/torture.ts ${name}`,
+    tools: ["root", "strace"],
+  })),
   { name: "archive", minutes: 4, command: "bun tests/torture/archive.ts" },
   { name: "chaos/client", minutes: 5, command: "bun tests/chaos/sdk.ts" },
   {

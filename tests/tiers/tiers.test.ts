@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
+import { TESTS as TORTURE_TESTS } from "../torture/all-tests.ts";
 import { LONG_DECLARERS, LONG_PARTS, SOAK_PARTS } from "./parts.ts";
 import { unreached, withRecipes } from "./reach.ts";
 
@@ -40,6 +41,11 @@ test("a driver that only a comment or another target names belongs to no tier", 
   ]);
   const commands = withRecipes("make one", "one:\n\tbun t/first.ts\n\ntwo:\n\tbun t/lonely.ts\n");
   expect(unreached(sources, commands)).toEqual(["t/lonely.ts", "t/unbuilt/main.go"]);
+});
+
+test("each torture test is a part of the soak", () => {
+  const names = SOAK_PARTS.flatMap(({ name }) => /^torture\/(.*)/.exec(name)?.[1] ?? []);
+  expect(names).toEqual(Object.keys(TORTURE_TESTS));
 });
 
 test("the files that the tiers name exist", () => {
