@@ -4,6 +4,7 @@
  */
 import { $ } from "bun";
 import { join } from "node:path";
+import { SMALL_ADDITION_BYTES } from "../../src/engine/node/upkeep/disk-policy.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { EXECUTABLE } from "../harness/programs.ts";
 import { PATIENT } from "../harness/settings.ts";
@@ -152,7 +153,9 @@ async function fillAndEmpty(shape: Shape): Promise<number> {
     );
     if (Number(count) !== fitted) throw new Error(`${count} keys are left of ${fitted}`);
     if (hasFiller) {
-      const { stderr } = await $`${EXECUTABLE} put new value --address ${address}`.nothrow().quiet();
+      // A smaller key would be stored in the reserve.
+      const large = "v".repeat(SMALL_ADDITION_BYTES);
+      const { stderr } = await $`${EXECUTABLE} put new ${large} --address ${address}`.nothrow().quiet();
       if (!stderr.includes("the disk is full"))
         throw new Error(`raftkv put names no full disk: ${stderr.toString()}`);
     }
