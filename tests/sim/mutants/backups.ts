@@ -64,7 +64,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "silent-agent-accepted",
-    seed: 1,
+    seed: 2,
     rule: "K7",
     what: "An archive whose agent is dead is no problem.",
     file: "src/client/health/archives.ts",
@@ -158,7 +158,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "forked-members-pass-check",
-    seed: 2,
+    seed: 6,
     rule: "D6",
     what: "A member follows a leader with another history, and `check` ignores the comparison.",
     file: "src/client/problems.ts",
@@ -188,7 +188,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "stuck-member-passes-check",
-    seed: 2,
+    seed: 6,
     rule: "D6",
     what: "A member with another history refuses entries for ever, and `check` ignores its failed read.",
     file: "src/client/problems.ts",
@@ -230,7 +230,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "blind-agent-stops-content",
-    seed: 15,
+    seed: 1,
     rule: "K7",
     what: "An agent that cannot reach its cluster stops without an error.",
     file: "src/backup/agent/cluster-backup.ts",
@@ -240,7 +240,7 @@ export const backupMutants: readonly Mutant[] = [
   },
   {
     name: "first-history-chosen",
-    seed: 1,
+    seed: 2,
     rule: "K3",
     what: "A point that several histories have is restored from the first of them.",
     file: "src/backup/archive/choice.ts",

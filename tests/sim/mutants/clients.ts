@@ -182,7 +182,7 @@ export const clientMutants: readonly Mutant[] = [
   },
   {
     name: "given-up-puts-count",
-    seed: 3,
+    seed: 6,
     rule: "I3",
     what: "Puts that a deposed leader gave up take capacity until the next start.",
     file: "src/engine/node/pending-proposals.ts",

@@ -293,7 +293,7 @@ export const diskMutants: readonly Mutant[] = [
   },
   {
     name: "log-ends-before-snapshot",
-    seed: 6583,
+    seed: 11,
     rule: "P4",
     what: "A server starts although its log ends before its snapshot, so that it has lost its end.",
     file: "src/engine/storage/recovery/log-recovery.ts",

@@ -143,7 +143,7 @@ export const electionMutants: readonly Mutant[] = [
   },
   {
     name: "leader-without-majority-stays",
-    seed: 4681,
+    seed: 6,
     rule: "E8",
     what: "A leader that reaches no other server stays leader.",
     file: "src/engine/raft/leader.ts",

@@ -133,7 +133,7 @@ export const fullDiskMutants: readonly Mutant[] = [
   },
   {
     name: "unfinished-snapshot-left",
-    seed: 3634,
+    seed: 1,
     rule: "P6",
     what: "A snapshot for which there was no disk space stays open, and on the disk.",
     file: "src/engine/storage/snapshot/snapshot-writer.ts",

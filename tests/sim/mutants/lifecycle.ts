@@ -51,7 +51,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "rejoin-deletes-files",
-    seed: 14,
+    seed: 24,
     rule: "P15",
     what: "A member with damaged files supplies no values from them, and deletes them when it rejoins.",
     file: "src/engine/storage/rebuild/rebuild.ts",
@@ -69,7 +69,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "rebuild-without-reserve",
-    seed: 7,
+    seed: 3,
     rule: "I8",
     what: "A rebuild on a full disk does not draw on the reserve.",
     file: "src/server/files.ts",
@@ -89,7 +89,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "retired-files-vote",
-    seed: 6,
+    seed: 2,
     rule: "P18",
     what: "Files from before a rejoin vote.",
     file: "src/engine/node/messenger.ts",
@@ -149,7 +149,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "lost-end-votes",
-    seed: 4,
+    seed: 5,
     rule: "P17",
     what: "A member that has lost the end of its log votes for a shorter one.",
     file: "src/engine/raft/state.ts",
@@ -159,7 +159,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "rejoin-deposes-leader",
-    seed: 5,
+    seed: 7,
     rule: "P9",
     what: "A member rejoins with a later term, which costs an election.",
     file: "src/engine/raft/hard-state.ts",
@@ -179,7 +179,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "first-member-feels-alone",
-    seed: 3,
+    seed: 4,
     rule: "P14",
     what: "A damaged member that began alone asks no other member.",
     file: "src/server/start/rebuilding.ts",
@@ -199,7 +199,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "lagging-mark-ends-abstention",
-    seed: 5,
+    seed: 2,
     rule: "P17",
     what: "A member that has lost its end abstains only up to a mark that lags.",
     file: "src/engine/storage/recovery/log-recovery.ts",
@@ -219,7 +219,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "cut-log-without-abstention",
-    seed: 2,
+    seed: 1,
     rule: "P17",
     what: "A member cuts off the lost end of its log, and saves no abstention.",
     file: "src/engine/storage/rebuild/local-repair.ts",
@@ -249,7 +249,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "force-beside-leader",
-    seed: 1,
+    seed: 6,
     rule: "B6",
     what: "--force-new-cluster succeeds while another member leads.",
     file: "src/client/forcing.ts",
@@ -259,7 +259,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "refused-force-strikes",
-    seed: 1,
+    seed: 6,
     rule: "B6",
     what: "A refused --force-new-cluster succeeds when it is retried.",
     file: "src/client/forcing.ts",
@@ -270,7 +270,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "force-beside-longer-log",
-    seed: 1,
+    seed: 6,
     rule: "B6",
     what: "--force-new-cluster ignores a running member with a longer log.",
     file: "src/client/health/force-guard.ts",
@@ -292,7 +292,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "lost-value-blocks-force",
-    seed: 12,
+    seed: 5,
     rule: "B5",
     what: "--force-new-cluster refuses a log that needs a lost value.",
     file: "src/engine/storage/recovery/lone-replay.ts",
@@ -303,7 +303,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "claimed-cluster-stays",
-    seed: 1,
+    seed: 6,
     rule: "P19",
     what: "A member keeps its second cluster when the first one returns.",
     file: "src/server/start/bootstrap.ts",
@@ -324,7 +324,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "majority-bootstraps",
-    seed: 4,
+    seed: 3,
     rule: "P9",
     what: "A cluster is created although one of its first members is silent.",
     file: "src/server/start/bootstrap.ts",
@@ -334,7 +334,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "forked-candidate-elected",
-    seed: 1,
+    seed: 3,
     rule: "D5",
     what: "A candidate with another history gets votes.",
     file: "src/engine/node/checks/history-guard.ts",
@@ -374,7 +374,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "lost-state-needs-leader",
-    seed: 1,
+    seed: 3,
     rule: "P21",
     what: "A member without its state file can only rejoin.",
     file: "src/server/start/rebuilding.ts",

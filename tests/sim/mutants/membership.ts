@@ -14,7 +14,7 @@ const QUORUM = "const reached = reachedByMajority(state.configurations.voters, (
 export const membershipMutants: readonly Mutant[] = [
   {
     name: "change-before-noop",
-    seed: 6073,
+    seed: 1,
     rule: "M1",
     what: "A leader changes the members before it has committed an entry of its term.",
     file: "src/engine/raft/membership.ts",
@@ -68,7 +68,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "snapshot-names-latest-members",
-    seed: 3914,
+    seed: 1,
     rule: "S5",
     what: "A snapshot names the latest members, even if that change is not applied yet.",
     file: "src/engine/node/snapshots/snapshot-taker.ts",
@@ -78,7 +78,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "snapshot-without-members",
-    seed: 41436,
+    seed: 6,
     rule: "S5",
     what: "A server does not load the members from its snapshot when it starts.",
     file: "src/engine/node/startup-read-barrier.ts",
@@ -87,7 +87,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "installed-members-ignored",
-    seed: 41436,
+    seed: 6,
     rule: "S5",
     what: "An installed snapshot does not change the members.",
     file: "src/engine/raft/state.ts",
@@ -166,7 +166,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "removed-server-is-candidate",
-    seed: 4681,
+    seed: 3,
     rule: "M4",
     what: "A server starts an election although it knows that its removal is committed.",
     file: "src/engine/raft/election.ts",
@@ -221,7 +221,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "address-of-new-member-missing",
-    seed: 2,
+    seed: 7,
     rule: "M5",
     what: "The transport does not get the address of a new member.",
     file: "src/engine/node/messenger.ts",
@@ -354,7 +354,7 @@ export const membershipMutants: readonly Mutant[] = [
   },
   {
     name: "first-change-twice",
-    seed: 13,
+    seed: 14,
     rule: "P9",
     what: "A replaced server ends when it gets the change after which it was created.",
     file: "src/engine/raft/configuration-history.ts",

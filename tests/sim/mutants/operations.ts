@@ -28,7 +28,7 @@ const LONG_LEASES: Partial<SimulationSettings> = {
 export const operationMutants: readonly Mutant[] = [
   {
     name: "place-of-value-kept",
-    seed: 1,
+    seed: 21,
     rule: "G4",
     what: "A comparison of many values keeps their places, while their segment is collected.",
     file: "src/engine/kv/store/stored-version.ts",
@@ -60,7 +60,7 @@ export const operationMutants: readonly Mutant[] = [
   },
   {
     name: "old-revision-not-pinned",
-    seed: 5,
+    seed: 10,
     rule: "G4",
     what: "A read of an old revision pins the present one.",
     file: "src/api/etcd/kv/kv-service.ts",
@@ -70,7 +70,7 @@ export const operationMutants: readonly Mutant[] = [
   },
   {
     name: "untold-changes-not-pinned",
-    seed: 1,
+    seed: 2,
     rule: "W7",
     what: "Changes are freed while the hub is still telling earlier ones.",
     file: "src/engine/watch/watch-hub.ts",

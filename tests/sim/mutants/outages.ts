@@ -56,7 +56,7 @@ export const outageMutants: readonly Mutant[] = [
   },
   {
     name: "stranger-claimed",
-    seed: 16,
+    seed: 8,
     rule: "N2",
     what: "A new member of another cluster at a reused IP address takes the place of the member that had it.",
     file: "src/server/start/claims.ts",
@@ -78,7 +78,7 @@ export const outageMutants: readonly Mutant[] = [
   },
   {
     name: "silent-connection-kept",
-    seed: 1,
+    seed: 2,
     rule: "N3",
     what: "A call on a connection that a firewall has forgotten waits for its deadline.",
     file: "src/net/dialing/peer.ts",

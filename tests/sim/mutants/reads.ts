@@ -111,7 +111,7 @@ export const readMutants: readonly Mutant[] = [
   },
   {
     name: "follower-answers-read-index",
-    seed: 4681,
+    seed: 2,
     rule: "L1",
     what: "A server that does not lead answers ReadIndex requests with its own commit index.",
     file: "src/engine/node/linearizable-reads.ts",

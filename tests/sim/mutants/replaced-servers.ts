@@ -36,7 +36,7 @@ export const rejoinMutants: readonly Mutant[] = [
   },
   {
     name: "abstains-too-briefly",
-    seed: 3914,
+    seed: 3,
     rule: "P9",
     what: "A server that lost its disk votes again when it has any entry.",
     file: "src/engine/raft/state.ts",
@@ -66,7 +66,7 @@ export const rejoinMutants: readonly Mutant[] = [
   },
   {
     name: "wiped-disk-starts-fresh",
-    seed: 4681,
+    seed: 2,
     rule: "P9",
     what: "A server that finds none of its files starts as a new one.",
     file: "src/engine/storage/server-storage.ts",

@@ -43,7 +43,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "commit-index-unbounded",
-    seed: 3634,
+    seed: 1,
     rule: "R4",
     what: "A follower commits up to the end of its own log if the leader has committed that far.",
     file: "src/engine/raft/follower.ts",
@@ -81,7 +81,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "lost-append-never-resent",
-    seed: 3914,
+    seed: 2,
     rule: "R7",
     what: "The entries of a lost AppendEntries are not sent again.",
     file: "src/engine/raft/leader.ts",
@@ -91,7 +91,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "refused-append-never-resent",
-    seed: 3634,
+    seed: 1,
     rule: "R7",
     what: "After a refusal the leader continues behind the entries that were in flight.",
     file: "src/engine/raft/leader.ts",
@@ -128,7 +128,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "window-shrinks",
-    seed: 5,
+    seed: 6,
     rule: "R7",
     what: "Messages that are answered or lost during a snapshot count as in flight for ever.",
     file: "src/engine/raft/progress.ts",
@@ -215,7 +215,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "old-term-of-same-leader-accepted",
-    seed: 3914,
+    seed: 3,
     rule: "R3",
     what: "A follower accepts entries that its leader sent in an earlier term, before it was deposed and elected again.",
     file: "src/engine/raft/follower.ts",
@@ -225,7 +225,7 @@ export const replicationMutants: readonly Mutant[] = [
   },
   {
     name: "lost-entries-never-resent",
-    seed: 3914,
+    seed: 2,
     rule: "R5",
     what: "A leader does not send entries again that a follower had acknowledged and has lost.",
     file: "src/engine/raft/leader.ts",

@@ -52,7 +52,7 @@ export const resizingMutants: readonly Mutant[] = [
   },
   {
     name: "lone-copy-leads",
-    seed: 2,
+    seed: 3,
     rule: "M11",
     what: "A copy from the time of one voter leads while the other members are silent.",
     file: "src/server/membership/serving-member.ts",

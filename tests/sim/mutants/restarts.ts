@@ -15,7 +15,7 @@ export const restartMutants: readonly Mutant[] = [
   },
   {
     name: "resumes-at-log-end",
-    seed: 3914,
+    seed: 1,
     rule: "P12",
     what: "After a crash, a server serves as soon as it has applied its own log.",
     file: "src/engine/node/startup-read-barrier.ts",

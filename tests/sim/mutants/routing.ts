@@ -126,7 +126,7 @@ export const routingMutants: readonly Mutant[] = [
   },
   {
     name: "renewal-stays-at-member",
-    seed: 4681,
+    seed: 3,
     rule: "W5",
     what: "A member renews a lease itself, and the leader does not learn of it.",
     file: "src/api/etcd/store-access.ts",

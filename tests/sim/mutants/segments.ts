@@ -132,7 +132,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "segment-with-history-collected",
-    seed: 6,
+    seed: 52,
     rule: "G2",
     what: "Changes of the history are collected into a base segment.",
     file: "src/engine/kv/store/segment-set.ts",
@@ -162,7 +162,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "repeated-checkpoint-deletes-itself",
-    seed: 52,
+    seed: 51,
     rule: "G3",
     what: "A checkpoint at the index of the last one gets its name, and is deleted in its place.",
     file: "src/engine/storage/running-storage.ts",
@@ -303,7 +303,7 @@ export const segmentMutants: readonly Mutant[] = [
   },
   {
     name: "wrong-segment-reused",
-    seed: 6309,
+    seed: 16,
     rule: "G10",
     what: "A follower takes a segment of its own for any that has as many bytes of keys.",
     file: "src/engine/storage/values/value-files.ts",

@@ -287,7 +287,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "heartbeats-starve",
-    seed: 5,
+    seed: 43,
     rule: "S6",
     what: "A leader sends no heartbeats to a follower that gets a snapshot.",
     file: "src/engine/raft/leader.ts",
@@ -427,7 +427,7 @@ export const snapshotMutants: readonly Mutant[] = [
   },
   {
     name: "refused-chunks-count",
-    seed: 3634,
+    seed: 2,
     rule: "S6",
     what: "A follower that has refused some chunks of snapshots refuses all others.",
     file: "src/engine/node/snapshots/snapshot-receiver.ts",

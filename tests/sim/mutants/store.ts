@@ -81,7 +81,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "compacted-before-watches-know",
-    seed: 9,
+    seed: 5,
     rule: "W3",
     what: "A compaction ends watches that were in step.",
     file: "src/engine/node/applier.ts",
@@ -199,7 +199,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "empty-value-not-put",
-    seed: 41436,
+    seed: 3,
     rule: "C4",
     what: "A transaction that puts an empty value leaves the key the one that it had.",
     file: "src/engine/kv/txn/transaction-run.ts",
@@ -208,7 +208,7 @@ export const storeMutants: readonly Mutant[] = [
   },
   {
     name: "refused-call-forgotten",
-    seed: 5905,
+    seed: 9,
     rule: "C1",
     what: "A refused call is not remembered, so a late copy of it may take effect.",
     file: "src/engine/kv/state-machine.ts",

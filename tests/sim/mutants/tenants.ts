@@ -64,7 +64,7 @@ export const tenantMutants: readonly Mutant[] = [
   },
   {
     name: "write-bytes-without-value",
-    seed: 2,
+    seed: 14,
     rule: "Q3",
     what: "A rate of written bytes counts only keys.",
     file: "src/api/limits/request-cost.ts",
