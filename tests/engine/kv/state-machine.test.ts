@@ -4,6 +4,7 @@ import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { RetryWindow } from "../../../src/engine/kv/retries/retry-window.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { stateDigest } from "../../../src/sim/checks/state-digest.ts";
+import { Stamped } from "./history/stamped.ts";
 import { anyBytes, collidingLog, collidingCommand, put } from "./command-arbitrary.ts";
 import { KvDouble } from "./kv-double.ts";
 import { applyAll, entriesOf, inOrder, loaded, machineAfter, sectionsOf } from "./machines.ts";
@@ -155,4 +156,16 @@ test("the counts for metrics go on when a snapshot replaces the state", () => {
   machine.restore(loaded(sectionsOf(machine), 2));
   applyAll(machine, [put("b", "3")]);
   expect(machine.store.counts).toMatchObject({ puts: 3, putBytes: 6 });
+});
+
+test("I4: a transaction of many puts takes many steps", () => {
+  const machine = new Stamped();
+  const write = { kind: "put", value: "v", lease: 0n, wantsFormer: false } as const;
+  const success = Array.from({ length: 100 }, (_, at) => ({ ...write, key: `k${at}` }));
+  const operation = { kind: "transaction", compare: [], success, failure: [] } as const;
+  machine.begin(1, { kind: "operation", operation, request: null, routed: null });
+  let steps = 1;
+  for (; machine.isApplying; steps++) machine.resume();
+  expect(steps).toBeGreaterThan(success.length / machine.store.stepKeys);
+  expect(machine.size).toBe(100);
 });

@@ -1,4 +1,4 @@
-import { expect, spyOn, test } from "bun:test";
+import { expect, mock, spyOn, test } from "bun:test";
 import type { LinearizableReads } from "../../../src/engine/node/linearizable-reads.ts";
 import { StartupReadBarrier } from "../../../src/engine/node/startup-read-barrier.ts";
 import type { Recovered } from "../../../src/engine/storage/storage.ts";
@@ -56,3 +56,23 @@ test.each([
     expect(save.mock.calls).toEqual([[{ index, term: 1 }, coversServed, true]]);
   },
 );
+
+test("P12: after a crash, a server asks for read indexes, with pauses, until it has reached one", async () => {
+  const status = { ...ONLY_VOTER, configuration: members([0, 1, 2]), leaderId: 1 };
+  const node = Object.assign(new FakeContext(), { raft: { status: () => status, termAt: () => 1 } });
+  const reads = { lowestReadIndex: Infinity, read: mock(async () => {}) };
+  const readBarrier = new StartupReadBarrier(
+    node.context,
+    reads as unknown as LinearizableReads,
+    {} as Recovered,
+  );
+  const askedAfter = async (ms: number): Promise<number> => {
+    await node.pass(ms);
+    readBarrier.update(node.context.raft.status());
+    return reads.read.mock.calls.length;
+  };
+  expect([await askedAfter(0), await askedAfter(49), await askedAfter(1)]).toEqual([1, 1, 2]);
+  reads.lowestReadIndex = 1;
+  node.machine.skip(1);
+  expect(await askedAfter(50)).toBe(2);
+});

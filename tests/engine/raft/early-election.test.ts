@@ -113,3 +113,13 @@ test("P6, E12: a server with a full disk does not stand", () => {
   expect(server.status).toMatchObject({ role: "follower", leaderId: null });
   expect(server.outbox).toEqual([]);
 });
+
+test("E12, E15: a server that gives way does not hold up a rival that comes after it", () => {
+  const server = new TestServer().lead();
+  server.turn((raft) => raft.giveWay("stepDown"));
+  server.turn((raft) => raft.memberReturned());
+  expect(grantsPreVote(server, 2, [1, 1])).toBe(true);
+  server.answerTo(appendEntries(2, [1, 1], { leaderId: 1 }));
+  server.turn((raft) => raft.leaderGone(1, 2));
+  expect(server.answerTo(requestVote(3, 2, [1, 1], { preVote: true }))).toEqual(voteReply(3, true));
+});

@@ -171,3 +171,11 @@ test.each([
   for (const [to, request] of calls(leader.takeSent())) leader.lose(to, request);
   expect(calls(leader.takeSent()).map(([to]) => to)).toEqual(next);
 });
+
+test("a leader that has given way stays out of two elections, and then stands again", () => {
+  const server = new TestServer().lead();
+  server.turn((raft) => raft.giveWay("stepDown"));
+  for (let ticks = 0; ticks < 25; ticks++) server.tick();
+  expect(server.status.role).toBe("follower");
+  expect(server.elect().status.currentTerm).toBe(2);
+});

@@ -1,7 +1,9 @@
-import { expect, test } from "bun:test";
+import { expect, mock, test } from "bun:test";
 import { once } from "node:events";
 import { pause } from "../../../src/engine/node/clock.ts";
 import { newClient } from "../../../src/sdk/client.ts";
+import { Holdings } from "../../../src/sdk/holdings.ts";
+import type { HeldLock } from "../../../src/sdk/locks.ts";
 import { ScriptedServers } from "./scripted-servers.ts";
 
 const forever = () => new Promise<never>(() => {});
@@ -167,4 +169,15 @@ test("close ends an update that hangs at its timeout", async () => {
   const closing = kv.close({ timeoutMs: 1000 });
   expect(await servers.codeOf(updating, 900)).toBe("pending");
   expect([await servers.codeOf(updating, 200), await servers.codeOf(closing)]).toEqual(["closed", "ok"]);
+});
+
+test("a work does not begin if its lock arrives after close has begun", async () => {
+  using servers = new ScriptedServers();
+  const holdings = new Holdings(servers.connect());
+  const lock = await servers.resultOf(newClient(servers.connect()).lock("l"));
+  const work = mock();
+  const closing = holdings.close(Infinity);
+  expect(await servers.codeOf(holdings.keepDuring(lock as HeldLock, work))).toBe("closed");
+  expect(work).not.toHaveBeenCalled();
+  await servers.resultOf(closing);
 });

@@ -3,7 +3,7 @@ import { encodeMessage } from "../../../../src/base/protobuf/message-writer.ts";
 import { AuthState } from "../../../../src/engine/kv/auth/auth-state.ts";
 import { decodeCommand, encodeCommand } from "../../../../src/engine/kv/commands/command-codec.ts";
 import type { Command, CommandContent } from "../../../../src/engine/kv/commands/command.ts";
-import { leaseItem, versionItem } from "../../../../src/engine/kv/standby/items.ts";
+import { itemsIn, leaseItem, versionItem } from "../../../../src/engine/kv/standby/items.ts";
 import { EMPTY_STEP, type StandbyStep } from "../../../../src/engine/kv/standby/standby-step.ts";
 import { usersText } from "../../../../src/engine/kv/standby/users.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
@@ -187,4 +187,9 @@ test("the agent is not the author of any revision that it copies", () => {
     machine.run({ kind: "standby", step }, 1000, "10.0.0.1 agent");
   }
   expect([3, 4].map((revision) => machine.store.stamps.at(revision)?.author)).toEqual(["", ""]);
+});
+
+test("an item with a negative version is malformed", () => {
+  expect([...itemsIn(set("a", "1", 2, 2, 1))]).toMatchObject([{ key: "a", version: 1 }]);
+  expect(() => [...itemsIn(set("a", "1", 2, 2, -1))]).toThrow("a version is malformed");
 });

@@ -5,6 +5,9 @@ import { SegmentLoader } from "../../../../src/engine/kv/store/segment-loader.ts
 import { Stamped } from "../history/stamped.ts";
 import { loaded, sectionsOf } from "../machines.ts";
 import { copyOf } from "../../../../src/engine/kv/store/value-copy.ts";
+import { restoreStamps } from "../../../../src/engine/kv/state/sections.ts";
+import { complete } from "../../../../src/engine/kv/steps.ts";
+import { FrozenStore } from "../../../../src/engine/kv/store/frozen-store.ts";
 
 /** Returns what a start makes of a checkpoint. */
 function restarted(machine: Stamped): Stamped {
@@ -118,4 +121,20 @@ test("H2: from cluster version 4 on, stamps follow a large step back, which a re
   const next = restarted(machine);
   expect([2, 3, 4].map((at) => next.store.stamps.at(at)?.timeMs)).toEqual([2e12, 2e12, 1000]);
   expect([next.store.stamps.stepBack, hashOf(next)]).toEqual([[4, 2e12], hashOf(machine)]);
+});
+
+test("a saved checksum of stamps has at most 32 bits", () => {
+  const { stamps } = new Stamped().store;
+  expect(restoreStamps(stamps, [2, 1000, 2 ** 32, ""])).toBe(false);
+  expect(restoreStamps(stamps, [2, 1000, 2 ** 32 - 1, ""])).toBe(true);
+});
+
+test("a frozen store yields its full blocks of stamps, and throws if one is given up meanwhile", () => {
+  const { store } = filled();
+  const frozen = new FrozenStore(store, "keys");
+  const base = Uint32Array.of(store.idAt("old", Infinity) ?? expect.unreachable());
+  const blocks = complete(frozen.stampBlocks(base, store.newPace()));
+  expect([...blocks()][0]?.toString()).toContain("10.0.0.1 first");
+  store.stamps.bytesOf = () => null;
+  expect(() => [...blocks()]).toThrow("given up meanwhile");
 });

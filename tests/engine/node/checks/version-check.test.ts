@@ -126,3 +126,15 @@ test("V1: a leader appends a command only from its declared cluster version on",
   await versionsSoon(cluster);
   expect(await cluster.finish(leader.execute(command))).toMatchObject({ kind: "done" });
 });
+
+test("V2: a leader asks an old member at most four times a second", async () => {
+  const cluster = await ledByServer0(3);
+  install(cluster, 2, 0, 1);
+  let questions = 0;
+  cluster.intercept = (from, to, request) => {
+    if (from === 0 && to === 2 && request.kind === "versions") questions += 1;
+    return request;
+  };
+  await cluster.clock.advance(999);
+  expect(questions).toBeWithin(2, 5);
+});

@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import { keysWithPrefix } from "../../../../src/engine/kv/key-range.ts";
 import { LogFeed } from "../../../../src/engine/node/feed/log-feed.ts";
+import { put } from "../../kv/command-arbitrary.ts";
 import { Stamped } from "../../kv/history/stamped.ts";
 import { FakeContext } from "../fake-context.ts";
 
@@ -34,4 +35,16 @@ test("the newest 4096 marks are kept, one for each index", () => {
   }
   expect(feed.markAt(1)).toBeNull();
   expect(feed.markAt(2)).toMatchObject({ index: 2, timeMs: 1002 });
+});
+
+test("K7: only a write from before the start may be older than the lag says", () => {
+  const raft = { status: () => ({ lastLogIndex: 2 }) };
+  const feed = new LogFeed(Object.assign(new FakeContext(), { raft }).context);
+  const mayLagMoreAt = (index: number): boolean | undefined => {
+    feed.archive.report({ agentId: "a", archivedIndex: index - 1, neededIndex: index });
+    feed.applied({ index, term: 1, payload: { kind: "command", command: Buffer.alloc(0) } }, put("k", "v"));
+    feed.update();
+    return feed.archive.statuses()[0]?.mayLagMore;
+  };
+  expect([mayLagMoreAt(2), mayLagMoreAt(3)]).toEqual([true, false]);
 });

@@ -97,3 +97,17 @@ test("P6: a disk without room for padding still takes entries", async () => {
   await storage.close();
   expect((await readServer(fs, "raft_state")).log.entries).toEqual(ENTRIES);
 });
+
+test("padding is written again only when it is used up", async () => {
+  let pads = 0;
+  const fs = new MemoryDisk().mount(({ name }) => {
+    if (name === "append.pad") pads += 1;
+    return null;
+  });
+  await createServerStorage(fs, "raft_state", IDENTITY);
+  const { storage } = await openServerStorage(fs, "raft_state", IDENTITY.serverId);
+  for (const each of GROUPS) await storage.persist(each);
+  await storage.close();
+  // Each padding doubles the file.
+  expect(pads).toBeWithin(1, Math.log2(GROUPS.length));
+});

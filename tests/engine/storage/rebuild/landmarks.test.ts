@@ -40,13 +40,14 @@ async function setAsideSegment(values: readonly string[], keys: Uint8Array | nul
   if (keys !== null) await fs.writeFile(`${FILES.directory}/${names[1]}`, keys);
   await setAside(fs, FILES, names);
   const spares = new SpareCopies(fs, FILES, false);
-  const disk = { readBytes: 0, failsForKeys: false };
+  const disk = { readBytes: 0, lowestOffset: Infinity, failsForKeys: false };
   const openRead = fs.openRead.bind(fs);
   fs.openRead = async (path) => {
     if (disk.failsForKeys && path.endsWith(valueFileName(1, "keys"))) throw new RaftKvError("io", "EIO");
     const file = await openRead(path);
     if (file === null || !path.endsWith(".values")) return file;
     const read = async (offset: number, maxBytes: number) => {
+      disk.lowestOffset = Math.min(disk.lowestOffset, offset);
       const bytes = await file.read(offset, maxBytes);
       disk.readBytes += bytes.length;
       return bytes;
@@ -128,4 +129,11 @@ test.each([
   while (copies().includes("unknown")) await Bun.sleep(0);
   expect(copies()).toEqual(values);
   expect(disk.readBytes).toBeLessThan(maxPasses * values.join("").length);
+});
+
+test("G12: a landmark that points outside the file causes no read there", async () => {
+  const segment = await setAsideSegment(VALUES.slice(1, -1), null);
+  await segment.receiveSnapshot(VALUES);
+  expect(await segment.copiesOf(VALUES)).toEqual(VALUES.with(0, "none").with(7, "none"));
+  expect(segment.disk.lowestOffset).toBe(0);
 });
