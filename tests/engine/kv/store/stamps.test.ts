@@ -138,3 +138,15 @@ test("a frozen store yields its full blocks of stamps, and throws if one is give
   store.stamps.bytesOf = () => null;
   expect(() => [...blocks()]).toThrow("given up meanwhile");
 });
+
+test("a frozen store leaves out its newest block of stamps, even if later writes fill it", () => {
+  const machine = filled();
+  const { store } = machine;
+  const blocksOf = (frozen: FrozenStore): Buffer[] => [
+    ...complete(frozen.stampBlocks(new Uint32Array(), store.newPace()))(),
+  ];
+  const before = blocksOf(new FrozenStore(store, "history"));
+  const overtaken = new FrozenStore(store, "history");
+  for (let at = 1000; at < 2000; at++) machine.put("k", "", at);
+  expect(blocksOf(overtaken)).toEqual(before);
+});
