@@ -101,7 +101,7 @@ mutants: install ## Change the source in 200 places and count what the tests fin
 soak: build $(VENV_STAMP) ## Run or continue all tests that CI leaves out, for hours; ARGS names parts, or is --status; needs root
 	$(BUN) tests/tiers/soak.ts $(ARGS)
 
-torture: build ## Kill real servers, let their disks fail and make the mistakes of operators, for forty minutes
+torture: build ## Kill real servers, let their disks fail and make the mistakes of operators, for over an hour
 	$(BUN) tests/torture/torture.ts
 
 chaos: build ## Run real clusters under faults and check what clients saw, for an hour; needs Go
