@@ -21,6 +21,7 @@ export class QuietNotes {
   readonly #failures: FailureLog;
   #isNoting = false;
   #isStopping = false;
+  #hadMany = false;
   #notedMs = -Infinity;
 
   constructor(parts: AgentParts, condition: Condition, queue: LogQueue, reader: LogReader) {
@@ -35,8 +36,14 @@ export class QuietNotes {
   async afterListing(history: HistoryName, { spans, notes }: HistoryCatalogue): Promise<void> {
     const end = spans.at(-1)?.last;
     if (end === undefined || this.#isNoting) return;
-    const { clock, wallMs, listEveryMs } = this.#parts;
-    if (notes.length >= MANY_NOTES && clock.nowMs() < this.#notedMs + RARE_NOTE_MS) return;
+    const { clock, wallMs, listEveryMs, log } = this.#parts;
+    const hasMany = notes.length >= MANY_NOTES;
+    if (hasMany && !this.#hadMany)
+      log.warn("old notes are not being deleted, so an idle cluster is recorded only once an hour", {
+        notes: notes.length,
+      });
+    this.#hadMany = hasMany;
+    if (hasMany && clock.nowMs() < this.#notedMs + RARE_NOTE_MS) return;
     // Both clocks are read before the member is asked: the steady one may stand still while this machine is suspended.
     const agentMs = wallMs();
     const startMs = clock.nowMs();

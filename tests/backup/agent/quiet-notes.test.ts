@@ -82,6 +82,7 @@ longTest(
     };
     await backup.pass(20 * 60_000);
     expect(noteCount()).toBe(300);
+    expect(backup.linesWith("only once an hour")).toHaveLength(1);
     store.before = () => {};
     await backup.pass(5 * 60_000);
     expect(wallMs() - (await coveredMs())).toBeLessThan(5000);
