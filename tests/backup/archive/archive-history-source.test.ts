@@ -261,3 +261,12 @@ test("the history of a base fills a gap back to its compacted revision, and no f
   expect(await valuesAt(past, 4)).toBe("v1 v2 v3");
   await expect(valuesAt(past, 3)).rejects.toThrow("cannot be restored");
 });
+
+test("a state is closed before the next one is restored, so that the disk needs room for only one", async () => {
+  const { store } = memoryArchive();
+  await compacting(store);
+  using reading = countedReading(store);
+  await using past = new ArchiveHistorySource(reading, await readHistoryCatalogue(store, "one"), () => {});
+  expect([await valuesAt(past, 9), await valuesAt(past, 3)]).toEqual(["9", "3"]);
+  expect([reading.states.restored, reading.mostOpen()]).toEqual([2, 1]);
+});

@@ -3,6 +3,7 @@ import { brotliDecompressSync } from "node:zlib";
 import { MAX_RESULT_KEYS, withResultLimit } from "../../../src/engine/kv/commands/admission.ts";
 import { decodeCommand, encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
 import type { OperationCommand } from "../../../src/engine/kv/commands/command.ts";
+import { singleKey } from "../../../src/engine/kv/key-range.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import type { Operation } from "../../../src/engine/kv/txn/transaction.ts";
 import { machineAfter } from "./machines.ts";
@@ -29,6 +30,12 @@ test("D1: an entry may have more operations and a larger result than this server
     (limit, at) => machine.apply(at + 2, decodeCommand(encodeCommand({ ...command, ...limit }))).kind,
   );
   expect(kinds).toEqual(["refused", "refused", "applied"]);
+});
+
+test("D1: reads of single keys do not count against the result limit", () => {
+  const machine = machineAfter([{ kind: "put", key: "a", value: "v", ...IDS }]);
+  const command = transaction([ALL_KEYS, { ...ALL_KEYS, range: singleKey("a") }]);
+  expect(machine.apply(2, { ...command, maxResultKeys: 1 }).kind).toBe("applied");
 });
 
 test("D1: entries carry their result limit from cluster version 2 on", () => {

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { momentOf } from "../../../../src/engine/kv/history/moment.ts";
+import { isImpossible } from "../../../../src/engine/kv/history/time-search.ts";
 import type { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { complete } from "../../../../src/engine/kv/steps.ts";
 import { Stamped } from "./stamped.ts";
@@ -64,4 +65,9 @@ test("times that cluster version 3 has left in the future recover with version 4
   machine.run({ kind: "clusterInfo", change: { kind: "version", version: 4 } }, 0);
   write(machine, 30, 0);
   expect([5, 15, 25].map((at) => ask(machine, at))).toEqual(["found 5", "ambiguous 10 20", "found 25"]);
+});
+
+test("a time before 2001 comes from a clock that has lost its time, and 0 is only unknown", () => {
+  const times = [0, 1, Date.UTC(2001) - 1, Date.UTC(2001)];
+  expect(times.map((timeMs) => isImpossible(timeMs, Date.UTC(2026)))).toEqual([false, true, true, false]);
 });
