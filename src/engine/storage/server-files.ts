@@ -58,6 +58,13 @@ export function snapshotIndexOf(name: string): LogIndex | null {
   return index === undefined ? null : Number(index);
 }
 
+/** Returns the names of the complete snapshots, the newest first. */
+export function snapshotsAmong(names: readonly string[]): readonly string[] {
+  return names
+    .filter((name) => snapshotIndexOf(name) !== null)
+    .toSorted((a, b) => (snapshotIndexOf(b) ?? 0) - (snapshotIndexOf(a) ?? 0));
+}
+
 /** Returns the name under which a file is kept after the rebuild with this number (rebuild/damaged-files.ts). */
 export function damagedCopyName(number: number, name: string, series: CopySeries): string {
   return `${series}-${number}-${name}`;

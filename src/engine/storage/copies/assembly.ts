@@ -17,7 +17,7 @@ import { END } from "../log/log-record.ts";
 import { raisedAtAfter, raisedTo } from "../raised-format.ts";
 import { readNamed } from "../recovery/log-recovery.ts";
 import { latestConfiguration } from "../recovery/server-recovery.ts";
-import { isLogFile, isValueFile, logFileName, snapshotIndexOf, valueFileName } from "../server-files.ts";
+import { isLogFile, isValueFile, logFileName, snapshotIndexOf, snapshotsAmong, valueFileName } from "../server-files.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
 import type { ServerState } from "../state-file.ts";
 import type { SnapshotContent } from "../storage.ts";
@@ -59,10 +59,7 @@ export async function* assemblies(
   state: ServerState,
 ): AsyncGenerator<Assembly> {
   const names = (await fs.listDirectory(path)) ?? [];
-  const snapshots = names
-    .filter((name) => snapshotIndexOf(name) !== null)
-    .toSorted((a, b) => (snapshotIndexOf(b) ?? 0) - (snapshotIndexOf(a) ?? 0));
-  for (const name of new Set([state.snapshot, ...snapshots, null])) {
+  for (const name of new Set([state.snapshot, ...snapshotsAmong(names), null])) {
     if (name !== null && !names.includes(name)) continue;
     const found = await assemble({ fs, path, names, state }, name).catch((error: unknown) => {
       if (isDamage(error)) return null;

@@ -7,10 +7,10 @@ import type { FileSystem } from "../fs/file-system.ts";
 import { COMMIT_HINT } from "../log/commit-files.ts";
 import { readLogFile } from "../log/log-file.ts";
 import { unusable } from "../refusal.ts";
-import { isLogFile, snapshotIndexOf, type ServerFiles } from "../server-files.ts";
+import { isLogFile, snapshotIndexOf, snapshotsAmong, type ServerFiles } from "../server-files.ts";
 import { decodeStateFile, type ServerState, isOlderThanCopy, readStateCopy } from "../state-file.ts";
 import { decodeTextRecord } from "../text-record.ts";
-import { localSource, readFrom } from "./file-source.ts";
+import { localSource, readFrom, type FileSource } from "./file-source.ts";
 import { hasIntactEnd, readFragment, type LogFragment } from "./log-fragment.ts";
 import { readSyncedEnd } from "../recovery/log-recovery.ts";
 import type { SyncedEnd } from "../log/end-mark.ts";
@@ -43,6 +43,11 @@ interface Header {
   readonly configuration?: Configuration;
 }
 
+interface FoundSnapshot extends Header {
+  /** null: there is no snapshot. */
+  readonly name: string | null;
+}
+
 /** Rejects with RaftKvError "failedPrecondition" for files of another member, cluster or format, and "io" for unreadable ones. */
 export async function readRecoverableState(
   fs: FileSystem,
@@ -57,10 +62,10 @@ export async function readRecoverableState(
     throw unusable(files.directory, `belongs to server ${identity.serverId}, not to server ${id}`);
   const synced = state === null ? null : await readSyncedEnd(fs, files.directory, state);
   const names = (await fs.listDirectory(files.directory)) ?? [];
-  const snapshot = state === null ? names.find((name) => snapshotIndexOf(name) !== null) : state.snapshot;
-  const snapshotHeader = snapshot ? headerOf(await readFrom(source, snapshot, HEADER_BYTES)) : {};
+  const findNewest = (): Promise<FoundSnapshot> => newestSnapshot(source, names, identity?.clusterId);
+  let snapshot = await (state === null ? findNewest() : snapshotNamed(source, state.snapshot));
   const hint = Buffer.from((await fs.readFile(`${files.directory}/${COMMIT_HINT}`)) ?? []);
-  let clusterId = state?.identity.clusterId ?? snapshotHeader.clusterId ?? identity?.clusterId;
+  let clusterId = state?.identity.clusterId ?? snapshot.clusterId ?? identity?.clusterId;
   const fragments = new Map<string, LogFragment>();
   for (const name of new Set([...names.filter(isLogFile), ...(state?.log ?? [])].toSorted())) {
     const path = `${files.directory}/${name}`;
@@ -77,26 +82,28 @@ export async function readRecoverableState(
     // What was synced is no torn write.
     fragments.set(name, untorn.lastIndex < (synced?.index ?? 0) ? readFragment(name, bytes) : untorn);
   }
-  if ((snapshotHeader.clusterId ?? clusterId) !== clusterId)
-    throw unusable(`${files.directory}/${snapshot}`, `belongs to another cluster than ${clusterId}`);
-  const log = (state?.log ?? [...fragments.keys()]).flatMap((name) => fragments.get(name) ?? []);
-  const snapshotPosition = snapshotHeader.position ?? null;
-  const changes = log
-    .flatMap(({ entries }) => [...entries.values()])
-    .flatMap(({ payload }) => (payload.kind === "configuration" ? [payload.configuration] : []));
+  if ((snapshot.clusterId ?? clusterId) !== clusterId)
+    throw unusable(`${files.directory}/${snapshot.name}`, `belongs to another cluster than ${clusterId}`);
   const isLatest =
     state !== null &&
-    (snapshotPosition?.term ?? 0) <= state.hardState.currentTerm &&
+    (snapshot.position?.term ?? 0) <= state.hardState.currentTerm &&
     !isOlderThanCopy(state, copy) &&
     !isOlderCopy(state, names, fragments);
-  const content = snapshot
-    ? await readSnapshotFile(fs, `${files.directory}/${snapshot}`).catch(nullIfExpected)
+  if (state !== null && !isLatest) snapshot = await findNewest();
+  const log = (isLatest ? state.log : [...fragments.keys()]).flatMap((name) => fragments.get(name) ?? []);
+  const snapshotPosition = snapshot.position ?? null;
+  const changes = log
+    .flatMap(({ entries }) => [...entries.values()])
+    .filter(({ index }) => index > (snapshotPosition?.index ?? 0))
+    .flatMap(({ payload }) => (payload.kind === "configuration" ? [payload.configuration] : []));
+  const content = snapshot.name
+    ? await readSnapshotFile(fs, `${files.directory}/${snapshot.name}`).catch(nullIfExpected)
     : null;
   return {
     snapshotHasUsers: content?.state.auth.isEnabled === true,
     state: isLatest ? state : null,
     clusterId: clusterId ?? headerOf(hint).clusterId ?? null,
-    configuration: changes.at(-1) ?? snapshotHeader.configuration ?? identity?.members ?? [],
+    configuration: changes.at(-1) ?? snapshot.configuration ?? identity?.members ?? [],
     synced,
     log,
     snapshotPosition,
@@ -111,6 +118,28 @@ export function lastIndexBeforeDamage({ state, log, synced }: RecoverableState):
   if (synced?.isExact === true && synced.index >= lastIndex) return synced.index;
   if (synced !== null && synced.index > lastIndex) return null;
   return last === undefined || (hasIntactEnd(last) && last.lastIndex === lastIndex) ? lastIndex : null;
+}
+
+async function snapshotNamed(source: FileSource, name: string | null): Promise<FoundSnapshot> {
+  return name === null ? { name } : { ...headerOf(await readFrom(source, name, HEADER_BYTES)), name };
+}
+
+/**
+ * Replaced snapshots stay for a while (copies/lingering-files.ts), and a forced start may leave one of another cluster. So this prefers
+ * the newest one whose header is intact and names `clusterId`, if that is known.
+ */
+async function newestSnapshot(
+  source: FileSource,
+  names: readonly string[],
+  clusterId: string | undefined,
+): Promise<FoundSnapshot> {
+  let newest: FoundSnapshot | null = null;
+  for (const name of snapshotsAmong(names)) {
+    const found = await snapshotNamed(source, name);
+    if (found.clusterId !== undefined && found.clusterId === (clusterId ?? found.clusterId)) return found;
+    newest ??= found;
+  }
+  return newest ?? { name: null };
 }
 
 /** Returns null for a damaged file. Throws as decodeStateFile for another format. */

@@ -25,6 +25,7 @@ import {
   encodeStateFile,
   type ServerState,
 } from "../../../../src/engine/storage/state-file.ts";
+import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import {
   DIRECTORY,
@@ -58,6 +59,15 @@ async function withState(change: Partial<ServerState>): Promise<FileSystem> {
   );
   await fs.removeFile(`${DIRECTORY}/${STATE_COPY}`);
   return fs;
+}
+
+async function addSnapshotHeader(fs: FileSystem, index: number, clusterId = IDENTITY.clusterId) {
+  const header = { clusterId, position: { index, term: 1 }, configuration: SPREAD };
+  await fs.writeFile(`${DIRECTORY}/snapshot-${index}.jsonl`, encodeTextRecord(JSON.stringify(header)));
+}
+
+async function membersIn(fs: FileSystem) {
+  return (await readRecoverableState(fs, FILES, 1)).configuration;
 }
 
 test.each<[string, Partial<ServerState>, boolean]>([
@@ -99,6 +109,39 @@ test("without a state file, the log or the snapshot names the cluster and its me
       snapshotHasUsers: false,
     });
   }
+});
+
+test.each([
+  ["an older one", 2, IDENTITY.clusterId, MEMBERS],
+  ["a newer one", 7, IDENTITY.clusterId, SPREAD],
+  ["a newer one with more digits", 10, IDENTITY.clusterId, SPREAD],
+  ["that of an interrupted forced start", 11, "next", MEMBERS],
+])("P21: without a state file, the newest snapshot names the members: %s", async (_, index, id, members) => {
+  const fs = await serverWith(STATE, () => null);
+  await addSnapshotHeader(fs, index, id);
+  expect(await membersIn(fs)).toEqual(members);
+});
+
+test("P21: a snapshot without a readable header gives way to the one before it", async () => {
+  const fs = await serverWith(STATE, () => null);
+  await addSnapshotHeader(fs, 7);
+  await fs.writeFile(`${DIRECTORY}/snapshot-9.jsonl`, Buffer.alloc(100));
+  expect(await membersIn(fs)).toEqual(SPREAD);
+});
+
+test("P21: a log from before the snapshot does not name the members", async () => {
+  const fs = await killedServer([group(term(1), append(configuration(1, 1, MEMBERS)))]);
+  await fs.removeFile(STATE);
+  await addSnapshotHeader(fs, 7);
+  expect(await membersIn(fs)).toEqual(SPREAD);
+});
+
+test("P21: an older state file does not hide the members of a later snapshot or log", async () => {
+  const compacted = await withState({ snapshot: "snapshot-2.jsonl" });
+  await addSnapshotHeader(compacted, 7);
+  const logged = await killedServer([group(term(1), append(configuration(1, 1, SPREAD)))]);
+  await logged.writeFile(STATE, await read(await killedServer([]), STATE));
+  expect([await membersIn(compacted), await membersIn(logged)]).toEqual([SPREAD, SPREAD]);
 });
 
 test.each([
