@@ -169,7 +169,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "waiting-member-unguarded",
-    seed: 3,
+    seed: 8,
     rule: "P4",
     what: "A member that waits for its rebuild answers without a login.",
     file: "src/server/start/new-server.ts",
