@@ -17,7 +17,14 @@ import { END } from "../log/log-record.ts";
 import { raisedAtAfter, raisedTo } from "../raised-format.ts";
 import { readNamed } from "../recovery/log-recovery.ts";
 import { latestConfiguration } from "../recovery/server-recovery.ts";
-import { isLogFile, isValueFile, logFileName, snapshotIndexOf, snapshotsAmong, valueFileName } from "../server-files.ts";
+import {
+  isLogFile,
+  isValueFile,
+  logFileName,
+  snapshotIndexOf,
+  snapshotsAmong,
+  valueFileName,
+} from "../server-files.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
 import type { ServerState } from "../state-file.ts";
 import type { SnapshotContent } from "../storage.ts";
@@ -67,6 +74,17 @@ export async function* assemblies(
     });
     if (found !== null) yield found;
   }
+}
+
+/** Resolves to the first assembly that lacks no entry of any other file; null if there is none. Rejects as `assemblies` throws. */
+export async function completeAssembly(
+  fs: FileSystem,
+  path: string,
+  state: ServerState,
+): Promise<Assembly | null> {
+  for await (const found of assemblies(fs, path, state))
+    if (!found.hasHole && found.gapAt === Infinity) return found;
+  return null;
 }
 
 async function assemble(directory: Directory, name: string | null): Promise<Assembly | null> {

@@ -94,7 +94,7 @@ export async function readRecoverableState(
   const snapshotPosition = snapshot.position ?? null;
   const changes = log
     .flatMap(({ entries }) => [...entries.values()])
-    .filter(({ index }) => index > (snapshotPosition?.index ?? 0))
+    .filter(({ index }) => index > (snapshotPosition?.index ?? identity?.membersFrom ?? 0))
     .flatMap(({ payload }) => (payload.kind === "configuration" ? [payload.configuration] : []));
   const content = snapshot.name
     ? await readSnapshotFile(fs, `${files.directory}/${snapshot.name}`).catch(nullIfExpected)
@@ -125,21 +125,24 @@ async function snapshotNamed(source: FileSource, name: string | null): Promise<F
 }
 
 /**
- * Replaced snapshots stay for a while (copies/lingering-files.ts), and a forced start may leave one of another cluster. So this prefers
- * the newest one whose header is intact and names `clusterId`, if that is known.
+ * Replaced snapshots stay for a while (copies/lingering-files.ts), and a forced start may leave one of another cluster. So this finds the
+ * newest one whose header names `clusterId` or the cluster of the last log file, if either is known.
  */
 async function newestSnapshot(
   source: FileSource,
   names: readonly string[],
   clusterId: string | undefined,
 ): Promise<FoundSnapshot> {
-  let newest: FoundSnapshot | null = null;
+  const lastLog = names.findLast(isLogFile);
   for (const name of snapshotsAmong(names)) {
     const found = await snapshotNamed(source, name);
-    if (found.clusterId !== undefined && found.clusterId === (clusterId ?? found.clusterId)) return found;
-    newest ??= found;
+    if (found.clusterId === undefined) continue;
+    if (found.clusterId === clusterId) return found;
+    const logged = lastLog === undefined ? {} : headerOf(await readFrom(source, lastLog, HEADER_BYTES));
+    const expected = logged.clusterId ?? clusterId;
+    if (expected === undefined || found.clusterId === expected) return found;
   }
-  return newest ?? { name: null };
+  return { name: null };
 }
 
 /** Returns null for a damaged file. Throws as decodeStateFile for another format. */

@@ -1,17 +1,17 @@
 /**
- * Reads the files of a stopped server, also if its state file does not describe them: it is damaged, or the directory was copied under
- * writes. The result may lack a vote, which neither a new cluster nor a backup needs. Changes nothing, so the server cannot vote with it.
+ * Reads the files of a stopped server, also if its state file does not describe them: it is damaged or outdated, or the directory was copied
+ * under writes. The result may lack a vote, which neither a new cluster nor a backup needs. Changes nothing, so the server cannot vote with it.
  */
 import { expectedError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
 import { endsBefore, ORIGIN } from "../../raft/snapshot-position.ts";
-import { assemblies, type Assembly } from "../copies/assembly.ts";
+import { completeAssembly, type Assembly } from "../copies/assembly.ts";
 import { assembleCopy, findCopy } from "../copies/copied-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { hasDamagedState } from "../rebuild/damage.ts";
 import { withoutAdvice } from "../refusal.ts";
 import { snapshotIndexOf, STATE_COPY, type ServerFiles } from "../server-files.ts";
 import { closeSegments } from "../snapshot/checkpoint-loading.ts";
-import { readStateCopy } from "../state-file.ts";
+import { readStateCopy, type ServerState } from "../state-file.ts";
 import { refuseCorrupt } from "./corrupt-mark.ts";
 import { unnamedFiles } from "./left-overs.ts";
 import { readSyncedEnd } from "./log-recovery.ts";
@@ -40,30 +40,37 @@ export async function readSurvivingFiles(
     .catch(expectedError);
   if (!(found instanceof RaftKvError)) {
     const { lostEnd, last } = found.log;
-    const longer = lostEnd && (await readAssembled(fs, files).catch(nullIfExpected));
+    const longer = lostEnd && (await readAssembled(fs, files, found.state).catch(nullIfExpected));
     if (lostEnd === null || longer === null || !endsBefore(last, longer.log.last)) return found;
     await closeSegments(found.segments);
     return load(longer, lostEnd.what);
   }
   if (found.code !== "corruption" && fs.exists(files.stateFile)) throw found;
-  const other = (await readAssembled(fs, files)) ?? (await readByStateCopy(fs, files));
+  const other = (await readAssembled(fs, files, null)) ?? (await readByStateCopy(fs, files));
   if (other === null) throw found;
   const leftOvers = { names: other.leftOvers.names, areCovered: other.leftOvers.names.length === 0 };
   return load({ ...other, leftOvers }, withoutAdvice(found.message));
 }
 
-async function findAssembly(fs: FileSystem, files: ServerFiles): Promise<Assembly | null> {
+/** `doubted`: an intact state file whose log ends too early, perhaps only because it does not name the latest files. */
+async function findAssembly(
+  fs: FileSystem,
+  files: ServerFiles,
+  doubted: ServerState | null,
+): Promise<Assembly | null> {
   const copy = await findCopy(fs, files);
   if (copy !== null) return assembleCopy(fs, files, copy);
-  const state = (await hasDamagedState(fs, files)) ? await readStateCopy(fs, files.directory) : null;
+  const state = (await hasDamagedState(fs, files)) ? await readStateCopy(fs, files.directory) : doubted;
   if (state?.identity.serverId !== files.serverId) return null;
-  for await (const found of assemblies(fs, files.directory, state))
-    if (!found.hasHole && found.gapAt === Infinity) return found;
-  return null;
+  return completeAssembly(fs, files.directory, state);
 }
 
-async function readAssembled(fs: FileSystem, files: ServerFiles): Promise<Content | null> {
-  const assembly = await findAssembly(fs, files);
+async function readAssembled(
+  fs: FileSystem,
+  files: ServerFiles,
+  doubted: ServerState | null,
+): Promise<Content | null> {
+  const assembly = await findAssembly(fs, files, doubted);
   if (assembly === null) return null;
   const { directory } = files;
   const { state, snapshot, last, end, entries } = assembly;

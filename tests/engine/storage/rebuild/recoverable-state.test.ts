@@ -129,6 +129,23 @@ test("P21: a snapshot without a readable header gives way to the one before it",
   expect(await membersIn(fs)).toEqual(SPREAD);
 });
 
+test.each([[[STATE]], [[STATE, `${DIRECTORY}/${STATE_COPY}`]]])(
+  "P21: the only snapshot does not count if an interrupted forced start has left it, and %j is lost",
+  async (lost) => {
+    const fs = await killedServer([group(term(1), append(configuration(1, 1, MEMBERS)))]);
+    await addSnapshotHeader(fs, 2, "next");
+    for (const path of lost) await fs.removeFile(path);
+    expect(await membersIn(fs)).toEqual(MEMBERS);
+  },
+);
+
+test("P21: entries from before a member has rejoined do not name the members", async () => {
+  const fs = await killedServer([group(term(1), append(configuration(1, 1, SPREAD)))]);
+  const state = decodeStateFile(STATE, await read(fs, STATE));
+  await fs.writeFile(STATE, encodeStateFile({ ...state, identity: { ...IDENTITY, membersFrom: 9 } }));
+  expect(await membersIn(fs)).toEqual(MEMBERS);
+});
+
 test("P21: a log from before the snapshot does not name the members", async () => {
   const fs = await killedServer([group(term(1), append(configuration(1, 1, MEMBERS)))]);
   await fs.removeFile(STATE);
