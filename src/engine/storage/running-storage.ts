@@ -83,6 +83,7 @@ export class RunningStorage implements Storage {
   #received: IncomingSnapshotFile | null = null;
   #isBusy = false;
   #writes = 0;
+  #released: Promise<void> | null = null;
 
   constructor({ snapshot, ...parts }: StorageParts) {
     const { snapshot: name, segments = [] } = parts.stateFile.current;
@@ -257,11 +258,15 @@ export class RunningStorage implements Storage {
   }
 
   async close(keepsValues = false): Promise<void> {
-    const { log, endMark, lock, valueFiles } = this.#parts;
-    await valueFiles
-      .close(keepsValues)
-      .finally(() => log.close())
-      .finally(() => this.#parts.lingering?.close())
+    // A stop may come while a failure is closing the files.
+    await this.#parts.valueFiles.close(keepsValues).finally(() => (this.#released ??= this.#release()));
+  }
+
+  #release(): Promise<void> {
+    const { log, lingering, endMark, lock } = this.#parts;
+    return log
+      .close()
+      .finally(() => lingering?.close())
       .finally(() => endMark.close())
       .finally(() => lock.release());
   }

@@ -7,7 +7,8 @@ import { join } from "node:path";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { createServerStorage, openServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import type { Storage } from "../../../src/engine/storage/storage.ts";
-import { append, compact, group, IDENTITY, noop, puts, refusal, term } from "./sample-log.ts";
+import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
+import { append, compact, group, IDENTITY, noop, puts, readServer, refusal, term } from "./sample-log.ts";
 import { prepareSnapshot } from "./sample-snapshot.ts";
 
 const ENTRIES = [noop(1, 1), ...puts(2, 9, 1, 1000)];
@@ -75,3 +76,13 @@ test.each(["server_1.json", "server_1/snapshot-2.jsonl", "server_1/log-000000000
     await expectNoticed(() => rm(`${stateDir}/${path}`), path, files * writesPerCheck);
   },
 );
+
+test("a stop may close the storage while a failure does, and afterwards", async () => {
+  const fs = new MemoryDisk().mount();
+  await createServerStorage(fs, "raft_state", IDENTITY);
+  const { storage } = await openServerStorage(fs, "raft_state", 1);
+  await storage.persist(group(term(1), append(...ENTRIES)));
+  await Promise.all([storage.close(true), storage.close(true)]);
+  await storage.close();
+  expect((await readServer(fs, "raft_state")).log.entries).toEqual(ENTRIES);
+});
