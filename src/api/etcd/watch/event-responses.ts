@@ -139,28 +139,39 @@ export class EventResponses {
     const header = this.#headers.field(revision);
     const messages: LongMessage[] = [];
     let [first, bytes] = [0, 0];
+    // One for all pieces, because a piece may be too short to notice a slow disk (E14).
+    let pace: Pace | undefined;
     for (const [at, piece] of selection.pieces.entries()) {
       bytes += piece.bytes;
       const next = selection.pieces[at + 1];
       if (next !== undefined && !(mayBeSplit && bytes + next.bytes > this.#fragmentBytes)) continue;
       const start = encodeEventsStart(header, watchId, next !== undefined);
-      const pieces = this.#piecesOf(start, selection, selection.pieces.slice(first, at + 1));
+      pace ??= piece.changes.store.newPace();
+      const pieces = this.#piecesOf(start, selection, selection.pieces.slice(first, at + 1), pace);
       messages.push({ byteLength: start.length + bytes, pieces });
       [first, bytes] = [at + 1, 0];
     }
     return messages;
   }
 
-  *#piecesOf(start: Buffer, selection: Selection, pieces: readonly Piece[]): Generator<Uint8Array> {
+  *#piecesOf(
+    start: Buffer,
+    selection: Selection,
+    pieces: readonly Piece[],
+    pace: Pace,
+  ): Generator<Uint8Array> {
     yield start;
     for (const piece of pieces) {
       yield this.#encoded.find(({ number }) => number === piece.number)?.bytes ??
-        (yield* this.#encode(selection, piece));
+        (yield* this.#encode(selection, piece, pace));
     }
   }
 
-  *#encode(selection: Selection, { number, changes, bytes }: Piece): Generator<Uint8Array, Buffer> {
-    const pace = changes.store.newPace();
+  *#encode(
+    selection: Selection,
+    { number, changes, bytes }: Piece,
+    pace: Pace,
+  ): Generator<Uint8Array, Buffer> {
     const out = new MessageWriter(bytes);
     const view = changes.store.newView();
     const rest = [...changes.ids()];
