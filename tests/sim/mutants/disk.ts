@@ -314,9 +314,9 @@ export const diskMutants: readonly Mutant[] = [
     rule: "P4",
     what: "A server that stops notes its last entry, and later refuses to start without it, although it was truncated.",
     file: "src/engine/storage/running-storage.ts",
-    find: "    const { log, endMark, lock, valueFiles } = this.#parts;",
+    find: "  #release(): Promise<void> {",
     replace:
-      "    const { log, endMark, lock, valueFiles, stateFile } = this.#parts;\n    const identity = { ...stateFile.current.identity, lastEntry: [log.lastIndex, log.lastTerm] };\n    await stateFile.save({ identity }).catch(() => {});",
+      "  async #release(): Promise<void> {\n    const { log: last, stateFile } = this.#parts;\n    const identity = { ...stateFile.current.identity, lastEntry: [last.lastIndex, last.lastTerm] };\n    await stateFile.save({ identity }).catch(() => {});",
     also: [
       {
         file: "src/engine/storage/recovery/log-recovery.ts",
