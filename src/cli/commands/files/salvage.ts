@@ -1,10 +1,10 @@
 import { basename, dirname } from "node:path";
-import { isDamage, nullIfExpected } from "../../../base/errors.ts";
+import { isDamage } from "../../../base/errors.ts";
 import { bytesToJson, type JsonBytes } from "../../../base/json-bytes.ts";
 import { decodeCommand } from "../../../engine/kv/commands/command-codec.ts";
 import { KvStateMachine } from "../../../engine/kv/state-machine.ts";
 import { closeSegments, loadCheckpoint } from "../../../engine/storage/snapshot/checkpoint-loading.ts";
-import { completeAssembly } from "../../../engine/storage/copies/assembly.ts";
+import { latestState } from "../../../engine/storage/recovery/latest-state.ts";
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
 import { readIntactPart } from "../../../engine/storage/log/log-file.ts";
@@ -35,7 +35,7 @@ export const salvageCommand = command({
       throw new UsageError(`${server} is not a state file, such as raft_state/server_0.json`);
     const fs = new OsFileSystem();
     const directory = `${dirname(server)}/${basename(server, ".json")}`;
-    const state = await withLatestFiles(fs, directory, await readState(fs, server, directory));
+    const state = await latestState(fs, directory, await readState(fs, server, directory));
     const machine = new KvStateMachine();
     const content =
       state.snapshot === null ? null : await readSnapshotFile(fs, `${directory}/${state.snapshot}`);
@@ -75,13 +75,6 @@ async function readState(fs: FileSystem, path: string, directory: string): Promi
     if (copy === null) throw error;
     return copy;
   }
-}
-
-/** An outdated state file does not name the latest snapshot and log files. */
-async function withLatestFiles(fs: FileSystem, directory: string, state: ServerState): Promise<ServerState> {
-  const found = (await completeAssembly(fs, directory, state).catch(nullIfExpected))?.state ?? state;
-  const hasOthers = found.snapshot !== state.snapshot || found.log.some((name) => !state.log.includes(name));
-  return hasOthers ? found : state;
 }
 
 /** Applies the log, also entries that nobody has acknowledged. Resolves to the damage that has ended it early, or to null. */

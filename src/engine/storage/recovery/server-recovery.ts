@@ -62,16 +62,18 @@ export async function withSegments(
   };
 }
 
-/** Rejects as `readServer`, except for a log that has lost its end. */
+/** Rejects as `readServer`, except for a log that has lost its end. `revise` may name other files than the state file does. */
 export async function readWithoutSegments(
   fs: FileSystem,
   files: ServerFiles,
+  revise?: (state: ServerState) => Promise<ServerState>,
 ): Promise<Omit<ServerContent, "segments">> {
   const { serverId } = files;
   await requireServer(fs, files, serverId);
   refuseCorrupt(fs, files, serverId);
   const copy = await readStateCopy(fs, files.directory);
-  const state = await readState(fs, files, serverId);
+  const saved = await readState(fs, files, serverId);
+  const state = revise === undefined ? saved : await revise(saved);
   const snapshot = await readSnapshot(fs, files, state);
   const log = await readLog(fs, files, state, snapshot?.info.position ?? ORIGIN);
   const leftOvers = await findLeftOvers(fs, files, state, log);

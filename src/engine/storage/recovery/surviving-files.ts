@@ -11,8 +11,9 @@ import { hasDamagedState } from "../rebuild/damage.ts";
 import { withoutAdvice } from "../refusal.ts";
 import { snapshotIndexOf, STATE_COPY, type ServerFiles } from "../server-files.ts";
 import { closeSegments } from "../snapshot/checkpoint-loading.ts";
-import { readStateCopy, type ServerState } from "../state-file.ts";
+import { readStateCopy } from "../state-file.ts";
 import { refuseCorrupt } from "./corrupt-mark.ts";
+import { latestState } from "./latest-state.ts";
 import { unnamedFiles } from "./left-overs.ts";
 import { readSyncedEnd } from "./log-recovery.ts";
 import { readWithoutSegments, withSegments, type ServerContent } from "./server-recovery.ts";
@@ -40,37 +41,30 @@ export async function readSurvivingFiles(
     .catch(expectedError);
   if (!(found instanceof RaftKvError)) {
     const { lostEnd, last } = found.log;
-    const longer = lostEnd && (await readAssembled(fs, files, found.state).catch(nullIfExpected));
-    if (lostEnd === null || longer === null || !endsBefore(last, longer.log.last)) return found;
+    if (lostEnd === null && !missesSnapshot(found)) return found;
+    const longer = (await readAssembled(fs, files).catch(nullIfExpected)) ?? (await readLatest(fs, files));
+    if (longer === null || !endsBefore(last, longer.log.last)) return found;
     await closeSegments(found.segments);
-    return load(longer, lostEnd.what);
+    return load(longer, lostEnd?.what ?? `${files.stateFile}: it does not name the latest snapshot`);
   }
   if (found.code !== "corruption" && fs.exists(files.stateFile)) throw found;
-  const other = (await readAssembled(fs, files, null)) ?? (await readByStateCopy(fs, files));
+  const other =
+    (await readAssembled(fs, files)) ?? (await readByStateCopy(fs, files)) ?? (await readLatest(fs, files));
   if (other === null) throw found;
   const leftOvers = { names: other.leftOvers.names, areCovered: other.leftOvers.names.length === 0 };
   return load({ ...other, leftOvers }, withoutAdvice(found.message));
 }
 
-/** `doubted`: an intact state file whose log ends too early, perhaps only because it does not name the latest files. */
-async function findAssembly(
-  fs: FileSystem,
-  files: ServerFiles,
-  doubted: ServerState | null,
-): Promise<Assembly | null> {
+async function findAssembly(fs: FileSystem, files: ServerFiles): Promise<Assembly | null> {
   const copy = await findCopy(fs, files);
   if (copy !== null) return assembleCopy(fs, files, copy);
-  const state = (await hasDamagedState(fs, files)) ? await readStateCopy(fs, files.directory) : doubted;
+  const state = (await hasDamagedState(fs, files)) ? await readStateCopy(fs, files.directory) : null;
   if (state?.identity.serverId !== files.serverId) return null;
   return completeAssembly(fs, files.directory, state);
 }
 
-async function readAssembled(
-  fs: FileSystem,
-  files: ServerFiles,
-  doubted: ServerState | null,
-): Promise<Content | null> {
-  const assembly = await findAssembly(fs, files, doubted);
+async function readAssembled(fs: FileSystem, files: ServerFiles): Promise<Content | null> {
+  const assembly = await findAssembly(fs, files);
   if (assembly === null) return null;
   const { directory } = files;
   const { state, snapshot, last, end, entries } = assembly;
@@ -94,9 +88,17 @@ async function readAssembled(
 async function readByStateCopy(fs: FileSystem, files: ServerFiles): Promise<Content | null> {
   const stateFile = `${files.directory}/${STATE_COPY}`;
   const content = await readWithoutSegments(fs, { ...files, stateFile }).catch(nullIfExpected);
-  // An outdated copy names files that are gone, which looks like a lost end. An interrupted force leaves a checkpoint at the next index.
-  const isOutdated = content?.leftOvers.names.some(
-    (name) => (snapshotIndexOf(name) ?? 0) > content.log.last.index + 1,
-  );
-  return isOutdated === true ? null : content;
+  // An outdated copy names files that are gone, which looks like a lost end.
+  return content === null || missesSnapshot(content) ? null : content;
+}
+
+async function readLatest(fs: FileSystem, files: ServerFiles): Promise<Content | null> {
+  const reading = readWithoutSegments(fs, files, (state) => latestState(fs, files.directory, state));
+  const content = await reading.catch(nullIfExpected);
+  return content && { ...content, leftOvers: { ...content.leftOvers, areCovered: false } };
+}
+
+/** An interrupted force leaves a checkpoint at the next index, which does not count. */
+function missesSnapshot({ leftOvers, log }: Content): boolean {
+  return leftOvers.names.some((name) => (snapshotIndexOf(name) ?? 0) > log.last.index + 1);
 }

@@ -4,7 +4,13 @@ import { readdir, rm } from "node:fs/promises";
 import type { LingeringFiles } from "../../../../src/engine/storage/copies/lingering-files.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import { forceServerStorage } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
-import { isLogFile, serverFiles } from "../../../../src/engine/storage/server-files.ts";
+import {
+  END_MARK,
+  isLogFile,
+  logFileName,
+  serverFiles,
+  STATE_COPY,
+} from "../../../../src/engine/storage/server-files.ts";
 import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { append, compact, group, IDENTITY, puts, term } from "../../../engine/storage/sample-log.ts";
 import { prepareSnapshot } from "../../../engine/storage/sample-snapshot.ts";
@@ -14,7 +20,12 @@ import { temporaryDirectory } from "../../temporary-directory.ts";
 const fs = new OsFileSystem();
 const ENTRIES = puts(1, 20, 1, 60);
 
-async function writeOutdated(stateDir: string, hadSnapshot: boolean, keepsLog: boolean): Promise<string> {
+async function writeOutdated(
+  stateDir: string,
+  hadSnapshot: boolean,
+  keepsLog: boolean,
+  lastSnapshot = 20,
+): Promise<string> {
   const { stateFile, directory } = serverFiles(stateDir, 1);
   await createServerStorage(fs, stateDir, IDENTITY);
   const lingering = { remove: async () => {}, close: async () => {} } as unknown as LingeringFiles;
@@ -27,7 +38,7 @@ async function writeOutdated(stateDir: string, hadSnapshot: boolean, keepsLog: b
   if (hadSnapshot) await snapshotAt(3);
   const outdated = await Bun.file(stateFile).bytes();
   await storage.persist(group(null, append(...ENTRIES.slice(6))));
-  await snapshotAt(20);
+  await snapshotAt(lastSnapshot);
   await storage.close();
   await Bun.write(stateFile, outdated);
   if (!keepsLog)
@@ -39,20 +50,45 @@ const CASES = [true, false].flatMap((hadSnapshot) =>
   [true, false].map((keepsLog) => ({ hadSnapshot, keepsLog })),
 );
 
-test.each(CASES)("salvage exports every key: %j", async ({ hadSnapshot, keepsLog }) => {
+async function salvage(stateFile: string) {
+  return (await runCommand(["salvage", stateFile, `${stateFile}.export`])).output.json;
+}
+
+function force(stateDir: string) {
+  return forceServerStorage(fs, stateDir, 1, { clusterId: "next", bump: 0, check: async () => {} });
+}
+
+test.each(CASES)("salvage and a forced start keep every key: %j", async ({ hadSnapshot, keepsLog }) => {
   await using directory = await temporaryDirectory();
   const stateFile = await writeOutdated(directory.path, hadSnapshot, keepsLog);
-  const { output } = await runCommand(["salvage", stateFile, `${directory.path}/keys.jsonl`]);
-  expect(output.json).toMatchObject({ ok: true, keys: 20 });
+  expect(await salvage(stateFile)).toMatchObject({ ok: true, keys: 20 });
+  expect(await force(directory.path)).toMatchObject({ keys: 20, lostEnd: null });
 });
 
-test.each(CASES)("a forced start keeps every key: %j", async ({ hadSnapshot, keepsLog }) => {
+test.each([[[STATE_COPY, "snapshot-3.jsonl"]], [[END_MARK, ...[7, 10, 13, 16, 19].map(logFileName)]]])(
+  "they also do without %j",
+  async (lost) => {
+    await using directory = await temporaryDirectory();
+    const stateFile = await writeOutdated(directory.path, true, true);
+    for (const name of lost) await rm(`${directory.path}/server_1/${name}`);
+    expect(await salvage(stateFile)).toMatchObject({ ok: true, keys: 20 });
+    expect(await force(directory.path)).toMatchObject({ keys: 20, lostEnd: null });
+  },
+);
+
+test("salvage reports a lost log, also without the mark of its end", async () => {
   await using directory = await temporaryDirectory();
-  await writeOutdated(directory.path, hadSnapshot, keepsLog);
-  const forced = await forceServerStorage(fs, directory.path, 1, {
-    clusterId: "next",
-    bump: 0,
-    check: async () => {},
-  });
-  expect(forced).toMatchObject({ keys: 20, lostEnd: null });
+  const stateFile = await writeOutdated(directory.path, true, false, 15);
+  await rm(`${directory.path}/server_1/${END_MARK}`);
+  expect(await salvage(stateFile)).toMatchObject({ ok: false, keys: 15 });
+});
+
+test("salvage reads up to a damaged record after the latest snapshot", async () => {
+  await using directory = await temporaryDirectory();
+  const stateFile = await writeOutdated(directory.path, true, true, 15);
+  const log = Bun.file(`${directory.path}/server_1/${logFileName(19)}`);
+  const bytes = Buffer.from(await log.bytes());
+  bytes.write("x", bytes.indexOf("vvv"));
+  await log.write(bytes);
+  expect(await salvage(stateFile)).toMatchObject({ ok: false, keys: 18 });
 });
