@@ -1,6 +1,7 @@
 import { stat } from "node:fs/promises";
 import { basename, dirname, resolve } from "node:path";
 import { defined, unreachable } from "../../../base/assert.ts";
+import { nullIfExpected, RaftKvError } from "../../../base/errors.ts";
 import { NEW_PASSWORD_NEEDED } from "../../../engine/kv/auth/password-hash.ts";
 import {
   checkpointBeside,
@@ -15,7 +16,8 @@ import type { Fault, FileContent, ServerInspection, StartOutcome } from "../../.
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { isFormat1LogFile } from "../../../engine/storage/legacy/format1-names.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
-import { isLogFile } from "../../../engine/storage/server-files.ts";
+import { isLogFile, snapshotIndexOf } from "../../../engine/storage/server-files.ts";
+import { readSnapshotFile } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { inspectStateDirectory, type DirectoryInspection } from "../../../frontend/supervisor/inspection.ts";
 import { ProcessTable } from "../../../frontend/supervisor/process-table.ts";
 import { fileRecords, textRecords } from "./file-records.ts";
@@ -68,6 +70,7 @@ export const inspectCommand = command({
       return showCheckpoint(fs, checkpoint);
     const snapshot = await inspectSnapshot(fs, path);
     const { content, damage } = snapshot;
+    if (content === null && checkpoint !== null) await refuseUnused(fs, path, checkpoint);
     const text =
       content === null
         ? faultLine(defined(damage, `${path} has neither content nor damage`))
@@ -77,6 +80,16 @@ export const inspectCommand = command({
     return verdict(content !== null, text + advice, snapshot);
   },
 });
+
+/** Only the state file names the segments of a checkpoint. Without them, an intact one looks like a backup that is cut short. */
+async function refuseUnused(fs: FileSystem, path: string, inUse: Checkpoint): Promise<void> {
+  if (snapshotIndexOf(basename(path)) === null) return;
+  if ((await readSnapshotFile(fs, path).catch(nullIfExpected)) === null) return;
+  throw new RaftKvError(
+    "failedPrecondition",
+    `${path} cannot be checked, because its member does not use it: inspect ${inUse.path}`,
+  );
+}
 
 const PRINTED_LENGTH = 65_536;
 

@@ -9,11 +9,13 @@ import {
   PEER_HINT,
   SERIES_FILE,
 } from "../../../../src/engine/storage/server-files.ts";
+import { createServerStorage } from "../../../../src/engine/storage/server-storage.ts";
 import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 import { writeClusterRecord } from "../../../../src/frontend/supervisor/cluster-record.ts";
 import { inspectStateDirectory } from "../../../../src/frontend/supervisor/inspection.ts";
 import { writeInspectedServer } from "../../../engine/storage/recovery/inspected-server.ts";
-import { MEMBERS, SPREAD } from "../../../engine/storage/sample-log.ts";
+import { IDENTITY, MEMBERS, SPREAD, term } from "../../../engine/storage/sample-log.ts";
+import { Member, NO_IDS, RAISE } from "../../../engine/storage/sample-member.ts";
 import { snapshotBytes } from "../../../engine/storage/sample-snapshot.ts";
 import { failureLine, runCommand } from "../../command-answer.ts";
 import { raftkv } from "../../raftkv-process.ts";
@@ -198,3 +200,24 @@ test.each([PEER_HINT, EVENTS_FILE, SERIES_FILE])(
     expect(await raftkv(["inspect", path])).toEqual({ exitCode: 0, stdout: '{"a":1}\n', stderr: "" });
   },
 );
+
+test("a replaced checkpoint is called damaged only if it is", async () => {
+  await using directory = await temporaryDirectory();
+  await createServerStorage(fs, directory.path, IDENTITY, { hardState: term(1) });
+  const member = await Member.start(fs, undefined, directory.path);
+  await member.write(RAISE);
+  await member.write({ kind: "put", key: "a", value: "1", ...NO_IDS });
+  await member.checkpoint();
+  const path = `${directory.path}/server_1/snapshot-2.jsonl`;
+  const replaced = await readFile(path);
+  await member.write({ kind: "put", key: "b", value: "2", ...NO_IDS });
+  await member.checkpoint();
+  await member.storage.close();
+  await Bun.write(path, replaced);
+  expect(await failureLine(["inspect", path])).toMatch(/does not use it: inspect .*snapshot-3.jsonl$/);
+  await flipBit(path, 30);
+  expect((await runCommand(["inspect", path])).output.json).toMatchObject({
+    content: null,
+    damage: { code: "damaged" },
+  });
+});
