@@ -16,7 +16,7 @@ import type { Fault, FileContent, ServerInspection, StartOutcome } from "../../.
 import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
 import { isFormat1LogFile } from "../../../engine/storage/legacy/format1-names.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
-import { isLogFile, snapshotIndexOf } from "../../../engine/storage/server-files.ts";
+import { isLogFile, snapshotIndexOf, stateFileServer } from "../../../engine/storage/server-files.ts";
 import { readSnapshotFile } from "../../../engine/storage/snapshot/snapshot-file.ts";
 import { inspectStateDirectory, type DirectoryInspection } from "../../../frontend/supervisor/inspection.ts";
 import { ProcessTable } from "../../../frontend/supervisor/process-table.ts";
@@ -70,7 +70,7 @@ export const inspectCommand = command({
       return showCheckpoint(fs, checkpoint);
     const snapshot = await inspectSnapshot(fs, path);
     const { content, damage } = snapshot;
-    if (content === null && checkpoint !== null) await refuseUnused(fs, path, checkpoint);
+    if (content === null) await refuseUnnamed(fs, path);
     const text =
       content === null
         ? faultLine(defined(damage, `${path} has neither content nor damage`))
@@ -82,12 +82,14 @@ export const inspectCommand = command({
 });
 
 /** Only the state file names the segments of a checkpoint. Without them, an intact one looks like a backup that is cut short. */
-async function refuseUnused(fs: FileSystem, path: string, inUse: Checkpoint): Promise<void> {
-  if (snapshotIndexOf(basename(path)) === null) return;
+async function refuseUnnamed(fs: FileSystem, path: string): Promise<void> {
+  const directory = dirname(resolve(path));
+  if (snapshotIndexOf(basename(path)) === null || stateFileServer(`${basename(directory)}.json`) === null)
+    return;
   if ((await readSnapshotFile(fs, path).catch(nullIfExpected)) === null) return;
   throw new RaftKvError(
     "failedPrecondition",
-    `${path} cannot be checked, because its member does not use it: inspect ${inUse.path}`,
+    `${path} cannot be checked, because no state file names it: inspect ${dirname(directory)}`,
   );
 }
 

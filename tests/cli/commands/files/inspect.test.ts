@@ -201,7 +201,7 @@ test.each([PEER_HINT, EVENTS_FILE, SERIES_FILE])(
   },
 );
 
-test("a replaced checkpoint is called damaged only if it is", async () => {
+test("a checkpoint that no state file names is called damaged only if it is", async () => {
   await using directory = await temporaryDirectory();
   await createServerStorage(fs, directory.path, IDENTITY, { hardState: term(1) });
   const member = await Member.start(fs, undefined, directory.path);
@@ -214,7 +214,10 @@ test("a replaced checkpoint is called damaged only if it is", async () => {
   await member.checkpoint();
   await member.storage.close();
   await Bun.write(path, replaced);
-  expect(await failureLine(["inspect", path])).toMatch(/does not use it: inspect .*snapshot-3.jsonl$/);
+  const advice = `no state file names it: inspect ${directory.path}`;
+  expect(await failureLine(["inspect", path])).toEndWith(advice);
+  await Bun.file(`${directory.path}/server_1.json`).delete();
+  expect(await failureLine(["inspect", path])).toEndWith(advice);
   await flipBit(path, 30);
   expect((await runCommand(["inspect", path])).output.json).toMatchObject({
     content: null,
