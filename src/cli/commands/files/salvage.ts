@@ -35,7 +35,7 @@ export const salvageCommand = command({
       throw new UsageError(`${server} is not a state file, such as raft_state/server_0.json`);
     const fs = new OsFileSystem();
     const directory = `${dirname(server)}/${basename(server, ".json")}`;
-    const state = await latestState(fs, directory, await readState(fs, server, directory));
+    const { state, lostSnapshot } = await latestState(fs, directory, await readState(fs, server, directory));
     const machine = new KvStateMachine();
     const content =
       state.snapshot === null ? null : await readSnapshotFile(fs, `${directory}/${state.snapshot}`);
@@ -43,7 +43,11 @@ export const salvageCommand = command({
       content === null ? [] : await loadCheckpoint(fs, directory, content, state.segments ?? [], -1);
     if (content === null) machine.beginAt(state.identity.firstVersion);
     else machine.restore(content.state);
-    const logDamage = await replay(fs, directory, state, machine);
+    const replayDamage = await replay(fs, directory, state, machine);
+    const logDamage =
+      lostSnapshot === null
+        ? replayDamage
+        : `${directory}/${lostSnapshot}: it cannot be loaded, and the log ends before it`;
     const lost: JsonBytes[] = [];
     let keys = 0;
     const lines = storeLines(

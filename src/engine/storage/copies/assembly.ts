@@ -53,6 +53,8 @@ interface Directory {
   readonly path: string;
   readonly names: readonly string[];
   readonly state: ServerState;
+  /** Whether a damaged log file becomes the last one of an assembly, instead of ruling the assembly out. */
+  readonly stopsAtDamage: boolean;
 }
 
 interface Chain extends Pick<Assembly, "entries" | "last" | "end" | "isTorn" | "hasHole"> {
@@ -64,11 +66,12 @@ export async function* assemblies(
   fs: FileSystem,
   path: string,
   state: ServerState,
+  { stopsAtDamage }: Pick<Directory, "stopsAtDamage"> = { stopsAtDamage: false },
 ): AsyncGenerator<Assembly> {
   const names = (await fs.listDirectory(path)) ?? [];
   for (const name of new Set([state.snapshot, ...snapshotsAmong(names), null])) {
     if (name !== null && !names.includes(name)) continue;
-    const found = await assemble({ fs, path, names, state }, name).catch((error: unknown) => {
+    const found = await assemble({ fs, path, names, state, stopsAtDamage }, name).catch((error: unknown) => {
       if (isDamage(error)) return null;
       throw error;
     });
@@ -132,19 +135,23 @@ function provenIndexOf(name: string): LogIndex {
 }
 
 /** Resolves to the log files that continue `base` without a gap. Rejects with damage that reading a growing file does not explain. */
-async function logAfter({ fs, path, names, state }: Directory, base: SnapshotPosition): Promise<Chain> {
+async function logAfter(directory: Directory, base: SnapshotPosition): Promise<Chain> {
+  const { fs, path, names, state, stopsAtDamage } = directory;
   let chain: Chain = { names: [], entries: [], last: base, end: 0, isTorn: false, hasHole: false };
   let name = names.findLast((each) => isLogFile(each) && provenIndexOf(each) <= base.index);
   while (name !== undefined && names.includes(name) && !chain.names.includes(name)) {
     const bytes = await readNamed(fs, `${path}/${name}`);
     // The file was just created.
     if (bytes.length === 0 && provenIndexOf(name) === chain.last.index) break;
-    const { header, entries, end, damage, tornBytes } = readIntactPart(
-      `${path}/${name}`,
-      bytes,
-      state.identity,
-    );
-    if (damage !== null && !isUnfinished(bytes, end)) throw damage;
+    let part: ReturnType<typeof readIntactPart>;
+    try {
+      part = readIntactPart(`${path}/${name}`, bytes, state.identity);
+    } catch (error) {
+      if (stopsAtDamage && isDamage(error)) return { ...chain, names: [...chain.names, name] };
+      throw error;
+    }
+    const { header, entries, end, damage, tornBytes } = part;
+    if (damage !== null && !stopsAtDamage && !isUnfinished(bytes, end)) throw damage;
     const known = chain.last.index - provenIndexOf(name);
     const previousTerm = known === 0 ? header.previousTerm : entries[known - 1]?.term;
     if (header.firstIndex !== numberIn(name) || previousTerm !== chain.last.term) break;

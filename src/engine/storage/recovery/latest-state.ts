@@ -1,31 +1,107 @@
-/** Finds out which files of a stopped server are the latest, when its state file may be an older one that was put back. */
+/**
+ * Chooses the snapshot and log files of a stopped server that can be read furthest. The state file and its copy only propose some:
+ * either may be older than the other files, or name files that are lost.
+ */
 import { nullIfExpected } from "../../../base/errors.ts";
-import { completeAssembly } from "../copies/assembly.ts";
+import { endsBefore, ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
+import { assemblies } from "../copies/assembly.ts";
 import type { FileSystem } from "../fs/file-system.ts";
+import { readIntactPart } from "../log/log-file.ts";
 import { logFileName, snapshotIndexOf } from "../server-files.ts";
+import { closeSegments, loadCheckpoint } from "../snapshot/checkpoint-loading.ts";
+import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
 import { isOlderThanCopy, readStateCopy, type ServerState } from "../state-file.ts";
+import { readNamed } from "./log-recovery.ts";
 
-/** Resolves to `state`, unless its copy or the directory has later files. A log file that is named and lost stays named. */
+export interface LatestState {
+  /** Later log files that a state file names stay named, so that the reader finds the loss. */
+  readonly state: ServerState;
+  /** The name of a snapshot that has later entries, and cannot be read; null if the state files name none. */
+  readonly lostSnapshot: string | null;
+}
+
+interface Candidate {
+  readonly state: ServerState;
+  readonly last: SnapshotPosition;
+}
+
+/** If nothing can be read, the result names files whose errors say why. */
 export async function latestState(
   fs: FileSystem,
   directory: string,
-  state: ServerState,
-): Promise<ServerState> {
-  const copy = await readStateCopy(fs, directory);
-  const isOwn =
-    copy?.identity.clusterId === state.identity.clusterId &&
-    copy.identity.serverId === state.identity.serverId;
-  const named = isOwn && !isOlderThanCopy(copy, state) && namesLaterFiles(copy, state) ? copy : state;
-  const found = await completeAssembly(fs, directory, named).catch(nullIfExpected);
-  if (found === null || !namesLaterFiles(found.state, named)) return named;
-  const next = logFileName(found.last.index + 1);
+  saved: ServerState,
+): Promise<LatestState> {
+  const stateFiles = latestFirst(saved, await readStateCopy(fs, directory));
+  const [named = saved] = stateFiles;
+  let best: Candidate | null = null;
+  for await (const each of candidates(fs, directory, named, stateFiles))
+    if (endsBefore(best?.last ?? ORIGIN, each.last)) best = each;
+  if (best === null) return { state: named, lostSnapshot: null };
+  const { state, last } = best;
+  const later = named.log.filter((name) => name > logFileName(last.index));
   return {
-    ...found.state,
-    log: [...new Set([...found.state.log, ...named.log.filter((name) => name >= next)])],
+    state: { ...state, log: [...new Set([...state.log, ...later])] },
+    lostSnapshot: snapshotIndexIn(named) > last.index ? named.snapshot : null,
   };
 }
 
-function namesLaterFiles(a: ServerState, b: ServerState): boolean {
-  const lead = (snapshotIndexOf(a.snapshot ?? "") ?? 0) - (snapshotIndexOf(b.snapshot ?? "") ?? 0);
-  return lead === 0 ? (a.log.at(-1) ?? "") > (b.log.at(-1) ?? "") : lead > 0;
+function latestFirst(saved: ServerState, copy: ServerState | null): readonly ServerState[] {
+  if (copy?.identity.serverId !== saved.identity.serverId || isOlderThanCopy(copy, saved)) return [saved];
+  const lead = snapshotIndexIn(copy) - snapshotIndexIn(saved);
+  const isLater = lead === 0 ? (copy.log.at(-1) ?? "") > (saved.log.at(-1) ?? "") : lead > 0;
+  // The copy has another cluster after a forced start. Only its files can show that it belongs here.
+  return isLater && copy.identity.clusterId === saved.identity.clusterId ? [copy, saved] : [saved, copy];
+}
+
+async function* candidates(
+  fs: FileSystem,
+  directory: string,
+  named: ServerState,
+  stateFiles: readonly ServerState[],
+): AsyncGenerator<Candidate> {
+  for (const state of stateFiles) {
+    const base = await checkedSnapshotEnd(fs, directory, state).catch(nullIfExpected);
+    if (base !== null) yield { state, last: await readableEnd(fs, directory, state, base) };
+  }
+  try {
+    yield* assemblies(fs, directory, named, { stopsAtDamage: true });
+  } catch (error) {
+    // A foreign or unreadable file ends the search.
+    nullIfExpected(error);
+  }
+}
+
+/** Rejects unless the snapshot and its keys can be loaded. */
+async function checkedSnapshotEnd(
+  fs: FileSystem,
+  directory: string,
+  { snapshot, segments = [] }: ServerState,
+): Promise<SnapshotPosition> {
+  if (snapshot === null) return ORIGIN;
+  const content = await readSnapshotFile(fs, `${directory}/${snapshot}`);
+  await closeSegments(await loadCheckpoint(fs, directory, content, segments, -1));
+  return content.info.position;
+}
+
+async function readableEnd(
+  fs: FileSystem,
+  directory: string,
+  { log, identity }: ServerState,
+  base: SnapshotPosition,
+): Promise<SnapshotPosition> {
+  let last = base;
+  for (const path of log.map((name) => `${directory}/${name}`)) {
+    const part = await readNamed(fs, path)
+      .then((bytes) => readIntactPart(path, bytes, identity))
+      .catch(nullIfExpected);
+    if (part === null || part.header.firstIndex > last.index + 1) break;
+    const entry = part.entries.at(-1);
+    if (entry !== undefined && entry.index > last.index) last = entry;
+    if (part.damage !== null) break;
+  }
+  return last;
+}
+
+function snapshotIndexIn({ snapshot }: ServerState): number {
+  return snapshotIndexOf(snapshot ?? "") ?? 0;
 }

@@ -3,7 +3,7 @@
  * under writes. The result may lack a vote, which neither a new cluster nor a backup needs. Changes nothing, so the server cannot vote with it.
  */
 import { expectedError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
-import { endsBefore, ORIGIN } from "../../raft/snapshot-position.ts";
+import { endsBefore, ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { completeAssembly, type Assembly } from "../copies/assembly.ts";
 import { assembleCopy, findCopy } from "../copies/copied-files.ts";
 import type { FileSystem } from "../fs/file-system.ts";
@@ -40,10 +40,10 @@ export async function readSurvivingFiles(
     .then((content) => load(content, null))
     .catch(expectedError);
   if (!(found instanceof RaftKvError)) {
-    const { lostEnd, last } = found.log;
+    const { lostEnd } = found.log;
     if (lostEnd === null && !missesSnapshot(found)) return found;
     const longer = (await readAssembled(fs, files).catch(nullIfExpected)) ?? (await readLatest(fs, files));
-    if (longer === null || !endsBefore(last, longer.log.last)) return found;
+    if (longer === null || !endsBefore(endOf(found), endOf(longer))) return found;
     await closeSegments(found.segments);
     return load(longer, lostEnd?.what ?? `${files.stateFile}: it does not name the latest snapshot`);
   }
@@ -93,12 +93,21 @@ async function readByStateCopy(fs: FileSystem, files: ServerFiles): Promise<Cont
 }
 
 async function readLatest(fs: FileSystem, files: ServerFiles): Promise<Content | null> {
-  const reading = readWithoutSegments(fs, files, (state) => latestState(fs, files.directory, state));
+  const reading = readWithoutSegments(fs, files, async (saved) => {
+    const { state, lostSnapshot } = await latestState(fs, files.directory, saved);
+    return lostSnapshot === null ? state : saved;
+  });
   const content = await reading.catch(nullIfExpected);
   return content && { ...content, leftOvers: { ...content.leftOvers, areCovered: false } };
 }
 
 /** An interrupted force leaves a checkpoint at the next index, which does not count. */
-function missesSnapshot({ leftOvers, log }: Content): boolean {
-  return leftOvers.names.some((name) => (snapshotIndexOf(name) ?? 0) > log.last.index + 1);
+function missesSnapshot(content: Content): boolean {
+  return content.leftOvers.names.some((name) => (snapshotIndexOf(name) ?? 0) > endOf(content).index + 1);
+}
+
+/** A log that has lost its end may end before its snapshot. */
+function endOf({ snapshot, log }: Content): SnapshotPosition {
+  const base = snapshot?.info.position ?? ORIGIN;
+  return endsBefore(log.last, base) ? base : log.last;
 }
