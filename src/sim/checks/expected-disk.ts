@@ -214,8 +214,9 @@ export class ExpectedDisk {
   /** P17: unless another voter vouches for it, a server may cut off a damaged end only if it abstains until its log is as up to date as it was. */
   #abstainsForEnd({ abstainsUntil, hasLostEnd }: HardState): boolean {
     if (abstainsUntil === null) return false;
-    // A server that has joined or rejoined waits for a committed index, whose term it may not know.
-    if (hasLostEnd !== true) return abstainsUntil.index > this.lastIndex;
+    // A server that has joined or rejoined waits for a committed index, or for an entry of a later term.
+    if (hasLostEnd !== true)
+      return abstainsUntil.index > this.lastIndex || abstainsUntil.term > this.lastTerm;
     return !endsBefore(abstainsUntil, { index: this.lastIndex, term: this.lastTerm });
   }
 

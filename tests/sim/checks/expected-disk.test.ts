@@ -213,5 +213,7 @@ test("P17: a rebuild may cut off only entries that the abstention covers", () =>
   expect(rebuiltWith(passed, [noop(1, 1), noop(2, 3)])).not.toThrow();
   expect(rebuiltWith(passed, [noop(1, 1)])).toThrow("entry 2");
   expect(rebuiltWith({ abstainsUntil: { index: 9, term: 1 } }, [noop(1, 1)])).not.toThrow();
-  expect(rebuiltWith({ abstainsUntil: { index: 1, term: 1 } }, [noop(1, 1)])).toThrow("entry 2");
+  expect(rebuiltWith({ abstainsUntil: { index: 1, term: 4 } }, [noop(1, 1)])).not.toThrow();
+  for (const term of [1, 3])
+    expect(rebuiltWith({ abstainsUntil: { index: 1, term } }, [noop(1, 1)])).toThrow("entry 2");
 });
