@@ -108,8 +108,9 @@ export class HealedCluster {
         voters.length >= MIN_SERVERS_TO_REPLACE_ONE &&
         this.voters.length === voters.filter((voter) => voter !== id).length;
       void server.repair();
-      // A rebuild may read the log of every member, file by file.
-      this.runUntil(CONVERGENCE_US + this.members.length * this.catchUpUs, () => !server.recovery.isRunning);
+      // A rebuild may try the snapshot of every member.
+      const allowedUs = CONVERGENCE_US + this.members.length * this.catchUpUs;
+      this.runUntil(allowedUs + (mustSucceed ? this.logReadingUs : 0), () => !server.recovery.isRunning);
       check("Damage is repaired", !mustSucceed || server.state.kind !== "refused", () => {
         return `server ${id} neither rebuilds its files nor rejoins: ${this.describe()}`;
       });
@@ -264,6 +265,15 @@ export class HealedCluster {
       messages * (network.latencyMaxUs + disk.latencyMaxUs) +
       (segments * OPERATIONS_PER_LOG_FILE + valueSegments * OPERATIONS_PER_VALUE_SEGMENT) * disk.latencyMaxUs
     );
+  }
+
+  /** How long a rebuild may take to read the logs of the others. It reads each file twice, with a round trip each time. */
+  get logReadingUs(): number {
+    const { servers, settings, checks } = this.cluster;
+    const files = servers.map(({ id, disk }) =>
+      Math.min(checks.diskOf(id).lastIndex, disk.usedBytes / settings.maxSegmentBytes),
+    );
+    return Math.max(...files) * 4 * settings.network.latencyMaxUs;
   }
 
   /** About how long it takes to send one entry to a follower, to write it there, and to reply. */

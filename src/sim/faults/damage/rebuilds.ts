@@ -46,7 +46,7 @@ export function damageMajority(healed: HealedCluster): void {
   for (let waitedUs = 0; !healed.runUntil(ATTEMPT_US, areRunning); waitedUs += ATTEMPT_US) {
     check(
       "Damage is repaired",
-      waitedUs < REBUILD_US + healed.catchUpUs,
+      waitedUs < REBUILD_US + healed.catchUpUs + healed.logReadingUs,
       () => `no rebuild: ${healed.describe()}`,
     );
     for (const victim of victims) void victim.repair();
