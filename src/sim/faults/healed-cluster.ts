@@ -234,7 +234,9 @@ export class HealedCluster {
 
   #agree(what: string): void {
     const allowedUs = CONVERGENCE_US + this.catchUpUs;
-    const agreeWithin = (durationUs: number): boolean => this.runUntil(durationUs, () => this.hasConverged);
+    // `runUntil` asks only after the steps of servers, but the last event may be a client's.
+    const agreeWithin = (durationUs: number): boolean =>
+      this.runUntil(durationUs, () => this.hasConverged) || this.hasConverged;
     check(
       "Convergence",
       // A client that has picked only servers outside the cluster gives up after its last attempt.

@@ -1,0 +1,15 @@
+/** Seeds with situations that fewer than one run in a thousand has. A change of the simulator may give them other runs. */
+import { expect } from "bun:test";
+import { raftkv } from "../cli/raftkv-process.ts";
+import { longTest } from "../long-test.ts";
+
+const SEEDS = {
+  775922947: "a rebuild reads many small log files over a slow network",
+  3194255293: "a client gives up just as the time for agreement ends",
+};
+
+for (const [seed, situation] of Object.entries(SEEDS))
+  longTest(`no property is violated when ${situation}`, async () => {
+    const { exitCode, stdout } = await raftkv(["simulate", "--seed", seed]);
+    expect(exitCode, stdout).toBe(0);
+  });
