@@ -66,6 +66,7 @@ export class ClaimListener {
   #stranger: string | null = null;
   #sinceMs: number | null = null;
   #calledBy: string | null = null;
+  #calledMs = 0;
   #claim: ClaimArgs | null = null;
 
   constructor(clock: Clock, isForOther: (claim: ClaimArgs) => boolean) {
@@ -75,7 +76,10 @@ export class ClaimListener {
 
   handlers(): Pick<Handlers<"KeyValueStore">, "AppendEntries" | "RequestVote" | "Claim"> {
     const called = async ({ clusterId }: Recipient): Promise<never> => {
-      if (clusterId !== "") this.#calledBy = clusterId;
+      if (clusterId !== "") {
+        this.#calledBy = clusterId;
+        this.#calledMs = this.#clock.nowMs();
+      }
       throw new RaftKvError("unavailable", "the server is being created");
     };
     const Claim = async (claim: ClaimArgs): Promise<Record<string, never>> => {
@@ -98,12 +102,13 @@ export class ClaimListener {
     if (this.#claim !== null) throw new ClaimedError(this.#claim);
   }
 
-  /** Returns whether no cluster has called since the first call of this, for long enough. Throws if one calls, and sends no claim. */
+  /** Returns whether no cluster has called for long enough. Throws if one keeps calling, and sends no claim. */
   isUncalled(): boolean {
     this.#sinceMs ??= this.#clock.nowMs();
     const waitedMs = this.#clock.nowMs() - this.#sinceMs;
     if (this.#calledBy === null || this.#calledBy === this.#stranger) return waitedMs >= LISTEN_MS;
-    if (waitedMs < CLAIM_MS) return false;
+    // A cluster that a stale name has led here may find its member before it sends a claim (N2).
+    if (this.#calledMs - this.#sinceMs < CLAIM_MS) return this.#clock.nowMs() - this.#calledMs >= CLAIM_MS;
     const how = "add its other members to --initial-cluster or --peers";
     throw new RaftKvError(
       "failedPrecondition",

@@ -73,11 +73,24 @@ test("P19: a valid claim ends the bootstrap", async () => {
   );
 });
 
-test("P19: a cluster that calls without a claim ends the bootstrap after twelve seconds", async () => {
+test("P19: a cluster that keeps calling without a claim ends the bootstrap after twelve seconds", async () => {
   const { peers, created, call } = bootstrapping(true);
   await call("RequestVote", { clusterId: "c" });
   expect(await peers.outcomeOf(created, 11_900)).toBe("pending");
+  await call("RequestVote", { clusterId: "c" });
+  expect(await peers.outcomeOf(created, 300)).toBe("pending");
+  await call("RequestVote", { clusterId: "c" });
   expect(await peers.outcomeOf(created, 300)).toContain("cluster c is running, and calls this server");
+});
+
+test("N2: a new single member starts twelve seconds after the last call of a cluster that sent no claim", async () => {
+  const { peers, created, call } = bootstrapping(true);
+  await peers.pass(2000);
+  await call("RequestVote", { clusterId: "c" });
+  expect(await peers.outcomeOf(created, 11_900)).toBe("pending");
+  expect(await peers.outcomeOf(created, 300)).toBeUndefined();
+  const { identity } = (await openServerStorage(peers.server.fs, "/state", 0)).recovered;
+  expect(identity.yieldsToClaims).toBe(true);
 });
 
 test("P19: a claimed server waits for the members of the claim, and never bootstraps again", async () => {
