@@ -198,7 +198,8 @@ class WaitingServer {
       if (this.#creation !== null) return this.#creation;
       // With other first members, a claim may come from the new cluster, just before its id.
       if (isLowest) this.#claims?.refuseClaimed();
-      if (isLowest && missing.length === 0 && (polled.length > 0 || this.#claims?.isUncalled() !== false)) {
+      const mayCreate = isLowest && missing.length === 0;
+      if (mayCreate && (polled.length > 0 || this.#claims?.isUncalled(this.#mayBeSecond) !== false)) {
         const versions = answersOf(outcomes).map((status) => reportedVersion(status.supportedVersion));
         const firstVersion = Math.min(SUPPORTED_VERSION, ...versions);
         const hasLongIds = firstVersion >= LONG_IDS_VERSION;
@@ -238,6 +239,10 @@ class WaitingServer {
     const found = listing.find(({ status }) => isOverdue || status.unstarted.some(isOwn));
     if (found !== undefined) throw this.#missedCluster(found.status.clusterId, found.member);
     if (isOverdue) this.#claims?.refuseClaimed();
+  }
+
+  get #mayBeSecond(): boolean {
+    return this.#claims !== null && this.#members.length === 1 && this.#backup === null;
   }
 
   get whyWaiting(): string {
@@ -283,6 +288,11 @@ class WaitingServer {
   async #createCluster(others: Configuration, drawn: DrawnIds): Promise<void> {
     const { clusterId } = drawn;
     this.#server.system.secretFile.create(this.#server.secretPath);
+    const calledBy = this.#claims?.calledBy ?? null;
+    if (calledBy !== null)
+      this.#log.warn("another cluster has called this address: check the data directory and DNS", {
+        calledBy,
+      });
     this.#log.info("creating the cluster", { clusterId, servers: this.#members.map(({ id }) => id) });
     await Promise.all(others.map((member) => this.#sendClusterId(member, drawn)));
     return this.#create(drawn);
@@ -320,13 +330,12 @@ class WaitingServer {
   #create({ clusterId, hasLongIds, firstVersion = LONG_IDS_VERSION }: DrawnIds): Promise<void> {
     const { id, addresses } = this.#server;
     const lowest = defined(this.#members[0], "a cluster has members");
-    const mayBeSecond = this.#claims !== null && this.#members.length === 1 && this.#backup === null;
     const identity: Identity = {
       clusterId,
       serverId: id,
       members: this.#members,
       ...(hasLongIds ? { ...NEW_CLUSTER, firstVersion } : {}),
-      ...(mayBeSecond ? { yieldsToClaims: true } : {}),
+      ...(this.#mayBeSecond ? { yieldsToClaims: true } : {}),
     };
     const beginning = this.#backup === null ? {} : restoredBeginning(this.#backup, identity);
     this.#creation = fetchSecret(this.#server, addresses.reached(lowest)).then(() =>

@@ -102,13 +102,23 @@ export class ClaimListener {
     if (this.#claim !== null) throw new ClaimedError(this.#claim);
   }
 
-  /** Returns whether no cluster has called for long enough. Throws if one keeps calling, and sends no claim. */
-  isUncalled(): boolean {
+  /** The id of the last cluster that has called; null if none has. */
+  get calledBy(): string | null {
+    return this.#calledBy;
+  }
+
+  /**
+   * Returns whether no cluster has called for long enough. Throws if one sends no claim, unless its calls end and the new cluster
+   * `yieldsToClaims`.
+   */
+  isUncalled(yieldsToClaims: boolean): boolean {
     this.#sinceMs ??= this.#clock.nowMs();
     const waitedMs = this.#clock.nowMs() - this.#sinceMs;
     if (this.#calledBy === null || this.#calledBy === this.#stranger) return waitedMs >= LISTEN_MS;
+    if (waitedMs < CLAIM_MS) return false;
     // A cluster that a stale name has led here may find its member before it sends a claim (N2).
-    if (this.#calledMs - this.#sinceMs < CLAIM_MS) return this.#clock.nowMs() - this.#calledMs >= CLAIM_MS;
+    if (yieldsToClaims && this.#calledMs - this.#sinceMs < CLAIM_MS)
+      return this.#clock.nowMs() - this.#calledMs >= CLAIM_MS;
     const how = "add its other members to --initial-cluster or --peers";
     throw new RaftKvError(
       "failedPrecondition",

@@ -1,16 +1,20 @@
-import { expect, mock, test } from "bun:test";
+import { expect, mock, spyOn, test } from "bun:test";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import type { Identity } from "../../../src/engine/storage/identity.ts";
 import { CLAIMED_MARK } from "../../../src/engine/storage/server-files.ts";
 import { openServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import { callOnce } from "../../../src/net/probe.ts";
 import { startOrRejoin, type KnownMember } from "../../../src/server/start/auto-rejoin.ts";
-import { bootstrap } from "../../../src/server/start/bootstrap.ts";
+import { bootstrap, EMPTY_ORIGIN } from "../../../src/server/start/bootstrap.ts";
 import { ClaimedError, claimHandler, ClaimListener } from "../../../src/server/start/claims.ts";
 import { ScriptedPeers, voters } from "./scripted-peers.ts";
 import type { CallContext } from "../../../src/api/rpc-server.ts";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
+import { openArchiveSource } from "../../../src/backup/restore-source.ts";
+import * as restoring from "../../../src/server/start/restoring.ts";
+import { countedReading } from "../../backup/archive/counted-reading.ts";
+import { memoryArchive, tenPuts } from "../../backup/archive/sample-archive.ts";
 
 const CLAIM = { clusterId: "c", id: 0, members: voters(0, 1, 2) };
 
@@ -19,9 +23,9 @@ const MISDIRECTED = {
   members: CLAIM.members.with(0, { id: 0, address: "other.test:2380", voter: true }),
 };
 
-function bootstrapping(autoRejoins: boolean) {
+function bootstrapping(autoRejoins: boolean, origin = EMPTY_ORIGIN) {
   const peers = new ScriptedPeers({ autoRejoins });
-  const created = bootstrap(peers.server, { members: voters(0), sharedFlags: "flags" }, peers.stop);
+  const created = bootstrap(peers.server, { members: voters(0), sharedFlags: "flags", origin }, peers.stop);
   const call = async (method: "Claim" | "RequestVote", request: object) => {
     await peers.pass(10);
     return peers.outcomeOf(
@@ -91,6 +95,18 @@ test("N2: a new single member starts twelve seconds after the last call of a clu
   expect(await peers.outcomeOf(created, 300)).toBeUndefined();
   const { identity } = (await openServerStorage(peers.server.fs, "/state", 0)).recovered;
   expect(identity.yieldsToClaims).toBe(true);
+  expect(peers.linesWith("warn")).toEqual([expect.stringContaining("another cluster has called")]);
+});
+
+test("P19: a single member restores no backup after a call, because it would not yield to a later claim", async () => {
+  const { store } = memoryArchive();
+  await tenPuts(store);
+  const source = { open: async () => store, clusterId: null, point: null };
+  const backup = await openArchiveSource(source, 0, countedReading(store));
+  using _ = spyOn(restoring, "openBackup").mockResolvedValue(backup);
+  const { peers, created, call } = bootstrapping(true, { ...EMPTY_ORIGIN, backupPath: "archive" });
+  await call("RequestVote", { clusterId: "c" });
+  expect(await peers.outcomeOf(created, 13_000)).toContain("cluster c is running, and calls this server");
 });
 
 test("P19: a claimed server waits for the members of the claim, and never bootstraps again", async () => {
