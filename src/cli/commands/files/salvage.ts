@@ -35,7 +35,11 @@ export const salvageCommand = command({
       throw new UsageError(`${server} is not a state file, such as raft_state/server_0.json`);
     const fs = new OsFileSystem();
     const directory = `${dirname(server)}/${basename(server, ".json")}`;
-    const { state, lostSnapshot } = await latestState(fs, directory, await readState(fs, server, directory));
+    const { state, snapshotDamage } = await latestState(
+      fs,
+      directory,
+      await readState(fs, server, directory),
+    );
     const machine = new KvStateMachine();
     const content =
       state.snapshot === null ? null : await readSnapshotFile(fs, `${directory}/${state.snapshot}`);
@@ -45,9 +49,9 @@ export const salvageCommand = command({
     else machine.restore(content.state);
     const replayDamage = await replay(fs, directory, state, machine);
     const logDamage =
-      lostSnapshot === null
+      snapshotDamage === null
         ? replayDamage
-        : `${directory}/${lostSnapshot}: it cannot be loaded, and the log ends before it`;
+        : `${snapshotDamage}; ${replayDamage ?? "the log ends before it"}`;
     const lost: JsonBytes[] = [];
     let keys = 0;
     const lines = storeLines(

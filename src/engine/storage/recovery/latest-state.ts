@@ -2,12 +2,13 @@
  * Chooses the snapshot and log files of a stopped server that can be read furthest. The state file and its copy only propose some:
  * either may be older than the other files, or name files that are lost.
  */
-import { nullIfExpected } from "../../../base/errors.ts";
+import { expectedError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
 import { endsBefore, ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { assemblies } from "../copies/assembly.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readIntactPart } from "../log/log-file.ts";
-import { logFileName, snapshotIndexOf } from "../server-files.ts";
+import { withoutAdvice } from "../refusal.ts";
+import { isLogFile, logFileName, snapshotIndexOf } from "../server-files.ts";
 import { closeSegments, loadCheckpoint } from "../snapshot/checkpoint-loading.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
 import { isOlderThanCopy, readStateCopy, type ServerState } from "../state-file.ts";
@@ -16,8 +17,8 @@ import { readNamed } from "./log-recovery.ts";
 export interface LatestState {
   /** Later log files that a state file names stay named, so that the reader finds the loss. */
   readonly state: ServerState;
-  /** The name of a snapshot that has later entries, and cannot be read; null if the state files name none. */
-  readonly lostSnapshot: string | null;
+  /** Why a snapshot with later entries cannot be loaded; null if the state files name none. */
+  readonly snapshotDamage: string | null;
 }
 
 interface Candidate {
@@ -33,16 +34,34 @@ export async function latestState(
 ): Promise<LatestState> {
   const stateFiles = latestFirst(saved, await readStateCopy(fs, directory));
   const [named = saved] = stateFiles;
+  const names = (await fs.listDirectory(directory)) ?? [];
   let best: Candidate | null = null;
-  for await (const each of candidates(fs, directory, named, stateFiles))
+  for await (const each of candidates(fs, directory, named, stateFiles)) {
     if (endsBefore(best?.last ?? ORIGIN, each.last)) best = each;
-  if (best === null) return { state: named, lostSnapshot: null };
+    // An assembly from a replaced snapshot holds a long log in memory.
+    if (endsInLastFile(each, names)) break;
+  }
+  if (best === null) return { state: named, snapshotDamage: null };
   const { state, last } = best;
   const later = named.log.filter((name) => name > logFileName(last.index));
   return {
     state: { ...state, log: [...new Set([...state.log, ...later])] },
-    lostSnapshot: snapshotIndexIn(named) > last.index ? named.snapshot : null,
+    snapshotDamage: snapshotIndexIn(named) > last.index ? await whyUnused(fs, directory, named) : null,
   };
+}
+
+/** Returns whether the last entry is from the last log file, and after every snapshot. No other files lead further then. */
+function endsInLastFile({ state, last }: Candidate, names: readonly string[]): boolean {
+  const lastFile = names.findLast(isLogFile);
+  if (lastFile === undefined || !state.log.includes(lastFile) || logFileName(last.index) < lastFile)
+    return false;
+  return names.every((name) => (snapshotIndexOf(name) ?? 0) < last.index);
+}
+
+async function whyUnused(fs: FileSystem, directory: string, state: ServerState): Promise<string> {
+  const outcome = await checkedSnapshotEnd(fs, directory, state).catch(expectedError);
+  const cause = outcome instanceof RaftKvError ? ` (${withoutAdvice(outcome.message)})` : "";
+  return `${directory}/${state.snapshot}: it cannot be loaded${cause}`;
 }
 
 function latestFirst(saved: ServerState, copy: ServerState | null): readonly ServerState[] {

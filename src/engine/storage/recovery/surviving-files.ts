@@ -2,7 +2,7 @@
  * Reads the files of a stopped server, also if its state file does not describe them: it is damaged or outdated, or the directory was copied
  * under writes. The result may lack a vote, which neither a new cluster nor a backup needs. Changes nothing, so the server cannot vote with it.
  */
-import { expectedError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
+import { expectedError, isDamage, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
 import { endsBefore, ORIGIN, type SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { completeAssembly, type Assembly } from "../copies/assembly.ts";
 import { assembleCopy, findCopy } from "../copies/copied-files.ts";
@@ -52,7 +52,13 @@ export async function readSurvivingFiles(
     (await readAssembled(fs, files)) ?? (await readByStateCopy(fs, files)) ?? (await readLatest(fs, files));
   if (other === null) throw found;
   const leftOvers = { names: other.leftOvers.names, areCovered: other.leftOvers.names.length === 0 };
-  return load({ ...other, leftOvers }, withoutAdvice(found.message));
+  const why = withoutAdvice(found.message);
+  return load({ ...other, leftOvers }, why).catch(async (error: unknown) => {
+    // The copy of the state file may name the same lost segment.
+    const latest = isDamage(error) ? await readLatest(fs, files) : null;
+    if (latest === null || endsBefore(endOf(latest), endOf(other))) throw error;
+    return load(latest, why);
+  });
 }
 
 async function findAssembly(fs: FileSystem, files: ServerFiles): Promise<Assembly | null> {
@@ -94,8 +100,8 @@ async function readByStateCopy(fs: FileSystem, files: ServerFiles): Promise<Cont
 
 async function readLatest(fs: FileSystem, files: ServerFiles): Promise<Content | null> {
   const reading = readWithoutSegments(fs, files, async (saved) => {
-    const { state, lostSnapshot } = await latestState(fs, files.directory, saved);
-    return lostSnapshot === null ? state : saved;
+    const { state, snapshotDamage } = await latestState(fs, files.directory, saved);
+    return snapshotDamage === null ? state : saved;
   });
   const content = await reading.catch(nullIfExpected);
   return content && { ...content, leftOvers: { ...content.leftOvers, areCovered: false } };

@@ -1,0 +1,65 @@
+import { expect, spyOn, test } from "bun:test";
+import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
+import { forceServerStorage } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
+import { latestState } from "../../../../src/engine/storage/recovery/latest-state.ts";
+import { readStoppedServer } from "../../../../src/engine/storage/recovery/stopped-server.ts";
+import { logFileName, valueFileName } from "../../../../src/engine/storage/server-files.ts";
+import { decodeStateFile } from "../../../../src/engine/storage/state-file.ts";
+import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
+import { putMany } from "../../kv/command-arbitrary.ts";
+import { FILES, Member, RAISE, STATE_DIR } from "../sample-member.ts";
+import { read } from "./damaged-server.ts";
+
+const LOG = `${FILES.directory}/${logFileName(1)}`;
+const segmentPath = (part: "keys" | "values") => `${FILES.directory}/${valueFileName(1, part)}`;
+
+/** Resolves to a member with 20 keys, a checkpoint of 15 of them, and its whole log. */
+async function stoppedMember(): Promise<FileSystem> {
+  const member = await Member.create(new MemoryDisk().mount());
+  await member.write(RAISE);
+  let keys = 0;
+  const writeUpTo = async (count: number) => {
+    for (; keys < count; keys++) await member.write(putMany([[String(keys), "v".repeat(60)]]));
+  };
+  await writeUpTo(15);
+  await member.checkpoint(() => writeUpTo(20));
+  await member.storage.close();
+  return member.fs;
+}
+
+async function latest(fs: FileSystem) {
+  return latestState(fs, FILES.directory, decodeStateFile(FILES.stateFile, await read(fs, FILES.stateFile)));
+}
+
+function force(fs: FileSystem) {
+  return forceServerStorage(fs, STATE_DIR, 1, { clusterId: "b", bump: 0, check: async () => {} });
+}
+
+test("the log of intact files is read once", async () => {
+  const fs = await stoppedMember();
+  using reads = spyOn(fs, "readFile");
+  expect((await latest(fs)).state.snapshot).toBe("snapshot-16.jsonl");
+  expect(reads.mock.calls.filter(([path]) => path === LOG)).toHaveLength(1);
+});
+
+test.each(["keys", "values"] as const)("a whole log replaces a lost file of %s", async (part) => {
+  const fs = await stoppedMember();
+  await fs.removeFile(segmentPath(part));
+  const { entries, stateDamage } = await readStoppedServer(fs, STATE_DIR, 1);
+  expect([entries.length, stateDamage]).toEqual([21, expect.stringContaining(segmentPath(part))]);
+});
+
+test("B5: a cluster can be forced from a whole log beside a lost file of keys", async () => {
+  const fs = await stoppedMember();
+  await fs.removeFile(segmentPath("keys"));
+  expect(await force(fs)).toMatchObject({ keys: 20, lostEnd: null });
+  expect((await Member.start(fs)).machine.appliedIndex).toBe(22);
+});
+
+test("a log that ends before the checkpoint does not replace it, and the lost file is named", async () => {
+  const fs = await stoppedMember();
+  await fs.removeFile(segmentPath("keys"));
+  await fs.writeFile(LOG, (await read(fs, LOG)).subarray(0, 600));
+  expect((await latest(fs)).snapshotDamage).toContain(segmentPath("keys"));
+  await expect(force(fs)).rejects.toMatchObject({ code: "corruption" });
+});
