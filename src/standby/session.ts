@@ -26,7 +26,6 @@ export class Session implements Connected {
   readonly #condition: Condition;
   readonly #backlog: Backlog;
   readonly #guard: WatchGuard;
-  /** The last revision that the watch has delivered. */
   #received: Revision;
 
   /** The watch delivers the revisions after `start`. */
@@ -66,6 +65,11 @@ export class Session implements Connected {
       };
       await drain().catch(nullIfExpected);
     }
+  }
+
+  /** The last revision that the watch has delivered. The standby may not have it yet. */
+  get received(): Revision {
+    return this.#received;
   }
 
   /** Rejects with RaftKvError when the session ends. */

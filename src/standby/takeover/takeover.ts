@@ -227,7 +227,7 @@ export class Takeover implements Disposable {
       (await countKeys(source, revision)) === (await countKeys(this.#standby, revision)) &&
       (await new Comparison(source, this.#standby).isEqual(revision, "first"));
     const isStill = (await hasOnlyFence(source, fence)) && !(await hasChanged(session));
-    if (!isStill || claim.state.revision > revision) return this.#unseal(claim);
+    if (!isStill || session.received > revision) return this.#unseal(claim);
     if (isEqual) await claim.save({}, { kind: "copied", atMs: claim.timeMs });
     else await claim.save({ differentRevision: revision }, { kind: "changed" });
     requireIntact(claim.state);
