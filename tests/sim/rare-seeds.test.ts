@@ -6,6 +6,7 @@ import { longTest } from "../long-test.ts";
 const SEEDS = {
   775922947: "a rebuild reads many small log files over a slow network",
   1336361622: "the fence is lifted, and a write arrives during the last checks before the seal",
+  1923951126: "a source returns late, and is out of sight before a stop that nobody confirms",
   2737187342: "a stale name leads a cluster to a new server for only a moment",
   3194255293: "a client gives up just as the time for agreement ends",
 };

@@ -205,6 +205,10 @@ export class Takeovers {
     await this.#insist("the last member is stopped", () => source.clock.nowMs() >= endMs);
     hidden?.kill();
     source.cutOff.clear();
+    // A takeover waits for restarts before it refuses a source that was out of sight. The next one waits again.
+    const first = this.#running;
+    if (hidden !== null && !this.#confirms)
+      await this.#insist("the takeover ends", () => witness.isOpen || this.#running !== first);
     await this.#insist("the standby opens", () => witness.isOpen);
   }
 
