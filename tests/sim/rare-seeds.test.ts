@@ -7,6 +7,7 @@ const SEEDS = {
   775922947: "a rebuild reads many small log files over a slow network",
   1336361622: "the fence is lifted, and a write arrives during the last checks before the seal",
   1923951126: "a source returns late, and is out of sight before a stop that nobody confirms",
+  2485673553: "a learner loses its disk during a transfer, whose snapshot the leader keeps for a minute",
   2737187342: "a stale name leads a cluster to a new server for only a moment",
   3194255293: "a client gives up just as the time for agreement ends",
 };

@@ -1,5 +1,6 @@
 import { RECORD_HEAD_BYTES } from "../../engine/kv/store/value-segment.ts";
 import { ALL_KEYS } from "../../engine/kv/store/revision-store.ts";
+import { MAX_SILENCE_MS } from "../../engine/node/snapshots/snapshot-sender.ts";
 import { check } from "../checks/violation.ts";
 import { valueFileBytes } from "./file-damage.ts";
 import { CONVERGENCE_US, type HealedCluster } from "./healed-cluster.ts";
@@ -47,7 +48,9 @@ export function reclaimSpace(healed: HealedCluster): void {
     blocks.values().reduce((sum, start) => sum + stampBytes(start), 0);
   // The segment with the last change stays, and so does the one that is being filled with collected values.
   const maxBytes = MAX_FACTOR * liveBytes + 2 * segmentBytes;
-  const endUs = cluster.timeline.nowUs + CONVERGENCE_US + healed.catchUpUs;
+  // A transfer to a member that has stayed down keeps the files of its snapshot while it waits.
+  const heldUs = leader.node.status().configuration.length > members.length ? 1000 * MAX_SILENCE_MS : 0;
+  const endUs = cluster.timeline.nowUs + CONVERGENCE_US + healed.catchUpUs + heldUs;
   while (Math.max(...sizes()) > maxBytes) {
     check("Bounded files", cluster.timeline.nowUs < endUs, () => {
       return `${liveBytes} bytes are live, and the segments of the members take ${sizes().join(", ")} bytes`;
