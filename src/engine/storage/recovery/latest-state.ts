@@ -8,7 +8,7 @@ import { assemblies } from "../copies/assembly.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { readIntactPart } from "../log/log-file.ts";
 import { withoutAdvice } from "../refusal.ts";
-import { isLogFile, logFileName, snapshotIndexOf } from "../server-files.ts";
+import { logFileName, snapshotIndexOf, snapshotsAmong } from "../server-files.ts";
 import { closeSegments, loadCheckpoint } from "../snapshot/checkpoint-loading.ts";
 import { readSnapshotFile } from "../snapshot/snapshot-file.ts";
 import { isOlderThanCopy, readStateCopy, type ServerState } from "../state-file.ts";
@@ -34,13 +34,9 @@ export async function latestState(
 ): Promise<LatestState> {
   const stateFiles = latestFirst(saved, await readStateCopy(fs, directory));
   const [named = saved] = stateFiles;
-  const names = (await fs.listDirectory(directory)) ?? [];
   let best: Candidate | null = null;
-  for await (const each of candidates(fs, directory, named, stateFiles)) {
+  for await (const each of candidates(fs, directory, named, stateFiles))
     if (endsBefore(best?.last ?? ORIGIN, each.last)) best = each;
-    // An assembly from a replaced snapshot holds a long log in memory.
-    if (endsInLastFile(each, names)) break;
-  }
   if (best === null) return { state: named, snapshotDamage: null };
   const { state, last } = best;
   const later = named.log.filter((name) => name > logFileName(last.index));
@@ -48,14 +44,6 @@ export async function latestState(
     state: { ...state, log: [...new Set([...state.log, ...later])] },
     snapshotDamage: snapshotIndexIn(named) > last.index ? await whyUnused(fs, directory, named) : null,
   };
-}
-
-/** Returns whether the last entry is from the last log file, and after every snapshot. No other files lead further then. */
-function endsInLastFile({ state, last }: Candidate, names: readonly string[]): boolean {
-  const lastFile = names.findLast(isLogFile);
-  if (lastFile === undefined || !state.log.includes(lastFile) || logFileName(last.index) < lastFile)
-    return false;
-  return names.every((name) => (snapshotIndexOf(name) ?? 0) < last.index);
 }
 
 async function whyUnused(fs: FileSystem, directory: string, state: ServerState): Promise<string> {
@@ -83,7 +71,12 @@ async function* candidates(
     if (base !== null) yield { state, last: await readableEnd(fs, directory, state, base) };
   }
   try {
-    yield* assemblies(fs, directory, named, { stopsAtDamage: true });
+    const [newest] = snapshotsAmong((await fs.listDirectory(directory)) ?? []);
+    for await (const found of assemblies(fs, directory, named, { stopsAtDamage: true })) {
+      yield found;
+      // An older snapshot leads no further, and its assembly holds a long log in memory.
+      if (found.state.snapshot === newest) return;
+    }
   } catch (error) {
     // A foreign or unreadable file ends the search.
     nullIfExpected(error);

@@ -1,4 +1,5 @@
 import { expect, spyOn, test } from "bun:test";
+import { RaftKvError } from "../../../../src/base/errors.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import { forceServerStorage } from "../../../../src/engine/storage/recovery/forced-cluster.ts";
 import { latestState } from "../../../../src/engine/storage/recovery/latest-state.ts";
@@ -13,8 +14,8 @@ import { read } from "./damaged-server.ts";
 const LOG = `${FILES.directory}/${logFileName(1)}`;
 const segmentPath = (part: "keys" | "values") => `${FILES.directory}/${valueFileName(1, part)}`;
 
-/** Resolves to a member with 20 keys, a checkpoint of 15 of them, and its whole log. */
-async function stoppedMember(): Promise<FileSystem> {
+/** Resolves to a member with a checkpoint of its first 15 keys, and its whole log. */
+async function stoppedMember(total = 20): Promise<FileSystem> {
   const member = await Member.create(new MemoryDisk().mount());
   await member.write(RAISE);
   let keys = 0;
@@ -22,7 +23,7 @@ async function stoppedMember(): Promise<FileSystem> {
     for (; keys < count; keys++) await member.write(putMany([[String(keys), "v".repeat(60)]]));
   };
   await writeUpTo(15);
-  await member.checkpoint(() => writeUpTo(20));
+  await member.checkpoint(() => writeUpTo(total));
   await member.storage.close();
   return member.fs;
 }
@@ -35,11 +36,21 @@ function force(fs: FileSystem) {
   return forceServerStorage(fs, STATE_DIR, 1, { clusterId: "b", bump: 0, check: async () => {} });
 }
 
-test("the log of intact files is read once", async () => {
-  const fs = await stoppedMember();
-  using reads = spyOn(fs, "readFile");
+test.each([15, 20])("the search ends at an intact newest snapshot, with %d keys", async (total) => {
+  const fs = await stoppedMember(total);
+  const replaced = `${FILES.directory}/snapshot-5.jsonl`;
+  await fs.writeFile(replaced, Buffer.from("replaced"));
+  using reads = spyOn(fs, "openRead");
   expect((await latest(fs)).state.snapshot).toBe("snapshot-16.jsonl");
-  expect(reads.mock.calls.filter(([path]) => path === LOG)).toHaveLength(1);
+  const paths = reads.mock.calls.map(([path]) => path);
+  expect(paths).toContain(`${FILES.directory}/snapshot-16.jsonl`);
+  expect(paths).not.toContain(replaced);
+});
+
+test("the state file serves if the directory cannot be listed", async () => {
+  const fs = await stoppedMember();
+  spyOn(fs, "listDirectory").mockRejectedValue(new RaftKvError("corruption", "EIO"));
+  expect((await latest(fs)).state.snapshot).toBe("snapshot-16.jsonl");
 });
 
 test.each(["keys", "values"] as const)("a whole log replaces a lost file of %s", async (part) => {
