@@ -199,7 +199,7 @@ class WaitingServer {
       // With other first members, a claim may come from the new cluster, just before its id.
       if (isLowest) this.#claims?.refuseClaimed();
       const mayCreate = isLowest && missing.length === 0;
-      if (mayCreate && (polled.length > 0 || this.#claims?.isUncalled(this.#mayBeSecond) !== false)) {
+      if (mayCreate && (polled.length > 0 || this.#claims?.isUncalled(this.#yieldsToClaims) !== false)) {
         const versions = answersOf(outcomes).map((status) => reportedVersion(status.supportedVersion));
         const firstVersion = Math.min(SUPPORTED_VERSION, ...versions);
         const hasLongIds = firstVersion >= LONG_IDS_VERSION;
@@ -241,7 +241,7 @@ class WaitingServer {
     if (isOverdue) this.#claims?.refuseClaimed();
   }
 
-  get #mayBeSecond(): boolean {
+  get #yieldsToClaims(): boolean {
     return this.#claims !== null && this.#members.length === 1 && this.#backup === null;
   }
 
@@ -335,7 +335,7 @@ class WaitingServer {
       serverId: id,
       members: this.#members,
       ...(hasLongIds ? { ...NEW_CLUSTER, firstVersion } : {}),
-      ...(this.#mayBeSecond ? { yieldsToClaims: true } : {}),
+      ...(this.#yieldsToClaims ? { yieldsToClaims: true } : {}),
     };
     const beginning = this.#backup === null ? {} : restoredBeginning(this.#backup, identity);
     this.#creation = fetchSecret(this.#server, addresses.reached(lowest)).then(() =>

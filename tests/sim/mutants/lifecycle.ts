@@ -307,7 +307,7 @@ export const lifecycleMutants: readonly Mutant[] = [
     rule: "P19",
     what: "A member keeps its second cluster when the first one returns.",
     file: "src/server/start/bootstrap.ts",
-    find: "this.#mayBeSecond ? {",
+    find: "this.#yieldsToClaims ? {",
     replace: "false ? {",
     focus: among(3, "majorityUnmounted"),
   },
