@@ -6,7 +6,7 @@ import { summaryLines, withoutSkips } from "./summary.ts";
 const REPORT = `<?xml version="1.0"?><testsuites tests="4"><testsuite name="a &gt; b">
   <testcase name="ok > fine" time="0.1" />
   <testcase name="loud"><system-out>&lt;failure <![CDATA[<failure>]]></system-out></testcase>
-  <testcase name="bad" classname="b" file="tests/b.test.ts"><failure message="no">trace</failure></testcase>
+  <testcase name="bad" classname="b" file="tests/b.test.ts"><failure message="no&#10;  &quot;x&quot;">trace</failure></testcase>
   <testcase classname="tests.python.test_a" name="broken"><error message="setup">trace</error></testcase>
   <testcase name="ipv6"><skipped type="pytest.skip" message="no IPv6">test_a.py:3</skipped></testcase>
   <testcase name="later"><skipped /></testcase>
@@ -27,12 +27,12 @@ async function summaryOf(xml: string | null, status: number) {
   return summaryLines(readReport(`${directory.path}/report.xml`, status));
 }
 
-test("the summary names failed tests, counts skipped ones by their reason, and ignores captured output", async () => {
+test("the summary names failed tests with their errors, counts skipped ones by their reason, and ignores captured output", async () => {
   expect(await summaryOf(REPORT, 1)).toEqual([
     "skipped 1: no IPv6",
     "skipped 1: no reason is given",
-    "failed: tests/b.test.ts: b: bad",
-    "failed: tests.python.test_a: broken",
+    'failed: tests/b.test.ts: b: bad: no "x"',
+    "failed: tests.python.test_a: broken: setup",
     "2 passed, 2 failed, 2 skipped",
   ]);
 });

@@ -3,10 +3,12 @@ import { existsSync, readFileSync } from "node:fs";
 import { LONG_LABEL, needIn, withoutNeed } from "./labels.ts";
 
 export type TestResult = { readonly name: string } & (
-  { readonly outcome: "passed" | "failed" } | { readonly outcome: "skipped"; readonly reason: string }
+  | { readonly outcome: "passed" | "failed"; readonly message?: string }
+  | { readonly outcome: "skipped"; readonly reason: string }
 );
 
 const IS_LONG = "runs in make test-long";
+const MAX_MESSAGE_LENGTH = 600;
 
 /** Matches a test case with its children. Attribute values may contain ">". */
 const TEST_CASE = /<testcase((?:\s+[\w:.-]+="[^"]*")*)\s*(?:\/>|>([\s\S]*?)<\/testcase>)/g;
@@ -29,7 +31,7 @@ export function readReport(path: string, status: number): readonly TestResult[] 
 
 function resultOf(attributes: string, children: string): TestResult {
   const name = ["file", "classname", "name"].flatMap((key) => attribute(attributes, key) || []).join(": ");
-  if (/<(failure|error)\b/.test(children)) return { name, outcome: "failed" };
+  if (/<(failure|error)\b/.test(children)) return { name, outcome: "failed", message: failureIn(children) };
   if (!/<skipped\b/.test(children)) return { name, outcome: "passed" };
   const labelled = needIn(name) ?? (name.includes(LONG_LABEL) ? IS_LONG : null);
   return {
@@ -37,6 +39,14 @@ function resultOf(attributes: string, children: string): TestResult {
     outcome: "skipped",
     reason: labelled ?? attribute(children, "message") ?? "no reason is given",
   };
+}
+
+/** Returns the start of the failure's message, in one line. */
+function failureIn(children: string): string {
+  return (attribute(children, "message") ?? "")
+    .replaceAll(/(&#10;|\s)+/g, " ")
+    .replaceAll("&quot;", '"')
+    .slice(0, MAX_MESSAGE_LENGTH);
 }
 
 function attribute(text: string, key: string): string | null {

@@ -36,9 +36,13 @@ export function summaryLines(results: readonly TestResult[]): readonly string[] 
   const byReason = Map.groupBy(skipped, ({ reason }) => reason);
   return [
     ...Array.from(byReason, ([reason, tests]) => `skipped ${tests.length}: ${reason}`),
-    ...failed.map(({ name }) => `failed: ${name}`),
+    ...failed.map(failureLine),
     `${passed.length} passed, ${failed.length} failed, ${skipped.length} skipped`,
   ];
+}
+
+function failureLine({ name, message }: { readonly name: string; readonly message?: string }): string {
+  return message ? `failed: ${name}: ${message}` : `failed: ${name}`;
 }
 
 /** Prints the summary, and sets the exit code to 1 if a test has failed. */
