@@ -30,6 +30,7 @@ export const LONG_TESTS: Part = {
 /** All seeds are fixed here, so that a failure is caused by the commit. */
 export const LONG_PARTS: readonly Part[] = [
   LONG_TESTS,
+  { name: "night", minutes: 1, command: "bun test ./tests/server/recording/night.alone.ts", tools: NETWORKS },
   {
     name: "chaos",
     minutes: 2,

@@ -1,17 +1,21 @@
-/** Real members, each with its own network address and a small disk. */
-import { expect } from "bun:test";
+/**
+ * Real members, each with its own network address and a small disk. No other test runs beside this one: a member that gets no processor
+ * time for an election timeout is one more incident.
+ */
+import { expect, test } from "bun:test";
 import { Deployment } from "../../harness/deployment.ts";
-import { whyUnavailable } from "../../harness/network-namespaces.ts";
-import { CAN_MOUNT, SmallDisk } from "../../harness/small-disk.ts";
+import { SmallDisk } from "../../harness/small-disk.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { CLIENT_MACHINE } from "../../harness/layout.ts";
 import { linearizableGet, putAtLeader } from "../../harness/member-calls.ts";
-import { PATIENT } from "../../harness/settings.ts";
-import { longTest } from "../../long-test.ts";
-import { needs } from "../../needs.ts";
 
 const IDS = [0, 1, 2];
 const TOLERANCE_MS = 2000;
+const SETTINGS = `
+[Raft]
+election_timeout_min_ms = 1500
+election_timeout_max_ms = 2500
+`;
 /** A busy machine adds other kinds, such as slowDisk. */
 const KINDS = new Set([
   "crashed",
@@ -23,10 +27,15 @@ const KINDS = new Set([
   "userChanged",
 ]);
 
+interface Reply {
+  events: { kind: string; timeMs: number }[];
+  members: { error: string }[];
+}
+
 const without = (id: number) => IDS.filter((each) => each !== id);
 
 async function night(): Promise<void> {
-  await using cluster = await Deployment.create({ settings: PATIENT, namespaces: IDS.length });
+  await using cluster = await Deployment.create({ settings: SETTINGS, namespaces: IDS.length });
   const { network } = cluster;
   const disks: SmallDisk[] = [];
   cluster.defer(() => disks.forEach((disk) => disk.unmount()));
@@ -38,22 +47,29 @@ async function night(): Promise<void> {
     return stdout;
   };
   /** Reads the file, so that no member can tell that somebody looks. */
-  const recorded = (id: number, kind: string) =>
-    waitFor(`member ${id} has saved ${kind}`, async () =>
-      (await Bun.file(`${cluster.dataDirectory(id)}/server_${id}/events.jsonl`).text()).includes(`"${kind}"`),
-    );
+  const recorded = (id: number, kind: string, member = id) =>
+    waitFor(`member ${id} has saved ${kind} of member ${member}`, async () => {
+      const text = await Bun.file(`${cluster.dataDirectory(id)}/server_${id}/events.jsonl`).text();
+      return text
+        .split("\n")
+        .some((line) => line.includes(`"${kind}"`) && line.includes(`"member":${member}`));
+    });
   const expected: { event: object; fromMs: number; toMs: number }[] = [];
-  const step = async (event: object, act: () => unknown) => {
-    const fromMs = Date.now();
+  const step = async (event: object, act: () => unknown, fromMs = Date.now()) => {
     await act();
     expected.push({ event, fromMs, toMs: Date.now() });
   };
+  /** An election can end before the step that causes it. */
   const election = (cause: string, formerLeader: number) =>
-    step({ kind: "elected", cause, formerLeader }, () => cluster.leader(without(formerLeader)));
+    step(
+      { kind: "elected", cause, formerLeader },
+      () => cluster.leader(without(formerLeader)),
+      expected.at(-1)?.fromMs,
+    );
 
   await cluster.bootstrap(IDS);
   const first = await putAtLeader(cluster, IDS, "key", "evening");
-  for (const id of IDS) await recorded(id, "elected");
+  for (const id of IDS) await recorded(id, "elected", first);
   await Bun.sleep(500);
   const eveningMs = Date.now() - 250;
 
@@ -72,7 +88,8 @@ async function night(): Promise<void> {
   });
   await election("partition", second);
   await recorded(second, "noLeader");
-  await Bun.sleep(3000);
+  const { id: successor } = await cluster.leader(without(second));
+  await recorded(successor, "unreachable", second);
   network.heal();
   await linearizableGet(cluster, second, "key");
 
@@ -98,11 +115,12 @@ async function night(): Promise<void> {
   const morningMs = Date.now();
   await cluster.kill(IDS);
   for (const id of IDS) cluster.launch(id);
-  await cluster.leader(IDS);
+  for (const id of IDS) await linearizableGet(cluster, id, "key");
 
-  const { events }: { events: { kind: string; timeMs: number }[] } = JSON.parse(
-    await run("events", "--json"),
-  );
+  const { events } = await waitFor("every member hands in its journal", async () => {
+    const reply: Reply = JSON.parse(await run("events", "--json"));
+    return reply.members.every(({ error }) => error === "") && reply;
+  });
   const found = events.filter(
     ({ kind, timeMs }) => KINDS.has(kind) && timeMs >= eveningMs && timeMs < morningMs,
   );
@@ -111,9 +129,4 @@ async function night(): Promise<void> {
     expect(found[at]?.timeMs).toBeWithin(fromMs - TOLERANCE_MS, toMs + TOLERANCE_MS);
 }
 
-needs("mounts and network namespaces", CAN_MOUNT && whyUnavailable() === null).describe(
-  "raftkv events",
-  () => {
-    longTest("has each incident of a night once, in order, with its cause and time", night, 300_000);
-  },
-);
+test("raftkv events has each incident of a night once, in order, with its cause and time", night, 300_000);
