@@ -10,6 +10,7 @@ const SEEDS = {
   2485673553: "a learner loses its disk during a transfer, whose snapshot the leader keeps for a minute",
   2737187342: "a stale name leads a cluster to a new server for only a moment",
   3194255293: "a client gives up just as the time for agreement ends",
+  3877189192: "a misdirected write puts entries of an abandoned history into a log file",
 };
 
 for (const [seed, situation] of Object.entries(SEEDS))

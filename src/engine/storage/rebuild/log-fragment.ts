@@ -4,17 +4,27 @@
  * An entry of another member belongs to this member's log if
  *   - the same file has a later entry of this log, with the same index and term (Log Matching, Raft §5.3), or
  *   - this log has a later entry of the same term, because one leader has then appended both.
+ *
+ * A misdirected write can put intact records of replaced entries into a file. `withoutStrays` keeps them out of that proof.
  */
 import type { Entry, LogIndex, Term } from "../../raft/entry.ts";
+import type { SnapshotPosition } from "../../raft/snapshot-position.ts";
 import { withoutPadding } from "../log/log-file.ts";
 import { decodeLogRecord, END } from "../log/log-record.ts";
 import { decodeTextRecord } from "../text-record.ts";
 
-/** What is readable of one log file. */
-export interface LogFragment {
+/** Parts of one log. */
+export interface KnownEntries {
   readonly entries: Map<LogIndex, Entry>;
   /** Of the entries, and of the one before the file if the header is intact. */
   readonly terms: Map<LogIndex, Term>;
+}
+
+/** What is readable of one log file. */
+export interface LogFragment extends KnownEntries {
+  readonly firstIndex: LogIndex;
+  /** Whether the file has records that no log can have together. */
+  isMixed: boolean;
   /** Whether unreadable bytes follow the last entry. */
   hasDamagedEnd: boolean;
   lastIndex: LogIndex;
@@ -32,22 +42,50 @@ export interface LogSuffix {
 export function readFragment(name: string, file: Buffer): LogFragment {
   const bytes = withoutPadding(file);
   const lastIndex = Number(name.replaceAll(/\D/g, "")) - 1;
-  const fragment: LogFragment = { entries: new Map(), terms: new Map(), hasDamagedEnd: false, lastIndex };
+  const fragment: LogFragment = {
+    entries: new Map(),
+    terms: new Map(),
+    firstIndex: lastIndex + 1,
+    isMixed: false,
+    hasDamagedEnd: false,
+    lastIndex,
+  };
   let readableEnd = bytes.indexOf("\n") + 1;
   const header = JSON.parse(decodeTextRecord(bytes, 0, readableEnd - 1) ?? "null");
   if (header?.firstIndex === lastIndex + 1) fragment.terms.set(lastIndex, header.previousTerm);
   // The newline is not that of the header.
   if (bytes.subarray(0, readableEnd).includes(END)) readableEnd = 0;
+  const seen: SnapshotPosition[] = Array.from(fragment.terms, ([index, term]) => ({ index, term }));
   for (let start = readableEnd, end; (end = bytes.indexOf(END, start)) !== -1; start = end + 1) {
     // Zeroed bytes swallow the end of the record before the next one.
     start += bytes.subarray(start, end).lastIndexOf(0) + 1;
     const entry = decodeLogRecord(bytes, start, end)?.entry;
-    if (entry === undefined || entry.index <= fragment.lastIndex) continue;
+    if (entry === undefined || entry.index < fragment.firstIndex) continue;
+    seen.push(entry);
+    if (entry.index <= fragment.lastIndex) continue;
     add(fragment, entry);
     readableEnd = end + 1;
   }
   fragment.hasDamagedEnd = readableEnd < bytes.length;
+  fragment.isMixed = !fitOneLog(seen);
   return fragment;
+}
+
+/** In a log, each index has one term, and terms never fall. */
+function fitOneLog(positions: readonly SnapshotPosition[]): boolean {
+  return positions
+    .toSorted((a, b) => a.index - b.index || b.term - a.term)
+    .every(({ term }, at, sorted) => term >= (sorted[at - 1]?.term ?? 0));
+}
+
+/** Takes the files of one log, in order. Leaves out the mixed ones, and the entries that belong into a later file. */
+export function withoutStrays(log: readonly LogFragment[]): readonly KnownEntries[] {
+  return log.flatMap(({ entries, terms, isMixed }, at) => {
+    const end = log[at + 1]?.firstIndex ?? Infinity;
+    const within = <Value>(all: Map<LogIndex, Value>): Map<LogIndex, Value> =>
+      new Map(all.entries().filter(([index]) => index < end));
+    return isMixed ? [] : { entries: within(entries), terms: within(terms) };
+  });
 }
 
 /** Returns whether the end of the file is readable, so that no entry can have followed `lastIndex`. */
@@ -58,16 +96,17 @@ export function hasIntactEnd({ terms, hasDamagedEnd, lastIndex }: LogFragment): 
 /** Returns as much of the log that ends at `lastIndex` as the fragments prove. */
 export function provenSuffix(
   lastIndex: LogIndex,
-  own: readonly LogFragment[],
-  others: readonly LogFragment[],
+  own: readonly KnownEntries[],
+  others: readonly KnownEntries[],
 ): LogSuffix {
   const [matching, all] = [new Set(own), [...own, ...others]];
   const entries: Entry[] = [];
   for (let index = lastIndex; ; index--) {
-    const laterTerm = entries.at(-1)?.term;
-    const proof = all.find(
-      (each) => each.terms.has(index) && (matching.has(each) || each.terms.get(index) === laterTerm),
-    );
+    const laterTerm = entries.at(-1)?.term ?? Infinity;
+    const proof = all.find((each) => {
+      const found = each.terms.get(index);
+      return found !== undefined && (matching.has(each) ? found <= laterTerm : found === laterTerm);
+    });
     const term = proof?.terms.get(index) ?? null;
     const holders = all.filter(({ terms }) => terms.get(index) === term);
     const entry = holders.find((each) => each.entries.has(index))?.entries.get(index);

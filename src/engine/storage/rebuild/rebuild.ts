@@ -37,7 +37,14 @@ import { decodeStateFile, encodeStateFile, type ServerState } from "../state-fil
 import type { SnapshotContent } from "../storage.ts";
 import { isMarkedDamaged } from "./damage.ts";
 import { localSource, readFrom, STATE_FILE, type FileSource } from "./file-source.ts";
-import { provenSuffix, readFragment, type LogFragment, type LogSuffix } from "./log-fragment.ts";
+import {
+  provenSuffix,
+  readFragment,
+  withoutStrays,
+  type KnownEntries,
+  type LogFragment,
+  type LogSuffix,
+} from "./log-fragment.ts";
 import { lastIndexBeforeDamage, type RecoverableState } from "./recoverable-state.ts";
 import { hasSum, intactCopy } from "./segment-copy.ts";
 import { mendedSnapshots } from "./snapshot-copy.ts";
@@ -85,11 +92,11 @@ export async function rebuildFiles(
     ),
   );
   const donors = [own, ...found.filter((donor) => donor !== null)];
-  const fragments = (await Promise.all(donors.slice(1).map(fragmentsOf))).flat();
+  const fragments = (await Promise.all(donors.slice(1).map(fragmentsOf))).flatMap(withoutStrays);
   const lastIndex = lastIndexBeforeDamage(recoverable);
   if (lastIndex === null) return false;
   const anchors = [...anchorAt(snapshotPosition), ...anchorAt(synced?.isExact === true ? synced : null)];
-  const suffix = provenSuffix(lastIndex, [...log, ...anchors], fragments);
+  const suffix = provenSuffix(lastIndex, [...withoutStrays(log), ...anchors], fragments);
   // A member that has ended for a damaged value would meet it again, so it first looks for a state without it (G11).
   const rebuild = { fs, files, own, donors, keepsDamage: !isMarkedDamaged(fs, files) };
   for (const donor of donors)
@@ -136,10 +143,10 @@ async function fragmentsOf({ source, state }: Donor): Promise<readonly LogFragme
 }
 
 /** The last entry of the member's snapshot, and the marked one, belong to its log, also if no log file has them. */
-function anchorAt(position: SnapshotPosition | null): readonly LogFragment[] {
+function anchorAt(position: SnapshotPosition | null): readonly KnownEntries[] {
   if (position === null) return [];
   const terms = new Map([[position.index, position.term]]);
-  return [{ entries: new Map(), terms, hasDamagedEnd: false, lastIndex: position.index }];
+  return [{ entries: new Map(), terms }];
 }
 
 function indexOf({ state }: Donor): LogIndex | null {

@@ -2,6 +2,7 @@
 import { expect, test } from "bun:test";
 import type { Entry } from "../../../../src/engine/raft/entry.ts";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
+import { END, LogRecords } from "../../../../src/engine/storage/log/log-record.ts";
 import { correctStateFile, findDamage, markDamaged } from "../../../../src/engine/storage/rebuild/damage.ts";
 import { countRebuilds, keepDamagedFile } from "../../../../src/engine/storage/rebuild/damaged-files.ts";
 import { localSource } from "../../../../src/engine/storage/rebuild/file-source.ts";
@@ -120,6 +121,31 @@ test("two members with different damaged entries rebuild each other, and not fro
   expect([await rebuild(a, behind, b), await rebuild(b, behind, a)]).toEqual([true, true]);
   await expectWhole(a);
   await expectWhole(b);
+});
+
+/** Puts entries that the log no longer has in place of a record, as a misdirected write does. */
+const misdirect = (record: number, stray: readonly Entry[]) => (bytes: Buffer) => {
+  const records = new LogRecords();
+  for (const entry of stray) records.add({ entry, followsSync: true });
+  const start = recordStart(bytes, record);
+  return Buffer.concat([bytes.subarray(0, start), Buffer.of(END), records.bytes, bytes.subarray(start + 20)]);
+};
+
+test.each([
+  ["has the first index of a later file", FIRST, misdirect(1, puts(8, 1, 1))],
+  ["has an index within a later file", MIDDLE, misdirect(1, puts(9, 1, 1))],
+  ["hides an entry of its file", LAST, misdirect(1, puts(8, 2, 1))],
+  ["follows a later term", LAST, misdirect(2, puts(9, 1, 1))],
+  ["has a later term than the next file", FIRST, misdirect(4, puts(4, 1, 2))],
+])("a stray entry stays out of the log if it %s", async (_, path, change) => {
+  const fs = await serverWith(path, change);
+  expect(await rebuild(fs, await server())).toBe(true);
+  await expectWhole(fs);
+});
+
+test("a stray entry in the file of another member does not fill a gap", async () => {
+  const fs = await serverWith(LAST, garble(2));
+  await expectWaits(fs, await serverWith(LAST, misdirect(2, puts(9, 1, 1))));
 });
 
 test("an entry of another leader does not fill a gap", async () => {
