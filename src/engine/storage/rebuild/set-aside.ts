@@ -65,7 +65,7 @@ export async function setAside(fs: FileSystem, files: ServerFiles, names: readon
   await fs.syncDirectory(aside.stateDir);
 }
 
-/** Sets segments aside that an intact checkpoint replaces. */
+/** Sets files aside that an intact checkpoint replaces. */
 export async function setCollectedAside(
   fs: FileSystem,
   files: ServerFiles,

@@ -30,7 +30,7 @@ export interface LeftOvers {
   readonly names: readonly string[];
   /** Whether the named files have all their acknowledged data. Otherwise a start sets them aside. */
   readonly areCovered: boolean;
-  /** Those of segments from before the checkpoint. It covers them only if it has lost no value, which a start does not take the time to prove. */
+  /** Those with values from before the checkpoint. It covers them only if it has lost no value, which a start does not take the time to prove. */
   readonly collected?: readonly string[];
   /** The log files and checkpoints from before the named ones. A running member has such files (copies/lingering-files.ts). */
   readonly replaced?: readonly string[];
@@ -75,6 +75,12 @@ export async function findLeftOvers(
     isLogFile(name) ? name <= logFileName(base.index) : (snapshotIndexOf(name) ?? Infinity) <= snapshotIndex,
   );
   return { names, areCovered: areCovered || names.length === 0, collected, replaced };
+}
+
+/** For a checkpoint with a damaged segment: the log files that it has replaced may have the last copies of its values. */
+export function keepingReplacedLog(leftOvers: LeftOvers): LeftOvers {
+  const { collected = [], replaced = [] } = leftOvers;
+  return { ...leftOvers, collected: [...collected, ...replaced.filter(isLogFile)] };
 }
 
 /** Returns a line for each file that `clearLeftOvers` changes, except for those that every stop or crash leaves. */

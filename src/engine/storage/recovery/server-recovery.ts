@@ -11,7 +11,7 @@ import type { SnapshotContent, Recovered } from "../storage.ts";
 import { loadCheckpoint } from "../snapshot/checkpoint-loading.ts";
 import type { OpenSegment } from "../values/value-files.ts";
 import { lostEndError, readLog, readNamed, requireKnownTerm, type RecoveredLog } from "./log-recovery.ts";
-import { findLeftOvers, type LeftOvers, describeLeftOvers } from "./left-overs.ts";
+import { findLeftOvers, type LeftOvers, describeLeftOvers, keepingReplacedLog } from "./left-overs.ts";
 import type { Configuration } from "../../raft/configuration.ts";
 
 /** A start checks the newest values. Reading all would take as long as the store is large: the scrubber does that later. */
@@ -48,7 +48,7 @@ export async function readServer(
 /** Completes the result of `readWithoutSegments`. Rejects as `loadCheckpoint`. */
 export async function withSegments(
   fs: FileSystem,
-  { directory }: ServerFiles,
+  files: ServerFiles,
   content: Omit<ServerContent, "segments">,
   verifiedBytes: number = VERIFIED_BYTES,
   repairsValues: boolean = false,
@@ -56,10 +56,12 @@ export async function withSegments(
   const { snapshot, state } = content;
   if (snapshot === null) return { ...content, segments: [] };
   const numbers = state.segments ?? [];
-  return {
-    ...content,
-    segments: await loadCheckpoint(fs, directory, snapshot, numbers, verifiedBytes, repairsValues, true),
-  };
+  const { directory } = files;
+  const segments = await loadCheckpoint(fs, directory, snapshot, numbers, verifiedBytes, repairsValues, true);
+  if (segments.every(({ segment }) => segment.damage === null)) return { ...content, segments };
+  const leftOvers = keepingReplacedLog(content.leftOvers);
+  const repairs = [...new Set([...content.repairs, ...describeLeftOvers(files, leftOvers)])];
+  return { ...content, segments, leftOvers, repairs };
 }
 
 /** Rejects as `readServer`, except for a log that has lost its end. `revise` may name other files than the state file does. */

@@ -11,7 +11,7 @@ import { findDamage, isMarkedRetired, markRetired } from "../../../../src/engine
 import { localSource, readFrom } from "../../../../src/engine/storage/rebuild/file-source.ts";
 import { emptyFiles } from "../../../../src/engine/storage/rebuild/rebuild.ts";
 import { SpareCopies } from "../../../../src/engine/storage/rebuild/spare-copies.ts";
-import { valueFileName, STATE_COPY } from "../../../../src/engine/storage/server-files.ts";
+import { logFileName, valueFileName, STATE_COPY } from "../../../../src/engine/storage/server-files.ts";
 import { eraseServer } from "../../../../src/engine/storage/server-storage.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { putMany } from "../../kv/command-arbitrary.ts";
@@ -62,6 +62,29 @@ async function copiesIn(spares: SpareCopies, keys = KEYS) {
   await new Promise(setImmediate);
   return lookUp().map((copy) => (typeof copy === "string" ? copy : Buffer.from(copy).toString()));
 }
+
+test.each([
+  ["a start", (fs: FileSystem) => Member.start(fs)],
+  [
+    "a forced start",
+    (fs: FileSystem) =>
+      forceServerStorage(fs, STATE_DIR, 1, { clusterId: "b", bump: 0, check: async () => {} }),
+  ],
+])("P15: %s keeps a replaced log file while a segment is damaged", async (_, start) => {
+  const disk = new MemoryDisk();
+  const member = await Member.create(disk.mount());
+  await member.write(RAISE);
+  for (const key of KEYS) await member.write(putMany([[key, key.repeat(60)]]));
+  const path = `${FILES.directory}/${logFileName(1)}`;
+  const replaced = await read(member.fs, path);
+  await member.checkpoint();
+  disk.killAll();
+  const fs = disk.mount();
+  await fs.writeFile(path, replaced);
+  await fs.writeFile(FIRST_VALUES, new Uint8Array());
+  await start(fs);
+  expect(await copiesIn(new SpareCopies(fs, FILES, false))).toEqual(VALUES);
+});
 
 test("P15, G12: a member without a state file supplies all its values, before and after it rejoins", async () => {
   const fs = (await filledDisk()).mount();
