@@ -1,12 +1,14 @@
 /**
  * Delays the deletion of files that a checkpoint has replaced (P20). A tool that copies the directory of a running member lists it first. If a
  * listed checkpoint, log file or segment were gone when its turn comes, the copy would have neither that file nor its replacement.
+ *
+ * Log files stay longer while a segment is damaged, because they may have the last copies of its values (P15).
  */
 import { basename } from "node:path";
 import { nullIfExpected } from "../../../base/errors.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { removeFile } from "../fs/removal.ts";
-import { snapshotIndexOf } from "../server-files.ts";
+import { isLogFile, snapshotIndexOf } from "../server-files.ts";
 
 const MIB = 1024 * 1024;
 /** A file stays for MIN_MS, and for the time that copying the data takes at 20 MB/s. */
@@ -37,6 +39,7 @@ interface Lingering {
 export class LingeringFiles {
   /** The size of the checkpoint with its segments. */
   dataBytes = 0;
+  hasDamagedValues: () => boolean = () => false;
   readonly #parts: LingeringParts;
   /** The oldest first. */
   readonly #files = new Set<Lingering>();
@@ -57,11 +60,15 @@ export class LingeringFiles {
     this.#planSweep();
   }
 
-  /** Deletes all files. */
+  /** Deletes all files, except for spare ones. The next start decides about those. */
   async close(): Promise<void> {
     await this.#sweeping;
     this.#timer?.cancel();
-    for (const file of this.#files) await this.#delete(file);
+    for (const file of this.#files) if (!this.#isSpare(file)) await this.#delete(file);
+  }
+
+  #isSpare({ path }: Lingering): boolean {
+    return isLogFile(basename(path)) && this.hasDamagedValues();
   }
 
   #planSweep(): void {
@@ -76,13 +83,15 @@ export class LingeringFiles {
   async #sweep(): Promise<void> {
     const maxBytes = await this.#maxBytes();
     const dueMs = this.#parts.clock.nowMs() - MIN_MS - this.dataBytes / COPIED_BYTES_PER_MS;
-    // Checkpoints go last: they are small, and tools that sort by name read them after all segments.
-    const rankOf = ({ path, sinceMs }: Lingering): number =>
-      sinceMs <= dueMs ? 0 : 1 + Number(snapshotIndexOf(basename(path)) !== null);
-    const files = [...this.#files].toSorted((a, b) => rankOf(a) - rankOf(b));
+    const due = [...this.#files].filter(({ sinceMs }) => sinceMs <= dueMs);
+    const recent = [...this.#files].filter(({ sinceMs }) => sinceMs > dueMs);
+    // The newest go first: they are from after the damage.
+    const spare = due.filter((file) => this.#isSpare(file)).toReversed();
+    for (const file of due) if (!spare.includes(file)) await this.#delete(file);
+    const files = [...spare, ...recent.toSorted((a, b) => rankOf(a) - rankOf(b))];
     let bytes = files.reduce((sum, file) => sum + file.bytes, 0);
     for (const file of files) {
-      if (file.sinceMs > dueMs && bytes <= maxBytes) return;
+      if (bytes <= maxBytes) return;
       bytes -= file.bytes;
       await this.#delete(file);
     }
@@ -100,4 +109,9 @@ export class LingeringFiles {
       nullIfExpected,
     );
   }
+}
+
+/** Checkpoints go last: they are small, and tools that sort by name read them after all segments. */
+function rankOf({ path }: Lingering): number {
+  return Number(snapshotIndexOf(basename(path)) !== null);
 }

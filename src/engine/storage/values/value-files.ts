@@ -48,6 +48,8 @@ export class ValueFiles {
   readonly #setAside: ((names: readonly string[]) => Promise<unknown>) | null;
   /** The numbers of collected segments whose damage has cost a value. */
   readonly #unreplaced = new Set<number>();
+  /** The numbers of closed segments that were damaged. The state file names them until the next checkpoint. */
+  readonly #damaged = new Set<number>();
   #named: readonly number[];
   readonly #holds = new Set<{ readonly numbers: readonly number[] }>();
   #nextNumber: number;
@@ -71,6 +73,7 @@ export class ValueFiles {
     this.#onDisk = new Set(this.#named);
     this.#nextNumber = this.#named.reduce((highest, number) => Math.max(highest, number), 0) + 1;
     this.adopt(named);
+    if (lingering !== undefined) lingering.hasDamagedValues = () => this.#hasDamage();
   }
 
   pathOf(number: number, part: SegmentPart): string {
@@ -174,6 +177,13 @@ export class ValueFiles {
     });
   }
 
+  #hasDamage(): boolean {
+    return (
+      this.#filed.keys().some(({ damage }) => damage !== null) ||
+      this.#named.some((number) => this.#damaged.has(number))
+    );
+  }
+
   #enqueue<T>(step: () => Promise<T>): Promise<T> {
     const result = this.#lastStep.then(step);
     this.#lastStep = result.catch(() => null);
@@ -226,6 +236,7 @@ export class ValueFiles {
       const filed = this.#filed.get(segment);
       if (filed?.values && segment.hasLostValues && !(await isAsWritten(segment, filed.values)))
         this.#unreplaced.add(filed.number);
+      if (filed !== undefined && segment.damage !== null) this.#damaged.add(filed.number);
       this.#filed.delete(segment);
       for (const file of [filed?.values?.file, ...Object.values(filed?.appenders ?? {})]) await file?.close();
     }

@@ -1,7 +1,10 @@
 import { expect, test } from "bun:test";
 import { LingeringFiles } from "../../../../src/engine/storage/copies/lingering-files.ts";
+import { logFileName, valueFileName } from "../../../../src/engine/storage/server-files.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { atSite } from "../../../server/recording/simulated-site.ts";
+import { putMany } from "../../kv/command-arbitrary.ts";
+import { FILES, Member, RAISE, STATE_DIR } from "../sample-member.ts";
 
 test("P20, G5: a replaced file stays until a copy can have read it, space is short, or the member stops", () =>
   atSite(1, async (site) => {
@@ -25,4 +28,42 @@ test("P20, G5: a replaced file stays until a copy can have read it, space is sho
     await replace();
     await lingering.close();
     expect(fs.exists("/a")).toBe(false);
+  }));
+
+test.each([true, false])(
+  "P15: a replaced log file outlasts the stop only if a segment is damaged (%p)",
+  (isDamaged) =>
+    atSite(1, async (site) => {
+      const fs = new MemoryDisk().mount();
+      const first = await Member.create(fs);
+      await first.write(RAISE);
+      for (const key of "abcdefghij") await first.write(putMany([[key, key.repeat(60)]]));
+      await first.checkpoint(async () => void (await first.write(putMany([["later", ""]]))));
+      await first.storage.close();
+      if (isDamaged) await fs.removeFile(`${FILES.directory}/${valueFileName(1, "values")}`);
+      const lingering = new LingeringFiles({ fs, clock: site.clock, freeBytes: async () => 1e10 });
+      const member = await Member.start(fs, undefined, STATE_DIR, lingering);
+      await member.checkpoint();
+      await site.sleep(60_000);
+      await member.storage.close();
+      expect(fs.exists(`${FILES.directory}/${logFileName(1)}`)).toBe(isDamaged);
+    }),
+);
+
+test("P15, G5: such files go after the repair, and the newest first if they take too much space", () =>
+  atSite(1, async (site) => {
+    const fs = new MemoryDisk().mount();
+    const lingering = new LingeringFiles({ fs, clock: site.clock, freeBytes: async () => 1e10 });
+    const namesAfter = (ms: number) => site.sleep(ms).then(() => fs.listDirectory("/"));
+    lingering.hasDamagedValues = () => true;
+    for (const name of [logFileName(1), logFileName(2), "other"]) {
+      await fs.writeFile(`/${name}`, Buffer.alloc(9));
+      await lingering.remove(`/${name}`);
+    }
+    expect(await namesAfter(60_000)).toEqual([logFileName(1), logFileName(2)]);
+    // Leaves 10 of the bytes that the files may take.
+    lingering.dataBytes = 10 - 256 * 1024 * 1024;
+    expect(await namesAfter(2000)).toEqual([logFileName(1)]);
+    lingering.hasDamagedValues = () => false;
+    expect(await namesAfter(2000)).toEqual([]);
   }));
