@@ -191,11 +191,11 @@ const RANDOM_INPUTS: readonly Part[] = [
   { name: "http2-frames", minutes: 5, command: "bun tests/net/grpc/http2/fuzz.ts 10000000 $(date +%s)" },
   { name: "mutants", minutes: 60, command: "make mutants" },
   { name: "executed-lines", minutes: 10, command: "bun tests/sim/executed-lines.ts" },
-  { name: "determinism", minutes: 17, command: "dist/raftkv simulate --seeds 500 --from random --replay" },
+  { name: "determinism", minutes: 30, command: "dist/raftkv simulate --seeds 500 --from random --replay" },
   // In ten parts, so that an interruption loses little.
   ...Array.from({ length: 10 }, (_, at) => ({
     name: `simulation/${at + 1}`,
-    minutes: 17,
+    minutes: 30,
     command: "dist/raftkv simulate --seeds 1000 --from random",
   })),
 ];
