@@ -102,6 +102,7 @@ async function createAndOpen(
     lingering: new LingeringFiles({
       fs,
       clock: system.clock,
+      log: server.log,
       freeBytes: () => freeDiskBytes(system, stateDirectory),
     }),
     maxLogFileBytes: logFileBytes((await system.diskSize(stateDirectory))?.totalBytes ?? 0),

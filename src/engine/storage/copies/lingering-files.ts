@@ -6,6 +6,7 @@
  */
 import { basename } from "node:path";
 import { nullIfExpected } from "../../../base/errors.ts";
+import type { Logger } from "../../../base/observability/logger.ts";
 import type { FileSystem } from "../fs/file-system.ts";
 import { removeFile } from "../fs/removal.ts";
 import { isLogFile, snapshotIndexOf } from "../server-files.ts";
@@ -26,6 +27,7 @@ interface LingeringParts {
     nowMs(): number;
     setTimer(delayMs: number, action: () => void): { cancel(): void };
   };
+  readonly log: Pick<Logger, "warn">;
   /** Resolves to null if the file system reports no size. */
   readonly freeBytes: () => Promise<number | null>;
 }
@@ -53,7 +55,9 @@ export class LingeringFiles {
   /** Deletes a file that the checkpoint in use covers, now or later. Its name must not be used again. */
   async remove(path: string): Promise<void> {
     const { fs, clock } = this.#parts;
-    const file = (await this.#maxBytes()) > 0 ? await fs.openRead(path).catch(nullIfExpected) : null;
+    const hasRoom = (await this.#maxBytes()) > 0;
+    if (!hasRoom) this.#warnIfSpare(path);
+    const file = hasRoom ? await fs.openRead(path).catch(nullIfExpected) : null;
     if (file === null) return removeFile(fs, path, "covered");
     await file.close();
     this.#files.add({ path, bytes: file.size, sinceMs: clock.nowMs() });
@@ -64,11 +68,18 @@ export class LingeringFiles {
   async close(): Promise<void> {
     await this.#sweeping;
     this.#timer?.cancel();
-    for (const file of this.#files) if (!this.#isSpare(file)) await this.#delete(file);
+    for (const file of this.#files) if (!this.#isSpare(file.path)) await this.#delete(file);
   }
 
-  #isSpare({ path }: Lingering): boolean {
+  #isSpare(path: string): boolean {
     return isLogFile(basename(path)) && this.hasDamagedValues();
+  }
+
+  #warnIfSpare(file: string): void {
+    if (this.#isSpare(file))
+      this.#parts.log.warn("no room to keep an old log file, which may have copies of damaged values", {
+        file,
+      });
   }
 
   #planSweep(): void {
@@ -83,16 +94,22 @@ export class LingeringFiles {
   async #sweep(): Promise<void> {
     const maxBytes = await this.#maxBytes();
     const dueMs = this.#parts.clock.nowMs() - MIN_MS - this.dataBytes / COPIED_BYTES_PER_MS;
-    const due = [...this.#files].filter(({ sinceMs }) => sinceMs <= dueMs);
-    const recent = [...this.#files].filter(({ sinceMs }) => sinceMs > dueMs);
-    // The newest go first: they are from after the damage.
-    const spare = due.filter((file) => this.#isSpare(file)).toReversed();
-    for (const file of due) if (!spare.includes(file)) await this.#delete(file);
-    const files = [...spare, ...recent.toSorted((a, b) => rankOf(a) - rankOf(b))];
+    const {
+      spare = [],
+      due = [],
+      recent = [],
+    } = Object.groupBy(this.#files, ({ path, sinceMs }) => {
+      if (this.#isSpare(path)) return "spare";
+      return sinceMs <= dueMs ? "due" : "recent";
+    });
+    for (const file of due) await this.#delete(file);
+    // Of the spare files, the newest go first: they are from after the damage.
+    const files = [...recent.toSorted((a, b) => rankOf(a) - rankOf(b)), ...spare.toReversed()];
     let bytes = files.reduce((sum, file) => sum + file.bytes, 0);
     for (const file of files) {
       if (bytes <= maxBytes) return;
       bytes -= file.bytes;
+      this.#warnIfSpare(file.path);
       await this.#delete(file);
     }
   }

@@ -6,11 +6,13 @@ import { atSite } from "../../../server/recording/simulated-site.ts";
 import { putMany } from "../../kv/command-arbitrary.ts";
 import { FILES, Member, RAISE, STATE_DIR } from "../sample-member.ts";
 
+const log = { warn() {} };
+
 test("P20, G5: a replaced file stays until a copy can have read it, space is short, or the member stops", () =>
   atSite(1, async (site) => {
     const fs = new MemoryDisk().mount();
     let freeBytes = 1e10;
-    const lingering = new LingeringFiles({ fs, clock: site.clock, freeBytes: async () => freeBytes });
+    const lingering = new LingeringFiles({ fs, clock: site.clock, log, freeBytes: async () => freeBytes });
     const replace = (): Promise<void> =>
       fs.writeFile("/a", Buffer.alloc(9)).then(() => lingering.remove("/a"));
     const staysFor = (ms: number): Promise<boolean> => site.sleep(ms).then(() => fs.exists("/a"));
@@ -41,7 +43,7 @@ test.each([true, false])(
       await first.checkpoint(async () => void (await first.write(putMany([["later", ""]]))));
       await first.storage.close();
       if (isDamaged) await fs.removeFile(`${FILES.directory}/${valueFileName(1, "values")}`);
-      const lingering = new LingeringFiles({ fs, clock: site.clock, freeBytes: async () => 1e10 });
+      const lingering = new LingeringFiles({ fs, clock: site.clock, log, freeBytes: async () => 1e10 });
       const member = await Member.start(fs, undefined, STATE_DIR, lingering);
       await member.checkpoint();
       await site.sleep(60_000);
@@ -53,7 +55,7 @@ test.each([true, false])(
 test("P15, G5: such files go after the repair, and the newest first if they take too much space", () =>
   atSite(1, async (site) => {
     const fs = new MemoryDisk().mount();
-    const lingering = new LingeringFiles({ fs, clock: site.clock, freeBytes: async () => 1e10 });
+    const lingering = new LingeringFiles({ fs, clock: site.clock, log, freeBytes: async () => 1e10 });
     const namesAfter = (ms: number) => site.sleep(ms).then(() => fs.listDirectory("/"));
     lingering.hasDamagedValues = () => true;
     for (const name of [logFileName(1), logFileName(2), "other"]) {
@@ -66,4 +68,37 @@ test("P15, G5: such files go after the repair, and the newest first if they take
     expect(await namesAfter(2000)).toEqual([logFileName(1)]);
     lingering.hasDamagedValues = () => false;
     expect(await namesAfter(2000)).toEqual([]);
+  }));
+
+test("P15, G5: other replaced files make room for such files, and each one that must go is logged", () =>
+  atSite(1, async (site) => {
+    const fs = new MemoryDisk().mount();
+    const logged: unknown[] = [];
+    let freeBytes = 1e10;
+    const lingering = new LingeringFiles({
+      fs,
+      clock: site.clock,
+      log: { warn: (_, fields) => logged.push(fields?.["file"]) },
+      freeBytes: async () => freeBytes,
+    });
+    const namesAfterReplacing = async (...names: string[]) => {
+      for (const name of names) {
+        await fs.writeFile(`/${name}`, Buffer.alloc(9));
+        await lingering.remove(`/${name}`);
+      }
+      await site.sleep(60_000);
+      return fs.listDirectory("/");
+    };
+    lingering.hasDamagedValues = () => true;
+    await namesAfterReplacing(logFileName(1));
+    // The limit, a sixteenth of the free space, is 64 MiB.
+    freeBytes = 2 ** 30;
+    await fs.writeFile("/large", Buffer.alloc(2 ** 26));
+    await lingering.remove("/large");
+    expect(await namesAfterReplacing(logFileName(2))).toEqual([1, 2].map(logFileName));
+    expect(logged).toEqual([]);
+
+    freeBytes = 1e8;
+    expect(await namesAfterReplacing(logFileName(3), "other")).toEqual([]);
+    expect(logged).toEqual([3, 2, 1].map((index) => `/${logFileName(index)}`));
   }));
