@@ -171,7 +171,6 @@ export async function openServerStorage(
 ): Promise<{ readonly storage: Storage; readonly recovered: Recovered }> {
   const files = serverFiles(stateDir, serverId);
   const { reserve, lingering } = options;
-  const releases = (): number => reserve?.releases ?? 0;
   const fs = reserve?.backing(plainFs) ?? plainFs;
   await requireServer(fs, files, serverId);
   const lock = await takeLock(fs, files, serverId);
@@ -202,7 +201,7 @@ export async function openServerStorage(
       if (!isOpen || whenFull === undefined) throw error;
       await whenFull(error);
     };
-    const retryingFs = retryingFileSystem(plainFs, drawOrWait, releases);
+    const retryingFs = retryingFileSystem(plainFs, drawOrWait, reserve);
     const { directory } = files;
     await clearLeftOvers(fs, files, leftOvers);
     await cutSegments(fs, valueFiles, segments);

@@ -9,8 +9,8 @@ export const fullDiskMutants: readonly Mutant[] = [
     rule: "P6",
     what: "A write that a full disk refused is reported as done.",
     file: "src/engine/storage/fs/retrying-file-system.ts",
-    find: "await truncate(size);\n          if (releases() === before) await whenFull(error);\n",
-    replace: "return truncate(size);\n",
+    find: "await undo();",
+    replace: "return undo();",
     focus: FULL_DISKS,
   },
   {
@@ -19,7 +19,7 @@ export const fullDiskMutants: readonly Mutant[] = [
     rule: "P6",
     what: "The part of an append that was written before the disk was full stays in front of the repeated append.",
     file: "src/engine/storage/fs/retrying-file-system.ts",
-    find: "          await truncate(size);\n",
+    find: "if (undo !== undefined) await undo();",
     replace: "",
     also: [
       {

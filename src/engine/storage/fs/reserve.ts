@@ -25,6 +25,11 @@ export class Reserve {
   onDrawn: () => void = () => {};
   /** The unit of the reserve's target size: 1 MiB, or less on the simulator's small disks. */
   readonly unitBytes: number;
+  /**
+   * The reserve does not grow while one of these is repeated. A call that space does not help, as on a disk without free inodes,
+   * would draw on it for ever, and never find the disk full.
+   */
+  readonly refusedCalls = new Set<object>();
   readonly #fs: FileSystem;
   readonly #path: string;
   #size = 0;
@@ -71,7 +76,7 @@ export class Reserve {
     const drawOrFail = async (error: RaftKvError): Promise<void> => {
       if (!(await this.draw(error))) throw error;
     };
-    return retryingFileSystem(fs, drawOrFail, () => this.#releases);
+    return retryingFileSystem(fs, drawOrFail, this);
   }
 
   /** Brings the size nearer to what `sizeFor` returns for the present one, as far as the disk allows. */
@@ -79,6 +84,7 @@ export class Reserve {
     return this.#change(async (file) => {
       const size = Math.min(sizeFor(file.size), file.size + MAX_GROWTH_BYTES);
       if (size < file.size) return this.#cut(file, size);
+      if (this.refusedCalls.size > 0) return;
       while (file.size < size) await file.append((noise ??= makeNoise()).subarray(0, size - file.size));
     });
   }

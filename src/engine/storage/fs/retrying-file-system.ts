@@ -4,21 +4,23 @@ import type { AppendFile, FileSystem } from "./file-system.ts";
 /** Resolves when it is time to repeat a call that failed with `error`, a "diskFull". Rejects to give up. */
 export type WhenFull = (error: RaftKvError) => Promise<void>;
 
-type Repeat = <T>(call: () => Promise<T>) => Promise<T>;
+/** What frees space for refused calls: see reserve.ts. */
+interface SpaceSource {
+  /** How often space was freed. If that has happened during a call, its failure is outdated, and it is repeated at once. */
+  readonly releases: number;
+  /** Has each call from its first refusal until it ends. */
+  readonly refusedCalls: Set<object>;
+}
+
+type Repeat = <T>(call: () => Promise<T>, undo?: () => Promise<void>) => Promise<T>;
 
 /**
  * Returns a view of `fs` in which no call fails with "diskFull". A call that finds no free disk space, or no free file
  * descriptor, is undone and repeated until it succeeds. So the storage of a running server need not know: its writes take
  * longer while the disk is full, and are not acknowledged before they are done.
- *
- * `releases` counts how often space was freed. If that has happened during a call, its failure is outdated, and it is repeated at once.
  */
-export function retryingFileSystem(
-  fs: FileSystem,
-  whenFull: WhenFull,
-  releases: () => number = () => 0,
-): FileSystem {
-  const repeat: Repeat = (call) => repeatWhileFull(whenFull, releases, call);
+export function retryingFileSystem(fs: FileSystem, whenFull: WhenFull, source?: SpaceSource): FileSystem {
+  const repeat: Repeat = (call, undo) => repeatWhileFull(whenFull, source, call, undo);
   return {
     bootId: () => fs.bootId(),
     exists: (path) => fs.exists(path),
@@ -35,31 +37,25 @@ export function retryingFileSystem(
     syncDirectory: (path) => repeat(() => fs.syncDirectory(path)),
     openRead: (path, staysOnDisk) => repeat(() => fs.openRead(path, staysOnDisk)),
     openAppend: async (path, paddingBytes) =>
-      retryingFile(await repeat(() => fs.openAppend(path, paddingBytes)), whenFull, releases),
+      retryingFile(await repeat(() => fs.openAppend(path, paddingBytes)), repeat),
     lock: (path) => repeat(() => fs.lock(path)),
   };
 }
 
-function retryingFile(file: AppendFile, whenFull: WhenFull, releases: () => number): AppendFile {
+function retryingFile(file: AppendFile, repeat: Repeat): AppendFile {
   // File systems that copy on write need space even to cut a file.
-  const truncate = (size: number): Promise<void> =>
-    repeatWhileFull(whenFull, releases, () => file.truncate(size));
+  const truncate = (size: number): Promise<void> => repeat(() => file.truncate(size));
   return {
     get size() {
       return file.size;
     },
     // A part that was written before the disk was full is undone.
-    async append(data) {
-      for (const { size } = file; ;) {
-        const before = releases();
-        try {
-          return await file.append(data);
-        } catch (error) {
-          if (!isDiskFull(error)) throw error;
-          await truncate(size);
-          if (releases() === before) await whenFull(error);
-        }
-      }
+    append(data) {
+      const { size } = file;
+      return repeat(
+        () => file.append(data),
+        () => truncate(size),
+      );
     },
     pad: (byteLength) => file.pad(byteLength),
     overwrite: (data) => file.overwrite(data),
@@ -72,16 +68,23 @@ function retryingFile(file: AppendFile, whenFull: WhenFull, releases: () => numb
 
 async function repeatWhileFull<T>(
   whenFull: WhenFull,
-  releases: () => number,
+  source: SpaceSource | undefined,
   call: () => Promise<T>,
+  undo?: () => Promise<void>,
 ): Promise<T> {
-  for (;;) {
-    const before = releases();
-    try {
-      return await call();
-    } catch (error) {
-      if (!isDiskFull(error)) throw error;
-      if (releases() === before) await whenFull(error);
+  try {
+    for (;;) {
+      const before = source?.releases;
+      try {
+        return await call();
+      } catch (error) {
+        if (!isDiskFull(error)) throw error;
+        source?.refusedCalls.add(call);
+        if (undo !== undefined) await undo();
+        if (source?.releases === before) await whenFull(error);
+      }
     }
+  } finally {
+    source?.refusedCalls.delete(call);
   }
 }

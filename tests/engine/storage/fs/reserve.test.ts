@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { retryingFileSystem } from "../../../../src/engine/storage/fs/retrying-file-system.ts";
+import { RaftKvError } from "../../../../src/base/errors.ts";
 import { Reserve } from "../../../../src/engine/storage/fs/reserve.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 
@@ -11,10 +11,7 @@ test.each([false, true])(
     await fs.makeDirectory("d");
     const reserve = new Reserve(fs, "d", async () => disk.freeBytes, 400);
     await reserve.resize(() => 1000);
-    const drawOrFail = async (error: Parameters<Reserve["draw"]>[0]): Promise<void> => {
-      if (!(await reserve.draw(error))) throw error;
-    };
-    const drawing = retryingFileSystem(fs, drawOrFail, () => reserve.releases);
+    const drawing = reserve.backing(fs);
     const files = await Promise.all(["d/a", "d/b", "d/c"].map((path) => drawing.openAppend(path)));
     disk.copiesOnWrite = copies;
     disk.capacityBytes = disk.usedBytes + 10;
@@ -24,3 +21,23 @@ test.each([false, true])(
     await expect(files[0]?.append(new Uint8Array(300))).rejects.toThrow("ENOSPC");
   },
 );
+
+test("P6: a write that space does not help uses the reserve up, however often it is refilled", async () => {
+  const disk = new MemoryDisk();
+  const fs = disk.mount();
+  await fs.makeDirectory("d");
+  const reserve = new Reserve(fs, "d", async () => disk.freeBytes, 400);
+  const refill = () => reserve.resize(() => 300);
+  await refill();
+  const sizes: number[] = [];
+  fs.writeFile = async () => {
+    await refill();
+    if (sizes.push(reserve.size) > 10) throw new Error("repeated without end");
+    throw new RaftKvError("diskFull", "no free inode");
+  };
+
+  await expect(reserve.backing(fs).writeFile("d/a", new Uint8Array(1))).rejects.toThrow("no free inode");
+  expect(sizes).toEqual([300, 200, 100, 0]);
+  await refill();
+  expect(reserve.size).toBe(300);
+});
