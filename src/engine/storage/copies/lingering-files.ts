@@ -45,6 +45,8 @@ export class LingeringFiles {
   readonly #parts: LingeringParts;
   /** The oldest first. */
   readonly #files = new Set<Lingering>();
+  /** The log files that stay only for a repair, the oldest first. They have a space limit of their own. */
+  readonly #spareFiles = new Set<Lingering>();
   #timer: { cancel(): void } | null = null;
   #sweeping: Promise<unknown> = Promise.resolve();
 
@@ -68,7 +70,8 @@ export class LingeringFiles {
   async close(): Promise<void> {
     await this.#sweeping;
     this.#timer?.cancel();
-    for (const file of this.#files) if (!this.#isSpare(file.path)) await this.#delete(file);
+    for (const file of [...this.#spareFiles, ...this.#files])
+      if (!this.#isSpare(file.path)) await this.#delete(file);
   }
 
   #isSpare(path: string): boolean {
@@ -79,6 +82,7 @@ export class LingeringFiles {
     if (this.#isSpare(file))
       this.#parts.log.warn("no room to keep an old log file, which may have copies of damaged values", {
         file,
+        keptFiles: this.#spareFiles.size,
       });
   }
 
@@ -86,7 +90,7 @@ export class LingeringFiles {
     this.#timer ??= this.#parts.clock.setTimer(SWEEP_MS, () => {
       this.#sweeping = this.#sweep().finally(() => {
         this.#timer = null;
-        if (this.#files.size > 0) this.#planSweep();
+        if (this.#files.size + this.#spareFiles.size > 0) this.#planSweep();
       });
     });
   }
@@ -94,23 +98,20 @@ export class LingeringFiles {
   async #sweep(): Promise<void> {
     const maxBytes = await this.#maxBytes();
     const dueMs = this.#parts.clock.nowMs() - MIN_MS - this.dataBytes / COPIED_BYTES_PER_MS;
-    const {
-      spare = [],
-      due = [],
-      recent = [],
-    } = Object.groupBy(this.#files, ({ path, sinceMs }) => {
-      if (this.#isSpare(path)) return "spare";
-      return sinceMs <= dueMs ? "due" : "recent";
-    });
-    for (const file of due) await this.#delete(file);
-    // Of the spare files, the newest go first: they are from after the damage.
-    const files = [...recent.toSorted((a, b) => rankOf(a) - rankOf(b)), ...spare.toReversed()];
-    let bytes = files.reduce((sum, file) => sum + file.bytes, 0);
-    for (const file of files) {
-      if (bytes <= maxBytes) return;
-      bytes -= file.bytes;
-      this.#warnIfSpare(file.path);
+    const due = [...this.#files].filter(({ sinceMs }) => sinceMs <= dueMs);
+    const recent = [...this.#files].filter(({ sinceMs }) => sinceMs > dueMs);
+    const byRank = recent.toSorted((a, b) => rankOf(a) - rankOf(b));
+    for (const file of [...due, ...excessOf(byRank, maxBytes)]) {
+      if (this.#isSpare(file.path)) {
+        this.#files.delete(file);
+        this.#spareFiles.add(file);
+      } else await this.#delete(file);
+    }
+    // The newest go first: they are the least likely to be from before the damage.
+    const spare = [...this.#spareFiles].toReversed();
+    for (const file of this.hasDamagedValues() ? excessOf(spare, maxBytes) : spare) {
       await this.#delete(file);
+      if (!this.#spareFiles.has(file)) this.#warnIfSpare(file.path);
     }
   }
 
@@ -122,10 +123,22 @@ export class LingeringFiles {
   /** After a failure, the next sweep or the next start deletes the file. */
   async #delete(file: Lingering): Promise<void> {
     await removeFile(this.#parts.fs, file.path, "covered").then(
-      () => this.#files.delete(file),
+      () => this.#files.delete(file) || this.#spareFiles.delete(file),
       nullIfExpected,
     );
   }
+}
+
+/** Returns as many of the first files as must go for the others to fit. */
+function excessOf(files: readonly Lingering[], maxBytes: number): readonly Lingering[] {
+  const excess: Lingering[] = [];
+  let bytes = files.reduce((sum, file) => sum + file.bytes, 0);
+  for (const file of files) {
+    if (bytes <= maxBytes) break;
+    bytes -= file.bytes;
+    excess.push(file);
+  }
+  return excess;
 }
 
 /** Checkpoints go last: they are small, and tools that sort by name read them after all segments. */

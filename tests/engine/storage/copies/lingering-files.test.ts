@@ -70,7 +70,7 @@ test("P15, G5: such files go after the repair, and the newest first if they take
     expect(await namesAfter(2000)).toEqual([]);
   }));
 
-test("P15, G5: other replaced files make room for such files, and each one that must go is logged", () =>
+test("P15, P20: such files and recent ones do not displace each other, and each that must go is logged", () =>
   atSite(1, async (site) => {
     const fs = new MemoryDisk().mount();
     const logged: unknown[] = [];
@@ -95,6 +95,8 @@ test("P15, G5: other replaced files make room for such files, and each one that 
     freeBytes = 2 ** 30;
     await fs.writeFile("/large", Buffer.alloc(2 ** 26));
     await lingering.remove("/large");
+    await site.sleep(5000);
+    expect(fs.exists("/large")).toBe(true);
     expect(await namesAfterReplacing(logFileName(2))).toEqual([1, 2].map(logFileName));
     expect(logged).toEqual([]);
 
