@@ -16,7 +16,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "unreadable-values-collected",
-    seed: 1,
+    seed: 6,
     rule: "P15",
     what: "A values file that cannot be read is replaced with zeros.",
     file: "src/engine/kv/store/segment-set.ts",
@@ -51,7 +51,7 @@ export const lifecycleMutants: readonly Mutant[] = [
   },
   {
     name: "rejoin-deletes-files",
-    seed: 24,
+    seed: 8,
     rule: "P15",
     what: "A member with damaged files supplies no values from them, and deletes them when it rejoins.",
     file: "src/engine/storage/rebuild/rebuild.ts",
