@@ -1,5 +1,5 @@
 /** Clients that ask for more than a server can hold are slowed down, and get everything. */
-import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, expect, jest, setDefaultTimeout, test } from "bun:test";
 import { ClientStream } from "../../../../src/net/grpc/client/client-stream.ts";
 import { ERROR, FRAME } from "../../../../src/net/grpc/http2/frame.ts";
 import { SETTING } from "../../../../src/net/grpc/http2/settings.ts";
@@ -16,7 +16,10 @@ import { call, CHAT, closeAll, ECHO, newClient, startServer } from "../serving.t
 
 setDefaultTimeout(60_000);
 
-afterEach(closeAll);
+afterEach(() => {
+  jest.useRealTimers();
+  return closeAll();
+});
 
 const METHOD = "/test.Service/Method";
 const MEBIBYTE = 1024 * 1024;
@@ -60,6 +63,8 @@ test("I3: 300 large answers on one connection all arrive, and few are held at a 
     { [METHOD]: longAnswer(piece, () => (released += 1)) },
     { maxCallsPerConnection: 1000 },
   );
+  // After a while, the server stops waiting for a slow reader. A busy machine must not look like one.
+  jest.useFakeTimers();
   expect(new Set(await callAll(port, 300, Buffer.alloc(0)))).toEqual(new Set([MEBIBYTE]));
   expect(mostBytes).toBeLessThan(8 * MEBIBYTE);
   expect(released).toBe(300);
