@@ -138,8 +138,8 @@ export class Round {
         // A new lease needs free disk space, and changes no key.
         await cluster.call(n, "lease/grant", { TTL: 1 });
         const status = await cluster.probe(n);
-        if (status === null || status.diskFull || status.diskShort === true)
-          throw new Error(`m${n} reports a full disk`);
+        if (status === null) throw new Error(`m${n} does not report its status`);
+        if (status.diskFull || status.diskShort === true) throw new Error(`m${n} reports a full disk`);
       }
       return true;
     });
