@@ -1,6 +1,6 @@
 # Run `make` for a list of targets.
 
-BUN_VERSION := 1.4.5
+BUN_VERSION := 1.5.0
 PYTHON ?= python3
 VERSION := $(shell sed -n 's/^  "version": "\(.*\)",$$/\1/p' package.json)
 
