@@ -1,15 +1,15 @@
 /**
  * Corrects the verdict of Bun's TLS library on a chain where Go, and so etcd, has another one.
  *
- * The library accepts weak keys and signatures, which are refused here. It tries only the first CA with the right name, and knows neither
- * name constraints for IP addresses nor `anyExtendedKeyUsage`. Only in these three cases is a refused chain verified again (RFC 5280 §6).
+ * The library accepts weak keys and signatures, which are refused here. It tries only one CA with the right name, and does not
+ * know `anyExtendedKeyUsage`. Only in these two cases is a refused chain verified again (RFC 5280 §6).
  * Whatever could restrict such a chain and is not understood here refuses it.
  */
 import { X509Certificate } from "node:crypto";
 import type { DetailedPeerCertificate } from "node:tls";
 import { HOW_TO_ALLOW_SIGNATURES, UNTRUSTED } from "../socket-problem.ts";
 import { algorithmProblem } from "./tls-algorithms.ts";
-import { constrainsAddresses, constraintProblem } from "./tls-constraints.ts";
+import { constraintProblem } from "./tls-constraints.ts";
 import { childrenOf, EXTENSION, fieldsOf, forbidsSignatures, type CertificateFields } from "./tls-der.ts";
 
 /** What the other side of the connection is. */
@@ -143,12 +143,10 @@ function isSignedBy(certificate: X509Certificate, issuer: X509Certificate): bool
   }
 }
 
-/** Returns whether the chain has one of the three features that the TLS library lacks, and the library's error is the one for it. */
+/** Returns whether the chain has one of the two features that the TLS library lacks, and the library's error is the one for it. */
 function isLibraryGap(libraryError: string, chain: Chain, known: Chain): boolean {
   if (libraryError === "INVALID_PURPOSE")
     return chain.some((each) => usagesOf(fieldsOf(each))?.has(ANY_PURPOSE) === true);
-  // Errors about name constraints have no code.
-  if (libraryError === "UNSPECIFIED") return chain.map(fieldsOf).some(constrainsAddresses);
   const hasNamesake = ({ subject, raw }: X509Certificate): boolean =>
     known.some((other) => other.subject === subject && !other.raw.equals(raw));
   return WRONG_CA.has(libraryError) && chain.slice(1).some(hasNamesake);

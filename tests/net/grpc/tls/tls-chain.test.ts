@@ -57,8 +57,9 @@ const usage = (id: string): Profile => ({ extensions: [new ExtendedKeyUsageExten
 const ANY = usage("2.5.29.37.0");
 const withHost = (host: string): Profile => ({ hosts: ["127.0.0.1", host] });
 
-/** The TLS library refuses every chain below this root, so each row is judged by tls-chain.ts. */
 const LOOPBACK = constraints("permits", network(127));
+/** The TLS library refuses every chain below such a root, so tls-chain.ts judges it. */
+const LOOPBACK_WITH_ANY_USAGE = { extensions: [LOOPBACK, ANY].flatMap(({ extensions = [] }) => extensions) };
 
 test.each<[string, Profile, Profile, string]>([
   ["an address that the CA permits", {}, {}, "accepted"],
@@ -78,14 +79,19 @@ test.each<[string, Profile, Profile, string]>([
     withHost("*.a.test"),
     "do not allow",
   ],
-  ["a constraint on the subject", constraints("permits", der(0xa4, der(0x30))), {}, "cannot be checked"],
   ["anyExtendedKeyUsage in the leaf", {}, ANY, "accepted"],
   ["anyExtendedKeyUsage in the CA", ANY, {}, "accepted"],
   ["any usage below a CA for signing code", usage("1.3.6.1.5.5.7.3.3"), ANY, "extended key usage lacks"],
   ["an expired leaf", {}, { isExpired: true }, "has expired"],
   ["an expired CA", { isExpired: true }, {}, "has expired"],
   ["an issuer that is no CA", { isCa: false }, {}, "no CA"],
-  ["a CA that may not sign certificates", { usage: KeyUsageFlags.digitalSignature }, {}, "no CA"],
+  // The TLS library leaves such a CA out of the chain.
+  [
+    "a CA that may not sign certificates",
+    { usage: KeyUsageFlags.digitalSignature },
+    {},
+    "not signed by a trusted CA",
+  ],
   [
     "an unknown critical extension",
     {},
@@ -93,9 +99,23 @@ test.each<[string, Profile, Profile, string]>([
     "unknown critical",
   ],
 ])("%s", async (_, branch, leaf, verdict) => {
-  const root = await newCa(LOOPBACK);
-  const issuer = await newCa({ issuer: root, ...branch });
-  expect(await verdicts([root], await newLeaf(issuer, leaf))).toEqual(both(verdict));
+  for (const root of [LOOPBACK, LOOPBACK_WITH_ANY_USAGE])
+    expect(await verdictsBelow(root, branch, leaf)).toEqual(both(verdict));
+});
+
+async function verdictsBelow(top: Profile, branch: Profile, leaf: Profile = {}) {
+  const root = await newCa(top);
+  return verdicts([root], await newLeaf(await newCa({ issuer: root, ...branch }), leaf));
+}
+
+test("only the TLS library can accept a chain with a constraint on the subject", async () => {
+  const everySubject = der(0xa4, der(0x30));
+  const permitting = constraints("permits", everySubject);
+  expect(await verdictsBelow(LOOPBACK, permitting)).toEqual(both("accepted"));
+  expect(await verdictsBelow(LOOPBACK, constraints("excludes", everySubject))).toEqual(
+    both("name constraints"),
+  );
+  expect(await verdictsBelow(LOOPBACK_WITH_ANY_USAGE, permitting)).toEqual(both("cannot be checked"));
 });
 
 test("a chain that is longer than its root allows is refused", async () => {
