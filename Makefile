@@ -20,22 +20,31 @@ VENV_STAMP := .venv/install.stamp
 SOURCES := $(shell find src proto) $(wildcard tests/scenarios/*.txt) package.json bun.lock tsconfig.json Makefile
 COMPILE := src/release/compile.sh $(BUN)
 
+# compile.sh describes the compilers. Each has its own executable, and dist/raftkv is a link to the chosen one.
+COMPILERS := aot jit hardened
+COMPILER := $(or $(RAFTKV_COMPILER),aot)
+ifeq ($(filter $(COMPILER),$(COMPILERS)),)
+$(error RAFTKV_COMPILER must be aot, jit or hardened, not "$(COMPILER)")
+endif
+
 # The releases that can be upgraded while they run, the oldest first.
 RELEASES := 08cada9 c2b57a4 aa9af30c afa4fc6c
 
 PLATFORMS := linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl darwin-x64 darwin-arm64
+SYSTEM = $(shell uname -sm | tr 'A-Z ' 'a-z-' | sed 's/x86_64/x64/; s/aarch64/arm64/')
+THIS_PLATFORM = $(SYSTEM)$(if $(findstring musl,$(shell ldd /bin/sh 2>/dev/null)),-musl)
 ARCHIVES := $(PLATFORMS:%=dist/release/raftkv-$(VERSION)-%.tar.gz)
 CHART := dist/release/raftkv-$(VERSION).tgz
 CLIENT := dist/release/raftkv-client-$(VERSION).tgz
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help install build release client run generate verify lint fix tools test test-long mutants soak torture chaos outages differ upgrade compare scale sweep ceiling cost conformance kubernetes npm clean
+.PHONY: FORCE help install build release client run generate verify lint fix tools test test-long mutants compiler soak torture chaos outages differ upgrade compare scale sweep ceiling cost conformance kubernetes npm clean
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-11s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
-build: dist/raftkv ## Build the executable dist/raftkv
+build: dist/raftkv ## Build the executable dist/raftkv, in up to a minute; RAFTKV_COMPILER=jit builds a slower one in seconds
 
 release: $(ARCHIVES) $(CHART) $(CLIENT) ## Build archives for Linux and macOS, the Helm chart and the client in dist/release, and test the archives that run here
 	$(BUN) src/release/libraries.ts --check
@@ -50,15 +59,6 @@ run: build ## Start a cluster of three servers and a frontend on port 8001; Ctrl
 
 # Most tests wait for processes and timers, so more workers than cores are faster.
 WORKERS ?= 4
-
-# Most processes of the tests live for seconds, and spent a quarter of their CPU time in the JIT compiler. With these
-# thresholds it compiles only hot code. The long tests keep the defaults.
-test: export BUN_JSC_thresholdForJITAfterWarmUp := 3000
-test: export BUN_JSC_thresholdForOptimizeAfterWarmUp := 10000
-test: export BUN_JSC_thresholdForFTLOptimizeAfterWarmUp := 1000000
-
-# A warm-up takes seconds of CPU time at each start of a member. Its own tests turn it on.
-test test-long differ: export RAFTKV_WARM_UP := 0
 
 # The two suites run side by side. The trap passes Ctrl-C on, which the shell hides from background processes.
 test: build $(VENV_STAMP) ## Run the quick tests; the last line counts them
@@ -75,12 +75,14 @@ test-long: build $(VENV_STAMP) ## Run the long tests of CI, and install what the
 tools: install ## Install the programs that make lint and make test use, with apt
 	$(BUN) tests/tiers/tools.ts
 
-generate: install ## Generate the TypeScript types in proto/, and the libraries of the npm packages
+generate: install ## Generate the TypeScript types in proto/, the WebAssembly, and the libraries of the npm packages
 	$(BUN) proto/generate.ts
+	$(BUN) src/release/webassembly.ts
 	$(BUN) src/release/libraries.ts
 
 verify: install ## Check generated files, types, format, lint and unused code; changes no files
 	$(BUN) proto/generate.ts --check
+	$(BUN) src/release/webassembly.ts --check
 	$(BUN) src/release/libraries.ts --check
 	$(BUN) check
 	$(BUN) check --project src/web
@@ -100,6 +102,10 @@ mutants: install ## Change the source in 200 places and count what the tests fin
 
 soak: build $(VENV_STAMP) ## Run or continue all tests that CI leaves out, for hours; ARGS names parts, or is --status; needs root
 	$(BUN) tests/tiers/soak.ts $(ARGS)
+
+compiler: ## Run the checks that a new version of Bun must pass, for about three hours; needs root
+	RAFTKV_COMPILER=aot .ci/run
+	$(MAKE) soak RAFTKV_COMPILER=aot ARGS="compiler chaos torture/kill-all conformance/s3 release"
 
 torture: build ## Kill real servers, let their disks fail and make the mistakes of operators, for over an hour
 	$(BUN) tests/torture/torture.ts
@@ -129,10 +135,11 @@ sweep: build ## Compare the CPU time of every call with etcd's; ARGS="-only rang
 ceiling: build ## Measure how many cores etcd needs to keep up with a member's busiest thread; needs Go and h2load
 	$(PYTHON) tests/bench/ceiling/ceiling.py dist/raftkv $(ARGS)
 
-cost: build ## Count the work for an operation, beside etcd; ARGS names further executables; needs Go, h2load and perf
+# Only the JIT build can load the code that counts passes.
+cost: build dist/jit/raftkv ## Count the work for an operation, beside etcd; ARGS names further executables; needs Go, h2load and perf
 	$(BUN) tests/bench/cost/print-simulated.ts
 	$(PYTHON) tests/bench/cost/cost.py dist/raftkv $(ARGS)
-	$(PYTHON) tests/bench/cost/passes.py dist/raftkv $(ARGS)
+	$(PYTHON) tests/bench/cost/passes.py dist/jit/raftkv
 
 conformance: build $(VENV_STAMP) ## Run the parts of make soak that test gRPC, the API of etcd, Kubernetes and S3; needs root
 	$(BUN) tests/tiers/soak.ts conformance
@@ -149,11 +156,14 @@ clean: ## Remove everything that these targets have created; keeps raft_state/
 	rm -rf dist node_modules .venv .bun .pytest_cache
 	find tests -name __pycache__ -type d -prune -exec rm -rf {} +
 
+dist/raftkv: dist/$(COMPILER)/raftkv FORCE
+	@[ $< -ef $@ ] || ln -f $< $@
+
 # Build into another directory first: servers may be running from the old executable.
-dist/raftkv: $(SOURCES) $(MODULES_STAMP)
-	@rm -rf $(BUILD) && mkdir -p $(BUILD)
-	$(COMPILE) --outfile $(BUILD)/raftkv || { rm -rf $(BUILD); exit 1; }
-	@mv $(BUILD)/raftkv $@ && rm -rf $(BUILD)
+$(COMPILERS:%=dist/%/raftkv): dist/%/raftkv: $(SOURCES) $(MODULES_STAMP)
+	@rm -rf $(BUILD)-$* && mkdir -p $(BUILD)-$* $(@D)
+	$(COMPILE) $* --outfile $(BUILD)-$*/raftkv || { rm -rf $(BUILD)-$*; exit 1; }
+	@mv $(BUILD)-$*/raftkv $@ && rm -rf $(BUILD)-$*
 
 # An earlier release, built by its own Makefile with its own dependencies.
 dist/raftkv-%: | $(BUN_STAMP)
@@ -167,11 +177,11 @@ dist/raftkv-%: | $(BUN_STAMP)
 MANUAL := LICENSE README.md config.ini src/README.md src/RULES.md src/sdk/types.ts src/web/README.md tests/README.md tests/bench/README.md \
 	$(wildcard docs/* proto/README.md proto/*.proto proto/etcd/*.proto)
 
-# Bun downloads its runtime for another platform from npm.
+# Bun compiles ahead of time only for the platform that it runs on. It downloads its runtime for another platform from npm.
 $(ARCHIVES): FOLDER = $(@:.tar.gz=)
 $(ARCHIVES): dist/release/raftkv-$(VERSION)-%.tar.gz: dist/raftkv $(MANUAL)
 	@rm -rf $(FOLDER) && mkdir -p $(FOLDER)/completions
-	$(COMPILE) --target=bun-$* --metafile=$(FOLDER).json --outfile $(FOLDER)/raftkv
+	$(COMPILE) $(if $(filter $(THIS_PLATFORM),$*),$(COMPILER),jit --target=bun-$*) --metafile=$(FOLDER).json --outfile $(FOLDER)/raftkv
 	@rm -f $(FOLDER)/*.map
 	@$(BUN) src/release/licenses.ts $(FOLDER).json >$(FOLDER)/THIRD-PARTY-LICENSES.txt
 	@dist/raftkv completion bash >$(FOLDER)/completions/raftkv

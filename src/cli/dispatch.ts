@@ -16,7 +16,5 @@ export async function dispatch(args: readonly string[]): Promise<CommandResult> 
     return serverCommand.run(currentSpelling(args));
   }
   const { runCommandLine } = await import("./command-line.ts");
-  // The executable starts with a reluctant compiler (release/compile.sh), because what loads the modules runs only once.
-  Bun.unsafe.setJITPolicy(1);
   return runCommandLine(args);
 }

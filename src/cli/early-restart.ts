@@ -1,12 +1,32 @@
 /**
- * A member in etcd's place starts again to get the settings of the runtime. Importing this module does that at once. It must be the
- * first import of the program: loading the other modules is half of the CPU time of a start, and would be done twice.
+ * A process that needs other settings of the runtime starts again to get them. Importing this module does that at once. It must be the
+ * first import of the program, or the other modules would be loaded twice.
  */
+import { readFileSync, writeFileSync } from "node:fs";
 import { basename } from "node:path";
-import { takeEtcdName, takeServerEnvironment } from "./etcd/server-environment.ts";
+import { MEMBER_SETTINGS, SMALL_RESERVATIONS } from "../base/config/runtime-settings.ts";
+import { ensureRuntimeSettings } from "./shared/execute-again.ts";
 
 const isLink = basename(process.argv0) === "etcd";
 const isEtcd = isLink || process.argv[2] === "etcd";
 const startsNoMember = process.argv.some((arg) => /^--?(?:check|h|help|version)(?:=|$)/.test(arg));
-if (isEtcd && !startsNoMember) takeServerEnvironment();
+if (isEtcd && !startsNoMember) ensureRuntimeSettings(MEMBER_SETTINGS);
+else if (forbidsOvercommit()) ensureRuntimeSettings(SMALL_RESERVATIONS);
 if (isLink) takeEtcdName();
+
+function forbidsOvercommit(): boolean {
+  try {
+    return readFileSync("/proc/sys/vm/overcommit_memory", "latin1").trim() === "2";
+  } catch {
+    return false;
+  }
+}
+
+/** Lets `pgrep etcd` find this process. Linux names it after the executed file, which is not the link after a second start. */
+function takeEtcdName(): void {
+  try {
+    writeFileSync("/proc/self/comm", "etcd", { flag: "r+" });
+  } catch {
+    // There is no /proc, or it is read-only.
+  }
+}

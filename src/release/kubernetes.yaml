@@ -122,7 +122,7 @@ spec:
                     app.kubernetes.io/name: raftkv
       containers:
         - name: raftkv
-          image: raftkv:0.5.0
+          image: raftkv:0.6.0
           command: [raftkv, etcd]
           args:
             - --name=$(POD_NAME)
@@ -224,7 +224,7 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: backup
-          image: raftkv:0.5.0
+          image: raftkv:0.6.0
           command: [raftkv, backup, run]
           args:
             - /var/lib/raftkv/archive

@@ -11,6 +11,9 @@ fail() {
 # The sources, relative to the package. "files" in package.json lists them, too.
 SOURCES="package.json tsconfig.json src proto tests/scenarios"
 
+# Compiling ahead of time would hold up the first command, or the first test of a program, for up to a minute.
+compiler=${RAFTKV_COMPILER:-jit}
+
 package=$(readlink -f "$0")
 package=${package%/src/release/*}
 
@@ -48,7 +51,7 @@ compile() (
   ln -s "$package/node_modules" "$work/raftkv/node_modules"
   ln -s "$package/.." "$work/node_modules"
   cd "$work/raftkv"
-  sh src/release/compile.sh "$bun" --outfile raftkv >log 2>&1 </dev/null ||
+  sh src/release/compile.sh "$bun" "$compiler" --outfile raftkv >log 2>&1 </dev/null ||
     fail "the executable could not be compiled: $(cat log)"
   if is_current; then exit 0; fi
   mv raftkv "$cache/raftkv"
@@ -56,7 +59,7 @@ compile() (
 )
 
 [ -n "${XDG_CACHE_HOME:-${HOME:-}}" ] || fail "set HOME or XDG_CACHE_HOME: the executable is compiled into that directory"
-cache=${XDG_CACHE_HOME:-$HOME/.cache}/raftkv/$(echo "$package" | cksum | cut -d ' ' -f 1)
+cache=${XDG_CACHE_HOME:-$HOME/.cache}/raftkv/$(echo "$package $compiler" | cksum | cut -d ' ' -f 1)
 case $cache in /*) ;; *) cache=$PWD/$cache ;; esac
 checksum=$(cd "$package" && find $SOURCES -type f -exec cat {} + | cksum)
 if ! is_current; then compile; fi

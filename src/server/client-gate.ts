@@ -29,8 +29,6 @@ const refuse: Method = () => {
 export class ClientGate {
   /** Whether the member can be ready without a vote. */
   servesAsLearner = false;
-  /** Resolves when readiness no longer waits for the warm-up, which refuses no call; null: it does not wait. */
-  warm: Promise<void> | null = null;
   readonly #closures = new Set<Closure>();
   #hold: Promise<boolean> | null = null;
 
@@ -100,7 +98,6 @@ export class ClientGate {
   health(source: HealthSource): HealthSource {
     return {
       ...source,
-      untilWarm: () => this.warm,
       read: async () => this.#closures.values().next().value?.why ?? source.read?.() ?? null,
       isLearner: () => !this.servesAsLearner && source.isLearner?.() === true,
     };

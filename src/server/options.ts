@@ -22,7 +22,7 @@ import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../net/requests/requ
 import { DEFAULT_BCRYPT_COST } from "../auth/passwords.ts";
 import type { TokenOptions } from "../auth/tokens.ts";
 import type { ForcedStart } from "../client/forcing.ts";
-import { OS_SYSTEM, type System, type TimeAndChance } from "./system.ts";
+import { OS_SYSTEM, type System } from "./system.ts";
 import type { OpenPorts } from "./open-ports.ts";
 import type { PortPolicy } from "./port-guard.ts";
 import type { Configuration } from "../engine/raft/configuration.ts";
@@ -141,16 +141,6 @@ interface FurtherOptions extends PortPolicy {
   readonly servesJson: boolean;
   /** How often idle watches get a progress notification; undefined: the default of the watch service. */
   readonly progressMs: number | undefined;
-  /** Runs once the member serves and votes (warm-up/warm-up.ts), and never rejects; null: nothing does. */
-  readonly warmUp: ((member: WarmingMember) => Promise<void>) | null;
-}
-
-/** What a warm-up gets of the real member. */
-export interface WarmingMember {
-  readonly system: TimeAndChance & Pick<System, "compileEagerly">;
-  readonly log: Logger;
-  readonly use: { readonly isBusy: boolean };
-  readonly stop: AbortSignal;
 }
 
 export interface ServerOptions extends RequiredOptions, FurtherOptions {}
@@ -205,7 +195,6 @@ export const DEFAULT_OPTIONS: FurtherOptions = {
   awaitsStandby: false,
   servesJson: true,
   progressMs: undefined,
-  warmUp: null,
 };
 
 /** Where the server listens. The first host must exist; others that the machine lacks are skipped. */

@@ -63,12 +63,11 @@ import { closeUntilStandby } from "./membership/awaited-standby.ts";
 import { addRoot, closeUntilRoot, closeWithoutAuth } from "./membership/root-user.ts";
 import { ServingMember } from "./membership/serving-member.ts";
 import { rejectWithNextStep } from "./start/next-step.ts";
-import { ClientUse } from "./warm-up/client-use.ts";
 
 export interface RunningServer {
   /** Resolves after `stop`, and after a removal with `stopsWhenRemoved`. Rejects after a fatal error, such as a failed fsync. */
   readonly stopped: Promise<void>;
-  /** Resolves when it has caught up with a leader and is listed correctly, or has stopped. Also waits for `ClientGate.warm`. */
+  /** Resolves when it has caught up with a leader and is listed correctly, or has stopped. */
   untilReady(): Promise<void>;
   /** Returns whether the server still has to be added to its cluster. */
   isJoining(): boolean;
@@ -80,11 +79,7 @@ export interface RunningServer {
 const NEW_LEADER_MS = 300;
 /** A member that has its files, but finds no leader, holds the calls of clients for so long. */
 const FIRST_LEADER_MS = 5000;
-/** Readiness waits for the warm-up until a restart has taken so long, because the cluster lacks a member meanwhile. */
-const RESTART_READY_MS = 1000;
 const DIRECTORY_CHECK_MS = 1000;
-/** Reading more files than this takes longer than compiling the code that does it. */
-const COMPILED_START_BYTES = 8 * 1024 * 1024;
 
 /**
  * Recovers the server's state and starts to serve. Rejects with RaftKvError: "failedPrecondition" or "corruption" when
@@ -99,7 +94,6 @@ export async function startServer(
   if (openPorts === undefined) return startWithPorts(options.system, (own) => startServer(options, own));
   const { id, stateDirectory, version, listening, system } = options;
   const { clock } = system;
-  const startMs = clock.nowMs();
   const ended = Promise.withResolvers<void>();
   const server = newProcess(options, ended.reject, openPorts);
   for (const event of earlier) server.journal.receive(event);
@@ -112,17 +106,12 @@ export async function startServer(
       endAfter(error, server, files, engine.node, ports, ended.reject);
   };
 
-  const bytes = await system.directoryBytes(serverFiles(stateDirectory, id).directory);
-  if (bytes > COMPILED_START_BYTES) system.compileEagerly();
   await recallAddresses(server);
   const files = await openFiles(server).catch((error: unknown) => rejectWithNextStep(server, error));
   const engine = system.createEngine(
     engineParts(server, files, onFailure, (event) => recorder.happened(event)),
   );
   const services = buildServices(server, files, engine);
-  // Without a warm-up, the reluctant compiler of the start (release/compile.sh) stays until clients come. Compiling the path of a
-  // heartbeat takes more CPU time than it saves in a minute, and the first writes discard much of that code.
-  const use = new ClientUse(engine.node, services.finished, system.compileEagerly);
   const recorder: Recorder = new Recorder(server, files, engine.node, services.members);
   const ports: Ports = new Ports(server, files, engine, services);
 
@@ -139,7 +128,6 @@ export async function startServer(
   try {
     if (joined !== null) await joined.prepare();
     await Promise.race([ended.promise, node.replay()]);
-    use.replayed();
     await placeholderDb?.update();
     closeUntilRoot(server, engine);
     closeUntilStandby(server, engine);
@@ -204,13 +192,6 @@ export async function startServer(
     capacity.measured({ memoryBytes: system.memoryLimitBytes(), freeDiskBytes });
   files.diskSpace.onMeasured(null);
   log.info("serving", { hosts: listening.hosts, port: ports.mainPort, pid: process.pid, version });
-  if (options.warmUp !== null) {
-    const warmedUp = options.warmUp({ system, log, use, stop: stopping.signal });
-    const isNew = files.recovered.hardState.currentTerm === 0;
-    const leftMs = startMs + RESTART_READY_MS - clock.nowMs();
-    const waited = isNew ? warmedUp : Promise.race([warmedUp, pause(clock, leftMs)]);
-    server.gate.warm = waited.finally(() => (server.gate.warm = null));
-  }
   const membership = { clock, node, members, addresses: server.addresses, authenticator, log, clusterId };
   // A server that joined may have been added by a client of etcd. One that had other options before has published those.
   const mayDiffer = files.identity.members.length === 0 || machine.clusterInfo.members.has(id);
@@ -261,7 +242,6 @@ export async function startServer(
       return rejectWithNextStep(server, error, node.status().configuration);
     }),
     async untilReady() {
-      if (server.gate.warm !== null) await server.gate.warm;
       await (published ?? caughtUp(membership, stopping.signal));
       if (server.gate.isClosed) await Promise.race([server.gate.untilOpen(), ended.promise.catch(() => {})]);
       await placeholderDb?.update();

@@ -30,8 +30,6 @@ export interface System {
   residentBytes(): number;
   /** Returns the CPU time that this process has used. */
   readonly cpuUs: () => number;
-  /** Ends the JIT policy with which the executable starts. */
-  readonly compileEagerly: () => void;
   readonly clock: Clock;
   /** Returns the time of day in milliseconds. It can go back. */
   readonly timeOfDay: () => number;
@@ -60,12 +58,6 @@ export interface System {
   readonly createEngine: (parts: EngineParts) => Engine;
 }
 
-/** The part of a System through which nothing on the machine can be changed. */
-export type TimeAndChance = Pick<
-  System,
-  "clock" | "timeOfDay" | "randomInt" | "randomId" | "newSecret" | "newRouterId"
->;
-
 export { systemClock };
 
 /** Finding the limit reads a dozen files, so its result counts for so long. */
@@ -78,7 +70,6 @@ export const OS_SYSTEM: System = {
     const { user, system } = process.cpuUsage();
     return user + system;
   },
-  compileEagerly: () => Bun.unsafe.setJITPolicy(1),
   clock: systemClock,
   timeOfDay: () => Date.now(),
   randomInt: (min, max) => min + Math.floor(Math.random() * (max - min + 1)),

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { cgroupCores, cgroupMemoryBytes } from "../../src/base/cgroup.ts";
+import { cgroupMemoryBytes } from "../../src/base/cgroup.ts";
 import { temporaryDirectory } from "../cli/temporary-directory.ts";
 
 test.each<[string, string, Record<string, string>, number]>([
@@ -13,41 +13,9 @@ test.each<[string, string, Record<string, string>, number]>([
   ["memory.high", "0::/a\n", { "a/memory.max": "500\n", "a/memory.high": "400\n" }, 400],
   ["none", "0::/\n", { "memory.max": "max\n" }, Infinity],
 ])("the memory limit of a cgroup: %s", async (_, groups, files, bytes) => {
-  expect(await withCgroups(groups, files, cgroupMemoryBytes)).toBe(bytes);
-});
-
-test.each<[string, string, Record<string, string>, number]>([
-  [
-    "version 2, in a parent",
-    "0::/a/b\n",
-    { "a/b/cpu.max": "max 100000\n", "a/cpu.max": "5000 100000\n" },
-    0.05,
-  ],
-  [
-    "version 1, in a container",
-    "5:cpu,cpuacct:/docker/1\n",
-    { "cpu/cpu.cfs_quota_us": "25000\n", "cpu/cpu.cfs_period_us": "50000\n" },
-    0.5,
-  ],
-  [
-    "version 1, without one",
-    "5:cpu:/\n",
-    { "cpu/cpu.cfs_quota_us": "-1\n", "cpu/cpu.cfs_period_us": "100000\n" },
-    Infinity,
-  ],
-  ["no cgroups", "", {}, Infinity],
-])("the CPU quota of a cgroup: %s", async (_, groups, files, cores) => {
-  expect(await withCgroups(groups, files, cgroupCores)).toBe(cores);
-});
-
-async function withCgroups(
-  groups: string,
-  files: Record<string, string>,
-  read: (root: string) => number,
-): Promise<number> {
   await using root = await temporaryDirectory();
   await Bun.write(`${root.path}/proc/self/cgroup`, groups);
   for (const [name, text] of Object.entries(files))
     await Bun.write(`${root.path}/sys/fs/cgroup/${name}`, text);
-  return read(root.path);
-}
+  expect(cgroupMemoryBytes(root.path)).toBe(bytes);
+});

@@ -173,9 +173,9 @@ test("`raftkv help put` is `raftkv put --help`, and --version is a command, too"
   expect(await runCommand(["help"])).toEqual(await runCommand(["--help"]));
   expect(await runCommand(["help", "put"])).toEqual(await runCommand(["put", "--help"]));
   expect((await runCommand(["--version"])).output).toEqual({
-    stdout: "raftkv dev (file format 7, cluster version 4)",
+    stdout: "raftkv dev (file format 7, cluster version 4, compiler jit)",
     stderr: null,
-    json: { version: "dev", commit: null, fileFormat: 7, clusterVersion: 4 },
+    json: { version: "dev", commit: null, fileFormat: 7, clusterVersion: 4, compiler: "jit" },
   });
 });
 

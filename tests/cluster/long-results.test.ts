@@ -1,7 +1,6 @@
-/** Writes with answers of 30 MB, at members that have the settings for 256 MiB of memory. */
+/** Writes with answers of 30 MB. */
 import { expect, setDefaultTimeout } from "bun:test";
 import { readFileSync } from "node:fs";
-import { serverEnvironment } from "../../src/frontend/supervisor/launcher.ts";
 import { bytes, EtcdApi, failure, prefix } from "../any-etcd/etcd-api.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { longTest } from "../long-test.ts";
@@ -21,15 +20,13 @@ function peakBytes(pid: number): number {
 
 longTest("transactions that write and read 30 MB fit into 256 MiB, also at a restart", async () => {
   await using members = await Deployment.create({ style: "etcd" });
-  const settings = Object.entries(serverEnvironment(1, MEMORY_BYTES)).map((pair) => pair.join("="));
-  const options = { prefix: ["env", "RAFTKV_WARM_UP=0", ...settings] };
   const checkMemory = async (): Promise<void> => {
     for (const n of IDS) {
       await members.hasCaughtUp(n, IDS.length);
       expect(peakBytes(members.process(n).pid)).toBeLessThan(MEMORY_BYTES);
     }
   };
-  await members.bootstrap(IDS, options);
+  await members.bootstrap(IDS);
   const follower = new EtcdApi(members.clientAddress(((await members.leader(IDS)).id + 1) % IDS.length));
   members.defer(() => follower.close());
   for (const key of KEYS) await follower.call("KV/Put", { key, value: Buffer.alloc(1_000_000, "v") });
@@ -44,7 +41,7 @@ longTest("transactions that write and read 30 MB fit into 256 MiB, also at a res
   await checkMemory();
 
   await members.kill(IDS);
-  await members.bootstrap(IDS, options);
+  await members.bootstrap(IDS);
   await checkMemory();
   for (const n of IDS)
     expect(await members.call(n, "kv/range", { key: btoa("w") })).toMatchObject({ kvs: [{ version: "40" }] });

@@ -136,11 +136,7 @@ export class Deployment extends Layout implements AsyncDisposable {
 
   /** Starts a process, such as an agent, that ends with the deployment at the latest. */
   spawn(name: number | string, command: readonly string[], machine: number = CLIENT_MACHINE): LoggedProcess {
-    const words = this.onMachine(machine, command);
-    // A native member would otherwise execute itself again to get this name, and take longer to start.
-    const title = typeof name === "number" && words[1] === "--mode" && { name: `raftserver${name + 1}` };
-    const started = new LoggedProcess(words, {
-      ...title,
+    const started = new LoggedProcess(this.onMachine(machine, command), {
       directory: this.directory,
       logPath: this.logPath(name),
     });

@@ -63,8 +63,6 @@ export interface ProcessEnd {
 }
 
 export interface LoggedProcessOptions {
-  /** What `ps` shows as its name. */
-  readonly name?: string;
   /** Its working directory. */
   readonly directory: string;
   /** Output is appended to this file. */
@@ -78,15 +76,13 @@ export class LoggedProcess {
   readonly #logPath: string;
   readonly #logStart: number;
 
-  constructor(command: readonly string[], { name, directory, logPath }: LoggedProcessOptions) {
+  constructor(command: readonly string[], { directory, logPath }: LoggedProcessOptions) {
     const log = openSync(logPath, "a");
     this.#logPath = logPath;
     this.#logStart = statSync(logPath).size;
     this.#child = Bun.spawn([...command], {
-      ...(name === undefined ? {} : { argv0: name }),
       cwd: directory,
-      // A warm-up takes seconds of CPU time.
-      env: { RAFTKV_WARM_UP: "0", ...process.env },
+      env: process.env,
       stdin: "ignore",
       stdout: log,
       stderr: log,

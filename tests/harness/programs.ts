@@ -12,6 +12,16 @@ export const TOOLS: string = join(ROOT, "dist/conformance");
 /** The executable under test: RAFTKV_EXECUTABLE, or else dist/raftkv, built from the present sources. */
 export const EXECUTABLE: string = process.env["RAFTKV_EXECUTABLE"] ?? make("dist/raftkv");
 
+/** src/release/compile.sh describes them. */
+export const COMPILERS = ["aot", "jit", "hardened"] as const;
+
+export type Compiler = (typeof COMPILERS)[number];
+
+/** Returns the executable that `compiler` makes of the present sources. */
+export function builtWith(compiler: Compiler): string {
+  return make(`dist/${compiler}/raftkv`);
+}
+
 /** Returns the executable of a commit. Needs the git history. */
 export function earlierRelease(commit: string): string {
   return make(`dist/raftkv-${commit}`);

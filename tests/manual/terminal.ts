@@ -80,7 +80,7 @@ export class Terminal implements AsyncDisposable {
     const { directory, network } = this.deployment;
     const local = command.replaceAll(/10\.0\.0\.(\d)/g, (_, n: string) => network.addressOf(Number(n) - 1));
     const path = [join(directory, "bin"), join(ROOT, ".venv/bin"), process.env["PATH"]].join(":");
-    const environment = [`PATH=${path}`, `HOME=${directory}`, "RAFTKV_WARM_UP=0"];
+    const environment = [`PATH=${path}`, `HOME=${directory}`];
     return ["env", "-i", ...environment, "bash", "-o", "pipefail", "-c", local];
   }
 }

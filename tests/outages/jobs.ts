@@ -10,12 +10,6 @@ const ISOLATED = [
   ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"],
   ["sh", "-ec", 'ip link set lo up; mount -t tmpfs none /run; exec "$@"', "sh"],
 ].flat();
-/** As in `make test`. Otherwise young members spend a third of their CPU time in the compiler, on cores that many clusters share. */
-const LATE_JIT = {
-  BUN_JSC_thresholdForJITAfterWarmUp: "3000",
-  BUN_JSC_thresholdForOptimizeAfterWarmUp: "10000",
-  BUN_JSC_thresholdForFTLOptimizeAfterWarmUp: "1000000",
-};
 /** Only ends a job that hangs. */
 const JOB_TIMEOUT_MS = 900_000;
 
@@ -27,8 +21,6 @@ export async function runJob(job: Job, directory: string): Promise<readonly Outc
     {
       // RAFTKV_EXECUTABLE keeps the harness from running make.
       env: {
-        ...LATE_JIT,
-        RAFTKV_WARM_UP: process.env["RAFTKV_WARM_UP"] ?? "1",
         PATH: process.env["PATH"],
         TMPDIR: directory,
         RAFTKV_EXECUTABLE: job.program,

@@ -16,9 +16,6 @@ from __future__ import annotations
 
 import os
 
-# A warm-up takes seconds of CPU time at each start of a member.
-os.environ.setdefault("RAFTKV_WARM_UP", "0")
-
 # Set before gRPC is loaded: no hooks into fork(), and no log lines about lost connections.
 os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")

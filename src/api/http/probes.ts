@@ -11,8 +11,6 @@ export interface HealthSource {
   /** Returns whether the server has not caught up since its start. */
   readonly isBehind?: () => boolean;
   readonly isLearner?: () => boolean;
-  /** Resolves when /readyz may answer. It waits instead of failing, because the next probe may come many seconds later. */
-  readonly untilWarm?: () => Promise<void> | null;
 }
 
 export type Answer = (query: URLSearchParams) => Response | Promise<Response>;
@@ -58,8 +56,6 @@ const BEHIND = "this member has not caught up since its start";
 /** etcd has no such checks, so they are listed only when they fail. */
 const STANDBY = "standby";
 const WRITE = "write";
-/** Never fails, but can be excluded like a check. */
-const WARM_UP = "warm_up";
 
 /** Of all ports of the process. */
 const healthCounts = { success: 0, failures: 0 };
@@ -97,30 +93,12 @@ function answersOf(
   const included = (query: URLSearchParams) =>
     all.filter(([name]) => !query.getAll("exclude").includes(name));
   return [
-    [
-      `/${type}`,
-      async (query) => {
-        if (!query.getAll("exclude").includes(WARM_UP)) await awaitWarmUp(source, included(query));
-        return run(type, included(query), await kindsOf(source), query);
-      },
-    ],
+    [`/${type}`, async (query) => run(type, included(query), await kindsOf(source), query)],
     ...all.map((one): readonly [string, Answer] => [
       `/${type}/${one[0]}`,
       async (query) => run(type, [one], await kindsOf(source), query),
     ]),
   ];
-}
-
-/** Does not wait if a check fails anyway: the prober could time out, and would not learn the reason. */
-async function awaitWarmUp(
-  source: HealthSource,
-  checks: readonly (readonly [string, Check])[],
-): Promise<void> {
-  const warm = source.untilWarm?.() ?? null;
-  if (warm === null) return;
-  const kinds = await kindsOf(source);
-  const failures = Promise.all(checks.map(async ([, check]) => check(kinds)));
-  await Promise.race([warm, failures.then((all) => (all.every((each) => each === null) ? warm : undefined))]);
 }
 
 async function run(

@@ -6,23 +6,28 @@ import { done } from "../shared/result.ts";
 /** Set by release/compile.sh. The commit is "" for a build outside a git checkout. */
 declare const BUILD_VERSION: string | undefined;
 declare const BUILD_COMMIT: string | undefined;
+declare const BUILD_COMPILER: string | undefined;
 
 export const VERSION = typeof BUILD_VERSION === "string" ? BUILD_VERSION : "dev";
 const COMMIT = typeof BUILD_COMMIT === "string" && BUILD_COMMIT !== "" ? BUILD_COMMIT : null;
+const COMPILER = typeof BUILD_COMPILER === "string" ? BUILD_COMPILER : "jit";
 
 export const versionCommand = command({
   name: "version",
   summary: "Print the version",
-  details: "The file format and the cluster version are the highest that this executable supports.",
+  details:
+    "The file format and the cluster version are the highest that this executable supports. " +
+    'The compiler is "aot" (ahead of time) or "jit" (just in time).',
   async run() {
     const commit = COMMIT === null ? "" : `commit ${COMMIT}, `;
     return done(
-      `raftkv ${VERSION} (${commit}file format ${NEWEST_FORMAT}, cluster version ${SUPPORTED_VERSION})`,
+      `raftkv ${VERSION} (${commit}file format ${NEWEST_FORMAT}, cluster version ${SUPPORTED_VERSION}, compiler ${COMPILER})`,
       {
         version: VERSION,
         commit: COMMIT,
         fileFormat: NEWEST_FORMAT,
         clusterVersion: SUPPORTED_VERSION,
+        compiler: COMPILER,
       },
     );
   },

@@ -59,27 +59,22 @@ var __toCommonJS = (from) => {
   return entry;
 };
 var __moduleCache;
-var __returnValue = (v) => v;
-function __exportSetter(name, newValue) {
-  this[name] = __returnValue.bind(null, newValue);
-}
 var __export = (target, all) => {
   for (var name in all)
     __defProp(target, name, {
       get: all[name],
       enumerable: true,
-      configurable: true,
-      set: __exportSetter.bind(all, name)
+      configurable: true
     });
 };
 
 // src/sdk/index.ts
-var exports_sdk = {};
-__export(exports_sdk, {
+var exports_index = {};
+__export(exports_index, {
   KvError: () => KvError,
   connect: () => connect2
 });
-module.exports = __toCommonJS(exports_sdk);
+module.exports = __toCommonJS(exports_index);
 
 // src/calling/errors.ts
 class KvError extends Error {
@@ -1167,18 +1162,18 @@ class HeldLease {
     });
     this.#disposed.abort();
   }
-  async[Symbol.asyncDispose]() {
+  async [Symbol.asyncDispose]() {
     this.#end("was revoked");
     this.#disposing ??= this.#tryToRevoke();
     await this.#disposing;
     this.#disposing = null;
     this.#disposed.abort();
   }
-  async#tryToRevoke() {
+  async #tryToRevoke() {
     const budget = this.#connection.budgetOf({ timeoutMs: Math.min(2000, this.#ttlMs) });
     await this.#connection.read(RPCS.revoke, { ID: this.id }, budget).catch(() => {});
   }
-  async#keepRenewing() {
+  async #keepRenewing() {
     const { signal } = this;
     for (let sentMs = this.#renewedMs;!signal.aborted; this.checkTime()) {
       await sleep(sentMs + this.#ttlMs / RENEWALS - performance.now(), { signal });
@@ -1292,7 +1287,7 @@ class Holdings {
     this.#closing.abort(new KvError("closed", "the client is closed"));
     return this.#closed;
   }
-  async#giveUp(deadline) {
+  async #giveUp(deadline) {
     const works = Array.from(this.#works, ({ awaited }) => awaited.signal);
     const locks = this.#livingLeases().flatMap((lease) => this.#locksWithoutWork.get(lease)?.released ?? []);
     await Promise.all([
@@ -1354,7 +1349,7 @@ async function transact(connection, request, guard, budget) {
   return { ...response, header };
 }
 function onlyReads({ success = [], failure = [] }) {
-  return [...success, ...failure].every((each) => ("request_range" in each));
+  return [...success, ...failure].every((each) => "request_range" in each);
 }
 async function comparisonsOf(condition, codec) {
   requireOnly(condition, "key", "is", "value", ...NUMBERS.map(([name]) => name));
@@ -1363,7 +1358,7 @@ async function comparisonsOf(condition, codec) {
     throw invalidArgument(`is must be one of ${Object.keys(RELATIONS).join(" ")}`);
   if (typeof condition.value === "number" && (result === "LESS" || result === "GREATER"))
     throw invalidArgument("values are compared as bytes, where 10 is less than 9: compare numbers in update");
-  const all = NUMBERS.flatMap(([name, target, field]) => (name in condition) ? [{ key, result, target, [field]: integerOf(condition[name], name, 0) }] : []);
+  const all = NUMBERS.flatMap(([name, target, field]) => name in condition ? [{ key, result, target, [field]: integerOf(condition[name], name, 0) }] : []);
   if ("value" in condition)
     all.push({ key, result, target: "VALUE", value: await codec.encode(condition.value) });
   if (all.length === 0)
@@ -1712,7 +1707,7 @@ class Watch {
       stop.abort();
     }
   }
-  async#findRevision(serializable = false) {
+  async #findRevision(serializable = false) {
     const request = { key: this.#range.key, count_only: true, serializable };
     const response = await this.#connection.read(RPCS.range, request, this.#connection.budgetOf(this.#options));
     this.#clusterId = response.header?.cluster_id;
@@ -2060,11 +2055,11 @@ class HeldRegistration {
   [Symbol.asyncDispose]() {
     return this.close();
   }
-  async#end(reason) {
+  async #end(reason) {
     this.#ended.abort(reason);
     await Promise.all(Array.from(this.#leases.values(), (lease) => lease[Symbol.asyncDispose]()));
   }
-  async#keepRegistered() {
+  async #keepRegistered() {
     const { connection, newLease } = this.#registrant;
     const { signal } = this;
     for (let failures = 0;; ) {
@@ -2085,7 +2080,7 @@ class HeldRegistration {
       }
     }
   }
-  async#putOrWatch(lease) {
+  async #putOrWatch(lease) {
     const { connection, key, value } = this.#registrant;
     const budget = connection.budgetOf({ signal: lease.signal });
     const response = await connection.read(RPCS.range, { key }, budget);
@@ -2403,7 +2398,7 @@ function listing(connection, request, options, itemOf) {
 }
 
 // src/sdk/reading/replica.ts
-var ABSENT2 = Symbol("absent");
+var ABSENT2 = /* @__PURE__ */ Symbol("absent");
 
 class Replica {
   entries = new Map;
@@ -2571,7 +2566,7 @@ class LiveMirror {
   #newReplica() {
     return new Replica(this.#codec, (error) => void callSafely(() => this.#onInvalid?.(error)));
   }
-  async#start() {
+  async #start() {
     let source;
     for (let lists = 1;source === undefined; lists++)
       source = await this.#load().catch((error) => {
@@ -2585,7 +2580,7 @@ class LiveMirror {
       throw this.#error;
     Promise.all([this.#follow(source), this.#check()]).catch((error) => this.#fail(error));
   }
-  async#load() {
+  async #load() {
     const began = now();
     const source = { replica: this.#newReplica(), revision: 0 };
     const least = this.#revision;
@@ -2604,7 +2599,7 @@ class LiveMirror {
       this.#confirm(began);
     return source;
   }
-  async#follow(source) {
+  async #follow(source) {
     for (let failures = 0;!this.#isStopped(); failures++) {
       try {
         source ??= await this.#load();
@@ -2636,7 +2631,7 @@ class LiveMirror {
     this.#revision = revision;
     this.#announce(hasChanges);
   }
-  async#check() {
+  async #check() {
     const request = { key: this.#range.key, count_only: true };
     for (let began = this.#confirmed;!this.#isStopped(); ) {
       await sleep(CHECK_MS - ageMs(began), this.#calls);
@@ -2664,7 +2659,7 @@ class LiveMirror {
       this.#expiry = setTimeout(() => this.#trackTouch(), remainingMs + 1);
     this.#announce();
   }
-  async#reach(revision, budget) {
+  async #reach(revision, budget) {
     let movedMs = performance.now();
     for (let waits = 1;this.#revision < revision; waits++) {
       if (budget.signal?.aborted === true)
@@ -2682,7 +2677,7 @@ class LiveMirror {
         movedMs = performance.now();
     }
   }
-  async#wait(revision, budget) {
+  async #wait(revision, budget) {
     let wake;
     const waiter = () => {
       if (this.#revision >= revision || this.#isStopped())
@@ -2692,7 +2687,7 @@ class LiveMirror {
     await within(new Promise((resolve) => wake = resolve), budget);
     this.#waiters.delete(waiter);
   }
-  async#askForProgress(isOverdue) {
+  async #askForProgress(isOverdue) {
     if (this.#isAsking || this.#watch === null || this.#error !== undefined)
       return;
     this.#isAsking = true;
@@ -2707,7 +2702,7 @@ class LiveMirror {
     }
     this.#isAsking = false;
   }
-  async#scan() {
+  async #scan() {
     const before = this.#revision;
     const startMs = performance.now();
     const request = { ...this.#range, min_mod_revision: before + 1, keys_only: true, limit: 1 };
@@ -3055,7 +3050,7 @@ class Login {
       return false;
     return this.#logInAfterDenial(authenticate);
   }
-  async#logInAfterDenial(authenticate) {
+  async #logInAfterDenial(authenticate) {
     if (this.#pending === null && this.#clock.nowMs() < this.#pause.untilMs) {
       if (this.#pause.refusal !== undefined)
         throw this.#pause.refusal;
@@ -3072,7 +3067,7 @@ class Login {
       throw refusal;
     }
   }
-  async#tryAccounts(authenticate) {
+  async #tryAccounts(authenticate) {
     const accounts = await this.#accounts();
     for (const [at, account] of accounts.entries()) {
       try {
@@ -3371,7 +3366,7 @@ class Endpoint {
       return;
     this.#probe();
   }
-  async#probe() {
+  async #probe() {
     const sentMs = performance.now();
     this.#isProbing = true;
     this.#silence.probeStarted();
@@ -3520,7 +3515,7 @@ class Connection {
     this.#closing.abort(new KvError("closed", "the client is closed"));
     this.#endpoint?.abandon();
   }
-  async#call(rpc, request, budget, write) {
+  async #call(rpc, request, budget, write) {
     const login = rpc.path === RPCS.authenticate.path ? null : this.#login;
     const call = {
       budget,
@@ -3558,7 +3553,7 @@ class Connection {
       throw error;
     }
   }
-  async#awaitEndpoint(call) {
+  async #awaitEndpoint(call) {
     const { budget, login } = call;
     do {
       if (call.rounds > 0)
@@ -3581,7 +3576,7 @@ class Connection {
         call.rounds += 1;
     } while (call.endpoint === null);
   }
-  async#runOut({ budget, last }) {
+  async #runOut({ budget, last }) {
     const stop = following(budget.signal, this.closed);
     await sleep(leftMs(budget), stop);
     stop.abort();
@@ -3612,7 +3607,7 @@ class Connection {
     const { token: _, ...others } = headers;
     return pending === null ? headers : others;
   }
-  async#attempt(endpoint, rpc, request, budget, write) {
+  async #attempt(endpoint, rpc, request, budget, write) {
     const isPreliminary = rpc.path === RPCS.members.path || rpc.path === RPCS.authenticate.path;
     if (this.#needsCheck(endpoint) && !isPreliminary) {
       const check = await this.#attempt(endpoint, RPCS.members, {}, budget, null);
@@ -3653,7 +3648,7 @@ class Connection {
     this.#verified = clusterId === this.#clusterId ? endpoint : null;
     return this.#verified !== null;
   }
-  async#awaitScope(write, endpoint, budget) {
+  async #awaitScope(write, endpoint, budget) {
     await within(endpoint.askForScope(), budget);
     this.#requireTime(budget, null);
     if (!endpoint.isUsable)
@@ -3781,7 +3776,7 @@ class SocketChannel {
         each.abort();
     });
   }
-  async#resolve(address) {
+  async #resolve(address) {
     const port = Number(address.slice(address.lastIndexOf(":") + 1));
     const ips = await this.#settings.lookUp(hostOf(address));
     const endpoints = inTurn(ips, this.#settings.round).map((host) => {
@@ -3791,7 +3786,7 @@ class SocketChannel {
     });
     return { ok: true, value: endpoints };
   }
-  async#adopt(plain) {
+  async #adopt(plain) {
     this.#sockets.add(plain.on("error", () => {}));
     if (this.#settings.secure === null)
       return plain;
@@ -3974,5 +3969,7 @@ function parseEndpoint(text) {
     return { scheme: scheme?.toLowerCase(), address };
   throw invalidArgument(`an endpoint must be host:port or a URL with a port, not ${JSON.stringify(text)}`);
 }
+// Annotate the CommonJS export names for ESM import in node:
+0 && (module.exports = { KvError: null, connect: null });
 if (lacksRequire) delete globalThis.require;
 0 && (module.exports = { KvError, connect });

@@ -33,26 +33,21 @@ var __toCommonJS = (from) => {
   return entry;
 };
 var __moduleCache;
-var __returnValue = (v) => v;
-function __exportSetter(name, newValue) {
-  this[name] = __returnValue.bind(null, newValue);
-}
 var __export = (target, all) => {
   for (var name in all)
     __defProp(target, name, {
       get: all[name],
       enumerable: true,
-      configurable: true,
-      set: __exportSetter.bind(all, name)
+      configurable: true
     });
 };
 
 // src/sdk/testing/index.ts
-var exports_testing = {};
-__export(exports_testing, {
+var exports_index = {};
+__export(exports_index, {
   startCluster: () => startCluster
 });
-module.exports = __toCommonJS(exports_testing);
+module.exports = __toCommonJS(exports_index);
 var import_node_module = require("node:module");
 var import_promises = require("node:timers/promises");
 
@@ -167,7 +162,7 @@ class Child {
     const variables = Object.entries(process.env).filter(([name]) => !IGNORED_VARIABLES.test(name));
     this.process = import_node_child_process.spawn("/bin/sh", ["-c", script, "raftkv-testing", ...args], {
       detached: true,
-      env: { RAFTKV_WARM_UP: "0", ...Object.fromEntries(variables) },
+      env: Object.fromEntries(variables),
       stdio: ["pipe", output, output]
     });
     this.#ended = new Promise((done) => {
@@ -374,7 +369,7 @@ class Cluster {
     if (this.#stopped !== null)
       throw new Error("the cluster is stopped");
   }
-  async#until(failure, needed, isDone) {
+  async #until(failure, needed, isDone) {
     const logOf = ({ name }) => `
 The log of ${name}:
 ${this.#sandbox.endOfLog(name)}`;
@@ -396,5 +391,7 @@ function isRunning({ child, isPaused }) {
 async function leads(member) {
   return isRunning(member) && await claimsToLead(member) && await isReady(member) && claimsToLead(member);
 }
+// Annotate the CommonJS export names for ESM import in node:
+0 && (module.exports = { startCluster: null });
 if (lacksRequire) delete globalThis.require;
 0 && (module.exports = { startCluster });

@@ -37,8 +37,7 @@ export class Child {
     const variables = Object.entries(process.env).filter(([name]) => !IGNORED_VARIABLES.test(name));
     this.process = spawn("/bin/sh", ["-c", script, "raftkv-testing", ...args], {
       detached: true,
-      // A test ends before a warm-up would pay off.
-      env: { RAFTKV_WARM_UP: "0", ...Object.fromEntries(variables) },
+      env: Object.fromEntries(variables),
       stdio: ["pipe", output, output],
     });
     this.#ended = new Promise((done) => {

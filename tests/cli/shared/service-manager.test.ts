@@ -11,6 +11,7 @@ import { temporaryDirectory } from "../temporary-directory.ts";
 import { notifySocket } from "../../harness/notify-socket.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { Deployment } from "../../harness/deployment.ts";
+import { builtWith } from "../../harness/programs.ts";
 import { needs } from "../../needs.ts";
 
 test.each(["", "@"])("READY=1 reaches the socket %sPATH", async (prefix) => {
@@ -44,8 +45,8 @@ test("the timeout is extended while etcd's data is read, during which no timer f
 // As with MemoryDenyWriteExecute=yes.
 for (const program of ["perl", "python3", "systemd-notify"]) {
   const path = Bun.which(program, { PATH: "/usr/bin:/bin" });
-  needs(program, path !== null).test(
-    `without a JIT, READY=1 is sent with ${program}, and the log warns`,
+  needs(program, path !== null).longTest(
+    `without executable memory, the JIT build sends READY=1 with ${program}, and warns`,
     async () => {
       await using deployment = await Deployment.create();
       const { directory } = deployment;
@@ -53,7 +54,7 @@ for (const program of ["perl", "python3", "systemd-notify"]) {
       const name = `@${directory}`;
       using systemd = notifySocket(name);
       const env = { PATH: directory, NOTIFY_SOCKET: name, BUN_JSC_useJIT: "0" };
-      await using frontend = spawnRaftkv([], { cwd: directory, env });
+      await using frontend = spawnRaftkv([], { cwd: directory, env, program: [builtWith("jit")] });
       await waitFor("READY=1 has arrived", () => systemd.messages().includes("READY=1"));
       frontend.kill();
       const log = await frontend.stderr.text();

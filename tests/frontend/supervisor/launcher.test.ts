@@ -3,11 +3,7 @@ import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createLogger } from "../../../src/base/observability/logger.ts";
-import {
-  launchServer,
-  SERVER_ENVIRONMENT,
-  serverEnvironment,
-} from "../../../src/frontend/supervisor/launcher.ts";
+import { launchServer } from "../../../src/frontend/supervisor/launcher.ts";
 import { waitFor } from "../../harness/waiting.ts";
 
 let stateDirectory = "";
@@ -39,11 +35,4 @@ test("F2: the last line of the log that is not a log entry is quoted", async () 
 test("F2: without such a line since the start, the log is named", async () => {
   await writeFile(log, "raftkv: an earlier error\n");
   expect(await endOf(`${ENTRY}\n`)).toEndWith(`server 0 ended with code 1: see ${log}`);
-});
-
-test("only a server with ample memory spends it on rarer collections", () => {
-  expect(serverEnvironment(0.5, 1024 ** 3)).toEqual(SERVER_ENVIRONMENT);
-  expect(Number(serverEnvironment(0.5, 2 * 1024 ** 3)["BUN_JSC_largeHeapSize"])).toBeGreaterThan(
-    Number(SERVER_ENVIRONMENT["BUN_JSC_largeHeapSize"]),
-  );
 });

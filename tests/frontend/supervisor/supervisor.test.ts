@@ -4,7 +4,7 @@ import { createServer } from "node:net";
 import { join } from "node:path";
 import { defined } from "../../../src/base/assert.ts";
 import { readClusterRecord, writeClusterRecord } from "../../../src/frontend/supervisor/cluster-record.ts";
-import { serverEnvironment } from "../../../src/frontend/supervisor/launcher.ts";
+import { MEMBER_SETTINGS } from "../../../src/base/config/runtime-settings.ts";
 import { FrontendLock } from "../../../src/frontend/supervisor/frontend-lock.ts";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
 import { INITIAL_HARD_STATE } from "../../../src/engine/raft/hard-state.ts";
@@ -40,11 +40,11 @@ describe("StartRaft", () => {
     ]);
   });
 
-  needs("Linux", process.platform === "linux").test("passes SERVER_ENVIRONMENT to the servers", async () => {
+  needs("Linux", process.platform === "linux").test("passes MEMBER_SETTINGS to the servers", async () => {
     await using supervised = await Supervised.create();
     await (await supervised.supervisor()).startRaft(1);
     const environment = await readFile(`/proc/${await supervised.pid(0)}/environ`, "utf8");
-    for (const [name, value] of Object.entries(serverEnvironment())) {
+    for (const [name, value] of Object.entries(MEMBER_SETTINGS)) {
       expect(environment.split("\0")).toContain(`${name}=${process.env[name] ?? value}`);
     }
   });

@@ -19,8 +19,6 @@ import { allocate, type Allocation, type LaunchOptions } from "../../harness/lay
 export const SPARE = 5;
 export const ALL_KEYS = { key: "AA==", range_end: "AA==" };
 const CALL_MS = 10_000;
-/** As in `make test`: members live for seconds, and would spend much of that time in the JIT compiler. */
-const LATE_JIT = ["BUN_JSC_thresholdForJITAfterWarmUp=3000", "BUN_JSC_thresholdForOptimizeAfterWarmUp=10000"];
 
 export const FILES = {
   values: /^server_\d+\/segment-\d+\.values$/,
@@ -154,7 +152,7 @@ export class OperatedDeployment extends Deployment {
       program: `${this.directory}/raftkv`,
       peers: rank < 0 ? this.members : (this.#order ?? []).slice(0, rank + 1),
       dataDirectory: this.dataDirectory(n),
-      prefix: [...this.volumes.asMember, ...prefix, "env", ...LATE_JIT],
+      prefix: [...this.volumes.asMember, ...prefix],
       flags: [`--initial-cluster-state=${rank > 0 ? "existing" : "new"}`, "--snapshot-count=300", ...flags],
       ...options,
     });

@@ -31,7 +31,8 @@ import {
 } from "../../etcd/initial-cluster.ts";
 import { clientPorts, peerPort } from "../../etcd/ports.ts";
 import { openLogOutputs, withUsableLogFlags } from "../../etcd/log-outputs.ts";
-import { takeServerEnvironment } from "../../etcd/server-environment.ts";
+import { MEMBER_SETTINGS } from "../../../base/config/runtime-settings.ts";
+import { ensureRuntimeSettings } from "../../shared/execute-again.ts";
 import { checksSourcesByDefault, keepCheckingSources } from "../../etcd/source-check.ts";
 import { timingOf } from "../../etcd/timing.ts";
 import {
@@ -45,7 +46,6 @@ import type { CliCommand } from "../../shared/command.ts";
 import { commandHelp } from "../../shared/help.ts";
 import { done } from "../../shared/result.ts";
 import { bumpOf } from "../../shared/revision-bump.ts";
-import { chooseWarmUp } from "./warm-up-choice.ts";
 import { VERSION } from "../version.ts";
 import { followMemberDirectory } from "../../../server/placeholder-db.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
@@ -66,7 +66,7 @@ export const etcdCommand: CliCommand = {
     const settings = readSettings(args, process.env);
     const { flags } = settings;
     if (flags.version) return done(`etcd Version: ${ETCD_VERSION}\nRaftKV Version: ${VERSION}`, {});
-    takeServerEnvironment();
+    ensureRuntimeSettings(MEMBER_SETTINGS);
     takeImageUser(flags);
     await withUsableLogFlags(settings, (usable) =>
       configureLogging(flags["log-level"], openLogOutputs(usable)),
@@ -160,7 +160,6 @@ async function optionsOf(
     hasPlaceholderDb: true,
     version: VERSION,
     pages: pageResponse,
-    warmUp: chooseWarmUp(),
     stop,
   };
 }

@@ -22,7 +22,7 @@ import {
   type Creation,
 } from "../../../server/options.ts";
 import { startServer, type RunningServer } from "../../../server/server.ts";
-import { serverEnvironment } from "../../../frontend/supervisor/launcher.ts";
+import { MEMBER_SETTINGS } from "../../../base/config/runtime-settings.ts";
 import { processName } from "../../../frontend/supervisor/process-table.ts";
 import { pageResponse } from "../../../web/pages.ts";
 import { OLD_SERVER_OPTIONS } from "../../legacy/spellings.ts";
@@ -43,7 +43,6 @@ import {
   peerList,
   reachableAddress,
 } from "../../shared/values.ts";
-import { chooseWarmUp } from "./warm-up-choice.ts";
 import { VERSION } from "../version.ts";
 
 const MAX_PORT = 65_535;
@@ -189,7 +188,6 @@ export const serverCommand = command({
           isOpen,
           version: VERSION,
           pages: pageResponse,
-          warmUp: chooseWarmUp(),
           stop,
         };
         const server = await (values["auto-rejoin"]
@@ -340,5 +338,5 @@ function takeServerName(id: number, stateDirectory: string): void {
   if (process.argv0 === name) return;
   const identity = ["--mode", "server", "--id", String(id), "--state-dir", stateDirectory];
   const args = [name, ...selfCommand().slice(1), ...identity, ...process.argv.slice(2)];
-  process.execve?.(process.execPath, args, { ...serverEnvironment(), ...process.env });
+  process.execve?.(process.execPath, args, { ...MEMBER_SETTINGS, ...process.env });
 }

@@ -7,7 +7,8 @@ import { createLogger } from "../../../base/observability/logger.ts";
 import { UsageError } from "../../shared/result.ts";
 import type { Flags, Settings } from "../flag-table.ts";
 import { dataDirectoryOf, readFlags, type Environment } from "../flags.ts";
-import { executeAgain } from "../server-environment.ts";
+import { MEMBER_SETTINGS } from "../../../base/config/runtime-settings.ts";
+import { executeAgain } from "../../shared/execute-again.ts";
 import { BITNAMI_DATA, translated, userFor } from "./bitnami.ts";
 import { containerOf, isOnVolume, isUsed, type Container } from "./container.ts";
 
@@ -65,7 +66,7 @@ export function takeImageUser(flags: Flags): void {
     return createLogger("server").warn(`cannot change the user: run this container as the user ${user}`);
   }
   // Until then, the files in /proc/self belong to root.
-  executeAgain();
+  executeAgain(MEMBER_SETTINGS);
 }
 
 export function warnOfMissingVolume(flags: Flags): void {

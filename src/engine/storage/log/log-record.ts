@@ -39,7 +39,7 @@ const FIRST_BYTES = 16 * 1024;
 /** A larger buffer is not kept for the next records. A write of disk-log.ts fits, unless its last entry exceeds 1.5 MiB. */
 const KEPT_BYTES = 4 * 1024 * 1024;
 
-/** A longer command is escaped where it is. Members with only shorter ones are spared the 2 MB that WebAssembly takes. */
+/** A longer command is escaped where it is. */
 const SHORT_BYTES = 768;
 const EMPTY_COMMAND: Payload = { kind: "command", command: Buffer.alloc(0) };
 

@@ -85,7 +85,6 @@ function simulatedSystem(
     residentBytes: () => 0,
     directoryBytes: async () => GIB,
     cpuUs: () => 0,
-    compileEagerly: () => {},
     memoryLimitBytes: () => GIB,
     secretFile: { open: () => SECRET, create: () => {}, copy: () => {} },
     newGrpcServer: (options) => network.newServer(owner, options),

@@ -1,5 +1,5 @@
 import { expect, setDefaultTimeout, test } from "bun:test";
-import { serverEnvironment } from "../../../../src/frontend/supervisor/launcher.ts";
+import { MEMBER_SETTINGS } from "../../../../src/base/config/runtime-settings.ts";
 import { raftkv, spawnRaftkv } from "../../raftkv-process.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { waitFor } from "../../../harness/waiting.ts";
@@ -10,7 +10,7 @@ setDefaultTimeout(300_000);
 async function hasServerEnvironment(pid: number): Promise<boolean> {
   if (process.platform !== "linux") return true;
   const words = (await Bun.file(`/proc/${pid}/environ`).text()).split("\0");
-  return Object.entries(serverEnvironment()).every(([name, value]) =>
+  return Object.entries(MEMBER_SETTINGS).every(([name, value]) =>
     words.includes(`${name}=${process.env[name] ?? value}`),
   );
 }
