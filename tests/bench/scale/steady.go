@@ -17,6 +17,7 @@ import (
 
 const (
 	steadyRate = 300 // Puts in a second, and as many gets.
+	lightRate  = 30
 	steadyKeys = 100
 	slowCall   = 20 * time.Millisecond
 )
@@ -24,6 +25,7 @@ const (
 // steadyLoad calls at a fixed mean rate and at random moments, whatever the answers. It panics at a wrong answer.
 type steadyLoad struct {
 	*trial
+	rate       float64
 	lock       sync.Mutex
 	putsBegun  int
 	latest     [steadyKeys]int64 // For each key, the highest revision that an answer has shown.
@@ -31,9 +33,22 @@ type steadyLoad struct {
 	puts, gets []time.Duration
 }
 
-// steady measures a new cluster from the moment at which it says that it is ready.
-func steady(t *trial) string {
-	load := newSteadyLoad(t)
+// empty measures what the members of a new cluster have used when they have been ready for two seconds.
+func empty(t *trial) string {
+	time.Sleep(2 * time.Second)
+	t.figures = append(t.figures,
+		figure{"MB of anonymous memory", float64(t.memoryMB("RssAnon")), false},
+		figure{"ms of CPU time since the start", slices.Max(t.cpuTimes()).Seconds() * 1000, false})
+	return ""
+}
+
+func steady(t *trial) string { return steadyAt(t, steadyRate) }
+
+func steadyLight(t *trial) string { return steadyAt(t, lightRate) }
+
+// steadyAt measures a new cluster from the moment at which it says that it is ready.
+func steadyAt(t *trial, rate float64) string {
+	load := newSteadyLoad(t, rate)
 	load.during(func() { time.Sleep(*steadyFor) })
 	t.addPercentile("puts after the start", load.puts, 99)
 	before := t.cpuTimes()
@@ -49,7 +64,7 @@ func steady(t *trial) string {
 
 // rollout restarts one member after the other under the steady load, each a fifth of -steady after the last one is ready.
 func rollout(t *trial) string {
-	load := newSteadyLoad(t)
+	load := newSteadyLoad(t, steadyRate)
 	pause := func() { time.Sleep(*steadyFor / 5) }
 	load.during(pause)
 	load.during(func() {
@@ -87,8 +102,8 @@ func withHalfCore(member *launcher.Member) (undo func()) {
 
 func unchanged(*launcher.Member) (undo func()) { return func() {} }
 
-func newSteadyLoad(t *trial) *steadyLoad {
-	return &steadyLoad{trial: t, putAt: map[int64]int{}}
+func newSteadyLoad(t *trial, rate float64) *steadyLoad {
+	return &steadyLoad{trial: t, rate: rate, putAt: map[int64]int{}}
 }
 
 // during replaces the times of the calls with those that begin while work runs.
@@ -104,7 +119,7 @@ func (l *steadyLoad) during(work func()) {
 			} else {
 				calls.Go(func() { l.timed("get", &l.gets, l.get) })
 			}
-			due = due.Add(time.Duration(random.ExpFloat64() * float64(time.Second) / (2 * steadyRate)))
+			due = due.Add(time.Duration(random.ExpFloat64() * float64(time.Second) / (2 * l.rate)))
 		}
 	})
 	work()

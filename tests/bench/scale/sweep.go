@@ -2,13 +2,12 @@ package main
 
 // The sweep compares the CPU time that one member of etcd and one of RaftKV need for each call of etcd's API.
 //
-//	scale -sweep [-only REGEXP] [-callers 8] [-cpu 25ms] [-jit] [-report-only] ETCD RAFTKV
+//	scale -sweep [-only REGEXP] [-callers 8] [-cpu 25ms] [-report-only] ETCD RAFTKV
 //
 // Each group of cases starts a member of each program, and runs all cases with a size, and then with ten times that size. The two members are
 // measured at the same time, so that a change in the speed of the machine meets both. The exit code is 1 if RaftKV loses a case.
 //
-// The time is that of the whole process, except for the threads of RaftKV's JIT compiler. They work during the first seconds of each
-// kind of call, which is longer than the warm-up. `-jit -cpu 1s` shows a few cases with them.
+// The time is that of the whole process.
 
 import (
 	"cmp"
@@ -18,7 +17,6 @@ import (
 	"fmt"
 	"math"
 	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -31,7 +29,6 @@ var (
 	isSweep      = flag.Bool("sweep", false, "compare the CPU time of all calls; -only is then a regular expression")
 	sweepCallers = flag.Int("callers", 8, "concurrent callers in the sweep")
 	sweepCPU     = flag.Duration("cpu", 25*time.Millisecond, "the sweep warms a member up for at least this much of its CPU time, and measures at least four times as long")
-	withJIT      = flag.Bool("jit", false, "the sweep also counts the threads of RaftKV's JIT compiler")
 	reportOnly   = flag.Bool("report-only", false, "a lost row or a missed goal leaves the exit code at 0; a failed call of the sweep does not")
 )
 
@@ -235,33 +232,10 @@ func (s *subject) round(w work, count int, pause time.Duration) float64 {
 		inParallel(callers, first, s.calls, w.before)
 		time.Sleep(pause)
 	}
-	// In this order, the compiler's time is subtracted only for the span that is measured.
-	began, compiled := s.cpuTimes()[0], s.compilerTimes()
+	began := s.cpuTimes()[0]
 	inParallel(callers, first, s.calls, w.call)
-	compiledAfter := s.compilerTimes()
 	used := s.cpuTimes()[0] - began
-	for thread, after := range compiledAfter {
-		used -= after - compiled[thread]
-	}
 	return float64(used.Nanoseconds()) / 1000 / float64(count)
-}
-
-// compilerTimes returns the CPU time of each thread of the JIT compiler; nothing with -jit.
-func (s *subject) compilerTimes() map[string]time.Duration {
-	times := map[string]time.Duration{}
-	if *withJIT {
-		return times
-	}
-	for _, thread := range must(filepath.Glob(fmt.Sprintf("/proc/%d/task/*", s.Members[0].Pid()))) {
-		if name, _ := os.ReadFile(thread + "/comm"); string(name) == "JITWorker\n" {
-			var used time.Duration
-			statistics, _ := os.ReadFile(thread + "/schedstat")
-			if _, err := fmt.Sscan(string(statistics), &used); err == nil {
-				times[thread] = used
-			}
-		}
-	}
-	return times
 }
 
 // inParallel makes the calls from `first` to end-1.
