@@ -47,6 +47,7 @@ export const LONG_PARTS: readonly Part[] = [
   { name: "upgrade", minutes: 1, command: "make upgrade RELEASES=afa4fc6c" },
   { name: "package", minutes: 6, command: "make npm" },
   { name: "simulation", minutes: 2, command: "dist/raftkv simulate --seeds 100 --from 1" },
+  { name: "compiler", minutes: 1, command: "bun tests/compiler/traces.ts --from 9 --seeds 16 aot jit" },
   {
     name: "planted-bugs",
     minutes: 10,
@@ -91,6 +92,24 @@ const COMPATIBILITY: readonly Part[] = [
   },
   { name: "differ/calls", minutes: 20, command: "make differ ARGS='-for 20m'", tools: ["go"] },
   { name: "differ/standby", minutes: 10, command: "make differ ARGS='-follow -for 10m'", tools: ["go"] },
+];
+
+/** Bun calls its ahead-of-time compiler experimental. The hardened build aborts where an assumption of that compiler is wrong. */
+const COMPILER: readonly Part[] = [
+  { name: "compiler/traces", minutes: 40, command: "bun tests/compiler/traces.ts --seeds 1000 aot jit" },
+  {
+    name: "compiler/hardened-seeds",
+    minutes: 5,
+    command: "bun tests/compiler/traces.ts --seeds 96 hardened aot",
+  },
+  { name: "compiler/hardened-parsers", minutes: 1, command: "bun tests/compiler/parsers.ts" },
+  {
+    name: "compiler/hardened-differ",
+    minutes: 6,
+    command:
+      "make -s dist/hardened/raftkv && RAFTKV_EXECUTABLE=$PWD/dist/hardened/raftkv make differ ARGS='-for 5m'",
+    tools: ["go"],
+  },
 ];
 
 const TORTURE_MINUTES = {
@@ -160,7 +179,8 @@ const BENCHMARKS: readonly Part[] = [
   {
     name: "benchmark/steady",
     minutes: 2,
-    command: "make scale ARGS='-steady 5s -only steady,steady-slow-disk,steady-half-core,steady-rollout'",
+    command:
+      "make scale ARGS='-steady 5s -only empty,steady,steady-light,steady-slow-disk,steady-half-core,steady-rollout'",
     tools: ["root", "go", "strace"],
   },
   {
@@ -202,6 +222,7 @@ const RANDOM_INPUTS: readonly Part[] = [
 
 export const SOAK_PARTS: readonly Part[] = [
   ...COMPATIBILITY,
+  ...COMPILER,
   ...REAL_FAULTS,
   ...BENCHMARKS,
   ...RANDOM_INPUTS,

@@ -26,6 +26,8 @@ export async function* linesOf(stream: ReadableStream<Uint8Array>): AsyncGenerat
 }
 
 export interface WorkerPoolOptions {
+  /** The command that starts a worker's executable. The default is this program. */
+  readonly program?: readonly string[];
   /** The number of worker processes, at least 1. */
   readonly jobs: number;
   /** Whether to run every seed twice. */
@@ -75,7 +77,8 @@ class SeedWorker {
     this.#queue = queue;
     this.#options = options;
     const { BUN_BE_BUN: _, ...env } = process.env;
-    const command = [...selfCommand(), SIMULATE_WORKER_COMMAND, ...(options.replay ? ["--replay"] : [])];
+    const { program = selfCommand(), replay } = options;
+    const command = [...program, SIMULATE_WORKER_COMMAND, ...(replay ? ["--replay"] : [])];
     const streams = { stdin: "pipe", stdout: "pipe", stderr: "inherit" } as const;
     // Detached, so that Ctrl-C reaches only the campaign, which reports what it has and then kills the workers.
     this.#process = Bun.spawn(command, {

@@ -1,6 +1,5 @@
 /** What attackers send. Each attack has a bound, and other clients are served meanwhile. */
 import { Duplex } from "node:stream";
-import { fileURLToPath } from "node:url";
 import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
 import { ClientStream } from "../../../../src/net/grpc/client/client-stream.ts";
 import { PREFACE } from "../../../../src/net/grpc/http2/connection.ts";
@@ -14,10 +13,9 @@ import type { ServerCall } from "../../../../src/net/grpc/server/server-call.ts"
 import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
 import { streaming } from "../../../../src/net/grpc/server/streaming-method.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
-import { freePorts } from "../../../harness/free-ports.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { expectGoAway, rawClient, requestFields, type RawPeer } from "../raw-peer.ts";
-import { call, CHAT, closeAll, ECHO, newClient, onCleanUp, startServer, type Answer } from "../serving.ts";
+import { call, CHAT, closeAll, ECHO, newClient, onCleanUp, startServer } from "../serving.ts";
 
 setDefaultTimeout(300_000);
 
@@ -327,23 +325,6 @@ test("an idle connection does not keep the bytes that it has received", async ()
   await waitFor("every connection has had its turn", () => server.heldBytes < 100_000);
   await waitFor("their buffers are collected", () => bufferBytes() - bytesBefore < MEBIBYTE);
   expect(sockets.some(({ destroyed }) => destroyed)).toBe(false);
-});
-
-test("a flood of connections leaves file descriptors for files", async () => {
-  const port = await freePorts(2);
-  const script = fileURLToPath(import.meta.resolve("../few-descriptors.ts"));
-  const command = ["sh", "-c", 'ulimit -n 200 && exec "$0" "$@"', process.execPath, script, String(port)];
-  const child = Bun.spawn(command, { stdin: "pipe", stdout: "pipe" });
-  onCleanUp(() => child.kill());
-  await child.stdout.getReader().read();
-  const client = newClient(port);
-  const openFiles = (): Promise<Answer> => call(client, "/test.Service/Open", "x");
-  expect((await openFiles()).message).toBe("x");
-  for (const each of [port, port + 1]) {
-    const peers = Array.from({ length: 150 }, () => rawClient(each));
-    await waitFor("some are refused", () => peers.some((peer) => peer.isClosed));
-  }
-  expect((await openFiles()).message).toBe("x");
 });
 
 test("messages of a stream that arrive together are not all handled in one turn of the event loop", async () => {

@@ -1,4 +1,5 @@
 import { afterEach, expect, test } from "bun:test";
+import { fileURLToPath } from "node:url";
 import { sharesOf } from "../../../../src/base/descriptors.ts";
 import { ConnectionLimit } from "../../../../src/net/grpc/server/connection-limit.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
@@ -56,3 +57,20 @@ test("beyond the limit, clients are refused with the reason, and members and pro
   first.close();
   await waitFor("a new client is served", async () => (await call(newClient(port), ECHO)).error === null);
 });
+
+test("a flood of connections leaves file descriptors for files", async () => {
+  const port = await freePorts(2);
+  const script = fileURLToPath(import.meta.resolve("../few-descriptors.ts"));
+  const command = ["sh", "-c", 'ulimit -n 200 && exec "$0" "$@"', process.execPath, script, String(port)];
+  const child = Bun.spawn(command, { stdin: "pipe", stdout: "pipe" });
+  onCleanUp(() => child.kill());
+  await child.stdout.getReader().read();
+  const client = newClient(port);
+  const openFiles = () => call(client, "/test.Service/Open", "x");
+  expect((await openFiles()).message).toBe("x");
+  for (const each of [port, port + 1]) {
+    const peers = Array.from({ length: 150 }, () => rawClient(each));
+    await waitFor("some are refused", () => peers.some((peer) => peer.isClosed));
+  }
+  expect((await openFiles()).message).toBe("x");
+}, 300_000);
