@@ -4,19 +4,14 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { brotliCompressSync } from "node:zlib";
 import { LOGS } from "./logs.ts";
-import { VERSION_4_LOGS } from "./version-4-logs.ts";
+import { SELF_JOINED_LOGS, VERSION_4_LOGS } from "./version-4-logs.ts";
 import { fixtureOf, replay, type Recording } from "./replay.ts";
 
+const IN_ENGINE = { codec: "engine/kv/commands/command-codec.ts", machine: "engine/kv/state-machine.ts" };
 const RELEASES = new Map([
   ["08cada9", { logs: LOGS, codec: "kv/command-codec.ts", machine: "kv/state-machine.ts" }],
-  [
-    "afa4fc6c",
-    {
-      logs: VERSION_4_LOGS,
-      codec: "engine/kv/commands/command-codec.ts",
-      machine: "engine/kv/state-machine.ts",
-    },
-  ],
+  ["afa4fc6c", { logs: VERSION_4_LOGS, ...IN_ENGINE }],
+  ["95f98a20", { logs: SELF_JOINED_LOGS, ...IN_ENGINE }],
 ]);
 
 const commit = Bun.argv[2] ?? "";

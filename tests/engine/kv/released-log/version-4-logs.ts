@@ -101,3 +101,12 @@ export const VERSION_4_LOGS: typeof LOGS = Object.fromEntries(
     [info({ kind: "version", version: 4 }), ...log],
   ]),
 );
+
+/** The only field that release 95f98a20 adds to log entries. */
+export const SELF_JOINED_LOGS: typeof LOGS = {
+  "a member that has added itself": [
+    info({ kind: "version", version: 4 }),
+    info({ kind: "member", id: 3, attributes: { name: "m3", isLearner: true, isSelfJoined: true } }),
+    info({ kind: "member", id: 3, attributes: { clientUrls: ["http://m3:2379"] } }),
+  ],
+};

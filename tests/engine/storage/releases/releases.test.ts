@@ -29,6 +29,7 @@ const DISKS = {
   c2b57a4: await recordedDisk("c2b57a4"),
   aa9af30c: await recordedDisk("aa9af30c"),
   afa4fc6c: await recordedDisk("afa4fc6c"),
+  "95f98a20": await recordedDisk("95f98a20"),
 };
 const bytes = (text: string): string => Buffer.from(text).toString("latin1");
 const FIRST_KEYS = {
@@ -67,12 +68,14 @@ function expectRetryIds(machine: KvStateMachine): void {
   expect(put(machine, "schlüssel", "another", 2)).toBe("applied");
 }
 
-describe.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c"] as const)(
+describe.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a20"] as const)(
   "the files of %s",
   (commit) => {
     const disk = DISKS[commit];
     const allKeys = { ...FIRST_KEYS, counter: "12", ...(commit === "d319305" ? {} : { leased: "yes" }) };
-    const segments = { d319305: 0, "08cada9": 0, c2b57a4: 1, aa9af30c: 2, afa4fc6c: 2 }[commit];
+    const segments = { d319305: 0, "08cada9": 0, c2b57a4: 1, aa9af30c: 2, afa4fc6c: 2, "95f98a20": 2 }[
+      commit
+    ];
     // From format 5 on, each server lays out its segments in its own way.
     const stateOf = ({ machine }: { machine: KvStateMachine }): unknown =>
       segments > 0 ? stateDigest(machine) : [...machine.freeze().sections()].join();
@@ -136,7 +139,7 @@ describe.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c"] as const
       ]);
       const { entries, damage } = await inspectLog(fs, servers[1]?.files[2]?.path ?? "");
       expect([entries.length, damage]).toEqual([
-        { d319305: 27, "08cada9": 32, c2b57a4: 33, aa9af30c: 32, afa4fc6c: 33 }[commit],
+        { d319305: 27, "08cada9": 32, c2b57a4: 33, aa9af30c: 32, afa4fc6c: 33, "95f98a20": 34 }[commit],
         null,
       ]);
     });
@@ -149,7 +152,7 @@ describe.each(["d319305", "08cada9", "c2b57a4", "aa9af30c", "afa4fc6c"] as const
   },
 );
 
-test.each(["08cada9", "c2b57a4", "aa9af30c", "afa4fc6c"] as const)(
+test.each(["08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a20"] as const)(
   "O1: %s keeps its history, leases and users",
   async (commit) => {
     const { store, auth } = (await replay(DISKS[commit].durableCopy().mount(), "/snapshots", 1)).machine;
@@ -163,6 +166,8 @@ test.each(["08cada9", "c2b57a4", "aa9af30c", "afa4fc6c"] as const)(
 test.each([
   ["aa9af30c", 32, 1_798_371_795_572],
   ["afa4fc6c", 33, 1_798_533_865_328],
+  // Only the record of an idle period covers this time.
+  ["95f98a20", 34, 1_798_747_173_100],
 ] as const)(
   "O1: the archive of %s gives the hashes and the state that its cluster had",
   async (commit, index, timeMs) => {
