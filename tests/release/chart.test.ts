@@ -7,44 +7,15 @@ import manifest from "../../package.json";
 import { readFlags } from "../../src/cli/etcd/flags.ts";
 import { temporaryDirectory } from "../cli/temporary-directory.ts";
 import { needsProgram } from "../needs.ts";
+import { CHART, find, parse, render, renderUpgrade, ROOT, type Manifest } from "./rendering.ts";
 
 const VERSION = manifest.version;
-const ROOT = join(import.meta.dir, "../..");
-const CHART = join(ROOT, "src/release/chart");
 const PLAIN = "auth.client.secureTransport=false";
 const OPEN = "auth.rbac.allowNoneAuthentication=true";
 const FOLLOW = "follow.source={http://etcd:2379}";
 
 /** Only `make test-long` installs Helm. */
 const { longTest } = needsProgram("helm");
-
-interface Manifest {
-  readonly kind: string;
-  readonly metadata: { readonly name: string; readonly annotations?: Record<string, string> };
-  readonly spec: Record<string, unknown> & {
-    readonly template: { readonly spec: { readonly containers: readonly { readonly args: string[] }[] } };
-  };
-}
-
-const parse = (text: string): readonly Manifest[] => (Bun.YAML.parse(text) as Manifest[]).filter(Boolean);
-
-async function render(
-  values: string,
-  chart: string = CHART,
-  ...flags: string[]
-): Promise<readonly Manifest[]> {
-  const result = await $`helm template raftkv ${chart} -n storage --set=${values} ${flags}`.nothrow().quiet();
-  if (result.exitCode !== 0) throw new Error(result.stderr.toString());
-  return parse(result.text());
-}
-
-function find(all: readonly Manifest[], kind: string = "StatefulSet", name: string = "raftkv"): Manifest {
-  const found = all.find(
-    (each) => each.kind === kind && each.metadata.name.replace(/-[\da-f]{8}$/, "") === name,
-  );
-  if (found === undefined) throw new Error(`no ${kind} ${name}`);
-  return found;
-}
 
 const argsOf = ({ spec }: Manifest, container: number = 0): string[] =>
   spec.template.spec.containers[container]?.args ?? [];
@@ -57,22 +28,9 @@ const immutableFields = ({ spec }: Manifest): unknown[] =>
     (key) => spec[key],
   );
 
-/** Renders a copy of the chart in which `lookup` finds what `before` has installed, scaled to `replicas`. */
+/** Resolves to the members' StatefulSet after an upgrade of what `before` has installed. */
 async function upgrade(before: string, replicas: number, values: string): Promise<Manifest> {
-  await using directory = await temporaryDirectory();
-  await cp(CHART, directory.path, { recursive: true });
-  for (const path of new Bun.Glob("templates/*").scanSync({ cwd: directory.path, absolute: true })) {
-    const text = await Bun.file(path).text();
-    await Bun.write(path, text.replaceAll(/lookup "\S+" "(\w+)" \S+/g, "get $$.Values.global.$1"));
-  }
-  const installed = await render(before);
-  const set = find(installed);
-  const live = {
-    StatefulSet: { raftkv: { ...set, spec: { ...set.spec, replicas } } },
-    ConfigMap: { "raftkv-cluster": { data: { clusterId: "a" } } },
-    Secret: { raftkv: installed.find(({ kind }) => kind === "Secret") ?? {} },
-  };
-  return find(await render(values, directory.path, `--set-json=global=${JSON.stringify(live)}`));
+  return find(await renderUpgrade(await render(before), replicas, values));
 }
 
 test("the chart has the version of the program", async () => {
