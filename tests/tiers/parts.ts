@@ -44,7 +44,7 @@ export const LONG_PARTS: readonly Part[] = [
     command: "make outages ARGS='--seeds 6,17,23 --no-times --parallel 3'",
     tools: [...NETWORKS, "go", "strace"],
   },
-  { name: "upgrade", minutes: 1, command: "make upgrade RELEASES=afa4fc6c" },
+  { name: "upgrade", minutes: 1, command: "make upgrade RELEASES=95f98a20" },
   { name: "package", minutes: 6, command: "make npm" },
   { name: "simulation", minutes: 2, command: "dist/raftkv simulate --seeds 100 --from 1" },
   { name: "compiler", minutes: 1, command: "bun tests/compiler/traces.ts --from 9 --seeds 16 aot jit" },

@@ -112,6 +112,16 @@ const withRollback: Plan = async (cluster, step, load) => {
     },
     SUPPORTED_VERSION,
   );
+  if (OLD_VERSION !== SUPPORTED_VERSION) return;
+  // The cluster version has not risen, so the old program must read all that the new one has written.
+  await step("the upgraded cluster serves other kinds of writes", () => writeOtherKinds(cluster, 1));
+  for (const n of MEMBERS) {
+    await step(`m${n} goes back after the complete upgrade`, async () => {
+      await restart(cluster, n, OLD, n === 1 ? "SIGKILL" : "SIGTERM");
+      await history.check(n);
+    });
+  }
+  await step("m0 is upgraded, to compare the states of all members", () => restart(cluster, 0, NEW));
 };
 
 async function restart(
