@@ -152,7 +152,8 @@ export class Link implements Disposable {
     await this.#wait(this.budget?.call(false));
     const text = (await this.#side.metrics?.(this.address)) ?? "";
     this.budget?.received(text.length);
-    const value = Number(new RegExp(`^${name} (.+)$`, "m").exec(text)?.[1]);
+    const line = text.split("\n").find((each) => each.startsWith(`${name} `));
+    const value = Number.parseFloat(line?.slice(name.length) ?? "");
     return Number.isNaN(value) ? null : value;
   }
 
