@@ -17,6 +17,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"raftkv/tests/harness/launcher"
@@ -163,6 +164,8 @@ func refuse(format string, values ...any) {
 
 // runSteps prints the results of steps that share one cluster.
 func runSteps(config launcher.Config, prepare func(*launcher.Member) (undo func()), steps ...step) {
+	// Writing back the files of a build or of the last cluster would delay the fsyncs of this one.
+	syscall.Sync()
 	cluster := launcher.New(config)
 	for _, member := range cluster.Members {
 		undo := prepare(member)
