@@ -37,9 +37,13 @@ for (const [at, { what, flags, bin }] of WAYS.entries()) {
   // A new user has no Bun.
   const { stdout: version, stderr } = await $`env PATH=/usr/bin:/bin ${executable} version`.quiet();
   match(stderr.toString(), /^raftkv: compiling the executable/);
+  match(version.toString(), /compiler jit/);
   await tryCluster(executable, prefix);
   process.stdout.write(`tested from ${what}: ${version}`);
 }
+
+const compiledAhead = $`env PATH=/usr/bin:/bin RAFTKV_COMPILER=aot ${`${temporary.path}/prefix 0/bin/raftkv`} version`;
+match(await compiledAhead.text(), /compiler aot/);
 
 for (const installer of ["npm", "bun"] as const) {
   for (const [what, source] of Object.entries({ "a tarball": tarball, "a git URL": url })) {

@@ -63,7 +63,7 @@ export type Thresholds = Readonly<typeof thresholds>;
 
 /**
  * The sizes at which the store changes its method. Unlike StoreTuning, they are the same for all stores of a process. A member never
- * changes them, so the JIT compiler can treat them as constants.
+ * changes them.
  */
 export const THRESHOLDS: Thresholds = thresholds;
 
