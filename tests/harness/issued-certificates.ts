@@ -29,6 +29,8 @@ export interface Profile {
   /** Default: it signs itself. */
   readonly issuer?: Issued;
   readonly isCa?: boolean;
+  /** Default: it gets a new key. */
+  readonly keyOf?: Issued;
   readonly isRsa?: boolean;
   readonly hosts?: readonly string[];
   readonly usage?: x509.KeyUsageFlags;
@@ -42,9 +44,11 @@ export interface Profile {
 }
 
 export async function issue(directory: string, name: string, profile: Profile): Promise<Issued> {
-  const { issuer, isCa = false, hosts = [], usage, commonName = name } = profile;
+  const { issuer, isCa = false, hosts = [], usage, commonName = name, keyOf } = profile;
   const algorithm = profile.isRsa ? RSA : EC;
-  const keys = (await crypto.subtle.generateKey(algorithm, true, ["sign", "verify"])) as CryptoKeyPair;
+  const keys = keyOf
+    ? { publicKey: keyOf.certificate.publicKey, privateKey: keyOf.privateKey }
+    : ((await crypto.subtle.generateKey(algorithm, true, ["sign", "verify"])) as CryptoKeyPair);
   const names = hosts.map((value) => ({ type: isIP(value) === 0 ? "dns" : "ip", value }) as const);
   const certificate = await x509.X509CertificateGenerator.create({
     // DER puts a zero byte before this first byte.

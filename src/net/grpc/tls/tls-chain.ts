@@ -1,15 +1,16 @@
 /**
  * Corrects the verdict of Bun's TLS library on a chain where Go, and so etcd, has another one.
  *
- * The library accepts weak keys and signatures, which are refused here. It tries only one CA with the right name, and does not
- * know `anyExtendedKeyUsage`. Only in these two cases is a refused chain verified again (RFC 5280 §6).
+ * The library accepts weak keys and signatures, which are refused here. It tries only one CA with the right name, does not know
+ * `anyExtendedKeyUsage`, and applies name constraints to a common name, too. So a refused chain is verified again (RFC 5280 §6) if it has
+ * two CAs with one name, that usage, or name constraints for IP addresses.
  * Whatever could restrict such a chain and is not understood here refuses it.
  */
 import { X509Certificate } from "node:crypto";
 import type { DetailedPeerCertificate } from "node:tls";
 import { HOW_TO_ALLOW_SIGNATURES, UNTRUSTED } from "../socket-problem.ts";
 import { algorithmProblem } from "./tls-algorithms.ts";
-import { constraintProblem } from "./tls-constraints.ts";
+import { constrainsAddresses, constraintProblem } from "./tls-constraints.ts";
 import { childrenOf, EXTENSION, fieldsOf, forbidsSignatures, type CertificateFields } from "./tls-der.ts";
 
 /** What the other side of the connection is. */
@@ -20,6 +21,11 @@ export type Chain = readonly X509Certificate[];
 
 export interface ChainPolicy {
   readonly trusted: Chain;
+  /**
+   * The CAs in this process's own certificate file. They are not trusted, but may complete a chain: if the other side sends an expired CA
+   * and its successor, the TLS library reports only the first.
+   */
+  readonly intermediates?: Chain;
   /** Accept weak keys and signatures, and verify every chain again that the library refuses. Releases up to 0.3 did that. */
   readonly allowsWeak: boolean;
 }
@@ -73,7 +79,7 @@ export function presentedChain(certificate: DetailedPeerCertificate | undefined)
 export function verifiedChain(
   presented: Chain,
   libraryError: string | null,
-  { trusted, allowsWeak }: ChainPolicy,
+  { trusted, intermediates = [], allowsWeak }: ChainPolicy,
   purpose: Purpose,
 ): Chain | string {
   if (presented.length === 0) return "there was no certificate";
@@ -83,7 +89,7 @@ export function verifiedChain(
     const strong = strongChains.getOrInsertComputed(trusted, () => new Set());
     const fingerprints = presented.map(({ fingerprint256 }) => fingerprint256).join();
     if (isAccepted && strong.has(fingerprints)) return presented;
-    const considered = isAccepted ? presented : presented.slice(0, MAX_PRESENTED);
+    const considered = isAccepted ? presented : withMissing(presented.slice(0, MAX_PRESENTED), intermediates);
     const { chains, deadEnd } = signedChains(considered, trusted);
     const weakness = chains.map(algorithmProblem).find((problem) => problem !== null);
     // The library does not tell which chain it has verified. If one is weak, another one must pass all checks here.
@@ -113,7 +119,7 @@ function signedChains(
 ): { readonly chains: readonly Chain[]; readonly deadEnd: string } {
   let signatures = 0;
   let deadEnd = UNTRUSTED;
-  const issuers = [...trusted, ...intermediates.filter((each) => !includes(trusted, each))];
+  const issuers = withMissing(trusted, intermediates);
   const extend = (chain: Chain, last: X509Certificate): readonly Chain[] => {
     if (includes(trusted, last)) return [chain];
     return issuers.flatMap((issuer) => {
@@ -130,6 +136,10 @@ function signedChains(
   return { chains, deadEnd };
 }
 
+function withMissing(certificates: Chain, further: Chain): Chain {
+  return [...certificates, ...further.filter((each) => !includes(certificates, each))];
+}
+
 function includes(certificates: Chain, { raw }: X509Certificate): boolean {
   return certificates.some((each) => each.raw.equals(raw));
 }
@@ -143,10 +153,12 @@ function isSignedBy(certificate: X509Certificate, issuer: X509Certificate): bool
   }
 }
 
-/** Returns whether the chain has one of the two features that the TLS library lacks, and the library's error is the one for it. */
+/** Returns whether the chain has one of the three features at the top of this file, and the library's error is the one for it. */
 function isLibraryGap(libraryError: string, chain: Chain, known: Chain): boolean {
   if (libraryError === "INVALID_PURPOSE")
     return chain.some((each) => usagesOf(fieldsOf(each))?.has(ANY_PURPOSE) === true);
+  // Errors about name constraints have no code.
+  if (libraryError === "UNSPECIFIED") return chain.map(fieldsOf).some(constrainsAddresses);
   const hasNamesake = ({ subject, raw }: X509Certificate): boolean =>
     known.some((other) => other.subject === subject && !other.raw.equals(raw));
   return WRONG_CA.has(libraryError) && chain.slice(1).some(hasNamesake);

@@ -39,6 +39,14 @@ export function constraintProblem(ca: CertificateFields, below: readonly Certifi
   return null;
 }
 
+export function constrainsAddresses({ extensions }: CertificateFields): boolean {
+  const lists = childrenOf(extensions.get(EXTENSION.nameConstraints)?.value);
+  return lists
+    .flatMap(childrenOf)
+    .flatMap(childrenOf)
+    .some(({ tag }) => tag === ADDRESS);
+}
+
 function isComparable({ tag, content }: Element): boolean {
   return tag === ADDRESS || (tag === HOST && WELL_FORMED_HOST.test(content.toString("latin1")));
 }

@@ -47,6 +47,7 @@ export class TlsCredentials implements ChainPolicy {
   #context: SecureContext;
   /** null: nothing has needed them yet. */
   #trusted: Chain | null = null;
+  #intermediates: Chain | null = null;
   #ends: readonly CertificateEnd[] | null = null;
   #nextReadAtMs: number;
   /** How often in a row the files could not be used. */
@@ -87,15 +88,20 @@ export class TlsCredentials implements ChainPolicy {
 
   /** The CAs of `context`. */
   get trusted(): Chain {
-    this.#trusted ??= (this.#texts[0]?.match(PEM_CERTIFICATES) ?? []).flatMap(readable);
+    this.#trusted ??= certificatesIn(this.#texts[0]);
     return this.#trusted;
+  }
+
+  get intermediates(): Chain {
+    this.#intermediates ??= certificatesIn(this.#texts[1]).slice(1);
+    return this.#intermediates;
   }
 
   /** When the files in use expire. Of several CAs, the last one counts that has signed the certificate, or else the last of all. */
   get ends(): readonly CertificateEnd[] {
     if (performance.now() >= this.#nextReadAtMs) this.#readAgain();
     if (this.#ends !== null) return this.#ends;
-    const chain = (this.#texts[1]?.match(PEM_CERTIFICATES) ?? []).flatMap(readable);
+    const chain = certificatesIn(this.#texts[1]);
     const issuers = this.trusted.filter((ca) => chain.some(({ issuer }) => issuer === ca.subject));
     this.#ends = [
       { file: this.#files.cert ?? "", endMs: Math.min(...chain.map(endOf)) },
@@ -112,6 +118,7 @@ export class TlsCredentials implements ChainPolicy {
         this.#context = contextOf(this.#files, texts, this.#protocol);
         this.#texts = texts;
         this.#trusted = null;
+        this.#intermediates = null;
         this.#ends = null;
       }
       this.#failures = 0;
@@ -152,6 +159,10 @@ function contextOf(
 
 function endOf({ validTo }: X509Certificate): number {
   return Date.parse(validTo);
+}
+
+function certificatesIn(text: string = ""): Chain {
+  return (text.match(PEM_CERTIFICATES) ?? []).flatMap(readable);
 }
 
 function readable(pem: string): Chain {

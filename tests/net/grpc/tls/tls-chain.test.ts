@@ -85,13 +85,7 @@ test.each<[string, Profile, Profile, string]>([
   ["an expired leaf", {}, { isExpired: true }, "has expired"],
   ["an expired CA", { isExpired: true }, {}, "has expired"],
   ["an issuer that is no CA", { isCa: false }, {}, "no CA"],
-  // The TLS library leaves such a CA out of the chain.
-  [
-    "a CA that may not sign certificates",
-    { usage: KeyUsageFlags.digitalSignature },
-    {},
-    "not signed by a trusted CA",
-  ],
+  ["a CA that may not sign certificates", { usage: KeyUsageFlags.digitalSignature }, {}, "no CA"],
   [
     "an unknown critical extension",
     {},
@@ -181,3 +175,29 @@ test("the CAs of a chain may come in any order, and twice", async () => {
   );
   expect(await verdictsOn({ ca: root.path, cert, key: leaf.path })).toEqual(both("accepted"));
 });
+
+test("as in Go, name constraints do not concern the common name", async () => {
+  const root = constraints("permits", network(127), domain("a.test"));
+  expect(await verdictsBelow(root, {}, { commonName: "john.doe" })).toEqual(both("accepted"));
+});
+
+test.each(["expired", "untrusted", "other"] as const)(
+  "a file may list an %s CA before the right one with the same name",
+  async (kind) => {
+    const root = await newCa();
+    const profile = { issuer: root, commonName: "branch" };
+    const right = await newCa(profile);
+    const differences = {
+      expired: { keyOf: right, isExpired: true },
+      untrusted: { keyOf: right, issuer: await newCa() },
+      other: {},
+    };
+    const wrong = await newCa({ ...profile, ...differences[kind] });
+    expect(await verdicts([root], await newLeaf({ ...right, chain: wrong.chain + right.chain }))).toEqual(
+      both("accepted"),
+    );
+    expect(await verdicts([root], await newLeaf({ ...right, chain: wrong.chain }))).toEqual(
+      both(kind === "expired" ? "has expired" : "not signed by a trusted CA"),
+    );
+  },
+);
