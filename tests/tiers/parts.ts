@@ -107,7 +107,7 @@ const COMPILER: readonly Part[] = [
     name: "compiler/hardened-differ",
     minutes: 6,
     command:
-      "make -s dist/hardened/raftkv && RAFTKV_EXECUTABLE=$PWD/dist/hardened/raftkv make differ ARGS='-for 5m'",
+      "make dist/hardened/raftkv && RAFTKV_EXECUTABLE=$PWD/dist/hardened/raftkv make differ ARGS='-for 5m'",
     tools: ["go"],
   },
 ];

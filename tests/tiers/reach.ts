@@ -10,9 +10,9 @@ const PATH = /[\w./-]+/g;
 const PATH_START = /^([./]+|raftkv\/)/;
 const PYTHON_IMPORT = /^(?:from|import) (\w+)/gm;
 
-/** Returns `command` with the recipes of the targets that it makes. */
+/** Returns `command` with the recipes of the targets that it makes, except those of files. */
 export function withRecipes(command: string, makefile: string): string {
-  const recipes = Array.from(command.matchAll(/\bmake ([\w-]+)/g), ([, target]) => {
+  const recipes = Array.from(command.matchAll(/\bmake ([\w-]+)(?![\w/-])/g), ([, target]) => {
     const recipe = new RegExp(`^${target}:.*\\n((?:\\t.*\\n)+)`, "m").exec(makefile)?.[1];
     if (recipe === undefined) throw new Error(`the Makefile has no recipe for ${target}`);
     return recipe;
