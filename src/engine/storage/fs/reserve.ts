@@ -1,8 +1,8 @@
 /**
  * A file that holds disk space for the time when the disk is full (I8). A write that finds no space shortens it, and is repeated.
- * Its content means nothing, so it is never synced or read. node/upkeep/disk-policy.ts decides its size.
+ * Its content means nothing, so it is never read. node/upkeep/disk-policy.ts decides its size.
  */
-import { isDiskFull, type RaftKvError } from "../../../base/errors.ts";
+import { isDiskFull, nullIfExpected, type RaftKvError } from "../../../base/errors.ts";
 import type { AppendFile, FileSystem } from "./file-system.ts";
 import { retryingFileSystem } from "./retrying-file-system.ts";
 import { cutFile, removeFile } from "./removal.ts";
@@ -15,6 +15,8 @@ const STEPS_PER_UNIT = 4;
 const NOISE_BYTES = 256 * 1024;
 /** A write that needs the reserve waits for one call of `resize`. */
 const MAX_GROWTH_BYTES = 4 * MIB;
+/** A larger reserve is synced as it grows. The kernel would otherwise write all of it at once, and delay the fsyncs of the log. */
+const MAX_UNSYNCED_BYTES = 4 * MIB;
 
 let noise: Uint8Array | null = null;
 
@@ -84,8 +86,10 @@ export class Reserve {
     return this.#change(async (file) => {
       const size = Math.min(sizeFor(file.size), file.size + MAX_GROWTH_BYTES);
       if (size < file.size) return this.#cut(file, size);
-      if (this.refusedCalls.size > 0) return;
+      if (size === file.size || this.refusedCalls.size > 0) return;
       while (file.size < size) await file.append((noise ??= makeNoise()).subarray(0, size - file.size));
+      // Nothing depends on this sync, so it may fail.
+      if (size > MAX_UNSYNCED_BYTES) await this.#fs.syncFile(this.#path).catch(nullIfExpected);
     });
   }
 

@@ -1,4 +1,4 @@
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { Reserve } from "../../../../src/engine/storage/fs/reserve.ts";
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
@@ -40,4 +40,17 @@ test("P6: a write that space does not help uses the reserve up, however often it
   expect(sizes).toEqual([300, 200, 100, 0]);
   await refill();
   expect(reserve.size).toBe(300);
+});
+
+test("G13: a large reserve is written back as it grows, and a failure of that is ignored", async () => {
+  const fs = new MemoryDisk().mount();
+  await fs.makeDirectory("d");
+  const syncFile = spyOn(fs, "syncFile").mockRejectedValueOnce(new RaftKvError("io", "cannot sync"));
+  const reserve = new Reserve(fs, "d", async () => null);
+  const syncs: number[] = [];
+  for (const mebibytes of [3, 5, 6, 6, 5]) {
+    await reserve.resize(() => mebibytes * 1024 ** 2);
+    syncs.push(syncFile.mock.calls.length);
+  }
+  expect(syncs).toEqual([0, 1, 2, 2, 2]);
 });
