@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { mkdtempDisposable } from "node:fs/promises";
+import { mkdtempDisposable, utimes } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { readCatalogue } from "../../../../src/backup/archive/archive-objects.ts";
 import { openArchivedState } from "../../../../src/backup/archive/archived-state.ts";
@@ -174,8 +174,12 @@ test.each([
     const fs = DISKS[commit].durableCopy().mount();
     await using files = await mkdtempDisposable(`${tmpdir()}/raftkv-release-`);
     await new Bun.Archive(await Bun.file(`${import.meta.dir}/${commit}.tar.gz`).bytes()).extract(files.path);
+    // A record of an idle period counts only up to its file's time, which tar has cut to whole seconds.
+    const later = new Date(timeMs + 60_000);
+    for (const path of new Bun.Glob("archive/*/quiet/*").scanSync(files.path))
+      await utimes(`${files.path}/${path}`, later, later);
     const store = new EnvelopeStore(new DirectoryStore(new OsFileSystem(), `${files.path}/archive`));
-    const reading = { store, directory: tmpdir() };
+    const reading = { store, directory: tmpdir(), wallMs: () => later.getTime() };
     const cluster = chooseCluster(store.location, await readCatalogue(store), null, null);
     expect(await verifyCluster(reading, cluster)).toMatchObject({ problems: [], lastMatch: { index } });
     await using state = await openArchivedState(reading, null, { kind: "time", timeMs });
