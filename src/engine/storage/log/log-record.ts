@@ -19,16 +19,12 @@ import { MessageCursor } from "../../../base/protobuf/message-cursor.ts";
 import { MessageWriter } from "../../../base/protobuf/message-writer.ts";
 import { decodeEntry, writeEntry } from "../../raft/entry-codec.ts";
 import type { Entry, Payload } from "../../raft/entry.ts";
-import { vectorEscape, type Escape } from "./vector-escape.ts";
+import { ESCAPE, vectorEscape } from "./vector-escape.ts";
 
 /** The last byte of a record. */
 export const END = 0xff;
-const ESCAPE = 0xfe;
 const NUL = 0;
 const CHANGED_BIT = 0x20;
-
-/** How many bytes after an escaped one are read one by one. In between, a large record is copied as it is. */
-const NEARBY_BYTES = 512;
 
 const CHECKSUM_BYTES = 4;
 /** Zeros stand in for the checksum while it is computed. */
@@ -42,9 +38,6 @@ const KEPT_BYTES = 4 * 1024 * 1024;
 /** A longer command is escaped where it is. */
 const SHORT_BYTES = 768;
 const EMPTY_COMMAND: Payload = { kind: "command", command: Buffer.alloc(0) };
-
-/** undefined: no command was long yet. */
-let escapeLong: Escape | null | undefined;
 
 /** Keeps the view of a buffer until it is asked for another one. */
 class LastView {
@@ -117,9 +110,9 @@ export class LogRecords {
   }
 
   #addLong(command: Buffer): void {
-    if (escapeLong === undefined) escapeLong = vectorEscape();
-    if (escapeLong === null) this.#addEscaped(command, 0, command.length);
-    else this.#size = escapeLong(command, this.#bytes, this.#size);
+    const vectors = vectorEscape();
+    if (vectors === null) this.#addEscaped(command, 0, command.length);
+    else this.#size = vectors.escape(command, this.#bytes, this.#size);
   }
 
   #addEscaped(record: Buffer, start: number, end: number): void {
@@ -172,31 +165,28 @@ export function decodeLogRecord(bytes: Buffer, start: number, end: number): LogR
 function unescapedShort(bytes: Buffer, start: number, end: number): Buffer {
   if (sharedSize + end - start > shared.length)
     [shared, sharedSize] = [Buffer.allocUnsafeSlow(SHARED_BYTES), 0];
-  const target = shared;
   const first = sharedSize;
-  let size = first;
-  for (let at = start; at < end; at++) {
-    const byte = bytes[at] as number;
-    target[size++] = byte === ESCAPE ? (++at < end ? (bytes[at] as number) : 0) ^ CHANGED_BIT : byte;
-  }
-  sharedSize = size;
-  return target.subarray(first, size);
+  sharedSize = unescapeBytes(bytes, start, end, shared, first);
+  return shared.subarray(first, sharedSize);
 }
 
 function unescaped(stored: Buffer): Buffer {
   if (!stored.includes(ESCAPE)) return stored;
   const bytes = Buffer.allocUnsafe(stored.length);
-  let size = 0;
-  for (let at = 0; at < stored.length;) {
-    const next = stored.indexOf(ESCAPE, at);
-    const plainEnd = next === -1 ? stored.length : next;
-    size += stored.copy(bytes, size, at, plainEnd);
-    const end = Math.min(plainEnd + NEARBY_BYTES, stored.length);
-    for (at = plainEnd; at < end; at++) {
-      const isEscaped = stored[at] === ESCAPE;
-      if (isEscaped) at += 1;
-      bytes[size++] = (stored[at] ?? 0) ^ (isEscaped ? CHANGED_BIT : 0);
-    }
+  // Only a damaged record ends in the middle of a pair.
+  const vectors = stored.at(-1) === ESCAPE ? null : vectorEscape();
+  return bytes.subarray(
+    0,
+    vectors?.unescape(stored, bytes) ?? unescapeBytes(stored, 0, stored.length, bytes, 0),
+  );
+}
+
+/** Writes to `target` from `first` on. Returns where the result ends. */
+function unescapeBytes(bytes: Buffer, start: number, end: number, target: Buffer, first: number): number {
+  let size = first;
+  for (let at = start; at < end; at++) {
+    const byte = bytes[at] as number;
+    target[size++] = byte === ESCAPE ? (++at < end ? (bytes[at] as number) : 0) ^ CHANGED_BIT : byte;
   }
-  return bytes.subarray(0, size);
+  return size;
 }

@@ -1,5 +1,5 @@
 /**
- * Escapes the bytes of a log record (log-record.ts) 16 at a time. JavaScript has no vector instructions, and a loop over the bytes would be the largest
+ * Escapes and unescapes the bytes of a log record (log-record.ts) 16 at a time. JavaScript has no vector instructions, and a loop over the bytes would be the largest
  * cost of a large put. So the loop is in WebAssembly: vector-escape.wat.
  */
 import { VECTOR_ESCAPE_WASM } from "./vector-escape-wasm.ts";
@@ -12,27 +12,71 @@ const OUTPUT_AT = BLOCK_BYTES + VECTOR_BYTES;
 /** Fills the last vector of a block. It needs no escaping. */
 const FILLER = 1;
 
-/** Writes `source` to `target` from `at` on, where twice its length must be free. Returns where it ends. */
-export type Escape = (source: Buffer, target: Buffer, at: number) => number;
+export const ESCAPE = 0xfe;
 
-/** Returns null where WebAssembly cannot run: without executable memory, address space or vector instructions. */
-export function vectorEscape(): Escape | null {
-  let exports: { escape(from: number, end: number, to: number): number; memory: WebAssembly.Memory };
-  try {
-    exports = new WebAssembly.Instance(new WebAssembly.Module(VECTOR_ESCAPE_WASM)).exports as typeof exports;
-  } catch {
-    return null;
+interface Exports {
+  readonly escape: (from: number, end: number, to: number) => number;
+  readonly unescape: (from: number, end: number, to: number) => number;
+  readonly memory: WebAssembly.Memory;
+}
+
+class VectorEscape {
+  readonly #exports: Exports;
+  readonly #memory: Buffer;
+
+  constructor() {
+    const { exports } = new WebAssembly.Instance(new WebAssembly.Module(VECTOR_ESCAPE_WASM));
+    this.#exports = exports as unknown as Exports;
+    this.#memory = Buffer.from(this.#exports.memory.buffer);
   }
-  const { escape } = exports;
-  const memory = Buffer.from(exports.memory.buffer);
-  return (source, target, at) => {
+
+  /** Writes `source` to `target` from `at` on, where twice its length must be free. Returns where it ends. */
+  escape(source: Buffer, target: Buffer, at: number): number {
     let size = at;
     for (let start = 0; start < source.length; start += BLOCK_BYTES) {
-      const length = source.copy(memory, 0, start, Math.min(start + BLOCK_BYTES, source.length));
+      const length = this.#load(source, start, Math.min(start + BLOCK_BYTES, source.length));
       const fillers = -length & (VECTOR_BYTES - 1);
-      for (let n = 0; n < fillers; n++) memory[length + n] = FILLER;
-      size += memory.copy(target, size, OUTPUT_AT, escape(0, length, OUTPUT_AT) - fillers);
+      size += this.#memory.copy(
+        target,
+        size,
+        OUTPUT_AT,
+        this.#exports.escape(0, length, OUTPUT_AT) - fillers,
+      );
     }
     return size;
-  };
+  }
+
+  /** Writes the bytes that `source` stands for to `target`, which is as long. Returns their number. */
+  unescape(source: Buffer, target: Buffer): number {
+    let size = 0;
+    for (let start = 0; start < source.length;) {
+      let end = Math.min(start + BLOCK_BYTES, source.length);
+      // A pair of bytes stays in one block.
+      if (end < source.length && source[end - 1] === ESCAPE) end -= 1;
+      const length = this.#load(source, start, end);
+      size += this.#memory.copy(target, size, OUTPUT_AT, this.#exports.unescape(0, length, OUTPUT_AT));
+      start = end;
+    }
+    return size;
+  }
+
+  /** Copies a block of input into the memory. Returns its length. */
+  #load(source: Buffer, start: number, end: number): number {
+    const length = source.copy(this.#memory, 0, start, end);
+    for (let n = 0; n < VECTOR_BYTES; n++) this.#memory[length + n] = FILLER;
+    return length;
+  }
+}
+
+let instance: VectorEscape | null | undefined;
+
+/** Returns null where WebAssembly cannot run: without executable memory, address space or vector instructions. */
+export function vectorEscape(): VectorEscape | null {
+  if (instance !== undefined) return instance;
+  try {
+    instance = new VectorEscape();
+  } catch {
+    instance = null;
+  }
+  return instance;
 }

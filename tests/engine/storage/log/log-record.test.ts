@@ -76,6 +76,9 @@ test("I1: a long command has the record that escaping it byte by byte gives", ()
         else escaped.push(byte);
       }
       expect(encode(entryOf(command)).equals(Buffer.from([...escaped, END]))).toBe(true);
+      const restored = Buffer.alloc(escaped.length);
+      const size = vectorEscape()?.unescape(Buffer.from(escaped), restored);
+      expect(restored.subarray(0, size).equals(plain.subarray(0, -1))).toBe(true);
     }),
     { numRuns: 60 },
   );
@@ -106,4 +109,14 @@ test("P4: a record with nothing but a correct checksum is unreadable", () => {
   const record = Buffer.of(0, 0, 0, 0, END);
   record.writeUInt32LE(crc32(record));
   expect(decodeLogRecord(record, 0, 4)).toBeNull();
+});
+
+test("a long record with stray escape bytes is damaged, at its end and at the end of a block", () => {
+  const record = encode(entryOf(Buffer.alloc(20_000, "ab")));
+  for (const at of [16_381, 16_382, 16_383, 16_384, record.length - 1]) {
+    for (const count of [1, 2, 3]) {
+      const parts = [record.subarray(0, at), Buffer.alloc(count, 0xfe), record.subarray(at)];
+      expect(decode(Buffer.concat(parts))).toBeNull();
+    }
+  }
 });
