@@ -37,6 +37,9 @@ ARCHIVES := $(PLATFORMS:%=dist/release/raftkv-$(VERSION)-%.tar.gz)
 CHART := dist/release/raftkv-$(VERSION).tgz
 CLIENT := dist/release/raftkv-client-$(VERSION).tgz
 
+# The search for a built-in rule for each source takes most of a second, and the tests run make in each of their processes.
+MAKEFLAGS += --no-builtin-rules
+
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .PHONY: FORCE help install build release client run generate verify lint fix tools test test-long mutants compiler soak torture chaos outages differ upgrade compare scale sweep ceiling cost conformance kubernetes npm clean
@@ -63,9 +66,9 @@ WORKERS ?= 4
 # The two suites run side by side. The trap passes Ctrl-C on, which the shell hides from background processes.
 test: build $(VENV_STAMP) ## Run the quick tests; the last line counts them
 	@rm -rf $(REPORTS) && mkdir -p $(REPORTS)
-	@.venv/bin/python -m pytest tests/python --junitxml=$(REPORTS)/python.xml >$(REPORTS)/python.txt 2>&1 & \
+	@.venv/bin/python -m pytest --quiet tests/python --junitxml=$(REPORTS)/python.xml >$(REPORTS)/python.txt 2>&1 & \
 	pytest=$$!; trap 'kill $$pytest' INT TERM; \
-	$(BUN) test --parallel=$(WORKERS) --no-isolate --timeout 300000 --reporter=junit --reporter-outfile=$(REPORTS)/bun.xml; bun=$$?; \
+	$(BUN) test --parallel=$(WORKERS) --no-isolate --dots --reporter=junit --reporter-outfile=$(REPORTS)/bun.xml; bun=$$?; \
 	wait $$pytest; python=$$?; trap - INT TERM; cat $(REPORTS)/python.txt; \
 	$(BUN) tests/tiers/quick.ts $$bun $$python
 

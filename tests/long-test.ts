@@ -2,8 +2,17 @@ import { test } from "bun:test";
 import { labelled } from "./tiers/labelled.ts";
 import { LONG_LABEL } from "./tiers/labels.ts";
 
-/** Declares a test of `make test-long`. Every other run skips it, unless RAFTKV_LONG_TESTS is set. */
-export const longTest = labelled(test.skipIf(!process.env["RAFTKV_LONG_TESTS"]), LONG_LABEL);
+export const RUNS_LONG_TESTS: boolean = Boolean(process.env["RAFTKV_LONG_TESTS"]);
+
+/** Declares a test of `make test-long`. Without RAFTKV_LONG_TESTS it declares nothing, so that no run reports it as skipped. */
+export const longTest: typeof test = onlyInLongTier(test);
+
+/** Returns a `test` that labels its tests as long, and ignores them in a run without long tests. */
+export function onlyInLongTier(declare: typeof test): typeof test {
+  if (RUNS_LONG_TESTS) return labelled(declare, LONG_LABEL);
+  const ignore: typeof test = new Proxy(declare, { apply: () => {}, get: () => () => ignore });
+  return ignore;
+}
 
 /** Declares a test for each seed from 0 to below `all`. Those from `quick` on are long tests. `%d` in the name is the seed. */
 export function testSeeds(

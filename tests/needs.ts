@@ -1,7 +1,7 @@
 import { describe, test } from "bun:test";
-import { longTest } from "./long-test.ts";
+import { longTest, onlyInLongTier } from "./long-test.ts";
 import { labelled } from "./tiers/labelled.ts";
-import { LONG_LABEL, needLabel } from "./tiers/labels.ts";
+import { needLabel } from "./tiers/labels.ts";
 
 interface Declarations {
   readonly test: typeof test;
@@ -15,7 +15,7 @@ export function needs(what: string, isMet: boolean): Declarations {
   const label = needLabel(what);
   return {
     test: labelled(test.skip, label),
-    longTest: labelled(test.skip, `${LONG_LABEL} ${label}`),
+    longTest: onlyInLongTier(labelled(test.skip, label)),
     describe: labelled(describe.skip, label),
   };
 }

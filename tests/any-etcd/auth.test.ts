@@ -1,10 +1,10 @@
 /** Users, roles and rights. With ETCD=host:port of a new etcd, the tests judge it instead of RaftKV. */
-import { afterAll, beforeAll, describe, expect, setDefaultTimeout, test } from "bun:test";
+import { describe, expect } from "bun:test";
 import { CALLS, KINDS } from "../../src/auth/call-rights.ts";
+import { afterLongTests, beforeLongTests } from "../long-hooks.ts";
+import { longTest } from "../long-test.ts";
 import { bytes, failure, prefix, type CallSettings, type EtcdApi, type Response } from "./etcd-api.ts";
 import { EtcdTarget, IS_ETCD, onlyRaftKv } from "./etcd-target.ts";
-
-setDefaultTimeout(300_000);
 
 interface Login extends CallSettings {
   readonly metadata: Readonly<Record<string, string>>;
@@ -13,12 +13,12 @@ interface Login extends CallSettings {
 let cluster: EtcdTarget;
 let client: EtcdApi;
 
-beforeAll(async () => {
+beforeLongTests(async () => {
   cluster = await EtcdTarget.start();
   client = await cluster.follower();
 });
 
-afterAll(() => cluster.close());
+afterLongTests(() => cluster.close());
 
 /** Resolves to what went wrong; "": nothing. */
 async function outcome(method: string, request: object, settings: CallSettings = {}): Promise<string> {
@@ -62,7 +62,7 @@ function nested(transaction: object): object {
   return { success: [{ request_txn: transaction }] };
 }
 
-test("changes are refused with the texts of etcd", async () => {
+longTest("changes are refused with the texts of etcd", async () => {
   await addUser("u0");
   await addRole("r0");
   const refusals: readonly (readonly [why: string, method: string, request: object])[] = [
@@ -100,7 +100,7 @@ test("changes are refused with the texts of etcd", async () => {
   await call("RoleDelete", { role: "r0" });
 });
 
-test("users, roles and permissions are listed in order", async () => {
+longTest("users, roles and permissions are listed in order", async () => {
   await addRole("z", ["WRITE", "b"], ["READ", "a"]);
   await call("RoleGrantPermission", { name: "z", perm: { permType: "READWRITE", key: bytes("a") } });
   const everything = { key: bytes("\0"), range_end: bytes("\0") };
@@ -163,7 +163,7 @@ describe("while authentication is enabled", () => {
   let root: Login;
   let ann: Login;
 
-  beforeAll(async () => {
+  beforeLongTests(async () => {
     await addRole("reader", ["READ", "r/"], ["READ", "both/"]);
     await addRole("writer", ["WRITE", "w/"], ["WRITE", "both/"], ["READWRITE", "lock/"]);
     await addUser("ann", "reader", "writer");
@@ -175,11 +175,11 @@ describe("while authentication is enabled", () => {
     [root, ann] = [await as("root"), await as("ann")];
   });
 
-  afterAll(() => call("AuthDisable", {}, root));
+  afterLongTests(() => call("AuthDisable", {}, root));
 
   const manage = (name: string, request: object): Promise<void> => call(name, request, root);
 
-  test("a password can be given as a bcrypt hash", async () => {
+  longTest("a password can be given as a bcrypt hash", async () => {
     await manage("UserAdd", { name: "hashed", hashedPassword: await hashed("first") });
     // etcd ignores the field in UserAdd, and takes anything as a hash.
     if (!IS_ETCD) {
@@ -223,7 +223,7 @@ describe("while authentication is enabled", () => {
     }
   }
 
-  test("a transaction needs a login only if it names a key", async () => {
+  longTest("a transaction needs a login only if it names a key", async () => {
     for (const request of [{}, nested({})]) {
       expect(await outcome("KV/Txn", request, anonymous)).toBe("");
       expect(await outcome("KV/Txn", request, stranger)).toBe("16 etcdserver: invalid auth token");
@@ -236,7 +236,7 @@ describe("while authentication is enabled", () => {
     ]);
   });
 
-  test("a user needs a right to every key that a call reads or writes", async () => {
+  longTest("a user needs a right to every key that a call reads or writes", async () => {
     await check([
       [true, "KV/Range", prefix("r/")],
       [true, "KV/Range", { key: bytes("r/a") }],
@@ -265,7 +265,7 @@ describe("while authentication is enabled", () => {
     ]);
   });
 
-  test("a user needs rights to the keys of a lease", async () => {
+  longTest("a user needs rights to the keys of a lease", async () => {
     const mixed = await leaseWith("other/a", "w/a");
     const [readable, writable] = [await leaseWith("r/b"), await leaseWith("w/b")];
     await check([
@@ -293,7 +293,7 @@ describe("while authentication is enabled", () => {
     expect(await outcome("Lease/LeaseRevoke", { ID: writable }, ann)).toBe("");
   });
 
-  test("a stream of JSON that is refused at once has a status, and a line with the error", async () => {
+  longTest("a stream of JSON that is refused at once has a status, and a line with the error", async () => {
     const url = `http://${cluster.addressOf(0)}/v3/lease/keepalive`;
     const body = JSON.stringify({ ID: await leaseWith("other/b") });
     const response = await fetch(url, { method: "POST", body, keepalive: false });
@@ -301,7 +301,7 @@ describe("while authentication is enabled", () => {
     expect([response.status, await response.json()]).toEqual([400, { error }]);
   });
 
-  test("locks and elections need a right to their keys", async () => {
+  longTest("locks and elections need a right to their keys", async () => {
     const [a, b] = [await leaseWith(), await leaseWith()];
     await check([
       [true, "Lock/Lock", { name: bytes("lock/a"), lease: a }],
@@ -316,7 +316,7 @@ describe("while authentication is enabled", () => {
     ]);
   });
 
-  test("users can ask for the state of the cluster, and for their own roles", async () => {
+  longTest("users can ask for the state of the cluster, and for their own roles", async () => {
     await check([
       [true, "Cluster/MemberList", {}],
       [true, "Cluster/MemberList", { linearizable: true }],
@@ -333,7 +333,7 @@ describe("while authentication is enabled", () => {
     expect(await outcome("Auth/AuthStatus", {})).toBe("");
   });
 
-  test("only root changes users and roles", async () => {
+  longTest("only root changes users and roles", async () => {
     await check([
       [false, "Auth/AuthEnable", {}],
       [false, "Auth/AuthDisable", {}],
@@ -349,7 +349,7 @@ describe("while authentication is enabled", () => {
     ]);
   });
 
-  test("root cannot lose its rights", async () => {
+  longTest("root cannot lose its rights", async () => {
     expect(await outcome("Auth/AuthEnable", {}, root)).toBe("");
     for (const [method, request] of [
       ["UserDelete", { name: "root" }],
@@ -360,7 +360,7 @@ describe("while authentication is enabled", () => {
     }
   });
 
-  test("a wrong password is refused like a missing user", async () => {
+  longTest("a wrong password is refused like a missing user", async () => {
     for (const request of [
       { name: "ann", password: "x" },
       { name: "none", password: "x" },
@@ -372,7 +372,7 @@ describe("while authentication is enabled", () => {
     }
   });
 
-  test("a new password ends the tokens of its user, and a change of roles does not", async () => {
+  longTest("a new password ends the tokens of its user, and a change of roles does not", async () => {
     await manage("UserAdd", { name: "cy", password: "1" });
     await manage("UserGrantRole", { user: "cy", role: "reader" });
     const before = await as("cy", "1");
@@ -390,7 +390,7 @@ describe("while authentication is enabled", () => {
     expect(await read(after)).toBe("16 etcdserver: invalid auth token");
   });
 
-  test("a watch that is not permitted is created and cancelled, with the reason", async () => {
+  longTest("a watch that is not permitted is created and cancelled, with the reason", async () => {
     const refused = "-1 created canceled (rpc error: code =";
     expect(await watched("r/a", ann)).toBe("0 created");
     expect(await watched("w/a", ann)).toBe(
@@ -407,7 +407,7 @@ describe("while authentication is enabled", () => {
   onlyRaftKv.describe("unlike in etcd", () => {
     const reader = { name: "dan", role: "dan" };
 
-    beforeAll(async () => {
+    beforeLongTests(async () => {
       await manage("RoleAdd", { name: "dan" });
       await manage("RoleGrantPermission", {
         name: "dan",
@@ -416,7 +416,7 @@ describe("while authentication is enabled", () => {
       await manage("UserAdd", { name: "dan", password: "dan's" });
     });
 
-    test("a revoked right helps no call that begins later, at any server", async () => {
+    longTest("a revoked right helps no call that begins later, at any server", async () => {
       const dan = await as("dan");
       const servers = [0, 1, 2].map((id) => cluster.client(id));
       const key = bytes("dan/a");
@@ -435,7 +435,7 @@ describe("while authentication is enabled", () => {
       }
     });
 
-    test("a watch ends when its user loses the right to its keys", async () => {
+    longTest("a watch ends when its user loses the right to its keys", async () => {
       await manage("UserGrantRole", { user: "dan", role: "dan" });
       const { metadata } = await as("dan");
       const watch = client.watch(metadata);
@@ -454,7 +454,7 @@ describe("while authentication is enabled", () => {
       expect(await failure(observation.next())).toBe("7 etcdserver: permission denied");
     });
 
-    test("no call of etcd's services forgets to check its caller", async () => {
+    longTest("no call of etcd's services forgets to check its caller", async () => {
       const forgotten: string[] = [];
       for (const [path, kind] of CALLS) {
         const [, packageName = "", service = "", method = ""] = /^\/(.*)\.(\w+)\/(\w+)$/.exec(path) ?? [];

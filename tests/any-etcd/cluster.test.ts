@@ -1,13 +1,12 @@
 /** Members, leadership and hashes. With ETCD=host:port of a new etcd, the tests judge it instead of RaftKV. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import type { PeerRequest } from "../../src/engine/node/peer-message.ts";
 import { PeerTransport } from "../../src/net/peer-transport.ts";
 import { waitFor } from "../harness/waiting.ts";
+import { longTest } from "../long-test.ts";
 import { bytes, failure } from "./etcd-api.ts";
 import { EtcdTarget, IS_ETCD, onlyRaftKv } from "./etcd-target.ts";
-
-setDefaultTimeout(300_000);
 
 let cluster: EtcdTarget;
 
@@ -19,7 +18,7 @@ afterAll(() => cluster.close());
 
 const SERVERS = IS_ETCD ? [0] : [0, 1, 2];
 
-test("all servers have the same hash at a revision, also after a compaction", async () => {
+longTest("all servers have the same hash at a revision, also after a compaction", async () => {
   const client = cluster.client();
   for (const value of ["1", "2", "3"]) await client.call("KV/Put", { key: bytes("k"), value: bytes(value) });
   const { header } = await client.call("KV/Put", { key: bytes("l") });
@@ -172,14 +171,14 @@ onlyRaftKv.test("a server at the address of two members answers only for itself"
   transport.close();
 });
 
-onlyRaftKv.test("a member cannot move to another name of another member's address", async () => {
+onlyRaftKv.longTest("a member cannot move to another name of another member's address", async () => {
   const peerURLs = [`http://localhost:${cluster.deployment.basePort}`];
   expect(await failure(cluster.client().call("Cluster/MemberUpdate", { ID: 2, peerURLs }))).toBe(
     "9 etcdserver: Peer URLs already exists",
   );
 });
 
-onlyRaftKv.test("any server moves the leadership, and removes a member", async () => {
+onlyRaftKv.longTest("any server moves the leadership, and removes a member", async () => {
   const client = cluster.client(0);
   for (const target of [1, 2, 0]) {
     expect((await client.call("Maintenance/MoveLeader", { targetID: target + 1 })).header).toBeNull();

@@ -1,5 +1,5 @@
 /** Health checks and metrics. With ETCD=host:port of a new etcd, the tests judge it instead of RaftKV. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { memoryConnection } from "../../src/net/grpc/memory-socket.ts";
 import { httpService } from "../../src/api/http/http-service.ts";
 import { probes, type HealthSource } from "../../src/api/http/probes.ts";
@@ -8,8 +8,6 @@ import { serverStatus } from "../cli/fake-server.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { bytes } from "./etcd-api.ts";
 import { EtcdTarget, IS_ETCD, onlyRaftKv } from "./etcd-target.ts";
-
-setDefaultTimeout(300_000);
 
 let cluster: EtcdTarget;
 
@@ -173,7 +171,7 @@ test("a learner is healthy but not ready, and a member that cannot read is neith
   ]);
 });
 
-onlyRaftKv.test("a value counts as traffic of clients and of servers", async () => {
+onlyRaftKv.longTest("a value counts as traffic of clients and of servers", async () => {
   const { id } = await cluster.leader();
   const client = cluster.client(id);
   const value = Buffer.alloc(500_000);
@@ -278,7 +276,7 @@ test("properties that every object has are not paths", async () => {
   }
 });
 
-onlyRaftKv.test("a server without a majority is alive, but not ready", async () => {
+onlyRaftKv.longTest("a server without a majority is alive, but not ready", async () => {
   const { id } = await cluster.leader();
   const others = [0, 1, 2].filter((other) => other !== id);
   const peer = `etcd_network_peer_sent_failures_total{To="${await hexIdOf(others[0] ?? 0)}"}`;

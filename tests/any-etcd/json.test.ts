@@ -1,7 +1,7 @@
 /** The API of etcd with JSON. With ETCD=host:port of a new etcd, the tests judge it instead of RaftKV. */
 import { connect } from "node:http2";
 import { connect as connectTcp, type Socket } from "node:net";
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import { memoryConnection } from "../../src/net/grpc/memory-socket.ts";
 import { frameMessage } from "../../src/net/grpc/message.ts";
@@ -10,9 +10,8 @@ import { unary } from "../../src/net/grpc/server/unary-method.ts";
 import { jsonGateway } from "../../src/api/http/json-gateway.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { serverOptions } from "../net/grpc/serving.ts";
+import { longTest } from "../long-test.ts";
 import { EtcdTarget, IS_ETCD, onlyRaftKv } from "./etcd-target.ts";
-
-setDefaultTimeout(300_000);
 
 let cluster: EtcdTarget;
 
@@ -150,7 +149,7 @@ onlyRaftKv.test("JSON that takes long to decode is refused", async () => {
   }
 });
 
-test("requests that arrive together do not delay everything else until all are decoded", async () => {
+longTest("requests that arrive together do not delay everything else until all are decoded", async () => {
   const handle = jsonGateway(() => {});
   const { server: connection } = memoryConnection({});
   const compare = Array.from({ length: 9000 }, () => ({}));
@@ -165,7 +164,7 @@ test("requests that arrive together do not delay everything else until all are d
   expect(turns).toBeGreaterThan(5);
 });
 
-test("a large range and a large transaction are answered whole", async () => {
+longTest("a large range and a large transaction are answered whole", async () => {
   const values = [1024 * 1024, 49_152, 49_140, 1, ...Array.from({ length: 6 }, () => 1_000_001)].map(
     (size, at) => Buffer.alloc(size, `${at}?~`).toString("base64"),
   );

@@ -1,12 +1,11 @@
 /** The service KV, bad requests, and what clients ask about the cluster. With ETCD=host:port, the tests judge a real etcd. */
 import { Client, credentials } from "@grpc/grpc-js";
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { encodeText } from "../../src/base/text.ts";
 import { waitFor } from "../harness/waiting.ts";
+import { longTest } from "../long-test.ts";
 import { bytes, failure, prefix, type EtcdApi, type Response } from "./etcd-api.ts";
 import { EtcdTarget, IS_ETCD, onlyRaftKv } from "./etcd-target.ts";
-
-setDefaultTimeout(300_000);
 
 const MEBIBYTE = 1024 * 1024;
 
@@ -24,7 +23,7 @@ const asIs = (message: Buffer): Buffer => message;
 
 const putOf = (key: string): object => ({ request_put: { key: bytes(key) } });
 
-test("an empty key is refused, and a long one is not", async () => {
+longTest("an empty key is refused, and a long one is not", async () => {
   const texts = [
     await failure(client.put("")),
     await failure(client.delete("")),
@@ -39,7 +38,7 @@ test("an empty key is refused, and a long one is not", async () => {
   await client.delete(long);
 });
 
-test("a request of more than 1.5 MiB is refused, and nothing changes", async () => {
+longTest("a request of more than 1.5 MiB is refused, and nothing changes", async () => {
   await client.put("large", "x".repeat(1.4 * MEBIBYTE));
   expect(await failure(client.put("large", "x".repeat(1.6 * MEBIBYTE)))).toBe(
     "3 etcdserver: request is too large",
@@ -52,7 +51,7 @@ test("a request of more than 1.5 MiB is refused, and nothing changes", async () 
   await client.delete("large");
 });
 
-test("concurrent puts and transactions keep their own values, whatever their sizes", async () => {
+longTest("concurrent puts and transactions keep their own values, whatever their sizes", async () => {
   const sizes = [513, 1000, 4096, 20_000, 40_000, 100_000];
   const writer = async (name: string, first: number): Promise<void> => {
     for (const [round] of sizes.entries()) {
@@ -157,7 +156,7 @@ test("broken messages, and methods that do not exist, end in errors", async () =
   await client.put("broken");
 });
 
-test("a member can be read from right after a write through it, without the leader", async () => {
+longTest("a member can be read from right after a write through it, without the leader", async () => {
   for (let value = 0; value < 20; value += 1) {
     const revision = await client.put("own", `${value}`);
     const { header, kvs } = await client.call("KV/Range", { key: bytes("own"), serializable: true });
@@ -206,35 +205,38 @@ onlyRaftKv.test("I1: the original API refuses to read a value that is not text",
   expect(await get()).toMatchObject({ code: "OK", value: encodeText("ä") });
 });
 
-onlyRaftKv.test("without a leader, a member answers what it can, and the rest after a while", async () => {
-  const { id } = await cluster.leader();
-  const client = cluster.client((id + 1) % 3);
-  await client.put("alone", "1");
-  const local = { key: bytes("alone"), serializable: true };
-  await waitFor("the server that will be left has the value", async () => {
-    return (await client.call("KV/Range", local)).kvs.length === 1;
-  });
-  await cluster.deployment.kill([id, (id + 2) % 3]);
-  await waitFor("the last server knows that it has no leader", async () => {
-    return String((await client.call("Maintenance/Status")).leader) === "0";
-  });
-  const startedAt = performance.now();
-  const late = Promise.all([
-    failure(client.put("alone", "2")),
-    failure(client.call("KV/Txn", { success: [putOf("alone")] })),
-    failure(client.call("KV/Range", { key: bytes("alone") })),
-  ]);
-  const compare = [{ key: bytes("alone"), target: "VALUE", value: bytes("1") }];
-  expect((await client.call("KV/Txn", { compare })).succeeded).toBe(true);
-  const success = [{ request_range: local }];
-  expect((await client.call("KV/Txn", { compare, success })).succeeded).toBe(true);
-  const { kvs } = await client.call("KV/Range", local);
-  expect(kvs[0]?.value.toString()).toBe("1");
-  expect((await client.call("Maintenance/Status")).errors).toEqual(["etcdserver: no leader"]);
-  expect(await late).toEqual([
-    "4 context deadline exceeded",
-    "4 context deadline exceeded",
-    "14 etcdserver: request timed out",
-  ]);
-  expect(performance.now() - startedAt).toBeGreaterThan(6900);
-});
+onlyRaftKv.longTest(
+  "without a leader, a member answers what it can, and the rest after a while",
+  async () => {
+    const { id } = await cluster.leader();
+    const client = cluster.client((id + 1) % 3);
+    await client.put("alone", "1");
+    const local = { key: bytes("alone"), serializable: true };
+    await waitFor("the server that will be left has the value", async () => {
+      return (await client.call("KV/Range", local)).kvs.length === 1;
+    });
+    await cluster.deployment.kill([id, (id + 2) % 3]);
+    await waitFor("the last server knows that it has no leader", async () => {
+      return String((await client.call("Maintenance/Status")).leader) === "0";
+    });
+    const startedAt = performance.now();
+    const late = Promise.all([
+      failure(client.put("alone", "2")),
+      failure(client.call("KV/Txn", { success: [putOf("alone")] })),
+      failure(client.call("KV/Range", { key: bytes("alone") })),
+    ]);
+    const compare = [{ key: bytes("alone"), target: "VALUE", value: bytes("1") }];
+    expect((await client.call("KV/Txn", { compare })).succeeded).toBe(true);
+    const success = [{ request_range: local }];
+    expect((await client.call("KV/Txn", { compare, success })).succeeded).toBe(true);
+    const { kvs } = await client.call("KV/Range", local);
+    expect(kvs[0]?.value.toString()).toBe("1");
+    expect((await client.call("Maintenance/Status")).errors).toEqual(["etcdserver: no leader"]);
+    expect(await late).toEqual([
+      "4 context deadline exceeded",
+      "4 context deadline exceeded",
+      "14 etcdserver: request timed out",
+    ]);
+    expect(performance.now() - startedAt).toBeGreaterThan(6900);
+  },
+);

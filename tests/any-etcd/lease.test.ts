@@ -1,9 +1,8 @@
 /** The service Lease. With ETCD=host:port, the tests judge a real etcd. */
-import { afterAll, beforeAll, expect, onTestFinished, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, onTestFinished, test } from "bun:test";
+import { longTest } from "../long-test.ts";
 import { bytes, failure, prefix, type EtcdApi, type Response } from "./etcd-api.ts";
 import { EtcdTarget } from "./etcd-target.ts";
-
-setDefaultTimeout(300_000);
 
 let cluster: EtcdTarget;
 let client: EtcdApi;
@@ -115,7 +114,7 @@ test("W4: a revoked lease deletes its keys in one revision", async () => {
   expect(Number(unchanged.revision)).toBe(revision + 1);
 });
 
-test("W4, W6: a lease that nobody renews ends, and deletes its keys in one revision", async () => {
+longTest("W4, W6: a lease that nobody renews ends, and deletes its keys in one revision", async () => {
   const renewed = await grant(5);
   const ended = await grant(5);
   const kept = new Set([renewed, ended]);

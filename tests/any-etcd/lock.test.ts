@@ -1,5 +1,5 @@
 /** The services Lock and Election. With ETCD=host:port, the tests judge a real etcd. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import { ClientStream } from "../../src/net/grpc/client/client-stream.ts";
 import { GrpcClient } from "../../src/net/grpc/client/client.ts";
@@ -8,10 +8,9 @@ import type { Metadata } from "../../src/net/grpc/metadata.ts";
 import { CALLS_AGAIN } from "../../src/api/etcd/locks/queue.ts";
 import { LinkProxy } from "../chaos/link-proxy.ts";
 import { waitFor } from "../harness/waiting.ts";
+import { longTest } from "../long-test.ts";
 import { bytes, failure, prefix, type EtcdApi, type Response } from "./etcd-api.ts";
 import { EtcdTarget, onlyRaftKv } from "./etcd-target.ts";
-
-setDefaultTimeout(300_000);
 
 let cluster: EtcdTarget;
 let client: EtcdApi;
@@ -88,7 +87,7 @@ test("a client without a lease gets one of a minute", async () => {
   await client.call("Lease/LeaseRevoke", { ID: lease });
 });
 
-test("a client that gives up, or whose deadline passes, leaves the queue", async () => {
+longTest("a client that gives up, or whose deadline passes, leaves the queue", async () => {
   const holder = await lock("queue", await grant());
   const abort = new AbortController();
   const cancelled = lock("queue", await grant(), { signal: abort.signal });

@@ -1,9 +1,8 @@
 /** The service Watch. With ETCD=host:port, the tests judge a real etcd. */
-import { afterAll, beforeAll, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, beforeEach, expect, test } from "bun:test";
+import { longTest } from "../long-test.ts";
 import { bytes, failure, prefix, type EtcdApi } from "./etcd-api.ts";
 import { EtcdTarget, onlyRaftKv } from "./etcd-target.ts";
-
-setDefaultTimeout(300_000);
 
 let cluster: EtcdTarget;
 let client: EtcdApi;
@@ -219,7 +218,7 @@ test("progress is reported for all watches together, if each has got everything"
   watch.cancel();
 });
 
-test("a large response comes in parts if the client allows it", async () => {
+longTest("a large response comes in parts if the client allows it", async () => {
   const large = "x".repeat(300_000);
   const keys = ["a", "b", "c", "d", "e"];
   const from = await client.put(name);
@@ -257,7 +256,7 @@ test("a large response comes in parts if the client allows it", async () => {
 });
 
 // The last test: it leaves the cluster without a leader.
-onlyRaftKv.test("a server without the others ends the calls that require a leader", async () => {
+onlyRaftKv.longTest("a server without the others ends the calls that require a leader", async () => {
   const { id } = await cluster.leader();
   const left = cluster.client(id);
   const [strict, patient] = [left.watch({ hasleader: "true" }), left.watch()];

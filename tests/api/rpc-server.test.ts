@@ -1,5 +1,5 @@
 import { connect as connectSocket, type Socket } from "node:net";
-import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { PREFACE } from "../../src/net/grpc/http2/connection.ts";
 import { SETTING } from "../../src/net/grpc/http2/settings.ts";
 import { STATUS } from "../../src/net/grpc/status.ts";
@@ -12,8 +12,6 @@ import { waitFor } from "../harness/waiting.ts";
 import { rawClient } from "../net/grpc/raw-peer.ts";
 import { closeAll } from "../net/grpc/serving.ts";
 import { longTest } from "../long-test.ts";
-
-setDefaultTimeout(300_000);
 
 const TIMEOUT_MS = 30_000;
 
@@ -53,7 +51,7 @@ function work(ms: number): void {
   while (performance.now() < endMs);
 }
 
-test("I3: requests of other servers do not wait behind a flood of client calls", async () => {
+longTest("I3: requests of other servers do not wait behind a flood of client calls", async () => {
   const calls = 400;
   const served: string[] = [];
   const { port } = await serve({
@@ -112,7 +110,7 @@ longTest("I3: a client that does not read large answers is closed before they ta
   expect(await connect(port).call("ping", {}, TIMEOUT_MS)).toMatchObject({ success: true });
 });
 
-test("F4: a server that closes answers calls in flight, and cuts off those that do not end", async () => {
+longTest("F4: a server that closes answers calls in flight, and cuts off those that do not end", async () => {
   const slow = Promise.withResolvers<object>();
   const received: string[] = [];
   const { server, port } = await serve({

@@ -20,6 +20,7 @@ import { identityOf, type Identity, Authenticator } from "../../src/auth/identit
 import { CALLS, KINDS, type Caller } from "../../src/auth/call-rights.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { call, closeAll, newClient, onCleanUp, serverOptions } from "../net/grpc/serving.ts";
+import { longTest } from "../long-test.ts";
 
 const CERTIFICATES: Readonly<Record<string, Omit<Subject, "days">>> = {
   server: { name: "server", hosts: ["127.0.0.1"] },
@@ -129,7 +130,7 @@ const KEYS = "/raft.KeyValueStore/Get";
 const MEMBERS = "/raft.KeyValueStore/AddMember";
 const VOTE = "/raft.KeyValueStore/RequestVote";
 
-test("with TLS alone, certificates decide who may make each call", async () => {
+longTest("with TLS alone, certificates decide who may make each call", async () => {
   const port = await serve({});
   const address = `127.0.0.1:${port}`;
   const check = async (certificate: string, caller: Caller, metadata: Metadata = []): Promise<void> => {

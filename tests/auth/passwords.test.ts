@@ -1,6 +1,7 @@
 import { expect, spyOn, test } from "bun:test";
 import type { Clock } from "../../src/engine/node/clock.ts";
 import { Passwords } from "../../src/auth/passwords.ts";
+import { longTest } from "../long-test.ts";
 
 const HERE = "10.0.0.1";
 const ELSEWHERE = "10.0.0.2";
@@ -27,7 +28,7 @@ class StoppedClock implements Clock {
   }
 }
 
-test("only the password of a hash is correct, and no password of a missing user", async () => {
+longTest("only the password of a hash is correct, and no password of a missing user", async () => {
   const passwords = new Passwords(new StoppedClock(), "k");
   const hash = await passwords.hash("p\xc3\xb6");
   expect(hash).not.toContain("p\xc3\xb6");
@@ -41,7 +42,7 @@ test("only the password of a hash is correct, and no password of a missing user"
   expect(await Promise.all(attempts)).toEqual([true, false, false, false, false]);
 });
 
-test("after a wrong password, only attempts for the same user wait", async () => {
+longTest("after a wrong password, only attempts for the same user wait", async () => {
   const clock = new StoppedClock();
   const passwords = new Passwords(clock, "k");
   const hash = await passwords.hash("right");
@@ -54,7 +55,7 @@ test("after a wrong password, only attempts for the same user wait", async () =>
   expect(await next).toBe(true);
 });
 
-test("a user who has logged in before does not wait for those who guess", async () => {
+longTest("a user who has logged in before does not wait for those who guess", async () => {
   const passwords = new Passwords(new StoppedClock(), "k");
   const hash = await passwords.hash("right");
   expect(await passwords.isCorrect("ann", "right", hash, HERE)).toBe(true);
@@ -113,14 +114,19 @@ test("a missing user costs the same hash and the same pause as a wrong password"
   expect(costs).toEqual([cost, cost]);
 });
 
-test("a password of up to 72 bytes gets a hash that etcd can check, and every byte of a longer one counts", async () => {
-  const passwords = new Passwords(new StoppedClock(), "k");
-  const [short, long] = ["x".repeat(72), "x".repeat(73)];
-  expect(await passwords.hash(short)).toStartWith("$2b$10$");
-  const hash = await passwords.hash(long);
-  const attempts = [long, short, `${short}y`].map((each, n) => passwords.isCorrect(`${n}`, each, hash, HERE));
-  expect(await Promise.all(attempts)).toEqual([true, false, false]);
-});
+longTest(
+  "a password of up to 72 bytes gets a hash that etcd can check, and every byte of a longer one counts",
+  async () => {
+    const passwords = new Passwords(new StoppedClock(), "k");
+    const [short, long] = ["x".repeat(72), "x".repeat(73)];
+    expect(await passwords.hash(short)).toStartWith("$2b$10$");
+    const hash = await passwords.hash(long);
+    const attempts = [long, short, `${short}y`].map((each, n) =>
+      passwords.isCorrect(`${n}`, each, hash, HERE),
+    );
+    expect(await Promise.all(attempts)).toEqual([true, false, false]);
+  },
+);
 
 test("as in etcd, a bcrypt hash covers the first 72 bytes, and a malformed hash matches nothing", async () => {
   const passwords = new Passwords(new StoppedClock(), "k");

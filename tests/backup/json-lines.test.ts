@@ -1,10 +1,9 @@
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, test } from "bun:test";
 import * as fc from "fast-check";
 import { encodeText } from "../../src/base/text.ts";
 import { formatLine, readLines } from "../../src/backup/json-lines.ts";
 import { LineError, type Line } from "../../src/backup/records.ts";
-
-setDefaultTimeout(300_000);
+import { longTest } from "../long-test.ts";
 
 /** Reads the text as a stream of chunks of that size. Returns the lines before the first bad one, and its error. */
 async function read(text: string | Uint8Array, chunkBytes = 7) {
@@ -83,7 +82,7 @@ async function* endlessLine(): AsyncGenerator<Uint8Array> {
   for (;;) yield Buffer.alloc(8 * 1024 * 1024, "x");
 }
 
-test("I3: a line without an end is an error, and does not fill the memory", async () => {
+longTest("I3: a line without an end is an error, and does not fill the memory", async () => {
   const reading = (async () => {
     for await (const _ of readLines(endlessLine()));
   })();

@@ -1,6 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { array, assert, constantFrom, integer, property, string, uint8Array } from "fast-check";
 import { decodeText, encodeText, isText } from "../../src/base/text.ts";
+import { longTest } from "../long-test.ts";
 
 describe("keys and values", () => {
   test("I1: every string is decoded exactly, also with lone surrogates", () => {
@@ -11,7 +12,7 @@ describe("keys and values", () => {
     );
   });
 
-  test("I1: strings without lone surrogates are encoded as UTF-8", () => {
+  longTest("I1: strings without lone surrogates are encoded as UTF-8", () => {
     assert(
       property(string({ unit: "binary" }), (s) => {
         expect(encodeText(s).equals(Buffer.from(s, "utf8"))).toBe(true);

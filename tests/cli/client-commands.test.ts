@@ -1,14 +1,13 @@
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { encodeText } from "../../src/base/text.ts";
 import type { ClusterStatus } from "../../src/net/wire/wire.ts";
 import { etcdError } from "../../src/net/wire/etcd-errors.ts";
 import { members, vitals } from "../client/health/fake-members.ts";
+import { longTest } from "../long-test.ts";
 import { failureLine, runCommand } from "./command-answer.ts";
 import { fakeFrontend, freePort, type ReceivedPut } from "./fake-frontend.ts";
 import { serverStatus } from "./fake-server.ts";
 import { raftkv } from "./raftkv-process.ts";
-
-setDefaultTimeout(300_000);
 
 /** Server 0 does not know yet that server 1 was elected. */
 const MEMBERS: ClusterStatus["members"] = [
@@ -90,10 +89,12 @@ test("put sends exactly the key and the value, also if they start with a dash", 
   ]);
 });
 
-test("status shows the leader of the highest term, and which servers are unreachable, full or catching up", async () => {
-  await using frontend = await fakeFrontend({ Status: async () => CLUSTER });
-  const { stdout } = await raftkv(["status", "--address", frontend.address]);
-  expect(stdout).toBe(`cluster c1, leader 1, cluster version 1
+longTest(
+  "status shows the leader of the highest term, and which servers are unreachable, full or catching up",
+  async () => {
+    await using frontend = await fakeFrontend({ Status: async () => CLUSTER });
+    const { stdout } = await raftkv(["status", "--address", frontend.address]);
+    expect(stdout).toBe(`cluster c1, leader 1, cluster version 1
 
 ID  ADDRESS         ROLE                              TERM  COMMIT  APPLIED  SNAPSHOT  KEYS   PID  NAME      ETCD ID
  0  127.0.0.1:9001  leader, disk full                    2       5        5         -     3  4000  a\\u001bz  1
@@ -106,18 +107,19 @@ warning: Server 2 does not respond at 127.0.0.1:9003. If its process has ended, 
 warning: Server 0 (a\\u001bz) has no contact with the leader. If that lasts, check the network between them.
 warning: Server 3 (twin) is catching up, and does not vote until then.
 `);
-  expect((await succeed(frontend, "status")).json).toMatchObject({
-    clusterId: "c1",
-    clusterVersion: 1,
-    leaderId: 1,
-    members: [
-      { id: 0, reachable: true, server: { role: "leader", term: 2, diskFull: true } },
-      { id: 1, server: { role: "leader", snapshotIndex: 5 } },
-      { id: 2, reachable: false, server: null },
-      { id: 3, voter: false, server: { abstains: true } },
-    ],
-  });
-});
+    expect((await succeed(frontend, "status")).json).toMatchObject({
+      clusterId: "c1",
+      clusterVersion: 1,
+      leaderId: 1,
+      members: [
+        { id: 0, reachable: true, server: { role: "leader", term: 2, diskFull: true } },
+        { id: 1, server: { role: "leader", snapshotIndex: 5 } },
+        { id: 2, reachable: false, server: null },
+        { id: 3, voter: false, server: { abstains: true } },
+      ],
+    });
+  },
+);
 
 test("check exits with 1 if something needs attention, or a member must keep running", async () => {
   const quiet = { ...CLUSTER, members: members(vitals({}), vitals({}), vitals({})) };
@@ -135,7 +137,7 @@ test("check exits with 1 if something needs attention, or a member must keep run
   expect(await check("--stop", "2")).toMatchObject({ exitCode: 0, json: { ok: true, id: 2 } });
 });
 
-test("check ends after --timeout if the comparison does not", async () => {
+longTest("check ends after --timeout if the comparison does not", async () => {
   await using frontend = await fakeFrontend({
     Status: async () => ({ ...CLUSTER, members: members(vitals({})) }),
     CompareMembers: () => new Promise(() => {}),
@@ -144,7 +146,7 @@ test("check ends after --timeout if the comparison does not", async () => {
   expect(output.json).toMatchObject({ ok: false, problems: [{ kind: "notCompared" }] });
 });
 
-test("member list shows which servers vote", async () => {
+longTest("member list shows which servers vote", async () => {
   await using frontend = await fakeFrontend({ Status: async () => CLUSTER });
   const { stdout } = await raftkv(["member", "list", "--address", frontend.address]);
   expect(stdout).toBe(`ID  ADDRESS         VOTER  STATE        NAME      ETCD ID
@@ -155,7 +157,7 @@ test("member list shows which servers vote", async () => {
 `);
 });
 
-test("member add, promote and remove send the server's id and options", async () => {
+longTest("member add, promote and remove send the server's id and options", async () => {
   const requests: unknown[] = [];
   const keep = async (request: unknown) => {
     requests.push(request);
@@ -247,7 +249,7 @@ test("an error of the frontend is printed in its own words, with its code in JSO
   });
 });
 
-test("a missing frontend, a timeout and a lost connection are different errors", async () => {
+longTest("a missing frontend, a timeout and a lost connection are different errors", async () => {
   const unused = `127.0.0.1:${await freePort()}`;
   expect(await failureLine(["get", "k", "--address", unused])).toBe(
     `no frontend answers at ${unused}: check --address and that the member or frontend there runs, or start a local cluster with "raftkv --start 3"`,

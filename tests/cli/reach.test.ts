@@ -1,10 +1,9 @@
 /** Ports that other machines can connect to. */
-import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, expect } from "bun:test";
 import { join } from "node:path";
 import { raftkv, spawnRaftkv } from "./raftkv-process.ts";
 import { Deployment } from "../harness/deployment.ts";
-
-setDefaultTimeout(300_000);
+import { longTest } from "../long-test.ts";
 
 const cleanups: (() => Promise<unknown>)[] = [];
 
@@ -33,7 +32,7 @@ async function startFrontend({ directory }: Deployment, ...args: readonly string
   expect(Buffer.from(value ?? []).toString()).toContain("the frontend listens on 0.0.0.0:");
 }
 
-test("without TLS, RaftKV does not listen where other machines can connect", async () => {
+longTest("without TLS, RaftKV does not listen where other machines can connect", async () => {
   const { directory: cwd, basePort } = await openDirectory();
   const flags = ["--bootstrap", "--peers", "0", "--listen", `0.0.0.0:${basePort}`];
   for (const args of [
@@ -46,7 +45,7 @@ test("without TLS, RaftKV does not listen where other machines can connect", asy
   }
 });
 
-test("with --insecure it does, and says so in the logs of all processes", async () => {
+longTest("with --insecure it does, and says so in the logs of all processes", async () => {
   const at = await openDirectory("[TLS]\ninsecure = false\n");
   await startFrontend(at, "--insecure");
   const address = ["--address", at.frontendAddress];
@@ -55,31 +54,34 @@ test("with --insecure it does, and says so in the logs of all processes", async 
   expect(log).toContain("anybody who reaches this port can read and delete everything");
 });
 
-test("clients of other machines without a certificate get no keys before authentication is enabled", async () => {
-  const at = await openDirectory();
-  const run = async (...args: readonly string[]): Promise<string> => {
-    const { stdout, stderr } = await raftkv(args, { cwd: at.directory });
-    return stdout + stderr;
-  };
-  await run("cert", "server", "127.0.0.1");
-  await Bun.write(join(at.directory, "stranger/ca.crt"), Bun.file(join(at.directory, "server/ca.crt")));
-  expect(await run("--cert=server/tls.crt")).toContain("--cert, --key and --ca belong together");
-  await startFrontend(
-    at,
-    "--client-auth=false",
-    "--cert=server/tls.crt",
-    "--key=server/tls.key",
-    "--ca=server/ca.crt",
-  );
-  const get = ["get", "k", "--address", at.frontendAddress, "--tls"];
-  expect(await run(...get, "stranger", "--secret", "./none")).toContain(
-    "clients without a certificate need a user, but authentication is not enabled",
-  );
-  expect(await run(...get, "stranger")).toContain("no such key: k");
-  expect(await run(...get, "server")).toContain("no such key: k");
-});
+longTest(
+  "clients of other machines without a certificate get no keys before authentication is enabled",
+  async () => {
+    const at = await openDirectory();
+    const run = async (...args: readonly string[]): Promise<string> => {
+      const { stdout, stderr } = await raftkv(args, { cwd: at.directory });
+      return stdout + stderr;
+    };
+    await run("cert", "server", "127.0.0.1");
+    await Bun.write(join(at.directory, "stranger/ca.crt"), Bun.file(join(at.directory, "server/ca.crt")));
+    expect(await run("--cert=server/tls.crt")).toContain("--cert, --key and --ca belong together");
+    await startFrontend(
+      at,
+      "--client-auth=false",
+      "--cert=server/tls.crt",
+      "--key=server/tls.key",
+      "--ca=server/ca.crt",
+    );
+    const get = ["get", "k", "--address", at.frontendAddress, "--tls"];
+    expect(await run(...get, "stranger", "--secret", "./none")).toContain(
+      "clients without a certificate need a user, but authentication is not enabled",
+    );
+    expect(await run(...get, "stranger")).toContain("no such key: k");
+    expect(await run(...get, "server")).toContain("no such key: k");
+  },
+);
 
-test("--insecure is logged also when it admits clients with TLS but without a certificate", async () => {
+longTest("--insecure is logged also when it admits clients with TLS but without a certificate", async () => {
   const { directory, basePort } = await openDirectory("[TLS]\nclient_auth = false\n");
   await raftkv(["cert", "server", "127.0.0.1"], { cwd: directory });
   const frontend = spawnRaftkv(["--servers", `127.0.0.1:${basePort}`, "--tls", "server", "--insecure"], {

@@ -1,20 +1,20 @@
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { expect } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { mkdir, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { PATIENT } from "../harness/settings.ts";
 import { Deployment } from "../harness/deployment.ts";
+import { afterLongTests, beforeLongTests } from "../long-hooks.ts";
+import { longTest } from "../long-test.ts";
 import { raftkv, spawnRaftkv } from "./raftkv-process.ts";
-
-setDefaultTimeout(300_000);
 
 let at: Deployment;
 
-beforeAll(async () => {
+beforeLongTests(async () => {
   at = await Deployment.create({ settings: PATIENT });
 });
 
-afterAll(() => at.close());
+afterLongTests(() => at.close());
 
 /** Runs raftkv in the directory, and returns what it prints. */
 async function run(...args: readonly string[]): Promise<string> {
@@ -22,7 +22,7 @@ async function run(...args: readonly string[]): Promise<string> {
   return stdout + stderr;
 }
 
-test("raftkv cert creates a CA, and certificates for servers and clients", async () => {
+longTest("raftkv cert creates a CA, and certificates for servers and clients", async () => {
   expect(await run("cert", "client", "alice")).toContain("created a CA: keep ca/ca.key secret\n");
   expect(await run("cert", "server", "10.0.0.1,db.example.com")).toMatch(
     /^created server\/, valid until \d{4}-\d\d-\d\d: use it with --tls server\n$/,
@@ -49,40 +49,43 @@ test("raftkv cert creates a CA, and certificates for servers and clients", async
   expect(both).toEndWith(ca.toString());
 });
 
-test("with --tls, a cluster and its commands understand each other, and other clients learn what they need", async () => {
-  // The CA was replaced, so that the servers must learn the new one first.
-  await Bun.write(join(at.directory, "server/ca.crt"), Bun.file(join(at.directory, "ca/ca.crt")));
-  await run("cert", "client", "root");
-  const frontend = spawnRaftkv(["--start", "1", "--tls", "server"], { cwd: at.directory });
-  try {
-    const { value } = await frontend.stdout.getReader().read();
-    expect(Buffer.from(value ?? []).toString()).toContain(" --tls server\n");
-    const address = ["--address", at.frontendAddress];
-    expect(await run("put", "k", "v", "--tls", "alice", ...address)).toBe("OK\n");
-    const save = ["snapshot", "save", "backup.json", ...address];
-    expect(await run(...save, "--tls", "alice")).toContain("TakeSnapshot needs the user root: ");
-    expect(await run(...save, "--tls", "alice", "--secret", "./raft_state/secret")).toContain(
-      "saved the state",
-    );
-    for (const certificate of ["root", "server"]) {
-      expect(await run(...save, "--tls", certificate)).toContain("saved the state");
+longTest(
+  "with --tls, a cluster and its commands understand each other, and other clients learn what they need",
+  async () => {
+    // The CA was replaced, so that the servers must learn the new one first.
+    await Bun.write(join(at.directory, "server/ca.crt"), Bun.file(join(at.directory, "ca/ca.crt")));
+    await run("cert", "client", "root");
+    const frontend = spawnRaftkv(["--start", "1", "--tls", "server"], { cwd: at.directory });
+    try {
+      const { value } = await frontend.stdout.getReader().read();
+      expect(Buffer.from(value ?? []).toString()).toContain(" --tls server\n");
+      const address = ["--address", at.frontendAddress];
+      expect(await run("put", "k", "v", "--tls", "alice", ...address)).toBe("OK\n");
+      const save = ["snapshot", "save", "backup.json", ...address];
+      expect(await run(...save, "--tls", "alice")).toContain("TakeSnapshot needs the user root: ");
+      expect(await run(...save, "--tls", "alice", "--secret", "./raft_state/secret")).toContain(
+        "saved the state",
+      );
+      for (const certificate of ["root", "server"]) {
+        expect(await run(...save, "--tls", certificate)).toContain("saved the state");
+      }
+      expect(await run("start-server", "1", "--tls", "alice", ...address)).toContain(
+        "StartServer needs the user root: ",
+      );
+      expect(await run("start-server", "1", "--tls", "root", ...address)).toContain("server 1 is running");
+      expect(await run("get", "k", ...address)).toBe(
+        `raftkv: 127.0.0.1:${at.frontendPort}: this port accepts only connections with TLS: ` +
+          "give your certificate with --tls DIRECTORY, or with --cacert, --cert and --key\n",
+      );
+      await mkdir(join(at.directory, "other"));
+      await raftkv(["cert", "client", "bob"], { cwd: join(at.directory, "other") });
+      await Bun.write(join(at.directory, "other/bob/ca.crt"), Bun.file(join(at.directory, "ca/ca.crt")));
+      expect(await run("get", "k", "--tls", "other/bob", ...address)).toBe(
+        `raftkv: 127.0.0.1:${at.frontendPort}: this port needs a client certificate: the certificate is not signed by a trusted CA\n`,
+      );
+    } finally {
+      frontend.kill("SIGTERM");
+      await frontend.exited;
     }
-    expect(await run("start-server", "1", "--tls", "alice", ...address)).toContain(
-      "StartServer needs the user root: ",
-    );
-    expect(await run("start-server", "1", "--tls", "root", ...address)).toContain("server 1 is running");
-    expect(await run("get", "k", ...address)).toBe(
-      `raftkv: 127.0.0.1:${at.frontendPort}: this port accepts only connections with TLS: ` +
-        "give your certificate with --tls DIRECTORY, or with --cacert, --cert and --key\n",
-    );
-    await mkdir(join(at.directory, "other"));
-    await raftkv(["cert", "client", "bob"], { cwd: join(at.directory, "other") });
-    await Bun.write(join(at.directory, "other/bob/ca.crt"), Bun.file(join(at.directory, "ca/ca.crt")));
-    expect(await run("get", "k", "--tls", "other/bob", ...address)).toBe(
-      `raftkv: 127.0.0.1:${at.frontendPort}: this port needs a client certificate: the certificate is not signed by a trusted CA\n`,
-    );
-  } finally {
-    frontend.kill("SIGTERM");
-    await frontend.exited;
-  }
-});
+  },
+);

@@ -1,5 +1,5 @@
 /** `raftkv import` and `raftkv export` with a real cluster. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { expect } from "bun:test";
 import { join } from "node:path";
 import { formatLine } from "../../src/backup/json-lines.ts";
 import type { LineContent } from "../../src/backup/records.ts";
@@ -8,8 +8,8 @@ import { Deployment } from "../harness/deployment.ts";
 import { EXECUTABLE } from "../harness/programs.ts";
 import { PATIENT } from "../harness/settings.ts";
 import { waitFor } from "../harness/waiting.ts";
-
-setDefaultTimeout(300_000);
+import { afterLongTests, beforeLongTests } from "../long-hooks.ts";
+import { longTest } from "../long-test.ts";
 
 const KEYS = 300;
 const LINES = 12_000;
@@ -36,13 +36,13 @@ const ODD_BYTES: readonly LineContent[] = [
 
 let cluster: Deployment;
 
-beforeAll(async () => {
+beforeLongTests(async () => {
   cluster = await Deployment.create({ settings: PATIENT });
   await cluster.startFrontend();
   await cluster.startRaft(3);
 });
 
-afterAll(() => cluster.close());
+afterLongTests(() => cluster.close());
 
 function bytes(text: string): string {
   return encodeText(text).toString("latin1");
@@ -54,7 +54,7 @@ async function exportedLines(): Promise<readonly string[]> {
   return text.trimEnd().split("\n").toSorted();
 }
 
-test("I1: an export contains exactly the pairs that were imported", async () => {
+longTest("I1: an export contains exactly the pairs that were imported", async () => {
   const lines = [
     ...ODD_PAIRS.map(([key, value]) => formatLine({ key: bytes(key), value: bytes(value), ttl: null })),
     ...ODD_BYTES.map(formatLine),
@@ -69,23 +69,30 @@ test("I1: an export contains exactly the pairs that were imported", async () => 
   expect(await exportedLines()).toEqual(lines.map((line) => line.trimEnd()).toSorted());
 });
 
-test("F7: an import continues when the leader is killed, and the last line of each key wins", async () => {
-  await cluster.startRaft(3);
-  const lines = Array.from({ length: LINES }, (_, n) =>
-    formatLine({ key: `k${n % KEYS}`, value: `${n}`.padEnd(200, "."), ttl: null }),
-  );
-  const args = ["import", "-", "--address", cluster.frontendAddress];
-  const importing = Bun.spawn([EXECUTABLE, ...args], { stdin: "pipe", stdout: "ignore", stderr: "inherit" });
-  importing.stdin.write(lines.slice(0, LINES / 2).join(""));
-  await importing.stdin.flush();
-  await waitFor("the import has begun", async () => (await cluster.get("k0")) !== null);
-  await cluster.kill([(await cluster.leader(3)).id]);
-  importing.stdin.write(lines.slice(LINES / 2).join(""));
-  await importing.stdin.end();
-  expect(await importing.exited).toBe(0);
-  const last = lines.slice(-KEYS).map((line) => line.trimEnd());
-  expect(await exportedLines()).toEqual(last.toSorted());
-});
+longTest(
+  "F7: an import continues when the leader is killed, and the last line of each key wins",
+  async () => {
+    await cluster.startRaft(3);
+    const lines = Array.from({ length: LINES }, (_, n) =>
+      formatLine({ key: `k${n % KEYS}`, value: `${n}`.padEnd(200, "."), ttl: null }),
+    );
+    const args = ["import", "-", "--address", cluster.frontendAddress];
+    const importing = Bun.spawn([EXECUTABLE, ...args], {
+      stdin: "pipe",
+      stdout: "ignore",
+      stderr: "inherit",
+    });
+    importing.stdin.write(lines.slice(0, LINES / 2).join(""));
+    await importing.stdin.flush();
+    await waitFor("the import has begun", async () => (await cluster.get("k0")) !== null);
+    await cluster.kill([(await cluster.leader(3)).id]);
+    importing.stdin.write(lines.slice(LINES / 2).join(""));
+    await importing.stdin.end();
+    expect(await importing.exited).toBe(0);
+    const last = lines.slice(-KEYS).map((line) => line.trimEnd());
+    expect(await exportedLines()).toEqual(last.toSorted());
+  },
+);
 
 /** Returns the exit codes of `raftkv put` for text, for text with a TTL, and for other bytes. */
 function putsOf({ frontendAddress }: Deployment, bytes: number): Promise<readonly number[]> {
@@ -98,7 +105,7 @@ function putsOf({ frontendAddress }: Deployment, bytes: number): Promise<readonl
   return Promise.all([put(0x61), put(0x61, "--ttl", "1h"), put(0xff)]);
 }
 
-test("put has one limit whatever the data, and max_value_bytes raises it", async () => {
+longTest("put has one limit whatever the data, and max_value_bytes raises it", async () => {
   expect([await putsOf(cluster, 1_200_000), await putsOf(cluster, 1_600_000)]).toEqual([
     [0, 0, 0],
     [1, 1, 1],

@@ -1,13 +1,12 @@
 /** RaftKV with the command line of etcd. tests/conformance/drop-in.ts has longer cases, which etcd passes, too. */
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { rename, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { snapshotBytes } from "../engine/storage/sample-snapshot.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { needsProgram } from "../needs.ts";
-
-setDefaultTimeout(300_000);
+import { longTest } from "../long-test.ts";
 
 const [KEY, VALUE] = [btoa("key"), btoa("value")];
 const EXISTING = "--initial-cluster-state=existing";
@@ -60,27 +59,30 @@ test("a member keeps its data over a restart, and its snapshot bootstraps anothe
   expect((await again.ended).output).toMatch(/nothing was restored: .* already has data/);
 });
 
-test("a member is wiped by moving member/ away, and has its data again when that is put back", async () => {
-  await using members = await Deployment.create({ style: "etcd" });
-  const [url, member] = [members.clientUrl(0), join(members.directory, "m0.etcd/member")];
-  const run = async (path: string) => {
-    const running = await members.start(0, { flags: ["--wal-dir=fast"] });
-    const [answer] = await post(url, path, { key: KEY });
-    running.signal("SIGTERM");
-    return { count: answer.count, output: (await running.ended).output };
-  };
-  await Bun.write(join(members.directory, "fast/0000000000000000-0000000000000000.wal"), "");
-  expect((await run("kv/put")).output).toMatch(/nothing is written to --wal-dir.*log in .* is not read/s);
-  expect(await Bun.file(`${member}/snap/db`).text()).toContain("no backup");
-  await rename(member, `${member}.old`);
-  expect(await run("kv/range")).toEqual({
-    count: undefined,
-    output: expect.stringContaining("is set aside"),
-  });
-  await rm(member, { recursive: true });
-  await rename(`${member}.old`, member);
-  expect(await run("kv/range")).toEqual({ count: "1", output: expect.stringContaining("was put back") });
-});
+longTest(
+  "a member is wiped by moving member/ away, and has its data again when that is put back",
+  async () => {
+    await using members = await Deployment.create({ style: "etcd" });
+    const [url, member] = [members.clientUrl(0), join(members.directory, "m0.etcd/member")];
+    const run = async (path: string) => {
+      const running = await members.start(0, { flags: ["--wal-dir=fast"] });
+      const [answer] = await post(url, path, { key: KEY });
+      running.signal("SIGTERM");
+      return { count: answer.count, output: (await running.ended).output };
+    };
+    await Bun.write(join(members.directory, "fast/0000000000000000-0000000000000000.wal"), "");
+    expect((await run("kv/put")).output).toMatch(/nothing is written to --wal-dir.*log in .* is not read/s);
+    expect(await Bun.file(`${member}/snap/db`).text()).toContain("no backup");
+    await rename(member, `${member}.old`);
+    expect(await run("kv/range")).toEqual({
+      count: undefined,
+      output: expect.stringContaining("is set aside"),
+    });
+    await rm(member, { recursive: true });
+    await rename(`${member}.old`, member);
+    expect(await run("kv/range")).toEqual({ count: "1", output: expect.stringContaining("was put back") });
+  },
+);
 
 test("B2: members with different bumps form no cluster", async () => {
   await using members = await Deployment.create({ style: "etcd" });
@@ -97,7 +99,7 @@ test("B2: members with different bumps form no cluster", async () => {
   });
 });
 
-test("P9: an added member joins once, and not again after it has lost its files", async () => {
+longTest("P9: an added member joins once, and not again after it has lost its files", async () => {
   await using members = await Deployment.create({ style: "etcd" });
   const url = members.clientUrl(0);
   await members.start(0);
@@ -146,7 +148,7 @@ test.each([
   });
 });
 
-needsProgram("openssl").test(
+needsProgram("openssl").longTest(
   "members recognise each other by certificates without an extended key usage",
   async () => {
     await using members = await Deployment.create({ style: "etcd", scheme: "https" });

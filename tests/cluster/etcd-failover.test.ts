@@ -1,5 +1,5 @@
 /** Clients of etcd's API do not notice when a leader is killed, is cut off from the other servers, or stalls. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import {
   bytes,
   EtcdApi,
@@ -12,8 +12,6 @@ import {
 import { Deployment } from "../harness/deployment.ts";
 import { PATIENT } from "../harness/settings.ts";
 import { waitFor } from "../harness/waiting.ts";
-
-setDefaultTimeout(300_000);
 
 let cluster: Deployment;
 let client: EtcdApi;

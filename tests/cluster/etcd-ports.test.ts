@@ -1,5 +1,5 @@
 /** The ports and the TLS flags of etcd. With ETCD_PROGRAM=/path/to/etcd, the same tests judge etcd itself. */
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect } from "bun:test";
 import { readFileSync, statSync, writeFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
 import { connect, type ConnectionOptions } from "node:tls";
@@ -11,8 +11,6 @@ import { issue, revocationList, type Issued } from "../harness/issued-certificat
 import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
 import { needs } from "../needs.ts";
-
-setDefaultTimeout(120_000);
 
 const PROGRAM = process.env["ETCD_PROGRAM"];
 const OPEN = PROGRAM === undefined ? ["--insecure"] : [];
@@ -59,110 +57,116 @@ async function post<T>(url: string, path: string, body: object): Promise<T> {
   return (await response.json()) as T;
 }
 
-test("only certificates with an allowed name that are not revoked get in, with the chosen version and cipher", async () => {
-  await using members = await Deployment.create({ style: "etcd", scheme: "https", program: PROGRAM });
-  const { directory } = members;
-  const root = await issue(directory, "root", { isCa: true });
-  const ca = await issue(directory, "ca", { issuer: root, isCa: true });
-  const branch = await issue(directory, "branch", { issuer: ca, isCa: true });
-  const named = (name: string, issuer: Issued, host: string) =>
-    issue(directory, name, { issuer, hosts: [...hosts, host] });
-  const own = await named("member", ca, "app.svc.example");
-  const [app, wildcard, other] = [
-    await named("app", branch, "app.svc.example"),
-    await named("wild", ca, "*.svc.example"),
-    await named("app.svc.example", ca, "other.test"),
-  ];
-  const sibling = await named("sibling", root, "app.svc.example");
-  const crl = `${directory}/crl`;
-  await Bun.write(crl, await revocationList(ca, []));
-  await members.start(0, {
-    flags: [
+longTest(
+  "only certificates with an allowed name that are not revoked get in, with the chosen version and cipher",
+  async () => {
+    await using members = await Deployment.create({ style: "etcd", scheme: "https", program: PROGRAM });
+    const { directory } = members;
+    const root = await issue(directory, "root", { isCa: true });
+    const ca = await issue(directory, "ca", { issuer: root, isCa: true });
+    const branch = await issue(directory, "branch", { issuer: ca, isCa: true });
+    const named = (name: string, issuer: Issued, host: string) =>
+      issue(directory, name, { issuer, hosts: [...hosts, host] });
+    const own = await named("member", ca, "app.svc.example");
+    const [app, wildcard, other] = [
+      await named("app", branch, "app.svc.example"),
+      await named("wild", ca, "*.svc.example"),
+      await named("app.svc.example", ca, "other.test"),
+    ];
+    const sibling = await named("sibling", root, "app.svc.example");
+    const crl = `${directory}/crl`;
+    await Bun.write(crl, await revocationList(ca, []));
+    await members.start(0, {
+      flags: [
+        ...QUICK,
+        ...tlsFlags("", own, ca),
+        ...tlsFlags("peer-", own, ca),
+        `--client-crl-file=${crl}`,
+        `--peer-crl-file=${crl}`,
+        "--client-cert-allowed-hostname=none.test,app.svc.example",
+        "--peer-cert-allowed-cn=member,wild",
+        "--tls-max-version=TLS1.2",
+        "--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_AES_128_GCM_SHA256,TLS_RSA_WITH_RC4_128_SHA",
+      ],
+    });
+    const [clientUrl, peerUrl] = [members.clientUrl(0), members.peerUrl(0)];
+    const served = (url: string) =>
+      Promise.all([app, wildcard, other, sibling].map((client) => isServed(url, client)));
+    await waitFor("the port is open", async () => (await isServed(clientUrl, own)) || null);
+    expect(await served(clientUrl)).toEqual([true, true, false, false]);
+    expect(await served(peerUrl)).toEqual([false, true, false, false]);
+
+    for (const url of [clientUrl, peerUrl]) {
+      expect(await handshake(url, filesOf(own))).toBe("TLSv1.2 ECDHE-ECDSA-AES128-GCM-SHA256");
+      expect(await handshake(url, { ...filesOf(own), minVersion: "TLSv1.3" })).toBe("refused");
+      expect(await handshake(url, { ...filesOf(own), ciphers: "ECDHE-ECDSA-AES256-GCM-SHA384" })).toBe(
+        "refused",
+      );
+    }
+
+    await Bun.write(crl, await revocationList(ca, [wildcard]));
+    expect([await served(clientUrl), await isServed(peerUrl, wildcard)]).toEqual([
+      [true, false, false, false],
+      false,
+    ]);
+    await Bun.write(crl, await revocationList(ca, [other, branch]));
+    expect(await served(clientUrl)).toEqual([false, true, false, false]);
+    await Bun.write(crl, (await revocationList(ca, [])).subarray(0, 40));
+    expect(await isServed(clientUrl, wildcard)).toBe(false);
+  },
+);
+
+longTest(
+  "serves Unix sockets, both schemes on one port, IPv6 at 0.0.0.0, and several peer ports",
+  async () => {
+    await using members = await Deployment.create({ style: "etcd", program: PROGRAM });
+    const { directory } = members;
+    const ca = await issue(directory, "ca", { isCa: true });
+    const own = await issue(directory, "member", { issuer: ca, hosts });
+    const [both, { port }] = [members.clientAddress(0), new URL(members.clientUrl(1))];
+    const securePeer = members.peerUrl(1).replace("http", "https");
+    const flags = [
       ...QUICK,
+      ...OPEN,
       ...tlsFlags("", own, ca),
       ...tlsFlags("peer-", own, ca),
-      `--client-crl-file=${crl}`,
-      `--peer-crl-file=${crl}`,
-      "--client-cert-allowed-hostname=none.test,app.svc.example",
-      "--peer-cert-allowed-cn=member,wild",
-      "--tls-max-version=TLS1.2",
-      "--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_AES_128_GCM_SHA256,TLS_RSA_WITH_RC4_128_SHA",
-    ],
-  });
-  const [clientUrl, peerUrl] = [members.clientUrl(0), members.peerUrl(0)];
-  const served = (url: string) =>
-    Promise.all([app, wildcard, other, sibling].map((client) => isServed(url, client)));
-  await waitFor("the port is open", async () => (await isServed(clientUrl, own)) || null);
-  expect(await served(clientUrl)).toEqual([true, true, false, false]);
-  expect(await served(peerUrl)).toEqual([false, true, false, false]);
+      "--tls-min-version=TLS1.3",
+      `--listen-client-urls=http://${both},https://${both},http://0.0.0.0:${port},unix://${directory}/plain,unixs://localhost:1`,
+      "--listen-metrics-urls=unix://metrics:1",
+      `--listen-peer-urls=${securePeer},${members.peerUrl(0)}`,
+    ];
+    const umask = process.umask(0o007);
+    const member = await members.start(0, { flags }).finally(() => process.umask(umask));
+    const hasIpv6 = Object.values(networkInterfaces())
+      .flat()
+      .some((each) => each?.address === "::1");
+    const check = async (): Promise<true> => {
+      const answers = await Promise.all([
+        isServed(`http://${both}`),
+        isServed(`https://${both}`, own),
+        isServed(`http://127.0.0.1:${port}`),
+        !hasIpv6 || isServed(`http://[::1]:${port}`),
+        isServed("http://localhost", undefined, `${directory}/plain`),
+        isServed("https://localhost", own, `${directory}/localhost:1`),
+        isServed(members.peerUrl(0)),
+        isServed(securePeer, own),
+        fetch("http://localhost/health", { unix: `${directory}/metrics:1` }).then(({ ok }) => ok),
+      ]);
+      if (answers.includes(false)) throw new Error(answers.join());
+      return true;
+    };
+    await waitFor("all ports serve", check);
+    expect(statSync(`${directory}/plain`).mode & 0o777).toBe(0o770);
+    expect(await isServed("https://localhost", undefined, `${directory}/localhost:1`)).toBe(false);
+    expect(await handshake(`https://${both}`, { ...filesOf(own), maxVersion: "TLSv1.2" })).toBe("refused");
 
-  for (const url of [clientUrl, peerUrl]) {
-    expect(await handshake(url, filesOf(own))).toBe("TLSv1.2 ECDHE-ECDSA-AES128-GCM-SHA256");
-    expect(await handshake(url, { ...filesOf(own), minVersion: "TLSv1.3" })).toBe("refused");
-    expect(await handshake(url, { ...filesOf(own), ciphers: "ECDHE-ECDSA-AES256-GCM-SHA384" })).toBe(
-      "refused",
-    );
-  }
+    await member.stop("SIGKILL");
+    members.launch(0, { flags });
+    await waitFor("the sockets of the killed member are replaced", check);
+  },
+);
 
-  await Bun.write(crl, await revocationList(ca, [wildcard]));
-  expect([await served(clientUrl), await isServed(peerUrl, wildcard)]).toEqual([
-    [true, false, false, false],
-    false,
-  ]);
-  await Bun.write(crl, await revocationList(ca, [other, branch]));
-  expect(await served(clientUrl)).toEqual([false, true, false, false]);
-  await Bun.write(crl, (await revocationList(ca, [])).subarray(0, 40));
-  expect(await isServed(clientUrl, wildcard)).toBe(false);
-});
-
-test("serves Unix sockets, both schemes on one port, IPv6 at 0.0.0.0, and several peer ports", async () => {
-  await using members = await Deployment.create({ style: "etcd", program: PROGRAM });
-  const { directory } = members;
-  const ca = await issue(directory, "ca", { isCa: true });
-  const own = await issue(directory, "member", { issuer: ca, hosts });
-  const [both, { port }] = [members.clientAddress(0), new URL(members.clientUrl(1))];
-  const securePeer = members.peerUrl(1).replace("http", "https");
-  const flags = [
-    ...QUICK,
-    ...OPEN,
-    ...tlsFlags("", own, ca),
-    ...tlsFlags("peer-", own, ca),
-    "--tls-min-version=TLS1.3",
-    `--listen-client-urls=http://${both},https://${both},http://0.0.0.0:${port},unix://${directory}/plain,unixs://localhost:1`,
-    "--listen-metrics-urls=unix://metrics:1",
-    `--listen-peer-urls=${securePeer},${members.peerUrl(0)}`,
-  ];
-  const umask = process.umask(0o007);
-  const member = await members.start(0, { flags }).finally(() => process.umask(umask));
-  const hasIpv6 = Object.values(networkInterfaces())
-    .flat()
-    .some((each) => each?.address === "::1");
-  const check = async (): Promise<true> => {
-    const answers = await Promise.all([
-      isServed(`http://${both}`),
-      isServed(`https://${both}`, own),
-      isServed(`http://127.0.0.1:${port}`),
-      !hasIpv6 || isServed(`http://[::1]:${port}`),
-      isServed("http://localhost", undefined, `${directory}/plain`),
-      isServed("https://localhost", own, `${directory}/localhost:1`),
-      isServed(members.peerUrl(0)),
-      isServed(securePeer, own),
-      fetch("http://localhost/health", { unix: `${directory}/metrics:1` }).then(({ ok }) => ok),
-    ]);
-    if (answers.includes(false)) throw new Error(answers.join());
-    return true;
-  };
-  await waitFor("all ports serve", check);
-  expect(statSync(`${directory}/plain`).mode & 0o777).toBe(0o770);
-  expect(await isServed("https://localhost", undefined, `${directory}/localhost:1`)).toBe(false);
-  expect(await handshake(`https://${both}`, { ...filesOf(own), maxVersion: "TLSv1.2" })).toBe("refused");
-
-  await member.stop("SIGKILL");
-  members.launch(0, { flags });
-  await waitFor("the sockets of the killed member are replaced", check);
-});
-
-test("a leader and a follower advertise Unix sockets with any characters", async () => {
+longTest("a leader and a follower advertise Unix sockets with any characters", async () => {
   await using members = await Deployment.create({ style: "etcd", program: PROGRAM });
   const sockets = ["上海", "données"].map((name) => `unix://${members.directory}/${name}`);
   await Promise.all(
@@ -183,7 +187,7 @@ test("a leader and a follower advertise Unix sockets with any characters", async
   });
 });
 
-test("--listen-client-http-urls takes HTTP away from the client URLs", async () => {
+longTest("--listen-client-http-urls takes HTTP away from the client URLs", async () => {
   await using members = await Deployment.create({ style: "etcd", program: PROGRAM });
   await members.start(0, { flags: [...QUICK, `--listen-client-http-urls=${members.clientUrl(1)}`] });
   await waitFor("JSON is served", () => post(members.clientUrl(1), "kv/put", { key: "YQ==" }));
@@ -246,7 +250,7 @@ longTest(
   },
 );
 
-test("a member that restarts at a new peer URL serves, and takes the update of that URL", async () => {
+longTest("a member that restarts at a new peer URL serves, and takes the update of that URL", async () => {
   await using members = await Deployment.create({ style: "etcd", program: PROGRAM });
   const all = [0, 1, 2];
   const [moved] = await members.bootstrap(all, { flags: QUICK });
@@ -265,7 +269,7 @@ test("a member that restarts at a new peer URL serves, and takes the update of t
   expect(list.members).toContainEqual(expect.objectContaining({ name: "m0", peerURLs }));
 });
 
-needs("RaftKV", PROGRAM === undefined).test(
+needs("RaftKV", PROGRAM === undefined).longTest(
   "settings that cannot take effect are refused at the start, with the remedy",
   async () => {
     await using members = await Deployment.create({ style: "etcd", scheme: "https" });
@@ -310,7 +314,7 @@ needs("RaftKV", PROGRAM === undefined).test(
   },
 );
 
-test("a file can allow common names of clients", async () => {
+longTest("a file can allow common names of clients", async () => {
   await using members = await Deployment.create({ style: "etcd", scheme: "https", program: PROGRAM });
   const { directory } = members;
   const ca = await issue(directory, "ca", { isCa: true });
@@ -332,7 +336,7 @@ test("a file can allow common names of clients", async () => {
 });
 
 // In etcd, members with unixs:// do not reach each other.
-test.each(PROGRAM === undefined ? ["unix", "unixs"] : ["unix"])(
+longTest.each(PROGRAM === undefined ? ["unix", "unixs"] : ["unix"])(
   "members with %s:// form a cluster, grow, and enable authentication",
   async (scheme) => {
     await using members = await Deployment.create({ style: "etcd", program: PROGRAM });
@@ -364,27 +368,30 @@ test.each(PROGRAM === undefined ? ["unix", "unixs"] : ["unix"])(
   },
 );
 
-test("a certificate must be for the address that it calls the peer port from, if that is asked for, or etcd has made the data", async () => {
-  await using members = await Deployment.create({ style: "etcd", scheme: "https", program: PROGRAM });
-  const { directory } = members;
-  const ca = await issue(directory, "ca", { isCa: true });
-  const own = await issue(directory, "member", { issuer: ca, hosts });
-  const named = await issue(directory, "named", { issuer: ca, hosts: ["localhost"] });
-  const moved = await issue(directory, "moved", { issuer: ca, hosts: ["10.0.0.1"] });
-  const admitsMoved = async (...flags: readonly string[]): Promise<boolean> => {
-    const tls = [...tlsFlags("", own, ca), ...tlsFlags("peer-", own, ca)];
-    const member = await members.start(0, { flags: [...QUICK, ...tls, ...flags] });
-    expect([await isServed(members.peerUrl(0), named), await isServed(members.clientUrl(0), moved)]).toEqual([
-      true,
-      true,
-    ]);
-    const isAdmitted = await isServed(members.peerUrl(0), moved);
-    await member.stop("SIGKILL");
-    return isAdmitted;
-  };
-  const skip = "--peer-skip-client-san-verification";
-  expect([await admitsMoved(), await admitsMoved(`${skip}=false`)]).toEqual([PROGRAM === undefined, false]);
-  // As after a conversion.
-  if (PROGRAM === undefined) writeFileSync(`${directory}/m0.etcd/verify-peer-addresses`, "");
-  expect([await admitsMoved(), await admitsMoved(skip)]).toEqual([false, true]);
-});
+longTest(
+  "a certificate must be for the address that it calls the peer port from, if that is asked for, or etcd has made the data",
+  async () => {
+    await using members = await Deployment.create({ style: "etcd", scheme: "https", program: PROGRAM });
+    const { directory } = members;
+    const ca = await issue(directory, "ca", { isCa: true });
+    const own = await issue(directory, "member", { issuer: ca, hosts });
+    const named = await issue(directory, "named", { issuer: ca, hosts: ["localhost"] });
+    const moved = await issue(directory, "moved", { issuer: ca, hosts: ["10.0.0.1"] });
+    const admitsMoved = async (...flags: readonly string[]): Promise<boolean> => {
+      const tls = [...tlsFlags("", own, ca), ...tlsFlags("peer-", own, ca)];
+      const member = await members.start(0, { flags: [...QUICK, ...tls, ...flags] });
+      expect([
+        await isServed(members.peerUrl(0), named),
+        await isServed(members.clientUrl(0), moved),
+      ]).toEqual([true, true]);
+      const isAdmitted = await isServed(members.peerUrl(0), moved);
+      await member.stop("SIGKILL");
+      return isAdmitted;
+    };
+    const skip = "--peer-skip-client-san-verification";
+    expect([await admitsMoved(), await admitsMoved(`${skip}=false`)]).toEqual([PROGRAM === undefined, false]);
+    // As after a conversion.
+    if (PROGRAM === undefined) writeFileSync(`${directory}/m0.etcd/verify-peer-addresses`, "");
+    expect([await admitsMoved(), await admitsMoved(skip)]).toEqual([false, true]);
+  },
+);

@@ -1,10 +1,8 @@
-import { expect, setDefaultTimeout } from "bun:test";
+import { expect } from "bun:test";
 import { Deployment } from "../harness/deployment.ts";
 import { CAN_INJECT, failCalls } from "../harness/failing-disk.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { needs } from "../needs.ts";
-
-setDefaultTimeout(300_000);
 
 const peers = [0, 1, 2];
 const key = btoa("key");

@@ -1,5 +1,5 @@
 /** Callers try to get more than their rights, at real processes with TLS and users. */
-import { afterAll, beforeAll, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { beforeEach, expect } from "bun:test";
 import { connect } from "node:tls";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import { splitAddress } from "../../src/net/grpc/client/client-socket.ts";
@@ -12,8 +12,8 @@ import { FRONTEND, messageOf, TlsClients } from "../harness/tls-clients.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { certificateIn } from "../harness/issued-certificates.ts";
-
-setDefaultTimeout(300_000);
+import { afterLongTests, beforeLongTests } from "../long-hooks.ts";
+import { longTest } from "../long-test.ts";
 
 const PUT = "/etcdserverpb.KV/Put";
 const TXN = "/etcdserverpb.KV/Txn";
@@ -25,7 +25,7 @@ let cluster: Deployment;
 let clients: TlsClients;
 let follower: number;
 
-beforeAll(async () => {
+beforeLongTests(async () => {
   cluster = await Deployment.create({ settings: STABLE_LEADER, tls: true });
   await cluster.startFrontend();
   await cluster.startRaft(3);
@@ -36,7 +36,7 @@ beforeEach(async () => {
   follower = (await cluster.leader(3)).id === 1 ? 2 : 1;
 });
 
-afterAll(() => cluster.close());
+afterLongTests(() => cluster.close());
 
 /** Begins a call. `next` resolves to its next response or its error, as text. */
 function begin(client: GrpcClient, path: string, request: Buffer, metadata: Metadata = []) {
@@ -92,17 +92,17 @@ async function wrongAnswers(condition: "authenticated" | "otherwise"): Promise<r
   return wrong;
 }
 
-test("with TLS alone, every call is served or refused as the table of rights says", async () => {
+longTest("with TLS alone, every call is served or refused as the table of rights says", async () => {
   expect(await wrongAnswers("otherwise")).toEqual([]);
 });
 
-test("a client without a certificate gets no rights when a follower passes its write on", async () => {
+longTest("a client without a certificate gets no rights when a follower passes its write on", async () => {
   const stranger: Metadata = [["raftkv-as", "stranger"]];
   const answer = await answerTo(clients.client(follower, "server"), PUT, messageOf("k"), stranger);
   expect(answer).toContain("clients without a certificate need a user");
 });
 
-test("with users, every call is served or refused as the table of rights says", async () => {
+longTest("with users, every call is served or refused as the table of rights says", async () => {
   await clients.addUsers();
   // A linearizable read waits until the server has applied these changes.
   for (const id of [0, 1, 2])
@@ -110,7 +110,7 @@ test("with users, every call is served or refused as the table of rights says", 
   expect(await wrongAnswers("authenticated")).toEqual([]);
 });
 
-test("the limit on comparisons does not reveal how many keys a forbidden range has", async () => {
+longTest("the limit on comparisons does not reveal how many keys a forbidden range has", async () => {
   const keys = Array.from({ length: 30 }, (_, n) => messageOf(`secret/${n}`));
   await Promise.all(keys.map((key) => answerTo(clients.client(follower, "root"), PUT, key)));
   const comparison = Buffer.concat([messageOf(0, 0, "secret/"), encodeMessage([[64, "secret0"]])]);
@@ -120,7 +120,7 @@ test("the limit on comparisons does not reveal how many keys a forbidden range h
   expect(await answerTo(clients.client(FRONTEND, "guest"), TXN, request)).toContain("permission denied");
 });
 
-test("requests that would take long to decode are refused", async () => {
+longTest("requests that would take long to decode are refused", async () => {
   const manyFields = Buffer.alloc(1_000_000, Buffer.from([0x78, 1]));
   for (const path of [PUT, "/etcdserverpb.Auth/Authenticate", "/etcdserverpb.Watch/Watch"]) {
     for (const request of [manyFields, messageOf("k".repeat(2_000_000))]) {
@@ -130,34 +130,40 @@ test("requests that would take long to decode are refused", async () => {
   }
 });
 
-test("a wrong password is logged with the address of its client, which cannot claim another one", async () => {
-  const from = { localAddress: "127.0.0.7", ...certificateIn(clients.pathOf("guest")) };
-  const open = (address: string) => connect({ ...splitAddress(address), ...from });
-  const client = new GrpcClient(clients.addressOf(FRONTEND), { maxMessageBytes: Infinity, open });
-  // At most one refusal is logged each second.
-  await waitFor("the address is logged", async () => {
-    await answerTo(client, "/etcdserverpb.Auth/Authenticate", messageOf("root"), [
-      ["raftkv-from", "10.0.0.1"],
-    ]);
-    const logs = await Bun.$`cat server_*.log`.cwd(cluster.stateDirectory).text();
-    return /127\.0\.0\.7.*authentication failed/.test(logs);
-  });
-  client.close();
-});
+longTest(
+  "a wrong password is logged with the address of its client, which cannot claim another one",
+  async () => {
+    const from = { localAddress: "127.0.0.7", ...certificateIn(clients.pathOf("guest")) };
+    const open = (address: string) => connect({ ...splitAddress(address), ...from });
+    const client = new GrpcClient(clients.addressOf(FRONTEND), { maxMessageBytes: Infinity, open });
+    // At most one refusal is logged each second.
+    await waitFor("the address is logged", async () => {
+      await answerTo(client, "/etcdserverpb.Auth/Authenticate", messageOf("root"), [
+        ["raftkv-from", "10.0.0.1"],
+      ]);
+      const logs = await Bun.$`cat server_*.log`.cwd(cluster.stateDirectory).text();
+      return /127\.0\.0\.7.*authentication failed/.test(logs);
+    });
+    client.close();
+  },
+);
 
-test("an observer of an election learns nothing that was written after its role was revoked", async () => {
-  const root = clients.client(0, "root");
-  await answerTo(root, PUT, messageOf("alice/e/1", "before"));
-  const observer = begin(
-    clients.client(follower, "alice"),
-    "/v3electionpb.Election/Observe",
-    messageOf("alice/e"),
-  );
-  expect(await observer.next()).toContain("before");
-  // The follower then applies both changes in one turn.
-  cluster.pause(follower);
-  await clients.auth("UserRevokeRole", "alice", "alice");
-  for (const value of ["after", "later"]) await answerTo(root, PUT, messageOf("alice/e/1", value));
-  cluster.resume(follower);
-  expect(await observer.next()).toContain("permission denied");
-});
+longTest(
+  "an observer of an election learns nothing that was written after its role was revoked",
+  async () => {
+    const root = clients.client(0, "root");
+    await answerTo(root, PUT, messageOf("alice/e/1", "before"));
+    const observer = begin(
+      clients.client(follower, "alice"),
+      "/v3electionpb.Election/Observe",
+      messageOf("alice/e"),
+    );
+    expect(await observer.next()).toContain("before");
+    // The follower then applies both changes in one turn.
+    cluster.pause(follower);
+    await clients.auth("UserRevokeRole", "alice", "alice");
+    for (const value of ["after", "later"]) await answerTo(root, PUT, messageOf("alice/e/1", value));
+    cluster.resume(follower);
+    expect(await observer.next()).toContain("permission denied");
+  },
+);

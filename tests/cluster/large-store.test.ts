@@ -1,13 +1,11 @@
 /** What an operator sees of the store on disk, at one real member: large results, the quota, and damage. */
-import { expect, setDefaultTimeout } from "bun:test";
+import { expect } from "bun:test";
 import { open, readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { bytes, EtcdApi, prefix } from "../any-etcd/etcd-api.ts";
 import { raftkv } from "../cli/raftkv-process.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { longTest } from "../long-test.ts";
-
-setDefaultTimeout(300_000);
 
 const VALUE = Buffer.alloc(1_000_000, "v");
 const VICTIM = Buffer.alloc(1_000_000, "w");

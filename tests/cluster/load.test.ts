@@ -1,24 +1,24 @@
 /** A real cluster under heavy load. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { expect } from "bun:test";
 import { encodeText } from "../../src/base/text.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { EXECUTABLE } from "../harness/programs.ts";
 import { PATIENT } from "../harness/settings.ts";
 import { waitFor } from "../harness/waiting.ts";
-
-setDefaultTimeout(300_000);
+import { afterLongTests, beforeLongTests } from "../long-hooks.ts";
+import { longTest } from "../long-test.ts";
 
 let cluster: Deployment;
 
-beforeAll(async () => {
+beforeLongTests(async () => {
   cluster = await Deployment.create({ settings: PATIENT });
   await cluster.startFrontend();
   await cluster.startRaft(3);
 });
 
-afterAll(() => cluster.close());
+afterLongTests(() => cluster.close());
 
-test("I3, I4: 10,000 puts at once on one connection all get a reply, and no server ends", async () => {
+longTest("I3, I4: 10,000 puts at once on one connection all get a reply, and no server ends", async () => {
   const pids = [0, 1, 2].map((id) => cluster.pids(id));
   const { id } = await cluster.leader(3);
   const value = encodeText("x".repeat(100));
@@ -34,7 +34,7 @@ test("I3, I4: 10,000 puts at once on one connection all get a reply, and no serv
   await cluster.put("after the flood", "value");
 });
 
-test("`raftkv bench` through the frontend writes its keys before it reads them", async () => {
+longTest("`raftkv bench` through the frontend writes its keys before it reads them", async () => {
   const flags = ["--reads", "0.5", "--duration", "1", "--keys", "100", "--warm-up", "0", "--timeout", "60"];
   const { stdout } = await cluster.run("bench", ...flags, "--json");
   const { puts, gets } = JSON.parse(stdout);
@@ -42,19 +42,22 @@ test("`raftkv bench` through the frontend writes its keys before it reads them",
   expect(await cluster.get("bench/99")).toHaveLength(256);
 });
 
-test("F7: `raftkv bench` follows the leader after a failure, counts the election, and ends on Ctrl-C", async () => {
-  const { lastLogIndex } = await cluster.leader(3);
-  const addresses = [0, 1, 2].map((server) => cluster.server(server).address);
-  const flags = ["--servers", addresses.join(","), "--rate", "200", "--duration", "600", "--warm-up", "0"];
-  const child = Bun.spawn([EXECUTABLE, "bench", ...flags, "--json"], { stdout: "pipe", stderr: "pipe" });
-  await waitFor("100 puts", async () => (await cluster.leader(3)).lastLogIndex > lastLogIndex + 100);
-  await cluster.kill([(await cluster.leader(3)).id]);
-  const next = await cluster.leader(3);
-  await waitFor("100 puts on the next leader", async () => {
-    return (await cluster.leader(3)).lastLogIndex > next.lastLogIndex + 100;
-  });
-  child.kill("SIGINT");
-  const [stdout, stderr] = await Promise.all([child.stdout.text(), child.stderr.text()]);
-  expect([await child.exited, stderr]).toEqual([130, ""]);
-  expect(JSON.parse(stdout).elections).toBeGreaterThan(0);
-});
+longTest(
+  "F7: `raftkv bench` follows the leader after a failure, counts the election, and ends on Ctrl-C",
+  async () => {
+    const { lastLogIndex } = await cluster.leader(3);
+    const addresses = [0, 1, 2].map((server) => cluster.server(server).address);
+    const flags = ["--servers", addresses.join(","), "--rate", "200", "--duration", "600", "--warm-up", "0"];
+    const child = Bun.spawn([EXECUTABLE, "bench", ...flags, "--json"], { stdout: "pipe", stderr: "pipe" });
+    await waitFor("100 puts", async () => (await cluster.leader(3)).lastLogIndex > lastLogIndex + 100);
+    await cluster.kill([(await cluster.leader(3)).id]);
+    const next = await cluster.leader(3);
+    await waitFor("100 puts on the next leader", async () => {
+      return (await cluster.leader(3)).lastLogIndex > next.lastLogIndex + 100;
+    });
+    child.kill("SIGINT");
+    const [stdout, stderr] = await Promise.all([child.stdout.text(), child.stderr.text()]);
+    expect([await child.exited, stderr]).toEqual([130, ""]);
+    expect(JSON.parse(stdout).elections).toBeGreaterThan(0);
+  },
+);

@@ -1,11 +1,9 @@
 /** Writes with answers of 30 MB. */
-import { expect, setDefaultTimeout } from "bun:test";
+import { expect } from "bun:test";
 import { readFileSync } from "node:fs";
 import { bytes, EtcdApi, failure, prefix } from "../any-etcd/etcd-api.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { longTest } from "../long-test.ts";
-
-setDefaultTimeout(300_000);
 
 const MEMORY_BYTES = 256 * 1024 ** 2;
 const IDS = [0, 1, 2];

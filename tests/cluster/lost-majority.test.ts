@@ -1,7 +1,7 @@
 /** The runbook for a lost majority, and the mistakes that are near to it. */
 import { cpSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { $ } from "bun";
-import { expect, setDefaultTimeout } from "bun:test";
+import { expect } from "bun:test";
 import { overwrite, zeroBlock } from "../harness/blocks.ts";
 import { Deployment } from "../harness/deployment.ts";
 import type { LaunchOptions } from "../harness/layout.ts";
@@ -9,8 +9,6 @@ import { earlierRelease, EXECUTABLE } from "../harness/programs.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
 import { needs } from "../needs.ts";
-
-setDefaultTimeout(300_000);
 
 const RELEASE = "afa4fc6c";
 const HAS_RELEASE =

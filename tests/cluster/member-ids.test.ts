@@ -1,12 +1,12 @@
 /** The ids of members in etcd's API, through the life of one cluster. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { expect } from "bun:test";
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
 import { failureLine, runCommand } from "../cli/command-answer.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { waitFor } from "../harness/waiting.ts";
-
-setDefaultTimeout(300_000);
+import { afterLongTests, beforeLongTests } from "../long-hooks.ts";
+import { longTest } from "../long-test.ts";
 
 const FIRST = [0, 1, 2];
 const FAST = ["--election-timeout=500", "--heartbeat-interval=50"];
@@ -31,15 +31,15 @@ async function listedAt(n: number): Promise<string[]> {
   return (await post(n, "cluster/member/list")).members.map(({ ID }: { ID: string }) => ID);
 }
 
-beforeAll(async () => {
+beforeLongTests(async () => {
   members = await Deployment.create({ style: "etcd" });
   await members.bootstrap(FIRST, { flags: FAST });
   ids = await Promise.all(FIRST.map(ownId));
 });
 
-afterAll(() => members.close());
+afterLongTests(() => members.close());
 
-test("B1: all members, their headers and their metrics have the same long ids", async () => {
+longTest("B1: all members, their headers and their metrics have the same long ids", async () => {
   for (const n of FIRST) {
     expect(hex(ids[n])).toHaveLength(16);
     expect(await listedAt(n)).toEqual(ids);
@@ -51,7 +51,7 @@ test("B1: all members, their headers and their metrics have the same long ids", 
   expect((await post(2, "maintenance/status")).leader).toBe(ids[2]);
 });
 
-test("B1: an id that is off by one names no member", async () => {
+longTest("B1: an id that is off by one names no member", async () => {
   const ID = String(BigInt(ids[1] ?? 0) ^ 1n);
   for (const change of ["remove", "promote", "update"]) {
     const { message } = await post(0, `cluster/member/${change}`, { ID, peerURLs: [members.peerUrl(4)] });
@@ -61,7 +61,7 @@ test("B1: an id that is off by one names no member", async () => {
   expect(message).toBe("etcdserver: bad leader transferee");
 });
 
-test("an alarm is listed with the long id, and ends with either id", async () => {
+longTest("an alarm is listed with the long id, and ends with either id", async () => {
   for (const [raised, ended] of [
     ["2", ids[1]],
     [ids[1], "2"],
@@ -73,22 +73,25 @@ test("an alarm is listed with the long id, and ends with either id", async () =>
   }
 });
 
-test("B1: a member that rejoins has its id again, and one that is added has the id that it was given", async () => {
-  await members.kill([1]);
-  await rm(members.dataDirectory(1), { recursive: true });
-  await members.start(1, { peers: FIRST, flags: [...FAST, "--auto-rejoin"] });
-  expect(await ownId(1)).toBe(ids[1] ?? "");
+longTest(
+  "B1: a member that rejoins has its id again, and one that is added has the id that it was given",
+  async () => {
+    await members.kill([1]);
+    await rm(members.dataDirectory(1), { recursive: true });
+    await members.start(1, { peers: FIRST, flags: [...FAST, "--auto-rejoin"] });
+    expect(await ownId(1)).toBe(ids[1] ?? "");
 
-  const { member } = await waitFor("a member is added", async () => {
-    const answer = await post(0, "cluster/member/add", { peerURLs: [members.peerUrl(3)], isLearner: true });
-    return answer.member !== undefined && answer;
-  });
-  await members.start(3, { peers: [...FIRST, 3], flags: [...FAST, "--initial-cluster-state=existing"] });
-  ids.push(member.ID);
-  expect([await ownId(3), await listedAt(3), new Set(ids).size]).toEqual([member.ID, ids, 4]);
-});
+    const { member } = await waitFor("a member is added", async () => {
+      const answer = await post(0, "cluster/member/add", { peerURLs: [members.peerUrl(3)], isLearner: true });
+      return answer.member !== undefined && answer;
+    });
+    await members.start(3, { peers: [...FIRST, 3], flags: [...FAST, "--initial-cluster-state=existing"] });
+    ids.push(member.ID);
+    expect([await ownId(3), await listedAt(3), new Set(ids).size]).toEqual([member.ID, ids, 4]);
+  },
+);
 
-test("commands take names and the ids of etcdctl, and say which member they changed", async () => {
+longTest("commands take names and the ids of etcdctl, and say which member they changed", async () => {
   const at = ["--address", members.clientAddress(0)];
   const run = async (...args: string[]) => (await runCommand([...args, ...at])).output;
   const described = (n: number): string => `(m${n} at ${members.address(n)}, etcd id ${hex(ids[n])})`;
@@ -110,23 +113,26 @@ test("commands take names and the ids of etcdctl, and say which member they chan
   expect(await listedAt(0)).toEqual(ids.slice(0, 2));
 });
 
-test("B1: the survivor of --force-new-cluster keeps its id, and a restored cluster has other ones", async () => {
-  await members.kill(FIRST);
-  await runCommand([
-    "snapshot",
-    "save",
-    join(members.directory, "backup"),
-    "--data-dir",
-    members.dataDirectory(0),
-  ]);
-  await Promise.all([
-    members.start(0, { peers: FIRST, flags: [...FAST, "--force-new-cluster"] }),
-    members.start(4, { flags: [...FAST, "--restore=backup"] }),
-  ]);
-  expect(await listedAt(0)).toEqual(ids.slice(0, 1));
-  const restored = await ownId(4);
-  expect([hex(restored).length, ids.includes(restored)]).toEqual([16, false]);
-  expect((await post(0, "cluster/member/remove", { ID: restored })).message).toBe(
-    "etcdserver: member not found",
-  );
-});
+longTest(
+  "B1: the survivor of --force-new-cluster keeps its id, and a restored cluster has other ones",
+  async () => {
+    await members.kill(FIRST);
+    await runCommand([
+      "snapshot",
+      "save",
+      join(members.directory, "backup"),
+      "--data-dir",
+      members.dataDirectory(0),
+    ]);
+    await Promise.all([
+      members.start(0, { peers: FIRST, flags: [...FAST, "--force-new-cluster"] }),
+      members.start(4, { flags: [...FAST, "--restore=backup"] }),
+    ]);
+    expect(await listedAt(0)).toEqual(ids.slice(0, 1));
+    const restored = await ownId(4);
+    expect([hex(restored).length, ids.includes(restored)]).toEqual([16, false]);
+    expect((await post(0, "cluster/member/remove", { ID: restored })).message).toBe(
+      "etcdserver: member not found",
+    );
+  },
+);

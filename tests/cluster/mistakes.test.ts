@@ -1,7 +1,7 @@
 /** Mistakes of operators and faults of disks after which release 0.3 lost data. */
 import { chownSync, readFileSync, rmSync } from "node:fs";
 import { join } from "node:path";
-import { describe, expect, setDefaultTimeout, test } from "bun:test";
+import { describe, expect } from "bun:test";
 import { PLAIN_DIALER } from "../../src/net/dialer.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { zeroBlock } from "../harness/blocks.ts";
@@ -16,8 +16,6 @@ import { CAN_MOUNT } from "../harness/small-disk.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
 import { needs } from "../needs.ts";
-
-setDefaultTimeout(300_000);
 
 const SIGNALS = ["SIGTERM", "SIGKILL"] as const;
 /** Two election timeouts and more. On a slow machine, a test may miss a fault in this time, but never fails for it. */
@@ -88,7 +86,7 @@ describe("nothing is deleted before its replacement is verified", () => {
     await expectRecovery(cluster);
   });
 
-  test.each(["a stop", "a write"])("a single member writes its deleted log back at %s", async (when) => {
+  longTest.each(["a stop", "a write"])("a single member writes its deleted log back at %s", async (when) => {
     await using cluster = await OperatedDeployment.onVolumes(1);
     await cluster.bootstrapTogether();
     await write(cluster, 0);
@@ -102,7 +100,7 @@ describe("nothing is deleted before its replacement is verified", () => {
     await expectRecovery(cluster);
   });
 
-  needs("the right to mount", CAN_MOUNT).test(
+  needs("the right to mount", CAN_MOUNT).longTest(
     "values that belong to another user are back after chown",
     async () => {
       await using cluster = await OperatedDeployment.onVolumes(1);
@@ -174,7 +172,7 @@ describe("nothing is deleted before its replacement is verified", () => {
 });
 
 describe("a member knows whose files it has", () => {
-  test("it exits when its volume is mounted late, and leaves the volume as it is", async () => {
+  longTest("it exits when its volume is mounted late, and leaves the volume as it is", async () => {
     await using cluster = await OperatedDeployment.onVolumes(1);
     await fill(cluster);
     await cluster.stop([0]);
@@ -264,7 +262,7 @@ describe("a member that may have forgotten does not vote", () => {
     },
   );
 
-  test.each([...SIGNALS])(
+  longTest.each([...SIGNALS])(
     "a single member names the flag that accepts a lost end, after %s",
     async (signal) => {
       await using cluster = await OperatedDeployment.onVolumes(1);

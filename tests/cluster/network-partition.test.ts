@@ -1,13 +1,13 @@
 /** Servers in network namespaces, each with its own IP address. Links between them are cut or slowed down. */
-import { afterAll, afterEach, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, expect } from "bun:test";
 import { Deployment } from "../harness/deployment.ts";
 import { whyUnavailable } from "../harness/network-namespaces.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { getOnce, linearizableGet, putAtLeader } from "../harness/member-calls.ts";
 import { PATIENT } from "../harness/settings.ts";
 import { needs } from "../needs.ts";
-
-setDefaultTimeout(300_000);
+import { afterLongTests, beforeLongTests } from "../long-hooks.ts";
+import { longTest } from "../long-test.ts";
 
 const IDS = [0, 1, 2];
 
@@ -22,28 +22,31 @@ async function healAndCheck(key: string, value: string): Promise<void> {
 }
 
 needs("network namespaces", missing === null).describe("network partitions", () => {
-  beforeAll(async () => {
+  beforeLongTests(async () => {
     cluster = await Deployment.create({ settings: PATIENT, namespaces: IDS.length });
     await cluster.bootstrap(IDS);
   });
 
   afterEach(() => cluster.network.heal());
 
-  afterAll(() => cluster.close());
+  afterLongTests(() => cluster.close());
 
-  test("E8, L1: the majority elects a new leader, and the old one serves no linearizable read", async () => {
-    const { id: old } = await cluster.leader(IDS);
-    const others = IDS.filter((id) => id !== old);
-    await putAtLeader(cluster, [old], "k", "1");
-    for (const other of others) cluster.network.cut(old, other);
-    await putAtLeader(cluster, others, "k", "2");
-    await expect(getOnce(cluster, old, "k", "LINEARIZABLE")).rejects.toThrow();
-    expect(await getOnce(cluster, old, "k", "LOCAL")).toBe("1");
-    for (const id of others) expect(await linearizableGet(cluster, id, "k")).toBe("2");
-    await healAndCheck("k", "2");
-  });
+  longTest(
+    "E8, L1: the majority elects a new leader, and the old one serves no linearizable read",
+    async () => {
+      const { id: old } = await cluster.leader(IDS);
+      const others = IDS.filter((id) => id !== old);
+      await putAtLeader(cluster, [old], "k", "1");
+      for (const other of others) cluster.network.cut(old, other);
+      await putAtLeader(cluster, others, "k", "2");
+      await expect(getOnce(cluster, old, "k", "LINEARIZABLE")).rejects.toThrow();
+      expect(await getOnce(cluster, old, "k", "LOCAL")).toBe("1");
+      for (const id of others) expect(await linearizableGet(cluster, id, "k")).toBe("2");
+      await healAndCheck("k", "2");
+    },
+  );
 
-  test("E8, E9: a leader that can send but not receive steps down", async () => {
+  longTest("E8, E9: a leader that can send but not receive steps down", async () => {
     const { id: old } = await cluster.leader(IDS);
     const others = IDS.filter((id) => id !== old);
     for (const other of others) cluster.network.cutOneWay(other, old);
@@ -52,7 +55,7 @@ needs("network namespaces", missing === null).describe("network partitions", () 
     await healAndCheck("one way", "1");
   });
 
-  test("R7, I4: a follower behind a slow link does not delay writes", async () => {
+  longTest("R7, I4: a follower behind a slow link does not delay writes", async () => {
     const { id: leader } = await cluster.leader(IDS);
     const slow = (leader + 1) % IDS.length;
     const others = IDS.filter((id) => id !== slow);

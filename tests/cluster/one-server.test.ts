@@ -1,5 +1,5 @@
 /** A server can do the same however it was started, and commands need no frontend. */
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
 import { CALLS } from "../../src/auth/call-rights.ts";
@@ -11,8 +11,6 @@ import { waitFor } from "../harness/waiting.ts";
 import { PATIENT } from "../harness/settings.ts";
 import { snapshotBytes } from "../engine/storage/sample-snapshot.ts";
 import { longTest } from "../long-test.ts";
-
-setDefaultTimeout(300_000);
 
 const IDS = [0, 1, 2];
 

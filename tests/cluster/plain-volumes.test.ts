@@ -1,5 +1,5 @@
 /** Volumes such as SMB shares, FAT and many of FUSE refuse system calls that etcd does not need. */
-import { expect, setDefaultTimeout } from "bun:test";
+import { expect } from "bun:test";
 import { mkdir } from "node:fs/promises";
 import { join } from "node:path";
 import { Deployment } from "../harness/deployment.ts";
@@ -8,8 +8,6 @@ import { EXECUTABLE } from "../harness/programs.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
 import { needs } from "../needs.ts";
-
-setDefaultTimeout(300_000);
 
 function refusing(calls: string, code: string): string[] {
   return [

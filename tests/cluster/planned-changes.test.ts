@@ -1,11 +1,9 @@
 /** Planned changes of a running cluster: no client gets an error. */
-import { afterAll, afterEach, beforeAll, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from "bun:test";
 import { Deployment } from "../harness/deployment.ts";
 import { FREQUENT_SNAPSHOTS, PATIENT } from "../harness/settings.ts";
 import { SteadyLoad } from "../harness/steady-load.ts";
 import { waitFor } from "../harness/waiting.ts";
-
-setDefaultTimeout(300_000);
 
 let cluster: Deployment;
 let clients: SteadyLoad;

@@ -1,5 +1,5 @@
 /** A frontend with --servers: it routes to servers that were started by hand, and starts none. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { expect } from "bun:test";
 import { join } from "node:path";
 import { readBackupFile } from "../../src/backup/backup-file.ts";
 import { OsFileSystem } from "../../src/engine/storage/fs/os-file-system.ts";
@@ -8,31 +8,34 @@ import { Deployment } from "../harness/deployment.ts";
 import { PATIENT } from "../harness/settings.ts";
 import { SteadyLoad } from "../harness/steady-load.ts";
 import { waitFor } from "../harness/waiting.ts";
-
-setDefaultTimeout(300_000);
+import { afterLongTests, beforeLongTests } from "../long-hooks.ts";
+import { longTest } from "../long-test.ts";
 
 let cluster: Deployment;
 
-beforeAll(async () => {
+beforeLongTests(async () => {
   cluster = await Deployment.create({ settings: PATIENT });
   await cluster.bootstrap([0, 1, 2]);
   await cluster.startFrontend("--servers", cluster.address(2));
 });
 
-afterAll(() => cluster.close());
+afterLongTests(() => cluster.close());
 
-test("F7: one address is enough to find all servers, and no call fails when the leader is stopped", async () => {
-  const clients = new SteadyLoad(cluster);
-  await clients.waitForMore(50);
-  const { id } = await cluster.leader(3);
-  await cluster.stop([id]);
-  await clients.waitForMore(50);
-  expect(await cluster.tryStart(id)).toBeNull();
-  await clients.stop();
-  expect(clients.failures).toEqual([]);
-});
+longTest(
+  "F7: one address is enough to find all servers, and no call fails when the leader is stopped",
+  async () => {
+    const clients = new SteadyLoad(cluster);
+    await clients.waitForMore(50);
+    const { id } = await cluster.leader(3);
+    await cluster.stop([id]);
+    await clients.waitForMore(50);
+    expect(await cluster.tryStart(id)).toBeNull();
+    await clients.stop();
+    expect(clients.failures).toEqual([]);
+  },
+);
 
-test("L4: without a majority it serves local reads and snapshots, and no other reads", async () => {
+longTest("L4: without a majority it serves local reads and snapshots, and no other reads", async () => {
   await cluster.put("k", "v");
   await waitFor("server 0 has the value", async () => (await cluster.getOn(0, "k")) === "v");
   await cluster.kill([1, 2]);
@@ -46,7 +49,7 @@ test("L4: without a majority it serves local reads and snapshots, and no other r
   for (const id of [1, 2]) expect(await cluster.tryStart(id)).toBeNull();
 });
 
-test("M5, F4: it removes a member, and stops no server, not even when it ends", async () => {
+longTest("M5, F4: it removes a member, and stops no server, not even when it ends", async () => {
   const { id } = await cluster.leader(3);
   expect(await cluster.run("member", "remove", String(id))).toMatchObject({ code: 0 });
   expect(await cluster.get("k")).toBe("v");

@@ -1,11 +1,9 @@
 /** How real server processes start and end in unusual situations. */
-import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, beforeEach, expect, test } from "bun:test";
 import { rm } from "node:fs/promises";
 import { Deployment } from "../harness/deployment.ts";
 import { PATIENT } from "../harness/settings.ts";
 import { waitFor } from "../harness/waiting.ts";
-
-setDefaultTimeout(300_000);
 
 let cluster: Deployment;
 

@@ -1,13 +1,11 @@
 /** `raftkv replace` brings back a server that has lost its disk. One with damaged files needs no command. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { readdir, readFile, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { Deployment } from "../harness/deployment.ts";
 import { FREQUENT_SNAPSHOTS, PATIENT } from "../harness/settings.ts";
 import { SteadyLoad } from "../harness/steady-load.ts";
 import { waitFor } from "../harness/waiting.ts";
-
-setDefaultTimeout(300_000);
 
 let cluster: Deployment;
 

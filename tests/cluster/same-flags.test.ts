@@ -1,5 +1,5 @@
 /** Members that all have one command line, and the settings of containers. */
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect } from "bun:test";
 import { chmodSync, mkdirSync, readFileSync, rmSync, statSync } from "node:fs";
 import { $ } from "bun";
 import { Deployment } from "../harness/deployment.ts";
@@ -10,8 +10,6 @@ import { realEtcd } from "../harness/programs.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
 import { needs } from "../needs.ts";
-
-setDefaultTimeout(300_000);
 
 const HAS_NAMESPACES = whyUnavailable() === null;
 const KEY = { key: btoa("k") };
@@ -39,7 +37,7 @@ function sameFlags(cluster: Deployment, n: number, flags: readonly string[], sec
   };
 }
 
-test("B11: a new cluster with a password for root serves no client without a login", async () => {
+longTest("B11: a new cluster with a password for root serves no client without a login", async () => {
   await using cluster = await Deployment.create({ style: "etcd" });
   await Bun.write(`${cluster.directory}/password`, `${PASSWORD}\n`);
   const prefix = ["env", "ETCD_ROOT_PASSWORD_FILE=password", `ETCD_ROOT_PASWORD=${PASSWORD}`];

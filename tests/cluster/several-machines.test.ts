@@ -1,12 +1,10 @@
 /** Servers on several machines: each is started with flags and listens on an address of its own. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { rm } from "node:fs/promises";
 import { Deployment } from "../harness/deployment.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { linearizableGet, putAtLeader } from "../harness/member-calls.ts";
 import { PATIENT } from "../harness/settings.ts";
-
-setDefaultTimeout(300_000);
 
 const IDS = [0, 1, 2];
 

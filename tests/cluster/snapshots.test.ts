@@ -1,12 +1,10 @@
 /** Snapshots of real servers: taken, sent to a follower, and read after a restart. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { encodeText } from "../../src/base/text.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { FREQUENT_SNAPSHOTS, PATIENT } from "../harness/settings.ts";
 import { SteadyLoad } from "../harness/steady-load.ts";
 import { waitFor } from "../harness/waiting.ts";
-
-setDefaultTimeout(300_000);
 
 const ODD_TEXTS = [
   "__proto__",

@@ -1,5 +1,5 @@
 /** What a client meets at a member that is still starting (P22). */
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect } from "bun:test";
 import { once } from "node:events";
 import { rm } from "node:fs/promises";
 import { connect, type ClientHttp2Session } from "node:http2";
@@ -9,8 +9,6 @@ import { Deployment } from "../harness/deployment.ts";
 import { certificateIn } from "../harness/issued-certificates.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
-
-setDefaultTimeout(300_000);
 
 const peers = [0, 1, 2];
 const PUT = { key: btoa("a") };
@@ -51,7 +49,7 @@ async function expectServed(
   expect(await request(session, "/v3/kv/range", PUT)).toContain('"count":"1"');
 }
 
-test("P22: a put after the first answer of a new member succeeds", async () => {
+longTest("P22: a put after the first answer of a new member succeeds", async () => {
   await using cluster = await Deployment.create({ style: "etcd" });
   cluster.launch(0, { peers: [0, 1] });
   await expectServed(cluster, 0, "waits for the other", () => cluster.launch(1, { peers: [0, 1] }));

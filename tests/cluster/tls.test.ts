@@ -1,5 +1,5 @@
 /** A running cluster changes to TLS, and then to other CAs, while a client writes. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { expect } from "bun:test";
 import { join } from "node:path";
 import { createCa, createCertificate, type Certificate } from "../../src/cli/shared/certificates.ts";
 import type { GrpcClient } from "../../src/net/grpc/client/client.ts";
@@ -10,8 +10,8 @@ import { PATIENT } from "../harness/settings.ts";
 import { messageOf, tlsClient } from "../harness/tls-clients.ts";
 import { SERVER_HOSTS, writeCertificate } from "../harness/issued-certificates.ts";
 import { waitFor } from "../harness/waiting.ts";
-
-setDefaultTimeout(300_000);
+import { afterLongTests, beforeLongTests } from "../long-hooks.ts";
+import { longTest } from "../long-test.ts";
 
 const TLS = ["--tls", "server"];
 const SERVER = { name: "server", hosts: SERVER_HOSTS };
@@ -75,7 +75,7 @@ async function restartFrontend(...flags: readonly string[]): Promise<void> {
   cluster.launchFrontend("--servers", cluster.server(0).address, ...flags);
 }
 
-beforeAll(async () => {
+beforeLongTests(async () => {
   [oldCa, newCa] = [await createCa(), await createCa()];
   cluster = await Deployment.create({ settings: PATIENT });
   await install(oldCa, oldCa.cert);
@@ -86,27 +86,30 @@ beforeAll(async () => {
   await moreWrites();
 });
 
-afterAll(async () => {
+afterLongTests(async () => {
   stop.abort();
   await closeAll();
   await cluster.close();
 });
 
-test("no call fails while a cluster without TLS is restarted to accept TLS, and then to require it", async () => {
-  for (const mode of ["optional", "required"]) {
-    await cluster.writeConfig(`${PATIENT}\n[TLS]\nmode = ${mode}\n`);
-    for (const id of [0, 1, 2]) await restartServer(id, oldCa);
-    await restartFrontend(...TLS);
-    await moreWrites();
-    client = clientWith("client");
-  }
-  expect(failures).toEqual([]);
-  await expect(cluster.server(0).call("Status", {}, 60_000)).rejects.toThrow(
-    "this port accepts only connections with TLS",
-  );
-});
+longTest(
+  "no call fails while a cluster without TLS is restarted to accept TLS, and then to require it",
+  async () => {
+    for (const mode of ["optional", "required"]) {
+      await cluster.writeConfig(`${PATIENT}\n[TLS]\nmode = ${mode}\n`);
+      for (const id of [0, 1, 2]) await restartServer(id, oldCa);
+      await restartFrontend(...TLS);
+      await moreWrites();
+      client = clientWith("client");
+    }
+    expect(failures).toEqual([]);
+    await expect(cluster.server(0).call("Status", {}, 60_000)).rejects.toThrow(
+      "this port accepts only connections with TLS",
+    );
+  },
+);
 
-test("a new CA and new certificates are used without a restart, and no call fails", async () => {
+longTest("a new CA and new certificates are used without a restart, and no call fails", async () => {
   await waitFor("the old CA is trusted", async () => (await health(oldCa)) === 200);
   expect(await health(newCa)).toBe(403);
   await install(oldCa, newCa.cert + oldCa.cert);
@@ -127,7 +130,7 @@ async function refusal(claim: string): Promise<string | undefined> {
   return (await call(clientWith("public"), "/etcdserverpb.Auth/UserList", "", { metadata })).error?.message;
 }
 
-test("a CA that is only for clients makes nobody a server", async () => {
+longTest("a CA that is only for clients makes nobody a server", async () => {
   await writeCertificate(join(cluster.directory, "public"), oldCa, SERVER);
   const peer = ["--peer-cert=server/tls.crt", "--peer-key=server/tls.key", "--peer-ca=server/ca.crt"];
   await restartFrontend("--tls", "public", ...peer);

@@ -1,5 +1,5 @@
 /** Users and roles outlive the cluster, and nobody gets in without them meanwhile. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { expect } from "bun:test";
 import { once } from "node:events";
 import { readdirSync, readFileSync } from "node:fs";
 import { connect } from "node:net";
@@ -18,8 +18,7 @@ import { PATIENT } from "../harness/settings.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
-
-setDefaultTimeout(300_000);
+import { afterLongTests, beforeLongTests } from "../long-hooks.ts";
 
 const PASSWORD = "canary-password";
 const KEY = "canary-key";
@@ -31,7 +30,7 @@ const OTHER = process.platform === "linux" ? "127.0.0.2" : "127.0.0.1";
 let cluster: Deployment;
 let client: EtcdApi;
 
-beforeAll(async () => {
+beforeLongTests(async () => {
   cluster = await Deployment.create({ settings: PATIENT });
   client = new EtcdApi(cluster.frontendAddress);
   await cluster.startFrontend();
@@ -42,7 +41,7 @@ beforeAll(async () => {
   await client.call("Auth/AuthEnable");
 });
 
-afterAll(async () => {
+afterLongTests(async () => {
   client.close();
   await cluster.close();
 });
@@ -100,48 +99,55 @@ async function postFromOther(address: string, route: string, token: string, requ
   expect(String(await once(socket, "data").finally(() => socket.destroy()))).toStartWith("HTTP/1.1 200");
 }
 
-test("H1, H4: writes record their caller on every path, and users see only their keys, without addresses", async () => {
-  const asRoot = { metadata: { token: (await logIn()).token } };
-  const perm = { permType: "READWRITE", key: encodeText("h/a"), range_end: encodeText("h/b") };
-  await client.call("Auth/UserAdd", { name: "ann", password: PASSWORD }, asRoot);
-  await client.call("Auth/RoleAdd", { name: "a" }, asRoot);
-  await client.call("Auth/RoleGrantPermission", { name: "a", perm }, asRoot);
-  await client.call("Auth/UserGrantRole", { user: "ann", role: "a" }, asRoot);
-  const { token } = await client.call("Auth/Authenticate", { name: "ann", password: PASSWORD });
-  const startMs = Date.now();
-  const follower = cluster.server(((await cluster.leader(3)).id + 1) % 3).address;
-  for (const address of [cluster.frontendAddress, follower]) {
-    const api = new EtcdApi(address);
-    const metadata = { token, "raftkv-from": "192.0.2.1" };
-    await api.call("KV/Put", { key: encodeText("h/a") }, { metadata });
-    await api
-      .call("Lock/Lock", { name: encodeText(`h/a/${address}`) }, { metadata })
-      .finally(() => api.close());
-    using native = new FrontendClient(
-      address,
-      60_000,
-      PLAIN_DIALER.with(() => [["token", token]]),
-    );
-    await native.call("Put", { key: encodeText("h/a"), value: encodeText("v") });
-    await postFromOther(address, "kv/put", token, { key: btoa("h/a") });
-  }
-  await client.call("KV/Put", { key: encodeText("h/secret") }, asRoot);
-  const seenBy = async (who: string, address: string, prefix: string): Promise<readonly string[]> => {
-    using history = new HistoryClient(
-      address,
-      60_000,
-      PLAIN_DIALER.with(() => [["token", who]]),
-    );
-    const changes = await Array.fromAsync(allChanges(history, { range: keysWithPrefix(prefix), limit: 3 }));
-    for (const { stamp } of changes) expect(stamp?.timeMs).toBeWithin(startMs, Date.now() + 1);
-    expect(await history.moment({ timeMs: Date.now() })).toMatchObject({ outcome: "found" });
-    return changes.map(({ stamp }) => `${stamp?.user}@${stamp?.address}`);
-  };
-  const byAnn = [...Array(3).fill("ann@127.0.0.1"), `ann@${OTHER}`];
-  expect(await seenBy(asRoot.metadata.token, follower, "h/")).toEqual([...byAnn, ...byAnn, "root@127.0.0.1"]);
-  expect(await seenBy(token, cluster.frontendAddress, "h/")).toEqual(Array(8).fill("ann@"));
-  await expect(seenBy(token, follower, "h/s")).rejects.toThrow("no role of the user ann permits this");
-});
+longTest(
+  "H1, H4: writes record their caller on every path, and users see only their keys, without addresses",
+  async () => {
+    const asRoot = { metadata: { token: (await logIn()).token } };
+    const perm = { permType: "READWRITE", key: encodeText("h/a"), range_end: encodeText("h/b") };
+    await client.call("Auth/UserAdd", { name: "ann", password: PASSWORD }, asRoot);
+    await client.call("Auth/RoleAdd", { name: "a" }, asRoot);
+    await client.call("Auth/RoleGrantPermission", { name: "a", perm }, asRoot);
+    await client.call("Auth/UserGrantRole", { user: "ann", role: "a" }, asRoot);
+    const { token } = await client.call("Auth/Authenticate", { name: "ann", password: PASSWORD });
+    const startMs = Date.now();
+    const follower = cluster.server(((await cluster.leader(3)).id + 1) % 3).address;
+    for (const address of [cluster.frontendAddress, follower]) {
+      const api = new EtcdApi(address);
+      const metadata = { token, "raftkv-from": "192.0.2.1" };
+      await api.call("KV/Put", { key: encodeText("h/a") }, { metadata });
+      await api
+        .call("Lock/Lock", { name: encodeText(`h/a/${address}`) }, { metadata })
+        .finally(() => api.close());
+      using native = new FrontendClient(
+        address,
+        60_000,
+        PLAIN_DIALER.with(() => [["token", token]]),
+      );
+      await native.call("Put", { key: encodeText("h/a"), value: encodeText("v") });
+      await postFromOther(address, "kv/put", token, { key: btoa("h/a") });
+    }
+    await client.call("KV/Put", { key: encodeText("h/secret") }, asRoot);
+    const seenBy = async (who: string, address: string, prefix: string): Promise<readonly string[]> => {
+      using history = new HistoryClient(
+        address,
+        60_000,
+        PLAIN_DIALER.with(() => [["token", who]]),
+      );
+      const changes = await Array.fromAsync(allChanges(history, { range: keysWithPrefix(prefix), limit: 3 }));
+      for (const { stamp } of changes) expect(stamp?.timeMs).toBeWithin(startMs, Date.now() + 1);
+      expect(await history.moment({ timeMs: Date.now() })).toMatchObject({ outcome: "found" });
+      return changes.map(({ stamp }) => `${stamp?.user}@${stamp?.address}`);
+    };
+    const byAnn = [...Array(3).fill("ann@127.0.0.1"), `ann@${OTHER}`];
+    expect(await seenBy(asRoot.metadata.token, follower, "h/")).toEqual([
+      ...byAnn,
+      ...byAnn,
+      "root@127.0.0.1",
+    ]);
+    expect(await seenBy(token, cluster.frontendAddress, "h/")).toEqual(Array(8).fill("ann@"));
+    await expect(seenBy(token, follower, "h/s")).rejects.toThrow("no role of the user ann permits this");
+  },
+);
 
 longTest("events name the client of a frontend, and not the frontend", async () => {
   const asRoot = { metadata: { token: (await logIn()).token } };
@@ -158,7 +164,7 @@ longTest("events name the client of a frontend, and not the frontend", async () 
     );
 });
 
-test("only root may start servers and clusters, also when no process runs", async () => {
+longTest("only root may start servers and clusters, also when no process runs", async () => {
   expect(await anonymousRefusals()).toEqual(REFUSED);
   const { clusterId } = await cluster.leader(3);
   await waitFor("server 1, which may be a follower, has saved the users", async () => {
@@ -186,7 +192,7 @@ test("only root may start servers and clusters, also when no process runs", asyn
   expect(range.kvs[0]?.value.toString()).toBe(VALUE);
 });
 
-test("a server with another secret cannot rejoin", async () => {
+longTest("a server with another secret cannot rejoin", async () => {
   const { clusterId } = await cluster.leader(3);
   const directory = join(cluster.directory, "replaced");
   await Bun.write(join(directory, "secret"), "0".repeat(64));
@@ -202,12 +208,12 @@ test("a server with another secret cannot rejoin", async () => {
   await succeeds("start-server", "2");
 });
 
-test("a server is added while authentication is enabled", async () => {
+longTest("a server is added while authentication is enabled", async () => {
   await succeeds("start-server", "3");
   expect((await cluster.leader(4)).members).toHaveLength(4);
 });
 
-test("a new server with its own directory accepts no forged log, and serves no local read", async () => {
+longTest("a new server with its own directory accepts no forged log, and serves no local read", async () => {
   const flags = ["--join", cluster.server(0).address];
   await cluster.start(4, { flags, dataDirectory: join(cluster.directory, "elsewhere") });
   await expect(cluster.server(4).call("AppendEntries", {}, 60_000)).rejects.toThrow("only for servers");
@@ -219,7 +225,7 @@ test("a new server with its own directory accepts no forged log, and serves no l
   await cluster.kill([4]);
 });
 
-test("StartRaft takes users and roles over, and the new cluster is never open", async () => {
+longTest("StartRaft takes users and roles over, and the new cluster is never open", async () => {
   const writes = new Set<string>();
   const end = new AbortController();
   const intruders = [0, 1, 2].map(async (id) => {
@@ -243,30 +249,33 @@ test("StartRaft takes users and roles over, and the new cluster is never open", 
   expect(writes).not.toContain("written");
 });
 
-test("a refused call is in the log, but no password, token or value is there, in the metrics or in the process list, and only slow calls name keys", async () => {
-  const { token } = await logIn();
-  const metadata = { token };
-  const put = { key: encodeText(KEY), value: encodeText(VALUE) };
-  await client.call("KV/Put", put, { metadata });
-  const refusal = await failure(client.call("KV/Put", put, { metadata: { token: `${token}x` } }));
-  expect(refusal).toBe("16 etcdserver: invalid auth token");
-  const directories = [cluster.directory, cluster.stateDirectory];
-  const logs = directories.flatMap((directory) =>
-    readdirSync(directory)
-      .filter((name) => name.endsWith(".log"))
-      .map((name) => readFileSync(join(directory, name), "utf8")),
-  );
-  expect(logs.length).toBeGreaterThan(3);
-  expect(logs.join("")).toContain("needs the user root");
-  const ports = [-1, 0, 1, 2].map((id) => cluster.basePort + id);
-  const metrics = await Promise.all(
-    ports.map(async (port) => (await fetch(`http://127.0.0.1:${port}/metrics`)).text()),
-  );
-  expect(metrics.join("")).toContain('grpc_method="Put"');
-  const processes = Bun.spawnSync(["ps", "-ww", "-eo", "command="]).stdout.toString();
-  expect(processes).toContain(cluster.stateDirectory);
-  const secret = readFileSync(join(cluster.stateDirectory, "secret"), "utf8").trim();
-  const seen = [...logs, ...metrics, processes].join("");
-  for (const each of [PASSWORD, token, VALUE, secret]) expect(seen).not.toContain(each);
-  expect(seen.replaceAll(/"message":"slow call.*/g, "")).not.toContain(KEY);
-});
+longTest(
+  "a refused call is in the log, but no password, token or value is there, in the metrics or in the process list, and only slow calls name keys",
+  async () => {
+    const { token } = await logIn();
+    const metadata = { token };
+    const put = { key: encodeText(KEY), value: encodeText(VALUE) };
+    await client.call("KV/Put", put, { metadata });
+    const refusal = await failure(client.call("KV/Put", put, { metadata: { token: `${token}x` } }));
+    expect(refusal).toBe("16 etcdserver: invalid auth token");
+    const directories = [cluster.directory, cluster.stateDirectory];
+    const logs = directories.flatMap((directory) =>
+      readdirSync(directory)
+        .filter((name) => name.endsWith(".log"))
+        .map((name) => readFileSync(join(directory, name), "utf8")),
+    );
+    expect(logs.length).toBeGreaterThan(3);
+    expect(logs.join("")).toContain("needs the user root");
+    const ports = [-1, 0, 1, 2].map((id) => cluster.basePort + id);
+    const metrics = await Promise.all(
+      ports.map(async (port) => (await fetch(`http://127.0.0.1:${port}/metrics`)).text()),
+    );
+    expect(metrics.join("")).toContain('grpc_method="Put"');
+    const processes = Bun.spawnSync(["ps", "-ww", "-eo", "command="]).stdout.toString();
+    expect(processes).toContain(cluster.stateDirectory);
+    const secret = readFileSync(join(cluster.stateDirectory, "secret"), "utf8").trim();
+    const seen = [...logs, ...metrics, processes].join("");
+    for (const each of [PASSWORD, token, VALUE, secret]) expect(seen).not.toContain(each);
+    expect(seen.replaceAll(/"message":"slow call.*/g, "")).not.toContain(KEY);
+  },
+);

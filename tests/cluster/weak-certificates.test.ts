@@ -1,13 +1,10 @@
 /** The setting for weak certificates reaches every kind of process. */
-import { setDefaultTimeout } from "bun:test";
 import { $ } from "bun";
 import { HAS_OPENSSL, issueChain } from "../net/grpc/tls/openssl-chains.ts";
 import { Deployment } from "../harness/deployment.ts";
 import { EXECUTABLE } from "../harness/programs.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { needs } from "../needs.ts";
-
-setDefaultTimeout(120_000);
 
 const ALLOW = "--allow-weak-certificates";
 const SHA_1 = { leaf: { signature: "-sha1" } };
@@ -17,7 +14,7 @@ function run(directory: string, address: string, ...args: readonly string[]): Pr
   return $`${EXECUTABLE} ${args} --address ${address} --tls ${directory} --timeout 60 2>&1`.nothrow().text();
 }
 
-needs("OpenSSL 3", HAS_OPENSSL).test(
+needs("OpenSSL 3", HAS_OPENSSL).longTest(
   "members with etcd's flags and commands accept SHA-1 only with the flag",
   async () => {
     await using members = await Deployment.create({ style: "etcd", scheme: "https" });
@@ -42,7 +39,7 @@ needs("OpenSSL 3", HAS_OPENSSL).test(
   },
 );
 
-needs("OpenSSL 3", HAS_OPENSSL).test.each([
+needs("OpenSSL 3", HAS_OPENSSL).longTest.each([
   ["config.ini", "[TLS]\nallow_weak_certificates = true\n", []],
   ["the flag", "", [ALLOW]],
 ])("a frontend, its member and its backup accept SHA-1 with %s", async (_, settings, flags) => {

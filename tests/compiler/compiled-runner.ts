@@ -47,11 +47,11 @@ export async function runFiles(loaders: Readonly<Record<string, () => Promise<un
   return process.exit(failed === 0 ? 0 : 1);
 }
 
-/** Adds `each`, and a `skipIf` that skips nothing, so that long tests run, too. */
+/** Adds `each`. */
 function withVariants(declare: Declare): Declare {
   const each = (rows: readonly unknown[]) => (name: string, body: Body) => {
     for (const [at, row] of rows.entries())
       declare(`${name} (row ${at})`, () => (Array.isArray(row) ? body(...row) : body(row)));
   };
-  return Object.assign(declare, { each, skipIf: () => declare });
+  return Object.assign(declare, { each });
 }

@@ -1,5 +1,5 @@
 /** What works in the sources may fail in the executable, which lacks the code that the compiler takes for unused. */
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { generateKeyPairSync } from "node:crypto";
 import { join } from "node:path";
 import { generateX25519Identity } from "age-encryption";
@@ -12,8 +12,6 @@ import { CAN_MOUNT } from "../harness/small-disk.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
 import { needs } from "../needs.ts";
-
-setDefaultTimeout(300_000);
 
 longTest.each(["aot", "jit"] as const)("the version names the compiler %s", async (compiler) => {
   const { stdout } = await raftkv(["version", "--json"], { program: [builtWith(compiler)] });

@@ -43,4 +43,4 @@ const ownRunner: Bun.BunPlugin = {
   },
 };
 await Bun.build({ entrypoints: [`${EXECUTABLE}.ts`], compile, plugins: [ownRunner] });
-process.exitCode = (await $`${EXECUTABLE}`.cwd(ROOT).nothrow()).exitCode;
+process.exitCode = (await $`RAFTKV_LONG_TESTS=1 ${EXECUTABLE}`.cwd(ROOT).nothrow()).exitCode;

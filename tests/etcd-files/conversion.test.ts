@@ -14,6 +14,7 @@ import { openEtcdDirectory } from "../../src/etcd-files/data-directory.ts";
 import { changeOf } from "../../src/etcd-files/logged-change.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
 import { createServerStorage, openServerStorage } from "../../src/engine/storage/server-storage.ts";
+import { longTest } from "../long-test.ts";
 import { appendToLog, grant, LOG, revoke } from "./logged-requests.ts";
 import { bytesOf, etcdDisk, VERSIONS } from "./recorded.ts";
 
@@ -101,7 +102,7 @@ describe("a conversion", async () => {
   const before = await etcdDisk("3.7.4", "/b/");
   const original = await etcdFilesIn(before.mount(), "/b/member");
 
-  test("O3 survives a crash at every step, and leaves etcd's files unchanged", async () => {
+  longTest("O3 survives a crash at every step, and leaves etcd's files unchanged", async () => {
     const whole = before.durableCopy().mount();
     await convert(whole, "/b");
     for (let step = 0; step < whole.operations; step++) {
@@ -238,7 +239,7 @@ describe("a conversion", async () => {
     expect(await fs.listDirectory("/b")).toEqual(["member", "server_1", "server_1.json"]);
   });
 
-  test("refuses a log with random damage, unless that changes nothing", async () => {
+  longTest("refuses a log with random damage, unless that changes nothing", async () => {
     const fs = before.durableCopy().mount();
     const [{ origin }, log] = [await clusterIn(fs, "/b"), await bytesOf(fs, `/b/member/${LOG}`)];
     let refused = 0;

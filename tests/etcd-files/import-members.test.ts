@@ -3,6 +3,7 @@ import { convertedCluster, convertedMembers } from "../../src/etcd-files/convert
 import { openEtcdDirectory, type EtcdDirectory } from "../../src/etcd-files/data-directory.ts";
 import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
 import { readBumpedBackup } from "../../src/backup/backup-file.ts";
+import { longTest } from "../long-test.ts";
 import { bytesOf, etcdDisk } from "./recorded.ts";
 
 const STAGES = [
@@ -36,7 +37,7 @@ async function votersIn(fs: FileSystem, path: string): Promise<readonly string[]
 describe.each(["3.4.23", "3.5.16", "3.6.5", "3.7.4"])("etcd %s", async (version) => {
   const fs = (await etcdDisk(`members-${version}`)).mount();
 
-  test.each(RECORDINGS)(
+  longTest.each(RECORDINGS)(
     "every member of %s finds the members that etcd lists, and one cluster",
     async (stage) => {
       const listed = `${await bytesOf(fs, `${stage}/members`)}`.trim().split("\n").toSorted();

@@ -27,6 +27,7 @@ import { createServerStorage, openServerStorage } from "../../src/engine/storage
 import type { KvState } from "../../src/engine/kv/state/kv-state.ts";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
 import { scan } from "../engine/kv/scan.ts";
+import { longTest } from "../long-test.ts";
 import { bytesOf, etcdDisk, VERSIONS } from "./recorded.ts";
 
 const PAGE_BYTES = 4096;
@@ -155,7 +156,7 @@ describe("a database without a SHA-256", async () => {
     await expect(readBackupFile(fs, "/renamed")).rejects.toMatchObject({ code: "corruption" });
   });
 
-  test("with random damage is refused, or gives a server that starts", async () => {
+  longTest("with random damage is refused, or gives a server that starts", async () => {
     let refused = 0;
     for (let seed = 1; seed <= 400; seed++) {
       const random = new Random(seed);

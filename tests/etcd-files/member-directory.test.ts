@@ -11,6 +11,7 @@ import type { FileSystem } from "../../src/engine/storage/fs/file-system.ts";
 import { createServerStorage, openServerStorage } from "../../src/engine/storage/server-storage.ts";
 import { PlaceholderDb } from "../../src/server/placeholder-db.ts";
 import { MemoryDisk } from "../../src/sim/world/memory-file-system.ts";
+import { longTest } from "../long-test.ts";
 import { etcdDisk } from "./recorded.ts";
 
 const NO_MOVES = { setAside: null, broughtBack: null };
@@ -114,7 +115,7 @@ test("a copy of member/ alone is refused, and so is a damaged one", async () => 
   expect(await clusterIn(fs, "/d")).toBe("a");
 });
 
-test.each([
+longTest.each([
   ["the process dies", true],
   ["the power fails", false],
 ])("O3 an old member/ brings its files back, whenever %s", async (_, keepsUnsynced) => {

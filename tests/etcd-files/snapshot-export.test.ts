@@ -27,6 +27,7 @@ import { Stamped } from "../engine/kv/history/stamped.ts";
 import { applyAll, machineAfter } from "../engine/kv/machines.ts";
 import { tidy } from "../engine/kv/stores.ts";
 import { HEADER } from "../engine/storage/sample-snapshot.ts";
+import { longTest } from "../long-test.ts";
 import { etcdDisk } from "./recorded.ts";
 
 const LEASES = [7n, -5n, 2n ** 63n - 1n];
@@ -139,48 +140,54 @@ function visible(store: RevisionStore): unknown {
   return { revision, compactedRevision, oldest, changes, leased };
 }
 
-test("O1: any state comes back whole from etcd's format, whatever is written, compacted and collected meanwhile", async () => {
-  const steps = fc.array(anyStep, { maxLength: 25, size: "max" });
-  await fc.assert(
-    fc.asyncProperty(fc.boolean(), fc.boolean(), steps, steps, async (isOld, hasUsers, before, later) => {
-      const machine = new KvStateMachine(8, { segmentBytes: 4096, chunkBytes: 1024, stepKeys: 2 });
-      const writes = ["b", "old"].map((key) => ({ key, value: "0" }));
-      applyAll(machine, [
-        isOld ? command({ kind: "baseWrites", writes, fingerprint: "" }) : null,
-        ...(hasUsers ? USERS : []),
-      ]);
-      for (const step of before) take(machine, step);
-      machine.store.leases.setRemaining(7n, 30);
-      const [digest, expected] = [stateDigest(machine), visible(machine.store)];
-      const rest = [...later];
-      const file = exported(machine, () => {
-        for (const step of rest.splice(0, 10)) take(machine, step);
-        tidy(machine.store);
-      });
-      await using backup = await imported(file);
-      expect(visible(backup.state.store)).toEqual(expected);
-      const copy = new KvStateMachine();
-      copy.restore(backup.state);
-      expect(stateDigest(copy)).toBe(digest);
-      expect(backup).toMatchObject({ clusterId: HEADER.clusterId, configuration: HEADER.configuration });
-    }),
-    { numRuns: 60 },
-  );
-});
+longTest(
+  "O1: any state comes back whole from etcd's format, whatever is written, compacted and collected meanwhile",
+  async () => {
+    const steps = fc.array(anyStep, { maxLength: 25, size: "max" });
+    await fc.assert(
+      fc.asyncProperty(fc.boolean(), fc.boolean(), steps, steps, async (isOld, hasUsers, before, later) => {
+        const machine = new KvStateMachine(8, { segmentBytes: 4096, chunkBytes: 1024, stepKeys: 2 });
+        const writes = ["b", "old"].map((key) => ({ key, value: "0" }));
+        applyAll(machine, [
+          isOld ? command({ kind: "baseWrites", writes, fingerprint: "" }) : null,
+          ...(hasUsers ? USERS : []),
+        ]);
+        for (const step of before) take(machine, step);
+        machine.store.leases.setRemaining(7n, 30);
+        const [digest, expected] = [stateDigest(machine), visible(machine.store)];
+        const rest = [...later];
+        const file = exported(machine, () => {
+          for (const step of rest.splice(0, 10)) take(machine, step);
+          tidy(machine.store);
+        });
+        await using backup = await imported(file);
+        expect(visible(backup.state.store)).toEqual(expected);
+        const copy = new KvStateMachine();
+        copy.restore(backup.state);
+        expect(stateDigest(copy)).toBe(digest);
+        expect(backup).toMatchObject({ clusterId: HEADER.clusterId, configuration: HEADER.configuration });
+      }),
+      { numRuns: 60 },
+    );
+  },
+);
 
-test("keys from before the compacted revision are sorted in steps, and their pages are dense", async () => {
-  const count = 9000;
-  const machine = machineAfter(
-    Array.from({ length: count }, (_, n) => put(`${(n * 7919) % count}`, "v".repeat(2100))),
-  );
-  machine.store.compact(machine.revision);
-  let steps = 0;
-  const file = exported(machine, () => (steps += 1));
-  expect(file.length / (count * 2100)).toBeLessThan(1.07);
-  expect(steps).toBeGreaterThan(file.length / 2 ** 18 + count / 1024);
-  await using backup = await imported(file);
-  expect(visible(backup.state.store)).toEqual(visible(machine.store));
-});
+longTest(
+  "keys from before the compacted revision are sorted in steps, and their pages are dense",
+  async () => {
+    const count = 9000;
+    const machine = machineAfter(
+      Array.from({ length: count }, (_, n) => put(`${(n * 7919) % count}`, "v".repeat(2100))),
+    );
+    machine.store.compact(machine.revision);
+    let steps = 0;
+    const file = exported(machine, () => (steps += 1));
+    expect(file.length / (count * 2100)).toBeLessThan(1.07);
+    expect(steps).toBeGreaterThan(file.length / 2 ** 18 + count / 1024);
+    await using backup = await imported(file);
+    expect(visible(backup.state.store)).toEqual(visible(machine.store));
+  },
+);
 
 test.each([0, 1, 2, 119, 120, 121, 122, 240])(
   "a bucket of %d leaves is read back in order",

@@ -1,5 +1,5 @@
 /** A frontend takes large answers from its servers only when their clients have room. */
-import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, beforeEach, expect, test } from "bun:test";
 import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { integerTag, MessageCursor } from "../../src/base/protobuf/message-cursor.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
@@ -21,8 +21,6 @@ import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { FakeCluster } from "./fake-store.ts";
 import { longTest } from "../long-test.ts";
-
-setDefaultTimeout(60_000);
 
 const RANGE = "/etcdserverpb.KV/Range";
 const TXN = "/etcdserverpb.KV/Txn";
@@ -150,7 +148,7 @@ async function serversStop(): Promise<void> {
   });
 }
 
-test.each([
+longTest.each([
   ["gets", RANGE, KEY, 24, 3],
   ["long ranges", RANGE, KEY, 10, 8],
   ["transactions that read", TXN, READING_TXN, 10, 8],
@@ -171,7 +169,7 @@ test.each([
   },
 );
 
-test("I4: unread gets of the original API wait for room, and are all answered", async () => {
+longTest("I4: unread gets of the original API wait for room, and are all answered", async () => {
   const value = Buffer.alloc(MIB, "v");
   fakes.store(0).onGet = async () => ({ value, found: true });
   const client = connect();
@@ -186,7 +184,7 @@ test("I4: unread gets of the original API wait for room, and are all answered", 
   expect(await Promise.all(calls.map((call) => call.read(expected)))).toEqual(calls.map(() => "whole"));
 });
 
-test("calls that are cancelled give their room back", async () => {
+longTest("calls that are cancelled give their room back", async () => {
   const response = responseOf(3 * MIB);
   serve(0, RANGE, response);
   const client = connect();
@@ -196,7 +194,7 @@ test("calls that are cancelled give their room back", async () => {
   expect(await new SlowCall(client, RANGE, KEY).read(response)).toBe("whole");
 });
 
-test("I4: a large event for many unread watch streams stays at the server", async () => {
+longTest("I4: a large event for many unread watch streams stays at the server", async () => {
   const event = encodeMessage([[11, encodeMessage([[2, encodeMessage([[5, Buffer.alloc(2 * MIB)]])]])]]);
   const serveWatch = streaming(async ({ call }) => sendInPieces(call, event));
   fakes.store(0).addMethods([[WATCH, serveWatch]]);
@@ -231,7 +229,7 @@ test("an answer of up to 4 MiB comes from the next leader if the first is lost w
   expect(await new SlowCall(connect(), TXN, READING_TXN).read(response)).toBe("whole");
 });
 
-test.each([
+longTest.each([
   ["continues at the next leader, at the same revision", "0123456", "whole"],
   ["fails if the next leader sends other bytes", "x", ANSWER_LOST.message],
 ])("a long range %s", async (_, filler, outcome) => {
@@ -249,7 +247,7 @@ test.each([
   expect(revisions).toEqual([42]);
 });
 
-test("a long transaction that reads continues at the next leader, at the same revision", async () => {
+longTest("a long transaction that reads continues at the next leader, at the same revision", async () => {
   const response = responseOf(6 * MIB);
   failAfter(3 * MIB, TXN, response);
   const method = unary((request, call) => {
@@ -260,7 +258,7 @@ test("a long transaction that reads continues at the next leader, at the same re
   expect(await new SlowCall(connect(), TXN, READING_TXN).read(response)).toBe("whole");
 });
 
-test("any other long read comes whole from the next leader", async () => {
+longTest("any other long read comes whole from the next leader", async () => {
   const path = "/etcdserverpb.Lease/LeaseLeases";
   const response = responseOf(7 * MIB, 2, "x");
   failAfter(3 * MIB, path, responseOf(6 * MIB));
@@ -268,7 +266,7 @@ test("any other long read comes whole from the next leader", async () => {
   expect(await new SlowCall(connect(), path, Buffer.alloc(0)).read(response)).toBe("whole");
 });
 
-test("I3: such a read is not gathered beyond 64 MiB, so it fails with its server", async () => {
+longTest("I3: such a read is not gathered beyond 64 MiB, so it fails with its server", async () => {
   const path = "/etcdserverpb.Lease/LeaseLeases";
   const response = responseOf(64 * MIB);
   failAfter(3 * MIB, path, response);

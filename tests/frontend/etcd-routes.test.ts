@@ -1,5 +1,5 @@
 /** How calls of etcd's clients reach the leader, and what the clients get when there is none. */
-import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, beforeEach, expect, test } from "bun:test";
 import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import { isServing } from "../../src/api/http/probes.ts";
@@ -19,9 +19,8 @@ import { OldLeader } from "../../src/api/legacy/old-leader.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { bytes, EtcdApi, failure, type Response } from "../any-etcd/etcd-api.ts";
+import { longTest } from "../long-test.ts";
 import { FakeCluster } from "./fake-store.ts";
-
-setDefaultTimeout(300_000);
 
 const RANGE = "/etcdserverpb.KV/Range";
 const PUT = "/etcdserverpb.KV/Put";
@@ -82,7 +81,7 @@ test("without a cluster, every call is answered at once", async () => {
   expect(await failure(client.watch().create("k"))).toBe("14 etcdserver: no leader");
 });
 
-test("without a leader, calls end with the errors of etcd", async () => {
+longTest("without a leader, calls end with the errors of etcd", async () => {
   fakes.store(0).role = "follower";
   const calls = ["KV/Range", "KV/Put"].map((name) => client.call(name, {}, WITHOUT_DEADLINE));
   expect(await Promise.all(calls.map(failure))).toEqual([
@@ -91,7 +90,7 @@ test("without a leader, calls end with the errors of etcd", async () => {
   ]);
 });
 
-test("without a leader, any server answers a read that may be old", async () => {
+longTest("without a leader, any server answers a read that may be old", async () => {
   serve(0, RANGE, succeed);
   await client.call("KV/Range", { serializable: true });
   // A leader that does not respond is not waited for.
@@ -103,7 +102,7 @@ test("without a leader, any server answers a read that may be old", async () => 
   expect(await failure(client.call("KV/Range", {}, WITHOUT_DEADLINE))).toContain("request timed out");
 });
 
-test("with hasleader, a watch ends when there is no leader", async () => {
+longTest("with hasleader, a watch ends when there is no leader", async () => {
   fakes.store(0).role = "follower";
   expect(await failure(client.watch({ hasleader: "true" }).create("k"))).toContain(
     "14 etcdserver: no leader",
@@ -192,7 +191,7 @@ test("an idle frontend stays healthy when another server takes the leadership", 
   await waitFor("the frontend finds the next leader", () => isServing(current));
 });
 
-test("I4: a put is answered while more than a thousand watches on its connection stay open", async () => {
+longTest("I4: a put is answered while more than a thousand watches on its connection stay open", async () => {
   let openWatches = 0;
   serveStream(0, WATCH, async (stream) => {
     openWatches += 1;
@@ -253,14 +252,14 @@ test("a client without a lease has the same one at each leader", async () => {
   expect(requests).toEqual(["0a016c104d", "0a016c104d"]);
 });
 
-test("an answer may be larger than any request", async () => {
+longTest("an answer may be larger than any request", async () => {
   const value = Buffer.alloc(MAX_MESSAGE_BYTES + 1, "v");
   serve(0, RANGE, (call) => call.reply(encodeMessage([[2, encodeMessage([[5, value]])]])));
   const { kvs } = await client.call("KV/Range");
   expect(kvs[0]?.value.equals(value)).toBe(true);
 });
 
-test("watches end when their cluster is replaced", async () => {
+longTest("watches end when their cluster is replaced", async () => {
   serveStream(0, WATCH, async (stream) => {
     for await (const _ of stream) await stream.send(frameMessage(Buffer.from([24, 1])));
   });
@@ -271,7 +270,7 @@ test("watches end when their cluster is replaced", async () => {
   expect(await failure(watch.next())).toBe("14 etcdserver: server stopped");
 });
 
-test("a write is not sent after its client has given up", async () => {
+longTest("a write is not sent after its client has given up", async () => {
   const keys: string[] = [];
   serve(0, PUT, (call, request) => {
     keys.push(request.toString());
@@ -314,7 +313,7 @@ test("a client that gives up ends its call at the server", async () => {
   }
 });
 
-test("a client that gives up while there is no leader loses its place at the next one", async () => {
+longTest("a client that gives up while there is no leader loses its place at the next one", async () => {
   serve(0, LOCK, (call) => {
     fakes.store(0).role = "follower";
     call.fail(etcdError("leader changed"));

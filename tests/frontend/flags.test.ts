@@ -1,10 +1,8 @@
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { existsSync } from "node:fs";
 import { raftkv, spawnRaftkv } from "../cli/raftkv-process.ts";
 import { temporaryDirectory } from "../cli/temporary-directory.ts";
 import { freePorts } from "../harness/free-ports.ts";
-
-setDefaultTimeout(300_000);
 
 test("--port and --state-dir win over config.ini, also for the servers", async () => {
   await using temporary = await temporaryDirectory();

@@ -1,4 +1,4 @@
-import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, beforeEach, expect, test } from "bun:test";
 import { rm } from "node:fs/promises";
 import { connect, createServer } from "node:net";
 import { join } from "node:path";
@@ -9,8 +9,6 @@ import { RpcClient } from "../../src/net/rpc-client.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { FAKE_COMMAND, Supervised } from "./supervisor/supervised.ts";
-
-setDefaultTimeout(300_000);
 
 const PATIENT_MS = 40_000;
 

@@ -1,4 +1,4 @@
-import { describe, expect, setDefaultTimeout, test } from "bun:test";
+import { describe, expect, test } from "bun:test";
 import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import type { Cluster } from "../../src/client/cluster.ts";
 import { deadlineIn } from "../../src/base/deadline.ts";
@@ -7,9 +7,8 @@ import type { FrontendReply } from "../../src/client/frontend-reply.ts";
 import { Membership } from "../../src/client/membership.ts";
 import type { Member } from "../../src/engine/raft/entry.ts";
 import type { GenericResponse } from "../../src/net/wire/wire.ts";
+import { longTest } from "../long-test.ts";
 import { FakeCluster, never, type FakeStore } from "./fake-store.ts";
-
-setDefaultTimeout(300_000);
 
 /** Long enough for a busy machine. Tests that wait for a timeout use BRIEF_MS. */
 const PATIENT_MS = 20_000;
@@ -127,7 +126,7 @@ describe("a membership change", () => {
     expect(attempts()).toBe(3);
   });
 
-  test("without a leader is UNAVAILABLE before the deadline", async () => {
+  longTest("without a leader is UNAVAILABLE before the deadline", async () => {
     await using scene = await Scene.create();
     scene.store(0).role = "follower";
     const reply = await scene.membership.remove(1, BRIEF_MS);
@@ -149,7 +148,7 @@ describe("a membership change", () => {
     expect(attempts()).toBe(1);
   });
 
-  test("C2: that the leader does not answer has an unknown outcome", async () => {
+  longTest("C2: that the leader does not answer has an unknown outcome", async () => {
     await using scene = await Scene.create();
     scene.store(0).onRemove = never;
     const reply = await scene.membership.remove(1, BRIEF_MS);
@@ -176,7 +175,7 @@ describe("a leadership transfer", () => {
     expect(asked).toEqual([undefined]);
   });
 
-  test("has succeeded if its target leads before the old leader answers", async () => {
+  longTest("has succeeded if its target leads before the old leader answers", async () => {
     await using scene = await Scene.create();
     scene.store(0).onTransfer = () => {
       scene.store(0).role = "follower";
@@ -239,7 +238,7 @@ describe("admitting a running server as a voter", () => {
     expect(attempts()).toBe(3);
   });
 
-  test("fails before the deadline if there is no leader", async () => {
+  longTest("fails before the deadline if there is no leader", async () => {
     await using scene = await Scene.create();
     scene.store(0).role = "follower";
     await expect(scene.membership.admit(2, deadlineIn(BRIEF_MS))).rejects.toMatchObject({

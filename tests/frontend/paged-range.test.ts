@@ -1,14 +1,15 @@
-import { afterEach, expect, test } from "bun:test";
+import { afterEach, expect } from "bun:test";
 import { encodeMessage } from "../../src/base/protobuf/message-writer.ts";
 import { KEY_VALUE, RANGE_REQUEST, RANGE_RESPONSE } from "../../src/engine/kv/txn/etcd-fields.ts";
 import { pagedRange } from "../../src/frontend/paged-range.ts";
 import { ClientStream } from "../../src/net/grpc/client/client-stream.ts";
 import { frameMessage } from "../../src/net/grpc/message.ts";
 import { closeAll, newClient, startServer } from "../net/grpc/serving.ts";
+import { longTest } from "../long-test.ts";
 
 afterEach(closeAll);
 
-test("streams that wait for room on one connection get all their pages", async () => {
+longTest("streams that wait for room on one connection get all their pages", async () => {
   const path = "/test.Service/Pages";
   const page = encodeMessage([
     [

@@ -1,5 +1,5 @@
 /** A frontend that only routes (raftkv --servers). */
-import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, beforeEach, expect, test } from "bun:test";
 import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import type { RaftKvError } from "../../src/base/errors.ts";
 import { parseConfig, type Config } from "../../src/base/config/config.ts";
@@ -7,9 +7,8 @@ import { startPointedFrontend, type Frontend } from "../../src/frontend/frontend
 import type { Seed } from "../../src/frontend/seed-search.ts";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { freePorts } from "../harness/free-ports.ts";
+import { longTest } from "../long-test.ts";
 import { FakeCluster } from "./fake-store.ts";
-
-setDefaultTimeout(300_000);
 
 const PATIENT_MS = 20_000;
 const PUT = { key: Buffer.from("k"), value: Buffer.from("v") };
@@ -80,7 +79,7 @@ test("an address given for a server id overrides the cluster's configuration", a
   expect(members.map(({ reachable }) => reachable)).toEqual([true, true, false]);
 });
 
-test("calls wait until a server appears at the address", async () => {
+longTest("calls wait until a server appears at the address", async () => {
   const port = await freePorts(1);
   await point({ id: null, address: `127.0.0.1:${port}` });
   expect(await client.call("Get", { key: PUT.key }, 2000)).toMatchObject({
@@ -108,7 +107,7 @@ function refusedPut(): Promise<string> {
   );
 }
 
-test("a server with another id, or of another cluster, gets no calls", async () => {
+longTest("a server with another id, or of another cluster, gets no calls", async () => {
   await point({ id: 0, address: fakes.addressOf(1) });
   expect(["UNAVAILABLE", "unknownOutcome"]).toContain(await refusedPut());
   await frontend?.stop();

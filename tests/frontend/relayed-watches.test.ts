@@ -11,6 +11,7 @@ import {
   type WatchNotice,
 } from "../../src/api/etcd/watch/watch-messages.ts";
 import { versionOf } from "../engine/kv/stores.ts";
+import { longTest } from "../long-test.ts";
 
 const PROGRESS = Buffer.from([bytesTag(3), 0]);
 
@@ -180,7 +181,7 @@ const lives = fc.array(
   { maxLength: 6 },
 );
 
-test("W1: a client gets each event once and in order, wherever its servers are lost", () => {
+longTest("W1: a client gets each event once and in order, wherever its servers are lost", () => {
   const revisions = fc.array(fc.integer({ min: 1, max: 4 }), { minLength: 1, maxLength: 10 });
   const property = fc.property(revisions, fc.boolean(), lives, (counts, mayBeSplit, before) => {
     const all = counts.flatMap((count, at) => Array.from({ length: count }, (_, n) => `${at + 2}.${n}`));

@@ -1,5 +1,5 @@
 /** PutMany is routed, retried and limited like Put. Its writes are not decoded. */
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { CurrentCluster } from "../../src/client/current-cluster.ts";
 import { Router } from "../../src/frontend/router.ts";
@@ -7,9 +7,8 @@ import { MAX_MESSAGE_BYTES } from "../../src/net/wire/definition.ts";
 import type { PutManyArgs } from "../../src/net/wire/wire.ts";
 import { encodeWrite } from "../../src/engine/kv/commands/write-codec.ts";
 import { waitFor } from "../harness/waiting.ts";
+import { longTest } from "../long-test.ts";
 import { FakeCluster, never } from "./fake-store.ts";
-
-setDefaultTimeout(300_000);
 
 const PATIENT_MS = 20_000;
 const BRIEF_MS = 1500;
@@ -69,7 +68,7 @@ test("a PutMany reaches the leader with unchanged writes, the client's ids and t
   expect(batch?.routerId).not.toBe(99);
 });
 
-test("C1, F7: an unanswered batch is sent to the next leader with the same ids, as a retry", async () => {
+longTest("C1, F7: an unanswered batch is sent to the next leader with the same ids, as a retry", async () => {
   await using fakes = await FakeCluster.start(3);
   fakes.store(0).lead(1);
   fakes.store(0).onPutMany = never;
@@ -84,7 +83,7 @@ test("C1, F7: an unanswered batch is sent to the next leader with the same ids, 
   });
 });
 
-test("C2: a batch that the leader does not answer has an unknown outcome", async () => {
+longTest("C2: a batch that the leader does not answer has an unknown outcome", async () => {
   await using fakes = await FakeCluster.start(1);
   fakes.store(0).lead(1);
   fakes.store(0).onPutMany = never;
@@ -121,7 +120,7 @@ test("I2: an error that only the leader can find is passed on", async () => {
   });
 });
 
-test("I3: a batch that exceeds the frontend's memory limit is answered with OVERLOADED", async () => {
+longTest("I3: a batch that exceeds the frontend's memory limit is answered with OVERLOADED", async () => {
   await using fakes = await FakeCluster.start(1);
   fakes.store(0).lead(1);
   fakes.store(0).onPutMany = never;

@@ -1,4 +1,4 @@
-import { describe, expect, setDefaultTimeout, test } from "bun:test";
+import { describe, expect, test } from "bun:test";
 import { NO_AUTHENTICATOR } from "../../src/auth/identity.ts";
 import { budgetMs } from "../../src/base/deadline.ts";
 import type { Cluster } from "../../src/client/cluster.ts";
@@ -9,8 +9,6 @@ import type { GetKey, KeyValue } from "../../src/net/wire/wire.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { FakeCluster, never } from "./fake-store.ts";
-
-setDefaultTimeout(300_000);
 
 /** Long enough for a busy machine. Tests that wait for a timeout use BRIEF_MS. */
 const PATIENT_MS = 20_000;

@@ -1,7 +1,6 @@
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect } from "bun:test";
+import { longTest } from "../long-test.ts";
 import { freePorts } from "./free-ports.ts";
-
-setDefaultTimeout(300_000);
 
 /** Without reservations, some of so many random ports would be the same. */
 const TIMES = 300;
@@ -15,7 +14,7 @@ const PROGRAM = `
   process.exit(0);
 `;
 
-test("no two tests get the same ports, also in different processes", async () => {
+longTest("no two tests get the same ports, also in different processes", async () => {
   const firsts: number[] = [];
   for (let n = 0; n < TIMES; n += 1) firsts.push(await freePorts(COUNT));
   const other = Bun.spawn([process.execPath, "-e", PROGRAM], { stdout: "pipe", stderr: "inherit" });

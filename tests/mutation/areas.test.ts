@@ -9,6 +9,11 @@ test("the core is judged by its quick tests and the scenarios, before its slow t
   expect(testFilesOf("src/engine/raft/log.ts", "slow tests")).toContain("tests/engine/raft/schedule.test.ts");
 });
 
+test("the long tests of a quick file judge with the slow tests", () => {
+  for (const kind of ["quick tests", "slow tests"] as const)
+    expect(testFilesOf("src/standby/kinship.ts", kind)).toContain("tests/standby/kinship.test.ts");
+});
+
 test.each([...AREA_NAMES])("each folder of the area %s has judges", (name) => {
   expect(sourcesOf(name)).not.toBeEmpty();
   for (const [source = ""] of Map.groupBy(sourcesOf(name), (path) => path.split("/")[2]).values())

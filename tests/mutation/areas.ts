@@ -1,4 +1,5 @@
 /** The parts of the source that can be mutated, and the test files that judge each. CI runs all of these files. */
+import { readFileSync } from "node:fs";
 
 /** All are patterns of paths. A scan finds nothing if its pattern has a slash within braces. */
 interface Area {
@@ -89,7 +90,8 @@ export function testFilesOf(source: string, kind: TestKind): readonly string[] {
   const patterns = AREAS[areaOf(source) ?? ""]?.tests ?? [];
   const files = patterns.flatMap((each) => filesOf(`tests/${each.replace("FOLDER", folder)}.test.ts`));
   if (files.length === 0) throw new Error(`no test judges ${source}`);
-  return files.filter((file) => SLOW.test(file) === (kind === "slow tests"));
+  if (kind === "quick tests") return files.filter((file) => !SLOW.test(file));
+  return files.filter((file) => SLOW.test(file) || readFileSync(file, "utf8").includes("longTest"));
 }
 
 function filesOf(pattern: string): readonly string[] {

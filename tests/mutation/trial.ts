@@ -11,7 +11,7 @@ const MAX_POLL_MS = 2000;
 const MAX_PAGES = 2 ** 19;
 /** The shortest timeouts of the product and of its tests. A test that fails sooner has not run into one. */
 const MIN_TIMEOUT_MS = 500;
-/** These save CPU time, as in the workers of `raftkv simulate` and in `make test`. */
+/** These save CPU time, as in the workers of `raftkv simulate`. */
 const SEED_TUNING = {
   MIMALLOC_ALLOW_THP: "1",
   MIMALLOC_PURGE_DELAY: "-1",
@@ -21,7 +21,7 @@ const TEST_TUNING = { BUN_JSC_thresholdForOptimizeAfterWarmUp: "10000", BUN_JSC_
 const PRELOAD = ["--no-orphans", "--preload", "./tests/mutation/loader.ts"];
 /** A test that is killed would leave its tmpfs mounted. The same tests run on a disk in memory. */
 const ALL_TESTS = "^(?!.*a small tmpfs)";
-const TEST_FLAGS = ["--bail", "--timeout=3600000"];
+const TEST_FLAGS = ["--bail", "--pass-with-no-tests"];
 
 export type JudgeKind = TestKind | "seeds";
 
@@ -91,6 +91,7 @@ export async function trial(
   const directory = mkdtempSync(join(tmpdir(), "raftkv-mutant-"));
   const env = {
     TMPDIR: directory,
+    TEST_TIMEOUT_MS: "3600000",
     PATH: Bun.env["PATH"],
     ...(areSeeds ? SEED_TUNING : TEST_TUNING),
     ...(kind === "slow tests" && { RAFTKV_LONG_TESTS: "1" }),

@@ -10,6 +10,7 @@ import { RpcServer, type Handlers } from "../../src/api/rpc-server.ts";
 import { LinkProxy } from "../chaos/link-proxy.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { FakeMember } from "../server/start/fake-member.ts";
+import { longTest } from "../long-test.ts";
 
 let port: number;
 /** Server 1 at its first and at its second address. */
@@ -70,7 +71,7 @@ test("M4: nothing is sent to a removed member, and replies to earlier requests s
   expect(await ask(1)).toBeNull();
 });
 
-test("E1: the deadline of a request is at least the election timeout", async () => {
+longTest("E1: the deadline of a request is at least the election timeout", async () => {
   before.delayReadIndexMs = 700;
   transport.close();
   transport = transportFor(300);
@@ -102,33 +103,36 @@ test("the deadline of entries grows with their size, so that a large one does no
   expect(largeMs).toBeGreaterThan(MAX_RAISED_REQUEST_BYTES / bytesPerMs);
 });
 
-test("R12: a request outlasts its timeout while the peer reads it, and ends when the peer is silent", async () => {
-  const peer = new RpcServer({ guard: { check() {} } });
-  peer.add("KeyValueStore", {
-    AppendEntries: () => Promise.resolve({ term: 7 }),
-  } as unknown as Handlers<"KeyValueStore">);
-  await before.close();
-  await peer.listen(["127.0.0.1"], port);
-  const proxy = await LinkProxy.to(port);
-  let silenceAt = Infinity;
-  let steps = 0;
-  const progressed = (): void => {
-    steps += 1;
-    if (steps === silenceAt) proxy.treat("forward", { kind: "hold" });
-  };
-  const client = new RpcClient("KeyValueStore", `127.0.0.1:${proxy.port}`, undefined, undefined, {
-    pace: { progressed, slow() {} },
-  });
-  const append = (): Promise<unknown> =>
-    client.call("AppendEntries", { clusterId: "c".repeat(150_000) }, 600);
-  proxy.treat("forward", { kind: "throttle", bytesPerSecond: 150_000 });
-  expect(await append()).toMatchObject({ term: 7 });
-  silenceAt = steps + 2;
-  await expect(append()).rejects.toThrow("no answer in time");
-  client.close();
-  await proxy.close();
-  await peer.close();
-});
+longTest(
+  "R12: a request outlasts its timeout while the peer reads it, and ends when the peer is silent",
+  async () => {
+    const peer = new RpcServer({ guard: { check() {} } });
+    peer.add("KeyValueStore", {
+      AppendEntries: () => Promise.resolve({ term: 7 }),
+    } as unknown as Handlers<"KeyValueStore">);
+    await before.close();
+    await peer.listen(["127.0.0.1"], port);
+    const proxy = await LinkProxy.to(port);
+    let silenceAt = Infinity;
+    let steps = 0;
+    const progressed = (): void => {
+      steps += 1;
+      if (steps === silenceAt) proxy.treat("forward", { kind: "hold" });
+    };
+    const client = new RpcClient("KeyValueStore", `127.0.0.1:${proxy.port}`, undefined, undefined, {
+      pace: { progressed, slow() {} },
+    });
+    const append = (): Promise<unknown> =>
+      client.call("AppendEntries", { clusterId: "c".repeat(150_000) }, 600);
+    proxy.treat("forward", { kind: "throttle", bytesPerSecond: 150_000 });
+    expect(await append()).toMatchObject({ term: 7 });
+    silenceAt = steps + 2;
+    await expect(append()).rejects.toThrow("no answer in time");
+    client.close();
+    await proxy.close();
+    await peer.close();
+  },
+);
 
 test("a peer that refuses the proof of the secret gets a new connection", async () => {
   const connections = new Set<unknown>();

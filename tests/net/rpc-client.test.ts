@@ -1,11 +1,10 @@
-import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { createConnection, createServer, type Server, type Socket } from "node:net";
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { FakeMember } from "../server/start/fake-member.ts";
-
-setDefaultTimeout(300_000);
+import { longTest } from "../long-test.ts";
 
 const closers: (() => unknown)[] = [];
 
@@ -58,7 +57,7 @@ test("F6: a connection on which nothing comes through is given up for a new one"
   expect(forwarder.pairs.length).toBeGreaterThan(1);
 });
 
-test("I4: a slow answer costs no connection as long as others come", async () => {
+longTest("I4: a slow answer costs no connection as long as others come", async () => {
   const port = await freePorts(2);
   const member = await FakeMember.start(port, { id: 7 });
   closers.push(() => member.close());

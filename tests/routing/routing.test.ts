@@ -7,6 +7,7 @@ import type { Writer } from "../../src/routing/pending-writes.ts";
 import { createRouting } from "../../src/routing/routing.ts";
 import { authCommand } from "../engine/kv/auth/auth-arbitrary.ts";
 import { NodeCluster } from "../engine/node/node-cluster.ts";
+import { longTest } from "../long-test.ts";
 
 type Fate = "delivered" | "replyLost" | "frozen";
 
@@ -59,17 +60,20 @@ async function start(snapshots = {}) {
   return { cluster, clock, forwards, net, write, ask, asked, versionAt, at };
 }
 
-test("the writes of a turn reach the leader in one message, and are applied at their member without a heartbeat", async () => {
-  const { cluster, clock, forwards, write, versionAt } = await start();
-  for (const round of ["a", "b", "c"]) {
-    const sinceMs = clock.nowMs();
-    const outcomes = await cluster.finish(Promise.all([1, 2, 3].map((n) => write(1, put(round + n)))));
-    expect(outcomes.map(({ kind }) => kind)).toEqual(["done", "done", "done"]);
-    expect(versionAt(1, `${round}3`)).toBe(1);
-    expect(clock.nowMs() - sinceMs).toBeLessThan(10);
-  }
-  expect(forwards.map(({ commands }) => commands.length)).toEqual([3, 3, 3]);
-});
+longTest(
+  "the writes of a turn reach the leader in one message, and are applied at their member without a heartbeat",
+  async () => {
+    const { cluster, clock, forwards, write, versionAt } = await start();
+    for (const round of ["a", "b", "c"]) {
+      const sinceMs = clock.nowMs();
+      const outcomes = await cluster.finish(Promise.all([1, 2, 3].map((n) => write(1, put(round + n)))));
+      expect(outcomes.map(({ kind }) => kind)).toEqual(["done", "done", "done"]);
+      expect(versionAt(1, `${round}3`)).toBe(1);
+      expect(clock.nowMs() - sinceMs).toBeLessThan(10);
+    }
+    expect(forwards.map(({ commands }) => commands.length)).toEqual([3, 3, 3]);
+  },
+);
 
 test.each([
   [5, [1]],
@@ -88,7 +92,7 @@ test.each([
 
 const ROUND_TRIP_MS = 40;
 
-test.each([
+longTest.each([
   ["write", 0, 1],
   ["write", 1, 2],
   ["read", 0, 1],
@@ -255,7 +259,7 @@ test("C1: a leader that is deposed gets its own writes into the next leader's lo
   expect(versionAt(0, "k")).toBe(1);
 });
 
-test("C1: a write that a snapshot has skipped gets its remembered answer", async () => {
+longTest("C1: a write that a snapshot has skipped gets its remembered answer", async () => {
   const { cluster, forwards, write, versionAt } = await start({ entries: 5, keepEntries: 0 });
   cluster.intercept = (_, to, request) =>
     to === 1 && request.kind === "appendEntries" && request.entries.length > 0 ? null : request;
@@ -291,7 +295,7 @@ test("C8: after a doubt, a refusal is an unknown outcome", async () => {
   });
 });
 
-test("C2: without a leader, a write that was never sent is not in doubt", async () => {
+longTest("C2: without a leader, a write that was never sent is not in doubt", async () => {
   const { cluster, write } = await start();
   cluster.isolate(1);
   await cluster.until(() => cluster.node(1).status().leaderId === null);

@@ -72,7 +72,7 @@ test("what would be lost, ignored or compared wrongly is refused", async () => {
   expect(await Promise.all(mistakes.map(codeOf))).toEqual(mistakes.map(() => "invalidArgument"));
 });
 
-test("a list has one revision, and concurrent updates all count", async () => {
+longTest("a list has one revision, and concurrent updates all count", async () => {
   await kv.transaction({ success: numbers(100).map((at) => ({ put: `l/${at}`, value: "" })) });
   let count = 0;
   for await (const _ of kv.list({ prefix: "l/" })) if (count++ === 0) await kv.delete({ prefix: "l/" });
@@ -171,7 +171,7 @@ test("the error of another call, as the reason of a signal, only aborts", async 
   expect((await watch.next()).done).toBe(true);
 });
 
-test("a revocation without an answer has an unknown outcome", async () => {
+longTest("a revocation without an answer has an unknown outcome", async () => {
   using proxy = await startProxy(String(cluster.endpoints[0]));
   await using client = await connect({ endpoints: [proxy.address], timeoutMs });
   const lease = await client.lease({ ttl: 600 });
@@ -186,7 +186,7 @@ test("a revocation without an answer has an unknown outcome", async () => {
   expect(await codeOf(lease.revoke({ signal: lease.signal }))).toBe("leaseExpired");
 });
 
-test("withLock reports a lock that is lost after the caller's signal", async () => {
+longTest("withLock reports a lock that is lost after the caller's signal", async () => {
   const client = await connect({ endpoints: cluster.endpoints, timeoutMs });
   const stop = new AbortController();
   const work = async () => {

@@ -1,12 +1,10 @@
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import { startCluster } from "../../src/sdk/testing/index.ts";
 import { temporaryDirectory } from "../cli/temporary-directory.ts";
 import { EXECUTABLE as executable } from "../harness/programs.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
-
-setDefaultTimeout(300_000);
 
 /** Returns the revision of a put. */
 async function put(endpoint: string | undefined): Promise<string> {
@@ -15,7 +13,7 @@ async function put(endpoint: string | undefined): Promise<string> {
   return ((await response.json()) as { header: { revision: string } }).header.revision;
 }
 
-test("a new cluster is empty, accepts writes, and keeps them over a restart", async () => {
+longTest("a new cluster is empty, accepts writes, and keeps them over a restart", async () => {
   await using cluster = await startCluster({ members: 1, executable });
   expect(await put(cluster.endpoints[0])).toBe("2");
   expect(await cluster.killLeader()).toBe(0);

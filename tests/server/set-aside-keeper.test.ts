@@ -1,10 +1,11 @@
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { TIGHT_BYTES } from "../../src/engine/node/upkeep/disk-policy.ts";
 import { RETIRED_MARK } from "../../src/engine/storage/server-files.ts";
 import { DATA_DIRECTORY } from "../../src/sim/lifecycle/drive.ts";
+import { longTest } from "../long-test.ts";
 import { atSite } from "./recording/simulated-site.ts";
 
-test("P15: set-aside files stay on a small disk until their space is needed", () =>
+longTest("P15: set-aside files stay on a small disk until their space is needed", () =>
   atSite(1, async (site) => {
     const [member] = site.machines;
     const { disk, volume } = member.drive;
@@ -19,4 +20,5 @@ test("P15: set-aside files stay on a small disk until their space is needed", ()
     expect(hasSetAside()).toBe(true);
     disk.capacityBytes = disk.usedBytes;
     expect(await site.until(() => !hasSetAside(), 30_000)).toBe(true);
-  }));
+  }),
+);

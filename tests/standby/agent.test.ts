@@ -8,6 +8,7 @@ import { align } from "../../src/standby/alignment.ts";
 import { reload } from "../../src/standby/loading.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
+import { longTest } from "../long-test.ts";
 import { after, ask, change } from "./histories.ts";
 import {
   following,
@@ -29,7 +30,7 @@ function hasUser(pair: SitePair, name: string): boolean {
   return standbyState(pair).auth.users.has(name);
 }
 
-test("a standby gets the users of a rolled-back source before its revisions", () =>
+longTest("a standby gets the users of a rolled-back source before its revisions", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
     const rollBack = prepareRollback(pair);
@@ -47,9 +48,10 @@ test("a standby gets the users of a rolled-back source before its revisions", ()
     }));
     await source.require("the next revision", () => standbyState(pair).revision > revision);
     expect([hasUser(pair, "former"), hasUser(pair, "present")]).toEqual([false, true]);
-  }));
+  }),
+);
 
-test("Y4: a standby without keys keeps its users when the source comes back empty", () =>
+longTest("Y4: a standby without keys keeps its users when the source comes back empty", () =>
   atSite(1, async (source) => {
     const pair = new SitePair(source, { done: 0, unknown: 0, failed: 0 });
     await Promise.all([source.create(), pair.standby.create()]);
@@ -67,9 +69,10 @@ test("Y4: a standby without keys keeps its users when the source comes back empt
     await source.sleep(8000);
     expect(hasUser(pair, "kept")).toBeTrue();
     expect(pair.witness.notes?.fault).toContain("the source has come back empty");
-  }));
+  }),
+);
 
-test("Y4: an older copy that SOURCE names beside the members does not replace the standby", () =>
+longTest("Y4: an older copy that SOURCE names beside the members does not replace the standby", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
     const rollBack = prepareRollback(pair);
@@ -88,7 +91,8 @@ test("Y4: an older copy that SOURCE names beside the members does not replace th
     );
     expect(pair.witness.loads).toBe(loads);
     expect(pair.witness.notes?.fault).toContain("another history than before");
-  }));
+  }),
+);
 
 test("a standby that was held during a takeover reports the fence again", () =>
   after({ common: "a=1" }, async (pair) => {
@@ -142,7 +146,7 @@ test.each([
   }),
 );
 
-test("before its first claim, an agent waits for the source until its timeout", () =>
+longTest("before its first claim, an agent waits for the source until its timeout", () =>
   atSite(1, async (source) => {
     const pair = new SitePair(source, { done: 0, unknown: 0, failed: 0 });
     await Promise.all([source.create(), pair.standby.create()]);
@@ -152,4 +156,5 @@ test("before its first claim, an agent waits for the source until its timeout", 
     await source.sleep(10_000);
     for (const machine of source.machines) machine.start();
     expect(await patient).toBeTrue();
-  }));
+  }),
+);

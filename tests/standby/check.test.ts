@@ -1,10 +1,11 @@
 /** What `raftkv check` gets from the members of a standby, in virtual time. */
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { compareAt } from "../../src/client/health/member-calls.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
+import { longTest } from "../long-test.ts";
 import { following } from "./simulated-pair.ts";
 
-test("D6: the members of a standby are compared, but not one without a leader", () =>
+longTest("D6: the members of a standby are compared, but not one without a leader", () =>
   atSite(1, async (source) => {
     const { standby } = await following(source);
     const states = async () => {
@@ -22,4 +23,5 @@ test("D6: the members of a standby are compared, but not one without a leader", 
     expect(await states()).toEqual(["equal", "equal", "equal"]);
     for (const machine of standby.machines.slice(1)) machine.kill();
     expect(await states()).toEqual(["unknown"]);
-  }));
+  }),
+);

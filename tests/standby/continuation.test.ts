@@ -1,6 +1,7 @@
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import type { Connected } from "../../src/standby/claim.ts";
 import { continuationOf } from "../../src/standby/continuation.ts";
+import { longTest } from "../long-test.ts";
 import { after, ask, puts, type History } from "./histories.ts";
 
 /** More keys than the first page of a comparison has, in one revision. */
@@ -21,7 +22,7 @@ function failReads({ source }: Connected, ofPages: boolean): void {
     "range_end" in asked === ofPages ? Promise.reject(source.failure("down")) : read(asked);
 }
 
-test.each<[string, History, string, ((connected: Connected) => void) | null]>([
+longTest.each<[string, History, string, ((connected: Connected) => void) | null]>([
   ["the same history", { common: "a=1 b=1 -a" }, "continued", null],
   ["no changes at all", { common: "" }, "continued", null],
   ["later changes", { common: puts("a", 70), later: "a69=2 -a68" }, "continued", null],

@@ -1,13 +1,14 @@
 import { expect, test } from "bun:test";
 import { kinshipOf } from "../../src/standby/kinship.ts";
 import { SourceSnapshot } from "../../src/standby/snapshot.ts";
+import { longTest } from "../long-test.ts";
 import { after, ask, puts, type History } from "./histories.ts";
 
 /** More keys than are sampled, in three revisions. */
 const MANY = ["k", "l", "m"].map((prefix) => puts(prefix, 100).replaceAll(" ", ",")).join(" ");
 const QUEUE = "a=1 -a b=1 -b c=1";
 
-test.each<[string, boolean, History]>([
+longTest.each<[string, boolean, History]>([
   ["has kept a key", true, { common: "a=1 b=1", later: "-b c=1" }],
   ["has overwritten its only key in each revision", true, { common: "a=1", later: "a=2 a=3" }],
   ["has created a key again", true, { common: "a=1 b=1", later: "-b b=1" }],

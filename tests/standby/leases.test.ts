@@ -1,13 +1,14 @@
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { grant } from "../../src/sim/world/clients/etcd-messages.ts";
 import { Claim } from "../../src/standby/claim.ts";
 import { correctLeases, forgetInTurn } from "../../src/standby/leases.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
+import { longTest } from "../long-test.ts";
 import { following, run } from "./simulated-pair.ts";
 
-test("a remembered TTL does not replace that of a lease whose id was granted again", () =>
+longTest("a remembered TTL does not replace that of a lease whose id was granted again", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
     await source.call(source.machines[0], grant(1n, 900));
@@ -21,9 +22,10 @@ test("a remembered TTL does not replace that of a lease whose id was granted aga
       await correctLeases(link, claim, remembered);
     });
     expect([hasSucceeded, remembered.get(1n), pair.witness.areEqual]).toEqual([true, 900, true]);
-  }));
+  }),
+);
 
-test("Y6: the TTLs of 50,000 leases are asked for in turn, at most 100 in a second", () => {
+longTest("Y6: the TTLs of 50,000 leases are asked for in turn, at most 100 in a second", () => {
   const known = new Map(
     Array.from({ length: 50_000 }, (_, at) => [0x694d_0000_0000_0000n + BigInt(at), 600]),
   );

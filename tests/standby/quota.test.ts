@@ -1,11 +1,12 @@
 /** A standby with a storage quota, in virtual time. */
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { defaultConfig, type Config } from "../../src/base/config/config.ts";
 import type { Site } from "../../src/sim/lifecycle/site.ts";
 import type { SitePair } from "../../src/sim/standby/site-pair.ts";
 import { compact, request, type EtcdRequest } from "../../src/sim/world/clients/etcd-messages.ts";
 import { reload } from "../../src/standby/loading.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
+import { longTest } from "../long-test.ts";
 import { following, refusalOf, standbyState } from "./simulated-pair.ts";
 
 const QUOTA = 10_000;
@@ -47,7 +48,7 @@ async function fullStandby(source: Site): Promise<SitePair> {
   return pair;
 }
 
-test.each([null, { mode: "revision", revisions: 1000 }] as const)(
+longTest.each([null, { mode: "revision", revisions: 1000 }] as const)(
   "I7: the history of a standby gives way to its quota, with the retention %j",
   (retention) =>
     atSite(1, async (source) => {
@@ -64,7 +65,7 @@ test.each([null, { mode: "revision", revisions: 1000 }] as const)(
     }),
 );
 
-test("each member of a standby accepts a compaction", () =>
+longTest("each member of a standby accepts a compaction", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
     const { standby, witness } = pair;
@@ -76,9 +77,10 @@ test("each member of a standby accepts a compaction", () =>
       expect(await standby.call(machine, compact(2))).toContain("has been compacted");
       expect(await standby.call(machine, compact(99))).toContain("future revision");
     }
-  }));
+  }),
+);
 
-test("a standby whose keys exceed the quota takes no snapshots, and goes on with a larger quota", () =>
+longTest("a standby whose keys exceed the quota takes no snapshots, and goes on with a larger quota", () =>
   atSite(1, async (source) => {
     const pair = await fullStandby(source);
     const snapshots = pair.witness.notes?.cost?.snapshots ?? NaN;
@@ -88,9 +90,10 @@ test("a standby whose keys exceed the quota takes no snapshots, and goes on with
     await setQuota(pair, 2 * QUOTA);
     await pair.catchUp();
     expect(standbyState(pair).clusterInfo.alarms).toEqual([]);
-  }));
+  }),
+);
 
-test("a full standby reloads a source that has shrunk, although its history exceeds the quota", () =>
+longTest("a full standby reloads a source that has shrunk, although its history exceeds the quota", () =>
   atSite(1, async (source) => {
     const pair = await fullStandby(source);
     await send(source, request("KV/DeleteRange", [1, "H"], [2, "Z"]));
@@ -99,9 +102,10 @@ test("a full standby reloads a source that has shrunk, although its history exce
     await pair.catchUp();
     expect(standbyState(pair).clusterInfo.alarms).toEqual([]);
     expect(standbyState(pair).store.byteLength).toBeLessThan(QUOTA);
-  }));
+  }),
+);
 
-test("a load after a missed compaction needs no quota for the keys that it replaces", () =>
+longTest("a load after a missed compaction needs no quota for the keys that it replaces", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
     await setQuota(pair, QUOTA);
@@ -112,4 +116,5 @@ test("a load after a missed compaction needs no quota for the keys that it repla
     await send(source, compact(standbyState(pair).revision + 2));
     await pair.catchUp();
     expect([standbyState(pair).clusterInfo.alarms, pair.witness.loads]).toEqual([[], 2]);
-  }));
+  }),
+);

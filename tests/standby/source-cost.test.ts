@@ -17,6 +17,7 @@ import { Budget } from "../../src/standby/calling/budget.ts";
 import type { FollowParts } from "../../src/standby/parts.ts";
 import { connectSource } from "../../src/standby/source.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
+import { longTest } from "../long-test.ts";
 import { following, replaceAgent, run, standbyState } from "./simulated-pair.ts";
 
 const ALLOWANCE = { readBytesPerSecond: 1e6, maxRestMs: 3_600_000, backlogBytes: 20_000 };
@@ -53,7 +54,7 @@ async function behind(source: Site, revisions: number): Promise<SitePair> {
   return pair;
 }
 
-test.each([
+longTest.each([
   [2, 0],
   [40, 1],
 ])(
@@ -71,7 +72,7 @@ test.each([
     }),
 );
 
-test("an agent asks for no snapshot until it has disk space for one", () =>
+longTest("an agent asks for no snapshot until it has disk space for one", () =>
   atSite(1, async (source) => {
     const pair = await behind(source, 40);
     const { snapshots } = costOf(pair);
@@ -84,9 +85,10 @@ test("an agent asks for no snapshot until it has disk space for one", () =>
     expect([costOf(pair).snapshots, pair.witness.notes?.fault]).toEqual([snapshots, "no disk space"]);
     freeBytes = Infinity;
     await source.require("the standby catches up", () => pair.witness.areEqual);
-  }));
+  }),
+);
 
-test("a snapshot is used even if the watch fails during its download", () =>
+longTest("a snapshot is used even if the watch fails during its download", () =>
   atSite(1, async (source) => {
     const pair = await behind(source, 40);
     const { revision } = standbyState(pair);
@@ -98,9 +100,10 @@ test("a snapshot is used even if the watch fails during its download", () =>
     }));
     await source.until(() => standbyState(pair).revision >= revision + 60);
     expect(standbyState(pair).revision).toBe(revision + 60);
-  }));
+  }),
+);
 
-test("a new agent does not ask for all TTLs again", () =>
+longTest("a new agent does not ask for all TTLs again", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
     await Promise.all(
@@ -112,9 +115,10 @@ test("a new agent does not ask for all TTLs again", () =>
     await startAgent(pair, () => ({ compareEveryMs: 300_000 }));
     await source.sleep(8000);
     expect(costOf(pair).calls - calls).toBeWithin(10, 200);
-  }));
+  }),
+);
 
-test.each<Partial<Limit>>([
+longTest.each<Partial<Limit>>([
   { name: "app/", readBytesPerSecond: 5000 },
   { name: "", readBytesPerSecond: 5000 },
   { name: "", readsPerSecond: 3 },

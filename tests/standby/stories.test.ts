@@ -1,5 +1,5 @@
 /** Orders of faults that a random run hardly finds, in virtual time. */
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { RaftKvError } from "../../src/base/errors.ts";
 import { grant, nested, request } from "../../src/sim/world/clients/etcd-messages.ts";
 import { connectSource } from "../../src/standby/source.ts";
@@ -7,6 +7,7 @@ import { StandbyClient } from "../../src/standby/standby-client.ts";
 import { abortTakeover } from "../../src/standby/takeover/exits.ts";
 import { fenceOf, setFence } from "../../src/standby/calling/fence.ts";
 import { atSite } from "../server/recording/simulated-site.ts";
+import { longTest } from "../long-test.ts";
 import {
   following,
   interruptTakeover,
@@ -17,7 +18,7 @@ import {
   takeOver,
 } from "./simulated-pair.ts";
 
-test.each([1, 2, 3, 4])(
+longTest.each([1, 2, 3, 4])(
   "Y5: an agent that has seen a lifted fence gets ahead of a takeover when the standby returns (seed %d)",
   (seed) =>
     atSite(seed, async (source) => {
@@ -43,23 +44,26 @@ test.each([1, 2, 3, 4])(
     }),
 );
 
-test("Y5: a takeover does not open a standby whose agent has seen other users, and could not copy them", () =>
-  atSite(1, async (source) => {
-    const pair = await following(source);
-    await pair.endAgents();
-    await interruptTakeover(pair);
-    await source.call(source.machines[0], request("Auth/UserAdd", [1, "late"], nested(3, [1, 1])));
-    const warnings = await replaceAgent(pair, (parts) => ({
-      ...parts,
-      createScratch: () => Promise.reject(new RaftKvError("io", "the disk is full")),
-    }));
-    await source.require("the agent fails", () => warnings.length > 0);
-    for (const machine of source.machines) machine.kill();
-    await source.sleep(5000);
-    expect(await run(pair, takeOver)).toBeFalse();
-  }));
+longTest(
+  "Y5: a takeover does not open a standby whose agent has seen other users, and could not copy them",
+  () =>
+    atSite(1, async (source) => {
+      const pair = await following(source);
+      await pair.endAgents();
+      await interruptTakeover(pair);
+      await source.call(source.machines[0], request("Auth/UserAdd", [1, "late"], nested(3, [1, 1])));
+      const warnings = await replaceAgent(pair, (parts) => ({
+        ...parts,
+        createScratch: () => Promise.reject(new RaftKvError("io", "the disk is full")),
+      }));
+      await source.require("the agent fails", () => warnings.length > 0);
+      for (const machine of source.machines) machine.kill();
+      await source.sleep(5000);
+      expect(await run(pair, takeOver)).toBeFalse();
+    }),
+);
 
-test("Y5: a takeover does not open a standby after a declined plan has seen other users", () =>
+longTest("Y5: a takeover does not open a standby after a declined plan has seen other users", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
     await pair.endAgents();
@@ -70,9 +74,10 @@ test("Y5: a takeover does not open a standby after a declined plan has seen othe
     await source.sleep(5000);
     const refusal = await refusalOf(pair, takeOver);
     expect(refusal).toContain("may lack the last changes, so start the source again");
-  }));
+  }),
+);
 
-test("an abort does not promise writes of a source that has no space", () =>
+longTest("an abort does not promise writes of a source that has no space", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
     await interruptTakeover(pair);
@@ -80,9 +85,10 @@ test("an abort does not promise writes of a source that has no space", () =>
     let outcome = "";
     await run(pair, async (parts) => void (outcome = await abortTakeover(parts, new StandbyClient(parts))));
     expect(outcome).toBe("The fence is lifted, but the source has the alarm NOSPACE, and refuses new data.");
-  }));
+  }),
+);
 
-test("an agent says once that it has too many leases to ask for every TTL", () =>
+longTest("an agent says once that it has too many leases to ask for every TTL", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
     const lines: string[] = [];
@@ -95,4 +101,5 @@ test("an agent says once that it has too many leases to ask for every TTL", () =
     await Promise.all(ids.map((id) => source.call(source.machines[0], grant(id, 600))));
     await source.sleep(10_000);
     expect(lines.filter((text) => text.includes("more than 100 leases"))).toHaveLength(1);
-  }));
+  }),
+);

@@ -1,5 +1,6 @@
 /** Bun's reports give no reason for a skipped test, so the reason is a label at the end of the test's name. */
 
+/** `make test-long` selects its tests by this label. */
 export const LONG_LABEL = "[long]";
 const NEED_LABEL = / \[(needs [^\]]+)\]/;
 

@@ -6,23 +6,20 @@ import type { Tool } from "./tools.ts";
 
 export const LONG_REPORT = `${REPORTS}/long.xml`;
 
-const BUN_TEST = "bun test --timeout 1800000";
+const BUN_TEST = "RAFTKV_LONG_TESTS=1 TEST_TIMEOUT_MS=1800000 bun test";
 const NETWORKS: readonly Tool[] = ["root", "ip", "nft"];
 const KUBERNETES: readonly Tool[] = [...NETWORKS, "go", "curl", "kube-apiserver", "kubectl"];
 
 const testsWith = (pattern: string): string => `$(grep -rlE --include='*.test.ts' '${pattern}' tests)`;
 
-/** The functions that declare long tests. The long tier loads only the files that name one. */
-export const LONG_DECLARERS = "longTest|testSeeds|browserTests|withEachServer";
-
+/** Loads every test file, so that no long test can be left out. Each worker loads and compiles the sources only once. */
 export const LONG_TESTS: Part = {
   name: "tests",
-  minutes: 6,
+  minutes: 15,
   command: [
-    "RAFTKV_LONG_TESTS=1 bun test --parallel=3 --timeout 600000",
+    "RAFTKV_LONG_TESTS=1 TEST_TIMEOUT_MS=600000 bun test --parallel=4 --no-isolate --dots",
     `--reporter=junit --reporter-outfile=${LONG_REPORT}`,
     `--test-name-pattern '${RegExp.escape(LONG_LABEL)}'`,
-    testsWith(LONG_DECLARERS),
   ].join(" "),
   tools: [...NETWORKS, "chromium", "go", "helm", "openssl", "promtool", "strace"],
 };
@@ -87,7 +84,7 @@ const COMPATIBILITY: readonly Part[] = [
   {
     name: "conformance/standby",
     minutes: 15,
-    command: `RAFTKV_LONG_TESTS=1 RAFTKV_ALL_ETCDS=1 ${BUN_TEST} tests/standby/etcd`,
+    command: `RAFTKV_ALL_ETCDS=1 ${BUN_TEST} tests/standby/etcd`,
     tools: ["go"],
   },
   { name: "differ/calls", minutes: 20, command: "make differ ARGS='-for 20m'", tools: ["go"] },

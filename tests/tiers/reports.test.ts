@@ -18,6 +18,7 @@ import { longTest } from ${JSON.stringify(`${import.meta.dir}/../long-test.ts`)}
 import { needs } from ${JSON.stringify(`${import.meta.dir}/../needs.ts`)};
 needs("air", true).test("quick", () => {});
 longTest.each([1, 2])("slow %d", () => {});
+needs("a sun", false).longTest.each([1])("day %d", () => {});
 needs("a moon", false).describe("tides", () => test("high", () => {}));
 `;
 
@@ -43,7 +44,7 @@ test("a runner that failed without a failed test, or reported no test, counts as
     expect(await summaryOf(xml, 0)).toContain("0 passed, 1 failed, 0 skipped");
 });
 
-test("a skipped test is a failure in CI, unless the other tier has run it", async () => {
+test("long tests are not skipped in the quick tier, and a test that neither tier has run fails CI", async () => {
   await using directory = await temporaryDirectory();
   await Bun.write(`${directory.path}/a.test.ts`, TEST_FILE);
   const run = async (RAFTKV_LONG_TESTS: string) => {
@@ -54,15 +55,23 @@ test("a skipped test is a failure in CI, unless the other tier has run it", asyn
     return readReport(`${directory.path}/a.xml`, 0);
   };
   const quick = await run("");
-  expect(summaryLines(quick)).toEqual([
-    "skipped 2: runs in make test-long",
-    "skipped 1: needs a moon",
-    "1 passed, 0 failed, 3 skipped",
-  ]);
-  const long = (await run("1")).filter(({ name }) => name.includes("slow 1"));
+  expect(summaryLines(quick)).toEqual(["skipped 1: needs a moon", "1 passed, 0 failed, 1 skipped"]);
+  const long = (await run("1")).filter(({ name }) => name.includes("[long]"));
   expect(summaryLines(withoutSkips([...quick, ...long]))).toEqual([
-    "failed: a.test.ts: slow 2 [long] (skipped: runs in make test-long)",
     "failed: a.test.ts: tides: high (skipped: needs a moon)",
-    "2 passed, 2 failed, 0 skipped",
+    "failed: a.test.ts: day 1 [long] (skipped: needs a sun)",
+    "3 passed, 2 failed, 0 skipped",
   ]);
-}, 60_000);
+});
+
+test("the timeout of timeout.ts applies to every file of a run", async () => {
+  await using directory = await temporaryDirectory();
+  for (const name of ["a", "b"])
+    await Bun.write(`${directory.path}/${name}.test.ts`, 'test("hangs", () => new Promise(() => {}));');
+  const { stderr } = await Bun.$`${process.execPath} test --preload ${import.meta.dir}/../timeout.ts`
+    .cwd(directory.path)
+    .env({ TEST_TIMEOUT_MS: "7" })
+    .nothrow()
+    .quiet();
+  expect(stderr.toString().match(/timed out after 7ms/g)).toHaveLength(2);
+});

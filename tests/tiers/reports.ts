@@ -1,13 +1,12 @@
 /** Reads the JUnit reports of Bun and pytest. */
 import { existsSync, readFileSync } from "node:fs";
-import { LONG_LABEL, needIn, withoutNeed } from "./labels.ts";
+import { needIn, withoutNeed } from "./labels.ts";
 
 export type TestResult = { readonly name: string } & (
   | { readonly outcome: "passed" | "failed"; readonly message?: string }
   | { readonly outcome: "skipped"; readonly reason: string }
 );
 
-const IS_LONG = "runs in make test-long";
 const MAX_MESSAGE_LENGTH = 600;
 
 /** Matches a test case with its children. Attribute values may contain ">". */
@@ -33,11 +32,10 @@ function resultOf(attributes: string, children: string): TestResult {
   const name = ["file", "classname", "name"].flatMap((key) => attribute(attributes, key) || []).join(": ");
   if (/<(failure|error)\b/.test(children)) return { name, outcome: "failed", message: failureIn(children) };
   if (!/<skipped\b/.test(children)) return { name, outcome: "passed" };
-  const labelled = needIn(name) ?? (name.includes(LONG_LABEL) ? IS_LONG : null);
   return {
     name: withoutNeed(name),
     outcome: "skipped",
-    reason: labelled ?? attribute(children, "message") ?? "no reason is given",
+    reason: needIn(name) ?? attribute(children, "message") ?? "no reason is given",
   };
 }
 

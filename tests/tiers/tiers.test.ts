@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { existsSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { TESTS as TORTURE_TESTS } from "../torture/all-tests.ts";
-import { LONG_DECLARERS, LONG_PARTS, SOAK_PARTS } from "./parts.ts";
+import { LONG_PARTS, SOAK_PARTS } from "./parts.ts";
 import { unreached, withRecipes } from "./reach.ts";
 
 const ROOT = join(import.meta.dir, "../..");
@@ -54,17 +54,7 @@ test("the files that the tiers name exist", () => {
   expect(named.filter((path) => !existsSync(join(ROOT, path)))).toEqual([]);
 });
 
-test("tests are skipped only through longTest and needs, which give the reason", () => {
+test("tests are skipped only through needs, which gives the reason", () => {
   const skipping = /\b(test|it|describe)\.(skip|skipIf|if|todo|todoIf|only)\b/;
-  expect(PATHS.filter((path) => skipping.test(read(path)))).toEqual(["tests/long-test.ts", "tests/needs.ts"]);
-});
-
-test("the long tier knows each function that declares long tests for another file", () => {
-  const declaring = new RegExp(`\\b(${LONG_DECLARERS})\\b`);
-  const exporting = new RegExp(`export (function|const) (${LONG_DECLARERS})\\b`);
-  const unknown = PATHS.filter(
-    (path) => !/\.(test|bench)\.ts$/.test(path) && declaring.test(read(path)) && !exporting.test(read(path)),
-  );
-  // The users of needs.ts call its `longTest` by that name.
-  expect(unknown, "add the function to LONG_DECLARERS").toEqual(["tests/needs.ts", "tests/tiers/parts.ts"]);
+  expect(PATHS.filter((path) => skipping.test(read(path)))).toEqual(["tests/needs.ts"]);
 });

@@ -1,5 +1,5 @@
 /** A few rounds of tests that `make torture` runs hundreds of times. */
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect } from "bun:test";
 import { truncate } from "node:fs/promises";
 import { join } from "node:path";
 import { Random } from "../../src/base/random.ts";
@@ -17,11 +17,9 @@ import { CAN_MOUNT } from "../harness/small-disk.ts";
 import { longTest } from "../long-test.ts";
 import { needs } from "../needs.ts";
 
-setDefaultTimeout(300_000);
-
 const SERVERS = [0, 1, 2] as const;
 
-test("P1, P8, S2: all servers are killed under load, and no acknowledged write is lost", async () => {
+longTest("P1, P8, S2: all servers are killed under load, and no acknowledged write is lost", async () => {
   expect(await killAll(1, new Random(1))).toMatchObject({ rounds: 1, errors: [] });
 });
 
@@ -36,14 +34,14 @@ longTest("P3, P4, P7: a server with a damaged file rebuilds it, and catches up",
   expect(await damageFiles(3, new Random(3))).toMatchObject({ rounds: 3, errors: [] });
 });
 
-needs("the right to mount", CAN_MOUNT).test(
+needs("the right to mount", CAN_MOUNT).longTest(
   "P6: servers with full disks refuse puts, serve reads, and recover",
   async () => {
     expect(await fillDisks(1, new Random(4))).toMatchObject({ rounds: 1, errors: [] });
   },
 );
 
-test("P3: a server whose log has lost its last records gets them again", async () => {
+longTest("P3: a server whose log has lost its last records gets them again", async () => {
   await using cluster = await Deployment.create({ settings: PATIENT });
   await cluster.startFrontend();
   await cluster.startRaft(SERVERS.length);

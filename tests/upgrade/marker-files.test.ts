@@ -2,7 +2,7 @@
  * This build gives each marker file of release 0.5 its meaning. The release writes the directories during the test, because a member
  * treats unpacked files as a copy (P20), and an upgrade has the originals. The other members keep running 0.5.
  */
-import { afterAll, expect, setDefaultTimeout } from "bun:test";
+import { afterAll, expect } from "bun:test";
 import { existsSync, readFileSync } from "node:fs";
 import { mkdir, rename, rm, symlink } from "node:fs/promises";
 import { $ } from "bun";
@@ -13,8 +13,6 @@ import type { LaunchOptions } from "../harness/layout.ts";
 import { earlierRelease, EXECUTABLE } from "../harness/programs.ts";
 import { waitFor } from "../harness/waiting.ts";
 import { longTest } from "../long-test.ts";
-
-setDefaultTimeout(300_000);
 
 const ROOT = `${import.meta.dir}/../..`;
 const RELEASE = "95f98a20";

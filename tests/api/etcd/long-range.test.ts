@@ -12,6 +12,7 @@ import { responseInSteps } from "../../../src/api/etcd/long-result.ts";
 import { EVERY_KEY } from "../../engine/kv/command-arbitrary.ts";
 import { listOf, paceOf } from "../../engine/kv/stores.ts";
 import { CallRecord } from "../../../src/net/grpc/server/call-record.ts";
+import { longTest } from "../../long-test.ts";
 
 const HEADER = Buffer.from("header");
 
@@ -52,7 +53,7 @@ test("a result is short up to exactly the size of its encoding", () => {
   }
 });
 
-test.each([
+longTest.each([
   ["many short results", transactionOf(...SHORT_RESULTS, resultOf(40, 10), ...SHORT_RESULTS)],
   ["no key", resultOf(0, 0)],
   ["few keys", resultOf(20, 10)],

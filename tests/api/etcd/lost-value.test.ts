@@ -29,6 +29,7 @@ import { put } from "../../engine/node/node-cluster.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 import { FakeCluster } from "../../frontend/fake-store.ts";
 import { EVERY_RIGHT } from "../every-right.ts";
+import { longTest } from "../../long-test.ts";
 
 const NAMES_KEY = /^15 the value of key "k9" .* no member has a copy/;
 const LOST_BYTES = 20_000;
@@ -164,7 +165,7 @@ describe.each(["member", "frontend"])("G6: at a %s", (target) => {
   });
   afterEach(() => cleanup.disposeAsync());
 
-  test.each<[string, () => Promise<unknown>]>([
+  longTest.each<[string, () => Promise<unknown>]>([
     ["Range of one key", () => api.call("KV/Range", prefix("k9"))],
     ["Range", () => api.call("KV/Range", prefix("k"))],
     ["RangeStream", () => api.rangeStream(prefix("k"))],
@@ -188,7 +189,7 @@ describe.each(["member", "frontend"])("G6: at a %s", (target) => {
   });
 
   if (target === "frontend") {
-    test.each([
+    longTest.each([
       ["range", '15,"message":"'],
       ["deleterange", '14,"message":"the write has taken effect, but '],
     ])("a JSON %s that has begun names the key, and stays an incomplete transfer", async (path, error) => {

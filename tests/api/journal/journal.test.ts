@@ -14,6 +14,7 @@ import { droppedWarnings, journalService } from "../../../src/api/journal/journa
 import { Journal, MAX_JOURNAL_BYTES } from "../../../src/api/journal/journal.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { encodeTextRecord } from "../../../src/engine/storage/text-record.ts";
+import { longTest } from "../../long-test.ts";
 
 // No timer fires, so `close` waits for the disk however slow it is.
 const clock = { nowMs: () => 0, setTimer: () => ({ cancel() {} }), defer() {} };
@@ -34,7 +35,7 @@ const add = (text: string) =>
   run((journal) => journal.record({ kind: "userChanged", text, user: "root", address: "10.0.0.7" }));
 const texts = ({ events }: Journal) => events.map(({ text }) => text);
 
-test("a flood displaces only its own kind, says so, and keeps the file bounded", async () => {
+longTest("a flood displaces only its own kind, says so, and keeps the file bounded", async () => {
   await add("rare");
   for (let round = 0; round < 3; round++) {
     await run((journal) => {

@@ -16,6 +16,7 @@ import { LimitTally } from "../../../src/api/limits/limit-tally.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import { VirtualClock } from "../../engine/node/virtual-clock.ts";
 import { METHODS, RPC } from "../../../src/net/methods.ts";
+import { longTest } from "../../long-test.ts";
 
 const PUT = "/etcdserverpb.KV/Put";
 const TXN = "/etcdserverpb.KV/Txn";
@@ -63,7 +64,7 @@ async function gated() {
   return { clock, rates, gate, warnings, send, untilWaiting, [Symbol.dispose]: () => client.close() };
 }
 
-test("Q3: a call passes more waiting ones of its connection than there is room for", async () => {
+longTest("Q3: a call passes more waiting ones of its connection than there is room for", async () => {
   using port = await gated();
   const flood = Array.from({ length: 100 }, () => port.send(PUT, putOf("/a/k", 100_000)));
   await port.untilWaiting(100);
@@ -100,20 +101,23 @@ test.each([
   expect(await port.send(path, request)).toBe("served");
 });
 
-test("Q3: the excess of a flood is refused, and neither another prefix nor a deletion waits behind it", async () => {
-  using port = await gated();
-  const flood = Array.from({ length: 90 }, () => port.send(PUT, putOf("/a/k", 1_000_000)));
-  expect(await Promise.any(flood)).toContain(
-    'for the prefix "/a/" has too many waiting calls: nothing was written',
-  );
-  expect(await port.send(PUT, putOf("/b/k", 30_000))).toBe("served");
-  const waiting = port.gate.waiting.size;
-  const deletion = port.send(RPC.KV.DeleteRange.path, encodeMessage([[1, "/a/k"]]));
-  await port.untilWaiting(waiting + 1);
-  await port.clock.advance(0);
-  expect(await deletion).toBe("served");
-  expect(port.warnings).toEqual([
-    "a limit is reached: calls are delayed",
-    "a limit has too many waiting calls: further ones are refused",
-  ]);
-});
+longTest(
+  "Q3: the excess of a flood is refused, and neither another prefix nor a deletion waits behind it",
+  async () => {
+    using port = await gated();
+    const flood = Array.from({ length: 90 }, () => port.send(PUT, putOf("/a/k", 1_000_000)));
+    expect(await Promise.any(flood)).toContain(
+      'for the prefix "/a/" has too many waiting calls: nothing was written',
+    );
+    expect(await port.send(PUT, putOf("/b/k", 30_000))).toBe("served");
+    const waiting = port.gate.waiting.size;
+    const deletion = port.send(RPC.KV.DeleteRange.path, encodeMessage([[1, "/a/k"]]));
+    await port.untilWaiting(waiting + 1);
+    await port.clock.advance(0);
+    expect(await deletion).toBe("served");
+    expect(port.warnings).toEqual([
+      "a limit is reached: calls are delayed",
+      "a limit has too many waiting calls: further ones are refused",
+    ]);
+  },
+);

@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import { prefixOf } from "../../../src/api/load/call-cost.ts";
 import { LoadCounters } from "../../../src/api/load/load-counters.ts";
 import { LoadTables } from "../../../src/api/load/load-tables.ts";
+import { longTest } from "../../long-test.ts";
 
 const CALL = Object.assign(new LoadCounters(), { cost: 30, calls: 1 });
 
@@ -21,7 +22,7 @@ function ranked(heavy: (at: number) => string, light: (at: number) => string) {
 
 const hex = (at: number): string => Bun.hash(String(at)).toString(16);
 
-test.each<[string, (at: number) => string, (at: number) => string]>([
+longTest.each<[string, (at: number) => string, (at: number) => string]>([
   [
     "/registry/pods/",
     (at) => `/registry/pods/ns-${at % 50}/${hex(at)}`,

@@ -3,6 +3,7 @@ import { readCatalogue } from "../../../src/backup/archive/archive-objects.ts";
 import { MissingKey } from "../../../src/backup/objects/encryption.ts";
 import type { ObjectStore } from "../../../src/backup/objects/object-store.ts";
 import { put } from "../../engine/node/node-cluster.ts";
+import { longTest } from "../../long-test.ts";
 import { BackedCluster, IDS, type RunningAgent } from "./backed-cluster.ts";
 
 async function archived(minLogBytes?: number): Promise<[BackedCluster, RunningAgent]> {
@@ -35,14 +36,14 @@ async function expectComplete(cluster: BackedCluster): Promise<void> {
   });
 }
 
-test("the log comes from a follower", async () => {
+longTest("the log comes from a follower", async () => {
   const [cluster] = await archived();
   await expectComplete(cluster);
   expect(cluster.leader).toBe(0);
   expect(cluster.servedBytes.map((bytes) => bytes > 0)).toEqual([false, true, false]);
 });
 
-test.each(["cutOff", "silent"] as const)(
+longTest.each(["cutOff", "silent"] as const)(
   "the archive stays within a second while its source is %s",
   async (fault) => {
     const [cluster] = await archived();
@@ -52,7 +53,7 @@ test.each(["cutOff", "silent"] as const)(
   },
 );
 
-test("the archive stays within a second while a base hangs", async () => {
+longTest("the archive stays within a second while a base hangs", async () => {
   const [cluster] = await archived(1);
   let bases = 0;
   cluster.store.before = (_, name) =>
@@ -80,23 +81,26 @@ test("a quiet cluster uploads only notes and is not behind, also with a new lead
   expect(IDS.map((id) => cluster.member(id).node.feed.archive.lagMs)).toEqual([0, 0, 0]);
 });
 
-test("all members count the lag of a dead agent from the next write on, and keep their log for it across a change of leaders", async () => {
-  const [cluster, agent] = await archived();
-  agent.kill();
-  await cluster.pass(1000);
-  await cluster.write(2000);
-  for (const id of IDS) expect(cluster.member(id).node.feed.archive.lagMs).toBeWithin(1900, 2001);
-  cluster.kill(0);
-  await cluster.write(2000);
-  expect(cluster.member().storage.keepsLog).toBe(true);
-  cluster.startAgent();
-  await cluster.untilArchived();
-  await expectComplete(cluster);
-  // The dead agent counts for half a minute.
-  await cluster.clock.advance(30_000);
-  await cluster.pass(500);
-  expect(cluster.member(2).storage.keepsLog).toBe(false);
-});
+longTest(
+  "all members count the lag of a dead agent from the next write on, and keep their log for it across a change of leaders",
+  async () => {
+    const [cluster, agent] = await archived();
+    agent.kill();
+    await cluster.pass(1000);
+    await cluster.write(2000);
+    for (const id of IDS) expect(cluster.member(id).node.feed.archive.lagMs).toBeWithin(1900, 2001);
+    cluster.kill(0);
+    await cluster.write(2000);
+    expect(cluster.member().storage.keepsLog).toBe(true);
+    cluster.startAgent();
+    await cluster.untilArchived();
+    await expectComplete(cluster);
+    // The dead agent counts for half a minute.
+    await cluster.clock.advance(30_000);
+    await cluster.pass(500);
+    expect(cluster.member(2).storage.keepsLog).toBe(false);
+  },
+);
 
 test("members give up the log before their disks are full, and the gap is reported", async () => {
   const [cluster, agent] = await archived();
@@ -115,7 +119,7 @@ test("members give up the log before their disks are full, and the gap is report
   expect(cluster.lines.filter((line) => line.startsWith("error: the archive has a gap"))).toHaveLength(1);
 });
 
-test("a full archive is logged once, and loses nothing", async () => {
+longTest("a full archive is logged once, and loses nothing", async () => {
   const [cluster] = await archived();
   cluster.lines.length = 0;
   cluster.store.isFull = true;
@@ -129,7 +133,7 @@ test("a full archive is logged once, and loses nothing", async () => {
   ]);
 });
 
-test("a new base is due when the log is as large as the last one", async () => {
+longTest("a new base is due when the log is as large as the last one", async () => {
   const [cluster] = await archived(1);
   await cluster.write(6000);
   await cluster.untilArchived();
@@ -141,19 +145,22 @@ test("a new base is due when the log is as large as the last one", async () => {
   }
 });
 
-test("a slowly growing log gets a new base in time, so that what is older than the kept period is removed", async () => {
-  const cluster = new BackedCluster();
-  cluster.store.nowMs = () => 1e12 + cluster.clock.nowMs();
-  await cluster.create("first");
-  cluster.startAgent(1e9, 1000);
-  await cluster.write(4000);
-  await cluster.untilArchived();
-  await expectComplete(cluster);
-  const [span] = (await cluster.catalogue()).spans;
-  expect((span?.last.timeMs ?? 0) - (span?.first.timeMs ?? 0)).toBeWithin(1000, 3000);
-});
+longTest(
+  "a slowly growing log gets a new base in time, so that what is older than the kept period is removed",
+  async () => {
+    const cluster = new BackedCluster();
+    cluster.store.nowMs = () => 1e12 + cluster.clock.nowMs();
+    await cluster.create("first");
+    cluster.startAgent(1e9, 1000);
+    await cluster.write(4000);
+    await cluster.untilArchived();
+    await expectComplete(cluster);
+    const [span] = (await cluster.catalogue()).spans;
+    expect((span?.last.timeMs ?? 0) - (span?.first.timeMs ?? 0)).toBeWithin(1000, 3000);
+  },
+);
 
-test("a stop archives the last write, and fails if the archive does not take it", async () => {
+longTest("a stop archives the last write, and fails if the archive does not take it", async () => {
   const [cluster, { agent, ended }] = await archived();
   await cluster.write(100);
   await cluster.finish(agent.stop());
@@ -168,23 +175,26 @@ test("a stop archives the last write, and fails if the archive does not take it"
   expect(await cluster.finish(next.agent.stop()).catch(String)).toContain("lacks the last writes");
 });
 
-test("a cluster that replaces another gets its own folder, and what was read of the old one is still uploaded", async () => {
-  const [cluster] = await archived();
-  cluster.store.isFull = true;
-  await cluster.write(200);
-  await cluster.pass(200);
-  const { revision } = cluster.member().machine;
-  await cluster.create("second");
-  cluster.propose(put("new", "1"));
-  await cluster.pass(2000);
-  cluster.store.isFull = false;
-  await cluster.pass(4000);
-  const folders = await readCatalogue(cluster.store);
-  expect(folders.map(({ clusterId, spans }) => [clusterId, spans.at(-1)?.last.revision])).toEqual([
-    ["first", revision],
-    ["second", 2],
-  ]);
-});
+longTest(
+  "a cluster that replaces another gets its own folder, and what was read of the old one is still uploaded",
+  async () => {
+    const [cluster] = await archived();
+    cluster.store.isFull = true;
+    await cluster.write(200);
+    await cluster.pass(200);
+    const { revision } = cluster.member().machine;
+    await cluster.create("second");
+    cluster.propose(put("new", "1"));
+    await cluster.pass(2000);
+    cluster.store.isFull = false;
+    await cluster.pass(4000);
+    const folders = await readCatalogue(cluster.store);
+    expect(folders.map(({ clusterId, spans }) => [clusterId, spans.at(-1)?.last.revision])).toEqual([
+      ["first", revision],
+      ["second", 2],
+    ]);
+  },
+);
 
 test("a quiet cluster whose objects were deleted is stored again", async () => {
   const cluster = new BackedCluster();

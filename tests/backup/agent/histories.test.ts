@@ -15,6 +15,7 @@ import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
 import { BackedCluster, IDS } from "./backed-cluster.ts";
 import { makeDirectoryDurably, replaceFile } from "../../../src/engine/storage/fs/durable-files.ts";
 import type { ArchivePoint } from "../../../src/backup/archive/choice.ts";
+import { longTest } from "../../long-test.ts";
 
 async function archived(keepMs?: number) {
   const cluster = new BackedCluster();
@@ -61,7 +62,7 @@ const problemsOf = (cluster: BackedCluster) =>
 
 const choiceOf = (cluster: BackedCluster) => cluster.member().node.feed.archive.statuses()[0]?.choice;
 
-test.each([
+longTest.each([
   ["running", 600],
   ["away", 100],
   ["away", 240],
@@ -96,7 +97,7 @@ test.each([
   },
 );
 
-test.each(["running", "away"])(
+longTest.each(["running", "away"])(
   "K5: a longer history that is copied into the folder of an agent that is %s",
   async (how) => {
     const { cluster, agent } = await archived();
@@ -138,7 +139,7 @@ test("K5: a history beyond a gap does not pass for the continuation of another o
     expect(await restored(cluster, null, point).catch(String)).toContain("belong to different histories");
 });
 
-test("K6: the last writes of a lost cluster wait for the volume that has their base", async () => {
+longTest("K6: the last writes of a lost cluster wait for the volume that has their base", async () => {
   const { cluster } = await archived();
   cluster.store.isFull = true;
   await cluster.write(100);
@@ -323,7 +324,7 @@ test.each(["unavailable", "diskFull"] as const)(
   },
 );
 
-test("a full archive without a usable base still removes what has expired", async () => {
+longTest("a full archive without a usable base still removes what has expired", async () => {
   const { cluster } = await archived(2000);
   await cluster.write(2500);
   await cluster.untilArchived();
@@ -344,7 +345,7 @@ test("an object tells whether the keys have changed since it was written", async
   await expect(new EnvelopeStore(raw).hasOtherKeys("x")).rejects.toBeInstanceOf(MissingKey);
 });
 
-test.each([
+longTest.each([
   ["returns", [0], "c"],
   ["does not return", [0, 1], "other"],
 ])(

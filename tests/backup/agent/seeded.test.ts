@@ -1,5 +1,5 @@
 /** Kills agents and members, makes the archive fail, and compares restored revisions with the cluster's. tests/torture/archive.ts has real processes. */
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { tmpdir } from "node:os";
 import { openArchivedState } from "../../../src/backup/archive/archived-state.ts";
 import { verifyCluster } from "../../../src/backup/archive/verification.ts";
@@ -7,6 +7,7 @@ import { Random } from "../../../src/base/random.ts";
 import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import type { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { put } from "../../engine/node/node-cluster.ts";
+import { longTest } from "../../long-test.ts";
 import { BackedCluster, IDS } from "./backed-cluster.ts";
 
 const KEYS = ["a", "b", "c", "d", "e", "f"] as const;
@@ -30,7 +31,7 @@ function randomCommand(random: Random, revision: number): Command {
   return put(random.pick(KEYS), "v".repeat(random.int(0, 100)) + revision);
 }
 
-test.each(Array.from({ length: SEEDS }, (_, seed) => seed))("seed %d", async (seed) => {
+longTest.each(Array.from({ length: SEEDS }, (_, seed) => seed))("seed %d", async (seed) => {
   const random = new Random(seed);
   const cluster = new BackedCluster(seed);
   const states = new Map<number, string>();

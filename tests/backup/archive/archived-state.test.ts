@@ -9,6 +9,7 @@ import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { NewerFormatError } from "../../../src/engine/storage/refusal.ts";
 import { stateDigest } from "../../../src/sim/checks/state-digest.ts";
 import { EVERY_KEY } from "../../engine/kv/command-arbitrary.ts";
+import { longTest } from "../../long-test.ts";
 import { alter, memoryArchive, NO_IDS, put, SampleCluster, START_MS, tenPuts } from "./sample-archive.ts";
 
 const revision = (at: number): ArchivePoint => ({ kind: "revision", revision: at });
@@ -40,7 +41,7 @@ function randomCommand(random: Random, present: number): Command {
   return commands[random.int(0, commands.length - 1)] as Command;
 }
 
-test.each([1, 2, 3])(
+longTest.each([1, 2, 3])(
   "K1: every revision and time of an archive gives the cluster's state (seed %d)",
   async (seed) => {
     const [random, { store }] = [new Random(seed), memoryArchive()];

@@ -7,6 +7,7 @@ import type { ArchiveReading } from "../../../src/backup/archive/replay.ts";
 import { alter, memoryArchive, put, SampleCluster, START_MS, tenPuts } from "./sample-archive.ts";
 import { entriesAt } from "../../../src/backup/archive/times.ts";
 import { noop } from "../../engine/storage/sample-log.ts";
+import { longTest } from "../../long-test.ts";
 
 const YEARS_MS = 1.6e11;
 
@@ -35,7 +36,7 @@ async function restored(reading: ArchiveReading, second: number): Promise<string
   }
 }
 
-test.each(
+longTest.each(
   [3, 4].flatMap((version) =>
     [YEARS_MS, -START_MS, 3_600_000, -3_600_000].map((ms) => [version, ms] as const),
   ),

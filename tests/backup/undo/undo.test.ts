@@ -55,81 +55,84 @@ function act(model: ModelCluster, what: bigint | readonly Required<Write>[]): vo
   );
 }
 
-test("H6: beside other writers, lost calls and compactions, an undo overwrites no later write and restores every other key", async () => {
-  const scenario = fc.record({
-    kind: fc.constantFrom("revision" as const, "to" as const),
-    before: fc.array(action, { minLength: 2, maxLength: 8 }),
-    back: fc.nat(3),
-    asking: fc.array(action, { maxLength: 2 }),
-    writing: fc.array(
-      fc.tuple(fc.option(action, { freq: 2 }), fc.constantFrom("request", "answer", "compact", null, null)),
-    ),
-    maxOperations: fc.constantFrom(1, 3, 128),
-  });
-  const property = fc.asyncProperty(
-    scenario,
-    async ({ kind, before, back, asking, writing, maxOperations }) => {
-      const model = Object.assign(new ModelCluster(), { maxOperations });
-      for (const lease of LEASES) model.leases.add(lease);
-      for (const each of before) act(model, each);
-      const revision = Math.max(1, model.revision - back);
-      const since = kind === "to" ? model.revision : revision;
-      let [turn, asked] = [0, 0];
-      model.beforeWrite = () => {
-        const [other = null, fault = null] = writing[turn++] ?? [];
-        if (other !== null) act(model, other);
-        if (fault === "compact") model.compactedRevision = model.revision;
-        return fault === "request" || fault === "answer" ? fault : undefined;
-      };
-      const undo = await undone(model, { kind, revision }, () => {
-        for (const each of asking) act(model, each);
-        asked = model.revision;
-      });
+longTest(
+  "H6: beside other writers, lost calls and compactions, an undo overwrites no later write and restores every other key",
+  async () => {
+    const scenario = fc.record({
+      kind: fc.constantFrom("revision" as const, "to" as const),
+      before: fc.array(action, { minLength: 2, maxLength: 8 }),
+      back: fc.nat(3),
+      asking: fc.array(action, { maxLength: 2 }),
+      writing: fc.array(
+        fc.tuple(fc.option(action, { freq: 2 }), fc.constantFrom("request", "answer", "compact", null, null)),
+      ),
+      maxOperations: fc.constantFrom(1, 3, 128),
+    });
+    const property = fc.asyncProperty(
+      scenario,
+      async ({ kind, before, back, asking, writing, maxOperations }) => {
+        const model = Object.assign(new ModelCluster(), { maxOperations });
+        for (const lease of LEASES) model.leases.add(lease);
+        for (const each of before) act(model, each);
+        const revision = Math.max(1, model.revision - back);
+        const since = kind === "to" ? model.revision : revision;
+        let [turn, asked] = [0, 0];
+        model.beforeWrite = () => {
+          const [other = null, fault = null] = writing[turn++] ?? [];
+          if (other !== null) act(model, other);
+          if (fault === "compact") model.compactedRevision = model.revision;
+          return fault === "request" || fault === "answer" ? fault : undefined;
+        };
+        const undo = await undone(model, { kind, revision }, () => {
+          for (const each of asking) act(model, each);
+          asked = model.revision;
+        });
 
-      const [wanted, seen, end] = [
-        model.at(kind === "to" ? revision : revision - 1),
-        model.at(since),
-        model.at(),
-      ];
-      const content = (keys: typeof wanted, key: string): unknown => [
-        keys.get(key)?.value,
-        keys.get(key)?.lease,
-      ];
-      const listed = new Set(Object.values(undo.applied.leftAlone).flat());
-      for (const key of KEYS) {
-        const later = model.log.filter((each) => each.key === key && each.revision > since);
-        const isTarget =
-          key.startsWith("p") &&
-          (kind === "to" || model.log.some((each) => each.key === key && each.revision === revision)) &&
-          !Bun.deepEquals(content(wanted, key), content(seen, key));
-        for (const [at, change] of later.entries()) {
-          if (!change.isByUndo) continue;
-          expect(isTarget).toBe(true);
-          expect(content(model.at(change.revision), key)).toEqual(content(wanted, key));
-          // No comparison shows a key that was put and deleted after the last look at the history.
-          if (at > 0) expect([seen.has(key), later[at - 1]?.isDeletion]).toEqual([false, true]);
-          expect(later.some((each) => each.isDeletion && !each.isByUndo && each.revision <= asked)).toBe(
-            false,
+        const [wanted, seen, end] = [
+          model.at(kind === "to" ? revision : revision - 1),
+          model.at(since),
+          model.at(),
+        ];
+        const content = (keys: typeof wanted, key: string): unknown => [
+          keys.get(key)?.value,
+          keys.get(key)?.lease,
+        ];
+        const listed = new Set(Object.values(undo.applied.leftAlone).flat());
+        for (const key of KEYS) {
+          const later = model.log.filter((each) => each.key === key && each.revision > since);
+          const isTarget =
+            key.startsWith("p") &&
+            (kind === "to" || model.log.some((each) => each.key === key && each.revision === revision)) &&
+            !Bun.deepEquals(content(wanted, key), content(seen, key));
+          for (const [at, change] of later.entries()) {
+            if (!change.isByUndo) continue;
+            expect(isTarget).toBe(true);
+            expect(content(model.at(change.revision), key)).toEqual(content(wanted, key));
+            // No comparison shows a key that was put and deleted after the last look at the history.
+            if (at > 0) expect([seen.has(key), later[at - 1]?.isDeletion]).toEqual([false, true]);
+            expect(later.some((each) => each.isDeletion && !each.isByUndo && each.revision <= asked)).toBe(
+              false,
+            );
+          }
+          if (!isTarget || later.some(({ isByUndo }) => isByUndo) || listed.has(key)) continue;
+          // Another writer has given it the wanted value.
+          expect(later.map((each) => content(model.at(each.revision), key))).toContainEqual(
+            content(wanted, key),
           );
         }
-        if (!isTarget || later.some(({ isByUndo }) => isByUndo) || listed.has(key)) continue;
-        // Another writer has given it the wanted value.
-        expect(later.map((each) => content(model.at(each.revision), key))).toContainEqual(
-          content(wanted, key),
-        );
-      }
-      for (const key of undo.applied.leftAlone.changedAgain)
-        expect(model.log.some((each) => each.key === key && each.revision > since && !each.isByUndo)).toBe(
-          true,
-        );
-      for (const key of undo.applied.leftAlone.leaseEnded)
-        expect(model.leases).not.toContain(wanted.get(key)?.lease);
-      for (const { lease } of end.values()) expect(lease === 0n || model.leases.has(lease)).toBe(true);
-      expect(undo.applied.total).toBe(undo.planned.total);
-    },
-  );
-  await fc.assert(property, { numRuns: 400 });
-});
+        for (const key of undo.applied.leftAlone.changedAgain)
+          expect(model.log.some((each) => each.key === key && each.revision > since && !each.isByUndo)).toBe(
+            true,
+          );
+        for (const key of undo.applied.leftAlone.leaseEnded)
+          expect(model.leases).not.toContain(wanted.get(key)?.lease);
+        for (const { lease } of end.values()) expect(lease === 0n || model.leases.has(lease)).toBe(true);
+        expect(undo.applied.total).toBe(undo.planned.total);
+      },
+    );
+    await fc.assert(property, { numRuns: 400 });
+  },
+);
 
 longTest(
   "an interrupted undo is finished by the same command, which a compaction does not disturb",

@@ -17,7 +17,7 @@ import { checksumAfter } from "../../../src/engine/kv/state/lineage.ts";
 import type { Entry } from "../../../src/engine/raft/entry.ts";
 import { FaultyStore } from "../../../src/sim/backup/faulty-store.ts";
 import { chunksOf } from "../objects/store-contract.ts";
-import { testSeeds } from "../../long-test.ts";
+import { longTest, testSeeds } from "../../long-test.ts";
 
 const MINUTE = 60_000;
 const HOUR = 60 * MINUTE;
@@ -113,7 +113,7 @@ test("what is before the newest base from before the period goes", async () => {
   expect(await readCatalogue(world.store)).toMatchObject([{ spans: [{ last: { index: 271 } }], gaps: [] }]);
 });
 
-test("no gap appears while objects expire", async () => {
+longTest("no gap appears while objects expire", async () => {
   const world = new World();
   await world.live(270);
   const gapCounts = new Set<number>();
@@ -202,7 +202,7 @@ test.each([HOUR, 3 * HOUR])(
   },
 );
 
-test("the objects of an earlier cluster expire although they are from the future", async () => {
+longTest("the objects of an earlier cluster expire although they are from the future", async () => {
   const world = new World();
   world.errors.cluster = world.errors.storage = 5 * YEAR;
   await world.live(65);
@@ -266,17 +266,20 @@ test("a damaged merged object is written again before its sources go", async () 
   expect(await readLog(world.store, merged)).toHaveLength(10);
 });
 
-test("entries that compress well are merged within a bound, and are not read in every round", async () => {
-  const world = new World();
-  world.commandBytes = 1_000_000;
-  await world.live(20);
-  const agent = world.agent();
-  for (let round = 0; round < 3; round += 1, world.nowMs += 10 * MINUTE) await agent.run("one", true);
-  expect(world.objects("log").map(({ index }) => index)).toEqual([9, 17, 21]);
-  world.fake.calls.length = 0;
-  await agent.run("one", true);
-  expect(world.fake.calls).toEqual(["list "]);
-});
+longTest(
+  "entries that compress well are merged within a bound, and are not read in every round",
+  async () => {
+    const world = new World();
+    world.commandBytes = 1_000_000;
+    await world.live(20);
+    const agent = world.agent();
+    for (let round = 0; round < 3; round += 1, world.nowMs += 10 * MINUTE) await agent.run("one", true);
+    expect(world.objects("log").map(({ index }) => index)).toEqual([9, 17, 21]);
+    world.fake.calls.length = 0;
+    await agent.run("one", true);
+    expect(world.fake.calls).toEqual(["list "]);
+  },
+);
 
 /** Returns the entries after which the state can be restored without the damaged objects. */
 function restorable(world: World, damaged: WeakSet<object>): ReadonlySet<number> {

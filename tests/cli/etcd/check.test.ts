@@ -5,6 +5,7 @@ import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { checkConversion, type Findings } from "../../../src/server/start/conversion-check.ts";
 import { archiveOf } from "../../etcd-files/recorded.ts";
 import { raftkv } from "../raftkv-process.ts";
+import { longTest } from "../../long-test.ts";
 
 const cwd = await mkdtemp(`${tmpdir()}/etcd-check-`);
 await (await archiveOf("3.5.21")).extract(cwd);
@@ -67,7 +68,7 @@ test.each([
   expect([exitCode, stdout + stderr]).toEqual([code, expect.stringContaining(text)]);
 });
 
-test("damage is a refusal only if the files do not change meanwhile", async () => {
+longTest("damage is a refusal only if the files do not change meanwhile", async () => {
   const database = `${cwd}/behind/member/snap/db`;
   await truncate(database, 9000);
   const check = async (fs: OsFileSystem): Promise<Findings> => {

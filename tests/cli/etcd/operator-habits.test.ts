@@ -1,4 +1,4 @@
-import { expect, setDefaultTimeout } from "bun:test";
+import { expect } from "bun:test";
 import { EXECUTABLE } from "../../harness/programs.ts";
 import { Deployment } from "../../harness/deployment.ts";
 import type { LoggedProcess } from "../../harness/processes.ts";
@@ -7,8 +7,6 @@ import { longTest } from "../../long-test.ts";
 import { raftkv, spawnRaftkv } from "../raftkv-process.ts";
 import { temporaryDirectory } from "../temporary-directory.ts";
 import { needs } from "../../needs.ts";
-
-setDefaultTimeout(300_000);
 
 const PEER_LINE = "established TCP streaming connection with remote peer";
 const UNSHARE = ["unshare", "--net", "--map-root-user"];

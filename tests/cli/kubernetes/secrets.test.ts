@@ -1,8 +1,9 @@
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { X509Certificate } from "node:crypto";
 import { isForServers } from "../../../src/auth/identity.ts";
 import { KubernetesApi, type ApiAccess, type ApiObject } from "../../../src/cli/kubernetes/api.ts";
 import { createSecrets } from "../../../src/cli/kubernetes/secrets.ts";
+import { longTest } from "../../long-test.ts";
 import { mockApi } from "./mock-api.ts";
 
 const run = (access: ApiAccess): Promise<void> =>
@@ -24,7 +25,7 @@ function expectComplete(objects: ReadonlyMap<string, ApiObject>): void {
   expect(file("kv", "etcd-root-password")).toHaveLength(36);
 }
 
-test("simultaneous runs agree on one CA, and a later one changes nothing", async () => {
+longTest("simultaneous runs agree on one CA, and a later one changes nothing", async () => {
   await using api = await mockApi();
   await Promise.all([run(api.access), run(api.access), run(api.access)]);
   expectComplete(api.objects);
@@ -33,7 +34,7 @@ test("simultaneous runs agree on one CA, and a later one changes nothing", async
   expect(api.objects).toEqual(before);
 });
 
-test.each(["kv", "kv-ca", "kv-tls"])(
+longTest.each(["kv", "kv-ca", "kv-tls"])(
   "a run completes one that has ended after the Secret %s",
   async (name) => {
     await using api = await mockApi();
@@ -46,7 +47,7 @@ test.each(["kv", "kv-ca", "kv-tls"])(
   },
 );
 
-test("the CA may be kept elsewhere, but no second one signs a missing certificate", async () => {
+longTest("the CA may be kept elsewhere, but no second one signs a missing certificate", async () => {
   await using api = await mockApi();
   await run(api.access);
   api.objects.delete("secrets/kv-ca");

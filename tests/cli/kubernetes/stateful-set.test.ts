@@ -3,6 +3,7 @@ import { expect, test } from "bun:test";
 import { podAccess } from "../../../src/cli/kubernetes/api.ts";
 import { statefulSetPlatform } from "../../../src/cli/kubernetes/stateful-set.ts";
 import { createCa } from "../../../src/cli/shared/certificates.ts";
+import { longTest } from "../../long-test.ts";
 import { mockApi } from "./mock-api.ts";
 
 const FIRST = { clusterId: "a", replaced: [] };
@@ -32,7 +33,7 @@ test("each read has the present size and order", async () => {
   await expect(platform.read()).rejects.toMatchObject(unavailable("no StatefulSet kv"));
 });
 
-test("only a swap from the present record succeeds", async () => {
+longTest("only a swap from the present record succeeds", async () => {
   await using api = await mockApi();
   const platform = statefulSetPlatform("kv", api.access);
   expect([await platform.swap(null, FIRST), await platform.swap(null, FIRST)]).toEqual([true, false]);
@@ -87,7 +88,7 @@ test("the API server needs a certificate for its address or name, from the accou
   await expect(byName.read()).rejects.toMatchObject(unavailable("certificate"));
 });
 
-test("the variables of a proxy are ignored", async () => {
+longTest("the variables of a proxy are ignored", async () => {
   await using api = await mockApi();
   await using proxy = Bun.serve({
     hostname: "127.0.0.1",

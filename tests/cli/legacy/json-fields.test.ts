@@ -11,12 +11,13 @@ import { writeInspectedServer } from "../../engine/storage/recovery/inspected-se
 import { IDENTITY } from "../../engine/storage/sample-log.ts";
 import { runCommand } from "../command-answer.ts";
 import { temporaryDirectory } from "../temporary-directory.ts";
+import { longTest } from "../../long-test.ts";
 
 const printed = (json: unknown): unknown => JSON.parse(JSON.stringify(json));
 const inspect = async (path: string): Promise<unknown> =>
   printed((await runCommand(["inspect", path, "--json"])).output.json);
 
-test("inspect has the fields of d319305", async () => {
+longTest("inspect has the fields of d319305", async () => {
   await using directory = await temporaryDirectory();
   await writeInspectedServer(new OsFileSystem(), directory.path);
   const server = `${directory.path}/server_${IDENTITY.serverId}`;

@@ -1,11 +1,10 @@
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { constants } from "node:fs";
 import { Deployment } from "../../harness/deployment.ts";
 import { EXECUTABLE } from "../../harness/programs.ts";
 import { raftkvAtTerminal } from "../terminal-session.ts";
 import { raftkv } from "../raftkv-process.ts";
-
-setDefaultTimeout(300_000);
+import { longTest } from "../../long-test.ts";
 
 const RAW = "a\u001B[31m\u009B\u202E\rz";
 const ESCAPED = String.raw`a\u001b[31m\u009b\u202e\rz`;
@@ -35,14 +34,14 @@ async function shown(...args: readonly string[]): Promise<string> {
   return session.shown;
 }
 
-test("names are escaped in sentences and tables, and cannot add a row", async () => {
+longTest("names are escaped in sentences and tables, and cannot add a row", async () => {
   expect(await piped("role", "add", RAW)).toBe(`created the role ${ESCAPED}\n`);
   expect(await shown("role", "list")).toBe(`ROLE\n${ESCAPED}\n`);
   await piped("user", "add", `${RAW}\nroot`, "--without-password");
   expect(await piped("user", "list")).toBe(`USER\n${ESCAPED}\\nroot\n`);
 });
 
-test("a name cannot add a line to a sentence", async () => {
+longTest("a name cannot add a line to a sentence", async () => {
   const name = "ann\nforged";
   for (const args of [
     ["user", "add", name, "--without-password"],
@@ -59,14 +58,14 @@ test("errors are escaped", async () => {
   expect(await piped("import", RAW)).toContain(ESCAPED);
 });
 
-test("a value is escaped only at a terminal", async () => {
+longTest("a value is escaped only at a terminal", async () => {
   expect(await piped("get", "key")).toBe(`${RAW}\n`);
   expect(await shown("get", "key")).toBe(`${ESCAPED}\n`);
   await cluster.put("lines", "ü\n\tb");
   expect(await shown("get", "lines")).toBe("ü\n\tb\n");
 });
 
-test.each(["get key --json", "list --json", "export -"])(
+longTest.each(["get key --json", "list --json", "export -"])(
   "the JSON of %s is unchanged in a pipe",
   async (line) => {
     expect(await piped(...line.split(" "))).toContain(JSON.stringify(RAW));
@@ -74,14 +73,14 @@ test.each(["get key --json", "list --json", "export -"])(
   },
 );
 
-test("the colours of a command reach the terminal", async () => {
+longTest("the colours of a command reach the terminal", async () => {
   const { stdout } = await raftkv(["status", "--address", cluster.frontendAddress], {
     env: { FORCE_COLOR: "1" },
   });
   expect(stdout).toContain("\u001B[32mleader");
 });
 
-test.each(["get key", "list --json", "export -", "snapshot save -", "status", "events"])(
+longTest.each(["get key", "list --json", "export -", "snapshot save -", "status", "events"])(
   "%s leaves its pipe blocking, so that the next program of a script can fill it",
   async (line) => {
     const script = '{ "$@" && cat /proc/self/fdinfo/1; } 2>&1 | cat';

@@ -4,6 +4,7 @@ import type { Command } from "../../../src/engine/kv/commands/command.ts";
 import { RetryWindow } from "../../../src/engine/kv/retries/retry-window.ts";
 import { KvStateMachine } from "../../../src/engine/kv/state-machine.ts";
 import { stateDigest } from "../../../src/sim/checks/state-digest.ts";
+import { longTest } from "../../long-test.ts";
 import { Stamped } from "./history/stamped.ts";
 import { anyBytes, collidingLog, collidingCommand, put } from "./command-arbitrary.ts";
 import { KvDouble } from "./kv-double.ts";
@@ -72,7 +73,7 @@ describe("the applied index", () => {
 });
 
 describe("the same log", () => {
-  test("C1, C3: gives the same results and data as a simple second implementation", () => {
+  longTest("C1, C3: gives the same results and data as a simple second implementation", () => {
     fc.assert(
       fc.property(collidingLog, capacity, (log, size) => {
         const machine = new KvStateMachine(size);

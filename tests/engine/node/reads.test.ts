@@ -2,6 +2,7 @@
 import { describe, expect, test } from "bun:test";
 import type { Readiness } from "../../../src/engine/node/linearizable-reads.ts";
 import type { MemberId } from "../../../src/engine/raft/entry.ts";
+import { longTest } from "../../long-test.ts";
 import { fill, ledByServer0, type NodeCluster, put } from "./node-cluster.ts";
 
 /** Reads a key linearizably from server `id`. */
@@ -367,7 +368,7 @@ describe("a follower", () => {
 });
 
 describe("a server that starts or stops", () => {
-  test("L4: never reads from a state that is not recovered yet", async () => {
+  longTest("L4: never reads from a state that is not recovered yet", async () => {
     const cluster = await ledByServer0(3);
     await write(cluster, 0, "k", "v");
     for (const id of [0, 1, 2]) cluster.killAndStart(id);

@@ -4,6 +4,7 @@ import type { Message } from "../../../src/sim/scenario/cluster.ts";
 import type { ManualServer } from "../../../src/sim/scenario/manual-server.ts";
 import { logOf } from "./raft-values.ts";
 import { Random } from "../../../src/base/random.ts";
+import { longTest } from "../../long-test.ts";
 import { TestCluster } from "./test-cluster.ts";
 
 /** The longest election timeout in ticks, as in defaultOptions. */
@@ -136,20 +137,24 @@ describe("partitions", () => {
     expect(leader.status.commitIndex).toBe(2);
   });
 
-  test("E9: five servers in a ring, each connected to two neighbours, keep one leader", () => {
-    for (let seed = 1; seed <= 20; seed += 1) {
-      const cluster = new TestCluster({ size: 5, seed });
-      for (const { id } of cluster.servers) {
-        for (const distance of [2, 3]) cluster.cut(id, (id + distance) % 5);
+  longTest(
+    "E9: five servers in a ring, each connected to two neighbours, keep one leader",
+    () => {
+      for (let seed = 1; seed <= 20; seed += 1) {
+        const cluster = new TestCluster({ size: 5, seed });
+        for (const { id } of cluster.servers) {
+          for (const distance of [2, 3]) cluster.cut(id, (id + distance) % 5);
+        }
+        cluster.elect();
+        cluster.run(20 * TIMEOUT_TICKS);
+        const leaders = cluster.checker.leaderCount;
+        cluster.run(20 * TIMEOUT_TICKS);
+        expect(cluster.checker.leaderCount).toBe(leaders);
+        expect(cluster.leader?.status.role).toBe("leader");
       }
-      cluster.elect();
-      cluster.run(20 * TIMEOUT_TICKS);
-      const leaders = cluster.checker.leaderCount;
-      cluster.run(20 * TIMEOUT_TICKS);
-      expect(cluster.checker.leaderCount).toBe(leaders);
-      expect(cluster.leader?.status.role).toBe("leader");
-    }
-  }, 60_000);
+    },
+    60_000,
+  );
 });
 
 /**

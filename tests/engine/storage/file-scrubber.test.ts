@@ -9,6 +9,7 @@ import { openServerStorage } from "../../../src/engine/storage/server-storage.ts
 import { saveUsers, scrubbedUsers, usersPath } from "../../../src/engine/storage/users-file.ts";
 import { MemoryDisk } from "../../../src/sim/world/memory-file-system.ts";
 import { put } from "../node/node-cluster.ts";
+import { longTest } from "../../long-test.ts";
 import { IDENTITY } from "./sample-log.ts";
 import { FILES, Member, RAISE, STATE_DIR } from "./sample-member.ts";
 
@@ -48,7 +49,7 @@ async function pass(scrubber: FileScrubber): Promise<void> {
   while (!(await scrubber.step()));
 }
 
-test.each([4096, 1024 * 1024])(
+longTest.each([4096, 1024 * 1024])(
   "2 MiB of log with values of %d bytes are checked in 16 steps",
   async (bytes) => {
     const { member, scrubber } = await sample();
@@ -66,7 +67,7 @@ test("intact files are left alone", async () => {
   expect([found, scrubber.hasDamage]).toEqual([[], false]);
 });
 
-test.each([FILES.stateFile, CHECKPOINT, LOG])(
+longTest.each([FILES.stateFile, CHECKPOINT, LOG])(
   "P13: a flipped bit anywhere in %s is reported once, and a checkpoint replaces the file",
   async (path) => {
     const { length } = withoutPadding(await contentOf((await sample()).member, path));

@@ -9,6 +9,7 @@ import {
 } from "../../../src/engine/storage/state-file.ts";
 import { IDENTITY, SPREAD, term } from "./sample-log.ts";
 import { NEWEST_FORMAT } from "../../../src/engine/storage/raised-format.ts";
+import { longTest } from "../../long-test.ts";
 
 const PATH = "raft_state/server_1.json";
 const STATE: ServerState = {
@@ -45,7 +46,7 @@ test("a state is decoded as it was encoded, from indented JSON", () => {
   expect(Buffer.from(encodeStateFile(STATE)).toString()).toMatch(/^\{\n {2}"format": \d+,\n[^]*\n\}\n$/);
 });
 
-test("P4: a flipped bit in the state file is refused or makes no difference", () => {
+longTest("P4: a flipped bit in the state file is refused or makes no difference", () => {
   for (const state of [STATE, FULL_STATE]) {
     const bytes = encodeStateFile(state);
     for (let at = 0; at < bytes.length; at++) {

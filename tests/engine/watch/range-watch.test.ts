@@ -6,6 +6,7 @@ import { RangeWatch, type WatchReceiver } from "../../../src/engine/watch/range-
 import { WatchHub, type Watch } from "../../../src/engine/watch/watch-hub.ts";
 import { putMany } from "../kv/command-arbitrary.ts";
 import { applyAll, loaded, sectionsOf } from "../kv/machines.ts";
+import { longTest } from "../../long-test.ts";
 
 const NO_IDS = { request: null, routed: null };
 
@@ -82,7 +83,7 @@ test("a watch that starts in the future gets nothing before", () => {
   expect(fixture.got).toEqual(["caught up", "a3@4,a4@5"]);
 });
 
-test("a long history is read in parts, so that it delays nothing else", () => {
+longTest("a long history is read in parts, so that it delays nothing else", () => {
   const fixture = new Fixture();
   const { segments } = fixture.machine.store;
   segments.tuning = { ...segments.tuning, stepKeys: 16 };
@@ -156,7 +157,7 @@ function countSets(): number {
   return heapStats().objectTypeCounts["Set"] ?? 0;
 }
 
-test("I3: ranges that are not watched any more take no memory", () => {
+longTest("I3: ranges that are not watched any more take no memory", () => {
   const fixture = new Fixture();
   const before = countSets();
   for (let n = 0; n < 1000; n += 1) fixture.watch(`lock ${n}`, 0).close();

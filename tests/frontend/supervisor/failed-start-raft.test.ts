@@ -1,5 +1,5 @@
 /** What is left of the old cluster when StartRaft fails. */
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect } from "bun:test";
 import { join } from "node:path";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { readClusterRecord } from "../../../src/frontend/supervisor/cluster-record.ts";
@@ -9,8 +9,7 @@ import { CAN_MOUNT, SmallDisk } from "../../harness/small-disk.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { patiently, Supervised } from "./supervised.ts";
 import { needs } from "../../needs.ts";
-
-setDefaultTimeout(300_000);
+import { longTest } from "../../long-test.ts";
 
 type Failure = "writeFile" | "rename" | "afterRename" | "removeFile";
 
@@ -48,7 +47,7 @@ async function clusterOfTwo(supervised: Supervised, disk: FailingDisk): Promise<
   return supervisor;
 }
 
-test("P6: StartRaft on a full disk fails before any server is stopped", async () => {
+longTest("P6: StartRaft on a full disk fails before any server is stopped", async () => {
   await using supervised = await Supervised.create();
   const disk = new FailingDisk();
   const supervisor = await clusterOfTwo(supervised, disk);
@@ -64,7 +63,7 @@ test("P6: StartRaft on a full disk fails before any server is stopped", async ()
   expect(supervised.states.at(-1)).toEqual(supervised.cluster);
 });
 
-test("P6: StartRaft that fails after the old servers were stopped starts them again", async () => {
+longTest("P6: StartRaft that fails after the old servers were stopped starts them again", async () => {
   await using supervised = await Supervised.create();
   const disk = new FailingDisk();
   const supervisor = await clusterOfTwo(supervised, disk);
@@ -80,7 +79,7 @@ test("P6: StartRaft that fails after the old servers were stopped starts them ag
   expect([...(await supervised.pids()).keys()]).toEqual([0, 1]);
 });
 
-test("StartRaft that cannot read the users and roles erases nothing", async () => {
+longTest("StartRaft that cannot read the users and roles erases nothing", async () => {
   await using supervised = await Supervised.create();
   const supervisor = await clusterOfTwo(supervised, new FailingDisk());
   const { cluster } = supervised;
@@ -90,7 +89,7 @@ test("StartRaft that cannot read the users and roles erases nothing", async () =
   for (const id of [0, 1]) await supervisor.startServer(id, patiently());
 });
 
-test("StartRaft that fails just after it has replaced the record restores the old one", async () => {
+longTest("StartRaft that fails just after it has replaced the record restores the old one", async () => {
   await using supervised = await Supervised.create();
   const disk = new FailingDisk();
   const supervisor = await clusterOfTwo(supervised, disk);
@@ -100,33 +99,39 @@ test("StartRaft that fails just after it has replaced the record restores the ol
   expect(await readClusterRecord(disk, supervised.stateDirectory)).toEqual(record);
 });
 
-test("P6: StartRaft that fails after it began to erase the old files says that the old cluster is gone", async () => {
-  await using supervised = await Supervised.create();
-  const disk = new FailingDisk();
-  const supervisor = await clusterOfTwo(supervised, disk);
-  disk.failing = "removeFile";
-  await expect(supervisor.startRaft(3)).rejects.toMatchObject({
-    code: "noCluster",
-    message: "no space left on the disk; the old cluster was erased before: call StartRaft again",
-  });
-  expect(supervised.cluster).toBeNull();
-  expect((await supervised.pids()).size).toBe(0);
-});
+longTest(
+  "P6: StartRaft that fails after it began to erase the old files says that the old cluster is gone",
+  async () => {
+    await using supervised = await Supervised.create();
+    const disk = new FailingDisk();
+    const supervisor = await clusterOfTwo(supervised, disk);
+    disk.failing = "removeFile";
+    await expect(supervisor.startRaft(3)).rejects.toMatchObject({
+      code: "noCluster",
+      message: "no space left on the disk; the old cluster was erased before: call StartRaft again",
+    });
+    expect(supervised.cluster).toBeNull();
+    expect((await supervised.pids()).size).toBe(0);
+  },
+);
 
-needs("the right to mount", CAN_MOUNT).test("P6: a real disk that is full keeps its cluster", async () => {
-  const supervised = await Supervised.create();
-  const disk = await SmallDisk.create(supervised.stateDirectory, 1);
-  try {
-    const supervisor = await supervised.supervisor();
-    await supervisor.startRaft(2);
-    const before = await supervised.pids();
-    disk.fill();
-    await expect(supervisor.startRaft(3)).rejects.toMatchObject({ code: "diskFull" });
-    expect(await supervised.pids()).toEqual(before);
-    await disk.free();
-    await supervisor.startRaft(3);
-    expect((await supervised.pids()).size).toBe(3);
-  } finally {
-    await supervised.close(() => disk.unmount());
-  }
-});
+needs("the right to mount", CAN_MOUNT).longTest(
+  "P6: a real disk that is full keeps its cluster",
+  async () => {
+    const supervised = await Supervised.create();
+    const disk = await SmallDisk.create(supervised.stateDirectory, 1);
+    try {
+      const supervisor = await supervised.supervisor();
+      await supervisor.startRaft(2);
+      const before = await supervised.pids();
+      disk.fill();
+      await expect(supervisor.startRaft(3)).rejects.toMatchObject({ code: "diskFull" });
+      expect(await supervised.pids()).toEqual(before);
+      await disk.free();
+      await supervisor.startRaft(3);
+      expect((await supervised.pids()).size).toBe(3);
+    } finally {
+      await supervised.close(() => disk.unmount());
+    }
+  },
+);

@@ -1,5 +1,5 @@
 /** StartServer of servers outside the cluster, and servers that were removed from it. */
-import { describe, expect, setDefaultTimeout, test } from "bun:test";
+import { describe, expect, test } from "bun:test";
 import { mkdir, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { initialConfiguration, MAX_MEMBERS } from "../../../src/engine/raft/configuration.ts";
@@ -7,9 +7,8 @@ import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { readClusterRecord, writeClusterRecord } from "../../../src/frontend/supervisor/cluster-record.ts";
 import type { Supervisor } from "../../../src/frontend/supervisor/supervisor.ts";
 import { waitFor } from "../../harness/waiting.ts";
+import { longTest } from "../../long-test.ts";
 import { patiently, Supervised } from "./supervised.ts";
-
-setDefaultTimeout(300_000);
 
 async function withCluster(supervised: Supervised, servers: number): Promise<Supervisor> {
   const supervisor = await supervised.supervisor();
@@ -31,7 +30,7 @@ async function commandLine(supervised: Supervised, id: number): Promise<string> 
 }
 
 describe("StartServer of an id outside the cluster", () => {
-  test("M5: starts the server, adds it as a voter and records it", async () => {
+  longTest("M5: starts the server, adds it as a voter and records it", async () => {
     await using supervised = await Supervised.create();
     await withCluster(supervised, 2);
     const others = [await supervised.pid(0), await supervised.pid(1)];
@@ -48,7 +47,7 @@ describe("StartServer of an id outside the cluster", () => {
     expect(await commandLine(supervised, 3)).not.toContain("--join");
   });
 
-  test("F1: starts one process per id when calls overlap", async () => {
+  longTest("F1: starts one process per id when calls overlap", async () => {
     await using supervised = await Supervised.create();
     await withCluster(supervised, 1);
     expect(await Promise.all([2, 2, 3].map((id) => supervised.startServer(id)))).toEqual(["", "", ""]);
@@ -60,7 +59,7 @@ describe("StartServer of an id outside the cluster", () => {
     ]);
   });
 
-  test("stops the server if the leader refuses it, and later adds it with its files", async () => {
+  longTest("stops the server if the leader refuses it, and later adds it with its files", async () => {
     await using supervised = await Supervised.create();
     await withCluster(supervised, 1);
     supervised.plan({ refusing: "not now" });
@@ -77,7 +76,7 @@ describe("StartServer of an id outside the cluster", () => {
     await recorded(supervised, 0, 1);
   });
 
-  test("P9: sets a log without a state file aside", async () => {
+  longTest("P9: sets a log without a state file aside", async () => {
     await using supervised = await Supervised.create();
     await withCluster(supervised, 1);
     await mkdir(join(supervised.stateDirectory, "server_1"));
@@ -103,7 +102,7 @@ describe("StartServer of an id outside the cluster", () => {
     expect(await supervised.ids()).toEqual([0]);
   });
 
-  test("F2: quotes the error of a server that cannot join", async () => {
+  longTest("F2: quotes the error of a server that cannot join", async () => {
     await using supervised = await Supervised.create();
     await withCluster(supervised, 1);
     supervised.plan({ failing: 1 });
@@ -113,7 +112,7 @@ describe("StartServer of an id outside the cluster", () => {
 });
 
 describe("a removed server", () => {
-  test("is stopped and keeps its files, with which StartServer adds it again", async () => {
+  longTest("is stopped and keeps its files, with which StartServer adds it again", async () => {
     await using supervised = await Supervised.create();
     const supervisor = await withCluster(supervised, 3);
     const state = await readFile(join(supervised.stateDirectory, "server_1.json"), "utf8");
@@ -129,7 +128,7 @@ describe("a removed server", () => {
     await recorded(supervised, 0, 1, 2);
   });
 
-  test("is erased by StartRaft like all others", async () => {
+  longTest("is erased by StartRaft like all others", async () => {
     await using supervised = await Supervised.create();
     const supervisor = await withCluster(supervised, 2);
     await supervised.startServer(3);
@@ -142,7 +141,7 @@ describe("a removed server", () => {
 });
 
 describe("a cluster whose members have changed", () => {
-  test("P9: has a server replaced with the addresses of today's voters", async () => {
+  longTest("P9: has a server replaced with the addresses of today's voters", async () => {
     await using supervised = await Supervised.create();
     const supervisor = await withCluster(supervised, 3);
     await supervised.startServer(3);
@@ -156,7 +155,7 @@ describe("a cluster whose members have changed", () => {
     expect(await commandLine(supervised, 2)).toContain(`--peers ${peers}`);
   });
 
-  test("P7: is found by its state files when cluster.json is missing", async () => {
+  longTest("P7: is found by its state files when cluster.json is missing", async () => {
     await using supervised = await Supervised.create();
     await withCluster(supervised, 1);
     await supervised.startServer(3);
@@ -171,7 +170,7 @@ describe("a cluster whose members have changed", () => {
     expect(await supervised.ids()).toEqual([0, 3]);
   });
 
-  test.each([false, true])(
+  longTest.each([false, true])(
     "does not start a member here that runs on another machine (old files here: %p)",
     async (hasFiles) => {
       await using supervised = await Supervised.create();

@@ -1,12 +1,11 @@
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect } from "bun:test";
 import { mkdir, readdir, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import type { Supervisor } from "../../../src/frontend/supervisor/supervisor.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { waitFor } from "../../harness/waiting.ts";
+import { longTest } from "../../long-test.ts";
 import { patiently, Supervised } from "./supervised.ts";
-
-setDefaultTimeout(300_000);
 
 /** Starts a cluster whose server 1 is dead and has a log. */
 async function withDeadServer(supervised: Supervised, servers = 3): Promise<Supervisor> {
@@ -31,29 +30,32 @@ async function expectRefused(
   expect(await supervised.files()).toEqual(files);
 }
 
-test("P9: a dead server is started with --rejoin, and its old files are kept in another directory", async () => {
-  await using supervised = await Supervised.create();
-  const supervisor = await withDeadServer(supervised);
-  const stateFile = await readFile(join(supervised.stateDirectory, "server_1.json"), "utf8");
-  const others = [await supervised.pid(0), await supervised.pid(2)];
-  const aside = await supervisor.replaceServer(1, patiently());
-  expect(aside).toStartWith(join(supervised.stateDirectory, "server_1.replaced-"));
-  expect(await readdir(aside ?? "")).toEqual(["server_1", "server_1.json"]);
-  expect(await readFile(join(aside ?? "", "server_1.json"), "utf8")).toBe(stateFile);
-  expect(await readFile(join(aside ?? "", "server_1/log-0000000000000001.bin"), "utf8")).toBe("old");
-  expect(await supervised.files()).not.toContain("server_1");
-  expect([await supervised.pid(0), await supervised.pid(2)]).toEqual(others);
-  const pid = await supervised.pid(1);
-  const commandLine = await readFile(`/proc/${pid}/cmdline`, "utf8");
-  expect(commandLine.split("\0").join(" ")).toContain(
-    `--rejoin --cluster-id ${supervised.cluster?.clusterId}`,
-  );
-  // The next frontend knows the cluster and none of the old files.
-  const { cluster } = supervised;
-  expect(await (await supervised.supervisor()).adopt()).toEqual(cluster);
-});
+longTest(
+  "P9: a dead server is started with --rejoin, and its old files are kept in another directory",
+  async () => {
+    await using supervised = await Supervised.create();
+    const supervisor = await withDeadServer(supervised);
+    const stateFile = await readFile(join(supervised.stateDirectory, "server_1.json"), "utf8");
+    const others = [await supervised.pid(0), await supervised.pid(2)];
+    const aside = await supervisor.replaceServer(1, patiently());
+    expect(aside).toStartWith(join(supervised.stateDirectory, "server_1.replaced-"));
+    expect(await readdir(aside ?? "")).toEqual(["server_1", "server_1.json"]);
+    expect(await readFile(join(aside ?? "", "server_1.json"), "utf8")).toBe(stateFile);
+    expect(await readFile(join(aside ?? "", "server_1/log-0000000000000001.bin"), "utf8")).toBe("old");
+    expect(await supervised.files()).not.toContain("server_1");
+    expect([await supervised.pid(0), await supervised.pid(2)]).toEqual(others);
+    const pid = await supervised.pid(1);
+    const commandLine = await readFile(`/proc/${pid}/cmdline`, "utf8");
+    expect(commandLine.split("\0").join(" ")).toContain(
+      `--rejoin --cluster-id ${supervised.cluster?.clusterId}`,
+    );
+    // The next frontend knows the cluster and none of the old files.
+    const { cluster } = supervised;
+    expect(await (await supervised.supervisor()).adopt()).toEqual(cluster);
+  },
+);
 
-test("P9: a server without files can be replaced", async () => {
+longTest("P9: a server without files can be replaced", async () => {
   await using supervised = await Supervised.create();
   const supervisor = await withDeadServer(supervised);
   expect(await supervisor.replaceServer(1, patiently())).toStartWith("/");
@@ -63,7 +65,7 @@ test("P9: a server without files can be replaced", async () => {
   expect((await supervised.pids()).size).toBe(3);
 });
 
-test("F5: a running, paused or starting server is not replaced", async () => {
+longTest("F5: a running, paused or starting server is not replaced", async () => {
   await using supervised = await Supervised.create();
   const supervisor = await withDeadServer(supervised);
   const replace = (id: number) => () => supervisor.replaceServer(id, patiently());
@@ -79,7 +81,7 @@ test("F5: a running, paused or starting server is not replaced", async () => {
   await start;
 });
 
-test("P9: no server is replaced while another one does not answer", async () => {
+longTest("P9: no server is replaced while another one does not answer", async () => {
   await using supervised = await Supervised.create();
   const supervisor = await withDeadServer(supervised);
   await supervised.kill(2);
@@ -91,7 +93,7 @@ test("P9: no server is replaced while another one does not answer", async () => 
   expect([...(await supervised.pids()).keys()]).toEqual([0]);
 });
 
-test("P9: no server is replaced while another replaced one has not caught up", async () => {
+longTest("P9: no server is replaced while another replaced one has not caught up", async () => {
   await using supervised = await Supervised.create();
   supervised.plan({ abstaining: 2 });
   const supervisor = await withDeadServer(supervised);
@@ -105,7 +107,7 @@ test("P9: no server is replaced while another replaced one has not caught up", a
   await supervisor.replaceServer(1, patiently());
 });
 
-test("P9: no server of a cluster of two is replaced", async () => {
+longTest("P9: no server of a cluster of two is replaced", async () => {
   await using supervised = await Supervised.create();
   const supervisor = await withDeadServer(supervised, 2);
   await expectRefused(
@@ -115,7 +117,7 @@ test("P9: no server of a cluster of two is replaced", async () => {
   );
 });
 
-test("P10: a server whose files are locked is not replaced", async () => {
+longTest("P10: a server whose files are locked is not replaced", async () => {
   await using supervised = await Supervised.create();
   const supervisor = await withDeadServer(supervised);
   const path = join(supervised.stateDirectory, "server_1/lock");
@@ -131,7 +133,7 @@ test("P10: a server whose files are locked is not replaced", async () => {
   }
 });
 
-test("I2: an id outside the cluster is refused, and any id without a cluster", async () => {
+longTest("I2: an id outside the cluster is refused, and any id without a cluster", async () => {
   await using supervised = await Supervised.create();
   const supervisor = await supervised.supervisor();
   await expect(supervisor.replaceServer(0, patiently())).rejects.toMatchObject({ code: "noCluster" });
@@ -142,7 +144,7 @@ test("I2: an id outside the cluster is refused, and any id without a cluster", a
   await expect(supervisor.replaceServer(-1, patiently())).rejects.toMatchObject({ code: "invalidArgument" });
 });
 
-test("F2: the error names the old files' directory when the process cannot be started", async () => {
+longTest("F2: the error names the old files' directory when the process cannot be started", async () => {
   await using supervised = await Supervised.create();
   const supervisor = await withDeadServer(supervised);
   const log = join(supervised.stateDirectory, "server_1.log");
@@ -156,7 +158,7 @@ test("F2: the error names the old files' directory when the process cannot be st
   });
 });
 
-test("F2: the error names the old files' directory when the new server fails", async () => {
+longTest("F2: the error names the old files' directory when the new server fails", async () => {
   await using supervised = await Supervised.create();
   const supervisor = await withDeadServer(supervised);
   supervised.plan({ failing: 1 });

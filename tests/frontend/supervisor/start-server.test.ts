@@ -1,12 +1,11 @@
 /** StartServer of servers that need time before they serve. */
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { deadlineIn } from "../../../src/base/deadline.ts";
 import type { Supervisor } from "../../../src/frontend/supervisor/supervisor.ts";
 import { waitFor } from "../../harness/waiting.ts";
+import { longTest } from "../../long-test.ts";
 import { patiently, Supervised } from "./supervised.ts";
-
-setDefaultTimeout(300_000);
 
 /** Starts a cluster of three and kills `ids`. When they are started again, they wait for `letGo` before they serve. */
 async function withHeld(supervised: Supervised, ids: readonly number[]): Promise<Supervisor> {
@@ -32,7 +31,7 @@ function outcome(start: Promise<unknown>): Promise<string> {
   );
 }
 
-test("servers get ready at the same time, not one after the other", async () => {
+longTest("servers get ready at the same time, not one after the other", async () => {
   await using supervised = await Supervised.create();
   const supervisor = await withHeld(supervised, [0, 1, 2]);
   const starts = [0, 1, 2].map((id) => supervisor.startServer(id, patiently()));
@@ -42,7 +41,7 @@ test("servers get ready at the same time, not one after the other", async () => 
   expect([...(await supervised.pids()).values()].map((pids) => pids.length)).toEqual([1, 1, 1]);
 });
 
-test("F1: a second StartServer waits for the process of the first", async () => {
+longTest("F1: a second StartServer waits for the process of the first", async () => {
   await using supervised = await Supervised.create();
   const supervisor = await withHeld(supervised, [1]);
   const first = supervisor.startServer(1, patiently());
@@ -60,7 +59,7 @@ test("F1: a second StartServer waits for the process of the first", async () => 
   expect(await supervised.pid(1)).toBe(pid);
 });
 
-test("F3: a server that is killed while it starts is reported, and can be started again", async () => {
+longTest("F3: a server that is killed while it starts is reported, and can be started again", async () => {
   await using supervised = await Supervised.create();
   const supervisor = await withHeld(supervised, [1]);
   const start = outcome(supervisor.startServer(1, patiently()));
@@ -72,18 +71,21 @@ test("F3: a server that is killed while it starts is reported, and can be starte
   expect(await supervised.ids()).toEqual([0, 1, 2]);
 });
 
-test("F2: a server that does not serve before the deadline keeps running, and a later call waits for it", async () => {
-  await using supervised = await Supervised.create();
-  const supervisor = await withHeld(supervised, [1]);
-  const late =
-    /^unavailable: server 1 runs, but does not serve .* yet: call StartServer again to wait for it$/;
-  expect(await outcome(supervisor.startServer(1, deadlineIn(1500)))).toMatch(late);
-  const pid = await supervised.pid(1);
-  expect(await outcome(supervisor.startServer(1, deadlineIn(500)))).toMatch(late);
-  await supervised.letGo();
-  expect(await supervisor.startServer(1, patiently())).toBe(false);
-  expect(await supervised.pid(1)).toBe(pid);
-});
+longTest(
+  "F2: a server that does not serve before the deadline keeps running, and a later call waits for it",
+  async () => {
+    await using supervised = await Supervised.create();
+    const supervisor = await withHeld(supervised, [1]);
+    const late =
+      /^unavailable: server 1 runs, but does not serve .* yet: call StartServer again to wait for it$/;
+    expect(await outcome(supervisor.startServer(1, deadlineIn(1500)))).toMatch(late);
+    const pid = await supervised.pid(1);
+    expect(await outcome(supervisor.startServer(1, deadlineIn(500)))).toMatch(late);
+    await supervised.letGo();
+    expect(await supervisor.startServer(1, patiently())).toBe(false);
+    expect(await supervised.pid(1)).toBe(pid);
+  },
+);
 
 test("StartServer waits for a StartRaft in progress", async () => {
   await using supervised = await Supervised.create();
@@ -93,7 +95,7 @@ test("StartServer waits for a StartRaft in progress", async () => {
   expect(await supervised.ids()).toEqual([0, 1]);
 });
 
-test("F1: StartRaft ends servers that are starting", async () => {
+longTest("F1: StartRaft ends servers that are starting", async () => {
   await using supervised = await Supervised.create();
   const supervisor = await withHeld(supervised, [1, 2]);
   const starts = [1, 2].map((id) => outcome(supervisor.startServer(id, patiently())));
@@ -107,7 +109,7 @@ test("F1: StartRaft ends servers that are starting", async () => {
   expect([...after.values()].flat().filter((pid) => before.has(pid))).toEqual([]);
 });
 
-test("F4: stopping the frontend ends servers that are starting", async () => {
+longTest("F4: stopping the frontend ends servers that are starting", async () => {
   await using supervised = await Supervised.create();
   const supervisor = await withHeld(supervised, [1]);
   const start = outcome(supervisor.startServer(1, patiently()));

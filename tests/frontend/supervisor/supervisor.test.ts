@@ -1,4 +1,4 @@
-import { describe, expect, setDefaultTimeout, test } from "bun:test";
+import { describe, expect, test } from "bun:test";
 import { mkdir, readFile, rm, writeFile } from "node:fs/promises";
 import { createServer } from "node:net";
 import { join } from "node:path";
@@ -13,11 +13,10 @@ import { encodeStateFile } from "../../../src/engine/storage/state-file.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { patiently, Supervised } from "./supervised.ts";
 import { needs } from "../../needs.ts";
-
-setDefaultTimeout(300_000);
+import { longTest } from "../../long-test.ts";
 
 describe("StartRaft", () => {
-  test("starts one process per id and records the cluster", async () => {
+  longTest("starts one process per id and records the cluster", async () => {
     await using supervised = await Supervised.create();
     const supervisor = await supervised.supervisor();
     await supervisor.startRaft(3);
@@ -29,7 +28,7 @@ describe("StartRaft", () => {
     expect(supervised.states).toEqual(["changing", supervised.cluster]);
   });
 
-  test("F1: twice at the same time leaves one process per id", async () => {
+  longTest("F1: twice at the same time leaves one process per id", async () => {
     await using supervised = await Supervised.create();
     const supervisor = await supervised.supervisor();
     await Promise.all([supervisor.startRaft(2), supervisor.startRaft(3)]);
@@ -49,7 +48,7 @@ describe("StartRaft", () => {
     }
   });
 
-  test("erases servers' files and nothing else", async () => {
+  longTest("erases servers' files and nothing else", async () => {
     await using supervised = await Supervised.create();
     const supervisor = await supervised.supervisor();
     const kept = ["notes.txt", "server_x.json", "server_01.json", "server_1.json.bak"];
@@ -72,7 +71,7 @@ describe("StartRaft", () => {
     expect(await readFile(join(supervised.stateDirectory, "server_3/mine.txt"), "utf8")).toBe("old");
   });
 
-  test("F5: ends servers that are paused or whose files were deleted", async () => {
+  longTest("F5: ends servers that are paused or whose files were deleted", async () => {
     await using supervised = await Supervised.create();
     await (await supervised.supervisor()).startRaft(2);
     const before = [await supervised.pid(0), await supervised.pid(1)];
@@ -84,7 +83,7 @@ describe("StartRaft", () => {
     expect(before).not.toContain(pids.get(0)?.[0]);
   });
 
-  test("F2: names a port that is in use, and leaves the old cluster running", async () => {
+  longTest("F2: names a port that is in use, and leaves the old cluster running", async () => {
     await using supervised = await Supervised.create();
     const supervisor = await supervised.supervisor({ portMs: 200 });
     await supervisor.startRaft(1);
@@ -119,7 +118,7 @@ describe("StartRaft", () => {
     expect(supervised.states.at(-1)).toBeNull();
   });
 
-  test("F2: names the log of a server that ends without an error", async () => {
+  longTest("F2: names the log of a server that ends without an error", async () => {
     await using supervised = await Supervised.create();
     supervised.plan({ dying: 1 });
     await expect((await supervised.supervisor()).startRaft(2)).rejects.toMatchObject({
@@ -144,27 +143,30 @@ describe("StartRaft", () => {
     expect(await supervised.pid(7)).toBe(other.pid);
   });
 
-  test("F1: works after the state directory was deleted, unless another frontend has locked the new one", async () => {
-    await using supervised = await Supervised.create();
-    const supervisor = await supervised.supervisor();
-    await supervisor.startRaft(1);
-    await rm(supervised.stateDirectory, { recursive: true });
-    await supervisor.startRaft(1);
-    expect(await supervised.files()).toContain("frontend.lock");
-    await rm(supervised.stateDirectory, { recursive: true });
-    const other = new FrontendLock(new OsFileSystem(), supervised.stateDirectory);
-    await other.take();
-    try {
-      const error = { code: "failedPrecondition", message: expect.stringContaining("another frontend") };
-      await expect(supervisor.startRaft(2)).rejects.toMatchObject(error);
-      await supervisor.stopAll();
-      expect([...(await supervised.pids()).keys()]).toEqual([0]);
-    } finally {
-      await other.release();
-    }
-  });
+  longTest(
+    "F1: works after the state directory was deleted, unless another frontend has locked the new one",
+    async () => {
+      await using supervised = await Supervised.create();
+      const supervisor = await supervised.supervisor();
+      await supervisor.startRaft(1);
+      await rm(supervised.stateDirectory, { recursive: true });
+      await supervisor.startRaft(1);
+      expect(await supervised.files()).toContain("frontend.lock");
+      await rm(supervised.stateDirectory, { recursive: true });
+      const other = new FrontendLock(new OsFileSystem(), supervised.stateDirectory);
+      await other.take();
+      try {
+        const error = { code: "failedPrecondition", message: expect.stringContaining("another frontend") };
+        await expect(supervisor.startRaft(2)).rejects.toMatchObject(error);
+        await supervisor.stopAll();
+        expect([...(await supervised.pids()).keys()]).toEqual([0]);
+      } finally {
+        await other.release();
+      }
+    },
+  );
 
-  test("names a server that does not answer in time", async () => {
+  longTest("names a server that does not answer in time", async () => {
     await using supervised = await Supervised.create();
     supervised.plan({ mute: 1 });
     await expect((await supervised.supervisor({ startRaftMs: 1500 })).startRaft(2)).rejects.toMatchObject({
@@ -187,7 +189,7 @@ describe("StartRaft", () => {
 });
 
 describe("StartServer", () => {
-  test("F3: restarts a killed server with its files", async () => {
+  longTest("F3: restarts a killed server with its files", async () => {
     await using supervised = await Supervised.create();
     const supervisor = await supervised.supervisor();
     await supervisor.startRaft(2);
@@ -206,7 +208,7 @@ describe("StartServer", () => {
     expect(() => process.kill(victim, 0)).toThrow("ESRCH");
   });
 
-  test("does not restart a running server, nor a paused one", async () => {
+  longTest("does not restart a running server, nor a paused one", async () => {
     await using supervised = await Supervised.create();
     const supervisor = await supervised.supervisor();
     await supervisor.startRaft(2);
@@ -217,7 +219,7 @@ describe("StartServer", () => {
     expect([await supervised.pid(0), await supervised.pid(1)]).toEqual(pids);
   });
 
-  test("F2: quotes the error of a server whose state file is missing", async () => {
+  longTest("F2: quotes the error of a server whose state file is missing", async () => {
     await using supervised = await Supervised.create();
     const supervisor = await supervised.supervisor();
     await supervisor.startRaft(2);
@@ -229,7 +231,7 @@ describe("StartServer", () => {
     expect([...(await supervised.pids()).keys()]).toEqual([0]);
   });
 
-  test("I2: refuses an invalid id and an id without a port", async () => {
+  longTest("I2: refuses an invalid id and an id without a port", async () => {
     await using supervised = await Supervised.create();
     const supervisor = await supervised.supervisor();
     await expect(supervisor.startServer(0, patiently())).rejects.toMatchObject({ code: "noCluster" });
@@ -246,7 +248,7 @@ describe("StartServer", () => {
 });
 
 describe("the next frontend", () => {
-  test("F4: takes over the recorded cluster, and can stop all of its servers", async () => {
+  longTest("F4: takes over the recorded cluster, and can stop all of its servers", async () => {
     await using supervised = await Supervised.create();
     const earlier = await supervised.supervisor();
     await earlier.startRaft(3);
@@ -262,7 +264,7 @@ describe("the next frontend", () => {
     expect((await supervised.pids()).size).toBe(0);
   });
 
-  test("P7: finds the cluster by its running servers when all files are missing", async () => {
+  longTest("P7: finds the cluster by its running servers when all files are missing", async () => {
     await using supervised = await Supervised.create();
     const earlier = await supervised.supervisor();
     await earlier.startRaft(2);
@@ -278,7 +280,7 @@ describe("the next frontend", () => {
     expect(record).toEqual({ state: "started", clusterId, members: initialConfiguration([0, 1]) });
   });
 
-  test("P7: finds the cluster by the state files when cluster.json is missing", async () => {
+  longTest("P7: finds the cluster by the state files when cluster.json is missing", async () => {
     await using supervised = await Supervised.create();
     const earlier = await supervised.supervisor();
     await earlier.startRaft(3);
@@ -292,7 +294,7 @@ describe("the next frontend", () => {
     expect(record).toMatchObject({ state: "started", members: initialConfiguration([0, 1, 2]) });
   });
 
-  test("P10: refuses state files of different clusters, which only StartRaft erases", async () => {
+  longTest("P10: refuses state files of different clusters, which only StartRaft erases", async () => {
     await using supervised = await Supervised.create();
     await (await supervised.supervisor()).startRaft(2);
     await (await supervised.supervisor()).stopAll();
@@ -316,7 +318,7 @@ describe("the next frontend", () => {
     expect(supervised.cluster?.members).toHaveLength(1);
   });
 
-  test("finds no cluster after an interrupted StartRaft, even if servers still run", async () => {
+  longTest("finds no cluster after an interrupted StartRaft, even if servers still run", async () => {
     await using supervised = await Supervised.create();
     const earlier = await supervised.supervisor();
     await earlier.startRaft(1);
@@ -335,7 +337,7 @@ describe("the next frontend", () => {
     expect(supervised.states).toEqual([]);
   });
 
-  test("F4: kills servers that ignore SIGTERM", async () => {
+  longTest("F4: kills servers that ignore SIGTERM", async () => {
     await using supervised = await Supervised.create();
     supervised.plan({ deaf: 0 });
     const supervisor = await supervised.supervisor({ graceMs: 300 });

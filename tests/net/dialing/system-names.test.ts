@@ -6,6 +6,7 @@ import { readNameFiles, searchedNames, type NameFiles } from "../../../src/net/d
 import { SystemNames } from "../../../src/net/dialing/system-names.ts";
 import { NameServer } from "../../harness/name-server.ts";
 import { waitFor } from "../../harness/waiting.ts";
+import { longTest } from "../../long-test.ts";
 
 const POD = "m0.raftkv.ns.svc.cluster.local";
 const start = () => NameServer.start({ records: new Map([[POD, ["127.0.0.2", "127.0.0.3"]]]) });
@@ -83,12 +84,15 @@ test.each(["silent", "servfail"] as const)(
   },
 );
 
-test("N1: a second name server that lacks a private name does not overrule a slow first one", async () => {
-  using first = await start();
-  using second = await NameServer.start();
-  first.fail({ delayMs: 400 });
-  expect(await namesAt([first, second]).lookUp(POD)).toEqual(["127.0.0.2", "127.0.0.3"]);
-});
+longTest(
+  "N1: a second name server that lacks a private name does not overrule a slow first one",
+  async () => {
+    using first = await start();
+    using second = await NameServer.start();
+    first.fail({ delayMs: 400 });
+    expect(await namesAt([first, second]).lookUp(POD)).toEqual(["127.0.0.2", "127.0.0.3"]);
+  },
+);
 
 test("N1: a failing name server is named", async () => {
   using server = await start();
@@ -96,12 +100,15 @@ test("N1: a failing name server is named", async () => {
   expect(await namesAt([server]).lookUp(POD)).toBe(`ESERVFAIL from the name server ${server.address}`);
 });
 
-test("N1: lookups that hang hold up no file operation, and end when the name server returns", async () => {
-  using server = await start();
-  server.fail("silent");
-  const lookups = Array.from({ length: 16 }, () => namesAt([server]).lookUp(POD));
-  await waitFor("all have asked", () => server.queries.length >= 32);
-  expect(await Promise.race([...lookups, Bun.file(import.meta.path).text()])).toStartWith("import");
-  server.heal();
-  for (const found of await Promise.all(lookups)) expect(found).toEqual(["127.0.0.2", "127.0.0.3"]);
-});
+longTest(
+  "N1: lookups that hang hold up no file operation, and end when the name server returns",
+  async () => {
+    using server = await start();
+    server.fail("silent");
+    const lookups = Array.from({ length: 16 }, () => namesAt([server]).lookUp(POD));
+    await waitFor("all have asked", () => server.queries.length >= 32);
+    expect(await Promise.race([...lookups, Bun.file(import.meta.path).text()])).toStartWith("import");
+    server.heal();
+    for (const found of await Promise.all(lookups)) expect(found).toEqual(["127.0.0.2", "127.0.0.3"]);
+  },
+);

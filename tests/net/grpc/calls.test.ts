@@ -1,5 +1,5 @@
 import { edenGC, fullGC, heapStats } from "bun:jsc";
-import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import type { ClientCall, ResponseHandler } from "../../../src/net/grpc/client/client-call.ts";
 import type { GrpcClient } from "../../../src/net/grpc/client/client.ts";
 import { ClientStream } from "../../../src/net/grpc/client/client-stream.ts";
@@ -9,9 +9,8 @@ import { streaming } from "../../../src/net/grpc/server/streaming-method.ts";
 import { TurnQueue } from "../../../src/net/grpc/server/turn-queue.ts";
 import { unary } from "../../../src/net/grpc/server/unary-method.ts";
 import { waitFor } from "../../harness/waiting.ts";
+import { longTest } from "../../long-test.ts";
 import { call, CHAT, closeAll, ECHO, newClient, startServer } from "./serving.ts";
-
-setDefaultTimeout(300_000);
 
 afterEach(closeAll);
 
@@ -290,23 +289,26 @@ test("an answer is made when there is room for it", async () => {
   await waitFor("all are made", () => made === 3);
 });
 
-test("large requests that arrive together are all answered, although they take much memory while they wait", async () => {
-  const slow = unary((_, each) => {
-    // The other requests have to wait for a later turn.
-    const endsAtMs = performance.now() + 10;
-    while (performance.now() < endsAtMs);
-    each.send(() => text("done"));
-    each.end();
-  }, new TurnQueue());
-  const { port, server } = await startServer({ "/test.Service/Slow": slow }, { maxHeldBytes: 32_000_000 });
-  const client = await connectedClient(port);
-  const request = Buffer.alloc(1_000_000);
-  const answers = await Promise.all(
-    Array.from({ length: 25 }, () => call(client, "/test.Service/Slow", request)),
-  );
-  expect(answers.map(({ message }) => message)).toEqual(answers.map(() => "done"));
-  await waitFor("nothing is held", () => server.heldBytes < 10_000);
-});
+longTest(
+  "large requests that arrive together are all answered, although they take much memory while they wait",
+  async () => {
+    const slow = unary((_, each) => {
+      // The other requests have to wait for a later turn.
+      const endsAtMs = performance.now() + 10;
+      while (performance.now() < endsAtMs);
+      each.send(() => text("done"));
+      each.end();
+    }, new TurnQueue());
+    const { port, server } = await startServer({ "/test.Service/Slow": slow }, { maxHeldBytes: 32_000_000 });
+    const client = await connectedClient(port);
+    const request = Buffer.alloc(1_000_000);
+    const answers = await Promise.all(
+      Array.from({ length: 25 }, () => call(client, "/test.Service/Slow", request)),
+    );
+    expect(answers.map(({ message }) => message)).toEqual(answers.map(() => "done"));
+    await waitFor("nothing is held", () => server.heldBytes < 10_000);
+  },
+);
 
 const LAZY = "/test.Service/Lazy";
 
@@ -316,7 +318,7 @@ const lazy = unary((_, each) => {
   each.end();
 });
 
-test("an answer does not wait for large requests that are still arriving", async () => {
+longTest("an answer does not wait for large requests that are still arriving", async () => {
   const { port, server } = await startServer({ [LAZY]: lazy }, { maxHeldBytes: 8_000_000 });
   const client = await connectedClient(port);
   const handler: ResponseHandler = { message: () => {}, ended: () => {}, drained: () => {} };
@@ -329,7 +331,7 @@ test("an answer does not wait for large requests that are still arriving", async
   expect((await call(client, LAZY)).message).toBe("done");
 });
 
-test("a client can send more large requests together than the server may hold", async () => {
+longTest("a client can send more large requests together than the server may hold", async () => {
   const { port, server } = await startServer({ [LAZY]: lazy }, { maxHeldBytes: 40_000_000 });
   const client = await connectedClient(port);
   const request = Buffer.alloc(1_000_000);
@@ -338,7 +340,7 @@ test("a client can send more large requests together than the server may hold", 
   await waitFor("nothing is held", () => server.heldBytes < 10_000);
 });
 
-test("a minor garbage collection frees the calls that have ended", async () => {
+longTest("a minor garbage collection frees the calls that have ended", async () => {
   const { port } = await startServer();
   const client = await connectedClient(port);
   fullGC();

@@ -1,5 +1,5 @@
 /** Stories of whole members with --auto-join, in virtual time. `settle` checks the members, and every acknowledged write. */
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
 import { describeError } from "../../../src/base/errors.ts";
 import { callOnce } from "../../../src/net/probe.ts";
@@ -8,6 +8,7 @@ import { Volume } from "../../../src/sim/lifecycle/volume.ts";
 import { Installation } from "../../../src/sim/resizing/installation.ts";
 import { settingsOf } from "../../../src/sim/settings.ts";
 import { request } from "../../../src/sim/world/clients/etcd-messages.ts";
+import { longTest } from "../../long-test.ts";
 import { atSite } from "../recording/simulated-site.ts";
 
 class Story extends Installation {
@@ -42,7 +43,7 @@ class Story extends Installation {
 function story(name: string, run: (it: Story) => Promise<void>, hasPlatform = true): void {
   const outcomes = { done: 0, unknown: 0, failed: 0 };
   const settings = { ...settingsOf(1), lifecycle: ["resized" as const] };
-  test(name, () => atSite(1, (site) => run(new Story(site, outcomes, hasPlatform)), settings, 7));
+  longTest(name, () => atSite(1, (site) => run(new Story(site, outcomes, hasPlatform)), settings, 7));
 }
 
 story("a cluster goes through 1, 2, 1, 3, 5, 3, 0 and 5 members, and over 0 to 3", async (it) => {

@@ -69,7 +69,7 @@ test.each(["with", "without"])(
     }),
 );
 
-test("a member that reaches nobody serves, until it reaches a member that knows of AuthEnable", () =>
+longTest("a member that reaches nobody serves, until it reaches a member that knows of AuthEnable", () =>
   withKey(async (site, late) => {
     await late.stop();
     await site.enableAuthentication();
@@ -81,9 +81,10 @@ test("a member that reaches nobody serves, until it reaches a member that knows 
     site.cutOff.clear();
     await site.sleep(3000);
     expect(await read(site, late)).toBe(NEEDS_LOGIN);
-  }));
+  }),
+);
 
-test("a running member that was cut off learns of AuthEnable without a leader", () =>
+longTest("a running member that was cut off learns of AuthEnable without a leader", () =>
   withKey(async (site, late) => {
     site.cutOff.add(late.host);
     await site.enableAuthentication();
@@ -92,9 +93,10 @@ test("a running member that was cut off learns of AuthEnable without a leader", 
     site.cutOff.clear();
     await site.sleep(3000);
     expect(await read(site, late)).toBe(NEEDS_LOGIN);
-  }));
+  }),
+);
 
-test("a member refuses a user that was deleted while it was down", () =>
+longTest("a member refuses a user that was deleted while it was down", () =>
   withKey(async (site, late, witness) => {
     await site.call(witness, request("Auth/UserAdd", [1, "ann"], nested(3, [1, 1])));
     await site.call(witness, request("Auth/UserGrantRole", [1, "ann"], [2, "root"]));
@@ -106,7 +108,8 @@ test("a member refuses a user that was deleted while it was down", () =>
     await site.sleep(2000);
     await start(site, late);
     expect(await read(site, late, asUser(site, "ann"))).toBe("etcdserver: permission denied");
-  }));
+  }),
+);
 
 function withoutProof(machine: Machine): void {
   const proofs = { proofFor: () => null, isProven: () => true };
@@ -140,7 +143,7 @@ test.each(["sends", "withholds"])(
     }),
 );
 
-test.each(["all others are stopped", "one other is silent"])(
+longTest.each(["all others are stopped", "one other is silent"])(
   "a restart waits for no timeout if %s",
   (state) =>
     withKey(async (site, late, witness) => {
@@ -187,7 +190,7 @@ longTest(
   120_000,
 );
 
-test("a member that is stopped while it holds calls refuses them at once", () =>
+longTest("a member that is stopped while it holds calls refuses them at once", () =>
   withKey(async (site, late) => {
     await late.stop();
     await site.enableAuthentication();
@@ -200,4 +203,5 @@ test("a member that is stopped while it holds calls refuses them at once", () =>
     expect(await answer).toBe("etcdserver: no leader");
     expect(site.clock.nowMs() - startMs).toBeLessThan(100);
     await stopped;
-  }));
+  }),
+);

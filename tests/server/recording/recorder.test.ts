@@ -5,7 +5,7 @@ import { statusEvents } from "../../../src/api/journal/journal-service.ts";
 import { mergeJournals } from "../../../src/api/journal/merge.ts";
 import type { Machine } from "../../../src/sim/lifecycle/machine.ts";
 import type { Site } from "../../../src/sim/lifecycle/site.ts";
-import { testSeeds } from "../../long-test.ts";
+import { longTest, testSeeds } from "../../long-test.ts";
 import { trueTimeMs } from "../../../src/sim/world/rpc/system.ts";
 import { atSite } from "./simulated-site.ts";
 
@@ -93,7 +93,7 @@ testSeeds(
     }),
 );
 
-test("a clean stop is known while the member is down, and without a majority", () =>
+longTest("a clean stop is known while the member is down, and without a majority", () =>
   atSite(1, async (site) => {
     const sinceMs = await begin(site);
     const [id, leader] = await leaderOf(site);
@@ -108,7 +108,8 @@ test("a clean stop is known while the member is down, and without a majority", (
       { kind: "elected" },
       { kind: "unreachable" },
     ]);
-  }));
+  }),
+);
 
 test("a change of members through a follower has its author, and a jump of a clock is recorded", () =>
   atSite(2, async (site) => {
@@ -129,7 +130,7 @@ test("a change of members through a follower has its author, and a jump of a clo
     ]);
   }));
 
-test("crashes that cost the majority have its time, also without the journal of the survivor", () =>
+longTest("crashes that cost the majority have its time, also without the journal of the survivor", () =>
   atSite(3, async (site) => {
     const sinceMs = await begin(site);
     const [, leader] = await leaderOf(site);
@@ -143,7 +144,8 @@ test("crashes that cost the majority have its time, also without the journal of 
     leader.kill();
     const crashes = (await eventsOf(site, sinceMs)).filter(({ kind }) => kind === "crashed");
     expect(crashes.map(({ timeMs }) => timeMs - sinceMs < 2000)).toEqual([true, true]);
-  }));
+  }),
+);
 
 test.each([
   ["leader", "killed"],

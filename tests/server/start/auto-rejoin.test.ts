@@ -1,4 +1,4 @@
-import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, beforeEach, expect, test } from "bun:test";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { initialConfiguration, type Configuration } from "../../../src/engine/raft/configuration.ts";
 import { PLAIN_DIALER } from "../../../src/net/dialer.ts";
@@ -6,8 +6,6 @@ import { startOrRejoin, type AutoRejoin, type KnownMember } from "../../../src/s
 import { freePorts } from "../../harness/free-ports.ts";
 import { FakeMember } from "./fake-member.ts";
 import { OS_SYSTEM } from "../../../src/server/system.ts";
-
-setDefaultTimeout(120_000);
 
 const REFUSAL = new RaftKvError("failedPrecondition", "refused");
 

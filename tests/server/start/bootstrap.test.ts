@@ -1,4 +1,4 @@
-import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, beforeEach, expect, test } from "bun:test";
 import { RaftKvError } from "../../../src/base/errors.ts";
 import { formatPeers } from "../../../src/base/config/peers.ts";
 import { initialConfiguration, type Configuration } from "../../../src/engine/raft/configuration.ts";
@@ -12,8 +12,6 @@ import { openServerStorage } from "../../../src/engine/storage/server-storage.ts
 import { freePorts } from "../../harness/free-ports.ts";
 import { waitFor } from "../../harness/waiting.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
-
-setDefaultTimeout(300_000);
 
 const NEVER = new AbortController().signal;
 

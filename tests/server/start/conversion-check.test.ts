@@ -8,6 +8,7 @@ import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
 import { checkConversion, type CheckedDirectory } from "../../../src/server/start/conversion-check.ts";
 import { temporaryDirectory } from "../../cli/temporary-directory.ts";
 import { archiveOf } from "../../etcd-files/recorded.ts";
+import { longTest } from "../../long-test.ts";
 
 afterEach(() => mock.restore());
 
@@ -37,7 +38,7 @@ function refuse(): never {
   throw new RaftKvError("failedPrecondition", "refused");
 }
 
-test("a check reads the data, and warns of what a conversion would drop", async () => {
+longTest("a check reads the data, and warns of what a conversion would drop", async () => {
   expect(await check()).toMatchObject({
     data: { revision: 14, keys: 93 },
     refusals: [],

@@ -26,6 +26,7 @@ import { enabledUsers, ScriptedPeers, voters } from "./scripted-peers.ts";
 import type { Member } from "../../../src/engine/raft/entry.ts";
 import { savedUsers } from "../../../src/engine/storage/users-file.ts";
 import { systemClock } from "../../../src/net/system-clock.ts";
+import { longTest } from "../../long-test.ts";
 
 const fs = new OsFileSystem();
 
@@ -82,7 +83,7 @@ async function converting(name: "a" | "b", own: Partial<Member> = {}) {
   };
 }
 
-test.each([SUPPORTED_VERSION, 2])(
+longTest.each([SUPPORTED_VERSION, 2])(
   "a member takes the secret and the users of the first voter, and etcd's ids if version %d has them",
   async (supportedVersion) => {
     await using member = await converting("b");
@@ -105,14 +106,14 @@ test.each([SUPPORTED_VERSION, 2])(
   },
 );
 
-test("what a conversion drops is logged", async () => {
+longTest("what a conversion drops is logged", async () => {
   await using member = await converting("b");
   Object.defineProperties(member.etcd, { isFenced: { value: true }, hasV2Keys: { value: true } });
   await member.run();
   expect(member.lines.join()).toMatch(/dropped the fence.*API v2 were not converted/);
 });
 
-test.each(["have converted", "have committed"])(
+longTest.each(["have converted", "have committed"])(
   "the first voter offers its users only to members, until the others %s",
   async (what) => {
     await using member = await converting("a");

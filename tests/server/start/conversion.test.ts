@@ -18,6 +18,7 @@ import { archiveOf } from "../../etcd-files/recorded.ts";
 import { etcdClusterIdOf, hexIdOf, longIdsField } from "../../../src/engine/storage/member-ids.ts";
 import { authDigest } from "../../../src/sim/checks/state-digest.ts";
 import { OS_SYSTEM } from "../../../src/server/system.ts";
+import { longTest } from "../../long-test.ts";
 
 const fs = new OsFileSystem();
 /** By directory: the ids of the cluster and of the member in etcd's log. */
@@ -64,32 +65,35 @@ async function recoveredBy({ stateDirectory, id }: NewServer): Promise<Recovered
   return recovered;
 }
 
-test("members of etcd with equal data begin with one state, also if their hashes of a password differ", async () => {
-  const first = converted("a").then(recoveredBy);
-  const others = ["b", "c"].map(async (name) => {
-    const server = await converted(name);
-    const recovered = await recoveredBy(server);
-    const status = {
-      id: server.id,
-      clusterId: recovered.identity.clusterId,
-      ...longIdsField(recovered.identity),
-    };
-    await holdingPort(server, () => first, { Status: async () => status });
-    return recovered;
-  });
-  const all = await Promise.all([first, ...others]);
-  expect(all.map(({ identity }) => identity.serverId)).toEqual([0, 1, 2]);
-  const states = all.map(
-    ({ identity, snapshot }) => `${identity.clusterId} ${snapshot && authDigest(snapshot.state.auth)}`,
-  );
-  expect(new Set(states).size).toBe(1);
-  expect(all[1]?.snapshot?.state.auth.isEnabled).toBe(true);
-  for (const [id, name] of ["a", "b", "c"].entries()) {
-    const etcd = recordedIds[name];
-    for (const { identity } of all)
-      expect([etcdClusterIdOf(identity).toString(16), hexIdOf(identity, id)]).toEqual(etcd ?? []);
-  }
-});
+longTest(
+  "members of etcd with equal data begin with one state, also if their hashes of a password differ",
+  async () => {
+    const first = converted("a").then(recoveredBy);
+    const others = ["b", "c"].map(async (name) => {
+      const server = await converted(name);
+      const recovered = await recoveredBy(server);
+      const status = {
+        id: server.id,
+        clusterId: recovered.identity.clusterId,
+        ...longIdsField(recovered.identity),
+      };
+      await holdingPort(server, () => first, { Status: async () => status });
+      return recovered;
+    });
+    const all = await Promise.all([first, ...others]);
+    expect(all.map(({ identity }) => identity.serverId)).toEqual([0, 1, 2]);
+    const states = all.map(
+      ({ identity, snapshot }) => `${identity.clusterId} ${snapshot && authDigest(snapshot.state.auth)}`,
+    );
+    expect(new Set(states).size).toBe(1);
+    expect(all[1]?.snapshot?.state.auth.isEnabled).toBe(true);
+    for (const [id, name] of ["a", "b", "c"].entries()) {
+      const etcd = recordedIds[name];
+      for (const { identity } of all)
+        expect([etcdClusterIdOf(identity).toString(16), hexIdOf(identity, id)]).toEqual(etcd ?? []);
+    }
+  },
+);
 
 test("all members refuse if one has other data, and keep etcd's files in use", async () => {
   const names = ["a", "b", "behind"];

@@ -10,6 +10,7 @@ import type { NewServer } from "../../../src/server/start/new-server.ts";
 import { freePorts } from "../../harness/free-ports.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
 import { systemClock } from "../../../src/server/system.ts";
+import { longTest } from "../../long-test.ts";
 
 const NEVER = new AbortController().signal;
 
@@ -77,7 +78,7 @@ test("B6: a force heeds a member that only another one lists", async () => {
   }
 });
 
-test("B6: a force heeds a member that leaves its first connections unanswered", async () => {
+longTest("B6: a force heeds a member that leaves its first connections unanswered", async () => {
   const basePort = await freePorts(3);
   const accepted = Promise.withResolvers<void>();
   const sockets: Socket[] = [];

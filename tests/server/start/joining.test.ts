@@ -1,4 +1,4 @@
-import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, beforeEach, expect, test } from "bun:test";
 import type { RaftKvError } from "../../../src/base/errors.ts";
 import { putOutcome } from "../../../src/client/attempt-outcome.ts";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
@@ -8,9 +8,8 @@ import type { NewServer } from "../../../src/server/start/new-server.ts";
 import { openServerStorage } from "../../../src/engine/storage/server-storage.ts";
 import { freePorts } from "../../harness/free-ports.ts";
 import { EtcdApi } from "../../any-etcd/etcd-api.ts";
+import { longTest } from "../../long-test.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
-
-setDefaultTimeout(300_000);
 
 const ID = 3;
 const NEVER = new AbortController().signal;
@@ -150,7 +149,7 @@ test("P7: a server that has files starts with them and contacts no other server"
   expect((await recover(server)).hardState.currentTerm).toBe(6);
 });
 
-test("F7: a client call to a server that is being created can be sent to another server", async () => {
+longTest("F7: a client call to a server that is being created can be sent to another server", async () => {
   leader.readIndexCode = "NOT_LEADER";
   const { promise: isListening, resolve } = Promise.withResolvers<void>();
   leader.onReadIndex = resolve;

@@ -5,6 +5,7 @@ import type { Machine } from "../../../src/sim/lifecycle/machine.ts";
 import type { Site } from "../../../src/sim/lifecycle/site.ts";
 import { request, keyValueOf } from "../../../src/sim/world/clients/etcd-messages.ts";
 import { atSite } from "../recording/simulated-site.ts";
+import { longTest } from "../../long-test.ts";
 
 /** Damages the log from the value "lost" on, or removes its file. Resolves to a function that puts the file back. */
 async function loseEntry({ drive }: Machine, what: "end" | "file"): Promise<() => Promise<void>> {
@@ -36,8 +37,9 @@ async function servesSoon(site: Site): Promise<readonly boolean[]> {
   return [servedBefore, await site.until(() => damaged.isServing, 5000)];
 }
 
-test("P14: a damaged member tries again soon while the others cannot elect a leader without it", () =>
-  atSite(1, async (site) => expect(await servesSoon(site)).toEqual([false, true])));
+longTest("P14: a damaged member tries again soon while the others cannot elect a leader without it", () =>
+  atSite(1, async (site) => expect(await servesSoon(site)).toEqual([false, true])),
+);
 
 /** Bootstraps the first machines as voters. */
 async function bootstrap(site: Site, count: number): Promise<void> {
@@ -68,7 +70,7 @@ async function loseEndBesideLearner(site: Site, voters: number): Promise<void> {
   first.start();
 }
 
-test("P17: one of two voters gets the lost end of its log back, also beside a learner", () =>
+longTest("P17: one of two voters gets the lost end of its log back, also beside a learner", () =>
   atSite(1, async (site) => {
     const [first] = site.machines;
     await loseEndBesideLearner(site, 2);
@@ -76,7 +78,8 @@ test("P17: one of two voters gets the lost end of its log back, also beside a le
     await site.adopt(first);
     const read = await site.call(first, request("KV/Range", [1, "k"]));
     expect(site.isGenuine(read) && read.messages(2).map(keyValueOf)).toMatchObject([{ value: "lost" }]);
-  }));
+  }),
+);
 
 test("P17: the only voter does not take the end of its log from a learner, and names the ways out", () =>
   atSite(1, async (site) => {

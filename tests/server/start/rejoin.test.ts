@@ -1,4 +1,4 @@
-import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, beforeEach, expect, test } from "bun:test";
 import { createServer } from "node:net";
 import { nullIfExpected } from "../../../src/base/errors.ts";
 import { INCARNATIONS_VERSION } from "../../../src/engine/kv/cluster-version.ts";
@@ -15,9 +15,8 @@ import {
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { freePorts } from "../../harness/free-ports.ts";
 import { waitFor } from "../../harness/waiting.ts";
+import { longTest } from "../../long-test.ts";
 import { FakeMember, newServer, STATE_DIR } from "./fake-member.ts";
-
-setDefaultTimeout(300_000);
 
 const CLUSTER_ID = "c";
 const CLUSTER = { clusterId: CLUSTER_ID, members: initialConfiguration([0, 1, 2]) };
@@ -163,33 +162,36 @@ test("F5, P9: a server is not replaced while a process listens on its port, whic
   }
 });
 
-test("P1: after a crash at any step, the server either abstains as it must, or does not start and can be replaced again", async () => {
-  const measured = new MemoryDisk().mount();
-  await rejoin(lostServer(measured), CLUSTER);
-  const replaced = { hardState: { currentTerm: 10, votedFor: 1, abstainsUntil: { index: 1, term: 10 } } };
-  let refusals = 0;
-  for (let number = 0; number < measured.operations; number++) {
-    const disk = new MemoryDisk();
-    const doomed = disk.mount((operation) =>
-      operation.number === number ? { kind: "die", when: "after" } : null,
-    );
-    await rejoin(lostServer(doomed), CLUSTER).catch(() => {});
-    disk.crash();
-    const fs = disk.mount();
-    const started = await openServerStorage(fs, STATE_DIR, 1).catch((error: unknown) => error);
-    if (started instanceof Error) {
-      refusals += 1;
-      expect(started).toMatchObject({ code: "failedPrecondition" });
-      await eraseServer(fs, STATE_DIR, 1);
-      await rejoin(lostServer(fs), CLUSTER);
-      expect((await openServerStorage(fs, STATE_DIR, 1)).recovered).toMatchObject(replaced);
-    } else {
-      expect(started).toMatchObject({ recovered: replaced });
+longTest(
+  "P1: after a crash at any step, the server either abstains as it must, or does not start and can be replaced again",
+  async () => {
+    const measured = new MemoryDisk().mount();
+    await rejoin(lostServer(measured), CLUSTER);
+    const replaced = { hardState: { currentTerm: 10, votedFor: 1, abstainsUntil: { index: 1, term: 10 } } };
+    let refusals = 0;
+    for (let number = 0; number < measured.operations; number++) {
+      const disk = new MemoryDisk();
+      const doomed = disk.mount((operation) =>
+        operation.number === number ? { kind: "die", when: "after" } : null,
+      );
+      await rejoin(lostServer(doomed), CLUSTER).catch(() => {});
+      disk.crash();
+      const fs = disk.mount();
+      const started = await openServerStorage(fs, STATE_DIR, 1).catch((error: unknown) => error);
+      if (started instanceof Error) {
+        refusals += 1;
+        expect(started).toMatchObject({ code: "failedPrecondition" });
+        await eraseServer(fs, STATE_DIR, 1);
+        await rejoin(lostServer(fs), CLUSTER);
+        expect((await openServerStorage(fs, STATE_DIR, 1)).recovered).toMatchObject(replaced);
+      } else {
+        expect(started).toMatchObject({ recovered: replaced });
+      }
     }
-  }
-  expect(refusals).toBeGreaterThan(0);
-  expect(refusals).toBeLessThan(measured.operations);
-});
+    expect(refusals).toBeGreaterThan(0);
+    expect(refusals).toBeLessThan(measured.operations);
+  },
+);
 
 test("P9, M5: a replaced server gets the current configuration; non-voters in it need not be asked", async () => {
   configure([0, 1, 2], [4]);

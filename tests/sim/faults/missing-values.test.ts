@@ -1,4 +1,4 @@
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
 import { Clients } from "../../../src/sim/lifecycle/clients.ts";
 import { giveUpMissingValues } from "../../../src/sim/lifecycle/disk-faults.ts";
@@ -6,6 +6,7 @@ import type { Machine } from "../../../src/sim/lifecycle/machine.ts";
 import type { Site } from "../../../src/sim/lifecycle/site.ts";
 import { atSite } from "../../server/recording/simulated-site.ts";
 import { settingsOf } from "../../../src/sim/settings.ts";
+import { longTest } from "../../long-test.ts";
 
 function loseOldestValues({ ledger }: Site, { drive: { volume } }: Machine, what: "file" | "content"): void {
   const found = defined(
@@ -39,8 +40,11 @@ async function loseLastCopy(site: Site): Promise<void> {
   expect(await clients.readAll(behind)).toBe(true);
 }
 
-test("a member that needs a snapshot catches up when the operator gives up the values of a missing file", async () => {
-  const usual = settingsOf(1);
-  const settings = { ...usual, snapshot: { ...usual.snapshot, everyEntries: 10, keepEntries: 0 } };
-  await atSite(1, loseLastCopy, settings);
-});
+longTest(
+  "a member that needs a snapshot catches up when the operator gives up the values of a missing file",
+  async () => {
+    const usual = settingsOf(1);
+    const settings = { ...usual, snapshot: { ...usual.snapshot, everyEntries: 10, keepEntries: 0 } };
+    await atSite(1, loseLastCopy, settings);
+  },
+);

@@ -7,6 +7,7 @@ import { PendingAccesses, StepBudget } from "../../../src/sim/linearizability/pe
 import { Random } from "../../../src/base/random.ts";
 import { registerOf, type RegisterValue } from "../../../src/sim/linearizability/register-access.ts";
 import { VisitedStates } from "../../../src/sim/linearizability/linearization-search.ts";
+import { longTest } from "../../long-test.ts";
 import { generateHistory, withWrongRead, type HistoryOptions } from "./generated-history.ts";
 import { parseHistory } from "./history-notation.ts";
 
@@ -55,7 +56,7 @@ describe("an explanation", () => {
     );
   });
 
-  test("is short and names the only wrong answer among thousands of operations", () => {
+  longTest("is short and names the only wrong answer among thousands of operations", () => {
     const before = generateHistory(new Random(1), LARGE);
     const wrong = parseHistory(
       "z: put old [200000,200001]  z: put new [200002,200003]  z: get old [200004,200005]",
@@ -114,7 +115,7 @@ describe("the step budget", () => {
     ],
     ["swaps of values that repeat", { ...LARGE, valueCount: 5, swapShare: 0.3 }, 1_000],
   ] as const) {
-    test(`is enough for thousands of operations on one key: ${what}`, () => {
+    longTest(`is enough for thousands of operations on one key: ${what}`, () => {
       for (let seed = 0; seed < 2; seed += 1) {
         const operations = generateHistory(new Random(seed), options);
         const verdict = checkLinearizability(operations, { maxSteps: stepsPerOperation * operations.length });
@@ -123,7 +124,7 @@ describe("the step budget", () => {
     });
   }
 
-  test("is enough to find a violation if all values are distinct", () => {
+  longTest("is enough to find a violation if all values are distinct", () => {
     for (let seed = 0; seed < 3; seed += 1) {
       const random = new Random(seed);
       const wrong = withWrongRead(random, generateHistory(random, LARGE), String(random.int(0, 4_999)));
@@ -135,7 +136,7 @@ describe("the step budget", () => {
     expect(verdict.kind).toBe("violation");
   });
 
-  test("is enough to find a value that was never written, even if values repeat", () => {
+  longTest("is enough to find a value that was never written, even if values repeat", () => {
     const operations = generateHistory(new Random(1), { ...LARGE, valueCount: 10 });
     const wrong = withWrongRead(new Random(1), operations, "from nowhere");
     expect(checkLinearizability(wrong ?? [], { maxSteps: 500_000 }).kind).toBe("violation");

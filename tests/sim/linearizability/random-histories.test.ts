@@ -8,6 +8,7 @@ import {
 } from "../../../src/sim/linearizability/history.ts";
 import { checkLinearizability } from "../../../src/sim/linearizability/linearizability.ts";
 import { Random } from "../../../src/base/random.ts";
+import { longTest } from "../../long-test.ts";
 import { generateHistory, withWrongRead, type HistoryOptions } from "./generated-history.ts";
 import { isLinearizable } from "./brute-force-checker.ts";
 
@@ -88,15 +89,18 @@ for (const [what, keys, swaps] of [
 
 for (const swapShare of [0, 0.3]) {
   const what = swapShare === 0 ? "puts and gets" : "puts, gets and swaps";
-  test(`the history of a real register is linearizable, and both checkers agree when a read is wrong: ${what}`, () => {
-    const tally = { linearizable: 0, violation: 0 };
-    for (let seed = 0; seed < HISTORIES; seed += 1) {
-      const random = new Random(seed, 1);
-      const valid = generateHistory(random, { ...SMALL, swapShare, valueCount: random.int(0, 3) || null });
-      expect(checkLinearizability(valid)).toEqual({ kind: "linearizable" });
-      const wrong = withWrongRead(random, valid, random.chance(0.2) ? null : String(random.int(0, 6)));
-      if (wrong !== null) compare(wrong, tally);
-    }
-    expectBothVerdicts(tally, 0.1);
-  });
+  longTest(
+    `the history of a real register is linearizable, and both checkers agree when a read is wrong: ${what}`,
+    () => {
+      const tally = { linearizable: 0, violation: 0 };
+      for (let seed = 0; seed < HISTORIES; seed += 1) {
+        const random = new Random(seed, 1);
+        const valid = generateHistory(random, { ...SMALL, swapShare, valueCount: random.int(0, 3) || null });
+        expect(checkLinearizability(valid)).toEqual({ kind: "linearizable" });
+        const wrong = withWrongRead(random, valid, random.chance(0.2) ? null : String(random.int(0, 6)));
+        if (wrong !== null) compare(wrong, tally);
+      }
+      expectBothVerdicts(tally, 0.1);
+    },
+  );
 }

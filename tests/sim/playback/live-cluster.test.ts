@@ -5,6 +5,7 @@ import { LiveCluster } from "../../../src/sim/playback/live-cluster.ts";
 import { Player } from "../../../src/sim/playback/player.ts";
 import { leaderOf, logOf, momentAt, type Moment } from "../../../src/sim/playback/recording.ts";
 import { summaryOf } from "../../../src/sim/playback/summary.ts";
+import { longTest } from "../../long-test.ts";
 
 function run(live: LiveCluster, ms = 1000): Moment {
   live.runUntil(live.recording.end + ms);
@@ -60,7 +61,7 @@ test("a follower that missed discarded entries gets the snapshot", () => {
   expect(run(live).servers[follower]).toMatchObject({ baseIndex: 2, commitIndex: 2 });
 });
 
-test("whatever the user does, the servers agree after a repair, and old history is discarded", () => {
+longTest("whatever the user does, the servers agree after a repair, and old history is discarded", () => {
   const live = new LiveCluster(2);
   const random = new Random(2);
   for (let i = 0; i < 500; i += 1) {

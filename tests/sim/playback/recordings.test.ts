@@ -1,4 +1,4 @@
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { defined } from "../../../src/base/assert.ts";
 import { recordScenario } from "../../../src/sim/playback/record-scenario.ts";
 import { recordSimulation } from "../../../src/sim/playback/record-simulation.ts";
@@ -19,7 +19,7 @@ function recordedAt(recording: Recording, at: number): string {
     .join(" ");
 }
 
-test("after each line of each scenario, the recording has the cluster's roles, logs and messages", () => {
+longTest("after each line of each scenario, the recording has the cluster's roles, logs and messages", () => {
   for (const { name, text } of scenarioFiles()) {
     const scenario = readScenario(text);
     const { recording, script } = recordScenario(scenario);

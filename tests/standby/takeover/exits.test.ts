@@ -5,29 +5,33 @@ import { StandbyClient } from "../../../src/standby/standby-client.ts";
 import { planWithLostSource } from "../../../src/standby/takeover/exits.ts";
 import { atSite } from "../../server/recording/simulated-site.ts";
 import { following, prepareRollback, refusalOf, run, standbyState } from "../simulated-pair.ts";
+import { longTest } from "../../long-test.ts";
 
-test("a takeover without the source bumps past the revisions of every history that the standby has replaced", () =>
-  atSite(1, async (source) => {
-    const pair = await following(source);
-    await pair.endAgents();
-    const rollBack = prepareRollback(pair);
-    for (let count = 0; count < 5; count++) await source.require("a key", () => pair.workload.putKept());
-    await pair.catchUp();
-    const highest = standbyState(pair).revision;
-    await pair.endAgents();
-    await rollBack();
-    // The second load replaces a history that is shorter than the first one.
-    expect([await run(pair, reload), await run(pair, reload)]).toEqual([true, true]);
-    expect(standbyState(pair).revision).toBeLessThan(highest);
+longTest(
+  "a takeover without the source bumps past the revisions of every history that the standby has replaced",
+  () =>
+    atSite(1, async (source) => {
+      const pair = await following(source);
+      await pair.endAgents();
+      const rollBack = prepareRollback(pair);
+      for (let count = 0; count < 5; count++) await source.require("a key", () => pair.workload.putKept());
+      await pair.catchUp();
+      const highest = standbyState(pair).revision;
+      await pair.endAgents();
+      await rollBack();
+      // The second load replaces a history that is shorter than the first one.
+      expect([await run(pair, reload), await run(pair, reload)]).toEqual([true, true]);
+      expect(standbyState(pair).revision).toBeLessThan(highest);
 
-    for (const machine of source.machines) machine.kill();
-    pair.witness.acceptsLoss = true;
-    await run(pair, async (parts) =>
-      (await planWithLostSource(parts, new StandbyClient(parts))).run(() => {}),
-    );
-    await pair.standby.adopt(pair.standby.machines[0]);
-    expect(standbyState(pair).revision).toBe(highest + 1_000_000_000);
-  }));
+      for (const machine of source.machines) machine.kill();
+      pair.witness.acceptsLoss = true;
+      await run(pair, async (parts) =>
+        (await planWithLostSource(parts, new StandbyClient(parts))).run(() => {}),
+      );
+      await pair.standby.adopt(pair.standby.machines[0]);
+      expect(standbyState(pair).revision).toBe(highest + 1_000_000_000);
+    }),
+);
 
 test("a takeover without the source succeeds although the agent renews its claim at that moment", () =>
   atSite(1, async (source) => {

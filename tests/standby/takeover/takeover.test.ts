@@ -1,8 +1,9 @@
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { atSite } from "../../server/recording/simulated-site.ts";
 import { following, lookalikeOf, onlyPlan, refusalOf, withSource } from "../simulated-pair.ts";
+import { longTest } from "../../long-test.ts";
 
-test("Y5: a takeover refuses another address while the followed source runs", () =>
+longTest("Y5: a takeover refuses another address while the followed source runs", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
     const copy = lookalikeOf(source);
@@ -10,11 +11,17 @@ test("Y5: a takeover refuses another address while the followed source runs", ()
       `not at ${copy}: give that as SOURCE`,
     );
     expect(await refusalOf(pair, onlyPlan)).toBe("");
-  }));
+  }),
+);
 
-test("a takeover advises starting a stopped source, also if the standby has every write that it knows of", () =>
-  atSite(1, async (source) => {
-    const pair = await following(source);
-    for (const machine of source.machines) machine.kill();
-    expect(await refusalOf(pair, onlyPlan)).toContain("may lack the last changes, so start the source again");
-  }));
+longTest(
+  "a takeover advises starting a stopped source, also if the standby has every write that it knows of",
+  () =>
+    atSite(1, async (source) => {
+      const pair = await following(source);
+      for (const machine of source.machines) machine.kill();
+      expect(await refusalOf(pair, onlyPlan)).toContain(
+        "may lack the last changes, so start the source again",
+      );
+    }),
+);

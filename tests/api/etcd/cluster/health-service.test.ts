@@ -1,4 +1,4 @@
-import { afterEach, expect, test } from "bun:test";
+import { afterEach, expect } from "bun:test";
 import { healthService } from "../../../../src/api/etcd/cluster/health-service.ts";
 import { encodeMessage } from "../../../../src/base/protobuf/message-writer.ts";
 import { ClientStream } from "../../../../src/net/grpc/client/client-stream.ts";
@@ -6,12 +6,13 @@ import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import { STATUS } from "../../../../src/net/grpc/status.ts";
 import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { call, closeAll, newClient, startServer } from "../../../net/grpc/serving.ts";
+import { longTest } from "../../../long-test.ts";
 
 afterEach(closeAll);
 
 const [CHECK, WATCH] = ["/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"];
 
-test("the health service knows only the whole server, and Watch reports each change", async () => {
+longTest("the health service knows only the whole server, and Watch reports each change", async () => {
   let isServing = true;
   const { port } = await startServer(
     Object.fromEntries(healthService(async () => isServing, new TurnQueue())),

@@ -15,13 +15,14 @@ import { put } from "../../../engine/node/node-cluster.ts";
 import { VirtualClock } from "../../../engine/node/virtual-clock.ts";
 import { call as callOnce, closeAll, newClient, startServer } from "../../../net/grpc/serving.ts";
 import { CallRecord } from "../../../../src/net/grpc/server/call-record.ts";
+import { longTest } from "../../../long-test.ts";
 
 afterEach(closeAll);
 
 const CALLS = 1000;
 const KEY = encodeMessage([[1, "k"]]);
 
-test.each([
+longTest.each([
   ["a key", "Range", KEY],
   ["a range", "Range", Buffer.concat([KEY, encodeMessage([[2, "l"]])])],
   ["a transaction", "Txn", encodeMessage([[2, encodeMessage([[1, KEY]])]])],

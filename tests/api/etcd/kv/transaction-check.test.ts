@@ -6,6 +6,7 @@ import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import type { Operation, Transaction } from "../../../../src/engine/kv/txn/transaction.ts";
 import { checkChanges, checkOverlap } from "../../../../src/api/etcd/kv/transaction-check.ts";
 import { EVERY_KEY } from "../../../engine/kv/command-arbitrary.ts";
+import { longTest } from "../../../long-test.ts";
 
 const put = (key: string): Operation => ({
   kind: "put",
@@ -123,7 +124,7 @@ test("adjacent ranges and single keys do not count as repeated scans", () => {
   expect(() => checkOverlap(transaction(all), 32)).not.toThrow();
 });
 
-test("a raised limit admits a transaction of many operations, and still finds a repeated key", () => {
+longTest("a raised limit admits a transaction of many operations, and still finds a repeated key", () => {
   const limits = { maxOperations: 20_000, maxBytes: Infinity };
   const many = Array.from({ length: 19_999 }, (_, at) => (at % 2 === 0 ? put(`${at}`) : remove(`${at}`)));
   expect(() => checkChanges(transaction(many, many), limits)).not.toThrow();

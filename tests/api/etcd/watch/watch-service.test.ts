@@ -1,5 +1,5 @@
 /** The service Watch by itself, with a clock and clients that the tests control. */
-import { afterEach, beforeEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, beforeEach, expect, test } from "bun:test";
 import { RaftKvError } from "../../../../src/base/errors.ts";
 import { encodeMessage } from "../../../../src/base/protobuf/message-writer.ts";
 import { bytesTag, integerTag, MessageCursor } from "../../../../src/base/protobuf/message-cursor.ts";
@@ -16,8 +16,7 @@ import { VirtualClock } from "../../../engine/node/virtual-clock.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { EVERY_RIGHT } from "../../every-right.ts";
 import { EtcdApi, failure, prefix, type WatchStream } from "../../../any-etcd/etcd-api.ts";
-
-setDefaultTimeout(300_000);
+import { longTest } from "../../../long-test.ts";
 
 const PATH = "/etcdserverpb.Watch/Watch";
 const MINUTE_MS = 60_000;
@@ -121,7 +120,7 @@ test("a client that requires a leader gets an error without one, at once or afte
   expect(await failure(late.create("a"))).toBe("14 etcdserver: no leader");
 });
 
-test("a client that does not read costs little memory, delays nobody, and misses nothing", async () => {
+longTest("a client that does not read costs little memory, delays nobody, and misses nothing", async () => {
   const [watches, changes, value] = [50, 100, "x".repeat(10_000)];
   put("a0", value);
   const slow = new ClientStream(newClient(port), PATH, { timeoutMs: Infinity });

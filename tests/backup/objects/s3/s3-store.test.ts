@@ -8,6 +8,7 @@ import { S3Store } from "../../../../src/backup/objects/s3/s3-store.ts";
 import { createCa, createCertificate } from "../../../../src/cli/shared/certificates.ts";
 import { temporaryDirectory, type TemporaryDirectory } from "../../../cli/temporary-directory.ts";
 import { checkStoreContract, chunksOf } from "../store-contract.ts";
+import { longTest } from "../../../long-test.ts";
 import { refuse, S3StandIn } from "./s3-stand-in.ts";
 
 const MIB = 1024 * 1024;
@@ -59,15 +60,18 @@ async function file(name: string, text: string): Promise<string> {
   return `${directory.path}/${name}`;
 }
 
-test("a bucket is an ObjectStore, with paged lists and uploads in parts, and keeps to its prefix", async () => {
-  server.objects.set("my archive2/a", Buffer.from("foreign"));
-  await checkStoreContract(await open(), 17 * MIB);
-  expect([...server.objects.keys()]).toEqual(["my archive2/a", "my archive/a/log/2"]);
-  expect(server.requests.filter((each) => each === "PUT /bucket/my%20archive/a/base/1")).toHaveLength(3);
-  expect(server.uploads.size).toBe(0);
-});
+longTest(
+  "a bucket is an ObjectStore, with paged lists and uploads in parts, and keeps to its prefix",
+  async () => {
+    server.objects.set("my archive2/a", Buffer.from("foreign"));
+    await checkStoreContract(await open(), 17 * MIB);
+    expect([...server.objects.keys()]).toEqual(["my archive2/a", "my archive/a/log/2"]);
+    expect(server.requests.filter((each) => each === "PUT /bucket/my%20archive/a/base/1")).toHaveLength(3);
+    expect(server.uploads.size).toBe(0);
+  },
+);
 
-test("a part that fails aborts its upload, and old uploads of the same folder are aborted", async () => {
+longTest("a part that fails aborts its upload, and old uploads of the same folder are aborted", async () => {
   const upload = (key: string, initiated: Date): unknown =>
     server.uploads.set(key, { key, initiated, parts: [] });
   upload("my archive/a/dead", new Date(0));
@@ -195,7 +199,7 @@ test("wrong settings are refused before any request", async () => {
   expect(server.requests).toEqual([]);
 });
 
-test("an endpoint with a private CA is trusted only with that CA", async () => {
+longTest("an endpoint with a private CA is trusted only with that CA", async () => {
   const ca = await createCa();
   using secure = await S3StandIn.start(
     await createCertificate(ca, { name: "s3", hosts: ["127.0.0.1"], days: 1 }),
@@ -206,7 +210,7 @@ test("an endpoint with a private CA is trusted only with that CA", async () => {
   expect(secure.requests).toEqual(["PUT /bucket/my%20archive/a"]);
 });
 
-test.each([301, 307, 400])(
+longTest.each([301, 307, 400])(
   "the region that HTTP %d names is used from then on, whatever came first",
   async (status) => {
     let redirects = 0;
@@ -228,7 +232,7 @@ test.each([301, 307, 400])(
   },
 );
 
-test("all parts but the last have one size, at which the expected bytes fit into 10,000", async () => {
+longTest("all parts but the last have one size, at which the expected bytes fit into 10,000", async () => {
   const sizes: number[] = [];
   server.intercept = ({ url = "", headers }) => {
     const part = /partNumber=(\d+)/.exec(url)?.[1];

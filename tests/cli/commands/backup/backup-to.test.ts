@@ -1,11 +1,12 @@
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { readFileSync } from "node:fs";
 import { Deployment } from "../../../harness/deployment.ts";
 import { processesIn } from "../../../harness/processes.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { raftkv } from "../../raftkv-process.ts";
+import { longTest } from "../../../long-test.ts";
 
-test("a frontend restarts its agent, and the agent archives the last write before both end", async () => {
+longTest("a frontend restarts its agent, and the agent archives the last write before both end", async () => {
   const deployment = await Deployment.create();
   await using _ = { [Symbol.asyncDispose]: () => deployment.close() };
   const { directory } = deployment;

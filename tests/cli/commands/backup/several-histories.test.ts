@@ -1,5 +1,5 @@
 import { $ } from "bun";
-import { expect, setDefaultTimeout } from "bun:test";
+import { expect } from "bun:test";
 import { rename, rm } from "node:fs/promises";
 import { join } from "node:path";
 import { generateIdentity } from "age-encryption";
@@ -7,8 +7,6 @@ import { Deployment } from "../../../harness/deployment.ts";
 import { EXECUTABLE } from "../../../harness/programs.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { longTest } from "../../../long-test.ts";
-
-setDefaultTimeout(300_000);
 
 longTest(
   "K7: when a cluster does not continue its archive, the printed command restores the latest state",

@@ -1,4 +1,4 @@
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { appendFileSync, mkdirSync, writeFileSync } from "node:fs";
 import { RpcServer } from "../../../../src/api/rpc-server.ts";
 import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
@@ -8,8 +8,6 @@ import { etcdError } from "../../../../src/net/wire/etcd-errors.ts";
 import { longTest } from "../../../long-test.ts";
 import { raftkv, spawnRaftkv } from "../../raftkv-process.ts";
 import { temporaryDirectory } from "../../temporary-directory.ts";
-
-setDefaultTimeout(60_000);
 
 function record(directory: string, member: number, text: string, hoursAgo = 0): void {
   const event = { id: text, kind: "userChanged", text, timeMs: Date.now() - hoursAgo * 3_600_000 };

@@ -7,6 +7,7 @@ import { PATIENT } from "../../../harness/settings.ts";
 import { failureLine, runCommand } from "../../command-answer.ts";
 import { fakeFrontend } from "../../fake-frontend.ts";
 import { raftkvAtTerminal } from "../../terminal-session.ts";
+import { longTest } from "../../../long-test.ts";
 
 const OLD_FILES = "/state/cluster.replaced-now";
 
@@ -70,16 +71,20 @@ test("at a terminal, start asks before it replaces a cluster", async () => {
   expect(frontend.calls).toEqual(["NewCluster 2"]);
 });
 
-test("in a script, start sets the data aside, and the commands that it prints bring the data back", async () => {
-  const cluster = await Deployment.create({ settings: PATIENT });
-  await using _ = { [Symbol.asyncDispose]: () => cluster.close() };
-  await cluster.startFrontend();
-  await cluster.startRaft(1);
-  await cluster.put("greeting", "hello");
-  const { code, stderr } = await cluster.run("start", "1");
-  expect([code, await cluster.get("greeting")]).toEqual([0, null]);
-  await cluster.stopFrontend("SIGTERM");
-  await $`sh -ec ${(stderr.match(/^ {2}mv .*$/gm) ?? []).join("\n")}`;
-  await cluster.startFrontend("--start", "1");
-  expect(await cluster.get("greeting")).toBe("hello");
-}, 120_000);
+longTest(
+  "in a script, start sets the data aside, and the commands that it prints bring the data back",
+  async () => {
+    const cluster = await Deployment.create({ settings: PATIENT });
+    await using _ = { [Symbol.asyncDispose]: () => cluster.close() };
+    await cluster.startFrontend();
+    await cluster.startRaft(1);
+    await cluster.put("greeting", "hello");
+    const { code, stderr } = await cluster.run("start", "1");
+    expect([code, await cluster.get("greeting")]).toEqual([0, null]);
+    await cluster.stopFrontend("SIGTERM");
+    await $`sh -ec ${(stderr.match(/^ {2}mv .*$/gm) ?? []).join("\n")}`;
+    await cluster.startFrontend("--start", "1");
+    expect(await cluster.get("greeting")).toBe("hello");
+  },
+  120_000,
+);

@@ -1,5 +1,5 @@
 import { entriesOf } from "../../../engine/kv/machines.ts";
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { formatLine } from "../../../../src/backup/json-lines.ts";
@@ -8,8 +8,7 @@ import { failureLine, runCommand } from "../../command-answer.ts";
 import { fakeCluster, leaderWith } from "../../fake-cluster.ts";
 import { raftkv } from "../../raftkv-process.ts";
 import { temporaryDirectory } from "../../temporary-directory.ts";
-
-setDefaultTimeout(300_000);
+import { longTest } from "../../../long-test.ts";
 
 const BYTES = await snapshotBytes();
 const LINES = Array.from(entriesOf(sampleMachine()), ([key, value]) =>
@@ -27,7 +26,7 @@ test("I1, S5: an export has every key and value of the leader's snapshot", async
   expect(await readdir(directory.path)).toEqual(["data.jsonl"]);
 });
 
-test("an export to stdout prints only lines there, and its summary on stderr", async () => {
+longTest("an export to stdout prints only lines there, and its summary on stderr", async () => {
   await using cluster = await fakeCluster(leaderWith(BYTES, 64 * 1024));
   const { exitCode, stdout, stderr } = await raftkv(["export", "-", "--address", cluster.address]);
   expect([exitCode, stdout, stderr]).toEqual([0, LINES, "exported the state at entry 5\n"]);

@@ -1,4 +1,4 @@
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { join } from "node:path";
 import { formatLine } from "../../../../src/backup/json-lines.ts";
 import type { GrpcError } from "../../../../src/net/grpc/status.ts";
@@ -11,8 +11,7 @@ import { fakeFrontend, freePort } from "../../fake-frontend.ts";
 import { fakeServer } from "../../fake-server.ts";
 import { raftkv } from "../../raftkv-process.ts";
 import { temporaryDirectory } from "../../temporary-directory.ts";
-
-setDefaultTimeout(300_000);
+import { longTest } from "../../../long-test.ts";
 
 const textOf = (bytes: string | null): string => decodeText(Buffer.from(bytes ?? "", "latin1")) ?? "";
 
@@ -59,7 +58,7 @@ async function fileOf(directory: string, text: string | Uint8Array): Promise<str
   return file;
 }
 
-test("an import writes all lines, and the last line for a key counts", async () => {
+longTest("an import writes all lines, and the last line for a key counts", async () => {
   await using directory = await temporaryDirectory();
   await using frontend = await storingFrontend();
   const file = await fileOf(directory.path, lines(20_000, 3000));
@@ -76,7 +75,7 @@ test("an import writes all lines, and the last line for a key counts", async () 
   }
 });
 
-test("batches that are in flight together have no key in common", async () => {
+longTest("batches that are in flight together have no key in common", async () => {
   await using directory = await temporaryDirectory();
   const inFlight = new Set<string>();
   let overlaps = 0;
@@ -113,7 +112,7 @@ test("I3: a batch has at most 1,024 lines and 256 KiB, and a larger value is a b
   expect(frontend.batches.toSorted((a, b) => a - b)).toEqual([1, 1, 476, 1024]);
 });
 
-test("I1: unusual keys and values arrive exactly as they are, also from stdin", async () => {
+longTest("I1: unusual keys and values arrive exactly as they are, also from stdin", async () => {
   await using frontend = await storingFrontend();
   const texts = ["__proto__", "\0", "\n", '"', "\ud800", "🙂", "\u2028", "x".repeat(300_000)];
   const stdin = texts
@@ -197,7 +196,7 @@ test("C2: when the outcome of a batch is unknown, the import ends and reports on
   expect(output.json).toMatchObject({ error: { code: "unknownOutcome" } });
 });
 
-test("I3: a batch is sent again while the cluster is overloaded, until the timeout", async () => {
+longTest("I3: a batch is sent again while the cluster is overloaded, until the timeout", async () => {
   await using directory = await temporaryDirectory();
   let refusals = 3;
   await using frontend = await storingFrontend(() =>

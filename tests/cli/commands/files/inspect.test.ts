@@ -1,4 +1,4 @@
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { readdir, readFile, stat } from "node:fs/promises";
 import { join } from "node:path";
 import { initialConfiguration } from "../../../../src/engine/raft/configuration.ts";
@@ -20,8 +20,6 @@ import { snapshotBytes } from "../../../engine/storage/sample-snapshot.ts";
 import { failureLine, runCommand } from "../../command-answer.ts";
 import { raftkv } from "../../raftkv-process.ts";
 import { temporaryDirectory } from "../../temporary-directory.ts";
-
-setDefaultTimeout(300_000);
 
 const fs = new OsFileSystem();
 

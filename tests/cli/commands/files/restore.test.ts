@@ -1,4 +1,4 @@
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { restoreCluster } from "../../../../src/cli/commands/files/restore.ts";
@@ -23,8 +23,7 @@ import {
 } from "../../../engine/storage/sample-snapshot.ts";
 import { NEW_LONG_IDS } from "../../../../src/engine/storage/member-ids.ts";
 import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
-
-setDefaultTimeout(300_000);
+import { longTest } from "../../../long-test.ts";
 
 const BYTES = await snapshotBytes();
 const MEMBERS = initialConfiguration([0, 1, 2]);
@@ -127,7 +126,7 @@ async function diskWith(plan: FaultPlan) {
   return { disk, fs: disk.mount(plan) };
 }
 
-test.each([
+longTest.each([
   ["nothing", false],
   ["everything", true],
 ])(
@@ -159,7 +158,7 @@ test.each([
   },
 );
 
-test("P5: a restore in which one operation fails removes what it has created", async () => {
+longTest("P5: a restore in which one operation fails removes what it has created", async () => {
   const { fs: counting } = await diskWith(() => null);
   await restoreCluster(counting, "/backup", "/restored", 3);
   // The last operation closes the backup.

@@ -1,5 +1,5 @@
 /** Snapshots of real clusters, with the compiled executable. */
-import { afterAll, expect, setDefaultTimeout } from "bun:test";
+import { afterAll, expect } from "bun:test";
 import { rename } from "node:fs/promises";
 import { join } from "node:path";
 import { encodeText } from "../../../../src/base/text.ts";
@@ -7,8 +7,6 @@ import { Deployment } from "../../../harness/deployment.ts";
 import { EXECUTABLE } from "../../../harness/programs.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { longTest } from "../../../long-test.ts";
-
-setDefaultTimeout(300_000);
 
 const deployments: Deployment[] = [];
 

@@ -1,4 +1,4 @@
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { mkdir, readdir, symlink } from "node:fs/promises";
 import { join } from "node:path";
 import { RaftKvError } from "../../../../src/base/errors.ts";
@@ -9,8 +9,7 @@ import { failureLine, runCommand } from "../../command-answer.ts";
 import { fakeCluster, leaderWith, snapshotReply } from "../../fake-cluster.ts";
 import { raftkv, spawnRaftkv } from "../../raftkv-process.ts";
 import { temporaryDirectory } from "../../temporary-directory.ts";
-
-setDefaultTimeout(300_000);
+import { longTest } from "../../../long-test.ts";
 
 const BYTES = await snapshotBytes();
 
@@ -35,7 +34,7 @@ test("S5: a saved snapshot is the leader's, byte for byte, and replaces an older
   expect(await readdir(directory.path)).toEqual(["backup"]);
 });
 
-test("a save waits for a leader, and asks the next one when the leader has just changed", async () => {
+longTest("a save waits for a leader, and asks the next one when the leader has just changed", async () => {
   await using directory = await temporaryDirectory();
   const file = join(directory.path, "backup");
   let taken = 0;
@@ -52,22 +51,25 @@ test("a save waits for a leader, and asks the next one when the leader has just 
   expect([exitCode, taken]).toEqual([0, 2]);
 });
 
-test("without a leader, a save takes what a server has applied and says so, and an export fails", async () => {
-  await using directory = await temporaryDirectory();
-  const file = join(directory.path, "backup");
-  const TakeSnapshot = async ({ withoutLeader = false }) =>
-    withoutLeader ? snapshotReply(BYTES) : { code: "NOT_LEADER" as const };
-  await using leaderless = await fakeCluster({ ...leaderWith(BYTES), TakeSnapshot }, () => false);
-  const args = [file, "--timeout", "2", "--address", leaderless.address];
-  const [{ exitCode, output }, failure] = await Promise.all([
-    runCommand(["snapshot", "save", ...args]),
-    failureLine(["export", ...args]),
-  ]);
-  expect([exitCode, output.json]).toMatchObject([0, { index: 5, leaderId: null, serverId: 1 }]);
-  expect(output.stderr).toContain("no leader, so the file has what server 1 has applied");
-  expect(Buffer.compare(await Bun.file(file).bytes(), BYTES)).toBe(0);
-  expect(failure).toContain("the cluster has no leader");
-});
+longTest(
+  "without a leader, a save takes what a server has applied and says so, and an export fails",
+  async () => {
+    await using directory = await temporaryDirectory();
+    const file = join(directory.path, "backup");
+    const TakeSnapshot = async ({ withoutLeader = false }) =>
+      withoutLeader ? snapshotReply(BYTES) : { code: "NOT_LEADER" as const };
+    await using leaderless = await fakeCluster({ ...leaderWith(BYTES), TakeSnapshot }, () => false);
+    const args = [file, "--timeout", "2", "--address", leaderless.address];
+    const [{ exitCode, output }, failure] = await Promise.all([
+      runCommand(["snapshot", "save", ...args]),
+      failureLine(["export", ...args]),
+    ]);
+    expect([exitCode, output.json]).toMatchObject([0, { index: 5, leaderId: null, serverId: 1 }]);
+    expect(output.stderr).toContain("no leader, so the file has what server 1 has applied");
+    expect(Buffer.compare(await Bun.file(file).bytes(), BYTES)).toBe(0);
+    expect(failure).toContain("the cluster has no leader");
+  },
+);
 
 test("S5: a damaged or incomplete snapshot is not kept, and the old file stays", async () => {
   await using directory = await temporaryDirectory();
@@ -107,7 +109,7 @@ test("a directory and a device are refused", async () => {
   expect((await readdir(directory.path)).toSorted()).toEqual(["d", "device"]);
 });
 
-test("a snapshot goes through stdout and stdin, and leaves no file", async () => {
+longTest("a snapshot goes through stdout and stdin, and leaves no file", async () => {
   await using directory = await temporaryDirectory();
   await using cluster = await fakeCluster(leaderWith(BYTES));
   const options = { cwd: directory.path, env: { TMPDIR: directory.path } };
@@ -131,7 +133,7 @@ test.each(["snapshot save", "export"])("%s keeps a much larger file that it repl
   expect(await Bun.file(`${file}.previous`).text()).toBe(old);
 });
 
-test("a backup does not replace a file of a server", async () => {
+longTest("a backup does not replace a file of a server", async () => {
   await using directory = await temporaryDirectory();
   await using cluster = await fakeCluster(leaderWith(BYTES));
   const names = [
@@ -167,7 +169,7 @@ test("P6: a full disk leaves the old file and no other", async () => {
   expect(await fs.readFile("backups/file")).toEqual(Buffer.from("old"));
 });
 
-test("Ctrl-C ends a save with exit code 130 and leaves no file", async () => {
+longTest("Ctrl-C ends a save with exit code 130 and leaves no file", async () => {
   await using directory = await temporaryDirectory();
   const reading = Promise.withResolvers<void>();
   await using cluster = await fakeCluster({

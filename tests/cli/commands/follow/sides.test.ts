@@ -1,4 +1,4 @@
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { Deployment } from "../../../harness/deployment.ts";
 import type { LoggedProcess } from "../../../harness/processes.ts";
 import { EXECUTABLE } from "../../../harness/programs.ts";
@@ -84,7 +84,7 @@ longTest("a comparison ends with --compare-rate=0", async () => {
   expect(await agent.readyOrEnded("the comparison", () => agent.output().includes(EQUAL))).toBeNull();
 });
 
-test.each([
+longTest.each([
   ["--source-password-file=p", 2, "--source-password-file needs --source-user"],
   ["--source-user=root", 1, "with --source-password-file"],
   ["--source-user=root --source-password-file=missing", 1, "for the source: "],

@@ -1,5 +1,5 @@
 /** The commands for keys and values, with a real cluster. */
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { openArchiveObjects } from "../../../../src/cli/shared/archive/archive-options.ts";
 import { EtcdClient } from "../../../../src/client/etcd-client.ts";
 import { tenPuts } from "../../../backup/archive/sample-archive.ts";
@@ -13,8 +13,6 @@ import { raftkv } from "../../raftkv-process.ts";
 import { raftkvAtTerminal } from "../../terminal-session.ts";
 import { temporaryDirectory } from "../../temporary-directory.ts";
 import { longTest } from "../../../long-test.ts";
-
-setDefaultTimeout(300_000);
 
 const NO_ARCHIVE_OPTIONS = {
   "archive-key": null,
@@ -76,7 +74,7 @@ function parseLines(text: Buffer): readonly object[] {
     .map((line) => JSON.parse(line) as object);
 }
 
-test("I1: get prints exactly the bytes that put has read from stdin", async () => {
+longTest("I1: get prints exactly the bytes that put has read from stdin", async () => {
   for (const value of [Buffer.of(0xff, 0, 0x0a), Buffer.alloc(1 << 20, "ü\n")]) {
     const line = Buffer.concat([value, Buffer.from("\n")]);
     expect(await start(["put", "copy", "-"], [], line).end()).toMatchObject({ exitCode: 0 });
@@ -84,7 +82,7 @@ test("I1: get prints exactly the bytes that put has read from stdin", async () =
   }
 });
 
-test("du prints the largest children, the sum of the others, and keys as text", async () => {
+longTest("du prints the largest children, the sum of the others, and keys as text", async () => {
   for (const [key, length] of [
     ["a/1", 2000],
     ["a/1", 992],
@@ -108,7 +106,7 @@ test("du prints the largest children, the sum of the others, and keys as text", 
   });
 });
 
-test("I1: keys and values that are not text are shown and accepted in base64", async () => {
+longTest("I1: keys and values that are not text are shown and accepted in base64", async () => {
   const key = { base64: "YmluL/8=" };
   await start(["put", "--base64", key.base64, "-"], [], Buffer.of(0xff)).end();
   expect((await run("get", "--base64", key.base64)).output.json).toEqual({
@@ -138,7 +136,7 @@ test("C4: a missing key is exit code 1 and an empty stdout, an empty value is ex
   });
 });
 
-test("list shows keys in their order, also more than fit into one page", async () => {
+longTest("list shows keys in their order, also more than fit into one page", async () => {
   const lines = Array.from(
     { length: 2500 },
     (_, n) => `{"key":"many/${String(n).padStart(4, "0")}","value":"${n}"}\n`,
@@ -161,12 +159,12 @@ test("delete says how many keys it has deleted, and fails if that is none", asyn
   expect(await run("delete", "", "--prefix")).toMatchObject({ exitCode: 2 });
 });
 
-test("W6: a key that was put with --ttl is deleted after that time", async () => {
+longTest("W6: a key that was put with --ttl is deleted after that time", async () => {
   expect(await run("put", "short", "life", "--ttl", "2s")).toMatchObject({ exitCode: 0 });
   await waitFor("the key is deleted", async () => (await run("get", "short")).exitCode === 1);
 });
 
-test("W1: watch prints every change once, also when the leader is killed, until Ctrl-C", async () => {
+longTest("W1: watch prints every change once, also when the leader is killed, until Ctrl-C", async () => {
   await run("put", "watched/0", "v");
   const [first] = await jsonLines("list", "--prefix", "watched/");
   const { revision } = first as { readonly revision: number };
@@ -188,7 +186,7 @@ test("W1: watch prints every change once, also when the leader is killed, until 
   ]);
 });
 
-test("lock runs one command at a time, and passes its signals and exit code on", async () => {
+longTest("lock runs one command at a time, and passes its signals and exit code on", async () => {
   const first = start(["lock", "door"], ["sh", "-c", 'trap "exit 7" TERM; echo first; sleep 600 & wait']);
   await waitFor("the first command runs", () => first.output().length > 0);
   const second = start(["lock", "door"], ["echo", "second"]);
@@ -214,7 +212,7 @@ test("the command of a lost lock is killed, with everything that it has started"
   expect(stderr).toStartWith('raftkv: the lock "lost" was lost: ');
 });
 
-test("a command uses the first address of a list that responds", async () => {
+longTest("a command uses the first address of a list that responds", async () => {
   const [closed, alsoClosed] = [`127.0.0.1:${await freePort()}`, `localhost:${await freePort()}`];
   using silent = Bun.listen({ hostname: "127.0.0.1", port: 0, socket: { data() {} } });
   const list = `${closed},127.0.0.1:${silent.port},http://${cluster.frontendAddress}/`;
@@ -223,7 +221,7 @@ test("a command uses the first address of a list that responds", async () => {
   expect(failure).toMatch(new RegExp(`answers at ${closed}.*answers at ${alsoClosed}`));
 });
 
-test("a command takes the port from config.ini, and only without --address", async () => {
+longTest("a command takes the port from config.ini, and only without --address", async () => {
   await using directory = await temporaryDirectory();
   const get = async (config: string, ...args: readonly string[]): Promise<string> => {
     await Bun.write(`${directory.path}/config.ini`, config);
@@ -237,7 +235,7 @@ test("a command takes the port from config.ini, and only without --address", asy
   expect(await get("[FrontEnd]\nport = x", "--address", cluster.frontendAddress)).toBe("yes\n");
 });
 
-test("the keys with a prefix are listed and exported, and the list can be imported", async () => {
+longTest("the keys with a prefix are listed and exported, and the list can be imported", async () => {
   for (const key of ["copy", "copy/a", "copy0"]) await run("put", key, "1", "--ttl", "1d");
   const listed = (await start(["list", "copy/", "--json"]).end()).stdout;
   expect(parseLines(listed)).toMatchObject([{ key: "copy/a", value: "1" }]);
@@ -254,7 +252,7 @@ async function change(key: string, value: string | null): Promise<string> {
   return (await etcd.call(value === null ? "KV/DeleteRange" : "KV/Put", request)).header.revision;
 }
 
-test("history shows when a key was changed, and --at reads it at that time", async () => {
+longTest("history shows when a key was changed, and --at reads it at that time", async () => {
   const first = Number(await change("past/\u001B[2J", "one\n"));
   const shown = (await start(["history", "past/", "--prefix", "--since", "1h"]).end()).stdout.toString();
   const [, time = ""] = /^ +\d+ +(\S+) +127.0.0.1 +put +past\/\\u001b\[2J +one\\n$/m.exec(shown) ?? [];
@@ -277,7 +275,7 @@ test("history shows when a key was changed, and --at reads it at that time", asy
   );
 });
 
-test("undo asks, leaves a key that was changed again alone, and can be undone", async () => {
+longTest("undo asks, leaves a key that was changed again alone, and can be undone", async () => {
   for (const key of ["undo/a", "undo/b"]) await change(key, "old");
   await run("delete", "undo/", "--prefix");
   const deletion = String(Number(await change("undo/b", "new")) - 1);
@@ -311,34 +309,37 @@ test("undo asks, leaves a key that was changed again alone, and can be undone", 
   expect((await run("list", "undo/")).output.stdout).toMatch(/undo\/a +old\nundo\/b +old$/);
 });
 
-test("--from reads an archive without a cluster, and undo takes keys from another cluster only if that is named", async () => {
-  const archive = `${cluster.directory}/archive`;
-  await tenPuts(await openArchiveObjects(archive, NO_ARCHIVE_OPTIONS, "write"));
-  const alone = ["--from", archive, "--address", `127.0.0.1:${await freePort()}`];
-  expect(
-    (await runCommand(["get", "k2", "--at", "2026-03-01T14:00:02Z", ...alone])).output.json,
-  ).toMatchObject({
-    value: "v2",
-    at: { revision: 3, zone: "UTC" },
-  });
-  expect((await runCommand(["list", "k1", ...alone])).output.stdout).toMatch(/k1 +v1\nk10 +v10$/);
-  expect(await failureLine(["get", "k2", "--at", "12", ...alone])).toContain(
-    "the newest that it has is revision 11",
-  );
-  expect(await jsonLines("history", "k9", "--from", archive)).toMatchObject([
-    { revision: 10, author: { user: "alice" } },
-  ]);
+longTest(
+  "--from reads an archive without a cluster, and undo takes keys from another cluster only if that is named",
+  async () => {
+    const archive = `${cluster.directory}/archive`;
+    await tenPuts(await openArchiveObjects(archive, NO_ARCHIVE_OPTIONS, "write"));
+    const alone = ["--from", archive, "--address", `127.0.0.1:${await freePort()}`];
+    expect(
+      (await runCommand(["get", "k2", "--at", "2026-03-01T14:00:02Z", ...alone])).output.json,
+    ).toMatchObject({
+      value: "v2",
+      at: { revision: 3, zone: "UTC" },
+    });
+    expect((await runCommand(["list", "k1", ...alone])).output.stdout).toMatch(/k1 +v1\nk10 +v10$/);
+    expect(await failureLine(["get", "k2", "--at", "12", ...alone])).toContain(
+      "the newest that it has is revision 11",
+    );
+    expect(await jsonLines("history", "k9", "--from", archive)).toMatchObject([
+      { revision: 10, author: { user: "alice" } },
+    ]);
 
-  const undo = ["undo", "--from", archive, "--yes", "--json", "--prefix", "k3"];
-  expect((await run(...undo, "--to", "5")).output.stderr).toContain(
-    "is not an archive of the running cluster",
-  );
-  expect((await run(...undo, "4", "--from-cluster", "one")).output.stderr).toContain(
-    "cannot be undone in cluster",
-  );
-  expect((await run(...undo, "--to", "5", "--from-cluster", "one")).exitCode).toBe(0);
-  expect(String((await run("get", "k3")).output.stdout)).toBe("v3");
-});
+    const undo = ["undo", "--from", archive, "--yes", "--json", "--prefix", "k3"];
+    expect((await run(...undo, "--to", "5")).output.stderr).toContain(
+      "is not an archive of the running cluster",
+    );
+    expect((await run(...undo, "4", "--from-cluster", "one")).output.stderr).toContain(
+      "cannot be undone in cluster",
+    );
+    expect((await run(...undo, "--to", "5", "--from-cluster", "one")).exitCode).toBe(0);
+    expect(String((await run("get", "k3")).output.stdout)).toBe("v3");
+  },
+);
 
 longTest(
   "without a leader, commands fail with one clear line, and a lock ends its command in time",

@@ -1,11 +1,9 @@
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { readdir } from "node:fs/promises";
 import { version } from "../../../../package.json";
 import { EXECUTABLE } from "../../../harness/programs.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { raftkv, spawnRaftkv } from "../../raftkv-process.ts";
-
-setDefaultTimeout(300_000);
 
 /** Reads until the stream has contained `text`. Returns everything until then. */
 async function readUntil(stream: ReadableStream<Uint8Array>, text: string): Promise<string> {

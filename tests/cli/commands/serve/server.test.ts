@@ -1,10 +1,8 @@
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { MEMBER_SETTINGS } from "../../../../src/base/config/runtime-settings.ts";
 import { raftkv, spawnRaftkv } from "../../raftkv-process.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { waitFor } from "../../../harness/waiting.ts";
-
-setDefaultTimeout(300_000);
 
 /** Always true where /proc does not exist. */
 async function hasServerEnvironment(pid: number): Promise<boolean> {

@@ -1,11 +1,9 @@
-import { afterAll, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { raftkv, type RunOptions } from "../../raftkv-process.ts";
 import { raftkvAtTerminal } from "../../terminal-session.ts";
 import { longTest } from "../../../long-test.ts";
 import { Deployment } from "../../../harness/deployment.ts";
-
-setDefaultTimeout(300_000);
 
 let at: Deployment;
 let address: readonly string[];
@@ -120,15 +118,18 @@ longTest("with authentication, /metrics names no limited user or prefix", async 
   ]);
 });
 
-test("the prompt warns of NAME:PASSWORD without showing it, and accepts a name with a colon", async () => {
-  const added = await atTerminal("user add dave:hunter2", ["\u0003"]);
-  expect(added.shown).toContain("part of the name, and not a password");
-  const changed = await atTerminal("user password dave:hunter2", ["x\r", "x\r"]);
-  expect(changed.shown).toContain("user name not found");
-  expect(added.shown + changed.shown).not.toContain("hunter2");
-  expect((await atTerminal("user add system:api", ["x\r", "x\r"])).exitCode).toBe(0);
-  await runAsRoot("user delete system:api");
-});
+longTest(
+  "the prompt warns of NAME:PASSWORD without showing it, and accepts a name with a colon",
+  async () => {
+    const added = await atTerminal("user add dave:hunter2", ["\u0003"]);
+    expect(added.shown).toContain("part of the name, and not a password");
+    const changed = await atTerminal("user password dave:hunter2", ["x\r", "x\r"]);
+    expect(changed.shown).toContain("user name not found");
+    expect(added.shown + changed.shown).not.toContain("hunter2");
+    expect((await atTerminal("user add system:api", ["x\r", "x\r"])).exitCode).toBe(0);
+    await runAsRoot("user delete system:api");
+  },
+);
 
 longTest("role get lists the rights that were granted, and role revoke takes them", async () => {
   await runAsRoot("role add keys");

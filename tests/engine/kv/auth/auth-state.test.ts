@@ -8,6 +8,7 @@ import { decodeCommand, encodeCommand } from "../../../../src/engine/kv/commands
 import { isInRange, keysWithPrefix, singleKey, type KeyRange } from "../../../../src/engine/kv/key-range.ts";
 import { authDigest, stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { applyAll, machineAfter, machineFrom, sectionsOf } from "../machines.ts";
+import { longTest } from "../../../long-test.ts";
 import { authChange, authCommand } from "./auth-arbitrary.ts";
 
 const ROOT_USER: readonly AuthChange[] = [
@@ -155,7 +156,7 @@ test("the log encodes every change without loss", () => {
   );
 });
 
-test("S5: users and roles are restored from a snapshot exactly, and go on in the same way", () => {
+longTest("S5: users and roles are restored from a snapshot exactly, and go on in the same way", () => {
   const changes = fc.array(authChange, { maxLength: 40, size: "max" });
   fc.assert(
     fc.property(changes, changes, (before, later) => {

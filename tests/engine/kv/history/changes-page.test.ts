@@ -4,6 +4,7 @@ import { changesPage } from "../../../../src/engine/kv/history/changes-page.ts";
 import { isInRange, keysWithPrefix, singleKey } from "../../../../src/engine/kv/key-range.ts";
 import { complete } from "../../../../src/engine/kv/steps.ts";
 import { ALL_KEYS } from "../../../../src/engine/kv/store/revision-store.ts";
+import { longTest } from "../../../long-test.ts";
 import { Stamped } from "./stamped.ts";
 
 test("H1: puts and deletions have their time, user and address, and what they replaced", () => {
@@ -63,7 +64,7 @@ test("a reader gets only the keys of its sight, and no addresses", () => {
   expect(seen).toMatchObject([{ key: "b", stamp: { user: "alice", address: "" } }]);
 });
 
-test("pages of any size, range and order have exactly the changes that were made", () => {
+longTest("pages of any size, range and order have exactly the changes that were made", () => {
   const machine = new Stamped();
   const made: (readonly [revision: number, key: string])[] = [];
   for (let round = 0; round < 3; round++) {

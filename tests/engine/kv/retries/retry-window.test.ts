@@ -3,6 +3,7 @@ import { FifoMap } from "../../../../src/engine/kv/retries/fifo-map.ts";
 import { RETRY_WINDOW_CAPACITY } from "../../../../src/engine/kv/log-rules.ts";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { put } from "../command-arbitrary.ts";
+import { longTest } from "../../../long-test.ts";
 
 /** Applies the puts and returns their results. */
 function results(puts: readonly ReturnType<typeof put>[], capacity?: number): string[] {
@@ -142,7 +143,7 @@ describe("the window", () => {
     expect(results([write(1), ...calls, write(1)], 2).at(-1)).toBe("repeated");
   });
 
-  test("C3: remembers exactly as many requests as its capacity", () => {
+  longTest("C3: remembers exactly as many requests as its capacity", () => {
     const machine = new KvStateMachine();
     const last = RETRY_WINDOW_CAPACITY + 1;
     for (let n = 1; n <= last; n += 1) machine.apply(n, write(n));

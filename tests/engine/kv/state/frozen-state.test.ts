@@ -9,6 +9,7 @@ import { applyAll, entriesOf, loaded, machineAfter, machineFrom, sectionsOf, inO
 import { SECTION_LENGTH } from "../../../../src/engine/kv/state/sections.ts";
 import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { tidy } from "../stores.ts";
+import { longTest } from "../../../long-test.ts";
 
 const capacities = fc.integer({ min: 1, max: 8 });
 
@@ -20,7 +21,7 @@ function largeLog(count: number): readonly Command[] {
 }
 
 describe("a frozen state", () => {
-  test("S4: does not change when keys are written while it is read", () => {
+  longTest("S4: does not change when keys are written while it is read", () => {
     const before = largeLog(5000);
     const expected = machineAfter(before);
     const machine = machineAfter(before);
@@ -49,7 +50,7 @@ describe("a frozen state", () => {
     expect(sections.filter((section) => section !== '{"keys":[]}')).toEqual([...sectionsOf(expected)]);
   });
 
-  test("S4: is restored exactly after any log and any later writes", () => {
+  longTest("S4: is restored exactly after any log and any later writes", () => {
     fc.assert(
       fc.property(collidingLog, collidingLog, capacities, (log, later, capacity) => {
         const machine = machineAfter(log, capacity);
@@ -137,22 +138,25 @@ describe("a frozen state", () => {
 });
 
 describe("a restored machine", () => {
-  test("C1, C3: gives the same results for later writes as the original machine, and ends with the same state", () => {
-    fc.assert(
-      fc.property(collidingLog, collidingLog, capacities, (log, later, capacity) => {
-        const machine = machineAfter(log, capacity);
-        const copy = machineFrom(sectionsOf(machine), log.length);
-        for (const command of later) {
-          const index = machine.appliedIndex + 1;
-          if (command === null) for (const each of [machine, copy]) each.skip(index);
-          else expect(copy.apply(index, command)).toEqual(machine.apply(index, command));
-        }
-        expect(stateDigest(copy)).toBe(stateDigest(machine));
-        expect(sectionsOf(copy)).toEqual([...sectionsOf(machine)]);
-      }),
-      { numRuns: 300 },
-    );
-  });
+  longTest(
+    "C1, C3: gives the same results for later writes as the original machine, and ends with the same state",
+    () => {
+      fc.assert(
+        fc.property(collidingLog, collidingLog, capacities, (log, later, capacity) => {
+          const machine = machineAfter(log, capacity);
+          const copy = machineFrom(sectionsOf(machine), log.length);
+          for (const command of later) {
+            const index = machine.appliedIndex + 1;
+            if (command === null) for (const each of [machine, copy]) each.skip(index);
+            else expect(copy.apply(index, command)).toEqual(machine.apply(index, command));
+          }
+          expect(stateDigest(copy)).toBe(stateDigest(machine));
+          expect(sectionsOf(copy)).toEqual([...sectionsOf(machine)]);
+        }),
+        { numRuns: 300 },
+      );
+    },
+  );
 
   test("P8: takes data, remembered writes, index and digest from the snapshot", () => {
     const machine = machineAfter([put("old", "A", { request: [1, 1] }), null]);

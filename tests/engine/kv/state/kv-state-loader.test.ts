@@ -8,6 +8,7 @@ import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { collidingLog, put } from "../command-arbitrary.ts";
 import { entriesOf, loaded, machineAfter, machineFrom, sectionsOf } from "../machines.ts";
 import { changesFrom, versionOf } from "../stores.ts";
+import { longTest } from "../../../long-test.ts";
 
 const FINGERPRINT = "a".repeat(43);
 const FIRST = '{"retryCapacity":3}';
@@ -245,7 +246,7 @@ test("S5: after a section was removed, repeated or moved, the state is refused o
   );
 });
 
-test("restored values take one byte of memory for each of their bytes", () => {
+longTest("restored values take one byte of memory for each of their bytes", () => {
   const values = Array.from({ length: 1000 }, (_, n) => put(`k${n}`, `${n}\xff`.padEnd(1000, "\x80")));
   const sections = sectionsOf(machineAfter(values)).map((section) => Buffer.from(section));
   Bun.gc(true);

@@ -8,6 +8,7 @@ import { EVERY_KEY, put } from "../command-arbitrary.ts";
 import { changesFrom, paceOf, rangeIn, tidy } from "../stores.ts";
 import { complete } from "../../../../src/engine/kv/steps.ts";
 import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
+import { longTest } from "../../../long-test.ts";
 
 const CHANGES = 5000;
 
@@ -18,7 +19,7 @@ function nextValue(random: Random, before: string): string {
   return `${random.int(0, 1000)}`.padStart(random.pick([1, 100]));
 }
 
-test("W3: each of thousands of changes can be read until it is compacted, also after restarts", () => {
+longTest("W3: each of thousands of changes can be read until it is compacted, also after restarts", () => {
   const random = new Random(7);
   let machine = new KvStateMachine();
   /** The changes in their order: the first one has revision 2. */

@@ -5,6 +5,7 @@ import { KeyTable } from "../../../../src/engine/kv/store/key-table.ts";
 import { ALL_KEYS, RevisionStore } from "../../../../src/engine/kv/store/revision-store.ts";
 import { EVERY_KEY } from "../command-arbitrary.ts";
 import { paceOf, rangeIn, tidy } from "../stores.ts";
+import { longTest } from "../../../long-test.ts";
 
 const COUNT = 3000;
 const keyOf = (number: number): string => String(number).padStart(4, "0");
@@ -28,32 +29,37 @@ function change(store: RevisionStore, keys: readonly string[], value: string | n
   tidy(store);
 }
 
-test.each(Object.entries(ORDERS))("the index keeps keys that are set and deleted in %s order", (_, keys) => {
-  const [store, expected] = [new RevisionStore(), new Set<string>()];
-  const steps = [
-    ["a", 0, 3000],
-    [null, 700, 2100],
-    ["b", 600, 1500],
-    [null, 0, 1000],
-    [null, 0, 3000],
-    ["c", 0, 2000],
-  ] as const;
-  const ranges: readonly KeyRange[] = [ALL_KEYS, { start: "0256", end: "2500" }];
-  for (const [value, from, to] of steps) {
-    const changed = keys.filter((each) => each >= keyOf(from) && each < keyOf(to));
-    change(store, changed, value);
-    for (const key of changed) expected[value === null ? "delete" : "add"](key);
-    expected.add("0000");
-    expect(keys.map((key) => store.get(key) !== null)).toEqual(keys.map((key) => expected.has(key)));
-    for (const range of ranges) {
-      const sorted = [...expected].filter((key) => key >= range.start && key < (range.end ?? "a")).toSorted();
-      const listed = (order: "ascending" | "descending"): readonly string[] =>
-        Array.from(rangeIn(store, { ...EVERY_KEY, range, order }).versions, ({ key }) => key);
-      expect([listed("ascending"), listed("descending").toReversed()]).toEqual([sorted, sorted]);
-      expect(store.index.count(range)).toEqual({ live: sorted.length, all: sorted.length });
+longTest.each(Object.entries(ORDERS))(
+  "the index keeps keys that are set and deleted in %s order",
+  (_, keys) => {
+    const [store, expected] = [new RevisionStore(), new Set<string>()];
+    const steps = [
+      ["a", 0, 3000],
+      [null, 700, 2100],
+      ["b", 600, 1500],
+      [null, 0, 1000],
+      [null, 0, 3000],
+      ["c", 0, 2000],
+    ] as const;
+    const ranges: readonly KeyRange[] = [ALL_KEYS, { start: "0256", end: "2500" }];
+    for (const [value, from, to] of steps) {
+      const changed = keys.filter((each) => each >= keyOf(from) && each < keyOf(to));
+      change(store, changed, value);
+      for (const key of changed) expected[value === null ? "delete" : "add"](key);
+      expected.add("0000");
+      expect(keys.map((key) => store.get(key) !== null)).toEqual(keys.map((key) => expected.has(key)));
+      for (const range of ranges) {
+        const sorted = [...expected]
+          .filter((key) => key >= range.start && key < (range.end ?? "a"))
+          .toSorted();
+        const listed = (order: "ascending" | "descending"): readonly string[] =>
+          Array.from(rangeIn(store, { ...EVERY_KEY, range, order }).versions, ({ key }) => key);
+        expect([listed("ascending"), listed("descending").toReversed()]).toEqual([sorted, sorted]);
+        expect(store.index.count(range)).toEqual({ live: sorted.length, all: sorted.length });
+      }
     }
-  }
-});
+  },
+);
 
 test("a visit finds each key that stays once, while leaves are divided and removed", () => {
   const store = new RevisionStore();

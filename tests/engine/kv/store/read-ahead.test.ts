@@ -10,6 +10,7 @@ import { readRange } from "../../../../src/engine/kv/txn/range-read.ts";
 import { encodeResult } from "../../../../src/engine/kv/txn/result-codec.ts";
 import type { RangeOperation } from "../../../../src/engine/kv/txn/transaction.ts";
 import { EVERY_KEY } from "../command-arbitrary.ts";
+import { longTest } from "../../../long-test.ts";
 
 const keyOf = (n: number): string => `k${String(n).padStart(6, "0")}`;
 const numbers = (count: number): number[] => Array.from({ length: count }, (_, n) => n);
@@ -106,7 +107,7 @@ test("a get reads its own value and nothing else, also after gets of its neighbo
   expect(reads).toEqual(numbers(100).map(() => 100));
 });
 
-test("values that are scattered over a large store are mostly read alone", () => {
+longTest("values that are scattered over a large store are mostly read alone", () => {
   const disk = new StoreOnDisk(new Random(1).shuffle(numbers(4000)), 8000);
   for (const n of numbers(4000)) expect(disk.read(n) === disk.valueOf(n)).toBe(true);
   expect(disk.reads.reduce((sum, length) => sum + length)).toBeLessThan(1.5 * 4000 * 8000);

@@ -1,5 +1,5 @@
 /** Compares the store with a second implementation over random logs. */
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import * as fc from "fast-check";
 import type { Command, CommandRefusal } from "../../../../src/engine/kv/commands/command.ts";
 import type { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
@@ -12,6 +12,7 @@ import { pairs, StoreDouble } from "./store-double.ts";
 import type { FrozenState } from "../../../../src/engine/kv/state/kv-state.ts";
 import { scan } from "../scan.ts";
 import { changesFrom, pairOf, tidy, type Pair } from "../stores.ts";
+import { longTest } from "../../../long-test.ts";
 
 /** An entry, or what happens to the server between two entries. */
 type Step = Command | "restart" | "freeze" | "thaw" | "tidy";
@@ -147,38 +148,41 @@ function applied(machine: KvStateMachine, command: Command): string {
   return isOperation ? (result.answer?.response ?? "") : "";
 }
 
-test("the store gives the answers of a second implementation, at every revision, also after restarts", () => {
-  fc.assert(
-    fc.property(fc.array(step, { maxLength: 40, size: "max" }), (steps) => {
-      const double = new StoreDouble();
-      let machine = machineAfter([]);
-      let frozen: { readonly state: FrozenState; readonly content: unknown } | null = null;
-      for (const each of steps) {
-        if (each === "restart") {
-          machine = machineFrom(sectionsOf(machine), machine.appliedIndex);
-        } else if (each === "tidy") {
-          tidy(machine.store);
-        } else if (each === "freeze") {
-          frozen?.state.release();
-          frozen = { state: machine.freeze(), content: readable(machine) };
-        } else if (each === "thaw") {
-          if (frozen === null) continue;
-          expect(readable(machineFrom(frozen.state.sections(), frozen.state.appliedIndex))).toEqual(
-            frozen.content,
-          );
-          frozen.state.release();
-          frozen = null;
-        } else {
-          const index = machine.appliedIndex + 1;
-          const response = outcomeOf(() => {
-            const result = double.apply(each, index);
-            return result === null ? "" : encodeResult(result).toString("latin1");
-          });
-          expect(applied(machine, each)).toBe(response);
+longTest(
+  "the store gives the answers of a second implementation, at every revision, also after restarts",
+  () => {
+    fc.assert(
+      fc.property(fc.array(step, { maxLength: 40, size: "max" }), (steps) => {
+        const double = new StoreDouble();
+        let machine = machineAfter([]);
+        let frozen: { readonly state: FrozenState; readonly content: unknown } | null = null;
+        for (const each of steps) {
+          if (each === "restart") {
+            machine = machineFrom(sectionsOf(machine), machine.appliedIndex);
+          } else if (each === "tidy") {
+            tidy(machine.store);
+          } else if (each === "freeze") {
+            frozen?.state.release();
+            frozen = { state: machine.freeze(), content: readable(machine) };
+          } else if (each === "thaw") {
+            if (frozen === null) continue;
+            expect(readable(machineFrom(frozen.state.sections(), frozen.state.appliedIndex))).toEqual(
+              frozen.content,
+            );
+            frozen.state.release();
+            frozen = null;
+          } else {
+            const index = machine.appliedIndex + 1;
+            const response = outcomeOf(() => {
+              const result = double.apply(each, index);
+              return result === null ? "" : encodeResult(result).toString("latin1");
+            });
+            expect(applied(machine, each)).toBe(response);
+          }
+          expect(readable(machine)).toEqual(expected(double));
         }
-        expect(readable(machine)).toEqual(expected(double));
-      }
-    }),
-    { numRuns: 200 },
-  );
-});
+      }),
+      { numRuns: 200 },
+    );
+  },
+);

@@ -20,6 +20,7 @@ import { machineFrom, sectionsOf } from "../machines.ts";
 import { outcomeIn, rangeIn } from "../stores.ts";
 import { encodeResult } from "../../../../src/engine/kv/txn/result-codec.ts";
 import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
+import { longTest } from "../../../long-test.ts";
 
 const MIB = "x".repeat(1024 * 1024);
 
@@ -143,21 +144,24 @@ describe("a transaction", () => {
     expect([machine.get("a"), machine.size]).toEqual(["1", 18]);
   });
 
-  test("T3: is refused for its result by all servers, or by none, whichever have freed the deleted keys", () => {
-    const machine = new KvStateMachine();
-    for (let at = 0; at < 31; at += 1) apply(machine, put(`large/${at}`, MIB));
-    machine.apply(32, putMany(Array.from({ length: 5000 }, (_, at) => [`small/${at}`, ""])));
-    const all = read("", { range: { start: "large/", end: null }, countOnly: true });
-    apply(machine, { kind: "delete", range: { start: "small/", end: null }, wantsFormer: false });
-    apply(machine, put("a", "1"));
-    const frozen = machine.freeze();
-    const ids = { request: null, routed: null };
-    machine.apply(35, { kind: "compact", revision: machine.revision, ...ids });
-    const restored = machineFrom(sectionsOf(machine), 35);
-    const results = [machine, restored].map((each) => apply(each, transaction([], [put("a", "2"), all])));
-    frozen.release();
-    expect(results).toEqual(["applied", "applied"]);
-  });
+  longTest(
+    "T3: is refused for its result by all servers, or by none, whichever have freed the deleted keys",
+    () => {
+      const machine = new KvStateMachine();
+      for (let at = 0; at < 31; at += 1) apply(machine, put(`large/${at}`, MIB));
+      machine.apply(32, putMany(Array.from({ length: 5000 }, (_, at) => [`small/${at}`, ""])));
+      const all = read("", { range: { start: "large/", end: null }, countOnly: true });
+      apply(machine, { kind: "delete", range: { start: "small/", end: null }, wantsFormer: false });
+      apply(machine, put("a", "1"));
+      const frozen = machine.freeze();
+      const ids = { request: null, routed: null };
+      machine.apply(35, { kind: "compact", revision: machine.revision, ...ids });
+      const restored = machineFrom(sectionsOf(machine), 35);
+      const results = [machine, restored].map((each) => apply(each, transaction([], [put("a", "2"), all])));
+      frozen.release();
+      expect(results).toEqual(["applied", "applied"]);
+    },
+  );
 
   test("that would return too much of what it has put itself changes nothing", () => {
     const machine = new KvStateMachine();

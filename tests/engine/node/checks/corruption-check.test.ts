@@ -12,6 +12,7 @@ import { machineAfter } from "../../kv/machines.ts";
 import { members } from "../../raft/raft-values.ts";
 import { FakeContext } from "../fake-context.ts";
 import { ledByServer0, NodeCluster, put } from "../node-cluster.ts";
+import { longTest } from "../../../long-test.ts";
 
 /** The `damaged` members have a wrong value in memory, each another one. */
 async function clusterWith(damaged: readonly number[]): Promise<NodeCluster> {
@@ -35,22 +36,25 @@ const alarmsOf = (cluster: NodeCluster): readonly Alarm[] | undefined =>
 const write = (cluster: NodeCluster): Promise<unknown> =>
   cluster.finish(cluster.node(cluster.node(1).status().leaderId ?? 0).execute(put("b", "")));
 
-test("D2, D4: equal members are compared without entries, and an alarm by hand refuses writes until it is ended", async () => {
-  const cluster = await clusterWith([]);
-  for (const isActive of [true, false]) {
-    const change = { kind: "alarm", alarm: { member: "2", type: CORRUPT }, isActive } as const;
-    await cluster.finish(
-      cluster.node(0).execute({ kind: "clusterInfo", change, request: null, routed: null }),
-    );
-    const [rounds, index] = [cluster.count("statesEqual"), cluster.node(0).appliedIndex];
-    await cluster.until(() => cluster.count("statesEqual") > rounds + 1);
-    expect(cluster.node(0).status().lastLogIndex).toBe(index);
-    expect(await write(cluster)).toMatchObject({
-      result: isActive ? { why: "corrupt" } : { kind: "applied" },
-    });
-  }
-  expect(cluster.failures).toEqual([]);
-});
+longTest(
+  "D2, D4: equal members are compared without entries, and an alarm by hand refuses writes until it is ended",
+  async () => {
+    const cluster = await clusterWith([]);
+    for (const isActive of [true, false]) {
+      const change = { kind: "alarm", alarm: { member: "2", type: CORRUPT }, isActive } as const;
+      await cluster.finish(
+        cluster.node(0).execute({ kind: "clusterInfo", change, request: null, routed: null }),
+      );
+      const [rounds, index] = [cluster.count("statesEqual"), cluster.node(0).appliedIndex];
+      await cluster.until(() => cluster.count("statesEqual") > rounds + 1);
+      expect(cluster.node(0).status().lastLogIndex).toBe(index);
+      expect(await write(cluster)).toMatchObject({
+        result: isActive ? { why: "corrupt" } : { kind: "applied" },
+      });
+    }
+    expect(cluster.failures).toEqual([]);
+  },
+);
 
 test.each([0, 2])(
   "D3: member %d differs and stops, the others go on, and the right data ends the alarm",
@@ -74,7 +78,7 @@ test("D4: nobody stops and writes are refused until there is a majority", async 
   expect(await write(cluster)).toMatchObject({ result: { kind: "applied" } });
 });
 
-test("D2: a simulated cluster raises the alarm when every other process hashes another state", () => {
+longTest("D2: a simulated cluster raises the alarm when every other process hashes another state", () => {
   const wrong = machineAfter([put("a", "wrong")]);
   const realHash = KvStateMachine.prototype.hash;
   const machines = new Set<KvStateMachine>();

@@ -5,6 +5,7 @@ import { initialConfiguration } from "../../../../src/engine/raft/configuration.
 import { callOnce } from "../../../../src/net/probe.ts";
 import type { Site } from "../../../../src/sim/lifecycle/site.ts";
 import { atSite } from "../../../server/recording/simulated-site.ts";
+import { longTest } from "../../../long-test.ts";
 
 const raft = { tickMs: 50, heartbeatMs: 100, electionTimeoutMinMs: 4000, electionTimeoutMaxMs: 8000 };
 
@@ -14,7 +15,7 @@ async function leaderOf(site: Site) {
   return id === undefined ? null : { id, term };
 }
 
-test.each([0, 1, 2])(
+longTest.each([0, 1, 2])(
   "E15: a majority that returns elects without a timeout, and a late member deposes no leader (seed %d)",
   (seed) =>
     atSite(seed, async (site) => {

@@ -1,6 +1,7 @@
 import { fullGC, heapStats } from "bun:jsc";
 import { expect, test } from "bun:test";
 import { CancellableWaits } from "../../../../src/engine/node/snapshots/cancellable-waits.ts";
+import { longTest } from "../../../long-test.ts";
 
 test("cancelling ends the pending waits, and later ones before they begin", async () => {
   const waits = new CancellableWaits();
@@ -14,7 +15,7 @@ function countPromises(): number {
   return heapStats().objectTypeCounts["Promise"] ?? 0;
 }
 
-test("I3: waits that have ended take no memory", async () => {
+longTest("I3: waits that have ended take no memory", async () => {
   const waits = new CancellableWaits();
   const before = countPromises();
   for (let n = 0; n < 1000; n += 1) await waits.until((done) => done(n));

@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import { isOwnSlot } from "../../../../src/engine/node/snapshots/snapshot-slots.ts";
 import { fill, NodeCluster } from "../node-cluster.ts";
+import { longTest } from "../../../long-test.ts";
 
 const THRESHOLD = 8000;
 
@@ -26,7 +27,7 @@ function smallestGap(indexes: readonly number[]): number {
   return Math.min(...sorted.slice(1).map((index, at) => index - (sorted[at] ?? 0)));
 }
 
-test.each([2, 3, 5, 7])(
+longTest.each([2, 3, 5, 7])(
   "S8: the snapshots of %d voters stay apart, wherever their last ones were",
   (voters) => {
     for (const offset of [0, 1, 333]) {
@@ -41,7 +42,7 @@ test("the only voter and a learner take no snapshot early", () => {
   expect([snapshotsOf(0, 1), snapshotsOf(3, 3)].map(smallestGap)).toEqual([THRESHOLD, THRESHOLD]);
 });
 
-test("S8: three members take their snapshots at different entries, before the threshold", async () => {
+longTest("S8: three members take their snapshots at different entries, before the threshold", async () => {
   const cluster = new NodeCluster(3, { entries: 256 });
   const ids = [0, 1, 2];
   const leader = (): number => ids.findIndex((id) => cluster.node(id).status().role === "leader");

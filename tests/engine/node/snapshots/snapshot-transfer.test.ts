@@ -4,6 +4,7 @@ import { entryByteLength } from "../../../../src/engine/raft/entry.ts";
 import type { SnapshotOptions } from "../../../../src/engine/node/node-parts.ts";
 import type { PeerRequest, SnapshotChunk } from "../../../../src/engine/node/peer-message.ts";
 import { fill, NodeCluster, put } from "../node-cluster.ts";
+import { longTest } from "../../../long-test.ts";
 
 const ELECTION_MS = 400;
 
@@ -34,7 +35,7 @@ function isHalfWay(cluster: NodeCluster, chunks: readonly SnapshotChunk[]): bool
 }
 
 describe("a snapshot transfer", () => {
-  test("S6, R7: does not disturb puts or the leader", async () => {
+  longTest("S6, R7: does not disturb puts or the leader", async () => {
     const cluster = await withLaggard();
     const { currentTerm } = cluster.node(0).status();
     cluster.heal();
@@ -58,7 +59,7 @@ describe("a snapshot transfer", () => {
     await cluster.until(() => isCaughtUp(cluster));
   });
 
-  test("S6: shares the limit of bytes per second with other transfers", async () => {
+  longTest("S6: shares the limit of bytes per second with other transfers", async () => {
     const cluster = new NodeCluster(5, { entries: 100, keepEntries: 5, transferBytesPerSecond: 10_000 });
     await cluster.clock.advance(ELECTION_MS);
     for (const id of [3, 4]) await cluster.loseContact(id);
@@ -75,7 +76,7 @@ describe("a snapshot transfer", () => {
     expect(cluster.count("becameLeader")).toBe(1);
   });
 
-  test("keeps the entries after its snapshot in the log, even if newer snapshots are taken", async () => {
+  longTest("keeps the entries after its snapshot in the log, even if newer snapshots are taken", async () => {
     const cluster = await withLaggard(300, { transferBytesPerSecond: 20_000 });
     cluster.heal();
     await cluster.until(() => cluster.storage(2).received !== null);
@@ -118,7 +119,7 @@ describe("a snapshot transfer", () => {
     expect(cluster.count("installed", 2)).toBe(1);
   });
 
-  test("S2, S6: keeps no more of the log than the size of the snapshot", async () => {
+  longTest("S2, S6: keeps no more of the log than the size of the snapshot", async () => {
     const cluster = await withLaggard(300, { transferBytesPerSecond: 2000, bytes: 10_000 });
     cluster.heal();
     await cluster.until(() => cluster.storage(2).received !== null);
@@ -159,7 +160,7 @@ describe("a disturbed transfer", () => {
     expect(firstLogIndex).toBe(snapshotIndex - 5 + 1);
   });
 
-  test("S6: resumes where it was interrupted", async () => {
+  longTest("S6: resumes where it was interrupted", async () => {
     const cluster = await withLaggard();
     const chunks = cluster.record("snapshotChunk");
     cluster.heal();
@@ -172,7 +173,7 @@ describe("a disturbed transfer", () => {
     expect(bytesOf(chunks)).toBeLessThanOrEqual((chunks[0]?.info.totalBytes ?? 0) + 500);
   });
 
-  test("S6: resumes with its snapshot, although the leader has a newer one", async () => {
+  longTest("S6: resumes with its snapshot, although the leader has a newer one", async () => {
     const cluster = await withLaggard();
     const chunks = cluster.record("snapshotChunk");
     cluster.heal();
@@ -190,7 +191,7 @@ describe("a disturbed transfer", () => {
     await cluster.until(() => isCaughtUp(cluster));
   });
 
-  test("S6: closes its snapshot when the follower has been silent for a minute", async () => {
+  longTest("S6: closes its snapshot when the follower has been silent for a minute", async () => {
     const cluster = await withLaggard();
     const chunks = cluster.record("snapshotChunk");
     cluster.heal();
@@ -204,7 +205,7 @@ describe("a disturbed transfer", () => {
     expect(cluster.node(2).status().snapshotIndex).toBeGreaterThan(index);
   });
 
-  test("S6: completes even if every third chunk is lost", async () => {
+  longTest("S6: completes even if every third chunk is lost", async () => {
     const cluster = await withLaggard();
     let count = 0;
     cluster.intercept = (_from, _to, request) => {
@@ -266,7 +267,7 @@ describe("a disturbed transfer", () => {
     expect(cluster.failures).toEqual([]);
   });
 
-  test("S5: is repeated if the received file is damaged", async () => {
+  longTest("S5: is repeated if the received file is damaged", async () => {
     const cluster = await withLaggard();
     let damaged = false;
     cluster.intercept = (_from, _to, request) => {

@@ -1,5 +1,5 @@
 /** How much disk space a server uses: a single server with its real store, on a disk in memory. */
-import { describe, expect, test } from "bun:test";
+import { describe, expect } from "bun:test";
 import { KvStateMachine } from "../../../../src/engine/kv/state-machine.ts";
 import { DiskSpace } from "../../../../src/engine/node/upkeep/disk-space.ts";
 import { Node } from "../../../../src/engine/node/node.ts";
@@ -9,6 +9,7 @@ import { createServerStorage, openServerStorage } from "../../../../src/engine/s
 import { put } from "../node-cluster.ts";
 import { VirtualClock } from "../virtual-clock.ts";
 import { compactorOf } from "../node-cluster.ts";
+import { longTest } from "../../../long-test.ts";
 
 /** Stands for 1 MiB: all sizes are a sixteenth of the real ones, which took gigabytes of copying. */
 const UNIT = 64 * 1024;
@@ -96,7 +97,7 @@ async function peakBytes({ clock, disk, node }: Machine, keys: number, count: nu
 
 describe("disk usage", () => {
   // How many segments a snapshot frees depends on where in a segment it ends.
-  test.each([0, 4, 8, 12])(
+  longTest.each([0, 4, 8, 12])(
     "S2: is at most three times the data plus two segments of the log and their values, with a snapshot after %d large puts",
     async (first) => {
       const machine = await singleServer();

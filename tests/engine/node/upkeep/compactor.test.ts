@@ -8,6 +8,7 @@ import { put, putMany } from "../../kv/command-arbitrary.ts";
 import { applyAll, machineAfter } from "../../kv/machines.ts";
 import { compactorOf, fill, ledByServer0 } from "../node-cluster.ts";
 import { tidy } from "../../kv/stores.ts";
+import { longTest } from "../../../long-test.ts";
 
 /** Returns a function that ends a turn of a node with a compactor. */
 function turnsOf(
@@ -65,7 +66,7 @@ test("I3: one revision with more changes than the limit is compacted when there 
   expect([lengths[0], (lengths.at(-1) ?? 0) <= 110]).toEqual([1000, true]);
 });
 
-test("I3: the size stays near its limit when large values follow many small ones", async () => {
+longTest("I3: the size stays near its limit when large values follow many small ones", async () => {
   const machine = new KvStateMachine();
   const compactions: Command[] = [];
   const endTurn = turnsOf(machine, { revisions: Infinity, bytes: 2_000_000 }, (command) => {

@@ -3,6 +3,7 @@ import { expect, test } from "bun:test";
 import { defined } from "../../../../src/base/assert.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import { ledByServer0, put, type NodeCluster } from "../node-cluster.ts";
+import { longTest } from "../../../long-test.ts";
 
 /** A new key with this value may not use the reserve. */
 const LARGE = "v".repeat(1024);
@@ -70,7 +71,7 @@ test("I8: small updates take a bounded part of the followers' reserves, anew aft
   }
 });
 
-test("I8: small new keys take a quarter of the part for updates, which go on afterwards", async () => {
+longTest("I8: small new keys take a quarter of the part for updates, which go on afterwards", async () => {
   const cluster = await ledByServer0(3);
   await setRoom(cluster, 0, 0, 0);
   let added = 0;

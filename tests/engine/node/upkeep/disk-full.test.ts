@@ -4,6 +4,7 @@ import { RaftKvError } from "../../../../src/base/errors.ts";
 import { DiskSpace } from "../../../../src/engine/node/upkeep/disk-space.ts";
 import { fill, NodeCluster, put } from "../node-cluster.ts";
 import { VirtualClock } from "../virtual-clock.ts";
+import { longTest } from "../../../long-test.ts";
 
 const ELECTION_MS = 400;
 
@@ -63,7 +64,7 @@ describe("a full disk", () => {
     expect(cluster.node(0).status().currentTerm).toBe(1);
   });
 
-  test("P6: on all servers: nothing is acknowledged until there is space", async () => {
+  longTest("P6: on all servers: nothing is acknowledged until there is space", async () => {
     const cluster = await withLeader(3);
     for (const id of [0, 1, 2]) cluster.storage(id).full = true;
     const outcome = cluster.node(0).execute(put("k", "v"));
@@ -78,7 +79,7 @@ describe("a full disk", () => {
     await fill(cluster, leader, 10);
   });
 
-  test("P6: on a follower that needs a snapshot: the leader retries until there is space", async () => {
+  longTest("P6: on a follower that needs a snapshot: the leader retries until there is space", async () => {
     const cluster = await withLeader(3);
     await cluster.loseContact(2);
     await fill(cluster, 0, 300);

@@ -1,5 +1,5 @@
 /** I8: a member with its real storage fills the simulator's disk, in virtual time. Nobody frees space for it. */
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { defaultConfig } from "../../../../src/base/config/config.ts";
 import { SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
@@ -13,6 +13,7 @@ import { createServerStorage, openServerStorage } from "../../../../src/engine/s
 import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { put } from "../node-cluster.ts";
 import { VirtualClock } from "../virtual-clock.ts";
+import { longTest } from "../../../long-test.ts";
 
 const MIB = 2 ** 20;
 const NO_IDS = { request: null, routed: null } as const;
@@ -90,7 +91,7 @@ function ifVersion(key: string, version: number, operation: Operation): Command 
   };
 }
 
-test("I8: the calls of Kubernetes get a member out of a disk without a free byte", async () => {
+longTest("I8: the calls of Kubernetes get a member out of a disk without a free byte", async () => {
   const [disk, clock] = [await newDisk(), new VirtualClock()];
   const failures: unknown[] = [];
   const { node, machine, execute } = await start(disk, clock, failures);
@@ -121,29 +122,32 @@ test("I8: the calls of Kubernetes get a member out of a disk without a free byte
   expect([await execute(put("new", VALUE)), node.health.isDiskShort, failures]).toEqual(["done", false, []]);
 });
 
-test("I8: deleting half of the keys and compacting gets a member out of a disk without a free byte", async () => {
-  const [disk, clock] = [await newDisk(), new VirtualClock()];
-  const failures: unknown[] = [];
-  const first = await start(disk, clock, failures);
-  let stored = 0;
-  // Each segment gets keys of both halves, so the collection has to copy.
-  while ((await first.execute(put(`${stored % 2}-${stored}`, VALUE))) === "done") stored += 1;
-  expect(stored * VALUE.length).toBeGreaterThan(12 * MIB);
+longTest(
+  "I8: deleting half of the keys and compacting gets a member out of a disk without a free byte",
+  async () => {
+    const [disk, clock] = [await newDisk(), new VirtualClock()];
+    const failures: unknown[] = [];
+    const first = await start(disk, clock, failures);
+    let stored = 0;
+    // Each segment gets keys of both halves, so the collection has to copy.
+    while ((await first.execute(put(`${stored % 2}-${stored}`, VALUE))) === "done") stored += 1;
+    expect(stored * VALUE.length).toBeGreaterThan(12 * MIB);
 
-  await clock.advance(1000);
-  await first.node.stop();
-  disk.capacityBytes = disk.usedBytes;
-  const { node, machine, execute } = await start(disk, clock, failures);
-  expect([node.health.keyCount, node.health.isDiskShort]).toEqual([stored, true]);
-  expect(await execute(put("k", VALUE))).toBe("diskFull");
-  const operation = { kind: "delete", range: { start: "0", end: "1" }, wantsFormer: false } as const;
-  expect(await execute({ kind: "operation", operation, ...NO_IDS })).toBe("done");
-  expect(await execute({ kind: "compact", revision: machine.revision, ...NO_IDS })).toBe("done");
-  await clock.advance(3000);
-  expect([await execute(put("k", VALUE)), node.health.isDiskShort, node.get("1-1")]).toEqual([
-    "done",
-    false,
-    VALUE,
-  ]);
-  expect(failures).toEqual([]);
-});
+    await clock.advance(1000);
+    await first.node.stop();
+    disk.capacityBytes = disk.usedBytes;
+    const { node, machine, execute } = await start(disk, clock, failures);
+    expect([node.health.keyCount, node.health.isDiskShort]).toEqual([stored, true]);
+    expect(await execute(put("k", VALUE))).toBe("diskFull");
+    const operation = { kind: "delete", range: { start: "0", end: "1" }, wantsFormer: false } as const;
+    expect(await execute({ kind: "operation", operation, ...NO_IDS })).toBe("done");
+    expect(await execute({ kind: "compact", revision: machine.revision, ...NO_IDS })).toBe("done");
+    await clock.advance(3000);
+    expect([await execute(put("k", VALUE)), node.health.isDiskShort, node.get("1-1")]).toEqual([
+      "done",
+      false,
+      VALUE,
+    ]);
+    expect(failures).toEqual([]);
+  },
+);

@@ -1,7 +1,7 @@
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { $ } from "bun";
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { assembleCopy, findCopy } from "../../../../src/engine/storage/copies/copied-files.ts";
 import { provenanceOf } from "../../../../src/engine/storage/copies/origin.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
@@ -12,6 +12,7 @@ import {
   takeLock,
 } from "../../../../src/engine/storage/server-storage.ts";
 import { append, group, IDENTITY, puts, term } from "../sample-log.ts";
+import { longTest } from "../../../long-test.ts";
 
 const LOG = `server_1/${logFileName(1)}`;
 /** Longer than a step of the clock that stamps files. */
@@ -42,7 +43,7 @@ async function after(script: string, isStopped: boolean = false) {
   }
 }
 
-test.each([
+longTest.each([
   ["rm -r data; cp -r backup data", "copy"],
   ["rm -r data; mv backup data", "copy"],
   ["cp -r backup/. data", "copy"],
@@ -52,7 +53,7 @@ test.each([
   expect(await after(script)).toMatchObject({ kind, last: 80 });
 });
 
-test.each([
+longTest.each([
   [`truncate -s 900 data/${LOG}`, "original"],
   [`truncate -s 900 data/${LOG}; mv data old; mkdir data; mv old/* data`, "original"],
   [`truncate -s 900 data/${LOG}; rm data/server_1/lock`, "original"],
@@ -65,12 +66,12 @@ test.each([
   expect(await after(script)).toMatchObject({ kind, last: null });
 });
 
-test("P17: the copy of a member that has stopped must reach its mark", async () => {
+longTest("P17: the copy of a member that has stopped must reach its mark", async () => {
   expect(await after("rm -r data; mv backup data", true)).toMatchObject({ kind: "copy", last: null });
   expect(await after("mv data old; cp -r old data", true)).toMatchObject({ kind: "copy", last: 100 });
 });
 
-test("P20: a mark of release 0.4 is a copy if it was not written after its creation", async () => {
+longTest("P20: a mark of release 0.4 is a copy if it was not written after its creation", async () => {
   expect((await after("sleep 0.3; touch data/server_1/synced-end")).withoutOrigin).toBe("original");
   expect((await after("rm -r data; cp -a backup data")).withoutOrigin).toBe("copy");
 });

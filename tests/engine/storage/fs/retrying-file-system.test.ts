@@ -18,6 +18,7 @@ import {
   term,
 } from "../sample-log.ts";
 import { digestOf, leaderSnapshot, prepareSnapshot } from "../sample-snapshot.ts";
+import { longTest } from "../../../long-test.ts";
 
 const OPTIONS = { maxLogFileBytes: 600 };
 const ENTRIES = [noop(1, 1), ...puts(2, 14, 1, 120)];
@@ -92,7 +93,7 @@ async function runWith(fails: (number: number) => "refuse" | number | null) {
   return { found: { ...found, snapshot: digestOf(found.snapshot) }, waits, failedCopies, operations: number };
 }
 
-test("P6: a write that fails on a full disk is undone and repeated", async () => {
+longTest("P6: a write that fails on a full disk is undone and repeated", async () => {
   const expected = await runWith(() => null);
   expect(expected.found.log.entries).toEqual(puts(31, 9, 3, 200));
   expect(expected.operations).toBeGreaterThan(20);

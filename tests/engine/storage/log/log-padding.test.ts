@@ -16,6 +16,7 @@ import {
   term,
   truncate,
 } from "../sample-log.ts";
+import { longTest } from "../../../long-test.ts";
 
 const DIRECTORY = "raft_state/server_1";
 const FIRST = `${DIRECTORY}/${logFileName(1)}`;
@@ -65,7 +66,7 @@ test("P4: a last record whose end has become a NUL is no torn write", async () =
   expect((await refusal(readServer(fs, "raft_state"))).message).toContain("the end of entry 100 is damaged");
 });
 
-test("P1, P3: a power loss while padding is overwritten loses nothing that was persisted", async () => {
+longTest("P1, P3: a power loss while padding is overwritten loses nothing that was persisted", async () => {
   const lengths = new Set<number>();
   for (let seed = 1; seed <= 40; seed++) {
     const disk = new MemoryDisk();

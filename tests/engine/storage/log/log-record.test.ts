@@ -5,6 +5,7 @@ import type { Entry } from "../../../../src/engine/raft/entry.ts";
 import { decodeLogRecord, END, LogRecords } from "../../../../src/engine/storage/log/log-record.ts";
 import { vectorEscape } from "../../../../src/engine/storage/log/vector-escape.ts";
 import { configuration, encodeLogRecord, noop, put, putMany, SPREAD } from "../sample-log.ts";
+import { longTest } from "../../../long-test.ts";
 
 function entryOf(command: Uint8Array): Entry {
   const payload = { kind: "command", command: Buffer.from(command) } as const;
@@ -57,7 +58,7 @@ test("I1: every command is decoded as it was encoded", () => {
   }
 });
 
-test("I1: a long command has the record that escaping it byte by byte gives", () => {
+longTest("I1: a long command has the record that escaping it byte by byte gives", () => {
   expect(vectorEscape()).not.toBeNull();
   const pattern = fc.uint8Array({ minLength: 1, maxLength: 40 });
   const dense = fc

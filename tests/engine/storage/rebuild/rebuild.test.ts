@@ -46,6 +46,7 @@ import { readEndMark } from "../../../../src/engine/storage/log/end-mark.ts";
 import { listSetAside } from "../../../../src/engine/storage/rebuild/set-aside.ts";
 import { mendedSnapshots } from "../../../../src/engine/storage/rebuild/snapshot-copy.ts";
 import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
+import { longTest } from "../../../long-test.ts";
 
 async function rebuild(fs: FileSystem, ...others: readonly FileSystem[]): Promise<boolean> {
   const sources = others.map((other) => localSource(other, FILES));
@@ -68,7 +69,7 @@ const withLog = (entries: readonly Entry[]): Promise<FileSystem> =>
 const garble = (record: number) => (bytes: Buffer) =>
   bytes.fill("?", recordStart(bytes, record) + 9, recordStart(bytes, record) + 19);
 
-test("a flipped bit anywhere in the log or the snapshot loses nothing", async () => {
+longTest("a flipped bit anywhere in the log or the snapshot loses nothing", async () => {
   const donor = await server();
   for (const path of [FIRST, MIDDLE, LAST, SNAPSHOT]) {
     const size = (await read(donor, path)).findLastIndex((byte) => byte !== 0) + 1;
@@ -226,17 +227,20 @@ test("two copies of a checkpoint that are damaged in different lines give an int
   await expectAllKeys(fs);
 });
 
-test("a flipped bit anywhere in a checkpoint is not guessed: the member waits for an intact one", async () => {
-  const intact = (await diskWith(12, checkpointOf(12), (bytes) => bytes)).mount();
-  const other = (await diskWith(8, checkpointOf(8), zero(20))).mount();
-  const { length } = await read((await diskWith(12, checkpointOf(12), zero(20))).mount(), checkpointOf(12));
-  for (let at = length - 1; at >= 0; at -= 17) {
-    const fs = (await diskWith(12, checkpointOf(12), flip(at, 1 << (at % 8)))).mount();
-    await expectWaits(fs, other);
-    expect([at, await rebuild(fs, other, intact)]).toEqual([at, true]);
-    await expectAllKeys(fs);
-  }
-});
+longTest(
+  "a flipped bit anywhere in a checkpoint is not guessed: the member waits for an intact one",
+  async () => {
+    const intact = (await diskWith(12, checkpointOf(12), (bytes) => bytes)).mount();
+    const other = (await diskWith(8, checkpointOf(8), zero(20))).mount();
+    const { length } = await read((await diskWith(12, checkpointOf(12), zero(20))).mount(), checkpointOf(12));
+    for (let at = length - 1; at >= 0; at -= 17) {
+      const fs = (await diskWith(12, checkpointOf(12), flip(at, 1 << (at % 8)))).mount();
+      await expectWaits(fs, other);
+      expect([at, await rebuild(fs, other, intact)]).toEqual([at, true]);
+      await expectAllKeys(fs);
+    }
+  },
+);
 
 test("a damaged value without another copy does not hold up a rebuild, and its file stays", async () => {
   const path = `${DIRECTORY}/${valueFileName(1, "values")}`;
@@ -263,7 +267,7 @@ test("G11: a member that has ended for a damaged value takes a state without it,
   expect(await findDamage(fs, FILES, 1)).toBeNull();
 });
 
-test.each([4, 12])(
+longTest.each([4, 12])(
   "a power loss at any step of a rebuild from a checkpoint after %d writes loses nothing",
   async (writes) => {
     const donor = (await diskWith(writes, KEYS_FILE, (bytes) => bytes)).mount();

@@ -30,6 +30,7 @@ import {
   setCollectedAside,
 } from "../../../../src/engine/storage/rebuild/set-aside.ts";
 import { decodeStateFile } from "../../../../src/engine/storage/state-file.ts";
+import { longTest } from "../../../long-test.ts";
 
 const KEYS = [..."abcdefghijkl"];
 const VALUES = KEYS.map((key) => key.repeat(60));
@@ -104,7 +105,7 @@ test("P15: set-aside files are a state directory", async () => {
   expect(KEYS.map((key) => machine.get(key))).toEqual(VALUES);
 });
 
-test.each([true, false])(
+longTest.each([true, false])(
   "P15: a crash at any step of a rejoin loses no value (unsynced writes stay: %p)",
   async (keeps) => {
     for (let step = 0, isDone = false; !isDone; step++) {

@@ -25,6 +25,7 @@ import {
   truncate,
 } from "../sample-log.ts";
 import { HEADER, writeSnapshot } from "../sample-snapshot.ts";
+import { longTest } from "../../../long-test.ts";
 
 /** Returns a disk with a server that has one entry. */
 async function diskWithServer(): Promise<MemoryDisk> {
@@ -46,7 +47,7 @@ async function beginningFromBackup() {
   });
 }
 
-test("P5: whichever operation fails, every file is closed and the lock is released", async () => {
+longTest("P5: whichever operation fails, every file is closed and the lock is released", async () => {
   const beginning = await beginningFromBackup();
   for (let at = 0, hasFailed = true; hasFailed; at++) {
     const disk = new MemoryDisk();

@@ -31,6 +31,7 @@ import {
   type Progress,
 } from "../sample-life.ts";
 import { digestOf } from "../sample-snapshot.ts";
+import { longTest } from "../../../long-test.ts";
 
 const LIVES: readonly (readonly [name: string, life: Life])[] = [
   ["appends and truncations", LOG_LIFE],
@@ -134,14 +135,23 @@ describe.each(LIVES)("%s", (_, life) => {
     }
   }, 1_800_000);
 
-  test("P1, P3: a power loss at every operation that keeps a random part of the unsynced writes", async () => {
-    for (const number of moments) {
-      for (let seed = 1; seed <= 6; seed++) {
-        const { disk, progress } = await lifeUntil(life, number, "after", keepRandomly(number * 1000 + seed));
-        await check(disk, progress);
+  longTest(
+    "P1, P3: a power loss at every operation that keeps a random part of the unsynced writes",
+    async () => {
+      for (const number of moments) {
+        for (let seed = 1; seed <= 6; seed++) {
+          const { disk, progress } = await lifeUntil(
+            life,
+            number,
+            "after",
+            keepRandomly(number * 1000 + seed),
+          );
+          await check(disk, progress);
+        }
       }
-    }
-  }, 1_800_000);
+    },
+    1_800_000,
+  );
 
   test("P1: after a kill at every operation, a restart makes the unsynced writes durable", async () => {
     for (const number of moments) {
@@ -155,39 +165,47 @@ describe.each(LIVES)("%s", (_, life) => {
     }
   }, 1_800_000);
 
-  test("P1, P3: a second power loss at every operation of the recovery from the first", async () => {
-    for (const number of moments.filter((_, at) => at % 5 === 0)) {
-      for (let again = 0; ; again++) {
-        const { disk, progress } = await lifeUntil(life, number, "after", keepRandomly(number));
-        const mount = disk.mount(dieAt(again, "after"));
-        const started = await openServerStorage(mount, STATE_DIR, 1, OPTIONS).catch(
-          (error: unknown) => error,
-        );
-        const died = started instanceof Error && "code" in started && started.code === "io";
-        disk.crash(keepRandomly(again));
-        await check(disk, progress);
-        if (!died) break;
+  longTest(
+    "P1, P3: a second power loss at every operation of the recovery from the first",
+    async () => {
+      for (const number of moments.filter((_, at) => at % 5 === 0)) {
+        for (let again = 0; ; again++) {
+          const { disk, progress } = await lifeUntil(life, number, "after", keepRandomly(number));
+          const mount = disk.mount(dieAt(again, "after"));
+          const started = await openServerStorage(mount, STATE_DIR, 1, OPTIONS).catch(
+            (error: unknown) => error,
+          );
+          const died = started instanceof Error && "code" in started && started.code === "io";
+          disk.crash(keepRandomly(again));
+          await check(disk, progress);
+          if (!died) break;
+        }
       }
-    }
-  }, 1_800_000);
+    },
+    1_800_000,
+  );
 
-  test("P1, P2: a power loss at every operation of a start after a kill", async () => {
-    for (const number of moments.filter((_, at) => at % 3 === 0)) {
-      for (let again = 0, died = true; died; again++) {
-        const disk = new MemoryDisk();
-        const first = disk.mount(dieAt(number, "after"));
-        const progress = await live(first, life);
-        disk.kill(first);
-        const second = disk.mount(dieAt(again, "after"));
-        const started = await openServerStorage(second, STATE_DIR, 1, OPTIONS).catch(
-          (error: unknown) => error,
-        );
-        died = started instanceof Error && "code" in started && started.code === "io";
-        disk.crash();
-        await check(disk, progress);
+  longTest(
+    "P1, P2: a power loss at every operation of a start after a kill",
+    async () => {
+      for (const number of moments.filter((_, at) => at % 3 === 0)) {
+        for (let again = 0, died = true; died; again++) {
+          const disk = new MemoryDisk();
+          const first = disk.mount(dieAt(number, "after"));
+          const progress = await live(first, life);
+          disk.kill(first);
+          const second = disk.mount(dieAt(again, "after"));
+          const started = await openServerStorage(second, STATE_DIR, 1, OPTIONS).catch(
+            (error: unknown) => error,
+          );
+          died = started instanceof Error && "code" in started && started.code === "io";
+          disk.crash();
+          await check(disk, progress);
+        }
       }
-    }
-  }, 1_800_000);
+    },
+    1_800_000,
+  );
 
   test("P1: a power loss after a full disk has cut off a write loses nothing acknowledged", async () => {
     for (let bytes = 0; bytes < 1500; bytes += 37) {
@@ -205,28 +223,32 @@ describe.each(LIVES)("%s", (_, life) => {
     }
   });
 
-  test("P4, S2: a server that has lost any one file refuses to start, unless nothing acknowledged is missing", async () => {
-    const directory = `${STATE_DIR}/server_1`;
-    let refusals = 0;
-    for (const number of moments.filter((_, at) => at % 3 === 1)) {
-      for (const keep of [() => () => false, () => () => true, () => keepRandomly(number)]) {
-        const { disk, progress } = await lifeUntil(life, number, "after", keep());
-        if (progress.acknowledged === null) continue;
-        const names = (await disk.mount().listDirectory(directory)) ?? [];
-        const whole = await readServer(disk.mount(), STATE_DIR, OPTIONS);
-        for (const name of names.filter((each) => each !== "lock")) {
-          const { disk: damaged } = await lifeUntil(life, number, "after", keep());
-          await damaged.mount().removeFile(`${directory}/${name}`);
-          const found = await startedOrRefused(damaged.mount());
-          if (found === null) refusals++;
-          else if (wholeDigest(found) !== wholeDigest(whole)) expectReachable(found, progress);
+  longTest(
+    "P4, S2: a server that has lost any one file refuses to start, unless nothing acknowledged is missing",
+    async () => {
+      const directory = `${STATE_DIR}/server_1`;
+      let refusals = 0;
+      for (const number of moments.filter((_, at) => at % 3 === 1)) {
+        for (const keep of [() => () => false, () => () => true, () => keepRandomly(number)]) {
+          const { disk, progress } = await lifeUntil(life, number, "after", keep());
+          if (progress.acknowledged === null) continue;
+          const names = (await disk.mount().listDirectory(directory)) ?? [];
+          const whole = await readServer(disk.mount(), STATE_DIR, OPTIONS);
+          for (const name of names.filter((each) => each !== "lock")) {
+            const { disk: damaged } = await lifeUntil(life, number, "after", keep());
+            await damaged.mount().removeFile(`${directory}/${name}`);
+            const found = await startedOrRefused(damaged.mount());
+            if (found === null) refusals++;
+            else if (wholeDigest(found) !== wholeDigest(whole)) expectReachable(found, progress);
+          }
         }
       }
-    }
-    expect(refusals).toBeGreaterThan(moments.length / 3);
-  }, 1_800_000);
+      expect(refusals).toBeGreaterThan(moments.length / 3);
+    },
+    1_800_000,
+  );
 
-  test("P9: a server whose erasure was interrupted has all of its data or refuses to start", async () => {
+  longTest("P9: a server whose erasure was interrupted has all of its data or refuses to start", async () => {
     let count = 1;
     for (let number = 0; number < count; number++) {
       for (let seed = 1; seed <= 12; seed++) {

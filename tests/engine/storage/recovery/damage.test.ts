@@ -56,6 +56,7 @@ import {
 } from "../sample-log.ts";
 import { prepareSnapshot } from "../sample-snapshot.ts";
 import { leaderSnapshot } from "../sample-snapshot.ts";
+import { longTest } from "../../../long-test.ts";
 
 test("P7: a server without any files is refused; the error says what to do", async () => {
   const fs = new MemoryDisk().mount();
@@ -86,31 +87,38 @@ test("P4: a missing log or snapshot file is refused by name", async () => {
   }
 });
 
-test("P4: one flipped bit, at any byte of any file, is refused or makes no difference", async () => {
-  const expected = await readServer(await server(), "raft_state", OPTIONS);
-  for (const path of [STATE, FIRST, MIDDLE, LAST, SNAPSHOT]) {
-    const fs = await server();
-    const whole = await read(fs, path);
-    let refusals = 0;
-    for (let at = 0; at < whole.length; at++) {
-      await fs.writeFile(path, flip(at, 1 << (at % 8))(Buffer.from(whole)));
-      const found = await readServer(fs, "raft_state", OPTIONS).catch((error: unknown) => error);
-      if (found instanceof Error) refusals++;
-      else expect(found).toEqual(expected);
+longTest(
+  "P4: one flipped bit, at any byte of any file, is refused or makes no difference",
+  async () => {
+    const expected = await readServer(await server(), "raft_state", OPTIONS);
+    for (const path of [STATE, FIRST, MIDDLE, LAST, SNAPSHOT]) {
+      const fs = await server();
+      const whole = await read(fs, path);
+      let refusals = 0;
+      for (let at = 0; at < whole.length; at++) {
+        await fs.writeFile(path, flip(at, 1 << (at % 8))(Buffer.from(whole)));
+        const found = await readServer(fs, "raft_state", OPTIONS).catch((error: unknown) => error);
+        if (found instanceof Error) refusals++;
+        else expect(found).toEqual(expected);
+      }
+      expect([path, refusals]).toEqual([path, expect.any(Number)]);
+      expect(refusals).toBeGreaterThan(whole.length / 2);
     }
-    expect([path, refusals]).toEqual([path, expect.any(Number)]);
-    expect(refusals).toBeGreaterThan(whole.length / 2);
-  }
-}, 60_000);
+  },
+  60_000,
+);
 
-test("P4, P7: a state file, a snapshot or an earlier part of the log that is cut short anywhere is refused", async () => {
-  for (const path of [STATE, FIRST, MIDDLE, SNAPSHOT]) {
-    const { length } = await read(await server(), path);
-    for (let size = 0; size < length - 1; size += 7) {
-      await expectRefused(await serverWith(path, cutAt(size)), "corruption");
+longTest(
+  "P4, P7: a state file, a snapshot or an earlier part of the log that is cut short anywhere is refused",
+  async () => {
+    for (const path of [STATE, FIRST, MIDDLE, SNAPSHOT]) {
+      const { length } = await read(await server(), path);
+      for (let size = 0; size < length - 1; size += 7) {
+        await expectRefused(await serverWith(path, cutAt(size)), "corruption");
+      }
     }
-  }
-});
+  },
+);
 
 test("P10: a file of another server, cluster or format is refused", async () => {
   const renamed = await server();

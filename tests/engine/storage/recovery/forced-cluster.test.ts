@@ -20,6 +20,7 @@ import { changesFrom, pairOf, type Pair } from "../../kv/stores.ts";
 import { recordedDisk, replay } from "../releases/recorded.ts";
 import { append, configuration, group, IDENTITY, MEMBERS, put, SPREAD, term } from "../sample-log.ts";
 import { FILES, Member, NO_IDS, RAISE, snapshotFiles, STATE_DIR, watchOpenFiles } from "../sample-member.ts";
+import { longTest } from "../../../long-test.ts";
 
 const FORCING: Forcing = { clusterId: "forced", bump: 0, check: async () => {} };
 const ALONE = [{ id: 1, address: "", voter: true }];
@@ -114,33 +115,36 @@ describe("B5: a forced cluster", () => {
     expect(await forceServerStorage(fs, STATE_DIR, 1, FORCING)).toMatchObject({ keys: 4 });
   });
 
-  test("P1: after a power loss or a full disk at each step, the server starts, and can be forced again", async () => {
-    const { disk: original, expected } = await survivor();
-    const operations: FileOperation[] = [];
-    const counting = original.durableCopy().mount((operation) => (operations.push(operation), null));
-    await forceServerStorage(counting, STATE_DIR, 1, FORCING);
-    for (const { number, name } of operations) {
-      if (/^read|close$|^openRead$|^listDirectory$/.test(name)) continue;
-      for (const share of [0, 0.5, 1, "full"] as const) {
-        const [disk, random] = [original.durableCopy(), new Random(number)];
-        // A copy begins with nothing synced.
-        disk.crash(() => true);
-        const fault =
-          share === "full"
-            ? ({ kind: "refuse", message: "ENOSPC: full" } as const)
-            : ({ kind: "die", when: "after" } as const);
-        const fs = disk.mount((each) => (each.number === number ? fault : null));
-        await forceServerStorage(fs, STATE_DIR, 1, FORCING).catch((error: unknown) =>
-          expect(error).toMatchObject({ code: expect.stringMatching(/^(io|diskFull)$/) }),
-        );
-        disk.crash(() => share === "full" || random.chance(share));
-        expect(readable((await Member.start(disk.durableCopy().mount())).machine)).toEqual(expected);
-        await forceServerStorage(disk.mount(), STATE_DIR, 1, { ...FORCING, clusterId: "again" });
-        disk.crash();
-        expect(readable((await Member.start(disk.mount())).machine)).toEqual(expected);
+  longTest(
+    "P1: after a power loss or a full disk at each step, the server starts, and can be forced again",
+    async () => {
+      const { disk: original, expected } = await survivor();
+      const operations: FileOperation[] = [];
+      const counting = original.durableCopy().mount((operation) => (operations.push(operation), null));
+      await forceServerStorage(counting, STATE_DIR, 1, FORCING);
+      for (const { number, name } of operations) {
+        if (/^read|close$|^openRead$|^listDirectory$/.test(name)) continue;
+        for (const share of [0, 0.5, 1, "full"] as const) {
+          const [disk, random] = [original.durableCopy(), new Random(number)];
+          // A copy begins with nothing synced.
+          disk.crash(() => true);
+          const fault =
+            share === "full"
+              ? ({ kind: "refuse", message: "ENOSPC: full" } as const)
+              : ({ kind: "die", when: "after" } as const);
+          const fs = disk.mount((each) => (each.number === number ? fault : null));
+          await forceServerStorage(fs, STATE_DIR, 1, FORCING).catch((error: unknown) =>
+            expect(error).toMatchObject({ code: expect.stringMatching(/^(io|diskFull)$/) }),
+          );
+          disk.crash(() => share === "full" || random.chance(share));
+          expect(readable((await Member.start(disk.durableCopy().mount())).machine)).toEqual(expected);
+          await forceServerStorage(disk.mount(), STATE_DIR, 1, { ...FORCING, clusterId: "again" });
+          disk.crash();
+          expect(readable((await Member.start(disk.mount())).machine)).toEqual(expected);
+        }
       }
-    }
-  });
+    },
+  );
 
   test("B2: a bump compacts all earlier revisions, and one that is too large changes nothing", async () => {
     const { disk, expected } = await survivor();

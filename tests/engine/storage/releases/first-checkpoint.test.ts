@@ -1,10 +1,11 @@
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import type { FileSystem } from "../../../../src/engine/storage/fs/file-system.ts";
 import type { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
 import { Member, RAISE } from "../sample-member.ts";
 import { changesFrom, pairOf } from "../../kv/stores.ts";
 import { ALL_KEYS } from "../../../../src/engine/kv/store/revision-store.ts";
 import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
+import { longTest } from "../../../long-test.ts";
 import { recordedDisk } from "./recorded.ts";
 
 const start = (fs: FileSystem): Promise<Member> => Member.start(fs, undefined, "/snapshots");
@@ -31,7 +32,7 @@ function contentOf({ machine }: Member): unknown {
   };
 }
 
-test.each(["d319305", "08cada9"] as const)(
+longTest.each(["d319305", "08cada9"] as const)(
   "O3: the files of %s become a checkpoint when the version rises, despite a power loss at any step",
   async (commit) => {
     const recorded = await recordedDisk(commit);

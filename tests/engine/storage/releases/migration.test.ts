@@ -7,6 +7,7 @@ import { Format1Retries } from "../../../../src/engine/storage/legacy/format1-re
 import { checksumText, encodeTextRecord } from "../../../../src/engine/storage/text-record.ts";
 import { recordedDisk, replay } from "./recorded.ts";
 import { readNamed } from "../../../../src/engine/storage/recovery/log-recovery.ts";
+import { longTest } from "../../../long-test.ts";
 
 const DISK = await recordedDisk("d319305");
 const SERVER = "/snapshots/server_3";
@@ -55,7 +56,7 @@ async function expectWhole(fs: FileSystem): Promise<void> {
   expect(await filesOf(fs)).toEqual(NEW);
 }
 
-test("O3: the conversion survives a crash at every step, whatever the disk keeps", async () => {
+longTest("O3: the conversion survives a crash at every step, whatever the disk keeps", async () => {
   expect(Object.keys(NEW).filter((path) => path in OLD)).toEqual([`${SERVER}.json`]);
   for (let step = 0; step < STEPS; step++) {
     for (const kept of [[false], [true], [false, true], [true, false]]) {
@@ -72,7 +73,7 @@ test("O3: the conversion survives a crash at every step, whatever the disk keeps
   }
 });
 
-test("O3: the conversion survives ENOSPC at every step", async () => {
+longTest("O3: the conversion survives ENOSPC at every step", async () => {
   for (let step = 0; step < STEPS; step++) {
     const disk = DISK.durableCopy();
     await start(

@@ -21,6 +21,7 @@ import { encodeTextRecord } from "../../../../src/engine/storage/text-record.ts"
 import { inspectStateDirectory } from "../../../../src/frontend/supervisor/inspection.ts";
 import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
 import { scan } from "../../kv/scan.ts";
+import { longTest } from "../../../long-test.ts";
 import { recordedDisk, replay } from "./recorded.ts";
 
 const DISKS = {
@@ -163,7 +164,7 @@ test.each(["08cada9", "c2b57a4", "aa9af30c", "afa4fc6c", "95f98a20"] as const)(
   },
 );
 
-test.each([
+longTest.each([
   ["aa9af30c", 32, 1_798_371_795_572],
   ["afa4fc6c", 33, 1_798_533_865_328],
   // Only the record of an idle period covers this time.

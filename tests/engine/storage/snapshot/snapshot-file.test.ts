@@ -20,6 +20,7 @@ import { refusal, SPREAD } from "../sample-log.ts";
 import { HEADER, sampleMachine, snapshotBytes, writeSnapshot } from "../sample-snapshot.ts";
 import { NEWEST_FORMAT } from "../../../../src/engine/storage/raised-format.ts";
 import { stateDigest } from "../../../../src/sim/checks/state-digest.ts";
+import { longTest } from "../../../long-test.ts";
 
 /** Decodes a file that is read in chunks of this size. */
 async function decode(bytes: Uint8Array, chunkBytes = bytes.length): Promise<readonly SnapshotPart[]> {
@@ -46,7 +47,7 @@ function largeMachine(): KvStateMachine {
 }
 
 onBothFileSystems((fresh) => {
-  test("S5, I1: a snapshot is read back as it was written", async () => {
+  longTest("S5, I1: a snapshot is read back as it was written", async () => {
     const { fs, directory } = await fresh();
     const path = `${directory}/snapshot`;
     for (const [machine, header] of [

@@ -22,6 +22,7 @@ import { applyAll, machineAfter } from "../../kv/machines.ts";
 import { changesFrom, pairOf, type Pair } from "../../kv/stores.ts";
 import { contents, refusal } from "../sample-log.ts";
 import { FILES, Member, NO_IDS, RAISE, snapshotFiles, STATE_DIR, watchOpenFiles } from "../sample-member.ts";
+import { longTest } from "../../../long-test.ts";
 
 function writes(keys: string, value: string): Command {
   return putMany([...keys].map((key) => [key, `${key}${value}`.padEnd(60, ".")]));
@@ -151,7 +152,7 @@ describe.each(Object.entries(LIVES))("%s", (_, life) => {
     await life(member);
   });
 
-  test.each([
+  longTest.each([
     ["none", 0],
     ["half", 0.5],
     ["all", 1],
@@ -172,23 +173,29 @@ describe.each(Object.entries(LIVES))("%s", (_, life) => {
     120_000,
   );
 
-  test("P7: each operation finds the disk full once, or no free descriptor", async () => {
-    for (const { number, name } of operations) {
-      if (!["append.append", "writeFile", "rename", "openAppend", "openRead"].includes(name)) continue;
-      const message = "ENOSPC: full";
-      const fault =
-        name === "append.append"
-          ? ({ kind: "short", bytes: 7, message } as const)
-          : ({ kind: "refuse", message } as const);
-      const disk = new MemoryDisk();
-      const { member, openFiles } = await planned(disk, (each) => (each.number === number ? fault : null));
-      await life(member);
-      expect(readable(member.machine)).toBe(EXPECTED[member.durableIndex] ?? "");
-      await expectCleanEnd(member, openFiles);
-      disk.crash();
-      expect(readable((await Member.start(disk.mount())).machine)).toBe(EXPECTED[member.durableIndex] ?? "");
-    }
-  }, 120_000);
+  longTest(
+    "P7: each operation finds the disk full once, or no free descriptor",
+    async () => {
+      for (const { number, name } of operations) {
+        if (!["append.append", "writeFile", "rename", "openAppend", "openRead"].includes(name)) continue;
+        const message = "ENOSPC: full";
+        const fault =
+          name === "append.append"
+            ? ({ kind: "short", bytes: 7, message } as const)
+            : ({ kind: "refuse", message } as const);
+        const disk = new MemoryDisk();
+        const { member, openFiles } = await planned(disk, (each) => (each.number === number ? fault : null));
+        await life(member);
+        expect(readable(member.machine)).toBe(EXPECTED[member.durableIndex] ?? "");
+        await expectCleanEnd(member, openFiles);
+        disk.crash();
+        expect(readable((await Member.start(disk.mount())).machine)).toBe(
+          EXPECTED[member.durableIndex] ?? "",
+        );
+      }
+    },
+    120_000,
+  );
 });
 
 function flipped(bytes: Uint8Array, at: number): Uint8Array {
@@ -245,7 +252,7 @@ describe.each(Object.entries(DAMAGE))("%s", (_, damage) => {
       expect(damageOf(await Member.start(disk.mount()))).toEqual([expect.stringContaining(path)]);
     }));
 
-  test("P4: the scrubber finds it in any segment, and no follower or backup gets it", () =>
+  longTest("P4: the scrubber finds it in any segment, and no follower or backup gets it", () =>
     forEachFile(/^segment/, async (member, path) => {
       const error = { code: "corruption", message: expect.stringContaining(path) };
       while (!(await member.storage.scrub()));
@@ -255,7 +262,8 @@ describe.each(Object.entries(DAMAGE))("%s", (_, damage) => {
         expect(await refusal(work())).toMatchObject(error);
       }
       expect((await snapshotFiles(follower.fs)).found).toEqual([]);
-    }));
+    }),
+  );
 
   test("B1: a backup with it is refused", async () => {
     const fs = new MemoryDisk().mount();
@@ -281,7 +289,7 @@ test("P4: a value that is damaged on disk is never served or collected, and the 
   expect(damageOf(member)).toEqual([expect.stringContaining(path)]);
 });
 
-test("S3: a transfer with any wrong byte is refused, and leaves no file and nothing open", async () => {
+longTest("S3: a transfer with any wrong byte is refused, and leaves no file and nothing open", async () => {
   const leader = leaders.get(4) as Member;
   const fs = new MemoryDisk().mount();
   const openFiles = watchOpenFiles(fs);

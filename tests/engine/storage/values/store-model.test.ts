@@ -26,6 +26,7 @@ import { pairs, StoreDouble } from "../../kv/store/store-double.ts";
 import { changesIn, changesFrom, paceOf, pairOf, type Pair } from "../../kv/stores.ts";
 import { IDENTITY } from "../sample-log.ts";
 import { Member, NO_IDS, RAISE, snapshotFiles, watchOpenFiles } from "../sample-member.ts";
+import { longTest } from "../../../long-test.ts";
 
 const SEEDS = Number(process.env["SEEDS"] ?? (process.env["SOAK"] === undefined ? 8 : 1000));
 const STEPS = 150;
@@ -329,7 +330,7 @@ function responseOf(command: Command, result: CommandResult): string {
 }
 
 // One test for each seed, because `make mutants` takes a test with six seconds of CPU time for an endless loop.
-test.each(Array.from({ length: SEEDS }, (_, at) => at + 1))(
+longTest.each(Array.from({ length: SEEDS }, (_, at) => at + 1))(
   "W3, T1, S5: the store on disk gives the answers of a plain model (seed %d)",
   (seed) => new Run(seed).live(),
   1_800_000,

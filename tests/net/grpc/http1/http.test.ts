@@ -1,7 +1,7 @@
 /** Requests that are not gRPC, on the same port. */
 import { connect } from "node:net";
 import { connect as connectHttp2 } from "node:http2";
-import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import type { HttpHandler } from "../../../../src/net/grpc/http1/http1.ts";
 import { memoryConnection } from "../../../../src/net/grpc/memory-socket.ts";
 import { waitFor } from "../../../harness/waiting.ts";
@@ -9,8 +9,6 @@ import { ERROR } from "../../../../src/net/grpc/http2/frame.ts";
 import { expectReset, rawClient } from "../raw-peer.ts";
 import { closeAll, onCleanUp, startServer } from "../serving.ts";
 import { longTest } from "../../../long-test.ts";
-
-setDefaultTimeout(300_000);
 
 afterEach(closeAll);
 
@@ -120,7 +118,7 @@ test("a connection takes one request after another, with a length or in chunks, 
   }
 });
 
-test("thousands of requests at once are all answered, and leave nothing held", async () => {
+longTest("thousands of requests at once are all answered, and leave nothing held", async () => {
   const { port, server } = await startServer({}, { http: echoBody });
   const socket = connect(port, "127.0.0.1");
   onCleanUp(() => socket.destroy());

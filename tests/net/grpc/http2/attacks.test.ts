@@ -1,6 +1,6 @@
 /** What attackers send. Each attack has a bound, and other clients are served meanwhile. */
 import { Duplex } from "node:stream";
-import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { ClientStream } from "../../../../src/net/grpc/client/client-stream.ts";
 import { PREFACE } from "../../../../src/net/grpc/http2/connection.ts";
 import { ERROR, FLAG, FRAME } from "../../../../src/net/grpc/http2/frame.ts";
@@ -16,8 +16,7 @@ import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { expectGoAway, rawClient, requestFields, type RawPeer } from "../raw-peer.ts";
 import { call, CHAT, closeAll, ECHO, newClient, onCleanUp, startServer } from "../serving.ts";
-
-setDefaultTimeout(300_000);
+import { longTest } from "../../../long-test.ts";
 
 afterEach(closeAll);
 
@@ -118,7 +117,7 @@ for (const [name, add] of Object.entries(FLOODS)) {
   });
 }
 
-test("a header block without end closes the connection", async () => {
+longTest("a header block without end closes the connection", async () => {
   const { port } = await startServer();
   for (const size of [0, 1, 1000]) {
     const peer = rawClient(port);
@@ -149,7 +148,7 @@ test("a header bomb fails its own call", async () => {
   expect(peer.resetCodeOf(3)).toBe(ERROR.enhanceYourCalm);
 });
 
-test("a peer that causes answers without reading them is closed", async () => {
+longTest("a peer that causes answers without reading them is closed", async () => {
   const { port } = await startServer();
   await expectServiceDuring(port, async () => {
     const peer = rawClient(port);
@@ -166,7 +165,7 @@ test("a peer that causes answers without reading them is closed", async () => {
   });
 });
 
-test("the connection that holds most memory is closed when the server holds too much", async () => {
+longTest("the connection that holds most memory is closed when the server holds too much", async () => {
   const { port, server } = await startServer({}, { maxHeldBytes: 4 * MEBIBYTE });
   await expectServiceDuring(port, async () => {
     const small = rawClient(port);
@@ -207,7 +206,7 @@ test("complete requests whose calls do not end count as held", async () => {
   await waitFor("nothing is held", () => server.heldBytes === 0);
 });
 
-test("answers that are not read are bounded, whatever windows the client opens", async () => {
+longTest("answers that are not read are bounded, whatever windows the client opens", async () => {
   const { port, server } = await startServer(
     {
       [LARGE]: unary((_, each) => {
@@ -256,7 +255,7 @@ test("a message in single bytes is read, and takes no more memory than it has", 
   expect(peer.dataOf(1)).toEqual(message);
 });
 
-test("half-open connections that send a byte now and then cost little", async () => {
+longTest("half-open connections that send a byte now and then cost little", async () => {
   const { port, server } = await startServer();
   await expectServiceDuring(port, async () => {
     const peers = Array.from({ length: 200 }, () => rawClient(port));
@@ -270,7 +269,7 @@ test("half-open connections that send a byte now and then cost little", async ()
   });
 });
 
-test("a slow client that asks for many large answers gets them all", async () => {
+longTest("a slow client that asks for many large answers gets them all", async () => {
   const { port, server } = await startServer(
     {
       [LARGE]: unary((_, each) => {
@@ -307,7 +306,7 @@ test("a request that is kept does not keep the bytes that arrived with it", asyn
   for (const request of requests) expect(request.buffer.byteLength).toBeLessThanOrEqual(8192);
 });
 
-test("an idle connection does not keep the bytes that it has received", async () => {
+longTest("an idle connection does not keep the bytes that it has received", async () => {
   const { server } = await startServer();
   const bytesBefore = bufferBytes();
   const sockets = Array.from({ length: 20 }, () => {

@@ -1,5 +1,5 @@
 /** Clients that ask for more than a server can hold are slowed down, and get everything. */
-import { afterEach, expect, jest, setDefaultTimeout, test } from "bun:test";
+import { afterEach, expect, jest, test } from "bun:test";
 import { ClientStream } from "../../../../src/net/grpc/client/client-stream.ts";
 import { ERROR, FRAME } from "../../../../src/net/grpc/http2/frame.ts";
 import { SETTING } from "../../../../src/net/grpc/http2/settings.ts";
@@ -13,8 +13,7 @@ import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { rawClient, requestFields } from "../raw-peer.ts";
 import { call, CHAT, closeAll, ECHO, newClient, startServer } from "../serving.ts";
-
-setDefaultTimeout(60_000);
+import { longTest } from "../../../long-test.ts";
 
 afterEach(() => {
   jest.useRealTimers();
@@ -53,7 +52,7 @@ function callAll(port: number, count: number, request: Buffer): Promise<(number 
   return Promise.all(Array.from({ length: count }, one));
 }
 
-test("I3: 300 large answers on one connection all arrive, and few are held at a time", async () => {
+longTest("I3: 300 large answers on one connection all arrive, and few are held at a time", async () => {
   let [mostBytes, released] = [0, 0];
   const piece = (): Buffer => {
     mostBytes = Math.max(mostBytes, server.heldBytes);
@@ -70,7 +69,7 @@ test("I3: 300 large answers on one connection all arrive, and few are held at a 
   expect(released).toBe(300);
 });
 
-test.each([
+longTest.each([
   [300, 300_000],
   [2000, 30_000],
 ])("I3: %d requests of %d bytes wait at their client while the server is busy", async (count, bytes) => {
@@ -110,7 +109,7 @@ test("I4: a light client is served while others have filled the room for calls",
   expect(new Set((await Promise.all(heavy)).flat())).toEqual(new Set([0]));
 });
 
-test("I4: clients that stop in the middle of large requests do not stop another one", async () => {
+longTest("I4: clients that stop in the middle of large requests do not stop another one", async () => {
   const { port } = await startServer({}, { maxHeldBytes: 32 * MEBIBYTE });
   const peer = rawClient(port);
   peer.headers(1, requestFields(ECHO));
@@ -121,7 +120,7 @@ test("I4: clients that stop in the middle of large requests do not stop another 
   expect((await call(newClient(port), ECHO, Buffer.alloc(MEBIBYTE))).message).toHaveLength(MEBIBYTE);
 });
 
-test("I4: an answer that the client ignores does not stop its others", async () => {
+longTest("I4: an answer that the client ignores does not stop its others", async () => {
   const { port } = await startServer({ [METHOD]: longAnswer(() => PIECE) }, { maxHeldBytes: 32 * MEBIBYTE });
   const peer = rawClient(port, [[SETTING.initialWindowBytes, 1000]]);
   peer.out.windowUpdate(0, 2 ** 30);

@@ -1,6 +1,6 @@
 /** Streams whose answers wait for a window or for memory. */
 import { Duplex } from "node:stream";
-import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { Connection, PREFACE } from "../../../../src/net/grpc/http2/connection.ts";
 import { ERROR } from "../../../../src/net/grpc/http2/frame.ts";
 import { FrameWriter } from "../../../../src/net/grpc/http2/frame-writer.ts";
@@ -8,8 +8,6 @@ import { MemoryBudget } from "../../../../src/net/grpc/http2/memory-budget.ts";
 import { SETTING } from "../../../../src/net/grpc/http2/settings.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { closeAll, onCleanUp } from "../serving.ts";
-
-setDefaultTimeout(300_000);
 
 afterEach(closeAll);
 

@@ -1,5 +1,5 @@
 import { connect } from "node:net";
-import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { ConnectionLimit } from "../../../../src/net/grpc/server/connection-limit.ts";
 import { ERROR, FLAG, FRAME } from "../../../../src/net/grpc/http2/frame.ts";
 import { Liveness } from "../../../../src/net/grpc/http2/liveness.ts";
@@ -11,8 +11,6 @@ import { freePorts } from "../../../harness/free-ports.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { rawClient, rawServer, type RawPeer } from "../raw-peer.ts";
 import { call, closeAll, ECHO, newClient, onCleanUp, startServer } from "../serving.ts";
-
-setDefaultTimeout(300_000);
 
 afterEach(closeAll);
 

@@ -1,5 +1,5 @@
 /** Senders that stop altogether while one of their streams has no window, as HAProxy does. */
-import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, expect } from "bun:test";
 import { FLAG, FRAME } from "../../../../src/net/grpc/http2/frame.ts";
 import { SETTING } from "../../../../src/net/grpc/http2/settings.ts";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
@@ -8,8 +8,7 @@ import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
 import { rawClient, requestFields } from "../raw-peer.ts";
 import { closeAll, startServer } from "../serving.ts";
-
-setDefaultTimeout(60_000);
+import { longTest } from "../../../long-test.ts";
 
 afterEach(closeAll);
 
@@ -61,19 +60,22 @@ async function sendInTurns(port: number, count: number): Promise<readonly number
   return ids.map((id) => Number(statusOf(id)));
 }
 
-test.each([4, 40])("%d large requests that are sent in turns all arrive", async (count) => {
+longTest.each([4, 40])("%d large requests that are sent in turns all arrive", async (count) => {
   const { port, server } = await startServer(METHODS);
   expect(new Set(await sendInTurns(port, count))).toEqual(new Set([STATUS.ok]));
   expect(server.heldBytes).toBe(0);
 });
 
-test("connections whose requests do not fit into memory together finish one after the other", async () => {
-  const { port } = await startServer(METHODS, { maxHeldBytes: 32 * MEBIBYTE, stallMs: 100_000 });
-  const statuses = await Promise.all([1, 2, 3, 4].map(() => sendInTurns(port, 10)));
-  expect(new Set(statuses.flat())).toEqual(new Set([STATUS.ok]));
-});
+longTest(
+  "connections whose requests do not fit into memory together finish one after the other",
+  async () => {
+    const { port } = await startServer(METHODS, { maxHeldBytes: 32 * MEBIBYTE, stallMs: 100_000 });
+    const statuses = await Promise.all([1, 2, 3, 4].map(() => sendInTurns(port, 10)));
+    expect(new Set(statuses.flat())).toEqual(new Set([STATUS.ok]));
+  },
+);
 
-test("of more requests than fit into memory, the last are refused and the first arrive", async () => {
+longTest("of more requests than fit into memory, the last are refused and the first arrive", async () => {
   const { port } = await startServer(METHODS, { maxHeldBytes: 16 * MEBIBYTE, stallMs: 100 });
   const statuses = await sendInTurns(port, 20);
   expect(statuses).toEqual(statuses.toSorted((one, other) => one - other));

@@ -1,11 +1,9 @@
-import { afterAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, expect, test } from "bun:test";
 import { STATUS } from "../../../../src/net/grpc/status.ts";
 import { CASES } from "./interop-cases.ts";
 import { callsOf, grpcJsCalls } from "./interop-client.ts";
 import { interopMethods, startGrpcJsServer } from "./interop-service.ts";
 import { closeAll, newClient, onCleanUp, startServer } from "../serving.ts";
-
-setDefaultTimeout(300_000);
 
 afterAll(closeAll);
 

@@ -5,6 +5,7 @@ import { answering, type ServeMessage } from "../../../../src/net/grpc/server/an
 import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { GrpcError, STATUS } from "../../../../src/net/grpc/status.ts";
 import { newClient, closeAll, startServer } from "../serving.ts";
+import { longTest } from "../../../long-test.ts";
 
 const PATH = "/test.Service/Answer";
 
@@ -19,7 +20,7 @@ async function answersTo(texts: readonly string[], serve: ServeMessage): Promise
   return Array.fromAsync(stream, String);
 }
 
-test("answers keep the order of the messages, and at most 1,000 are served at a time", async () => {
+longTest("answers keep the order of the messages, and at most 1,000 are served at a time", async () => {
   const texts = Array.from({ length: 2500 }, (_, n) => `${n}`);
   const waiting: (() => void)[] = [];
   let [served, most] = [0, 0];

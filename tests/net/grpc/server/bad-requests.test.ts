@@ -1,12 +1,10 @@
 /** Requests that HTTP/2 allows and gRPC does not. They get the status that grpc-go's server would send. */
-import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { frameMessage } from "../../../../src/net/grpc/message.ts";
 import { STATUS } from "../../../../src/net/grpc/status.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { rawClient, requestFields, type RawPeer } from "../raw-peer.ts";
 import { CHAT, closeAll, ECHO, startServer } from "../serving.ts";
-
-setDefaultTimeout(300_000);
 
 afterEach(closeAll);
 

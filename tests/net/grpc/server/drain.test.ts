@@ -1,5 +1,5 @@
 /** A server that stops answers the calls that its clients have sent. */
-import { afterEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterEach, expect, test } from "bun:test";
 import { jsonGateway } from "../../../../src/api/http/json-gateway.ts";
 import { ClientStream } from "../../../../src/net/grpc/client/client-stream.ts";
 import { ERROR, FLAG, FRAME } from "../../../../src/net/grpc/http2/frame.ts";
@@ -11,8 +11,6 @@ import { unary } from "../../../../src/net/grpc/server/unary-method.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { expectReset, rawClient, requestFields } from "../raw-peer.ts";
 import { call, CHAT, closeAll, ECHO, newClient, startServer } from "../serving.ts";
-
-setDefaultTimeout(60_000);
 
 afterEach(closeAll);
 

@@ -9,6 +9,7 @@ import { TurnQueue } from "../../../../src/net/grpc/server/turn-queue.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { rawClient, requestFields } from "../raw-peer.ts";
 import { CHAT, closeAll, ECHO, onCleanUp, startServer } from "../serving.ts";
+import { longTest } from "../../../long-test.ts";
 
 afterEach(closeAll);
 
@@ -26,7 +27,7 @@ function sendCompressed(peer: ReturnType<typeof rawClient>, id: number, path: st
   peer.data(id, frameMessage(bytes).fill(1, 0, 1), true);
 }
 
-test("compressed and plain messages of a stream keep their order", async () => {
+longTest("compressed and plain messages of a stream keep their order", async () => {
   const { port, server } = await startServer();
   const stream = gzipClient(port).makeBidiStreamRequest(CHAT, same, same);
   const messages = Array.from({ length: 50 }, (_, at) => Buffer.alloc(at * 5000, at));

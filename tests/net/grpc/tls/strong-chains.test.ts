@@ -5,6 +5,7 @@ import { afterAll, expect, spyOn, test } from "bun:test";
 import { verifiedChain, type Chain } from "../../../../src/net/grpc/tls/tls-chain.ts";
 import { HAS_OPENSSL, issueChain, type ChainProfile } from "./openssl-chains.ts";
 import { needs } from "../../../needs.ts";
+import { longTest } from "../../../long-test.ts";
 
 const directory = mkdtempSync(`${tmpdir()}/raftkv-strong-chains-`);
 afterAll(() => rmSync(directory, { recursive: true }));
@@ -31,13 +32,16 @@ needs("OpenSSL 3", HAS_OPENSSL).describe("a chain that was found strong", () => 
     expect(verify).toHaveBeenCalledTimes(2);
   });
 
-  test("vouches for no other chain, no other CAs, and no handshake that the library refuses", async () => {
-    const [own, weak] = [await issue(), await issue({ branch: { signature: "-sha1" } })];
-    const trusted = [...own.trusted, ...weak.trusted];
-    expect(accepts(own.presented, trusted)).toBeTrue();
-    expect([accepts(weak.presented, trusted), accepts(weak.presented, trusted)]).toEqual([false, false]);
-    expect(accepts(own.presented.slice(0, 1), trusted)).toBeFalse();
-    expect(accepts(own.presented, weak.trusted)).toBeFalse();
-    expect(accepts(own.presented, trusted, "CERT_REVOKED")).toBeFalse();
-  });
+  longTest(
+    "vouches for no other chain, no other CAs, and no handshake that the library refuses",
+    async () => {
+      const [own, weak] = [await issue(), await issue({ branch: { signature: "-sha1" } })];
+      const trusted = [...own.trusted, ...weak.trusted];
+      expect(accepts(own.presented, trusted)).toBeTrue();
+      expect([accepts(weak.presented, trusted), accepts(weak.presented, trusted)]).toEqual([false, false]);
+      expect(accepts(own.presented.slice(0, 1), trusted)).toBeFalse();
+      expect(accepts(own.presented, weak.trusted)).toBeFalse();
+      expect(accepts(own.presented, trusted, "CERT_REVOKED")).toBeFalse();
+    },
+  );
 });

@@ -1,15 +1,13 @@
 /** etcd 3.7.4 accepts and refuses the same chains as client certificates. */
 import { existsSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { afterAll, afterEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, afterEach, expect } from "bun:test";
 import type { CertificateFiles } from "../../../../src/base/config/tls.ts";
 import { closeAll } from "../serving.ts";
 import { curve, HAS_OPENSSL, issueChain, pss, rsa, type ChainProfile } from "./openssl-chains.ts";
 import { serveWith, verdictsOn } from "./verdicts.ts";
 import { longTest } from "../../../long-test.ts";
 import { needs } from "../../../needs.ts";
-
-setDefaultTimeout(120_000);
 
 const directory = mkdtempSync(`${tmpdir()}/raftkv-algorithms-`);
 const RSA = { key: rsa(1024) };
@@ -24,7 +22,7 @@ needs("OpenSSL 3", HAS_OPENSSL).describe.each([
   ["that the TLS library verifies", "serverAuth,clientAuth"],
   ["with anyExtendedKeyUsage", "anyExtendedKeyUsage"],
 ])("a chain %s", (_title, usage) => {
-  test.each<[string, ChainProfile]>([
+  longTest.each<[string, ChainProfile]>([
     ["SHA-1 in the root's own signature", { root: SHA_1 }],
     ["MD5 in the root's own signature", { root: { ...RSA, signature: "-md5" } }],
     ["RSA with 1024 bits and SHA-512", { root: RSA, branch: RSA, leaf: { ...RSA, signature: "-sha512" } }],
@@ -38,7 +36,7 @@ needs("OpenSSL 3", HAS_OPENSSL).describe.each([
     expect(await verdictsOn(await issueChain(directory, profile, usage))).toEqual(["accepted", "accepted"]);
   });
 
-  test.each<[string, ChainProfile]>([
+  longTest.each<[string, ChainProfile]>([
     ['"CN=leaf" is signed with SHA-1', { branch: RSA, leaf: SHA_1 }],
     ['"CN=branch" is signed with SHA-1', { branch: SHA_1 }],
     ['"CN=leaf" is signed with SHA-224', { leaf: { signature: "-sha224" } }],
@@ -54,7 +52,7 @@ needs("OpenSSL 3", HAS_OPENSSL).describe.each([
     expect(await verdictsOn(files, { allowsWeak: true })).toEqual(["accepted", "accepted"]);
   });
 
-  test.each<[string, ChainProfile]>([
+  longTest.each<[string, ChainProfile]>([
     ["MD5", { branch: RSA, leaf: { signature: "-md5" } }],
     ["RSA-PSS", { branch: RSA, leaf: { signature: pss("sha256", "max") } }],
     ["DSA", { root: { key: "DSA" } }],
@@ -100,7 +98,7 @@ async function request(
 }
 
 needs("OpenSSL 3", HAS_OPENSSL).describe("a port", () => {
-  test.each(["-tls1_2", "-tls1_3"])(
+  longTest.each(["-tls1_2", "-tls1_3"])(
     "offers no session that would outlast a client's certificates: %s",
     async (version) => {
       const files = await issueChain(directory, {});
@@ -113,7 +111,7 @@ needs("OpenSSL 3", HAS_OPENSSL).describe("a port", () => {
     },
   );
 
-  test.each(["-tls1_2", "-tls1_3"])(
+  longTest.each(["-tls1_2", "-tls1_3"])(
     "resumes a session if it asks for no certificate: %s",
     async (version) => {
       const files = await issueChain(directory, {});
@@ -123,7 +121,7 @@ needs("OpenSSL 3", HAS_OPENSSL).describe("a port", () => {
     },
   );
 
-  test("refuses SHA-1 in the handshake, unless weak certificates are allowed", async () => {
+  longTest("refuses SHA-1 in the handshake, unless weak certificates are allowed", async () => {
     const files = await issueChain(directory, { leaf: RSA });
     const flags = ["-tls1_2", "-client_sigalgs", "RSA+SHA1"];
     expect(await request(serveWith(files), files, ...flags)).toContain("needs a client certificate");
@@ -132,7 +130,7 @@ needs("OpenSSL 3", HAS_OPENSSL).describe("a port", () => {
     );
   });
 
-  test("does not judge the signature on an intermediate CA that it trusts", async () => {
+  longTest("does not judge the signature on an intermediate CA that it trusts", async () => {
     const files = await issueChain(directory, { branch: SHA_1 });
     expect(await verdictsOn({ ...files, ca: `${directory}/branch.crt` })).toEqual(["accepted", "accepted"]);
   });

@@ -2,14 +2,13 @@
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { afterAll, afterEach, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, afterEach, expect, test } from "bun:test";
 import { ExtendedKeyUsageExtension, Extension, KeyUsageFlags } from "../../../../src/cli/shared/x509.ts";
 import { RevocationList } from "../../../../src/net/grpc/tls/tls-admission.ts";
 import { issue, revocationList, type Issued, type Profile } from "../../../harness/issued-certificates.ts";
 import { closeAll } from "../serving.ts";
+import { longTest } from "../../../long-test.ts";
 import { verdictsOn } from "./verdicts.ts";
-
-setDefaultTimeout(60_000);
 
 const directory = mkdtempSync(join(tmpdir(), "raftkv-chain-"));
 let files = 0;
@@ -61,7 +60,7 @@ const LOOPBACK = constraints("permits", network(127));
 /** The TLS library refuses every chain below such a root, so tls-chain.ts judges it. */
 const LOOPBACK_WITH_ANY_USAGE = { extensions: [LOOPBACK, ANY].flatMap(({ extensions = [] }) => extensions) };
 
-test.each<[string, Profile, Profile, string]>([
+longTest.each<[string, Profile, Profile, string]>([
   ["an address that the CA permits", {}, {}, "accepted"],
   ["an address that it does not permit", {}, withHost("10.0.0.1"), "do not allow"],
   ["an address of the other family", {}, withHost("::1"), "do not allow"],

@@ -1,4 +1,4 @@
-import { afterAll, afterEach, beforeAll, expect, setDefaultTimeout, test } from "bun:test";
+import { afterAll, afterEach, beforeAll, expect, test } from "bun:test";
 import { ConnectionLimit } from "../../../../src/net/grpc/server/connection-limit.ts";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -21,8 +21,7 @@ import { freePorts } from "../../../harness/free-ports.ts";
 import { issue, revocationList } from "../../../harness/issued-certificates.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { call, closeAll, ECHO, newClient, onCleanUp, serverOptions } from "../serving.ts";
-
-setDefaultTimeout(300_000);
+import { longTest } from "../../../long-test.ts";
 
 const SUBJECT = { name: "test", hosts: ["localhost", "127.0.0.1"] };
 
@@ -98,7 +97,7 @@ function same(bytes: Buffer): Buffer {
   return bytes;
 }
 
-test("the server, the client, grpc-js and fetch understand each other over TLS", async () => {
+longTest("the server, the client, grpc-js and fetch understand each other over TLS", async () => {
   const { port, refusals } = await listen();
   const open = openerOf({ credentials: own, allowsPlain: false });
   const large = "x".repeat(3_000_000);

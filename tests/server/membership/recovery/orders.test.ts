@@ -11,6 +11,7 @@ import { Installation } from "../../../../src/sim/resizing/installation.ts";
 import { advised } from "../../../../src/sim/resizing/losses.ts";
 import { settingsOf } from "../../../../src/sim/settings.ts";
 import { atSite } from "../../recording/simulated-site.ts";
+import { longTest } from "../../../long-test.ts";
 
 /** Only a run that hangs takes this long. */
 setDefaultTimeout(600_000);
@@ -82,7 +83,7 @@ test("an order has one spelling", () => {
     expect(parseOrder(text)).toBeNull();
 });
 
-test("B9: a force waits for silent members, unless it names them as lost", () =>
+longTest("B9: a force waits for silent members, unless it names them as lost", () =>
   installed(async (it, id) => {
     const { set, site, clients } = it;
     const lost = set.pods.slice(0, 2);
@@ -97,9 +98,10 @@ test("B9: a force waits for silent members, unless it names them as lost", () =>
     for (const pod of lost) pod.isMasked = false;
     await set.scale(3);
     await it.settle();
-  }));
+  }),
+);
 
-test("B9: wrong orders leave a survivor alone, and say why", () =>
+longTest("B9: wrong orders leave a survivor alone, and say why", () =>
   installed(async (it, id) => {
     await loseOthers(it);
     const reasons = {
@@ -114,7 +116,8 @@ test("B9: wrong orders leave a survivor alone, and say why", () =>
       expect(await advised(it, new RegExp(`m2: .* ${order} has no effect: (.*)`))).toStartWith(why);
     }
     expect(it.set.platform.record?.clusterId).toBe(id);
-  }));
+  }),
+);
 
 test("B9: the learner of size 2 can be the survivor", () =>
   installed(
@@ -131,7 +134,7 @@ test("B9: the learner of size 2 can be the survivor", () =>
     2,
   ));
 
-test("B9: a new installation restores only an intact backup, from a member, and for its own order", () =>
+longTest("B9: a new installation restores only an intact backup, from a member, and for its own order", () =>
   installed(async (it, id) => {
     const { site, set, clients } = it;
     const [first] = site.machines;
@@ -161,9 +164,10 @@ test("B9: a new installation restores only an intact backup, from a member, and 
     await site.require("the backup is accepted", async () => (await send("none:restore", backup)) === "");
     await advised(it, /(none:restore has been carried out)/);
     await it.settle();
-  }));
+  }),
+);
 
-test("B9: without a platform, flags that have met a leader are void, and the advised ones act once", () =>
+longTest("B9: without a platform, flags that have met a leader are void, and the advised ones act once", () =>
   installed(async (it, id) => {
     await restartWith(it, `${id}:force:m2`);
     await advised(it, /m2: .*(is void)/);
@@ -177,16 +181,18 @@ test("B9: without a platform, flags that have met a leader are void, and the adv
     await restartWith(it, it.set.platform.order);
     await it.settle();
     expect(await clusterOf(it)).toBe(forced);
-  }, false));
+  }, false),
+);
 
-test("B9: without a platform, a fresh start spares a majority that restarts together", () =>
+longTest("B9: without a platform, a fresh start spares a majority that restarts together", () =>
   installed(async (it, id) => {
     await restartWith(it, `${id}:empty`);
     await it.settle();
     expect(await clusterOf(it)).toBe(id);
-  }, false));
+  }, false),
+);
 
-test.each(["restore", "empty"])(
+longTest.each(["restore", "empty"])(
   "B9: without a platform, the order %s keeps the files of a minority",
   (kind) =>
     installed(async (it, id) => {
@@ -210,7 +216,7 @@ test.each(["restore", "empty"])(
     }, false),
 );
 
-test("B9: members that wait with their files do not take each other for empty", () =>
+longTest("B9: members that wait with their files do not take each other for empty", () =>
   installed(async (it, id) => {
     const { site, set } = it;
     const late = defined(set.pods[2], "there are three members");
@@ -225,9 +231,10 @@ test("B9: members that wait with their files do not take each other for empty", 
     expect(set.log.filter((line) => line.includes("files aside"))).toEqual([]);
     await it.settle();
     expect(await clusterOf(it)).toBe(id);
-  }, false));
+  }, false),
+);
 
-test.each([
+longTest.each([
   ["log", "force:m0", "force:m0"],
   ["log", "force:m0", "empty"],
   ["checkpoint", "restore", "empty"],
@@ -277,7 +284,7 @@ test("B9: an intact single member that starts with the order empty keeps its dat
     1,
   ));
 
-test.each(["log", "checkpoint"] as const)(
+longTest.each(["log", "checkpoint"] as const)(
   "B9: the advice for a survivor with a damaged %s leads to a cluster",
   (what) =>
     installed(async (it, id) => {

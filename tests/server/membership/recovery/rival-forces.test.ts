@@ -2,6 +2,7 @@ import { expect, setDefaultTimeout, test } from "bun:test";
 import type { Site } from "../../../../src/sim/lifecycle/site.ts";
 import { settingsOf } from "../../../../src/sim/settings.ts";
 import { atSite } from "../../recording/simulated-site.ts";
+import { longTest } from "../../../long-test.ts";
 
 /** Only a run that hangs takes this long. */
 setDefaultTimeout(600_000);
@@ -32,7 +33,7 @@ async function servingWithin(site: Site, ms: number): Promise<number> {
   return served.size;
 }
 
-test.each([0, 15, 40, 100, 1000])("B10: of members that are forced %d ms apart, one serves", (gapMs) =>
+longTest.each([0, 15, 40, 100, 1000])("B10: of members that are forced %d ms apart, one serves", (gapMs) =>
   atSite(gapMs, async (site) => {
     await shareFlag(site);
     for (const [at, machine] of site.machines.toReversed().entries())

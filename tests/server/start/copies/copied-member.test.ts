@@ -1,11 +1,9 @@
 /** Copies of running members, taken with the system's tools under writes. */
 import { $ } from "bun";
-import { expect, setDefaultTimeout } from "bun:test";
+import { expect } from "bun:test";
 import { Deployment } from "../../../harness/deployment.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { longTest } from "../../../long-test.ts";
-
-setDefaultTimeout(180_000);
 
 const FLAGS = ["--snapshot-count=50"];
 /** Each copies the directory $1 into $2. */

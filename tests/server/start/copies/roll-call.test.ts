@@ -1,12 +1,11 @@
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, test } from "bun:test";
 import { Clients } from "../../../../src/sim/lifecycle/clients.ts";
 import { putCopyBack, requireAllWrites } from "../../../../src/sim/lifecycle/file-copies.ts";
 import type { Machine } from "../../../../src/sim/lifecycle/machine.ts";
 import { cutLog, destroyStateFile } from "../../../../src/sim/lifecycle/mixed-damage.ts";
 import type { Site } from "../../../../src/sim/lifecycle/site.ts";
 import { atSite } from "../../recording/simulated-site.ts";
-
-setDefaultTimeout(60_000);
+import { longTest } from "../../../long-test.ts";
 
 type Story = (site: Site, clients: Clients, m0: Machine, m1: Machine, m2: Machine) => Promise<void>;
 
@@ -37,37 +36,41 @@ function copyUnderWrites(site: Site, machine: Machine): void {
   putCopyBack(site, machine, machine.drive.volume.copy().root);
 }
 
-test("P21: a member without its state file leads when all voters answer, and not before", () =>
+longTest("P21: a member without its state file leads when all voters answer, and not before", () =>
   withOneBehind(async (site, clients, m0, m1, m2) => {
     destroyStateFile(site, m0);
     cutLog(site, m1);
     expect(await serve(site, clients, m0, m2)).toBe(false);
     expect(await serve(site, clients, m1)).toBe(true);
     await requireAllWrites(site, clients);
-  }));
+  }),
+);
 
-test("P21: all members lose their state files", () =>
+longTest("P21: all members lose their state files", () =>
   withOneBehind(async (site, clients, ...all) => {
     for (const machine of all) destroyStateFile(site, machine);
     expect(await serve(site, clients, ...all)).toBe(true);
     await requireAllWrites(site, clients);
-  }));
+  }),
+);
 
-test("P21: no member leads if no log has every write", () =>
+longTest("P21: no member leads if no log has every write", () =>
   withOneBehind(async (site, clients, m0, m1, m2) => {
     destroyStateFile(site, m0);
     cutLog(site, m0);
     cutLog(site, m1);
     expect(await serve(site, clients, m0, m1, m2)).toBe(false);
-  }));
+  }),
+);
 
-test("P20: a copy elects no leader with a member that is behind", () =>
+longTest("P20: a copy elects no leader with a member that is behind", () =>
   withOneBehind(async (site, clients, m0, m1, m2) => {
     copyUnderWrites(site, m1);
     expect(await serve(site, clients, m1, m2)).toBe(false);
     expect(await serve(site, clients, m0)).toBe(true);
     await requireAllWrites(site, clients);
-  }));
+  }),
+);
 
 test("P20: a copy and a member with all writes need no third one", () =>
   withOneBehind(async (site, clients, m0, m1) => {
@@ -76,14 +79,15 @@ test("P20: a copy and a member with all writes need no third one", () =>
     expect(await clients.readAll(m1)).toBe(true);
   }));
 
-test("P20: three copies elect, also if they start long after each other", () =>
+longTest("P20: three copies elect, also if they start long after each other", () =>
   withOneBehind(async (site, clients, m0, m1, m2) => {
     for (const machine of site.machines) copyUnderWrites(site, machine);
     expect(await serve(site, clients, m0, m2)).toBe(false);
     for (const machine of [m1, m0, m2]) expect(await serve(site, clients, machine)).toBe(true);
-  }));
+  }),
+);
 
-test.each(["fit together", "are of different moments"])(
+longTest.each(["fit together", "are of different moments"])(
   "P20: a copy whose files %s soon completes a majority, and later writes stay",
   (files) =>
     withOneBehind(async (site, clients, m0, m1) => {
@@ -105,7 +109,7 @@ test.each(["fit together", "are of different moments"])(
     }),
 );
 
-test("P20: when all members start together, a copy waits for the only one with all writes", () =>
+longTest("P20: when all members start together, a copy waits for the only one with all writes", () =>
   withOneBehind(async (site, clients, m0, m1, m2) => {
     expect(await serve(site, clients, m0, m1, m2)).toBe(true);
     const copy = m1.drive.volume.copy().root;
@@ -119,4 +123,5 @@ test("P20: when all members start together, a copy waits for the only one with a
     await site.sleep(800);
     m0.start();
     await requireAllWrites(site, clients);
-  }));
+  }),
+);
