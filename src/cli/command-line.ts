@@ -41,7 +41,14 @@ import { serverCommand } from "./commands/serve/server.ts";
 import { CONNECTION_OPTIONS } from "./shared/client-command.ts";
 import { suggestion } from "./shared/suggestion.ts";
 import type { CliCommand } from "./shared/command.ts";
-import { commandHelp, groupHelp, programHelp, type CommandGroups } from "./shared/help.ts";
+import {
+  commandHelp,
+  commandsHelp,
+  groupHelp,
+  programHelp,
+  WAYS_TO_RUN,
+  type CommandGroups,
+} from "./shared/help.ts";
 import { done, UsageError, type CommandResult } from "./shared/result.ts";
 import { simulateWorkerCommand } from "./commands/simulate/simulate-worker.ts";
 import { simulateCommand } from "./commands/simulate/simulate.ts";
@@ -73,7 +80,7 @@ import { followStatusCommand } from "./commands/follow/follow-status.ts";
 import { followFenceCommand, followTakeoverCommand } from "./commands/follow/follow-takeover.ts";
 import { hasOption } from "./has-option.ts";
 
-/** All commands that `raftkv --help` lists. */
+/** All commands that `raftkv help commands` lists. */
 export const COMMANDS: CommandGroups = {
   "Keys and values": [
     putCommand,
@@ -142,6 +149,16 @@ export const COMMANDS: CommandGroups = {
   ],
 };
 
+const EVERYDAY_COMMANDS: readonly CliCommand[] = [
+  putCommand,
+  getCommand,
+  deleteCommand,
+  listCommand,
+  watchCommand,
+  statusCommand,
+  checkCommand,
+];
+
 const ALL_COMMANDS: readonly CliCommand[] = [
   ...Object.values(COMMANDS).flat(),
   simulateWorkerCommand,
@@ -161,8 +178,10 @@ export async function runCommandLine(typed: readonly string[]): Promise<CommandR
     if (hasOption(args, "--version")) return versionCommand.run([]);
     const command = isServer(args) ? serverCommand : frontendCommand;
     if (!wantsHelp) return command.run(args);
-    return helpResult(command === serverCommand ? commandHelp(command) : programHelp(command, COMMANDS));
+    const isGeneral = args.every((arg) => ["--help", "-h", "--json"].includes(arg));
+    return helpResult(isGeneral ? programHelp(EVERYDAY_COMMANDS, COMMANDS) : commandHelp(command));
   }
+  if (first === "commands" && wantsHelp) return helpResult(commandsHelp(COMMANDS));
   const command = ALL_COMMANDS.find(({ name }) => name === args.slice(0, name.split(" ").length).join(" "));
   if (command !== undefined) {
     if (wantsHelp) return helpResult(commandHelp(command));
@@ -173,7 +192,8 @@ export async function runCommandLine(typed: readonly string[]): Promise<CommandR
   const group = ALL_COMMANDS.filter(({ name }) => name.startsWith(`${first} `));
   const names = Object.values(COMMANDS).flatMap((commands) => commands.map(({ name }) => name));
   if (group.length === 0) {
-    const hint = suggestion(first, [...names.map((name) => name.replace(/ .*/, "")), "help"]);
+    const firstWords = names.map((name) => name.replace(/ .*/, ""));
+    const hint = suggestion(first, [...firstWords, "help", ...WAYS_TO_RUN.map(([way]) => way)]);
     throw new UsageError(
       `unknown command ${JSON.stringify(first)}: "raftkv --help" lists the commands${hint}`,
     );

@@ -78,12 +78,17 @@ export interface Frontend {
   stop(): Promise<void>;
 }
 
+export interface SupervisingFrontend extends Frontend {
+  /** The number of members of the cluster that existed before the start; null: there was none. */
+  readonly adoptedSize: number | null;
+}
+
 /**
  * Starts a frontend that supervises servers. Resolves when it serves, with its initial cluster if there is one. It takes
  * its port first, so that a second frontend changes nothing. Rejects with RaftKvError "io" if the port is in use, as
  * Supervisor.adopt, or as Supervisor.newCluster.
  */
-export async function startFrontend(options: FrontendOptions): Promise<Frontend> {
+export async function startFrontend(options: FrontendOptions): Promise<SupervisingFrontend> {
   const { config, authenticator, initialServers, stop, forced = null, agentCommand = null } = options;
   const agent = agentCommand === null ? null : new AgentProcess(agentCommand);
   const current = new CurrentCluster(authenticator, {
@@ -111,8 +116,10 @@ export async function startFrontend(options: FrontendOptions): Promise<Frontend>
     supervisor.stopAll().catch((error: unknown) => logger.error("not every server was stopped", { error }));
   };
   stop?.addEventListener("abort", cancel);
+  let adoptedSize: number | null;
   try {
     const cluster = await supervisor.adopt(forced);
+    adoptedSize = cluster?.members.length ?? null;
     if (cluster === null) {
       if (initialServers === null) current.set(null);
       else await supervisor.newCluster(initialServers);
@@ -131,6 +138,7 @@ export async function startFrontend(options: FrontendOptions): Promise<Frontend>
     stop?.removeEventListener("abort", cancel);
   }
   return {
+    adoptedSize,
     stop: async () => {
       try {
         await serving.drain();

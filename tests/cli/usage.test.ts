@@ -1,6 +1,7 @@
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { rm } from "node:fs/promises";
 import { join } from "node:path";
+import { COMMANDS } from "../../src/cli/command-line.ts";
 import { failureLine, runCommand } from "./command-answer.ts";
 import { raftkv } from "./raftkv-process.ts";
 import { Deployment } from "../harness/deployment.ts";
@@ -9,7 +10,7 @@ setDefaultTimeout(300_000);
 
 /** Wrong command lines, and what the one line about each must contain. */
 const WRONG: readonly (readonly [args: string, error: string])[] = [
-  ["--frobnicate", 'unknown option --frobnicate: "raftkv --help" lists the options'],
+  ["--frobnicate", 'unknown option --frobnicate: "raftkv --mode frontend --help" lists the options'],
   ["frobnicate", 'unknown command "frobnicate"'],
   ["pu k v", 'unknown command "pu": "raftkv --help" lists the commands'],
   ["toString", 'unknown command "toString"'],
@@ -17,6 +18,10 @@ const WRONG: readonly (readonly [args: string, error: string])[] = [
   ["--json --address h:1 --timeout=5s get", "KEY is missing: raftkv get KEY"],
   ["--timeout x member list", "--timeout must be"],
   ["stauts", 'Did you mean "status"?'],
+  ["start", 'Did you mean "--start 3"?'],
+  ["serve", 'Did you mean "--start 3"?'],
+  ["server --id 0", 'Did you mean "--mode server"?'],
+  ["frontend", 'Did you mean "--mode frontend"?'],
   ["gte k", 'Did you mean "get"?'],
   ["del k", 'Did you mean "delete"?'],
   ["memebr list", 'Did you mean "member"?'],
@@ -42,7 +47,10 @@ const WRONG: readonly (readonly [args: string, error: string])[] = [
   ["--mode server", "--id is missing"],
   ["--mode server --id 1.5", "--id must be an integer from 0 to 65534"],
   ["--mode server --id 0 --start 3", "unknown option --start"],
-  ["--mode server --id 0 --bootstrap", "--bootstrap and --rejoin need --peers"],
+  [
+    "--mode server --id 0 --bootstrap",
+    "--bootstrap and --rejoin need --peers: list all servers, such as 0,1,2",
+  ],
   ["--mode server --id 3 --bootstrap --peers 0,1", "--peers does not contain server 3"],
   ["--mode server --id 0 --bootstrap --rejoin", "--bootstrap, --rejoin and --join exclude each other"],
   ["--mode server --id 0 --join h:1 --rejoin", "--bootstrap, --rejoin and --join exclude each other"],
@@ -130,8 +138,24 @@ test("an error is printed on stderr, or with --json as one document on stdout", 
   });
 });
 
-test("raftkv --help lists every command, and each explains its options", async () => {
-  const { stdout, exitCode } = await raftkv(["--help"]);
+test("raftkv --help fits a terminal of 80 by 24 with the next prompt, and names every command", async () => {
+  const help = String((await runCommand(["--help"])).output.stdout);
+  const lines = help.split("\n");
+  expect(lines.length).toBeLessThan(24);
+  expect(lines.filter((line) => line.length > 80)).toEqual([]);
+  const words = help.split(/[\s,]+/);
+  for (const { name } of Object.values(COMMANDS).flat()) expect(words).toContain(name.replace(/ .*/, ""));
+});
+
+test.each(["--mode frontend", "--start 3"])(
+  "raftkv %s --help explains the options of the frontend",
+  async (args) => {
+    expect((await runCommand([...args.split(" "), "--help"])).output.stdout).toContain("--state-dir");
+  },
+);
+
+test("raftkv help commands lists every command, and each explains its options", async () => {
+  const { stdout, exitCode } = await raftkv(["help", "commands"]);
   expect(exitCode).toBe(0);
   expect(stdout).not.toContain("simulate-worker");
   const names = Array.from(
@@ -159,7 +183,14 @@ test("`raftkv member --help` lists the commands that begin with member", async (
 });
 
 test("help lines fit on a terminal of 100 characters", async () => {
-  for (const args of [[], ["put"], ["member"], ["bench"], ["--mode", "server"]]) {
+  for (const args of [
+    ["commands"],
+    ["--mode", "frontend"],
+    ["put"],
+    ["member"],
+    ["bench"],
+    ["--mode", "server"],
+  ]) {
     const { output } = await runCommand([...args, "--help"]);
     expect(
       String(output.stdout)

@@ -28,7 +28,7 @@ export function currentSpelling(args: readonly string[]): readonly string[] {
   const [first = "", second] = head;
   const name = first === "snapshot" ? `snapshot ${second}` : first;
   // A slip for "--start 3" or "start-server 2" must not erase a cluster.
-  if (name === "start")
+  if (name === "start" && args.length > 1)
     head.splice(0, 1, "new-cluster", ...(head.includes("--erase") ? [] : ["--set-aside"]));
   if (name === "transfer") head[0] = "transfer-leadership";
   if (name === "bench") respellBench(head);

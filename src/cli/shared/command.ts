@@ -169,7 +169,7 @@ export function synopsisOf({ name, arguments: all, rest }: Omit<CliCommand, "run
 }
 
 function parse(command: Omit<CliCommand, "run">, args: readonly string[]): Readonly<Record<string, unknown>> {
-  const program = command.name === "" ? "raftkv" : `raftkv ${command.name}`;
+  const program = command.name === "" ? "raftkv --mode frontend" : `raftkv ${command.name}`;
   const end = command.rest === undefined || !args.includes("--") ? args.length : args.indexOf("--");
   const rest = args.slice(end + 1);
   const { values, positionals } = tokenize(program, command.options, args.slice(0, end));

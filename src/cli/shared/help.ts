@@ -2,33 +2,53 @@
 import { synopsisOf, type CliCommand, type Parameter } from "./command.ts";
 
 const WIDTH = 100;
+const SCREEN_WIDTH = 80;
 
-/** Commands by the heading under which `raftkv --help` lists them. */
+/** Commands by the heading under which `raftkv help commands` lists them. */
 export type CommandGroups = Readonly<Record<string, readonly CliCommand[]>>;
 
 type Row = readonly [name: string, description: string];
 
-/** Returns what `raftkv --help` prints. `frontend` is the command that runs without a name. */
-export function programHelp(frontend: CliCommand, groups: CommandGroups): string {
-  const usage: readonly Row[] = [
-    ["raftkv [OPTIONS]", frontend.summary],
-    ["raftkv COMMAND", "Call a running frontend, or one of the tools below"],
-    ["raftkv --mode server", "Run one server of a cluster that is spread over several machines"],
-  ];
+/** The arguments that start a cluster or a part of one. */
+export const WAYS_TO_RUN: readonly Row[] = [
+  ["--start 3", "Run a frontend and three servers on this machine"],
+  ["--mode frontend", "Run only the frontend, which routes calls (default)"],
+  ["--mode server", "Run one server of a cluster on several machines"],
+];
+
+/** Returns what `raftkv --help` prints. It fits a terminal of 80 by 24, so it only names the commands that are not `everyday`. */
+export function programHelp(everyday: readonly CliCommand[], groups: CommandGroups): string {
+  const others = Object.values(groups)
+    .flat()
+    .filter((command) => !everyday.includes(command));
+  const names = new Set(others.map(({ name }) => name.replace(/ .*/, "")));
+  return paragraphs([
+    ["RaftKV is a fault-tolerant, strongly consistent key-value store."],
+    section(
+      "Usage",
+      columns([
+        ...WAYS_TO_RUN.map(([args, summary]): Row => [`raftkv ${args}`, summary]),
+        ["raftkv COMMAND", "Call a running cluster, or run a tool"],
+      ]),
+    ),
+    section("Everyday commands", columns(everyday.map(({ name, summary }) => [name, summary]))),
+    wrap(`More: ${[...names].join(", ")}`, SCREEN_WIDTH),
+    ['"raftkv help commands" describes them. Each command and mode has a --help.'],
+  ]);
+}
+
+/** Returns what `raftkv help commands` prints. */
+export function commandsHelp(groups: CommandGroups): string {
   const nameWidth = Math.max(
     ...Object.values(groups)
       .flat()
       .map(({ name }) => name.length),
   );
   return paragraphs([
-    wrap("RaftKV is a fault-tolerant, strongly consistent key-value store.", WIDTH),
-    section("Usage", columns(usage)),
-    section("Examples", examplesOf(frontend)),
     ...Object.entries(groups).map(([heading, commands]) =>
       section(heading, columns(commands.map(({ name, summary }) => [name.padEnd(nameWidth), summary]))),
     ),
-    section("Options of the frontend", optionsOf(frontend)),
-    ['"raftkv COMMAND --help" and "raftkv --mode server --help" explain the options of each.'],
+    ['"raftkv COMMAND --help" explains the options of each.'],
   ]);
 }
 

@@ -3,6 +3,11 @@ const SYNONYMS: ReadonlyMap<string, string> = new Map([
   ["set", "put"],
   ["rm", "delete"],
   ["ls", "list"],
+  ["start", "--start 3"],
+  ["run", "--start 3"],
+  ["serve", "--start 3"],
+  ["frontend", "--mode frontend"],
+  ["server", "--mode server"],
 ]);
 
 /** Returns the end of an error message, which names the most similar of `names`; "" if none is similar. */

@@ -99,11 +99,13 @@ export function majorityAdvice({ members }: Situation, naming: Naming = byId(mem
     survivor === null
       ? "the member with the most complete log"
       : `${naming.target(survivor.id)}, whose log is the most complete of those that answer,`;
-  const force = members.every(({ supervised }) => supervised)
+  const isSupervised = members.every(({ supervised }) => supervised);
+  const force = isSupervised
     ? `stop the frontend, and start it once with "--start ${members.length} ${FORCE_FLAGS}"`
     : `stop all members, and start ${chosen} once with "${FORCE_FLAGS}"`;
   return (
     (members.some(isHiddenByNetwork) ? "Repair the connections first. " : "") +
+    (isSupervised ? "Start each stopped member with raftkv start-server ID. " : "") +
     `Bringing the other members back with their files loses nothing. If their files are lost for good, ${force}. ` +
     "That loses the history, and the acknowledged writes that only the others had. " +
     unrankedAdvice(members, survivor, naming) +

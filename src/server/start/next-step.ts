@@ -100,7 +100,10 @@ export async function rejectWithNextStep(
 async function nextStep(server: ServerProcess, error: unknown, known: Configuration): Promise<string | null> {
   const { id, stateDirectory, stop } = server.options;
   if (stop.aborted || error instanceof NeedsRebuildError) return null;
-  if (error instanceof NoFilesError) return noFilesAdvice(await situationOf(server, known), id);
+  if (error instanceof NoFilesError) {
+    const situation = await situationOf(server, known);
+    return situation === null && mayBeNew(server) ? firstStartAdvice(id) : noFilesAdvice(situation, id);
+  }
   if (error instanceof LeftBehindError)
     return `${await savingAdvice(server)} Then add it again with an empty directory: see "A lost majority" in the manual`;
   if (error instanceof CorruptStateError || error instanceof OtherHistoryError) {
@@ -111,6 +114,20 @@ async function nextStep(server: ServerProcess, error: unknown, known: Configurat
   const { stateFile } = serverFiles(stateDirectory, id);
   if (!isDamage(error) || !server.system.fileSystem().exists(stateFile)) return null;
   return salvageAdvice(stateFile);
+}
+
+/** Returns whether neither its flags nor a frontend's record tie the server to a cluster. */
+function mayBeNew({ options: { creation, forced, stateDirectory }, system }: ServerProcess): boolean {
+  return (
+    creation === null && forced === null && !system.fileSystem().exists(`${stateDirectory}/cluster.json`)
+  );
+}
+
+function firstStartAdvice(id: MemberId): string {
+  return (
+    `For a new cluster, add "--bootstrap --peers ${id}", and list any further servers in --peers. To enlarge a running cluster, add --join ADDRESS. ` +
+    'If this server has run before, add neither: check the working directory and --state-dir, and run "raftkv check" with the address of another member'
+  );
 }
 
 /** In a directory with several members, `snapshot save` may choose another one. */

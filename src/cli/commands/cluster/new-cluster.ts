@@ -67,9 +67,14 @@ async function presentMembers(
   throw new RaftKvError("failedPrecondition", "this is a member of a cluster: only a frontend creates one");
 }
 
-function alreadyThere({ length }: readonly MemberStatus[]): RaftKvError {
-  const how = "to replace it by an empty one, give --set-aside, which keeps its files, or --erase";
-  return new RaftKvError("failedPrecondition", `there is a cluster of ${length} already: ${how}`);
+function alreadyThere(members: readonly MemberStatus[]): RaftKvError {
+  const { length } = members;
+  const isStopped = members.every(({ supervised, server }) => supervised && server === null);
+  const start = isStopped
+    ? `to start it with its data, run the frontend again with "--start ${length}"; `
+    : "";
+  const replace = "to replace it by an empty one, give --set-aside, which keeps its files, or --erase";
+  return new RaftKvError("failedPrecondition", `there is a cluster of ${length} already: ${start}${replace}`);
 }
 
 function question(address: string, present: readonly MemberStatus[], servers: number): string {

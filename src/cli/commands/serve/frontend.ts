@@ -138,7 +138,6 @@ function supervising(
   forced: ForcedStart | null,
 ): Service {
   const { config } = base;
-  const examples = initialServers === null && forced === null ? ["new-cluster 3"] : [];
   return {
     kind: "service",
     name: "frontend",
@@ -155,7 +154,8 @@ function supervising(
       return {
         announcement: announcement(config, {
           servers: `servers from ${serverAddress(config, 0)} up, files in ${config.stateDirectory}/`,
-          examples,
+          notes: forced === null ? adoptionNotes(frontend.adoptedSize, initialServers) : [],
+          examples: frontend.adoptedSize === null && initialServers === null ? ["new-cluster 3"] : [],
           end: "Ctrl-C stops the frontend and its servers.",
         }),
         stopped: new Promise<void>(() => {}),
@@ -163,6 +163,23 @@ function supervising(
       };
     },
   };
+}
+
+/** Returns the lines for an existing cluster of `size` that --start has not asked for. */
+function adoptionNotes(size: number | null, requested: number | null): readonly string[] {
+  if (size === null || size === requested) return [];
+  if (requested === null) {
+    return [
+      `There is a cluster of ${size} already. Without --start, the frontend starts none of its servers.`,
+      `If they are stopped, stop the frontend, and run it again with "--start ${size}". The data is kept.`,
+    ];
+  }
+  const change =
+    requested > size ? '"raftkv start-server ID" with a new id adds' : '"raftkv member remove ID" removes';
+  return [
+    `This is a cluster of ${size}, not ${requested}: --start keeps the size and the data of an existing cluster.`,
+    `${change} a server.`,
+  ];
 }
 
 /** Returns a frontend for servers that were started by other means. */
@@ -175,6 +192,7 @@ function routing(base: FrontendBase, seeds: readonly Seed[]): Service {
       return {
         announcement: announcement(base.config, {
           servers: `routes to the cluster at ${seeds.map(({ address }) => address).join(", ")}`,
+          notes: [],
           examples: [],
           end: "Ctrl-C stops the frontend. The servers keep running.",
         }),
@@ -187,12 +205,13 @@ function routing(base: FrontendBase, seeds: readonly Seed[]): Service {
 
 interface Announcement {
   readonly servers: string;
+  readonly notes: readonly string[];
   /** Commands to try first. */
   readonly examples: readonly string[];
   readonly end: string;
 }
 
-function announcement(config: Config, { servers, examples, end }: Announcement): Output {
+function announcement(config: Config, { servers, notes, examples, end }: Announcement): Output {
   const address = `127.0.0.1:${config.frontEnd.port}`;
   const program = Bun.isStandaloneExecutable ? process.argv0 : `bun ${process.argv[1] ?? "src/main.ts"}`;
   const { clients } = config.tls;
@@ -207,6 +226,7 @@ function announcement(config: Config, { servers, examples, end }: Announcement):
   const places = isEverywhere ? [bound] : new Set([address, bound]);
   const stdout = [
     `RaftKV ${VERSION}: the frontend listens on ${[...places].join(" and ")}; ${servers}`,
+    ...(notes.length === 0 ? [] : ["", ...notes]),
     "",
     ...[...examples, "put greeting hello", "get greeting", "status"].map(
       (line) => `  ${[program, line, ...options].join(" ")}`,

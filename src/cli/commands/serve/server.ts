@@ -257,7 +257,10 @@ function creationOf({
     throw new UsageError("--restore needs --bootstrap: it creates a new cluster");
   if (join !== null) return { kind: "join", contacts: join };
   if (!bootstrap && !rejoin) return null;
-  if (peers === null) throw new UsageError("--bootstrap and --rejoin need --peers");
+  if (peers === null)
+    throw new UsageError(
+      "--bootstrap and --rejoin need --peers: list all servers, such as 0,1,2 or 0=db1:9001,1=db2:9001,2=db3:9001",
+    );
   if (peers.every((peer) => peer.id !== id)) throw new UsageError(`--peers does not contain server ${id}`);
   const voters = peers.map((peer) => ({ ...peer, voter: true }));
   if (bootstrap) {
