@@ -100,7 +100,7 @@ test("guesses for many users from one address delay a login from another by one 
   expect(verify.mock.calls.findIndex(([, hash]) => hash === "hers")).toBe(1);
 });
 
-test("a missing user costs the same hash and the same pause as a wrong password", async () => {
+longTest("a missing user costs the same hash and the same pause as a wrong password", async () => {
   const costs: unknown[] = [];
   for (const exists of [true, false]) {
     const clock = new StoppedClock();

@@ -1,5 +1,6 @@
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, setDefaultTimeout } from "bun:test";
 import { raftkv } from "../cli/raftkv-process.ts";
+import { longTest } from "../long-test.ts";
 
 /** Far more than the few seconds of CPU time that these seeds cost: only a run that hangs takes this long. */
 setDefaultTimeout(1_200_000);
@@ -8,7 +9,7 @@ setDefaultTimeout(1_200_000);
 const FIRST = 8;
 const SEEDS = 4;
 
-test(`${SEEDS} simulated clusters violate no property`, async () => {
+longTest(`${SEEDS} simulated clusters violate no property`, async () => {
   // Each worker would compile the same code again.
   const { exitCode, stdout, stderr } = await raftkv([
     "simulate",

@@ -94,42 +94,48 @@ longTest("Y4: an older copy that SOURCE names beside the members does not replac
   }),
 );
 
-test("a standby that was held during a takeover reports the fence again", () =>
+longTest("a standby that was held during a takeover reports the fence again", () =>
   after({ common: "a=1" }, async (pair) => {
     await interruptTakeover(pair);
     await ask(pair, ({ claim }) => claim.release({}, { kind: "parted", reason: "another cluster" }));
     await pair.catchUp();
     expect(pair.witness.notes).toMatchObject({ hasParted: false, isTakingOver: true, sealedMs: 0 });
-  }));
+  }),
+);
 
-test("another history at a mistaken address does not hold the standby", () =>
+longTest("another history at a mistaken address does not hold the standby", () =>
   after({ common: "a=1", lost: "b=1" }, async (pair) => {
     const address = lookalikeOf(pair.source);
     const warnings = await replaceAgent(pair, (parts) => withSource(parts, address));
     await pair.source.require("the agent fails", () => warnings.length > 0);
     expect(pair.witness.notes?.hasParted).toBeFalse();
     expect(pair.witness.notes?.fault).toContain(`not at ${address}`);
-  }));
+  }),
+);
 
-test("Y4: a held standby stays held when a compaction has removed the evidence", () =>
+longTest("Y4: a held standby stays held when a compaction has removed the evidence", () =>
   after({ common: "a=1", lost: "b=1" }, async (pair) => {
     pair.startAgent();
     await pair.source.require("the standby is held", () => pair.witness.notes?.hasParted === true);
     await pair.endAgents();
     await change(pair, "x=1 -x compact");
     expect(await ask(pair, align)).toContain("keeps its data");
-  }));
+  }),
+);
 
-test("Y4: a standby without keys keeps its users when an emptied source with the same id has got a key", () =>
-  after({ common: "" }, async (pair) => {
-    const rollBack = prepareRollback(pair);
-    await addUser(pair.source, "kept");
-    await pair.catchUp();
-    await pair.endAgents();
-    await rollBack();
-    await change(pair, "a=1");
-    expect(await ask(pair, align)).toContain("the source has come back empty");
-  }));
+longTest(
+  "Y4: a standby without keys keeps its users when an emptied source with the same id has got a key",
+  () =>
+    after({ common: "" }, async (pair) => {
+      const rollBack = prepareRollback(pair);
+      await addUser(pair.source, "kept");
+      await pair.catchUp();
+      await pair.endAgents();
+      await rollBack();
+      await change(pair, "a=1");
+      expect(await ask(pair, align)).toContain("the source has come back empty");
+    }),
+);
 
 test.each([
   ["at the address of a member holds", false, "held"],

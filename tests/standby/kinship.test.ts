@@ -1,4 +1,4 @@
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { kinshipOf } from "../../src/standby/kinship.ts";
 import { SourceSnapshot } from "../../src/standby/snapshot.ts";
 import { longTest } from "../long-test.ts";
@@ -39,7 +39,7 @@ longTest.each<[string, boolean, History]>([
   }),
 );
 
-test.each<[string, number, History]>([
+longTest.each<[string, number, History]>([
   ["has lost it", 1, { common: "a=1 b=1", lost: "c=1", later: "a=2 b=2 a=3 b=3" }],
   ["has deleted it, without an election", 2, { common: "a=1 b=1 c=1", later: "-c a=2 b=2" }],
 ])("Y4: the standby's newest key is gone from a compacted source that %s: %d loads", (_, loads, history) =>

@@ -1,5 +1,5 @@
 /** What the source is asked for when something goes wrong at the standby's side (Y6). */
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { defined } from "../../src/base/assert.ts";
 import { RaftKvError } from "../../src/base/errors.ts";
 import type { Limit } from "../../src/engine/kv/limits.ts";
@@ -146,7 +146,7 @@ longTest.each<Partial<Limit>>([
   }),
 );
 
-test("the limit of the user in the agent's certificate counts, and that of another user does not", () =>
+longTest("the limit of the user in the agent's certificate counts, and that of another user does not", () =>
   atSite(1, async (source) => {
     const pair = await following(source);
     for (const name of ["agent", "other"])
@@ -160,4 +160,5 @@ test("the limit of the user in the agent's certificate counts, and that of anoth
       users = parts.source.budget.limits.map(({ user }) => user);
     });
     expect(users).toEqual(["agent"]);
-  }));
+  }),
+);

@@ -14,6 +14,7 @@ import { type LeaderLink, LATER } from "../../../src/routing/leader-link.ts";
 import { WriteRouting } from "../../../src/routing/write-routing.ts";
 import { ledByServer0 } from "../../engine/node/node-cluster.ts";
 import { encodeCommand } from "../../../src/engine/kv/commands/command-codec.ts";
+import { longTest } from "../../long-test.ts";
 
 /** Three members in virtual time. The n-th write of a call of `write` is taken by member n % 3. */
 async function limited(...limits: readonly (Partial<Limit> & Pick<Limit, "name">)[]) {
@@ -132,14 +133,17 @@ test("Q1: a full quota admits deletes, writes that do not grow, and branches tha
   expect(machine.appliedIndex).toBe(appliedIndex);
 });
 
-test("Q2: concurrent transactions neither spend one deletion twice, nor count one new key twice", async () => {
-  const { write, machine } = await limited({ name: "a/", keys: 1 });
-  expect(new Set(await write(...many(() => txn([isMissing("a/x")], [put("a/x")]))))).toEqual(
-    new Set(["done"]),
-  );
-  await write(...many((n) => txn([], [remove("a/x"), put(`a/${n}`)])));
-  expect(machine.size).toBe(1);
-});
+longTest(
+  "Q2: concurrent transactions neither spend one deletion twice, nor count one new key twice",
+  async () => {
+    const { write, machine } = await limited({ name: "a/", keys: 1 });
+    expect(new Set(await write(...many(() => txn([isMissing("a/x")], [put("a/x")]))))).toEqual(
+      new Set(["done"]),
+    );
+    await write(...many((n) => txn([], [remove("a/x"), put(`a/${n}`)])));
+    expect(machine.size).toBe(1);
+  },
+);
 
 test("Q2: a put does not take back what a transaction in flight has freed and spent", async () => {
   for (const [quota, freeing] of [

@@ -63,23 +63,26 @@ longTest("the archive stays within a second while a base hangs", async () => {
   expect(bases).toBe(1);
 });
 
-test("a quiet cluster uploads only notes and is not behind, also with a new leader, saved TTLs and a new agent", async () => {
-  const [cluster, agent] = await archived();
-  await cluster.pass(500);
-  cluster.store.calls.length = 0;
-  cluster.kill(0);
-  await cluster.until(() => cluster.leader !== null);
-  await cluster.start(0);
-  cluster.propose({ kind: "leaseTimes", savedTtls: [], request: null, routed: null });
-  await cluster.pass(1000);
-  agent.kill();
-  cluster.startAgent();
-  await cluster.pass(2000);
-  expect(cluster.store.calls.filter((call) => call.startsWith("put") && !call.includes("/quiet/"))).toEqual(
-    [],
-  );
-  expect(IDS.map((id) => cluster.member(id).node.feed.archive.lagMs)).toEqual([0, 0, 0]);
-});
+longTest(
+  "a quiet cluster uploads only notes and is not behind, also with a new leader, saved TTLs and a new agent",
+  async () => {
+    const [cluster, agent] = await archived();
+    await cluster.pass(500);
+    cluster.store.calls.length = 0;
+    cluster.kill(0);
+    await cluster.until(() => cluster.leader !== null);
+    await cluster.start(0);
+    cluster.propose({ kind: "leaseTimes", savedTtls: [], request: null, routed: null });
+    await cluster.pass(1000);
+    agent.kill();
+    cluster.startAgent();
+    await cluster.pass(2000);
+    expect(cluster.store.calls.filter((call) => call.startsWith("put") && !call.includes("/quiet/"))).toEqual(
+      [],
+    );
+    expect(IDS.map((id) => cluster.member(id).node.feed.archive.lagMs)).toEqual([0, 0, 0]);
+  },
+);
 
 longTest(
   "all members count the lag of a dead agent from the next write on, and keep their log for it across a change of leaders",
@@ -102,7 +105,7 @@ longTest(
   },
 );
 
-test("members give up the log before their disks are full, and the gap is reported", async () => {
+longTest("members give up the log before their disks are full, and the gap is reported", async () => {
   const [cluster, agent] = await archived();
   agent.kill();
   for (const id of IDS) cluster.member(id).diskSpace.availableBytes = 1500;

@@ -121,7 +121,7 @@ longTest.each(["running", "away"])(
   },
 );
 
-test("K5: a history beyond a gap does not pass for the continuation of another one", async () => {
+longTest("K5: a history beyond a gap does not pass for the continuation of another one", async () => {
   const { cluster, agent } = await archived();
   const [older, offsite] = [await Promise.all(cluster.disks.map(copyOf)), new FaultyStore()];
   agent.kill();
@@ -239,7 +239,7 @@ test.each(["base", "log"])(
   },
 );
 
-test("K7: each archive counts by itself, also after a restart, until it is forgotten", async () => {
+longTest("K7: each archive counts by itself, also after a restart, until it is forgotten", async () => {
   const { cluster } = await archived();
   const bucket = Object.assign(new FaultyStore(), { isDown: true });
   const second = cluster.startAgent(undefined, undefined, { name: "bücket", store: bucket });
@@ -269,7 +269,7 @@ test("K6: a stop replaces a base that was cut short after its proof", async () =
   expect(await restored(cluster)).toBe(cluster.member().machine.get("k0"));
 });
 
-test.each(["cut short", "overwritten with another key"])(
+longTest.each(["cut short", "overwritten with another key"])(
   "K6: an object that is %s before its first listing brings a new base",
   async (harm) => {
     const cluster = new BackedCluster();

@@ -13,6 +13,7 @@ import { versionItem } from "../../../src/engine/kv/standby/items.ts";
 import { EMPTY_STEP, type StandbyStep } from "../../../src/engine/kv/standby/standby-step.ts";
 import { restoredBeginning } from "../../../src/engine/storage/recovery/restored-state.ts";
 import { put } from "../../engine/node/node-cluster.ts";
+import { longTest } from "../../long-test.ts";
 import { BackedCluster, IDS } from "./backed-cluster.ts";
 
 const range = { start: "", end: null };
@@ -170,7 +171,7 @@ test("K2: a revision that a takeover has skipped is refused", async () => {
   await expect(source.moment({ revision: 500 })).rejects.toThrow("skipped");
 });
 
-test("an idle standby causes no upload and no lag", async () => {
+longTest("an idle standby causes no upload and no lag", async () => {
   const { cluster } = await archivedStandby();
   const { objects } = await cluster.catalogue();
   for (let count = 0; count < 50; count++) {

@@ -125,7 +125,7 @@ longTest("I1: unusual keys and values arrive exactly as they are, also from stdi
   expect(frontend.store).toEqual(new Map(texts.map((text) => [text.slice(0, 4096), text])));
 });
 
-test("I2: a bad line ends the import after all lines before it, and the error names it", async () => {
+longTest("I2: a bad line ends the import after all lines before it, and the error names it", async () => {
   await using directory = await temporaryDirectory();
   await using frontend = await storingFrontend();
   const file = await fileOf(directory.path, `${lines(5000)}\n{"key":"k"}\n${lines(10)}`);
@@ -183,18 +183,23 @@ test("C1: bytes that are no text go in transactions whose answer is remembered, 
   expect(frontend.batches.toSorted()).toEqual([18, 32]);
 });
 
-test("C2: when the outcome of a batch is unknown, the import ends and reports only what was acknowledged", async () => {
-  await using directory = await temporaryDirectory();
-  let batches = 0;
-  await using frontend = await storingFrontend(() => (++batches > 3 ? etcdError("request timed out") : null));
-  const file = await fileOf(directory.path, lines(40_000));
-  const { exitCode, output } = await runCommand(["import", file, "--address", frontend.address]);
-  expect(exitCode).toBe(1);
-  expect(output.stderr).toBe(
-    `raftkv: ${file}: etcdserver: request timed out; ${frontend.store.size} lines were imported`,
-  );
-  expect(output.json).toMatchObject({ error: { code: "unknownOutcome" } });
-});
+longTest(
+  "C2: when the outcome of a batch is unknown, the import ends and reports only what was acknowledged",
+  async () => {
+    await using directory = await temporaryDirectory();
+    let batches = 0;
+    await using frontend = await storingFrontend(() =>
+      ++batches > 3 ? etcdError("request timed out") : null,
+    );
+    const file = await fileOf(directory.path, lines(40_000));
+    const { exitCode, output } = await runCommand(["import", file, "--address", frontend.address]);
+    expect(exitCode).toBe(1);
+    expect(output.stderr).toBe(
+      `raftkv: ${file}: etcdserver: request timed out; ${frontend.store.size} lines were imported`,
+    );
+    expect(output.json).toMatchObject({ error: { code: "unknownOutcome" } });
+  },
+);
 
 longTest("I3: a batch is sent again while the cluster is overloaded, until the timeout", async () => {
   await using directory = await temporaryDirectory();

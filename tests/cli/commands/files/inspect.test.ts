@@ -20,6 +20,7 @@ import { snapshotBytes } from "../../../engine/storage/sample-snapshot.ts";
 import { failureLine, runCommand } from "../../command-answer.ts";
 import { raftkv } from "../../raftkv-process.ts";
 import { temporaryDirectory } from "../../temporary-directory.ts";
+import { longTest } from "../../../long-test.ts";
 
 const fs = new OsFileSystem();
 
@@ -64,7 +65,7 @@ test("a state directory without damage is exit code 0, and is not changed", asyn
   expect(await fingerprint(directory.path)).toEqual(before);
 });
 
-test("P4: damage is exit code 1, and each damaged place is a line with its file and byte", async () => {
+longTest("P4: damage is exit code 1, and each damaged place is a line with its file and byte", async () => {
   await using directory = await temporaryDirectory();
   await writeCluster(directory.path);
   const log = join(directory.path, "server_0", logFileName(6));

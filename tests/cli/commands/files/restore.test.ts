@@ -28,42 +28,45 @@ import { longTest } from "../../../long-test.ts";
 const BYTES = await snapshotBytes();
 const MEMBERS = initialConfiguration([0, 1, 2]);
 
-test("S5: each restored server starts with the data and the known requests, in a new cluster", async () => {
-  await using directory = await temporaryDirectory();
-  const file = join(directory.path, "backup");
-  const stateDir = join(directory.path, "new");
-  await Bun.write(file, await snapshotBytes(sampleMachine(), { ...HEADER, configuration: SPREAD }));
-  const { exitCode, output } = await runCommand(["snapshot", "restore", file, `${stateDir}/`]);
-  expect(exitCode).toBe(0);
-  expect(output.stdout).toContain(`created a cluster of 3 with 3 keys in ${stateDir}`);
-  expect(output.json).toMatchObject({ ok: true, servers: 3, index: 5, term: 2, keys: 3 });
+longTest(
+  "S5: each restored server starts with the data and the known requests, in a new cluster",
+  async () => {
+    await using directory = await temporaryDirectory();
+    const file = join(directory.path, "backup");
+    const stateDir = join(directory.path, "new");
+    await Bun.write(file, await snapshotBytes(sampleMachine(), { ...HEADER, configuration: SPREAD }));
+    const { exitCode, output } = await runCommand(["snapshot", "restore", file, `${stateDir}/`]);
+    expect(exitCode).toBe(0);
+    expect(output.stdout).toContain(`created a cluster of 3 with 3 keys in ${stateDir}`);
+    expect(output.json).toMatchObject({ ok: true, servers: 3, index: 5, term: 2, keys: 3 });
 
-  const fs = new OsFileSystem();
-  const record = await readClusterRecord(fs, stateDir);
-  expect(record).toMatchObject({ state: "started", members: MEMBERS });
-  expect(record?.clusterId).not.toBe("cluster-a");
-  for (const serverId of [0, 1, 2]) {
-    const { storage, recovered } = await openServerStorage(fs, stateDir, serverId);
-    await storage.close();
-    expect(recovered.identity).toEqual({
-      clusterId: record?.clusterId ?? "",
-      serverId,
-      members: MEMBERS,
-      longIds: NEW_LONG_IDS,
-    });
-    expect(recovered.snapshot?.configuration).toEqual(MEMBERS);
-    expect(recovered.hardState).toMatchObject({ currentTerm: 2, votedFor: null });
-    expect(recovered.log).toEqual({ base: { index: 5, term: 2 }, entries: [] });
-    expect(recovered.repairs).toEqual([]);
-    const machine = new KvStateMachine();
-    if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
-    // All but the last part, which has the cluster version.
-    expect(stateDigest(machine).split("-").slice(0, -1)).toEqual(
-      stateDigest(sampleMachine()).split("-").slice(0, -1),
-    );
-  }
-  expect((await runCommand(["inspect", stateDir])).exitCode).toBe(0);
-});
+    const fs = new OsFileSystem();
+    const record = await readClusterRecord(fs, stateDir);
+    expect(record).toMatchObject({ state: "started", members: MEMBERS });
+    expect(record?.clusterId).not.toBe("cluster-a");
+    for (const serverId of [0, 1, 2]) {
+      const { storage, recovered } = await openServerStorage(fs, stateDir, serverId);
+      await storage.close();
+      expect(recovered.identity).toEqual({
+        clusterId: record?.clusterId ?? "",
+        serverId,
+        members: MEMBERS,
+        longIds: NEW_LONG_IDS,
+      });
+      expect(recovered.snapshot?.configuration).toEqual(MEMBERS);
+      expect(recovered.hardState).toMatchObject({ currentTerm: 2, votedFor: null });
+      expect(recovered.log).toEqual({ base: { index: 5, term: 2 }, entries: [] });
+      expect(recovered.repairs).toEqual([]);
+      const machine = new KvStateMachine();
+      if (recovered.snapshot !== null) machine.restore(recovered.snapshot.state);
+      // All but the last part, which has the cluster version.
+      expect(stateDigest(machine).split("-").slice(0, -1)).toEqual(
+        stateDigest(sampleMachine()).split("-").slice(0, -1),
+      );
+    }
+    expect((await runCommand(["inspect", stateDir])).exitCode).toBe(0);
+  },
+);
 
 test("the frontend knows the users and roles of a restored cluster before any server runs", async () => {
   const { fs } = await diskWith(() => null);

@@ -13,7 +13,7 @@ import { longTest } from "../../../long-test.ts";
 
 const BYTES = await snapshotBytes();
 
-test("S5: a saved snapshot is the leader's, byte for byte, and replaces an older file", async () => {
+longTest("S5: a saved snapshot is the leader's, byte for byte, and replaces an older file", async () => {
   await using directory = await temporaryDirectory();
   await using cluster = await fakeCluster(leaderWith(BYTES));
   const file = join(directory.path, "backup");

@@ -66,7 +66,7 @@ describe("a frozen state", () => {
     );
   });
 
-  test("S4: can be read several times at once, each time from the start", () => {
+  longTest("S4: can be read several times at once, each time from the start", () => {
     const machine = machineAfter(largeLog(2000));
     const frozen = machine.freeze();
     const expected = [...frozen.sections()];

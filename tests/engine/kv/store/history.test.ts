@@ -57,7 +57,7 @@ longTest("W3: each of thousands of changes can be read until it is compacted, al
   }
 });
 
-test("W3: a key that got the same value many thousands of times can be read at each revision", () => {
+longTest("W3: a key that got the same value many thousands of times can be read at each revision", () => {
   const machine = new KvStateMachine();
   const writes = 20_000;
   applyAll(

@@ -56,7 +56,7 @@ longTest(
   },
 );
 
-test.each([0, 2])(
+longTest.each([0, 2])(
   "D3: member %d differs and stops, the others go on, and the right data ends the alarm",
   async (id) => {
     const cluster = await clusterWith([id]);

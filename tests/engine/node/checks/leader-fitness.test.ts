@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import type { PeerRequest } from "../../../../src/engine/node/peer-message.ts";
 import { ledByServer0, put, type NodeCluster } from "../node-cluster.ts";
+import { longTest } from "../../../long-test.ts";
 
 function hasEntries(request: PeerRequest): boolean {
   return request.kind === "appendEntries" && request.entries.length > 0;
@@ -94,21 +95,24 @@ test("E13: a leader stays while all disks are slow", async () => {
   expect((await outcome).kind).toBe("done");
 });
 
-test("E13: when all members lose large messages, each gives way once at most, and then the leader stays", async () => {
-  const cluster = await ledByServer0(3);
-  cluster.intercept = (_from, _to, request) =>
-    request.kind === "appendEntries" && request.entries.some(({ payload }) => payload.kind === "command")
-      ? null
-      : request;
-  const retryFor = async (seconds: number): Promise<void> => {
-    for (let i = 0; i < 2 * seconds; i += 1) {
-      for (const node of cluster.nodes.values()) void node.execute(put("a", "1"));
-      await cluster.clock.advance(500);
-    }
-  };
-  await retryFor(12);
-  const elections = cluster.count("becameLeader");
-  await retryFor(20);
-  expect(cluster.count("becameLeader")).toBe(elections);
-  for (const id of cluster.nodes.keys()) expect(cluster.count("givingWay", id)).toBeLessThanOrEqual(1);
-});
+longTest(
+  "E13: when all members lose large messages, each gives way once at most, and then the leader stays",
+  async () => {
+    const cluster = await ledByServer0(3);
+    cluster.intercept = (_from, _to, request) =>
+      request.kind === "appendEntries" && request.entries.some(({ payload }) => payload.kind === "command")
+        ? null
+        : request;
+    const retryFor = async (seconds: number): Promise<void> => {
+      for (let i = 0; i < 2 * seconds; i += 1) {
+        for (const node of cluster.nodes.values()) void node.execute(put("a", "1"));
+        await cluster.clock.advance(500);
+      }
+    };
+    await retryFor(12);
+    const elections = cluster.count("becameLeader");
+    await retryFor(20);
+    expect(cluster.count("becameLeader")).toBe(elections);
+    for (const id of cluster.nodes.keys()) expect(cluster.count("givingWay", id)).toBeLessThanOrEqual(1);
+  },
+);

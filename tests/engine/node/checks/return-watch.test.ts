@@ -40,7 +40,7 @@ longTest.each([0, 1, 2])(
     }),
 );
 
-test("E15: a candidate with an older log that deposes the leader costs no timeout", () =>
+longTest("E15: a candidate with an older log that deposes the leader costs no timeout", () =>
   atSite(0, async (site) => {
     await site.create();
     for (const machine of site.machines) {
@@ -54,7 +54,8 @@ test("E15: a candidate with an older log that deposes the leader costs no timeou
       await callOnce(site.authenticator.asServer, address, "RequestVote", request, 1000);
     await site.sleep(1000);
     expect(await leaderOf(site)).toMatchObject({ term: 51 });
-  }));
+  }),
+);
 
 test("E15: a member stands early only with a majority in reach, and overtakes one candidate", () => {
   const configuration = initialConfiguration([0, 1, 2, 3, 4]);

@@ -48,7 +48,7 @@ describe("a snapshot transfer", () => {
     expect(cluster.storage(0).openSources).toBe(0);
   });
 
-  test("S5: leaves a snapshot from which the follower can restart", async () => {
+  longTest("S5: leaves a snapshot from which the follower can restart", async () => {
     const cluster = await withLaggard();
     cluster.heal();
     await cluster.until(() => isCaughtUp(cluster));

@@ -43,7 +43,7 @@ async function adopt(fs: FileSystem): Promise<boolean> {
   return assembly !== null;
 }
 
-test("P20: a crash at any step leaves a copy that starts with its entries", async () => {
+longTest("P20: a crash at any step leaves a copy that starts with its entries", async () => {
   for (let step = 0, isDone = false; !isDone; step++) {
     expect(step).toBeLessThan(200);
     const disk = await copiedDisk();

@@ -1,5 +1,5 @@
 /** Compares the store on its real storage with a plain model (kv/store/store-double.ts), while everything happens to it that can. */
-import { expect, test } from "bun:test";
+import { expect } from "bun:test";
 import { Random } from "../../../../src/base/random.ts";
 import type { Command } from "../../../../src/engine/kv/commands/command.ts";
 import type { KeyRange } from "../../../../src/engine/kv/key-range.ts";
@@ -336,6 +336,6 @@ longTest.each(Array.from({ length: SEEDS }, (_, at) => at + 1))(
   1_800_000,
 );
 
-test("the seeds above have reached every rare case", () => {
+longTest("the seeds above have reached every rare case", () => {
   expect(Object.entries(seen).filter(([, count]) => count === 0)).toEqual([]);
 });

@@ -119,7 +119,7 @@ longTest("B9: wrong orders leave a survivor alone, and say why", () =>
   }),
 );
 
-test("B9: the learner of size 2 can be the survivor", () =>
+longTest("B9: the learner of size 2 can be the survivor", () =>
   installed(
     async (it, id) => {
       await loseOthers(it);
@@ -132,7 +132,8 @@ test("B9: the learner of size 2 can be the survivor", () =>
     },
     true,
     2,
-  ));
+  ),
+);
 
 longTest("B9: a new installation restores only an intact backup, from a member, and for its own order", () =>
   installed(async (it, id) => {

@@ -1,4 +1,4 @@
-import { expect, setDefaultTimeout, test } from "bun:test";
+import { expect, setDefaultTimeout } from "bun:test";
 import type { Site } from "../../../../src/sim/lifecycle/site.ts";
 import { settingsOf } from "../../../../src/sim/settings.ts";
 import { atSite } from "../../recording/simulated-site.ts";
@@ -42,7 +42,7 @@ longTest.each([0, 15, 40, 100, 1000])("B10: of members that are forced %d ms apa
   }),
 );
 
-test("B10: forced pods whose names do not exist yet wait for each other", () =>
+longTest("B10: forced pods whose names do not exist yet wait for each other", () =>
   atSite(
     1,
     async (site) => {
@@ -57,9 +57,10 @@ test("B10: forced pods whose names do not exist yet wait for each other", () =>
       expect(await servingWithin(site, 50_000)).toBe(1);
     },
     WITH_NAMES,
-  ));
+  ),
+);
 
-test("B10: of members that were forced out of each other's reach, one goes on", () =>
+longTest("B10: of members that were forced out of each other's reach, one goes on", () =>
   atSite(1, async (site) => {
     await shareFlag(site);
     for (const machine of site.machines) {
@@ -70,4 +71,5 @@ test("B10: of members that were forced out of each other's reach, one goes on", 
     site.cutOff.clear();
     await site.sleep(5000);
     expect(await servingWithin(site, 10_000)).toBe(1);
-  }));
+  }),
+);
