@@ -126,8 +126,8 @@ differ: build ## Compare random calls with etcd while members are killed; ARGS="
 upgrade: build $(RELEASES:%=dist/raftkv-%) ## Upgrade clusters of earlier releases under load, for a minute each; needs the git history
 	for release in $(RELEASES); do $(BUN) tests/upgrade/upgrade.ts dist/raftkv-$$release || exit 1; done
 
-compare: build ## Measure RaftKV beside etcd, for ten minutes; needs Go
-	$(PYTHON) tests/bench/compare/compare.py dist/raftkv --memory --api etcd $(ARGS)
+compare: build ## Run the steps of make scale for small calls, with the files in memory; needs Go
+	TMPDIR=/dev/shm $(BUN) tests/bench/scale.ts -only throughput,frontend $(ARGS)
 
 scale: build ## Measure large stores beside etcd; needs Go
 	$(BUN) tests/bench/scale.ts $(ARGS)

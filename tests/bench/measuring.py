@@ -10,16 +10,13 @@ from pathlib import Path
 _BENCH = Path(__file__).resolve().parent
 
 
-def go_program(name: str) -> Path:
-    """Builds a folder of compare/, and returns the executable."""
-    program = _BENCH.parents[1] / "dist/bench" / name
-    subprocess.run(["go", "build", "-o", program, "."], cwd=_BENCH / "compare" / name, check=True)
-    return program
-
-
 def etcd() -> Path:
     """Returns the etcd in the directory ETCD_TOOLS, or else builds it."""
-    return Path(os.environ["ETCD_TOOLS"], "etcd") if "ETCD_TOOLS" in os.environ else go_program("etcd")
+    if "ETCD_TOOLS" in os.environ:
+        return Path(os.environ["ETCD_TOOLS"], "etcd")
+    program = _BENCH.parents[1] / "dist/conformance/etcd"
+    subprocess.run(["go", "build", "-buildvcs=false", "-o", program, "."], cwd=_BENCH / "compare/etcd", check=True)
+    return program
 
 
 def _varint(n: int) -> bytes:

@@ -12,6 +12,7 @@
  *   -only quiet                   [-quiet 15s]
  *   -only accounting,limited,du   [-load 5s]
  *   -only top,accounting-memory
+ *   -only frontend                [-load 5s]
  *   -only follow-lag              [-load 5s]
  *   -only follow-small
  *   -only follow-large            [-keys 250000]

@@ -37,8 +37,8 @@ class Launcher:
     is_detached = False
     """Whether processes get a session of their own, where Ctrl-C in the terminal does not reach them."""
 
-    def __init__(self, port_count: int, parent: str | None) -> None:
-        self.directory = Path(tempfile.mkdtemp(prefix="raftkv-", dir=parent)).resolve()
+    def __init__(self, port_count: int) -> None:
+        self.directory = Path(tempfile.mkdtemp(prefix="raftkv-")).resolve()
         self._ports = ReservedPorts(port_count)
         self._children: list[subprocess.Popen[bytes]] = []
 
@@ -78,8 +78,8 @@ class Launcher:
 class Members(Launcher):
     """Three members with etcd's flags. `program` is RaftKV, unless its name is etcd."""
 
-    def __init__(self, program: str | Path, parent: str | None = None) -> None:
-        super().__init__(6, parent)
+    def __init__(self, program: str | Path) -> None:
+        super().__init__(6)
         self._command = [os.path.abspath(program)] + ([] if Path(program).name == "etcd" else ["etcd"])
         urls = [f"http://127.0.0.1:{self._ports.first + n}" for n in range(6)]
         self.urls = urls[:3]
@@ -126,8 +126,8 @@ class Members(Launcher):
 class Deployment(Launcher):
     """A frontend and its servers. `settings` change config.ini, and None leaves a key out."""
 
-    def __init__(self, program: Path, settings: Mapping[str, str | None], parent: str | None = None) -> None:
-        super().__init__(1 + _MAX_SERVERS, parent)
+    def __init__(self, program: Path, settings: Mapping[str, str | None]) -> None:
+        super().__init__(1 + _MAX_SERVERS)
         self.program = os.path.abspath(program)
         self.frontend_port = int(settings.get("port") or self._ports.first)
         self.base_port = int(settings.get("base_port") or self._ports.first + 1)

@@ -149,8 +149,7 @@ const BENCHMARKS: readonly Part[] = [
   {
     name: "benchmark/compare",
     minutes: 1,
-    command:
-      "python3 tests/bench/compare/compare.py dist/raftkv --api etcd --frontend --rounds 1 --seconds 1 --warm-up 2 --only put/1",
+    command: "make compare ARGS='-load 1s'",
     tools: ["go"],
   },
   {

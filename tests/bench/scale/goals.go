@@ -44,6 +44,7 @@ var goalSteps = []goalStep{
 	{"du", sizesOfMany},
 	{"limited", limitedFlood},
 	{"accounting-memory", accountingMemory},
+	{"frontend", frontendCost},
 	{"follow-lag", followLag},
 	{"follow-small", followSmall},
 	{"follow-large", followLarge},

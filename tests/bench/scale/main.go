@@ -39,7 +39,7 @@ var (
 	scripts     = flag.String("scripts", "..", "the directory of accounting-memory.ts")
 	memoryDir   = flag.String("memory", "/dev/shm", "a directory in memory, for the standby of the step follow-cost")
 	earlier     = flag.String("earlier", "", "an executable of RaftKV without times and authors, for the step stamps")
-	loadFor     = flag.Duration("load", 5*time.Second, "how long the steps lost, stamps, agent-cpu, accounting, limited and follow-lag load a cluster; a situation of follow-cost lasts four times as long")
+	loadFor     = flag.Duration("load", 5*time.Second, "how long the steps throughput, frontend, lost, stamps, agent-cpu, accounting, limited and follow-lag load a cluster; a situation of follow-cost lasts four times as long")
 	laterWrites = flag.Int("later", 100_000, "puts after the first base, in the steps restore and agent-memory")
 	quietFor    = flag.Duration("quiet", 15*time.Second, "how long the step quiet waits")
 	endureFor   = flag.Duration("endure", time.Hour, "how long the step endurance lasts; it runs only with -only")

@@ -57,6 +57,7 @@ var steps = []step{
 	{name: "expiry", run: expiry, isSlow: true},
 	{name: "million", run: million, isSlow: true, isQuiet: true},
 	{name: "empty", run: empty, isSlow: true, isQuiet: true, prepare: unchanged},
+	{name: "throughput", run: throughput, isSlow: true, isQuiet: true, prepare: unchanged},
 	{name: "steady", run: steady, isSlow: true, isQuiet: true, prepare: unchanged},
 	{name: "steady-light", run: steadyLight, isSlow: true, isQuiet: true, prepare: unchanged},
 	{name: "steady-slow-disk", run: steady, isSlow: true, isQuiet: true, prepare: withSlowDisk},
