@@ -1,21 +1,32 @@
 /** `make test-long [ARGS="PART..."]`. Every part runs, also after a failure. A skipped test is a failure. */
-import { mkdirSync, rmSync } from "node:fs";
+import { appendFileSync, mkdirSync, rmSync } from "node:fs";
 import { LONG_LABEL } from "./labels.ts";
 import { chooseParts, runPart } from "./part.ts";
 import { LONG_PARTS, LONG_REPORT, LONG_TESTS } from "./parts.ts";
 import { readReport, type TestResult } from "./reports.ts";
 import { conclude, REPORTS, saveResults, withoutSkips } from "./summary.ts";
 
+/** `.ci/run` prints this file. */
+const TIMES = `${REPORTS}/long-times.txt`;
+
 mkdirSync(REPORTS, { recursive: true });
 rmSync(LONG_REPORT, { force: true });
+rmSync(TIMES, { force: true });
 const results: TestResult[] = [];
 for (const part of chooseParts(LONG_PARTS, Bun.argv.slice(2))) {
+  const fromMs = performance.now();
   const hasPassed = await runPart(part);
+  appendFileSync(TIMES, timeRow(Math.round((performance.now() - fromMs) / 1000), part.name));
   if (part === LONG_TESTS) results.push(...readReport(LONG_REPORT, hasPassed ? 0 : 1).filter(isOfThisTier));
   else results.push({ name: part.name, outcome: hasPassed ? "passed" : "failed" });
 }
 saveResults("test-long", results);
 conclude(withoutSkips(results));
+
+function timeRow(seconds: number, name: string): string {
+  const minutes = String(Math.floor(seconds / 60));
+  return `${minutes.padStart(3)}:${String(seconds % 60).padStart(2, "0")}  ${name}\n`;
+}
 
 /** Bun reports the quick tests in the same files as skipped. */
 function isOfThisTier({ name, outcome }: TestResult): boolean {
