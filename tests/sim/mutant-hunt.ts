@@ -2,7 +2,7 @@ import { resolve } from "node:path";
 import { z } from "zod";
 import type { Violation } from "../../src/sim/checks/violation.ts";
 import { simulate } from "../../src/sim/simulation.ts";
-import { focusedSettingsOf, type Mutant } from "./mutants/mutant.ts";
+import { focusedSettingsOf, showsBrokenPatch, type Mutant } from "./mutants/mutant.ts";
 
 const findingShape = z.object({ seed: z.int(), property: z.string(), message: z.string() });
 
@@ -14,9 +14,6 @@ export type HuntOutcome =
   | { readonly kind: "missed" }
   /** Something failed, but not because of the bug. */
   | { readonly kind: "invalid"; readonly reason: string };
-
-/** The errors of a patch that no longer fits the names and types around it, or that cannot be loaded. */
-const BROKEN_PATCH = /ReferenceError|SyntaxError|BuildMessage|TypeError|is not defined|is not a function/;
 
 /** Most hunts end before eager optimisation and background threads pay off. */
 const SHORT_PROCESS = {
@@ -47,7 +44,7 @@ export function hunt(mutant: Mutant, first: number, last: number): HuntOutcome {
 /** Returns "found" only if the bug is the cause of the finding. */
 export function judgeFinding(mutant: Mutant, finding: Finding): HuntOutcome {
   const { seed, message } = finding;
-  if (mutant.caughtBy === undefined && BROKEN_PATCH.test(message)) {
+  if (showsBrokenPatch(mutant, message)) {
     return { kind: "invalid", reason: `seed ${seed} shows a broken patch: ${message}` };
   }
   const control = violationWithoutBug(mutant, seed);

@@ -1,5 +1,5 @@
 /**
- * Simulates seeds until one violates a property, and prints a Finding or null.
+ * Simulates seeds until one violates the property of the planted bug, and prints a Finding or null.
  *
  *   RAFTKV_MUTANT=<name> bun --preload ./tests/sim/mutant-loader.ts tests/sim/mutant-run.ts <first seed> <last seed>
  */
@@ -7,16 +7,17 @@ import { writeSync } from "node:fs";
 import { simulate } from "../../src/sim/simulation.ts";
 import type { Finding } from "./mutant-hunt.ts";
 import { mutantNamed } from "./mutants/all.ts";
-import { focusedSettingsOf } from "./mutants/mutant.ts";
+import { focusedSettingsOf, showsBrokenPatch } from "./mutants/mutant.ts";
 
 const mutant = mutantNamed(Bun.env["RAFTKV_MUTANT"] ?? "");
 
 function run(first: number, last: number): Finding | null {
   for (let seed = first; seed <= last; seed += 1) {
     const { violation } = simulate({ seed, settings: focusedSettingsOf(mutant, seed) });
-    if (violation?.message.includes(mutant.caughtBy ?? "")) {
-      return { seed, property: violation.property, message: violation.message };
-    }
+    if (violation === null) continue;
+    const { property, message } = violation;
+    const isWanted = property === mutant.violates && message.includes(mutant.caughtBy ?? "");
+    if (isWanted || showsBrokenPatch(mutant, message)) return { seed, property, message };
   }
   return null;
 }

@@ -1,21 +1,21 @@
+/** No test here plants a bug, so an edit of a line that a bug quotes fails only mutant-campaign.ts. */
 import { expect, setDefaultTimeout, test } from "bun:test";
 import { resolve } from "node:path";
-import { filesOf, mutate } from "./mutants/mutant.ts";
-import { hunt, judgeFinding } from "./mutant-hunt.ts";
+import { judgeFinding } from "./mutant-hunt.ts";
 import { definitionOf, withKeptSeed } from "./mutant-seeds.ts";
 import { networkOf, PLAIN, targeting } from "./mutants/focus.ts";
 import { mutantNamed, MUTANTS } from "./mutants/all.ts";
 
-/** A planted bug costs about a second of CPU time: only a run that hangs takes this long. */
+/** Only a run that hangs takes this long. */
 setDefaultTimeout(1_200_000);
 
-test("every planted bug has one place in the source and a unique name", async () => {
-  for (const mutant of MUTANTS) {
-    for (const file of filesOf(mutant)) {
-      const source = await Bun.file(resolve(import.meta.dir, "../..", file)).text();
-      expect(mutate(mutant, file, source)).not.toBe(source);
-    }
-  }
+test("every property that the simulator checks has a planted bug", async () => {
+  const source = await Bun.file(resolve(import.meta.dir, "../../src/sim/checks/violation.ts")).text();
+  const properties = source.match(/(?<=^ {2}\| ")[^"]+/gm);
+  expect(new Set<string>(MUTANTS.map(({ violates }) => violates))).toEqual(new Set(properties));
+});
+
+test("every planted bug has a unique name", () => {
   expect(new Set(MUTANTS.map(({ name }) => name)).size).toBe(MUTANTS.length);
 });
 
@@ -24,13 +24,6 @@ test("the campaign can write the seed of every planted bug", async () => {
     const source = await Bun.file(definitionOf(name)).text();
     expect(withKeptSeed(source, name, 0)).toContain(`name: "${name}",\n    seed: 0,\n    rule:`);
   }
-});
-
-test("R1: the simulator finds a planted bug", () => {
-  expect(hunt(mutantNamed("one-server-commits"), 1, 20)).toMatchObject({
-    kind: "found",
-    property: "Durable on a majority before committed",
-  });
 });
 
 test("a patch that uses a missing name is not a found bug", () => {

@@ -12,6 +12,12 @@ const KUBERNETES: readonly Tool[] = [...NETWORKS, "go", "curl", "kube-apiserver"
 
 const testsWith = (pattern: string): string => `$(grep -rlE --include='*.test.ts' '${pattern}' tests)`;
 
+/** Returns a command for `count` seeds with the same kind of run as `first`. It prints only the runs that fail. */
+function simulateEvery32nd(first: number, count: number): string {
+  const run = 'text=$(dist/raftkv simulate --seed $0) || { printf "%s\\n" "$text"; exit 1; }';
+  return `seq ${first} 32 ${first + 32 * (count - 1)} | xargs -P $(nproc) -n 1 sh -c '${run}'`;
+}
+
 /** Loads every test file, so that no long test can be left out. Each worker loads and compiles the sources only once. */
 export const LONG_TESTS: Part = {
   name: "tests",
@@ -43,13 +49,10 @@ export const LONG_PARTS: readonly Part[] = [
   },
   { name: "upgrade", minutes: 1, command: "make upgrade RELEASES=95f98a20" },
   { name: "package", minutes: 6, command: "make npm" },
-  { name: "simulation", minutes: 2, command: "dist/raftkv simulate --seeds 100 --from 1" },
+  { name: "simulation/all-kinds", minutes: 1, command: "dist/raftkv simulate --seeds 100 --from 1" },
+  { name: "simulation/resizing", minutes: 1, command: simulateEvery32nd(114, 21) },
+  { name: "simulation/standby", minutes: 1, command: simulateEvery32nd(118, 21) },
   { name: "compiler", minutes: 1, command: "bun tests/compiler/traces.ts --from 9 --seeds 16 aot jit" },
-  {
-    name: "planted-bugs",
-    minutes: 10,
-    command: `grep -rl ' name: "' tests/sim/mutants | xargs -P 2 -n 1 bun tests/sim/mutant-campaign.ts --read-only`,
-  },
 ];
 
 const COMPATIBILITY: readonly Part[] = [
@@ -205,6 +208,11 @@ const RANDOM_INPUTS: readonly Part[] = [
     command: `ARCHIVE_SEEDS=100 ${BUN_TEST} tests/backup/agent/seeded.test.ts`,
   },
   { name: "http2-frames", minutes: 5, command: "bun tests/net/grpc/http2/fuzz.ts 10000000 $(date +%s)" },
+  {
+    name: "planted-bugs",
+    minutes: 4,
+    command: `grep -rl ' name: "' tests/sim/mutants | xargs -P 2 -n 1 bun tests/sim/mutant-campaign.ts --read-only`,
+  },
   { name: "mutants", minutes: 60, command: "make mutants" },
   { name: "executed-lines", minutes: 10, command: "bun tests/sim/executed-lines.ts" },
   { name: "determinism", minutes: 30, command: "dist/raftkv simulate --seeds 500 --from random --replay" },

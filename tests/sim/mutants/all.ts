@@ -7,7 +7,6 @@ import { fullDiskMutants } from "./full-disk.ts";
 import { lifecycleMutants } from "./lifecycle.ts";
 import { membershipMutants } from "./membership.ts";
 import type { Mutant } from "./mutant.ts";
-import { operationMutants } from "./operations.ts";
 import { outageMutants } from "./outages.ts";
 import { readMutants } from "./reads.ts";
 import { rejoinMutants } from "./replaced-servers.ts";
@@ -44,7 +43,6 @@ export const MUTANTS: readonly Mutant[] = [
   ...stampMutants,
   ...segmentMutants,
   ...damagedValueMutants,
-  ...operationMutants,
   ...routingMutants,
   ...tenantMutants,
 ];

@@ -1,7 +1,6 @@
 /** Settings that provoke certain situations more often than random ones; see Mutant.focus. */
 import type { TargetedFault } from "../../../src/sim/faults/fault-kinds.ts";
 import {
-  NEVER_US,
   type DiskSettings,
   type NetworkSettings,
   type SimulationSettings,
@@ -16,7 +15,7 @@ export function networkOf(latencyMinUs: number, latencyMaxUs: number): NetworkSe
 }
 
 /** Returns a disk without faults. */
-export function diskOf(latencyMinUs: number, latencyMaxUs: number): DiskSettings {
+function diskOf(latencyMinUs: number, latencyMaxUs: number): DiskSettings {
   return { latencyMinUs, latencyMaxUs, fsyncError: 0, slow: 0, slowMaxUs: 50_000 };
 }
 
@@ -59,25 +58,6 @@ export const LONG_DELAYS: Partial<SimulationSettings> = {
   network: { ...networkOf(1000, 30_000), delay: 0.4, delayMaxUs: 900_000, duplication: 0.3 },
 };
 
-/** Followers that get a snapshot as soon as they lack an entry: at cluster version 1, a leader sends none from its disk. */
-export const INSTALLS: Partial<SimulationSettings> = {
-  ...PLAIN,
-  clients: 6,
-  keys: 2,
-  thinkTimeUs: 20_000,
-  retryWindow: 2,
-  upgradeAtUs: NEVER_US,
-  history: { revisions: 1, bytes: 1000 },
-  snapshot: { everyEntries: 2, keepEntries: 0, maxChunkBytes: 4000 },
-};
-
-/** Elections interrupted by crashes. */
-export const CRASHES: Partial<SimulationSettings> = {
-  servers: 3,
-  faultEveryUs: OFTEN_US,
-  faults: ["crashPoint", "kill", "powerLoss"],
-};
-
 /** Leaders that lose contact under load, so that logs diverge. */
 export const PARTITIONS: Partial<SimulationSettings> = {
   servers: 3,
@@ -85,67 +65,6 @@ export const PARTITIONS: Partial<SimulationSettings> = {
   thinkTimeUs: 1000,
   faultEveryUs: OFTEN_US,
   faults: ["crashPoint", "partition", "oneWayPartition", "pause"],
-};
-
-/** Partitions that hold messages back. Nothing else delays messages for longer than an election. */
-export const LATE_MESSAGES: Partial<SimulationSettings> = {
-  ...PARTITIONS,
-  faults: ["partition", "oneWayPartition"],
-  network: {
-    latencyMinUs: 1000,
-    latencyMaxUs: 30_000,
-    loss: 0,
-    duplication: 0,
-    delay: 0,
-    delayMaxUs: 50_000,
-    holdBack: 0.5,
-    lateCalls: 0,
-  },
-};
-
-/** PARTITIONS with slow disks. */
-export const SLOW_DISKS: Partial<SimulationSettings> = {
-  ...PARTITIONS,
-  servers: 5,
-  disk: { latencyMinUs: 50, latencyMaxUs: 20_000, fsyncError: 0, slow: 0.1, slowMaxUs: 500_000 },
-};
-
-/** PARTITIONS with a slow network. */
-export const SLOW_NETWORK: Partial<SimulationSettings> = {
-  ...PARTITIONS,
-  servers: 5,
-  network: {
-    latencyMinUs: 1000,
-    latencyMaxUs: 30_000,
-    loss: 0.05,
-    duplication: 0,
-    delay: 0.3,
-    delayMaxUs: 400_000,
-    holdBack: 0,
-    lateCalls: 0,
-  },
-};
-
-/** Power losses during many writes. */
-export const POWER_LOSSES: Partial<SimulationSettings> = {
-  servers: 3,
-  clients: 6,
-  thinkTimeUs: 1000,
-  faultEveryUs: OFTEN_US,
-  faults: ["crashPoint", "powerLoss", "totalPowerLoss"],
-  maxBatchEntries: 100,
-  maxSegmentBytes: 100_000,
-  disk: diskOf(50, 20_000),
-};
-
-/** Servers that fall far behind, on a network with a high latency. */
-export const DISTANCE: Partial<SimulationSettings> = {
-  servers: 3,
-  clients: 6,
-  thinkTimeUs: 1000,
-  faultEveryUs: OFTEN_US,
-  faults: ["kill"],
-  network: networkOf(20_000, 30_000),
 };
 
 /** Damaged files of servers whose terms and votes change. */
@@ -184,15 +103,6 @@ export const LEFT_BEHIND: Partial<SimulationSettings> = {
   snapshot: { everyEntries: 5, keepEntries: 0, maxChunkBytes: 300 },
 };
 
-/** A follower that needs a snapshot of many chunks, while logs are compacted after every few entries. */
-export const SNAPSHOTS_UNDER_LOAD: Partial<SimulationSettings> = {
-  servers: 5,
-  clients: 6,
-  faultPhaseUs: 500_000,
-  faults: [],
-  snapshot: { everyEntries: 5, keepEntries: 0, maxChunkBytes: 300 },
-};
-
 /** Disks that fill up while votes and entries are written. */
 export const FULL_DISKS: Partial<SimulationSettings> = {
   servers: 3,
@@ -203,23 +113,6 @@ export const FULL_DISKS: Partial<SimulationSettings> = {
   snapshot: { everyEntries: 30, keepEntries: 3, maxChunkBytes: 4000 },
 };
 
-/** Disks that fill up between two steps of a write, during frequent snapshots. */
-export const FULL_AT_CRASH_POINTS: Partial<SimulationSettings> = {
-  ...FULL_DISKS,
-  faults: ["crashPoint", "diskFull"],
-  snapshot: { everyEntries: 5, keepEntries: 0, maxChunkBytes: 4000 },
-};
-
-/** Disks that lose the end of the log. */
-export const LOST_LOG_ENDS: Partial<SimulationSettings> = {
-  servers: 3,
-  clients: 3,
-  thinkTimeUs: 20_000,
-  faultEveryUs: OFTEN_US,
-  faults: ["logEndLost"],
-  snapshot: { everyEntries: 30, keepEntries: 3, maxChunkBytes: 4000 },
-};
-
 /** Servers that are replaced while leaders change. */
 export const LOST_DISKS: Partial<SimulationSettings> = {
   servers: 3,
@@ -227,19 +120,6 @@ export const LOST_DISKS: Partial<SimulationSettings> = {
   thinkTimeUs: 20_000,
   faultEveryUs: OFTEN_US,
   faults: ["diskLost", "partition", "kill", "crashPoint"],
-};
-
-/** POWER_LOSSES with small log files. */
-export const ROLLING_POWER_LOSSES: Partial<SimulationSettings> = { ...POWER_LOSSES, maxSegmentBytes: 300 };
-
-/** Lost messages, then a healed network with hardly any load. */
-export const LOSSES: Partial<SimulationSettings> = {
-  servers: 5,
-  clients: 1,
-  thinkTimeUs: 100_000,
-  faultPhaseUs: 2_000_000,
-  faults: [],
-  network: { ...networkOf(1000, 30_000), loss: 0.3 },
 };
 
 /** Membership changes while leaders change. */
@@ -268,29 +148,6 @@ export const TRANSFERS: Partial<SimulationSettings> = {
   faults: ["transfer", "kill", "partition"],
 };
 
-/** Servers that remember next to nothing, and frontends that come and go. */
-export const FORGETFUL: Partial<SimulationSettings> = {
-  servers: 3,
-  clients: 6,
-  thinkTimeUs: 1000,
-  faultEveryUs: OFTEN_US,
-  faults: ["kill", "partition", "pause", "transfer"],
-  frontends: 3,
-  frontendRestart: 0.05,
-  retryWindow: 8,
-};
-
-/** Batches of a few keys, with many retries. */
-export const BATCHES: Partial<SimulationSettings> = {
-  servers: 3,
-  clients: 6,
-  keys: 3,
-  thinkTimeUs: 1000,
-  batchShare: 0.4,
-  faultEveryUs: OFTEN_US,
-  faults: ["kill", "partition", "pause"],
-};
-
 /** Watches at servers that come and go, while clients write and compact. */
 export const WATCHES: Partial<SimulationSettings> = {
   servers: 3,
@@ -311,37 +168,6 @@ export const LEASES: Partial<SimulationSettings> = {
   faults: ["kill", "partition", "pause", "transfer"],
   leaseholders: 6,
   leaseSpeed: 1,
-};
-
-/** Many writes at each member, and messages that are lost while the leader stays. */
-export const FORWARDS: Partial<SimulationSettings> = {
-  servers: 3,
-  clients: 12,
-  keys: 20,
-  thinkTimeUs: 50_000,
-  faultPhaseUs: 6_000_000,
-  faults: [],
-  disk: diskOf(50, 1000),
-  network: { ...networkOf(100, 2000), loss: 0.03 },
-};
-
-/** One frontend whose calls overtake each other, and arrive once more after their answer. */
-export const LATE_CALLS: Partial<SimulationSettings> = {
-  ...FORWARDS,
-  thinkTimeUs: 5000,
-  faultPhaseUs: 3_000_000,
-  frontends: 1,
-  frontendRestart: 0,
-  network: {
-    latencyMinUs: 100,
-    latencyMaxUs: 30_000,
-    loss: 0.05,
-    duplication: 0,
-    delay: 0.1,
-    delayMaxUs: 400_000,
-    holdBack: 0,
-    lateCalls: 1,
-  },
 };
 
 /** Servers that take no checkpoint and drop no log unless they must. */

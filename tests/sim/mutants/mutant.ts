@@ -1,7 +1,8 @@
 /**
- * A planted bug, or mutant: a text in the source that is replaced when the module is loaded (mutant-loader.ts). The tests
- * hunt each one in a process of its own, to show that the simulator would find such a bug.
+ * A planted bug, or mutant: a text in the source that is replaced when the module is loaded (mutant-loader.ts). The campaign
+ * hunts each one in a process of its own, to show that the simulator would find such a bug.
  */
+import type { Property } from "../../../src/sim/checks/violation.ts";
 import { engineSettingsOf, lifecycleSettingsOf, type SimulationSettings } from "../../../src/sim/settings.ts";
 
 export interface Patch {
@@ -19,17 +20,26 @@ export interface Mutant extends Patch {
   readonly seed?: number;
   /** The rule that it breaks; src/RULES.md lists the rules. */
   readonly rule: string;
+  /** The check that must find it. Other violations do not count. */
+  readonly violates: Property;
   /** What the mutant does, in one sentence. */
   readonly what: string;
   /** More changes, if a second safeguard hides the first one. */
   readonly also?: readonly Patch[];
-  /** If the mutant tests one check: a text in its message. Other violations do not count. */
+  /** A text that the message of the violation must have. */
   readonly caughtBy?: string;
   /**
    * Settings under which the mutant is found soon. They replace those that the seed draws. With `faults`, a run has only the
    * targeted faults and tenants that the focus names.
    */
   readonly focus?: Partial<SimulationSettings>;
+}
+
+/** The errors of a patch that no longer fits the names and types around it, or that cannot be loaded. */
+const BROKEN_PATCH = /ReferenceError|SyntaxError|BuildMessage|TypeError|is not defined|is not a function/;
+
+export function showsBrokenPatch({ caughtBy }: Mutant, message: string): boolean {
+  return caughtBy === undefined && BROKEN_PATCH.test(message);
 }
 
 /** Returns the settings with which a seed hunts the mutant. */
