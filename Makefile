@@ -32,10 +32,16 @@ RELEASES := 08cada9 c2b57a4 aa9af30c afa4fc6c 95f98a20
 
 PLATFORMS := linux-x64 linux-arm64 linux-x64-musl linux-arm64-musl darwin-x64 darwin-arm64
 SYSTEM = $(shell uname -sm | tr 'A-Z ' 'a-z-' | sed 's/x86_64/x64/; s/aarch64/arm64/')
+CPU = $(lastword $(subst -, ,$(SYSTEM)))
 THIS_PLATFORM = $(SYSTEM)$(if $(findstring musl,$(shell ldd /bin/sh 2>/dev/null)),-musl)
 ARCHIVES := $(PLATFORMS:%=dist/release/raftkv-$(VERSION)-%.tar.gz)
 CHART := dist/release/raftkv-$(VERSION).tgz
 CLIENT := dist/release/raftkv-client-$(VERSION).tgz
+PACK = tar $(if $(findstring GNU,$(shell tar --version)),--owner=0 --group=0,--uid 0 --gid 0 --no-mac-metadata) -czf
+
+# The name of the image, with its registry if it has one. The image that stands in for etcd's has "-etcd" appended.
+IMAGE := raftkv
+DOCKER ?= $(if $(shell command -v docker),docker,podman)
 
 # The search for a built-in rule for each source takes most of a second, and the tests run make in each of their processes.
 MAKEFLAGS += --no-builtin-rules
@@ -54,6 +60,36 @@ release: $(ARCHIVES) $(CHART) $(CLIENT) ## Build archives for Linux and macOS, t
 	cd dist/release && shasum -a 256 $(notdir $^) >SHA256SUMS
 	$(BUN) tests/release/try-archives.ts $(ARCHIVES) >dist/release/TESTED.txt
 	@cat dist/release/TESTED.txt
+
+.PHONY: archive musl-archive image try-image save-image check-tag publish
+
+archive: dist/release/raftkv-$(VERSION)-$(THIS_PLATFORM).tested ## Build and test only the archive for this platform
+
+# In a clone, because the Bun and the modules of this checkout need glibc.
+musl-archive:
+	@mkdir -p dist/release
+	$(DOCKER) run --rm --init -v "$(CURDIR):/checkout" docker.io/library/node:20-alpine sh -ec '\
+		apk add git make tar; git config --global safe.directory "*"; git clone /checkout /build; \
+		make -C /build archive RAFTKV_COMPILER=$(COMPILER); cp /build/dist/release/* /checkout/dist/release/'
+
+image: dist/release/raftkv-$(VERSION)-linux-$(CPU).tar.gz ## Build the images raftkv and raftkv-etcd with Docker or Podman; IMAGE=REGISTRY/NAME renames them
+	@rm -rf dist/image && mkdir dist/image && tar -xzf $< -C dist/image --strip-components=1 && chmod -R a+rX dist/image
+	$(DOCKER) build -t $(IMAGE):$(VERSION) -f dist/image/Containerfile dist/image
+	$(DOCKER) build -t $(IMAGE)-etcd:$(VERSION) --target etcd -f dist/image/Containerfile dist/image
+	@rm -r dist/image
+
+try-image: image ## Build both images, and write and read a key in each
+	$(BUN) tests/release/try-images.ts $(DOCKER) $(IMAGE):$(VERSION) $(IMAGE)-etcd:$(VERSION)
+
+save-image: image
+	$(DOCKER) save $(IMAGE):$(VERSION) >dist/release/image-$(CPU).tar
+	$(DOCKER) save $(IMAGE)-etcd:$(VERSION) >dist/release/image-etcd-$(CPU).tar
+
+check-tag:
+	@[ "$$TAG" = "v$(VERSION)" ] || { echo "the tag must be v$(VERSION), as in package.json, not \"$$TAG\"" >&2; exit 1; }
+
+publish: $(CHART) $(CLIENT)
+	src/release/publish.sh dist/release $(VERSION) $(IMAGE) $(PLATFORMS)
 
 client: $(CLIENT) ## Build only the npm package raftkv-client, in dist/release
 
@@ -194,13 +230,20 @@ $(ARCHIVES): dist/release/raftkv-$(VERSION)-%.tar.gz: dist/raftkv $(MANUAL)
 	@tar -cf - $(MANUAL) | tar -xf - -C $(FOLDER)
 	@$(if $(filter linux-%64,$*),cp src/release/raftkv@.service src/release/raftkv-backup.service src/release/raftkv-follow.service src/release/Containerfile src/release/compose.yaml src/release/kubernetes.yaml $(FOLDER))
 	@$(if $(filter linux-%64,$*),cp -R src/release/chart $(FOLDER))
-	tar --owner=0 --group=0 -czf $@ -C $(@D) $(notdir $(FOLDER))
+	$(PACK) $@ -C $(@D) $(notdir $(FOLDER))
 	@rm -r $(FOLDER) $(FOLDER).json
 
-# The package of a chart is an archive of its folder, so a release needs no Helm.
-$(CHART): $(shell find src/release/chart)
+dist/release/%.tested: dist/release/%.tar.gz
+	$(BUN) tests/release/try-archives.ts $< >$@
+	@cat $@
+
+# The package of a chart is an archive of its folder, so a release needs no Helm. Its default image is IMAGE.
+$(CHART): REGISTRY = $(if $(findstring /,$(IMAGE)),$(firstword $(subst /, ,$(IMAGE))))
+$(CHART): FORCE
 	@mkdir -p $(@D) $(BUILD)-chart && cp -R src/release/chart $(BUILD)-chart/raftkv
-	tar --owner=0 --group=0 -czf $@ -C $(BUILD)-chart raftkv
+	@sed -e 's|^  registry: ""|  registry: "$(REGISTRY)"|' -e 's|^  repository: raftkv|  repository: $(IMAGE:$(REGISTRY)/%=%)|' \
+		src/release/chart/values.yaml >$(BUILD)-chart/raftkv/values.yaml
+	$(PACK) $@ -C $(BUILD)-chart raftkv
 	@rm -r $(BUILD)-chart
 
 $(CLIENT): $(wildcard src/release/generated/index.* src/release/client-*) package.json LICENSE | $(BUN_STAMP)

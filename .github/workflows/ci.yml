@@ -4,13 +4,21 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 
 permissions:
   contents: read
 
 jobs:
   test:
-    runs-on: ubuntu-latest
+    runs-on: ubuntu-24.04
+    container:
+      # Debian 12, whose packages the tests name. The Makefile installs its own version of Bun, with npm.
+      image: node:20-bookworm
+      # The tests mount disks, create networks, listen on ::1, and wait until orphaned processes are reaped.
+      options: --privileged --init --sysctl net.ipv6.conf.all.disable_ipv6=0
+      # Members keep their files on a real file system, and new loop devices appear.
+      volumes: ["/mnt/tmp:/tmp", "/dev:/dev"]
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
@@ -18,5 +26,10 @@ jobs:
           # The tests build earlier releases.
           fetch-depth: 0
           persist-credentials: false
-      # The Makefile installs its own version of Bun, with npm. The tests mount disks and create networks.
-      - run: sudo chown -R root . && sudo env "PATH=$PATH" CI=true .ci/run
+      # Debian 12's Go is too old to fetch the toolchain that go.mod names.
+      - uses: actions/setup-go@v5
+        with: { go-version-file: tests/go.mod, cache-dependency-path: "tests/**/go.sum" }
+      - uses: mamba-org/setup-micromamba@v2
+        with: { init-shell: none }
+      - run: apt-get update && apt-get install --yes --no-install-recommends python3-venv lsof
+      - run: chmod 1777 /tmp && chown -R root . && .ci/run
