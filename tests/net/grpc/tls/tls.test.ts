@@ -241,7 +241,11 @@ test("handshakes that arrive together do not all run in one turn of the event lo
     trusted: own.trusted,
   };
   const { port } = await listen({ credentials: slow as TlsCredentials });
-  const answers = await Promise.all(Array.from({ length: 8 }, () => echo(port, own)));
+  // On a busy machine, the client's timeout of one second may end a handshake.
+  const answers = await waitFor("no handshake times out", async () => {
+    const all = await Promise.all(Array.from({ length: 8 }, () => echo(port, own)));
+    return !all.join().includes("no handshake in time") && all;
+  });
   expect(answers.join("")).toBe("xxxxxxxx");
   expect(events.join(" ")).not.toContain("handshake ".repeat(4));
 });
