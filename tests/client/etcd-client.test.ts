@@ -34,13 +34,16 @@ async function startMember(clusterId: bigint, continues = 0n) {
 }
 
 /** Reads at a member of `clusterId`, which then fails. Resolves to the cluster that answers the next read. */
-async function failOver(clusterId: bigint, others: readonly { address: string }[]) {
+async function failOver(clusterId: bigint, others: readonly { address: string; isAvailable: boolean }[]) {
   const first = await startMember(clusterId);
   using client = new EtcdClient(
     [first, ...others].map(({ address }) => address),
     60_000,
   );
+  // If the first connection times out on a busy machine, no other member may answer the first read.
+  for (const other of others) other.isAvailable = false;
   await client.call("KV/Range", KEY);
+  for (const other of others) other.isAvailable = true;
   first.isAvailable = false;
   const { header } = await client.call("KV/Range", KEY);
   return BigInt.asUintN(64, BigInt(header.cluster_id));
