@@ -3,7 +3,7 @@
  *
  * With etcd's API a member is added first, and started later:
  *   1. MemberAdd records its peer URLs under an unused id, and adds it as a non-voter.
- *   2. The server joins (server/start/joining.ts), and publishes its name and client URLs (server/publishing.ts).
+ *   2. The server joins (server/lifecycle/steps/joining.ts), and publishes its name and client URLs (server/publishing.ts).
  *   3. The leader promotes it when it has caught up, unless it was added as a learner.
  * So a member that never starts does not endanger the majority (M5).
  */

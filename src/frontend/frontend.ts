@@ -35,7 +35,7 @@ import { etcdRoutes } from "./etcd-routes.ts";
 import { frontEndService, noServerManager, type ServerManager } from "../api/native/frontend-service.ts";
 import { Membership } from "../client/membership.ts";
 import { routedKeys, Router } from "./router.ts";
-import type { ForcedStart } from "../client/forcing.ts";
+import type { ForcedStart } from "../server/lifecycle/facts/force-mark.ts";
 import { comparisonHandler } from "../api/native/member-comparison.ts";
 import { systemClock } from "../net/system-clock.ts";
 import { journalService } from "../api/journal/journal-service.ts";

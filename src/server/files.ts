@@ -1,4 +1,4 @@
-/** The first stage of a start: creates or rebuilds the files of a member if necessary (start/start-plan.ts), and opens them. */
+/** The first stage of a start: creates or rebuilds the files of a member if necessary (lifecycle/model/decide.ts), and opens them. */
 import type { AuthState } from "../engine/kv/auth/auth-state.ts";
 import type { NodeParts } from "../engine/node/node-parts.ts";
 import { logFileBytes } from "../engine/node/upkeep/disk-policy.ts";
@@ -9,10 +9,10 @@ import { Reserve } from "../engine/storage/fs/reserve.ts";
 import { serverFiles, CLAIMED_MARK, END_MARK } from "../engine/storage/server-files.ts";
 import { openServerStorage } from "../engine/storage/server-storage.ts";
 import type { Recovered } from "../engine/storage/storage.ts";
-import { createServer } from "./start/creation.ts";
-import { ForceMark } from "../client/forcing.ts";
-import { createOrForce, heedRefusal } from "./start/forcing.ts";
-import { usersAtStart } from "./start/saved-users.ts";
+import { createServer } from "./lifecycle/steps/creation.ts";
+import { ForceMark } from "./lifecycle/facts/force-mark.ts";
+import { createOrForce, heedRefusal } from "./lifecycle/steps/forcing.ts";
+import { usersAtStart } from "./lifecycle/steps/saved-users.ts";
 import type { ServerProcess } from "./options.ts";
 import { freeDiskBytes } from "./disk-sizes.ts";
 import { pinnedFileSystem, type PinnedFileSystem } from "../engine/storage/fs/pinned-file-system.ts";
@@ -20,14 +20,14 @@ import { RaftKvError } from "../base/errors.ts";
 import { countRebuilds } from "../engine/storage/rebuild/damaged-files.ts";
 import { unmarkDamaged } from "../engine/storage/rebuild/damage.ts";
 import { removeFile } from "../engine/storage/fs/removal.ts";
-import { rebuild, replaceRetired } from "./start/rebuilding.ts";
-import { chooseStart, gatherFacts } from "./start/start-plan.ts";
-import { secondClusterError } from "./start/claims.ts";
+import { rebuild, replaceRetired } from "./lifecycle/steps/rebuilding.ts";
+import { chooseStart, gatherFacts } from "./lifecycle/model/decide.ts";
+import { secondClusterError } from "./lifecycle/facts/callers.ts";
 import { OtherHistoryError } from "../engine/storage/recovery/corrupt-mark.ts";
 import type { Identity } from "../engine/storage/identity.ts";
 import type { FileSystem } from "../engine/storage/fs/file-system.ts";
 import { LingeringFiles } from "../engine/storage/copies/lingering-files.ts";
-import { startFromCopy } from "./start/copies/copied-member.ts";
+import { startFromCopy } from "./lifecycle/steps/copied-member.ts";
 
 export interface MemberFiles extends Pick<NodeParts, "storage" | "recovered" | "diskSpace" | "reserve"> {
   readonly fs: PinnedFileSystem;

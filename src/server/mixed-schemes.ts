@@ -10,7 +10,7 @@ import type { MemberId } from "../engine/raft/entry.ts";
 import { offerConnection, takeOffers } from "../net/grpc/server/offered-connection.ts";
 import type { ByteStream } from "../net/grpc/tcp-socket.ts";
 import { MAX_OFFERS, type PeerUrls } from "../net/peer-urls.ts";
-import { reportMove } from "./start/moved-member.ts";
+import { reportMove } from "./membership/moved-member.ts";
 import { untilPollMs, type Clock } from "../engine/node/clock.ts";
 
 const REFILL_MS = 100;

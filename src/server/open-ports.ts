@@ -2,7 +2,7 @@
  * The open ports of a member's process. A port that has opened stays open until the member ends (P22). Each stage of a start only
  * replaces the server behind it, also for the connections that exist.
  *
- *   waiting     the member has no usable files yet (start/new-server.ts). Probes and other members get answers.
+ *   waiting     the member has no usable files yet (lifecycle/steps/new-server.ts). Probes and other members get answers.
  *   starting    it has its services (ports.ts), and looks for its leader.
  *   ready       the first stage of a member that starts from intact files.
  *

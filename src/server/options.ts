@@ -21,7 +21,7 @@ import type { Description } from "../api/members.ts";
 import { DEFAULT_REQUEST_LIMITS, type RequestLimits } from "../net/requests/request-limits.ts";
 import { DEFAULT_BCRYPT_COST } from "../auth/passwords.ts";
 import type { TokenOptions } from "../auth/tokens.ts";
-import type { ForcedStart } from "../client/forcing.ts";
+import type { ForcedStart } from "./lifecycle/facts/force-mark.ts";
 import { OS_SYSTEM, type System } from "./system.ts";
 import type { OpenPorts } from "./open-ports.ts";
 import type { PortPolicy } from "./port-guard.ts";
@@ -32,7 +32,7 @@ import type { EtcdDirectory } from "../etcd-files/data-directory.ts";
 import type { Audit } from "../api/journal/audit.ts";
 import type { Journal } from "../api/journal/journal.ts";
 import type { ClientGate } from "./client-gate.ts";
-import type { AutoJoin } from "./membership/platform.ts";
+import type { AutoJoin } from "./lifecycle/model/platform.ts";
 import type { Incidents } from "./recording/incidents.ts";
 
 export interface Conversion extends ConvertedMembers {
@@ -95,16 +95,16 @@ interface RequiredOptions {
 }
 
 interface FurtherOptions extends PortPolicy {
-  /** Whether the server runs with --auto-rejoin, and so gives way to a cluster that lists its address (start/claims.ts). */
+  /** Whether the server runs with --auto-rejoin, and so gives way to a cluster that lists its address (lifecycle/facts/callers.ts). */
   readonly autoRejoins: boolean;
-  /** Set with --auto-join (membership/auto-join.ts). */
+  /** Set with --auto-join (lifecycle/member-loop.ts). */
   readonly autoJoin: AutoJoin | null;
   /** Whether the server runs with --restore, even if `creation` does not use it. */
   readonly asksForRestore: boolean;
   /** Decides only which flags its messages advise. */
   readonly hasEtcdFlags: boolean;
   readonly system: System;
-  /** Makes this server a cluster of one first (client/forcing.ts); null: it stays in its cluster. */
+  /** Makes this server a cluster of one first (server/lifecycle/facts/force-mark.ts); null: it stays in its cluster. */
   readonly forced: ForcedStart | null;
   /** Ports besides `listening`. */
   readonly clientPorts: readonly ClientPort[];

@@ -15,7 +15,7 @@ const CHECK_MS = 1000;
 interface Hint {
   /**
    * Empty if the state file names other members. That of a member which began alone does not, and neither do its flags. After damage it
-   * would take itself for a single member, and ask no other one for a rebuild (start/rebuilding.ts).
+   * would take itself for a single member, and ask no other one for a rebuild (lifecycle/steps/rebuilding.ts).
    */
   readonly peers: readonly string[];
   /** The last IP address of each member's host name, for a start while DNS is down (N1). */

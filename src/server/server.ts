@@ -1,7 +1,7 @@
 /**
  * Starts one member in four stages. Each returns what the later ones use:
  *
- *   1. Open the files (files.ts), and rebuild them if they are damaged (start/rebuilding.ts).
+ *   1. Open the files (files.ts), and rebuild them if they are damaged (lifecycle/steps/rebuilding.ts).
  *   2. Create the engine (engine.ts, engine-parts.ts).
  *   3. Build the services (services.ts).
  *   4. Replay the log, and serve on the ports (ports.ts). A member that had to wait for its files has opened them before (open-ports.ts).
@@ -39,13 +39,13 @@ import { OpenPorts, startWithPorts } from "./open-ports.ts";
 import { Ports } from "./ports.ts";
 import { buildServices } from "./services.ts";
 import { followPeerUrls } from "./mixed-schemes.ts";
-import { untilClusterReplaced } from "./start/forcing.ts";
-import { startOverIfOutgrown } from "./start/starting-over.ts";
+import { untilClusterReplaced } from "./lifecycle/steps/forcing.ts";
+import { startOverIfOutgrown } from "./lifecycle/steps/starting-over.ts";
 import type { ServerOptions, ServerProcess } from "./options.ts";
 import { caughtUp, logFirstPeers, publish, removal } from "./publishing.ts";
 import { PlaceholderDb } from "./placeholder-db.ts";
 import { SetAsideKeeper } from "./set-aside-keeper.ts";
-import { watchOwnAddress } from "./start/own-address.ts";
+import { watchOwnAddress } from "./membership/own-address.ts";
 import { faultOf } from "../engine/storage/read-outcome.ts";
 import { ReplacedDirectoryError } from "../engine/storage/fs/pinned-file-system.ts";
 import { keepPeerHint, recallAddresses } from "./peer-hint.ts";
@@ -61,8 +61,8 @@ import { ClientGate } from "./client-gate.ts";
 import { yieldToRival } from "./membership/recovery/rival-forces.ts";
 import { closeUntilStandby } from "./membership/awaited-standby.ts";
 import { addRoot, closeUntilRoot, closeWithoutAuth } from "./membership/root-user.ts";
-import { ServingMember } from "./membership/serving-member.ts";
-import { rejectWithNextStep } from "./start/next-step.ts";
+import { ServingMember } from "./membership/resizer.ts";
+import { rejectWithNextStep } from "./lifecycle/next-step.ts";
 
 export interface RunningServer {
   /** Resolves after `stop`, and after a removal with `stopsWhenRemoved`. Rejects after a fatal error, such as a failed fsync. */

@@ -13,7 +13,7 @@ import { discardSetAside, listSetAside, hasOnlyCollected } from "../engine/stora
 import { serverFiles, type ServerFiles } from "../engine/storage/server-files.ts";
 import type { Engine } from "./engine.ts";
 import type { MemberFiles } from "./files.ts";
-import { discardRemoved, listRemoved } from "./membership/own-files.ts";
+import { discardRemoved, listRemoved } from "./lifecycle/facts/own-files.ts";
 import type { ServerProcess } from "./options.ts";
 import { copyOf } from "../engine/kv/store/value-copy.ts";
 

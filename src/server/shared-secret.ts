@@ -8,7 +8,7 @@ import { isLocalAddress } from "../base/config/peers.ts";
 import { createLogger } from "../base/observability/logger.ts";
 import { checkPeer, HOW_TO_SHARE } from "../api/peer/peer-check.ts";
 import { makeDirectoryDurably } from "../engine/storage/fs/durable-files.ts";
-import type { NewServer } from "./start/new-server.ts";
+import type { NewServer } from "./lifecycle/steps/new-server.ts";
 
 /** A joining server tries again many times per second. */
 let hasWarned = false;

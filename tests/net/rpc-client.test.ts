@@ -3,7 +3,7 @@ import { createConnection, createServer, type Server, type Socket } from "node:n
 import { RpcClient } from "../../src/net/rpc-client.ts";
 import { freePorts } from "../harness/free-ports.ts";
 import { waitFor } from "../harness/waiting.ts";
-import { FakeMember } from "../server/start/fake-member.ts";
+import { FakeMember } from "../server/lifecycle/steps/fake-member.ts";
 import { longTest } from "../long-test.ts";
 
 const closers: (() => unknown)[] = [];

@@ -40,7 +40,7 @@ export async function checkPeers(
   );
 }
 
-/** Tells the process at a member's address that the cluster lists it (server/start/claims.ts). Resolves to whether one has responded. */
+/** Tells the process at a member's address that the cluster lists it (server/lifecycle/facts/callers.ts). Resolves to whether one has responded. */
 export async function sendClaim(
   { authenticator, addresses }: { readonly authenticator: Authenticator; readonly addresses: Addresses },
   clusterId: string,

@@ -4,7 +4,7 @@ import { configureLogging } from "../../base/observability/logger.ts";
 import { hasEtcdFiles } from "../../etcd-files/member-directory.ts";
 import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
 import { PLAIN_DIALER } from "../../net/dialer.ts";
-import { checkConversion, type ConversionPlan, type Findings } from "../../server/start/conversion-check.ts";
+import { checkConversion, type ConversionPlan, type Findings } from "../../server/lifecycle/steps/conversion-check.ts";
 import { flag, type Parameter } from "../shared/command.ts";
 import { UsageError, type Done } from "../shared/result.ts";
 import { bumpOf } from "../shared/revision-bump.ts";
@@ -23,7 +23,7 @@ import {
   tolerating,
   warnOfIgnored,
 } from "../legacy/tolerance.ts";
-import { serverIn } from "../../server/start/locating.ts";
+import { serverIn } from "../../server/lifecycle/steps/locating.ts";
 import type { Flags, Settings } from "./flag-table.ts";
 
 export const CHECK_FLAG: Parameter<boolean> = flag(

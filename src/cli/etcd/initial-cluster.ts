@@ -8,7 +8,7 @@ import { logFilesIn } from "../../etcd-files/wal.ts";
 import { OsFileSystem } from "../../engine/storage/fs/os-file-system.ts";
 import type { Dialer } from "../../net/dialer.ts";
 import { OS_NAMES } from "../../net/dialing/os-network.ts";
-import type { AutoRejoin } from "../../server/start/auto-rejoin.ts";
+import type { AutoRejoin } from "../../server/lifecycle/steps/auto-rejoin.ts";
 import { restoredArchiveOf } from "../shared/archive/restore-options.ts";
 import { UsageError } from "../shared/result.ts";
 import { bumpOf } from "../shared/revision-bump.ts";
@@ -18,7 +18,7 @@ import {
   findLostMember,
   serverIn,
   type LocatedMember,
-} from "../../server/start/locating.ts";
+} from "../../server/lifecycle/steps/locating.ts";
 import type { Origin } from "../../server/options.ts";
 import { OS_SYSTEM } from "../../server/system.ts";
 import { checkFounders, foundersIn } from "./peers/peer-lists.ts";

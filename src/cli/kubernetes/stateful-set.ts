@@ -1,6 +1,6 @@
 /** The platform of --stateful-set: the StatefulSet has the wanted size and the order, and the ConfigMap NAME-cluster is the record. */
 import { RaftKvError } from "../../base/errors.ts";
-import type { ClusterRecord, Platform } from "../../server/membership/platform.ts";
+import type { ClusterRecord, Platform } from "../../server/lifecycle/model/platform.ts";
 import { KubernetesApi, podAccess, type ApiAccess, type ApiObject } from "./api.ts";
 
 /** Throws RaftKvError outside a pod. */

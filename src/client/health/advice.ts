@@ -5,7 +5,7 @@
 import { INCARNATIONS_VERSION, reportedVersion } from "../../engine/kv/cluster-version.ts";
 import { majority } from "../../engine/raft/quorum.ts";
 import type { MemberStatus, ServerStatus } from "../../net/wire/wire.ts";
-import { bestSurvivor } from "../survivor.ts";
+import { bestSurvivor } from "../../engine/storage/recovery/survivor-ranking.ts";
 import { quotedCommand, raftkv, type CallFlags } from "./command-text.ts";
 import { causeSentence, failureText, isHiddenByNetwork } from "./connections.ts";
 import { byId, nameSuffix, type Naming } from "./naming.ts";

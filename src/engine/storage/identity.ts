@@ -16,7 +16,7 @@ export interface Identity {
   readonly membersFrom?: LogIndex;
   /** The clusters that this server has survived (forced-cluster.ts), the oldest first; absent if there are none. */
   readonly formerClusters?: readonly string[];
-  /** The server has bootstrapped an empty cluster of one with --auto-rejoin, maybe for lack of its files (server/start/claims.ts). */
+  /** The server has bootstrapped an empty cluster of one with --auto-rejoin, maybe for lack of its files (server/lifecycle/facts/callers.ts). */
   readonly yieldsToClaims?: true;
   /** See member-ids.ts. Absent: the members have small ids. */
   readonly longIds?: LongIds;

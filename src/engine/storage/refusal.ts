@@ -39,14 +39,14 @@ export function unusable(path: string, what: string): RaftKvError {
   return new FileError("failedPrecondition", path, `${path}: ${what}`);
 }
 
-/** A member of an existing cluster has no files. server/start/next-step.ts adds what to do. */
+/** A member of an existing cluster has no files. server/lifecycle/next-step.ts adds what to do. */
 export class NoFilesError extends RaftKvError {
   constructor(message: string) {
     super("failedPrecondition", message);
   }
 }
 
-/** Another member has forced a new cluster without this one. server/start/next-step.ts adds what to do. */
+/** Another member has forced a new cluster without this one. server/lifecycle/next-step.ts adds what to do. */
 export class LeftBehindError extends RaftKvError {
   constructor(message: string) {
     super("failedPrecondition", message);

@@ -82,7 +82,7 @@ export const DAMAGE_MARK = "damage-found";
 /** An empty file. The cluster has a later incarnation of the member, so the next start rejoins (P18). */
 export const RETIRED_MARK = "retired";
 
-/** An empty file. Another cluster lists a member at this one's address (server/start/claims.ts). */
+/** An empty file. Another cluster lists a member at this one's address (server/lifecycle/facts/callers.ts). */
 export const CLAIMED_MARK = "claimed";
 
 /** See log/end-mark.ts. */

@@ -1,7 +1,7 @@
 /**
  * --force-new-cluster in a state directory that a frontend supervises:
  *
- *   1. Stop the servers. Make the one with the most complete log a cluster of one (client/forcing.ts).
+ *   1. Stop the servers. Make the one with the most complete log a cluster of one (server/lifecycle/facts/force-mark.ts).
  *   2. Set the files of all others aside, so that their ids can be used for new members.
  *   3. Record the new cluster.
  *
@@ -17,7 +17,7 @@ import { serverFiles } from "../../engine/storage/server-files.ts";
 import { decodeStateFile } from "../../engine/storage/state-file.ts";
 import { findSurvivor, serversIn } from "../../engine/storage/recovery/stopped-server.ts";
 import { usersPath } from "../../engine/storage/users-file.ts";
-import { ForceMark, forceNewCluster, type ForcedStart } from "../../client/forcing.ts";
+import { ForceMark, forceNewCluster, type ForcedStart } from "../../server/lifecycle/facts/force-mark.ts";
 import { readClusterRecord } from "./cluster-record.ts";
 import type { LocalServers } from "./local-servers.ts";
 import { serversWithFiles, setServerAside } from "./stopped-servers.ts";

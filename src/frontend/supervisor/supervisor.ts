@@ -13,7 +13,7 @@ import { formatPeers } from "../../base/config/peers.ts";
 import { MAX_MEMBERS, memberOf } from "../../engine/raft/configuration.ts";
 import type { Member, MemberId } from "../../engine/raft/entry.ts";
 import { readClusterRecord } from "./cluster-record.ts";
-import type { ForcedStart } from "../../client/forcing.ts";
+import type { ForcedStart } from "../../server/lifecycle/facts/force-mark.ts";
 import { settleForcing } from "./forced-cluster.ts";
 import { replaceCluster } from "./fresh-cluster.ts";
 import { FrontendLock } from "./frontend-lock.ts";
@@ -191,7 +191,7 @@ export class Supervisor {
   /**
    * Starts a stopped server without the files that it left, which are set aside. Resolves when it serves, to the
    * directory with its old files; null if it had none. It then gets its data from the others, and votes once it has
-   * caught up (src/server/start/rejoin.ts). Rejects with RaftKvError, "failedPrecondition" if the server runs or another one
+   * caught up (src/server/lifecycle/steps/rejoin.ts). Rejects with RaftKvError, "failedPrecondition" if the server runs or another one
    * does not.
    */
   async replaceServer(id: MemberId, deadline: Deadline): Promise<string | null> {

@@ -1,5 +1,5 @@
 /**
- * How a member rejoins below cluster version 4, which has no incarnations (start/rejoin.ts).
+ * How a member rejoins below cluster version 4, which has no incarnations (lifecycle/steps/rejoin.ts).
  *
  * All other voters must be voting, with equal configurations. M is their highest term. The new files get currentTerm = M + 1 and
  * votedFor = the member itself, and abstain until the log has an entry of term M + 1 or later.

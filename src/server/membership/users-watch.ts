@@ -14,7 +14,7 @@ import type { Engine } from "../engine.ts";
 import type { ServerProcess } from "../options.ts";
 import { othersOf } from "../peer-watch.ts";
 import type { Services } from "../services.ts";
-import { decodeUsers } from "../start/first-users.ts";
+import { decodeUsers } from "../lifecycle/steps/first-users.ts";
 
 /** After a start, a member whose peers are silent holds the calls of clients for so long. */
 const ANSWER_MS = 2000;

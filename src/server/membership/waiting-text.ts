@@ -1,7 +1,7 @@
 /** Tells the operator why a member with --auto-join waits, and what ends that. */
 import { saveCommand } from "../../client/health/command-text.ts";
-import type { Obstacle } from "../start/start-plan.ts";
-import type { Observation } from "./survey.ts";
+import type { Obstacle } from "../lifecycle/model/decide.ts";
+import type { Observation } from "../lifecycle/facts/survey.ts";
 
 export function waitingText(obstacle: Obstacle, seen: Observation, directory: string): string {
   const { own, view, clusters, notEmpty, wanted, failure } = seen;

@@ -5,17 +5,17 @@ import { RaftKvError } from "../../base/errors.ts";
 import { NeedsRebuildError } from "../../engine/storage/rebuild/damage.ts";
 import { PeerUrls } from "../../net/peer-urls.ts";
 import type { ServerOptions } from "../../server/options.ts";
-import { startAutoJoin } from "../../server/membership/auto-join.ts";
-import type { AutoJoin } from "../../server/membership/platform.ts";
+import { startAutoJoin } from "../../server/lifecycle/member-loop.ts";
+import type { AutoJoin } from "../../server/lifecycle/model/platform.ts";
 import type { OpenPorts } from "../../server/open-ports.ts";
 import { startServer, type RunningServer } from "../../server/server.ts";
-import { startOrRejoin } from "../../server/start/auto-rejoin.ts";
+import { startOrRejoin } from "../../server/lifecycle/steps/auto-rejoin.ts";
 import {
   findAddedMember,
   findLostMember,
   serverIn,
   type LocatedMember,
-} from "../../server/start/locating.ts";
+} from "../../server/lifecycle/steps/locating.ts";
 import { isResizingRun, networkFaultsOf, type SimulationSettings } from "../settings.ts";
 import { nameOf } from "../world/rpc/address-plan.ts";
 import { SimProcess } from "../world/process.ts";

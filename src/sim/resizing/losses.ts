@@ -1,7 +1,7 @@
 /** The losses that need an operator, who runs the command that a pod has logged, and never takes an order back. */
 import { defined } from "../../base/assert.ts";
 import { nullIfExpected } from "../../base/errors.ts";
-import { keepSendingRestore } from "../../server/membership/recovery/restore-transfer.ts";
+import { keepSendingRestore } from "../../server/lifecycle/steps/restore-transfer.ts";
 import { check } from "../checks/violation.ts";
 import { SYNC_MS, takeBackup } from "../lifecycle/disasters.ts";
 import type { Machine } from "../lifecycle/machine.ts";

@@ -1,7 +1,7 @@
 /** The API server of a resizing run. It can be down, lose answers, and apply a swap after its caller has given up. */
 import { RaftKvError } from "../../base/errors.ts";
 import { pause, type Clock } from "../../engine/node/clock.ts";
-import type { ClusterRecord, Platform } from "../../server/membership/platform.ts";
+import type { ClusterRecord, Platform } from "../../server/lifecycle/model/platform.ts";
 import type { Environment } from "../environment.ts";
 
 const UPGRADE_COMMAND = "helm upgrade m chart --reuse-values";

@@ -1,6 +1,6 @@
 /** Runs the machines of a site as the pods of a StatefulSet, which keeps the volumes of pods that it no longer wants. */
 import { defined } from "../../base/assert.ts";
-import type { PeerList, PeerName } from "../../server/membership/platform.ts";
+import type { PeerList, PeerName } from "../../server/lifecycle/model/platform.ts";
 import { Violation } from "../checks/violation.ts";
 import type { Machine } from "../lifecycle/machine.ts";
 import type { Site } from "../lifecycle/site.ts";

@@ -4,7 +4,7 @@ import type { GenericResponse, ServerStatus } from "../../../src/net/wire/wire.t
 import { membershipHandlers } from "../../../src/api/native/membership-service.ts";
 import type { Probe } from "../../../src/net/probe.ts";
 import { fill, NodeCluster } from "../../engine/node/node-cluster.ts";
-import { addressesFrom } from "../../server/start/fake-member.ts";
+import { addressesFrom } from "../../server/lifecycle/steps/fake-member.ts";
 
 const CLUSTER_ID = "c";
 const BASE_PORT = 9001;

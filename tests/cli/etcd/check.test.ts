@@ -2,7 +2,7 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdtemp, readdir, rm, stat, truncate, utimes } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";
-import { checkConversion, type Findings } from "../../../src/server/start/conversion-check.ts";
+import { checkConversion, type Findings } from "../../../src/server/lifecycle/steps/conversion-check.ts";
 import { archiveOf } from "../../etcd-files/recorded.ts";
 import { raftkv } from "../raftkv-process.ts";
 import { longTest } from "../../long-test.ts";

@@ -5,7 +5,7 @@ import { orderOf } from "../../../src/cli/etcd/peers/joining-flags.ts";
 import type { Machine } from "../../../src/cli/etcd/peers/machine.ts";
 import { findPlace, type Place } from "../../../src/cli/etcd/peers/own-place.ts";
 import { systemWithSecret } from "../../../src/cli/etcd/secrets.ts";
-import { parseOrder } from "../../../src/client/health/order.ts";
+import { parseOrder } from "../../../src/server/lifecycle/model/order.ts";
 import { SystemNames } from "../../../src/net/dialing/system-names.ts";
 import { NameServer } from "../../harness/name-server.ts";
 

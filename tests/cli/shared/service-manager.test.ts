@@ -4,7 +4,7 @@ import { join } from "node:path";
 import { extendStartTimeout, notifyReady, senderTo } from "../../../src/cli/shared/service-manager.ts";
 import { createLogger } from "../../../src/base/observability/logger.ts";
 import { openEtcdDirectory } from "../../../src/etcd-files/data-directory.ts";
-import { loggedProgress } from "../../../src/server/start/import-progress.ts";
+import { loggedProgress } from "../../../src/server/lifecycle/steps/import-progress.ts";
 import { etcdDisk } from "../../etcd-files/recorded.ts";
 import { spawnRaftkv } from "../raftkv-process.ts";
 import { temporaryDirectory } from "../temporary-directory.ts";

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { rmSync } from "node:fs";
-import { ForceMark } from "../../../src/client/forcing.ts";
+import { ForceMark } from "../../../src/server/lifecycle/facts/force-mark.ts";
 import { initialConfiguration } from "../../../src/engine/raft/configuration.ts";
 import { forceServerStorage } from "../../../src/engine/storage/recovery/forced-cluster.ts";
 import { OsFileSystem } from "../../../src/engine/storage/fs/os-file-system.ts";

@@ -2,8 +2,8 @@ import { expect, test } from "bun:test";
 import { ServerClients } from "../../../src/client/server-clients.ts";
 import { RpcClient } from "../../../src/net/rpc-client.ts";
 import { peerFailures, PeerWatch } from "../../../src/server/peer-watch.ts";
-import { watchOwnAddress } from "../../../src/server/start/own-address.ts";
-import { ScriptedPeers } from "../../server/start/scripted-peers.ts";
+import { watchOwnAddress } from "../../../src/server/membership/own-address.ts";
+import { ScriptedPeers } from "../../server/lifecycle/steps/scripted-peers.ts";
 
 /** Member 0, whose members have names. The name of member 1 has these addresses. */
 function named(...ips: readonly string[]) {

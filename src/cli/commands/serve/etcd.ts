@@ -6,8 +6,8 @@ import { configureLogging, createLogger } from "../../../base/observability/logg
 import { DEFAULT_OPTIONS, type ServerOptions } from "../../../server/options.ts";
 import type { OpenPorts } from "../../../server/open-ports.ts";
 import { startServer, type RunningServer } from "../../../server/server.ts";
-import { startOrRejoin, type KnownMember } from "../../../server/start/auto-rejoin.ts";
-import { startAutoJoin } from "../../../server/membership/auto-join.ts";
+import { startOrRejoin, type KnownMember } from "../../../server/lifecycle/steps/auto-rejoin.ts";
+import { startAutoJoin } from "../../../server/lifecycle/member-loop.ts";
 import { needsConversion } from "../../../etcd-files/conversion-files.ts";
 import { ETCD_VERSION } from "../../../api/etcd/header.ts";
 import { pageResponse } from "../../../web/pages.ts";

@@ -28,7 +28,7 @@ import {
 } from "../../shared/options.ts";
 import { UsageError, type Output, type Service } from "../../shared/result.ts";
 import { BUMP_OPTIONS, bumpOf } from "../../shared/revision-bump.ts";
-import type { ForcedStart } from "../../../client/forcing.ts";
+import type { ForcedStart } from "../../../server/lifecycle/facts/force-mark.ts";
 import { directoryPath, filePath, retention, serverList, seconds } from "../../shared/values.ts";
 import { pageResponse } from "../../../web/pages.ts";
 import { VERSION } from "../version.ts";

@@ -13,7 +13,7 @@ import { oneOf, serverId } from "../../../base/config/value-reader.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
 import { Addresses } from "../../../client/addresses.ts";
 import { serverFiles } from "../../../engine/storage/server-files.ts";
-import { startOrRejoin } from "../../../server/start/auto-rejoin.ts";
+import { startOrRejoin } from "../../../server/lifecycle/steps/auto-rejoin.ts";
 import { etcdRequestBytesFor } from "../../../net/wire/arguments.ts";
 import {
   DEFAULT_OPTIONS,

@@ -6,7 +6,7 @@ import { isLoopback } from "../../../base/loopback.ts";
 import { createLogger } from "../../../base/observability/logger.ts";
 import { makeDirectoryDurably, replaceFile } from "../../../engine/storage/fs/durable-files.ts";
 import { OsFileSystem } from "../../../engine/storage/fs/os-file-system.ts";
-import type { AutoJoin } from "../../../server/membership/platform.ts";
+import type { AutoJoin } from "../../../server/lifecycle/model/platform.ts";
 import { UsageError } from "../../shared/result.ts";
 import type { Flags, Settings } from "../flag-table.ts";
 import type { NamedUrl } from "../flag-values.ts";

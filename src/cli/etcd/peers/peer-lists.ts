@@ -1,6 +1,6 @@
 /** The peers of --initial-cluster: a list, or a pattern. */
 import { formatAddress, formatUrl } from "../../../base/config/peers.ts";
-import type { PeerList, PeerName } from "../../../server/membership/platform.ts";
+import type { PeerList, PeerName } from "../../../server/lifecycle/model/platform.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import { UsageError } from "../../shared/result.ts";
 import { memberAt, type NamedUrl } from "../flag-values.ts";

@@ -1,4 +1,4 @@
-/** Gives a member whose state file is lost a new one, with the log that it has. server/start/copies/roll-call.ts says when that is safe (P21). */
+/** Gives a member whose state file is lost a new one, with the log that it has. server/lifecycle/model/roll-call.ts says when that is safe (P21). */
 import type { Term } from "../../raft/entry.ts";
 import { hardStateAfterLostVotes } from "../../raft/hard-state.ts";
 import { endsBefore } from "../../raft/snapshot-position.ts";

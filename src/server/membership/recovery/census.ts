@@ -7,8 +7,8 @@ import type { MemberId } from "../../../engine/raft/entry.ts";
 import type { SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
 import { readLogEnd } from "../../../engine/storage/rebuild/log-end.ts";
 import { askStatus } from "../../../net/probe.ts";
-import type { AutoJoin, PeerName, PlatformView } from "../platform.ts";
-import { firstPeers, type Observer } from "../survey.ts";
+import type { AutoJoin, PeerName, PlatformView } from "../../lifecycle/model/platform.ts";
+import { firstPeers, type Observer } from "../../lifecycle/facts/survey.ts";
 
 const ANSWER_TIMEOUT_MS = 2000;
 

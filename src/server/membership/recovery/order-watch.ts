@@ -1,13 +1,13 @@
 /** What a running member does about orders. With a leader, it makes them void. Without one, it advises an order, or stops for one. */
 import type { Node } from "../../../engine/node/node.ts";
 import type { ServerProcess } from "../../options.ts";
-import type { Place } from "../own-files.ts";
-import type { PlatformView } from "../platform.ts";
-import type { Observer } from "../survey.ts";
+import type { Place } from "../../lifecycle/facts/own-files.ts";
+import type { PlatformView } from "../../lifecycle/model/platform.ts";
+import type { Observer } from "../../lifecycle/facts/survey.ts";
 import { presenceOf, takeCensus } from "./census.ts";
-import { remedyText } from "./remedy-text.ts";
+import { remedyText } from "../../lifecycle/advice.ts";
 import { LEADERLESS_MS, noEffectText, readOrder, refuseOrder, type StandingOrder } from "./standing-order.ts";
-import { objectionToOrder } from "./verdict.ts";
+import { objectionToOrder } from "../../lifecycle/model/verdict.ts";
 
 const REPEAT_LOG_MS = 30_000;
 

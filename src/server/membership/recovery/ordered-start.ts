@@ -9,10 +9,10 @@
 import type { Handlers } from "../../../api/rpc-server.ts";
 import { expectedError, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
 import type { Logger } from "../../../base/observability/logger.ts";
-import { logForced } from "../../../client/forcing.ts";
+import { logForced } from "../../lifecycle/facts/force-mark.ts";
 import { ADVISED_BUMP } from "../../../client/health/advice.ts";
-import { decideForce, type ForceIntent } from "../../../client/health/force-guard.ts";
-import { NO_CLUSTER, parseOrder, type Order } from "../../../client/health/order.ts";
+import { decideForce, type ForceIntent } from "../../lifecycle/model/force-guard.ts";
+import { NO_CLUSTER, parseOrder, type Order } from "../../lifecycle/model/order.ts";
 import { MAX_MEMBERS } from "../../../engine/raft/configuration.ts";
 import { isMarkedDamaged, isMarkedRetired, unmarkDamaged } from "../../../engine/storage/rebuild/damage.ts";
 import { forceServerStorage, type FormerCluster } from "../../../engine/storage/recovery/forced-cluster.ts";
@@ -21,19 +21,19 @@ import { readStoppedServer } from "../../../engine/storage/recovery/stopped-serv
 import { serverFiles } from "../../../engine/storage/server-files.ts";
 import { closeSegments } from "../../../engine/storage/snapshot/checkpoint-loading.ts";
 import type { Origin } from "../../options.ts";
-import { checkDisk, type NewServer } from "../../start/new-server.ts";
-import { logRestored, openBackup } from "../../start/restoring.ts";
-import type { JoinStep } from "../../start/start-plan.ts";
-import { foundAlone } from "../founding.ts";
-import { markFiles, putAway, type Mark } from "../own-files.ts";
-import type { AutoJoin } from "../platform.ts";
-import type { Observation, Observer } from "../survey.ts";
+import { checkDisk, type NewServer } from "../../lifecycle/steps/new-server.ts";
+import { logRestored, openBackup } from "../../lifecycle/steps/restoring.ts";
+import type { JoinStep } from "../../lifecycle/model/decide.ts";
+import { foundAlone } from "../../lifecycle/steps/founding.ts";
+import { markFiles, putAway, type Mark } from "../../lifecycle/facts/own-files.ts";
+import type { AutoJoin } from "../../lifecycle/model/platform.ts";
+import type { Observation, Observer } from "../../lifecycle/facts/survey.ts";
 import { censusName, takeCensus, type Holder, type Presence } from "./census.ts";
-import { howToOrder, remedyText } from "./remedy-text.ts";
-import { RestoreReceiver } from "./restore-transfer.ts";
+import { howToOrder, remedyText } from "../../lifecycle/advice.ts";
+import { RestoreReceiver } from "../../lifecycle/steps/restore-transfer.ts";
 import { offerIntent } from "./rival-forces.ts";
 import { LEADERLESS_MS, noEffectText, readOrder, type StandingOrder } from "./standing-order.ts";
-import { objectionToOrder, silentOf, VOID } from "./verdict.ts";
+import { objectionToOrder, silentOf, VOID } from "../../lifecycle/model/verdict.ts";
 
 /** A member with files waits so long for the answers that its order needs. Then it runs, because they may need it for a majority. */
 const PATIENCE_MS = 10_000;

@@ -7,7 +7,7 @@
  */
 import { checkPeer } from "../../../api/peer/peer-check.ts";
 import { nullIfExpected, RaftKvError } from "../../../base/errors.ts";
-import { askIntent, FORCE_INTENT, type ForceIntent } from "../../../client/health/force-guard.ts";
+import { askIntent, FORCE_INTENT, type ForceIntent } from "../../lifecycle/model/force-guard.ts";
 import { nextPoll, pause } from "../../../engine/node/clock.ts";
 import type { Node } from "../../../engine/node/node.ts";
 import type { Identity } from "../../../engine/storage/identity.ts";
@@ -18,7 +18,7 @@ import { serverFiles } from "../../../engine/storage/server-files.ts";
 import { encodeTextRecord } from "../../../engine/storage/text-record.ts";
 import { askStatus } from "../../../net/probe.ts";
 import type { ServerProcess } from "../../options.ts";
-import { serveWaiting, type NewServer } from "../../start/new-server.ts";
+import { serveWaiting, type NewServer } from "../../lifecycle/steps/new-server.ts";
 
 /** Kubernetes caches a name for 30 s. */
 const STALE_NAME_MS = 35_000;

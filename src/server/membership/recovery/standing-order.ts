@@ -1,10 +1,10 @@
 /** Reads the order that a member has, and keeps one that has met a leader from ever acting (B9). */
-import { isRefused, NO_CLUSTER, ORDER_SYNTAX, parseOrder, type Order } from "../../../client/health/order.ts";
+import { isRefused, NO_CLUSTER, ORDER_SYNTAX, parseOrder, type Order } from "../../lifecycle/model/order.ts";
 import { replaceFile } from "../../../engine/storage/fs/durable-files.ts";
-import type { Place } from "../own-files.ts";
-import type { AutoJoin, PlatformView } from "../platform.ts";
-import type { Setting } from "./remedy-text.ts";
-import { VOID } from "./verdict.ts";
+import type { Place } from "../../lifecycle/facts/own-files.ts";
+import type { AutoJoin, PlatformView } from "../../lifecycle/model/platform.ts";
+import type { Setting } from "../../lifecycle/advice.ts";
+import { VOID } from "../../lifecycle/model/verdict.ts";
 
 /** Without a platform, it takes the place of `ClusterRecord.refused`. */
 const REFUSED_FILE = "raftkv-refused-order";

@@ -81,7 +81,7 @@ function simulatedSystem(
       totalBytes: LOG_FILES_PER_DISK * Math.max(MIN_LOG_FILE_BYTES, settings.maxSegmentBytes),
       freeBytes: Math.min(GIB, freeBytes()),
     }),
-    // Files of a few kB would never be worth giving up for a snapshot (server/start/outgrown-disk.ts).
+    // Files of a few kB would never be worth giving up for a snapshot (server/lifecycle/steps/outgrown-disk.ts).
     residentBytes: () => 0,
     directoryBytes: async () => GIB,
     cpuUs: () => 0,

@@ -3,13 +3,13 @@ import { readBackupFile } from "../../../../src/backup/backup-file.ts";
 import { clientFilesIn } from "../../../../src/base/config/tls.ts";
 import { OsFileSystem } from "../../../../src/engine/storage/fs/os-file-system.ts";
 import { serverTls } from "../../../../src/net/tls.ts";
-import { RestoreReceiver } from "../../../../src/server/membership/recovery/restore-transfer.ts";
-import { holdingPort } from "../../../../src/server/start/new-server.ts";
+import { RestoreReceiver } from "../../../../src/server/lifecycle/steps/restore-transfer.ts";
+import { holdingPort } from "../../../../src/server/lifecycle/steps/new-server.ts";
 import { Deployment } from "../../../harness/deployment.ts";
 import { EXECUTABLE } from "../../../harness/programs.ts";
 import { waitFor } from "../../../harness/waiting.ts";
 import { longTest } from "../../../long-test.ts";
-import { newServer } from "../../../server/start/fake-member.ts";
+import { newServer } from "../../../server/lifecycle/steps/fake-member.ts";
 
 function run(...args: string[]): string[] {
   return [EXECUTABLE, ...args, "--tls", "server"];

@@ -1,0 +1,161 @@
+/**
+ * What a member with --auto-join knows about its files, and where it keeps those that it has given up.
+ *
+ *   raftkv-standing.json          a `Mark`. It counts only for the files that it names
+ *   raftkv-removed-CLUSTER-N/     the files of a removed member. set-aside-keeper.ts deletes them while that cluster runs here (P15)
+ *   raftkv-replaced-CLUSTER-N/    any other files. They may have the last copy of writes, so only an operator deletes them
+ *
+ * Such a directory is laid out as a data directory. Its name ends with ".tmp" until it has all files, so that a start finishes the move.
+ */
+import type { MemberId } from "../../../engine/raft/entry.ts";
+import { makeDirectoryDurably, replaceFile, temporaryPath } from "../../../engine/storage/fs/durable-files.ts";
+import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
+import { moveFile, removeFile, renameOver } from "../../../engine/storage/fs/removal.ts";
+import { hasDamagedState } from "../../../engine/storage/rebuild/damage.ts";
+import { readRecoverableState } from "../../../engine/storage/rebuild/recoverable-state.ts";
+import { discardSetAside, listSetAside } from "../../../engine/storage/rebuild/set-aside.ts";
+import {
+  listServers,
+  OTHER_HISTORY_MARK,
+  serverFiles,
+  type ServerFiles,
+} from "../../../engine/storage/server-files.ts";
+import { takeLock } from "../../../engine/storage/server-storage.ts";
+import { readIdentities } from "../../../engine/storage/state-file.ts";
+import { serverIn } from "../steps/locating.ts";
+
+const MARK_FILE = "raftkv-standing.json";
+const MEMBER_FILE = /^(?:server_\d+(?:\.json|\.json\.tmp|\.forced)?|users_\d+\.jsonl)$/;
+const UNFINISHED = /^(raftkv-(?:removed|replaced)-.*)\.tmp$/;
+
+export type Standing =
+  /** The files begin a cluster that the record does not name yet. They never run. */
+  | "pending"
+  /** The member has not served clients yet. */
+  | "new"
+  | "member"
+  /** A leader has confirmed the member's removal. */
+  | "removed"
+  /** The files are a copy from the time when the member was the only voter. */
+  | "outdated"
+  /** Another cluster has replaced that of the files. */
+  | "replaced";
+
+export interface Mark {
+  /** "": the files are too damaged to tell. */
+  readonly clusterId: string;
+  readonly id: MemberId;
+  readonly standing: Standing;
+  /** The cluster that pending files replace in the record; null or absent: none. */
+  readonly replaces?: string | null;
+}
+
+export interface Place {
+  readonly fs: FileSystem;
+  readonly stateDirectory: string;
+}
+
+/** Resolves to null if the directory has no member. Rejects with RaftKvError if it cannot be read, or has foreign files. */
+export async function ownFiles(place: Place): Promise<Mark | null> {
+  const { fs, stateDirectory } = place;
+  const id = await serverIn(fs, stateDirectory);
+  if (id === null) return null;
+  const files = serverFiles(stateDirectory, id);
+  const owner = (await hasDamagedState(fs, files))
+    ? await readRecoverableState(fs, files, id)
+    : (await readIdentities(fs, stateDirectory))[0];
+  return markOf(place, owner?.clusterId ?? "", id);
+}
+
+export async function markOf({ fs, stateDirectory }: Place, clusterId: string, id: MemberId): Promise<Mark> {
+  const mark = parseMark(await fs.readFile(`${stateDirectory}/${MARK_FILE}`));
+  return mark?.clusterId === clusterId && mark.id === id ? mark : { clusterId, id, standing: "member" };
+}
+
+function parseMark(bytes: Uint8Array | null): Mark | null {
+  try {
+    return JSON.parse(Buffer.from(bytes ?? []).toString()) as Mark | null;
+  } catch {
+    return null;
+  }
+}
+
+/** Resolves when the mark is durable. New files are marked before they are created. */
+export async function markFiles({ fs, stateDirectory }: Place, mark: Mark): Promise<void> {
+  const path = `${stateDirectory}/${MARK_FILE}`;
+  await makeDirectoryDurably(fs, stateDirectory);
+  if (mark.standing !== "member") return replaceFile(fs, path, Buffer.from(`${JSON.stringify(mark)}\n`));
+  await removeFile(fs, path, "noData");
+  await fs.syncDirectory(stateDirectory);
+}
+
+/** Empties the data directory, and resolves to where its files are then. `own` is null for the remains of an interrupted creation. */
+export async function putAway(place: Place, own: Mark | null): Promise<string> {
+  const { fs, stateDirectory } = place;
+  const isCovered =
+    own?.standing === "removed" &&
+    !fs.exists(`${serverFiles(stateDirectory, own.id).directory}/${OTHER_HISTORY_MARK}`);
+  const prefix = prefixOf(isCovered ? "removed" : "replaced", own?.clusterId || "unknown");
+  const number = 1 + ((await numbersOf(place, prefix)).at(-1) ?? 0);
+  const target = `${stateDirectory}/${prefix}${number}`;
+  await moveAll(place, target);
+  return target;
+}
+
+/** Finishes a `putAway` that was interrupted. */
+export async function finishPuttingAway(place: Place): Promise<void> {
+  for (const name of (await place.fs.listDirectory(place.stateDirectory)) ?? []) {
+    const target = UNFINISHED.exec(name)?.[1];
+    if (target !== undefined) await moveAll(place, `${place.stateDirectory}/${target}`);
+  }
+}
+
+async function moveAll({ fs, stateDirectory }: Place, target: string): Promise<void> {
+  await using locks = new AsyncDisposableStack();
+  for (const id of await listServers(fs, stateDirectory)) {
+    const files = serverFiles(stateDirectory, id);
+    if (fs.exists(files.lock)) locks.adopt(await takeLock(fs, files, id), (lock) => lock.release());
+  }
+  const unfinished = temporaryPath(target);
+  await makeDirectoryDurably(fs, unfinished);
+  for (const name of (await fs.listDirectory(stateDirectory)) ?? []) {
+    if (!MEMBER_FILE.test(name) && name !== MARK_FILE) continue;
+    // After a power loss, the file may have both names.
+    await renameOver(fs, `${stateDirectory}/${name}`, `${unfinished}/${name}`, "verifiedCopy");
+    await fs.syncDirectory(unfinished);
+    await fs.syncDirectory(stateDirectory);
+  }
+  await moveFile(fs, unfinished, target);
+  await fs.syncDirectory(stateDirectory);
+}
+
+/** Resolves to the files that removed members of the cluster have left here, the oldest first. */
+export async function listRemoved(place: Place, clusterId: string): Promise<readonly ServerFiles[]> {
+  const prefix = prefixOf("removed", clusterId);
+  const found: ServerFiles[] = [];
+  for (const number of await numbersOf(place, prefix)) {
+    const directory = `${place.stateDirectory}/${prefix}${number}`;
+    found.push(...(await listServers(place.fs, directory)).map((id) => serverFiles(directory, id)));
+  }
+  return found;
+}
+
+/** Deletes files of `listRemoved`, whose replacement the caller has verified. */
+export async function discardRemoved(fs: FileSystem, files: ServerFiles): Promise<void> {
+  for (const nested of await listSetAside(fs, files)) await discardSetAside(fs, nested, "verifiedCopy");
+  for (const name of (await fs.listDirectory(files.stateDir)) ?? [])
+    if (name.includes(".")) await removeFile(fs, `${files.stateDir}/${name}`, "verifiedCopy");
+  await discardSetAside(fs, files, "verifiedCopy");
+}
+
+function prefixOf(kind: "removed" | "replaced", clusterId: string): string {
+  return `raftkv-${kind}-${encodeURIComponent(clusterId)}-`;
+}
+
+async function numbersOf({ fs, stateDirectory }: Place, prefix: string): Promise<readonly number[]> {
+  return ((await fs.listDirectory(stateDirectory)) ?? [])
+    .filter((name) => name.startsWith(prefix))
+    .map((name) => Number(name.slice(prefix.length)))
+    .filter((number) => Number.isInteger(number))
+    .toSorted((a, b) => a - b);
+}

@@ -1,0 +1,106 @@
+/**
+ * Lets a member that has forgotten votes or entries take part again without a leader, when all other voters answer (P21). They answer
+ * from their files, so those that wait for a rebuild count, too.
+ *
+ * Votes. A candidate saves its term before it asks for votes. So the member has voted, and followed a leader, only in terms that some voter
+ * has saved. It takes the highest one, and gives no further vote in it. Its earlier process has ended, because this one holds the port.
+ * The candidate may have lost its state file as well, so such a member also skips more terms than it can have forgotten (lost-state.ts).
+ *
+ * Entries. The member needs a bound for what it may have acknowledged. Below that bound it neither stands nor votes (P17).
+ *   a lost state file   The mark of the log's end is the bound, as at any start.
+ *   a copy              The original has gone on. Each entry that it has helped to commit is also at another voter, unless that is a copy,
+ *                       too. So the bound is the most complete log that any voter has, or knows that it has lost.
+ *
+ * An ordinary election follows. A log that reaches all bounds gets every vote. A log that lacks a committed entry gets no majority, because
+ * each majority has a member whose log or bound includes the entry (Raft §5.4.1).
+ */
+import { remoteSource } from "../../../api/peer/member-files.ts";
+import type { Configuration } from "../../../engine/raft/configuration.ts";
+import type { Member, Term } from "../../../engine/raft/entry.ts";
+import { majority } from "../../../engine/raft/quorum.ts";
+import { endsBefore, ORIGIN, type SnapshotPosition } from "../../../engine/raft/snapshot-position.ts";
+import { COPY_END, readFrom, readLatestState } from "../../../engine/storage/rebuild/file-source.ts";
+import { firstRecordOf } from "../../../engine/storage/text-record.ts";
+import { probe } from "../../../net/probe.ts";
+import type { ServerStatus } from "../../../net/wire/wire.ts";
+import type { NewServer } from "../steps/new-server.ts";
+
+const ANSWER_TIMEOUT_MS = 2000;
+/** A voter counts as running after this time. Until then, the silent ones may be starting together with it. */
+const STARTING_MS = 1000;
+
+export interface RollCall {
+  /** The other voters that have not answered. */
+  readonly absent: Configuration;
+  readonly hasLeader: boolean;
+  readonly highestTerm: Term;
+  /** The last entry that any other voter may have acknowledged; null if one of them cannot tell. */
+  readonly bound: SnapshotPosition | null;
+  /** The last entry that a responding voter may have acknowledged; null unless the running voters and this member form a majority. */
+  readonly majorityBound: SnapshotPosition | null;
+}
+
+interface Answer extends Pick<RollCall, "bound"> {
+  readonly term: Term;
+  /** null: the voter waits, too. */
+  readonly status: ServerStatus | null;
+}
+
+/** Asks the voters in `configuration`, and all voters that those name. */
+export async function callRoll(
+  server: NewServer,
+  clusterId: string,
+  configuration: Configuration,
+): Promise<RollCall> {
+  const asked = new Set([server.id]);
+  const answers: Answer[] = [];
+  const absent: Member[] = [];
+  const visit = async (member: Member): Promise<void> => {
+    if (!member.voter || asked.has(member.id)) return;
+    asked.add(member.id);
+    const answer = await ask(server, clusterId, member);
+    if (answer === null) absent.push(member);
+    else answers.push(answer);
+    await Promise.all((answer?.status?.members ?? []).map(visit));
+  };
+  await Promise.all(configuration.map(visit));
+  const bounds = answers.flatMap(({ bound }) => bound ?? []);
+  const latest = bounds.reduce(later, ORIGIN);
+  const voting = answers.filter(({ status, bound }) => isVoting(status) && bound !== null);
+  return {
+    absent: absent.toSorted((a, b) => a.id - b.id),
+    hasLeader: answers.some(({ status }) => status?.role === "leader"),
+    highestTerm: Math.max(0, ...answers.map(({ term }) => term), ...bounds.map(({ term }) => term)),
+    bound: bounds.length === asked.size - 1 ? latest : null,
+    majorityBound: voting.length + 1 >= majority(asked.size) ? latest : null,
+  };
+}
+
+async function ask(
+  { addresses, authenticator }: NewServer,
+  clusterId: string,
+  member: Member,
+): Promise<Answer | null> {
+  const address = addresses.reached(member);
+  using remote = remoteSource(authenticator.asServer, address, clusterId, ANSWER_TIMEOUT_MS);
+  // The state is read first, because an abstention ends when the log has grown.
+  const state = await readLatestState(remote.source);
+  if (state?.identity.serverId !== member.id || state.identity.clusterId !== clusterId) return null;
+  const found = await probe(authenticator.dialer, address, member.id, clusterId, ANSWER_TIMEOUT_MS);
+  const status = found.kind === "answered" ? found.status : null;
+  const last: SnapshotPosition | null =
+    status?.lastLogTerm === undefined
+      ? JSON.parse(firstRecordOf(await readFrom(remote.source, COPY_END)) ?? "null")
+      : { index: status.lastLogIndex, term: status.lastLogTerm };
+  const { currentTerm, hasLostEnd, abstainsUntil } = state.hardState;
+  const lost = hasLostEnd === true ? abstainsUntil : null;
+  return { term: currentTerm, status, bound: last && later(last, lost ?? ORIGIN) };
+}
+
+function isVoting(status: ServerStatus | null): boolean {
+  return status !== null && !status.abstains && (status.uptimeMs ?? Infinity) >= STARTING_MS;
+}
+
+function later(a: SnapshotPosition, b: SnapshotPosition): SnapshotPosition {
+  return endsBefore(a, b) ? b : a;
+}

@@ -1,0 +1,372 @@
+/**
+ * Creates a cluster whose servers are started one by one, on one or several machines, with `--bootstrap --peers ...`.
+ *
+ *   1. A server without files listens on its port and waits.
+ *   2. The server with the lowest id polls the others until all of them are waiting. Then it draws an id for the new
+ *      cluster and sends it to each of them, once.
+ *   3. A server that receives the id copies the secret of the sender (shared-secret.ts), creates its files and starts.
+ *   4. The server with the lowest id creates its own files last, and starts.
+ *
+ * The servers are started with the same flags after every reboot. A server that has lost its disk must not come back
+ * as a new one, because it has forgotten its votes and the entries that it acknowledged (P9). It cannot: the id of the
+ * cluster is sent only once. The server finds the cluster running and stops with an error that names the next step.
+ *
+ * A majority of waiting servers is not enough. Suppose that A and C had created the cluster and acknowledged writes, A has lost
+ * its disk, C is unreachable, and B starts for the first time. A and B see exactly what they see in a new cluster whose C is late.
+ * They would create a second, empty cluster at the same addresses. Only C can tell them that it has no data.
+ *
+ * A server that is killed during steps 2 to 4, which take milliseconds, may miss the id. It needs --rejoin as well.
+ * If all servers have lost their disks, the flags create another, empty cluster. It has a new id, so that servers that
+ * joined the old cluster later do not mix with it (P10).
+ */
+import { answersOf, askAll, type Outcome } from "../../../base/ask-all.ts";
+import { defined } from "../../../base/assert.ts";
+import { describeError, RaftKvError } from "../../../base/errors.ts";
+import { formatPeers } from "../../../base/config/peers.ts";
+import { pause } from "../../../engine/node/clock.ts";
+import type { Logger } from "../../../base/observability/logger.ts";
+import { memberOf, type Configuration } from "../../../engine/raft/configuration.ts";
+import type { Member, MemberId } from "../../../engine/raft/entry.ts";
+import { RpcClient } from "../../../net/rpc-client.ts";
+import type { Handlers } from "../../../api/rpc-server.ts";
+import type { BootstrapArgs, ServerStatus } from "../../../net/wire/wire.ts";
+import { restoredBeginning } from "../../../engine/storage/recovery/restored-state.ts";
+import type { RestoreSource } from "../../../backup/restore-source.ts";
+import { isServerData, serverFiles } from "../../../engine/storage/server-files.ts";
+import { createServerStorage, eraseServer, type Beginning } from "../../../engine/storage/server-storage.ts";
+import { NEW_CLUSTER } from "../../../engine/storage/storage.ts";
+import { callOnce } from "../../../net/probe.ts";
+import { logRestored, openBackup, sameStateAdvice } from "./restoring.ts";
+import { holdingPort, type NewServer, checkDisk } from "./new-server.ts";
+import { fetchSecret } from "../../shared-secret.ts";
+import { SUPPORTED_VERSION, reportedVersion, LONG_IDS_VERSION } from "../../../engine/kv/cluster-version.ts";
+import { isStranger } from "../../../net/meant-cluster.ts";
+import { ClaimListener, isMisdirected } from "../facts/callers.ts";
+import type { Identity } from "../../../engine/storage/identity.ts";
+import type { Origin, NewCluster } from "../../options.ts";
+import { NoFilesError } from "../../../engine/storage/refusal.ts";
+import { askSituation, noFilesAdvice } from "../next-step.ts";
+
+const STATUS_TIMEOUT_MS = 1000;
+const CREATE_TIMEOUT_MS = 10_000;
+const POLL_MS = 50;
+/** How often a server asks the other members while the one with the lowest id is absent. */
+const SEARCH_MS = 500;
+const LOG_INTERVAL_MS = 5000;
+
+const WHY_ALL =
+  "A new cluster needs all its members once, because one that does not answer may have the data of an existing cluster. " +
+  "Start them, or leave them out of the first members and add them later";
+
+export const EMPTY_ORIGIN: Origin = { token: null, backupPath: null, bump: 0 };
+
+/**
+ * Creates the server's files as soon as all members are running, this server among them.
+ * Rejects with RaftKvError: "failedPrecondition" when the cluster is running without this server or a server was
+ * started with other flags; "unavailable" when `stop` is aborted; "io" when the port is in use or a file cannot be
+ * written; "diskFull".
+ */
+export async function bootstrap(server: NewServer, cluster: NewCluster, stop: AbortSignal): Promise<void> {
+  await checkDisk(server);
+  const {
+    origin: { backupPath: path, archive = null, bump } = EMPTY_ORIGIN,
+    clusterId = server.system.randomId(),
+  } = cluster;
+  await using backup = path === null ? null : await openBackup(server, archive ?? path, bump, stop);
+  const waiting = new WaitingServer(server, cluster, backup);
+  await holdingPort(
+    server,
+    () => waiting.untilCreated(stop, clusterId),
+    waiting.handlers(),
+    () => waiting.whyWaiting,
+  );
+  if (path !== null && backup !== null) logRestored(server, path, backup, bump);
+}
+
+/** The segments of a failed restore would fill the disk, and make the next attempt refuse the directory. */
+export async function createOrLeaveNothing(
+  { fs, stateDirectory, id }: NewServer,
+  identity: Identity,
+  beginning: Beginning,
+): Promise<void> {
+  const { directory, stateFile } = serverFiles(stateDirectory, id);
+  const wasEmpty = !((await fs.listDirectory(directory)) ?? []).some(isServerData);
+  try {
+    await createServerStorage(fs, stateDirectory, identity, beginning);
+  } catch (error) {
+    if (wasEmpty && !fs.exists(stateFile)) await eraseServer(fs, stateDirectory, id).catch(() => {});
+    throw error;
+  }
+}
+
+/** Returns the other members that are not waiting for the new cluster. */
+export async function absentMembers(
+  server: NewServer,
+  members: Configuration,
+): Promise<readonly { readonly id: MemberId; readonly why: string; readonly runsAt?: string }[]> {
+  const others = members.filter(({ id }) => id !== server.id);
+  return (await askStatuses(server, others)).flatMap(({ member, answer }) => {
+    const { id } = member;
+    const address = server.addresses.reached(member);
+    if (answer instanceof RaftKvError)
+      return { id, why: `${address} does not respond (${answer.message.replace(`${address}: `, "")})` };
+    const isOther = isUnrelated(server, members, answer);
+    const runs = `${address} already runs cluster ${answer.clusterId}`;
+    if (answer.clusterId !== "")
+      return isOther
+        ? { id, why: `${runs}, whose members are ${formatPeers(answer.members)}` }
+        : { id, why: runs, runsAt: address };
+    if (isOther) return { id, why: `${address} waits for another cluster (${answer.peers})` };
+    return answer.id === id ? [] : { id, why: `${address} answers as server ${answer.id}` };
+  });
+}
+
+/** Returns whether a server knows none of the addresses of `members`. A stale name may have led to it. */
+function isUnrelated({ addresses }: NewServer, members: Configuration, status: ServerStatus): boolean {
+  const known = members.flatMap((member) => [member.address, addresses.advertised(member)]);
+  if (status.clusterId !== "") return isStranger(status, known);
+  const listed = Array.from(status.peers.matchAll(/(?:^|,)\d+=([^,]*)/g), ([, address = ""]) => address);
+  return listed.length > 0 && !listed.some((address) => known.includes(address));
+}
+
+function askStatuses(
+  { addresses, authenticator }: NewServer,
+  members: Configuration,
+): Promise<readonly Outcome<Member, ServerStatus>[]> {
+  return askAll(members, (member) =>
+    callOnce(authenticator.dialer, addresses.reached(member), "Status", {}, STATUS_TIMEOUT_MS),
+  );
+}
+
+type DrawnIds = Omit<BootstrapArgs, "peers">;
+
+class WaitingServer {
+  readonly #server: NewServer;
+  readonly #members: Configuration;
+  readonly #cluster: NewCluster;
+  readonly #backup: RestoreSource | null;
+  /** The members and their origin, as text. */
+  readonly #peers: string;
+  readonly #log: Logger;
+  /** null: the server has no --auto-rejoin. */
+  readonly #claims: ClaimListener | null;
+  /** null until the id of the cluster is known. */
+  #creation: Promise<void> | null = null;
+  /** As of the last log line. */
+  #absent: readonly string[] = [];
+  #searchAtMs = -Infinity;
+  /** Since when a running cluster lists this server, while the server with the lowest id is absent. */
+  #listedSinceMs: number | null = null;
+  #advice: string = WHY_ALL;
+
+  constructor(server: NewServer, cluster: NewCluster, backup: RestoreSource | null) {
+    const { members, origin: { token, bump } = EMPTY_ORIGIN } = cluster;
+    this.#server = server;
+    this.#members = members;
+    this.#peers = [
+      formatPeers(members),
+      ...(token === null ? [] : [`token ${token}`]),
+      ...(backup === null ? [] : [backup.name]),
+      ...(bump === 0 ? [] : [`--bump-revision ${bump}`]),
+      // Release 0.1 keeps the key of the backup, so it would begin with another state.
+      ...(backup?.state.auth.isEnabled === true ? ["new token key"] : []),
+    ].join(", ");
+    this.#cluster = cluster;
+    this.#claims =
+      server.options?.autoRejoins === true
+        ? new ClaimListener(server.system.clock, (claim) =>
+            isMisdirected(server, memberOf(members, server.id), claim),
+          )
+        : null;
+    this.#backup = backup;
+    this.#log = server.system.createLogger("server", String(server.id));
+  }
+
+  async untilCreated(stop: AbortSignal, clusterId: string): Promise<void> {
+    const { id, system } = this.#server;
+    const isLowest = this.#members[0]?.id === id;
+    // When the server with the lowest id runs the cluster, it has sent the id to all others. The others prove nothing:
+    // they may have received the id a moment before this server.
+    const polled = isLowest ? this.#members.slice(1) : this.#members.slice(0, 1);
+    let logAtMs = system.clock.nowMs();
+    for (;;) {
+      const outcomes = await askStatuses(this.#server, polled);
+      if (this.#creation !== null) return this.#creation;
+      const missing = outcomes.filter(({ member, answer }) => !this.#isWaiting(member, answer));
+      if (isLowest || missing.length === 0) this.#listedSinceMs = null;
+      else await this.#refuseIfListed();
+      if (this.#creation !== null) return this.#creation;
+      // With other first members, a claim may come from the new cluster, just before its id.
+      if (isLowest) this.#claims?.refuseClaimed();
+      const mayCreate = isLowest && missing.length === 0;
+      if (mayCreate && (polled.length > 0 || this.#claims?.isUncalled(this.#yieldsToClaims) !== false)) {
+        const versions = answersOf(outcomes).map((status) => reportedVersion(status.supportedVersion));
+        const firstVersion = Math.min(SUPPORTED_VERSION, ...versions);
+        const hasLongIds = firstVersion >= LONG_IDS_VERSION;
+        return this.#createCluster(polled, {
+          clusterId,
+          hasLongIds,
+          ...(hasLongIds ? { firstVersion } : {}),
+        });
+      }
+      if (stop.aborted) throw new RaftKvError("unavailable", "stopped before the cluster was created");
+      if (system.clock.nowMs() >= logAtMs) {
+        void this.#logAbsent(stop);
+        logAtMs += LOG_INTERVAL_MS;
+      }
+      await pause(system.clock, POLL_MS);
+    }
+  }
+
+  /**
+   * Rejects if a cluster runs without the server with the lowest id, and lists this server: it was added, or has lost its files. A first
+   * member is given the time in which the id may still arrive.
+   */
+  async #refuseIfListed(): Promise<void> {
+    const { id, addresses } = this.#server;
+    const { clock } = this.#server.system;
+    if (clock.nowMs() < this.#searchAtMs) return;
+    const own = addresses.advertised(defined(memberOf(this.#members, id), "a server is a first member"));
+    const isOwn = (member: Member): boolean => addresses.advertised(member) === own;
+    const others = this.#members.slice(1).filter((member) => member.id !== id);
+    const listing = (await askStatuses(this.#server, others)).flatMap(({ member, answer }) =>
+      answer instanceof RaftKvError || !answer.members.some(isOwn) ? [] : { member, status: answer },
+    );
+    this.#searchAtMs = clock.nowMs() + SEARCH_MS;
+    if (this.#creation !== null || (listing.length === 0 && this.#claims?.isClaimed !== true)) return;
+    this.#listedSinceMs ??= clock.nowMs();
+    const isOverdue = clock.nowMs() > this.#listedSinceMs + CREATE_TIMEOUT_MS;
+    const found = listing.find(({ status }) => isOverdue || status.unstarted.some(isOwn));
+    if (found !== undefined) throw this.#missedCluster(found.status.clusterId, found.member);
+    if (isOverdue) this.#claims?.refuseClaimed();
+  }
+
+  get #yieldsToClaims(): boolean {
+    return this.#claims !== null && this.#members.length === 1 && this.#backup === null;
+  }
+
+  get whyWaiting(): string {
+    const absent = this.#absent.length === 0 ? "" : `: ${this.#absent.join("; ")}`;
+    return `waits for the other members of a new cluster${absent}. ${this.#advice}`;
+  }
+
+  async #logAbsent(stop: AbortSignal): Promise<void> {
+    const absent = await absentMembers(this.#server, this.#members);
+    this.#absent = absent.map(({ id, why }) => `server ${id} at ${why}`);
+    const { id: own, authenticator } = this.#server;
+    const running = absent.flatMap(({ runsAt }) => runsAt ?? []);
+    const situation = await askSituation(authenticator.dialer, running, own);
+    this.#advice = situation === null ? WHY_ALL : `But the cluster exists. ${noFilesAdvice(situation, own)}`;
+    if (absent.length === 0 || this.#creation !== null || stop.aborted) return;
+    this.#log.warn(`waiting for other servers to create the cluster. ${this.#advice}`, {
+      servers: absent.map(({ id }) => id),
+      reasons: absent.map(({ why }) => why),
+    });
+  }
+
+  /** Returns false if the server does not answer, or another one does. Throws if the cluster is running, or the flags differ. */
+  #isWaiting(member: Member, status: ServerStatus | RaftKvError): boolean {
+    if (status instanceof RaftKvError || isUnrelated(this.#server, this.#members, status)) return false;
+    // With --auto-join, a server looks for a running cluster before it bootstraps.
+    if (status.waitingAt !== undefined) return false;
+    const { id, clusterId, peers } = status;
+    if (clusterId !== "") throw this.#missedCluster(clusterId, member);
+    const flags = this.#cluster.sharedFlags;
+    if (peers === this.#peers) return id === member.id;
+    throw this.#refusal(
+      `server ${id} was started with other ${flags}: ${peers}${sameStateAdvice(this.#backup, peers)}`,
+    );
+  }
+
+  #missedCluster(clusterId: string, running: Member): NoFilesError {
+    const { id, addresses } = this.#server;
+    return new NoFilesError(
+      `server ${id} cannot bootstrap: cluster ${clusterId} is running at ${addresses.reached(running)}, but this server has no files`,
+    );
+  }
+
+  async #createCluster(others: Configuration, drawn: DrawnIds): Promise<void> {
+    const { clusterId } = drawn;
+    this.#server.system.secretFile.create(this.#server.secretPath);
+    const calledBy = this.#claims?.calledBy ?? null;
+    if (calledBy !== null)
+      this.#log.warn("another cluster has called this address: check the data directory and DNS", {
+        calledBy,
+      });
+    this.#log.info("creating the cluster", { clusterId, servers: this.#members.map(({ id }) => id) });
+    await Promise.all(others.map((member) => this.#sendClusterId(member, drawn)));
+    return this.#create(drawn);
+  }
+
+  /**
+   * Repeats only a call that has certainly not arrived, as on a busy machine: a server that receives the id twice could
+   * have lost its disk in between.
+   */
+  async #sendClusterId(member: Member, drawn: DrawnIds): Promise<void> {
+    const { addresses, authenticator, system } = this.#server;
+    const client = new RpcClient("KeyValueStore", addresses.reached(member), authenticator.asServer);
+    const deadlineMs = system.clock.nowMs() + CREATE_TIMEOUT_MS;
+    try {
+      for (;;) {
+        const error = await client
+          .call("Bootstrap", { ...drawn, peers: this.#peers }, CREATE_TIMEOUT_MS)
+          .then(
+            () => null,
+            (reason: unknown) => reason,
+          );
+        if (error === null) return;
+        const hasNotArrived = error instanceof RaftKvError && error.code === "unavailable";
+        if (!hasNotArrived || system.clock.nowMs() >= deadlineMs) {
+          const fields = { id: member.id, error: describeError(error) };
+          return this.#log.warn("a server may have missed the id of the new cluster", fields);
+        }
+        await pause(system.clock, POLL_MS);
+      }
+    } finally {
+      client.close();
+    }
+  }
+
+  #create({ clusterId, hasLongIds, firstVersion = LONG_IDS_VERSION }: DrawnIds): Promise<void> {
+    const { id, addresses } = this.#server;
+    const lowest = defined(this.#members[0], "a cluster has members");
+    const identity: Identity = {
+      clusterId,
+      serverId: id,
+      members: this.#members,
+      ...(hasLongIds ? { ...NEW_CLUSTER, firstVersion } : {}),
+      ...(this.#yieldsToClaims ? { yieldsToClaims: true } : {}),
+    };
+    const beginning = this.#backup === null ? {} : restoredBeginning(this.#backup, identity);
+    this.#creation = fetchSecret(this.#server, addresses.reached(lowest)).then(() =>
+      createOrLeaveNothing(this.#server, identity, beginning),
+    );
+    return this.#creation;
+  }
+
+  handlers(): Partial<Handlers<"KeyValueStore">> {
+    const { id, secretPath } = this.#server;
+    return {
+      ...this.#claims?.handlers(),
+      CheckPeer: async () => ({ secretPath }),
+      Status: async () => ({
+        id,
+        role: "waiting",
+        peers: this.#peers,
+        pid: process.pid,
+        supportedVersion: SUPPORTED_VERSION,
+      }),
+      Bootstrap: async ({ peers, ...drawn }) => {
+        if (this.#creation !== null || peers !== this.#peers) {
+          throw this.#refusal("it has received an id already, or was started with other --peers");
+        }
+        await this.#create(drawn);
+        return { success: true };
+      },
+    };
+  }
+
+  #refusal(why: string): RaftKvError {
+    return new RaftKvError("failedPrecondition", `server ${this.#server.id} cannot bootstrap: ${why}`);
+  }
+}

@@ -1,0 +1,153 @@
+/**
+ * Makes the checks of a conversion (conversion.ts), without a write, a lock or a call to another member.
+ *
+ * etcd may be running. It then reuses pages of its database while they are read, and the end of its log may be half written.
+ * So a failure counts only if the files have not changed around it. Otherwise the step is repeated, and at last left undecided.
+ */
+import { access, constants, stat, statfs } from "node:fs/promises";
+import { describeError, RaftKvError } from "../../../base/errors.ts";
+import { pause } from "../../../engine/node/clock.ts";
+import { needsConversion } from "../../../etcd-files/conversion-files.ts";
+import { convertedMembers, type ConvertedMembers } from "../../../etcd-files/converted-cluster.ts";
+import { inspectEtcdDirectory, type EtcdDirectory } from "../../../etcd-files/data-directory.ts";
+import { ETCD_FILES, ownId } from "../../../etcd-files/member-directory.ts";
+import { logFilesIn } from "../../../etcd-files/wal.ts";
+import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
+import { isLocked, requireRecognition } from "./conversion.ts";
+import { systemClock } from "../../system.ts";
+
+const MAX_ATTEMPTS = 3;
+/** etcd commits its database every 100 ms. */
+const SETTLE_MS = 300;
+
+export interface CheckedDirectory {
+  readonly fs: FileSystem;
+  /** It has files of etcd. */
+  readonly path: string;
+  /** --wal-dir. */
+  readonly logDirectory: string | null;
+  /** --force-new-cluster. */
+  readonly isAlone: boolean;
+  /** Whether the flags admit only members with a certificate, or give them a secret. */
+  readonly provesMembers?: boolean;
+}
+
+export interface Findings {
+  readonly refusals: string[];
+  /** What could not be checked, and what a start would do that may be unexpected. */
+  readonly warnings: string[];
+}
+
+export interface ConversionPlan {
+  /** null: etcd's files could not be read. */
+  readonly cluster: ConvertedMembers | null;
+  /** null: the keys could not be read. */
+  readonly data: { readonly revision: number; readonly keys: number; readonly bytes: number } | null;
+  /** Whether etcd's writes have kept a step from being checked. */
+  readonly isIncomplete: boolean;
+}
+
+/** Adds to `findings`. */
+export function checkConversion(directory: CheckedDirectory, findings: Findings): Promise<ConversionPlan> {
+  return new ConversionCheck(directory, findings).run();
+}
+
+class ConversionCheck {
+  readonly #directory: CheckedDirectory;
+  readonly #findings: Findings;
+  readonly #databasePath: string;
+  readonly #logDirectory: string;
+  #isIncomplete = false;
+
+  constructor(directory: CheckedDirectory, findings: Findings) {
+    this.#directory = directory;
+    this.#findings = findings;
+    this.#databasePath = `${directory.path}/${ETCD_FILES}/snap/db`;
+    this.#logDirectory = directory.logDirectory ?? `${directory.path}/${ETCD_FILES}/wal`;
+  }
+
+  async run(): Promise<ConversionPlan> {
+    const { isAlone } = this.#directory;
+    await this.#checkPlace().catch((error: unknown) => this.#findings.refusals.push(describeError(error)));
+    const found = await this.#read("the members", async (etcd) => {
+      if (etcd.hasV2Keys) this.#findings.warnings.push("keys of etcd's API v2 would not be converted");
+      if (etcd.isFenced)
+        this.#findings.warnings.push("etcd is fenced; RaftKV would drop the fence, and accept writes");
+      return { cluster: convertedMembers(etcd, isAlone), isAuthEnabled: etcd.isAuthEnabled };
+    });
+    if (found === null) return { cluster: null, data: null, isIncomplete: this.#isIncomplete };
+    try {
+      if (found.isAuthEnabled && this.#directory.provesMembers !== true)
+        requireRecognition(this.#directory, found.cluster.members);
+    } catch (error) {
+      this.#findings.refusals.push(describeError(error));
+    }
+    // etcd commits its database when it stops. But 3.4 never records an entry that changed nothing.
+    const isRunning = await isLocked(this.#databasePath);
+    await this.#read("whether the database has every write of the log", async (etcd) => {
+      if (!(isRunning && etcd.recordsEveryEntry)) etcd.requireWholeLog();
+    });
+    const data = await this.#read("the keys", async (etcd) => {
+      const { store } = await etcd.readState(() => {});
+      return { revision: store.revision, keys: store.size, bytes: store.segments.size };
+    });
+    if (data !== null) await this.#checkSpace(data.bytes);
+    return { cluster: found.cluster, data, isIncomplete: this.#isIncomplete };
+  }
+
+  async #checkPlace(): Promise<void> {
+    const { fs, path } = this.#directory;
+    // With etcd's files in the directory, `needsConversion` changes nothing.
+    if ((await ownId(fs, path)) === null) await needsConversion(fs, path);
+    else this.#findings.warnings.push(`the files of RaftKV in ${path} would be set aside`);
+    await access(path, constants.W_OK).catch((cause: unknown) => {
+      throw new RaftKvError("io", `this user cannot write to ${path}: ${describeError(cause)}`, { cause });
+    });
+  }
+
+  async #checkSpace(bytes: number): Promise<void> {
+    const { path } = this.#directory;
+    const disk = await statfs(path).catch(() => null);
+    if (disk === null) return;
+    const { blocks, bavail, bfree, bsize } = disk;
+    const freeBytes = (process.getuid?.() === 0 ? bfree : bavail) * bsize;
+    // Some file systems report no size.
+    if (blocks > 0 && freeBytes < bytes)
+      this.#findings.refusals.push(
+        `the copy of the data needs ${bytes} bytes, and ${path} has ${freeBytes} free`,
+      );
+  }
+
+  /** Opens the files anew for `use`. Resolves to null after adding a finding. */
+  async #read<T>(what: string, use: (etcd: EtcdDirectory) => Promise<T>): Promise<T | null> {
+    const { fs, path } = this.#directory;
+    for (let attempts = 1; ; attempts++) {
+      const before = await this.#timesOfChange();
+      try {
+        await using etcd = await inspectEtcdDirectory(fs, path, this.#logDirectory);
+        return await use(etcd);
+      } catch (error) {
+        await pause(systemClock, SETTLE_MS);
+        if ((await this.#timesOfChange()) === before) {
+          if (!(error instanceof RaftKvError)) throw error;
+          this.#findings.refusals.push(error.message);
+          return null;
+        }
+        if (attempts < MAX_ATTEMPTS) continue;
+        this.#isIncomplete = true;
+        this.#findings.warnings.push(
+          `not checked, because etcd kept writing: ${what}. Check again without clients`,
+        );
+        return null;
+      }
+    }
+  }
+
+  async #timesOfChange(): Promise<string> {
+    const logFiles = await logFilesIn(this.#directory.fs, this.#logDirectory).catch(() => []);
+    const found = await Promise.all(
+      [this.#databasePath, ...logFiles].map((path) => stat(path).catch(() => null)),
+    );
+    return found.map((file) => file?.mtimeMs).join();
+  }
+}

@@ -1,0 +1,270 @@
+/**
+ * Turns a stopped member of etcd into a server of the same cluster.
+ *
+ *   1. Listen on the peer port, and read etcd's files.
+ *   2. Wait until every voter has reported the same members and data. Refuse if one reports others.
+ *   3. Create the server's files, and set etcd's aside (etcd-files/conversion-files.ts).
+ *
+ * A majority with equal data and no further writes in its logs has everything that etcd has acknowledged, so it would be safe
+ * to go on without the rest. But a member that differs would then be found when there is no way back to etcd's files.
+ *
+ * Members can have different hashes of the same password. So all take those of the first voter, which waits with step 3 until
+ * the other voters have made it.
+ *
+ * A member that is interrupted in step 3 begins again. If the cluster has committed entries by then, the member cannot be told
+ * from one that has voted and was put back to etcd's files. So it comes back as after a lost disk (P9, rejoin.ts).
+ */
+import { readFile, stat } from "node:fs/promises";
+import { checkPeer, HOW_TO_SHARE } from "../../../api/peer/peer-check.ts";
+import type { Handlers } from "../../../api/rpc-server.ts";
+import { createClusterSecret } from "../../../auth/cluster-secret.ts";
+import type { Authenticator } from "../../../auth/identity.ts";
+import { defined } from "../../../base/assert.ts";
+import { isLocalAddress } from "../../../base/config/peers.ts";
+import { RaftKvError } from "../../../base/errors.ts";
+import { reportLongWork } from "../../../base/long-work.ts";
+import { createLogger, type Logger } from "../../../base/observability/logger.ts";
+import { authItems } from "../../../engine/kv/auth/auth-sections.ts";
+import type { AuthState } from "../../../engine/kv/auth/auth-state.ts";
+import { pause } from "../../../engine/node/clock.ts";
+import type { Member } from "../../../engine/raft/entry.ts";
+import { replaceEtcdFiles } from "../../../etcd-files/conversion-files.ts";
+import {
+  convertedBeginning,
+  convertedCluster,
+  FIRST_POSITION,
+  type ConvertedCluster,
+} from "../../../etcd-files/converted-cluster.ts";
+import { notConverted, type EtcdDirectory } from "../../../etcd-files/data-directory.ts";
+import { createServerStorage } from "../../../engine/storage/server-storage.ts";
+import { askStatus } from "../../../net/probe.ts";
+import { acceptsOnlyCertificates } from "../../../net/tls.ts";
+import type { ServerStatus } from "../../../net/wire/wire.ts";
+import { isStranger } from "../../../net/meant-cluster.ts";
+import { decodeUsers, fetchUsers } from "./first-users.ts";
+import { loggedProgress } from "./import-progress.ts";
+import { holdingPort, usesLongIds, type NewServer } from "./new-server.ts";
+import { rejoin } from "./rejoin.ts";
+import { fetchSecret } from "../../shared-secret.ts";
+import { systemClock } from "../../system.ts";
+import { SUPPORTED_VERSION } from "../../../engine/kv/cluster-version.ts";
+import { longIdsField } from "../../../engine/storage/member-ids.ts";
+import type { Identity } from "../../../engine/storage/identity.ts";
+import type { Conversion } from "../../options.ts";
+
+const STATUS_TIMEOUT_MS = 1000;
+const POLL_MS = 50;
+/** How long a member goes on answering after step 2, so that the others come to the same result. */
+const LINGER_MS = 300;
+const LOG_INTERVAL_MS = 5000;
+
+/**
+ * Creates the server's files. Rejects with RaftKvError: "failedPrecondition" if the files cannot be converted or the members
+ * differ; "unavailable" when `stop` is aborted; "io"; "diskFull". Then etcd still starts on its files.
+ */
+export async function convert(server: NewServer, conversion: Conversion, stop: AbortSignal): Promise<void> {
+  await using etcd = conversion.etcd;
+  if (await isLocked(etcd.databasePath))
+    throw new RaftKvError("failedPrecondition", `etcd is running on ${etcd.path}: stop it first`);
+  const log = createLogger("server", String(server.id));
+  log.info("converting the files of etcd", { directory: etcd.path, member: etcd.memberId });
+  const setAside = await new ConvertingServer(server, conversion, log, stop).run();
+  log.info("converted the files of etcd", { setAside });
+  server.journal?.keep({ kind: "converted", text: "converted the files of etcd" });
+  if (etcd.isFenced) log.info("dropped the fence of etcd, which stays in its files", { setAside });
+  if (etcd.hasV2Keys)
+    log.warn("keys of etcd's API v2 were not converted: RaftKV does not serve that API", { setAside });
+}
+
+class ConvertingServer {
+  readonly #server: NewServer;
+  readonly #conversion: Conversion;
+  readonly #log: Logger;
+  readonly #stop: AbortSignal;
+  readonly #voters: readonly Member[];
+  /** null during step 1. */
+  #cluster: ConvertedCluster | null = null;
+  #keepsEtcdIds = true;
+
+  constructor(server: NewServer, conversion: Conversion, log: Logger, stop: AbortSignal) {
+    this.#server = server;
+    this.#conversion = conversion;
+    this.#log = log;
+    this.#stop = stop;
+    this.#voters = conversion.members.filter(({ voter }) => voter);
+  }
+
+  /** Resolves to where etcd's files are then. */
+  async run(): Promise<string> {
+    const [server, { etcd }] = [this.#server, this.#conversion];
+    const setAside = await holdingPort(server, () => this.#convertOwnData(), this.#handlers());
+    if (setAside !== null) return setAside;
+    const identity = this.#identity();
+    const { clusterId } = identity;
+    return replaceEtcdFiles(server.fs, etcd, async () => {
+      if (this.#isVoter()) return rejoin(server, { clusterId, members: this.#voters });
+      await fetchUsers(server, clusterId, server.addresses.reached(this.#firstVoter()));
+      await createServerStorage(server.fs, server.stateDirectory, identity);
+    });
+  }
+
+  /** Resolves as `run`; to null if the server is too late, and must get the data from the leader. */
+  async #convertOwnData(): Promise<string | null> {
+    const { fs, stateDirectory, id, secretPath } = this.#server;
+    const { etcd, members } = this.#conversion;
+    const state = await etcd.readState(loggedProgress(this.#log));
+    const cluster = convertedCluster(etcd, this.#conversion, state, reportLongWork);
+    const hasSecret = this.#server.authenticator.secret.isGiven === true;
+    if (cluster.state.auth.isEnabled && !hasSecret && !acceptsOnlyCertificates(this.#server))
+      requireRecognition(etcd, members);
+    await etcd.requireUnchanged();
+    const isFirst = this.#firstVoter().id === id;
+    if (isFirst) createClusterSecret(secretPath);
+    this.#cluster = cluster;
+    const hasPasswords = [...cluster.state.auth.users.values()].some(
+      ({ passwordHash }) => passwordHash !== null,
+    );
+    let auth: AuthState | null = cluster.state.auth;
+    let isLate = false;
+    await this.#askVoters(
+      "run RaftKV; until then, etcd still starts on its files",
+      async (status, member) => {
+        this.#keepsEtcdIds &&= usesLongIds(status);
+        isLate ||= status.commitIndex > FIRST_POSITION.index;
+        if (member !== this.#firstVoter()) return true;
+        const address = this.#server.addresses.reached(member);
+        await fetchSecret(this.#server, address);
+        if (hasPasswords)
+          auth = status.clusterId === "" ? await usersAt(this.#server.authenticator, address) : null;
+        return true;
+      },
+    ).finally(() => pause(systemClock, members.length > 1 ? LINGER_MS : 0));
+    if (auth === null || (isLate && this.#isVoter())) return null;
+    if (isFirst && hasPasswords) {
+      await this.#askVoters("have converted their files", async ({ clusterId, commitIndex }) => {
+        // From now on a voter is too late, and needs this server to run.
+        if (commitIndex > FIRST_POSITION.index) return "all";
+        return clusterId !== "";
+      });
+    }
+    const beginning = convertedBeginning(cluster, auth);
+    return replaceEtcdFiles(fs, etcd, () =>
+      createServerStorage(fs, stateDirectory, this.#identity(), beginning),
+    );
+  }
+
+  /** Polls each other voter until it `isDone`. Rejects if one differs from this server. */
+  async #askVoters(
+    what: string,
+    isDone: (status: ServerStatus, member: Member) => Promise<boolean | "all">,
+  ): Promise<void> {
+    const { id, addresses, stateDirectory } = this.#server;
+    const missing = new Set(this.#voters.filter((voter) => voter.id !== id));
+    const known = this.#conversion.members.map(({ address }) => address);
+    /** What has answered in the place of a member. Its name may be stale. */
+    const mistaken = new Map<Member, string>();
+    const ask = async (member: Member): Promise<void> => {
+      const address = addresses.reached(member);
+      const status = await askStatus(this.#server.authenticator.dialer, address, STATUS_TIMEOUT_MS);
+      mistaken.delete(member);
+      if (status instanceof RaftKvError) return;
+      const difference = differenceOf(status, defined(this.#cluster, "the files were read"));
+      if (difference !== null && status.clusterId !== "" && isStranger(status, [...known, address]))
+        return void mistaken.set(member, `${address} ${difference}`);
+      if (difference !== null) throw notConverted(stateDirectory, `the member at ${address} ${difference}`);
+      if (status.id !== member.id)
+        return void mistaken.set(
+          member,
+          `${address} leads to another member, or has a copy of another member's files`,
+        );
+      const done = await isDone(status, member);
+      if (done === "all") missing.clear();
+      else if (done) missing.delete(member);
+    };
+    for (let logAtMs = systemClock.nowMs() + STATUS_TIMEOUT_MS; ; await pause(systemClock, POLL_MS)) {
+      await Promise.all(Array.from(missing, ask));
+      if (missing.size === 0) return;
+      if (this.#stop.aborted)
+        throw new RaftKvError("unavailable", "stopped before the files of etcd were converted");
+      if (systemClock.nowMs() < logAtMs) continue;
+      const members = Array.from(missing, ({ address }) => address);
+      this.#log.info(`waiting until all voters ${what}`, { members });
+      for (const reason of mistaken.values())
+        this.#log.warn("another server answers for a voter", { reason });
+      logAtMs += LOG_INTERVAL_MS;
+    }
+  }
+
+  #handlers(): Pick<Handlers<"KeyValueStore">, "Status" | "CheckPeer"> {
+    const { id, secretPath } = this.#server;
+    const read = (): ConvertedCluster => {
+      if (this.#cluster === null)
+        throw new RaftKvError("unavailable", `server ${id} is reading etcd's files`);
+      return this.#cluster;
+    };
+    return {
+      Status: async () => ({
+        id,
+        role: "waiting",
+        peers: read().origin,
+        pid: process.pid,
+        supportedVersion: SUPPORTED_VERSION,
+      }),
+      CheckPeer: async (_, call) => {
+        const { auth } = read().state;
+        // Without authentication and certificates, this port will serve a whole snapshot to anybody.
+        const mayKnow =
+          this.#server.authenticator.isFromServer(call) ||
+          !(auth.isEnabled || acceptsOnlyCertificates(this.#server));
+        return { secretPath, users: mayKnow ? JSON.stringify(authItems(auth)) : "" };
+      },
+    };
+  }
+
+  #identity(): Identity {
+    const { longIds, ...identity } = defined(this.#cluster, "the files were read").identity;
+    return { ...identity, ...longIdsField({ longIds: this.#keepsEtcdIds ? longIds : null }) };
+  }
+
+  #firstVoter(): Member {
+    return defined(this.#voters[0], "a converted cluster has a voter");
+  }
+
+  #isVoter(): boolean {
+    return this.#voters.some(({ id }) => id === this.#server.id);
+  }
+}
+
+async function usersAt(authenticator: Authenticator, address: string): Promise<AuthState> {
+  const { users } = await checkPeer(authenticator, address);
+  if (users !== "") return decodeUsers(users, address);
+  throw new RaftKvError("failedPrecondition", `${address} does not recognise this server: ${HOW_TO_SHARE}`);
+}
+
+function differenceOf(status: ServerStatus, { origin, identity }: ConvertedCluster): string | null {
+  if (status.clusterId !== "" && status.clusterId !== identity.clusterId)
+    return `runs a cluster that did not begin with this member's data (${origin})`;
+  if (status.clusterId === "" && status.peers !== origin)
+    return `has other data (${status.peers}) than this one (${origin})`;
+  return null;
+}
+
+/** Without certificates or a given secret, only servers of one machine can prove that they are members (shared-secret.ts). */
+export function requireRecognition({ path }: Pick<EtcdDirectory, "path">, members: readonly Member[]): void {
+  const areLocal = members.every(({ address }) => isLocalAddress(address));
+  if (members.length === 1 || areLocal) return;
+  const why = "authentication is enabled, and then members on several machines need certificates or a secret";
+  const how =
+    'give them https and --peer-client-cert-auth, or the same ETCD_CLUSTER_SECRET, or run "etcdctl auth disable" at etcd, which still starts on its files';
+  throw new RaftKvError("failedPrecondition", `${path} was not converted: ${why}; ${how}`);
+}
+
+/** etcd holds a lock on its database, which only Linux shows. Elsewhere its port and `requireUnchanged` must do. */
+export async function isLocked(path: string): Promise<boolean> {
+  const [locks, { dev, ino }] = await Promise.all([
+    readFile("/proc/locks", "utf8").catch(() => ""),
+    stat(path, { bigint: true }),
+  ]);
+  const device = [(dev >> 8n) & 0xfffn, (dev & 0xffn) | ((dev >> 12n) & 0xfff00n)];
+  return locks.includes(` ${device.map((number) => number.toString(16).padStart(2, "0")).join(":")}:${ino} `);
+}

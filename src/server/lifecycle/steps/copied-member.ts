@@ -1,0 +1,110 @@
+/**
+ * Starts a member from a copy of its files (P20). It asks all voters what the original may have promised since (roll-call.ts). If some
+ * stay silent, a copy starts with the risks of a snapshot of the volume: at once if a running majority has the entries up to its mark, or
+ * else later if its files fit together. Any other one goes on asking in rebuilding.ts.
+ */
+import { readFileHandler } from "../../../api/peer/member-files.ts";
+import { NO_USERS } from "../../../auth/guard.ts";
+import { pause } from "../../../engine/node/clock.ts";
+import { votersOf } from "../../../engine/raft/configuration.ts";
+import { hardStateAfterLostEnd, hardStateAfterLostVotes } from "../../../engine/raft/hard-state.ts";
+import { endsBefore } from "../../../engine/raft/snapshot-position.ts";
+import type { Assembly } from "../../../engine/storage/copies/assembly.ts";
+import {
+  adoptAssembly,
+  assembleCopy,
+  findCopy,
+  type CopiedFiles,
+} from "../../../engine/storage/copies/copied-files.ts";
+import { findDamage } from "../../../engine/storage/rebuild/damage.ts";
+import { readRecoverableState } from "../../../engine/storage/rebuild/recoverable-state.ts";
+import type { ServerFiles } from "../../../engine/storage/server-files.ts";
+import { takeLock } from "../../../engine/storage/server-storage.ts";
+import type { ServerProcess } from "../../options.ts";
+import { holdingPort, type NewServer } from "./new-server.ts";
+import { callRoll, type RollCall } from "../model/roll-call.ts";
+import { mayNeedLogin } from "./saved-users.ts";
+
+/** Copies of several members end at different entries. If two older ones elected a leader, the newest would have another history (D5). */
+const ROLL_CALL_MS = 5000;
+const RETRY_MS = 100;
+const IS_COPY =
+  "the files of this member are a copy: they lack whatever the original has written since the copy began";
+const IS_SHORT =
+  "the log of this copy lacks entries that the original had synced. Writes during the copying explain that. If the original was not " +
+  "running, or a file vanished during the copying, earlier writes are missing, and only other members or a backup can have them";
+
+interface CopiedServer extends NewServer {
+  readonly files: ServerFiles;
+  readonly process: ServerProcess;
+}
+
+/** Resolves to whether the files are a copy without damage. Changes no other files. */
+export async function startFromCopy(server: CopiedServer): Promise<boolean> {
+  const { fs, files, id, process } = server;
+  const copy = await findCopy(fs, files);
+  if (copy === null) return false;
+  const lock = await takeLock(fs, files, id);
+  try {
+    const isLive = copy.kind === "copy" && !copy.wasStopped;
+    const isReady = !isLive && (await findDamage(fs, files, id)) === null;
+    const assembly = isReady ? null : await assembleCopy(fs, files, copy);
+    const fields = { ...(assembly && { lastLogIndex: assembly.last.index }), syncedIndex: copy.mark.index };
+    if (copy.kind === "copy" || assembly !== null) process.log.warn(IS_COPY, fields, "startedFromCopy");
+    if (assembly === null) return false;
+    if (endsBefore(assembly.last, copy.mark)) process.log.warn(IS_SHORT, fields);
+    await awaitVoters(server, assembly, copy);
+    return true;
+  } finally {
+    await lock.release();
+  }
+}
+
+/** Resolves to null unless the files are a copy that lacks nothing but the answers of the voters. */
+export async function pendingCopy({ fs, files }: CopiedServer): Promise<Assembly | null> {
+  const copy = await findCopy(fs, files);
+  return copy && assembleCopy(fs, files, copy);
+}
+
+/** Resolves to whether the roll call has a bound, and the copy is now the member's files. The caller holds the lock. */
+export async function adoptCopy(
+  { fs, files, id }: CopiedServer,
+  assembly: Assembly,
+  { bound, highestTerm }: RollCall,
+): Promise<boolean> {
+  const { state, last, configuration } = assembly;
+  // A member that has not learned its cluster yet knows no voter to ask.
+  if (bound === null || configuration.length === 0) return false;
+  const voted = hardStateAfterLostVotes(state.hardState, Math.max(highestTerm, last.term), id);
+  const hardState = endsBefore(last, bound) ? hardStateAfterLostEnd(voted, bound) : voted;
+  await adoptAssembly(fs, files, assembly, hardState);
+  return true;
+}
+
+async function awaitVoters(server: CopiedServer, assembly: Assembly, copy: CopiedFiles): Promise<void> {
+  const { fs, files, id, addresses, process } = server;
+  const { clock } = server.system;
+  const { configuration, state, last } = assembly;
+  const { clusterId } = state.identity;
+  const keepAsking = async (): Promise<void> => {
+    for (const endMs = clock.nowMs() + ROLL_CALL_MS; ; await pause(clock, RETRY_MS)) {
+      const roll = await callRoll(server, clusterId, configuration);
+      // Files that were only touched may be a damaged original, which takes no such risk.
+      const majorityBound = copy.kind === "copy" ? roll.majorityBound : null;
+      const isEnough = !roll.hasLeader && majorityBound !== null && !endsBefore(majorityBound, copy.mark);
+      if (await adoptCopy(server, assembly, isEnough ? { ...roll, bound: majorityBound } : roll)) return;
+      if (roll.hasLeader || clock.nowMs() > endMs || process.options.stop.aborted) return;
+    }
+  };
+  if (votersOf(configuration).every((voter) => voter === id)) return keepAsking();
+  const contacts = configuration
+    .filter((member) => member.id !== id)
+    .map((member) => addresses.reached(member));
+  const isEnabled = await mayNeedLogin(server, await readRecoverableState(fs, files, id), contacts);
+  return holdingPort(
+    { ...server, authority: { ...NO_USERS, isEnabled } },
+    keepAsking,
+    { ReadFile: readFileHandler(fs, files, clusterId, () => last) },
+    () => "has a copy of its files, and waits for the other voters",
+  );
+}

@@ -1,0 +1,48 @@
+/**
+ * Gives a new server the users and roles of its cluster before it serves. Otherwise it would be open until it has caught up. Without
+ * TLS, any program could send it a forged log with the right terms, which the leader would never replace.
+ */
+import { RaftKvError } from "../../../base/errors.ts";
+import { authItems, AuthLoader } from "../../../engine/kv/auth/auth-sections.ts";
+import type { AuthState } from "../../../engine/kv/auth/auth-state.ts";
+import { checkPeer, HOW_TO_SHARE } from "../../../api/peer/peer-check.ts";
+import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
+import { saveUsers } from "../../../engine/storage/users-file.ts";
+import type { NewServer } from "./new-server.ts";
+
+/** Returns the field `users` of PeerCheck. */
+export function encodeUsers(auth: AuthState): string {
+  return auth.isEnabled ? JSON.stringify(authItems(auth)) : "";
+}
+
+/** Throws RaftKvError. `address` is that of the sender. */
+export function decodeUsers(text: string, address: string): AuthState {
+  const loader = new AuthLoader();
+  const sections = JSON.parse(text) as ReturnType<typeof authItems>;
+  const auth = sections.every(([name, items]) => loader.add(name, items.flat())) ? loader.finish() : null;
+  if (auth === null) throw new RaftKvError("failedPrecondition", `${address} has sent invalid users`);
+  return auth;
+}
+
+/**
+ * Saves the users and roles of the member at `address`. Rejects with RaftKvError if the member does not respond or refuses this server,
+ * or if the file cannot be written.
+ */
+export async function fetchUsers(
+  { fs, stateDirectory, id, authenticator }: NewServer,
+  clusterId: string,
+  address: string,
+): Promise<void> {
+  const member = await checkPeer(authenticator, address).catch((error: unknown) => {
+    // Earlier versions do not have the call.
+    if (error instanceof RaftKvError && error.code === "failedPrecondition") return null;
+    throw error;
+  });
+  if (member?.authEnabled && member.refusesCaller) {
+    throw new RaftKvError("failedPrecondition", `${address} does not recognise this server: ${HOW_TO_SHARE}`);
+  }
+  if (member === null || member.users === "") return;
+  const auth = decodeUsers(member.users, address);
+  await makeDirectoryDurably(fs, stateDirectory);
+  await saveUsers(fs, stateDirectory, { clusterId, serverId: id }, auth);
+}

@@ -1,0 +1,167 @@
+/**
+ * Creates the files of a server that is to be added to a running cluster (dissertation §4.2.1).
+ *
+ * The cluster may have had a member of this id that was removed and has lost its disk. A server that starts empty in
+ * its place could vote a second time in a term, or elect a leader that lacks entries which the old one acknowledged
+ * (P9). So:
+ *   1. Listen on the server's port: its old process has ended, and no other one can start.
+ *   2. Find the leader. With a majority it confirms that it leads, and up to which index J the log is committed
+ *      (ReadIndex). Then it reports its term T and its configuration, which must be committed up to J and must not
+ *      contain this id, except as a non-voter that has never started (api/members.ts).
+ *   3. Create the files with no members, currentTerm = T and votedFor = itself. The server abstains until its log
+ *      reaches J (HardState). Its incarnation is J, which is at least that of any earlier member with its id (P18).
+ *
+ * Why this is safe: up to term T this server votes for no other one. After T there are two kinds of candidates.
+ * One whose log reaches J knows that the old member was removed. It counts this id only after it has been added again,
+ * which means this server. One whose log ends before J, such as another removed server, may still count the old member.
+ * It gets no vote: when this server's own log reaches J, it denies its vote to shorter logs (Raft §5.4.1).
+ */
+import { RaftKvError } from "../../../base/errors.ts";
+import { reportedVersion, SUPPORTED_VERSION, tooOld } from "../../../engine/kv/cluster-version.ts";
+import { pause } from "../../../engine/node/clock.ts";
+import { memberOf, incarnationField } from "../../../engine/raft/configuration.ts";
+import type { LogIndex, MemberId } from "../../../engine/raft/entry.ts";
+import { hardStateOfJoiner } from "../../../engine/raft/hard-state.ts";
+import type { Authenticator } from "../../../auth/identity.ts";
+import { sharedIdentity } from "../../../engine/storage/storage.ts";
+import { RpcClient } from "../../../net/rpc-client.ts";
+import type { ServerStatus, WireMember } from "../../../net/wire/wire.ts";
+import { HOW_TO_SHARE } from "../../../api/peer/peer-check.ts";
+import { createServerStorage } from "../../../engine/storage/server-storage.ts";
+import { statusesAt } from "../../../net/probe.ts";
+import { ofMeantCluster } from "../../../net/meant-cluster.ts";
+import { fetchUsers } from "./first-users.ts";
+import { holdingPort, type NewServer } from "./new-server.ts";
+import { fetchSecret } from "../../shared-secret.ts";
+import { NoFilesError } from "../../../engine/storage/refusal.ts";
+
+/** Enough for an election, if a majority of the cluster is running. */
+const FIND_LEADER_MS = 10_000;
+const ANSWER_TIMEOUT_MS = 1000;
+const RETRY_MS = 50;
+
+interface ConfirmedLeader {
+  readonly address: string;
+  readonly status: ServerStatus;
+  /** The leader had committed the log up to here before it reported its status. */
+  readonly readIndex: LogIndex;
+}
+
+/**
+ * Creates the server's files. `contacts` are the addresses of any servers of the cluster, whose id may be known.
+ * Rejects with RaftKvError: "failedPrecondition" when no leader is found in 10 s or until `stop` is aborted, or the cluster has a
+ * member of this id, or the server has files; "io" when its port is in use or a file cannot be written; "diskFull".
+ */
+export async function join(
+  server: NewServer,
+  contacts: readonly string[],
+  stop: AbortSignal,
+  knownId: string | null = null,
+): Promise<void> {
+  const { fs, stateDirectory, id } = server;
+  await holdingPort(server, async () => {
+    const { address, status, readIndex } = await findLeader(server, contacts, stop, knownId);
+    const { clusterId, members, unstarted, term } = status;
+    if (memberOf(members, id) !== null && memberOf(unstarted, id) === null) {
+      throw new NoFilesError(
+        `server ${id} cannot join: cluster ${clusterId} has a member of this id, but its files are not here. A new member needs another --id`,
+      );
+    }
+    await fetchUsers(server, clusterId, address);
+    const identity = {
+      clusterId,
+      serverId: id,
+      members: [],
+      ...incarnationField(readIndex),
+      ...sharedIdentity(status),
+    };
+    const hardState = hardStateOfJoiner(term, id, readIndex);
+    await createServerStorage(fs, stateDirectory, identity, { hardState });
+  });
+}
+
+async function findLeader(
+  server: NewServer,
+  contacts: readonly string[],
+  stop: AbortSignal,
+  knownId: string | null,
+): Promise<ConfirmedLeader> {
+  const giveUpAtMs = server.system.clock.nowMs() + FIND_LEADER_MS;
+  for (;;) {
+    const found = await askOnce(server, contacts, knownId);
+    if (typeof found !== "string") return found;
+    if (stop.aborted || server.system.clock.nowMs() > giveUpAtMs) throw refusal(server.id, found);
+    await pause(server.system.clock, RETRY_MS);
+  }
+}
+
+/** Returns why there is no confirmed leader, if there is none. */
+async function askOnce(
+  server: NewServer,
+  contacts: readonly string[],
+  knownId: string | null,
+): Promise<ConfirmedLeader | string> {
+  const { id, addresses } = server;
+  const statuses = await statusesAt(server.authenticator.dialer, contacts, ANSWER_TIMEOUT_MS);
+  const running = statuses.filter(
+    (each) => each.members.length > 0 && (knownId === null || each.clusterId === knownId),
+  );
+  const meant = ofMeantCluster(running, contacts);
+  if (meant === null) return `the servers at ${contacts.join(", ")} belong to different clusters`;
+  // A contact may be a removed server: it knows no leader, but possibly a later term than the cluster.
+  const [latest] = meant.toSorted(
+    (a, b) => Number(leaderOf(b) !== null) - Number(leaderOf(a) !== null) || b.term - a.term,
+  );
+  if (latest === undefined) return `no server of a cluster responds at ${contacts.join(", ")}: start one`;
+  const { clusterId } = latest;
+  const unsupported = tooOld(reportedVersion(latest.clusterVersion));
+  if (unsupported !== null) throw refusal(id, unsupported.message);
+  const leader = leaderOf(latest);
+  if (leader === null) return `cluster ${clusterId} has no leader: start a majority of its servers`;
+  await fetchSecret(server, addresses.reached(leader));
+  return confirmLeader(server.authenticator, clusterId, leader.id, addresses.reached(leader));
+}
+
+function leaderOf({ members, leaderId }: ServerStatus): WireMember | null {
+  return members.find((member) => member.id === leaderId) ?? null;
+}
+
+/**
+ * Asks for the status only after ReadIndex, so that the configuration in it is not older than the confirmation.
+ * A leader that has just been elected may not have committed the log up to its read index yet. Until then a removal
+ * in it could still be undone.
+ */
+export async function confirmLeader(
+  authenticator: Authenticator,
+  clusterId: string,
+  leaderId: MemberId,
+  address: string,
+): Promise<ConfirmedLeader | string> {
+  const client = new RpcClient("KeyValueStore", address, authenticator.asServer);
+  const leader = `the leader, server ${leaderId} at ${address},`;
+  try {
+    const { code, index: readIndex } = await client.call(
+      "ReadIndex",
+      { clusterId, supportedVersion: SUPPORTED_VERSION },
+      ANSWER_TIMEOUT_MS,
+    );
+    const status = await client.call("Status", {}, ANSWER_TIMEOUT_MS);
+    if (code !== "OK" || status.id !== leaderId || status.role !== "leader") {
+      return `${leader} cannot confirm that it leads`;
+    }
+    if (status.commitIndex < readIndex) return `${leader} has committed nothing in its term yet`;
+    if (status.unstarted.length > 0 && status.lastApplied < readIndex) return `${leader} is applying its log`;
+    if (status.configurationIndex > readIndex) return "another membership change is in progress";
+    return { address, status, readIndex };
+  } catch (error) {
+    if (!(error instanceof RaftKvError)) throw error;
+    if (error.code === "permissionDenied") return `${leader} does not recognise this server: ${HOW_TO_SHARE}`;
+    return `${leader} does not respond`;
+  } finally {
+    client.close();
+  }
+}
+
+function refusal(id: MemberId, why: string): RaftKvError {
+  return new RaftKvError("failedPrecondition", `server ${id} cannot join: ${why}`);
+}

@@ -1,0 +1,190 @@
+import type { Authenticator } from "../../../auth/identity.ts";
+import { describeError, RaftKvError } from "../../../base/errors.ts";
+import { connectionLog } from "../../../base/observability/connection-log.ts";
+import type { MemberId } from "../../../engine/raft/entry.ts";
+import { services, type ServiceName } from "../../../net/wire/definition.ts";
+import { Guard, NO_USERS, type Authority } from "../../../auth/guard.ts";
+import type { Handlers, RpcServer } from "../../../api/rpc-server.ts";
+import type { TlsPorts } from "../../../net/tls.ts";
+import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
+import { etcdError } from "../../../net/wire/etcd-errors.ts";
+import type { Addresses } from "../../../client/addresses.ts";
+import { httpService } from "../../../api/http/http-service.ts";
+import { NO_SITES } from "../../../api/http/other-sites.ts";
+import { NO_LEADER } from "../../../client/problems.ts";
+import { gauge } from "../../../base/observability/metrics.ts";
+import type { ClientPort, Listening, ServerOptions } from "../../options.ts";
+import { LONG_IDS_VERSION, reportedVersion } from "../../../engine/kv/cluster-version.ts";
+import type { ServerStatus } from "../../../net/wire/wire.ts";
+import { OpenPorts, type OpenPort } from "../../open-ports.ts";
+import type { HttpHandler } from "../../../net/grpc/http1/http1.ts";
+import type { System } from "../../system.ts";
+import { clientPortGuard, guardRules, type PortPolicy } from "../../port-guard.ts";
+import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
+import { removeFile } from "../../../engine/storage/fs/removal.ts";
+import { serverFiles } from "../../../engine/storage/server-files.ts";
+import { pathsWhere } from "../../../net/methods.ts";
+import type { Journal } from "../../../api/journal/journal.ts";
+import { STARTING_REASON } from "../../../client/server-clients.ts";
+import { GrpcError, STATUS } from "../../../net/grpc/status.ts";
+
+const STATUS_TARGET = "/v3/raftkv/Status";
+
+type PeerHandlers = Partial<Handlers<"KeyValueStore">>;
+
+/** A server whose files do not exist yet. */
+export interface NewServer extends TlsPorts {
+  readonly system: System;
+  readonly fs: FileSystem;
+  readonly stateDirectory: string;
+  /** Absolute. */
+  readonly secretPath: string;
+  readonly id: MemberId;
+  readonly addresses: Addresses;
+  readonly authenticator: Authenticator;
+  /** Where it will listen. */
+  readonly hosts: readonly string[];
+  readonly port: number;
+  readonly further?: NonNullable<Listening["further"]>;
+  /** Those of its process. Absent: its ports close when it has its files. */
+  readonly openPorts?: OpenPorts;
+  /** That of its process. Absent: no events are recorded. */
+  readonly journal?: Pick<Journal, "keep" | "events">;
+  /** Decides who may call while the port is held. Absent: there are no users. */
+  readonly authority?: Authority;
+  /** For the calls that are answered meanwhile. */
+  readonly options?: PortPolicy &
+    Pick<
+      ServerOptions,
+      "clientPorts" | "sites" | "version" | "autoRejoins" | "requestLimits" | "servesJson"
+    > &
+    Partial<Pick<ServerOptions, "autoJoin">>;
+}
+
+/**
+ * Runs `create` while listening on the server's port. This proves that an earlier process of the server has ended, and
+ * keeps another one from starting. Rejects with RaftKvError "io" if the port is in use. Calls without a handler are
+ * refused with "unavailable", so that a frontend which still takes this server for the leader looks for another one.
+ * All ports answer health checks: the server is alive, and not ready. `whyWaiting` completes "server 1 …" for `raftkv status`.
+ * Afterwards the ports stay open, without the `handlers` (open-ports.ts).
+ */
+export async function holdingPort<T>(
+  newServer: NewServer,
+  create: () => Promise<T>,
+  handlers: PeerHandlers = {},
+  whyWaiting: () => string = () => "is being created: its log tells what it waits for",
+): Promise<T> {
+  const ports = newServer.openPorts ?? new OpenPorts(newServer.system);
+  await using cleanUp = new AsyncDisposableStack();
+  if (ports !== newServer.openPorts) cleanUp.defer(() => ports.close());
+  await serveWaiting(newServer, ports, handlers, whyWaiting);
+  let afterwards = "is starting";
+  try {
+    return await create();
+  } catch (error) {
+    afterwards = `has no usable files yet: ${describeError(error)}`;
+    throw error;
+  } finally {
+    await serveWaiting(newServer, ports, {}, () => afterwards);
+  }
+}
+
+/** Opens the ports unless they are open, and answers on them as `holdingPort` does, until another server takes them over. */
+export async function serveWaiting(
+  newServer: NewServer,
+  ports: OpenPorts,
+  handlers: PeerHandlers,
+  whyWaiting: () => string,
+): Promise<void> {
+  const { id, further = [], authenticator, options, system } = newServer;
+  const refuse = async (): Promise<never> => {
+    throw new RaftKvError("unavailable", `server ${id} is being created`);
+  };
+  const refusals = (service: ServiceName) =>
+    Object.fromEntries(Object.keys(services[service]).map((name) => [name, refuse]));
+  const log = system.createLogger("server", String(id));
+  const retriedPaths = [...pathsWhere(({ isNative, service }) => !isNative || service === "Standby")];
+  const guard = new Guard({
+    ...guardRules(newServer, options ?? { isOpen: false, trustsClients: false }),
+    authenticator,
+    authority: () => newServer.authority ?? NO_USERS,
+    onRefused: connectionLog(log, "call refused", null),
+  });
+  const newRpcServer = (open: OpenPort, at: ClientPort): RpcServer => {
+    const server: RpcServer = open.newServer({
+      tls: at.tls,
+      ...(options && { maxRequestBytes: options.requestLimits.maxBytes }),
+      http: waitingHttp(newServer, at, () => server),
+      onRefused: connectionLog(log, "connection refused"),
+      onDropped: connectionLog(log, "connection closed"),
+      guard: clientPortGuard(guard, at),
+    });
+    if (at.serves !== "metrics") {
+      server.addMethods(retriedPaths.map((path) => [path, refuseWithoutLeader]));
+      server.add("FrontEnd", {
+        ...(refusals("FrontEnd") as unknown as Handlers<"FrontEnd">),
+        Status: async () => ({ code: "UNAVAILABLE", error: `server ${id} ${whyWaiting()}` }),
+      });
+    }
+    return server;
+  };
+  for (const [position, { hosts, port, tls }] of [newServer, ...further].entries()) {
+    const open = ports.at("peer", position);
+    const server = newRpcServer(open, { hosts, port, tls, serves: "all", trustsServerCertificates: true });
+    server.add("KeyValueStore", {
+      ...refusals("KeyValueStore"),
+      Claim: async () => ({}),
+      Status: () => Promise.reject(new GrpcError(STATUS.unavailable, whyWaiting(), [], STARTING_REASON)),
+      ...handlers,
+    } as Handlers<"KeyValueStore">);
+    await open.serve(server, { hosts, port }, "waiting");
+  }
+  for (const [position, at] of (options?.clientPorts ?? []).entries()) {
+    const open = ports.at("client", position);
+    await open.serve(newRpcServer(open, at), at, "waiting");
+  }
+}
+
+/** Where JSON is disabled, it serves only to ask why the member waits. Any other call would be held, and served later. */
+function waitingHttp({ options }: NewServer, at: ClientPort, server: () => RpcServer): HttpHandler {
+  const serviceWith = (servesJson: boolean): HttpHandler =>
+    httpService({
+      version: options?.version ?? "",
+      hosts: at.hosts,
+      isEncrypted: at.tls?.allowsPlain === false,
+      sites: (at.serves !== "metrics" ? options?.sites : null) ?? NO_SITES,
+      problems: () => [NO_LEADER],
+      isBehind: () => true,
+      metrics: () => [gauge("etcd_server_has_leader", "Whether this server knows a leader.", false)],
+      serve: (connection) => server().serve(connection),
+      servesJson,
+    });
+  const withJson = serviceWith(true);
+  if (options?.servesJson !== false && at.serves !== "grpc") return withJson;
+  const withoutJson = serviceWith(false);
+  return (request) => (request.target === STATUS_TARGET ? withJson : withoutJson)(request);
+}
+
+/** Rejects if the server cannot write. That must be known before the other members count on its new files. */
+export async function checkDisk({ fs, stateDirectory, id }: NewServer): Promise<void> {
+  const { stateFileTemporary } = serverFiles(stateDirectory, id);
+  await makeDirectoryDurably(fs, stateDirectory);
+  // After a power loss during a rename, the name may still belong to the state file.
+  await removeFile(fs, stateFileTemporary, "noData");
+  await fs.writeFile(stateFileTemporary, Buffer.alloc(4096));
+  await fs.syncFile(stateFileTemporary);
+  await removeFile(fs, stateFileTemporary, "noData");
+}
+
+/**
+ * Returns whether a server has long member ids, or can have them once it is created. If one of the first members runs an earlier
+ * release, all use small ids, so that their answers agree.
+ */
+export function usesLongIds({ clusterId, longIds, supportedVersion }: ServerStatus): boolean {
+  return clusterId === "" ? reportedVersion(supportedVersion) >= LONG_IDS_VERSION : Boolean(longIds);
+}
+
+/** Clients of etcd try again after this error. After UNIMPLEMENTED they would give up. */
+function refuseWithoutLeader(): never {
+  throw etcdError("no leader");
+}

@@ -1,0 +1,92 @@
+/** Decides when a follower gives up its files, because the leader's snapshot does not fit beside them (I9). starting-over.ts does it. */
+import { nextPoll, type Clock } from "../../../engine/node/clock.ts";
+import { bytesToInstall } from "../../../engine/node/upkeep/disk-policy.ts";
+import type { DiskSpace } from "../../../engine/node/upkeep/disk-space.ts";
+import { majority } from "../../../engine/raft/quorum.ts";
+import type { ServerStatus } from "../../../net/wire/wire.ts";
+import { MIN_VOTERS } from "../../../client/health/advice.ts";
+
+const LOOK_MS = 1000;
+/** A checkpoint or a collection of its own may still make room. */
+const PATIENCE_MS = 10_000;
+/** For a member that began empty in this process. Each time costs a transfer. */
+const REPEAT_MS = 600_000;
+
+export type OtherVoter = Pick<
+  ServerStatus,
+  | "id"
+  | "role"
+  | "abstains"
+  | "diskFull"
+  | "stall"
+  | "lastApplied"
+  | "damagedValues"
+  | "alarms"
+  | "snapshotIndex"
+  | "snapshotBytes"
+  | "firstLogIndex"
+>;
+
+export interface Follower {
+  readonly clock: Clock;
+  readonly diskSpace: Pick<DiskSpace, "isFull" | "hasRefusedSnapshot">;
+  readonly hasBegunEmpty: boolean;
+  readonly appliedIndex: () => number;
+  readonly voterCount: () => number;
+  readonly freeBytes: () => Promise<number>;
+  /** Resolves to the free space plus the size of the member's files. */
+  readonly emptyDiskBytes: () => Promise<number>;
+  /** Resolves to null for each one that does not answer. */
+  readonly askOtherVoters: () => Promise<readonly (OtherVoter | null)[]>;
+  /** Resolves to whether every value of the leader's checkpoint was read, and is intact. */
+  readonly isLeaderIntact: () => Promise<boolean>;
+  /** Called with each new reason for which the member keeps its files. */
+  readonly onObstacle: (reason: string) => void;
+}
+
+/** Resolves to true when the member should give up its files, and to false after `stop`. */
+export async function untilOutgrown(follower: Follower, stop: AbortSignal): Promise<boolean> {
+  const { clock, diskSpace } = follower;
+  const notBeforeMs = clock.nowMs() + (follower.hasBegunEmpty ? REPEAT_MS : 0);
+  let stuck: { readonly index: number; readonly sinceMs: number } | null = null;
+  let reason = "";
+  for (; !stop.aborted; await nextPoll(clock, LOOK_MS)) {
+    const index = follower.appliedIndex();
+    if (!diskSpace.isFull && !diskSpace.hasRefusedSnapshot) continue;
+    if (stuck === null || stuck.index !== index) stuck = { index, sinceMs: clock.nowMs() };
+    if (clock.nowMs() < stuck.sinceMs + PATIENCE_MS) continue;
+    const others = await follower.askOtherVoters();
+    // A leader keeps its log for a follower with a full disk, so it may never offer the snapshot.
+    const { snapshotIndex = 0, snapshotBytes } = others.find((other) => other?.role === "leader") ?? {};
+    if (snapshotBytes === undefined || snapshotIndex <= follower.appliedIndex()) continue;
+    const neededBytes = bytesToInstall(snapshotBytes);
+    if (neededBytes <= (await follower.freeBytes())) continue;
+    let obstacle: string | null;
+    if (neededBytes > (await follower.emptyDiskBytes()))
+      obstacle = "the data would not fit without them either: enlarge the disk, or delete keys and compact";
+    else if (clock.nowMs() < notBeforeMs) obstacle = "it began empty less than 10 minutes ago";
+    else obstacle = obstacleAmong(others, follower.voterCount(), snapshotIndex);
+    if (obstacle === null && (await follower.isLeaderIntact())) return !stop.aborted;
+    obstacle ??=
+      "the leader's checkpoint could not be verified, and these files may have the last copy of a value";
+    if (obstacle !== reason) follower.onObstacle(obstacle);
+    reason = obstacle;
+  }
+  return false;
+}
+
+/** Returns why the cluster may still need the files of a member that lacks entry `index`; null if it does not. */
+function obstacleAmong(others: readonly (OtherVoter | null)[], voters: number, index: number): string | null {
+  if (voters < MIN_VOTERS) return "the cluster has fewer than three voters";
+  const voting = others.filter((other): other is OtherVoter => other !== null && !other.abstains);
+  if (voting.length < others.length) return "not all other voters are running and voting";
+  if (voting.some(({ firstLogIndex }) => firstLogIndex <= 1))
+    return "another member would send its whole log instead of a snapshot";
+  if (voting.some(({ damagedValues = 0, alarms }) => damagedValues > 0 || alarms?.includes("CORRUPT")))
+    return "another member has damaged data, and these files may have the last copy";
+  // They must also elect a leader without this member.
+  const able = voting.filter(
+    ({ diskFull, stall, lastApplied }) => !diskFull && !stall && lastApplied >= index,
+  );
+  return able.length < majority(voters) ? "no majority has the data and can write without this member" : null;
+}

@@ -1,0 +1,282 @@
+/**
+ * Starts a member whose files are damaged (P4) or retired (P18). It holds its ports, supplies the other members from its files, and tries
+ * these in turn until one succeeds. For retired files there is only the third.
+ *
+ *   1. Correct a flipped bit in the state file, or make another repair that needs no other member (storage/rebuild/local-repair.ts).
+ *   2. Fetch what is damaged from any members, so that nothing is forgotten (storage/rebuild/rebuild.ts).
+ *   3. Set the files aside, and rejoin as after a lost disk (rejoin.ts).
+ *   4. Without a leader, replace a lost state file when all voters answer (roll-call.ts).
+ *
+ * A copy of a running member begins each attempt with that roll call (copied-member.ts).
+ *
+ * Until then it gives up none of its files: they may have the last copy of an entry.
+ */
+import { once } from "node:events";
+import { NO_USERS } from "../../../auth/guard.ts";
+import { readFileHandler, fetchValuesHandler, remoteSource } from "../../../api/peer/member-files.ts";
+import { backoffMs, type Backoff } from "../../../base/backoff.ts";
+import { isDiskFull, RaftKvError } from "../../../base/errors.ts";
+import { pause } from "../../../engine/node/clock.ts";
+import { DAMAGED_COPY_SHARE } from "../../../engine/node/upkeep/disk-policy.ts";
+import { memberOf, type Configuration } from "../../../engine/raft/configuration.ts";
+import { makeDirectoryDurably } from "../../../engine/storage/fs/durable-files.ts";
+import {
+  correctStateFile,
+  findDamage,
+  type Damage,
+  RetiredFilesError,
+} from "../../../engine/storage/rebuild/damage.ts";
+import { keepDamagedFile, readDamagedFile } from "../../../engine/storage/rebuild/damaged-files.ts";
+import { emptyFiles, rebuildFiles } from "../../../engine/storage/rebuild/rebuild.ts";
+import {
+  readRecoverableState,
+  type RecoverableState,
+} from "../../../engine/storage/rebuild/recoverable-state.ts";
+import { refusedFile, withoutAdvice } from "../../../engine/storage/refusal.ts";
+import { listServers, type ServerFiles } from "../../../engine/storage/server-files.ts";
+import { takeLock } from "../../../engine/storage/server-storage.ts";
+import { statusesAt } from "../../../net/probe.ts";
+import type { ServerStatus } from "../../../net/wire/wire.ts";
+import { freeDiskBytes } from "../../disk-sizes.ts";
+import type { ServerProcess } from "../../options.ts";
+import { holdingPort, type NewServer } from "./new-server.ts";
+import { planRejoin } from "./rejoin.ts";
+import { cutLostEnd, restoreStateFile } from "../../../engine/storage/rebuild/local-repair.ts";
+import { DuplicateError } from "../../membership/own-address.ts";
+import { mayNeedLogin } from "./saved-users.ts";
+import { PeerHint } from "../../peer-hint.ts";
+import { removeFile } from "../../../engine/storage/fs/removal.ts";
+import type { MemberId } from "../../../engine/raft/entry.ts";
+import type { Assembly } from "../../../engine/storage/copies/assembly.ts";
+import { replaceLostState } from "../../../engine/storage/rebuild/lost-state.ts";
+import { adoptCopy, pendingCopy } from "./copied-member.ts";
+import { callRoll } from "../model/roll-call.ts";
+import { damagedAdvice, salvageAdvice } from "../../../client/health/advice.ts";
+
+const STATUS_TIMEOUT_MS = 2000;
+/** The pause between two attempts doubles, because each may read the logs of all members. */
+const BACKOFF: Backoff = { firstMs: 250, maxMs: 4000 };
+/** Short, because the others may be unable to elect a leader until the next attempt has rebuilt this member. */
+const FIND_LEADER_MS = 2000;
+const RETIRED =
+  "the files of this member are retired. It rejoins as soon as a majority of the voters runs without it: start all members";
+const WAITING =
+  "the files of this member are damaged, and stay as they are until other members can supply the data. Start all members.";
+/** Members with --auto-join ignore --force-new-cluster. */
+const BY_ORDER = "run the command that a member with intact files or an empty volume logs";
+
+export interface DamagedServer extends NewServer {
+  readonly files: ServerFiles;
+  readonly process: ServerProcess;
+}
+
+/** Sets the files of an earlier incarnation aside, and gives the member new ones. */
+export async function replaceRetired(server: DamagedServer): Promise<void> {
+  const { fs, files, id } = server;
+  const lock = await takeLock(fs, files, id);
+  await rebuildFromOthers(server, { error: new RetiredFilesError(id), path: files.stateFile }).finally(() =>
+    lock.release(),
+  );
+}
+
+/** Resolves to false if the files have no damage. Rejects with the damage if no other member can have the data. */
+export async function rebuild(server: DamagedServer): Promise<boolean> {
+  const { fs, files, id, process } = server;
+  const damage = await findDamage(fs, files, id);
+  if (damage === null) return false;
+  const hadDirectory = (await fs.listDirectory(files.directory)) !== null;
+  await makeDirectoryDurably(fs, files.directory);
+  const lock = await takeLock(fs, files, id);
+  try {
+    const damaged = await readDamagedFile(fs, damage.path);
+    let left: Damage | null = damage;
+    // The mark of a copy may name entries that no other copy has. Abstaining until then would never end.
+    const cuts = (await pendingCopy(server)) === null ? [cutLostEnd] : [];
+    for (const repair of [correctStateFile, restoreStateFile, ...cuts])
+      if (left !== null && (await repair(fs, files))) left = await findDamage(fs, files, id);
+    if (left !== null) await rebuildFromOthers(server, left);
+    const room = ((await freeDiskBytes(server.system, files.directory)) ?? Infinity) * DAMAGED_COPY_SHARE;
+    const kept = await keepDamagedFile(fs, files, { ...damaged, bytes: damaged.bytes.subarray(0, room) });
+    // For a missing file, the copy is of the state file that names it.
+    const isCopy = damaged.bytes.length > 0 && refusedFile(damage.error) === damage.path;
+    const why = isCopy ? `${causeOf(damage)}. A copy is in ${kept}` : causeOf(damage);
+    process.metrics.repairs.record({ what: "rebuild", why });
+    return true;
+  } catch (error) {
+    // Otherwise `mv` would put the missing directory inside of this one.
+    if (!hadDirectory) {
+      await removeFile(fs, files.lock, "noData");
+      await fs.removeDirectory(files.directory);
+    }
+    throw error;
+  } finally {
+    await lock.release();
+  }
+}
+
+/** Rejects with the error of `damage` if the member knows no other one. */
+async function rebuildFromOthers(server: DamagedServer, damage: Damage): Promise<void> {
+  const { fs, files, id, process } = server;
+  const isRetired = damage.error instanceof RetiredFilesError;
+  const fault = isRetired ? "retired" : "damaged";
+  let recoverable = await readRecoverableState(fs, files, id);
+  if (!isRetired && (await rebuildFiles(fs, files, recoverable, []).catch(falseIfDiskFull))) return;
+  const { clusterId, configuration } = recoverable;
+  const hinted = await new PeerHint(fs, files.directory, clusterId ?? "").read();
+  const contacts = [...new Set([...(await contactsOf(server, configuration)), ...hinted])];
+  if (clusterId === null || contacts.length === 0) throw damage.error;
+  const event = isRetired ? undefined : "damage";
+  process.log.warn(`the files of this member are ${fault}: rebuilding them`, { why: causeOf(damage) }, event);
+  const authority = { ...NO_USERS, isEnabled: await mayNeedLogin(server, recoverable, contacts) };
+  const advice =
+    process.options.autoJoin === null
+      ? damagedAdvice(files.stateDir, files.stateFile)
+      : `If their files are lost for good, ${BY_ORDER}. ${salvageAdvice(files.stateFile)}`;
+  const message = isRetired ? RETIRED : `${WAITING} ${advice}`;
+  let reason = "";
+  let copy = isRetired ? null : await pendingCopy(server);
+  const keepTrying = async (): Promise<void> => {
+    for (let attempts = 1; ; attempts++) {
+      const unanswered = copy === null ? "" : await attemptCopy(server, copy);
+      if (unanswered === null) return;
+      const failure = await attempt(server, recoverable, clusterId, contacts, isRetired);
+      if (failure === null) return;
+      if (!isRetired && copy === null && (await attemptLostState(server, recoverable, clusterId))) return;
+      const obstacle = unanswered || failure;
+      if (obstacle !== reason) process.log.error(message, { reason: obstacle }, event);
+      reason = obstacle;
+      const pauseMs = backoffMs(BACKOFF, attempts);
+      await Promise.race([pause(server.system.clock, pauseMs), once(process.options.stop, "abort")]);
+      if (process.options.stop.aborted) throw damage.error;
+      authority.isEnabled ||= await mayNeedLogin(server, recoverable, contacts);
+      if (isRetired) continue;
+      // An operator may have put a file back meanwhile.
+      if ((await findDamage(fs, files, id)) === null) return;
+      recoverable = await readRecoverableState(fs, files, id);
+      copy = await pendingCopy(server);
+    }
+  };
+  await holdingPort(
+    { ...server, authority },
+    keepTrying,
+    {
+      ReadFile: readFileHandler(fs, files, clusterId, () => copy?.last ?? null),
+      FetchValues: fetchValuesHandler(fs, files, clusterId),
+    },
+    () => `has ${fault} files, and waits for the other members: ${reason}`,
+  );
+}
+
+/** Resolves to null when the files are usable, or else to what the member waits for. */
+async function attempt(
+  server: DamagedServer,
+  recoverable: RecoverableState,
+  clusterId: string,
+  contacts: readonly string[],
+  isRetired: boolean,
+): Promise<string | null> {
+  const { fs, files, id, authenticator, addresses } = server;
+  const running = (await statusesAt(authenticator.dialer, contacts, STATUS_TIMEOUT_MS))
+    .filter((status) => status.clusterId === clusterId)
+    .toSorted((a, b) => b.lastApplied - a.lastApplied);
+  const [latest] = running;
+  const members = latest?.members ?? recoverable.configuration;
+  const others = members.filter((member) => member.id !== id).map((member) => addresses.reached(member));
+  using connections = new DisposableStack();
+  const sources = (others.length > 0 ? others : contacts).map(
+    (at) => connections.use(remoteSource(authenticator.asServer, at, clusterId)).source,
+  );
+  try {
+    if (!isRetired && (await rebuildFiles(fs, files, recoverable, sources).catch(falseIfDiskFull)))
+      return null;
+    if (latest === undefined) return "no other member is running with intact files";
+    const voters = members.filter(({ voter }) => voter);
+    if (voters.length === 1 && voters[0]?.id === id) return onlyVoterAdvice(server, latest);
+    const isVouchedFor = voters.length <= 2 && running.some((other) => vouchesFor(id, other));
+    if (
+      !isRetired &&
+      isVouchedFor &&
+      (await cutLostEnd(fs, files, true)) &&
+      (await findDamage(fs, files, id)) === null
+    )
+      return null;
+    const { identity, hardState } = await planRejoin(
+      server,
+      { clusterId, members: voters },
+      isRetired ? undefined : FIND_LEADER_MS,
+    );
+    const { formerClusters } = recoverable.state?.identity ?? {};
+    await emptyFiles(fs, files, { ...identity, ...(formerClusters ? { formerClusters } : {}) }, hardState);
+    return null;
+  } catch (error) {
+    if (error instanceof RaftKvError && error.code !== "io" && !(error instanceof DuplicateError))
+      return error.message;
+    throw error;
+  }
+}
+
+/** Resolves as `attempt`. */
+async function attemptCopy(server: DamagedServer, copy: Assembly): Promise<string | null> {
+  const roll = await callRoll(server, copy.state.identity.clusterId, copy.configuration);
+  if (await adoptCopy(server, copy, roll)) return null;
+  const silent = roll.absent.map(
+    (member) => `server ${member.id} does not respond at ${server.addresses.reached(member)}`,
+  );
+  return `they are a copy of a running member, which needs a leader or all voters: ${silent.join("; ") || "a voter cannot tell where its log ended"}`;
+}
+
+/** Does step 4. Resolves to whether the files are usable. */
+async function attemptLostState(
+  server: DamagedServer,
+  { state, configuration }: RecoverableState,
+  clusterId: string,
+): Promise<boolean> {
+  const { fs, files, id, process } = server;
+  if (state !== null || !configuration.some((member) => member.voter && member.id !== id)) return false;
+  const { absent, hasLeader, highestTerm } = await callRoll(server, clusterId, configuration);
+  if (absent.length > 0 || hasLeader) return false;
+  if (!(await replaceLostState(fs, files, highestTerm).catch(falseIfDiskFull))) return false;
+  const repair = `${files.stateFile}: replaced it, after all voters have reported their terms`;
+  process.log.warn("repaired", { repair }, "repaired");
+  await cutLostEnd(fs, files);
+  return (await findDamage(fs, files, id)) === null;
+}
+
+/** Returns whether `other` has every committed entry, because no majority is without it. */
+function vouchesFor(id: MemberId, other: ServerStatus): boolean {
+  const voters = other.members.filter((member) => member.voter && member.id !== id);
+  return voters.length === 1 && voters[0]?.id === other.id && !other.abstains;
+}
+
+function onlyVoterAdvice({ process }: DamagedServer, learner: ServerStatus): string {
+  const byFlags =
+    "stop all members and start the one with the most entries once with --force-new-cluster --bump-revision 1000000000 --mark-compacted";
+  return (
+    `this member is the only voter, and no learner can prove that it has every write. Server ${learner.id} has applied the entries up to ` +
+    `${learner.lastApplied}. Put an intact copy of the file back, or ${process.options.autoJoin === null ? byFlags : BY_ORDER}`
+  );
+}
+
+/** Returns the addresses of the other members: as the files have them, or else as the flags or the state directory do. */
+async function contactsOf(server: DamagedServer, configuration: Configuration): Promise<readonly string[]> {
+  const { fs, stateDirectory, id, addresses, process } = server;
+  const isKnown = memberOf(configuration, id) !== null;
+  const neighbours = (await listServers(fs, stateDirectory)).map((each) => ({
+    id: each,
+    address: "",
+    voter: true,
+  }));
+  const members = configuration.length > 0 ? configuration : neighbours;
+  const known = members.filter((member) => member.id !== id).map((member) => addresses.reached(member));
+  return [...new Set([...known, ...(isKnown && known.length === 0 ? [] : process.options.contacts)])];
+}
+
+/** Beginning empty needs less disk space. */
+function falseIfDiskFull(error: unknown): false {
+  if (isDiskFull(error)) return false;
+  throw error;
+}
+
+function causeOf({ error }: Damage): string {
+  return withoutAdvice(error.message);
+}

@@ -1,0 +1,231 @@
+/**
+ * Replaces a member that has lost its disk, or whose files are damaged, by an empty server of the same id (P9).
+ *
+ * The old server's votes are forgotten, and so are entries that it acknowledged. An ordinary empty server could vote a
+ * second time in a term, or elect a leader that lacks those entries. So:
+ *   1. Listen on the server's port: its old process has ended, and no other one can start.
+ *   2. Ask the leader to commit a configuration entry J that gives the member a new incarnation. Files of an earlier one refuse every
+ *      request from a server that has J (node/messenger.ts), so the majority that commits it consists of other members.
+ *   3. Create the files with that incarnation and the leader's term. The server abstains until its log has J (HardState).
+ *
+ * Why this is safe: every majority includes one of the members that have committed J, and that one denies its vote to a log without J
+ * (Raft §5.4.1). So every later leader has J. The old files never get J, and never vote for a candidate that has it (P18). So their votes
+ * elect no further leader, also if they come back. With J, the new files have every entry that the old ones have helped to commit.
+ *
+ * The leader stays, so writes go on meanwhile.
+ *
+ * Creating the state file is the last action of step 3, and atomic. A crash before it may leave a log without a state
+ * file. The next start treats that as damage (rebuilding.ts).
+ */
+import { answersOf, askAll } from "../../../base/ask-all.ts";
+import { RaftKvError, nullIfExpected } from "../../../base/errors.ts";
+import { reportedVersion, tooOld, INCARNATIONS_VERSION } from "../../../engine/kv/cluster-version.ts";
+import { memberOf, type Configuration } from "../../../engine/raft/configuration.ts";
+import type { Member, MemberId } from "../../../engine/raft/entry.ts";
+import { hardStateOfIncarnation } from "../../../engine/raft/hard-state.ts";
+import type { ServerState } from "../../../engine/storage/state-file.ts";
+import { sharedIdentity } from "../../../engine/storage/storage.ts";
+import type { ServerStatus } from "../../../net/wire/wire.ts";
+import { createServerStorage } from "../../../engine/storage/server-storage.ts";
+import { probe, callOnce } from "../../../net/probe.ts";
+import { fetchUsers } from "./first-users.ts";
+import { holdingPort, type NewServer, checkDisk } from "./new-server.ts";
+import { fetchSecret } from "../../shared-secret.ts";
+import { majority } from "../../../engine/raft/quorum.ts";
+import { pause } from "../../../engine/node/clock.ts";
+import { rejoinByTerm } from "../../legacy/rejoin-by-term.ts";
+import { DuplicateError } from "../../membership/own-address.ts";
+import { fetchValuesHandler } from "../../../api/peer/member-files.ts";
+import { serverFiles } from "../../../engine/storage/server-files.ts";
+import { NoFilesError } from "../../../engine/storage/refusal.ts";
+import { MIN_VOTERS } from "../../../client/health/advice.ts";
+
+const ANSWER_TIMEOUT_MS = 5000;
+/** Enough for an election, if a majority of the cluster is running. */
+const FIND_LEADER_MS = 10_000;
+const RETRY_MS = 100;
+
+type NewState = Pick<ServerState, "identity" | "hardState">;
+
+/** A voter that has responded. */
+interface Voter extends ServerStatus {
+  readonly address: string;
+}
+
+/** A cluster that has lost the disk of one of its members. */
+export interface DamagedCluster {
+  readonly clusterId: string;
+  /** All voters, the lost server among them. */
+  readonly members: Configuration;
+}
+
+/**
+ * Creates the server's files. Rejects with RaftKvError: "failedPrecondition" when the cluster has fewer than three
+ * voters, no majority commits its new incarnation, the member is running elsewhere,
+ * or the server has files; "io" when its port is in use or a file cannot be written; "diskFull".
+ */
+export async function rejoin(server: NewServer, cluster: DamagedCluster): Promise<void> {
+  if (!joinsAsLearner(server, cluster.members)) checkVoterCount(server.id, cluster.members.length);
+  const { fs, stateDirectory, id } = server;
+  const create = async (): Promise<void> => {
+    const { identity, hardState } = await planRejoin(server, cluster);
+    await createServerStorage(fs, stateDirectory, identity, { hardState });
+  };
+  // A leader with a damaged value sends no checkpoint until every member has answered, and may commit nothing before that (G11).
+  await holdingPort(server, create, {
+    FetchValues: fetchValuesHandler(fs, serverFiles(stateDirectory, id), cluster.clusterId),
+  });
+}
+
+/** Does step 2, and resolves to what the new state file must have. The caller holds the server's port. Rejects as `rejoin`. */
+export async function planRejoin(
+  server: NewServer,
+  cluster: DamagedCluster,
+  findLeaderMs: number = FIND_LEADER_MS,
+): Promise<NewState> {
+  const {
+    id,
+    system: { clock },
+  } = server;
+  if (!joinsAsLearner(server, cluster.members)) checkVoterCount(id, cluster.members.length);
+  for (const giveUpAtMs = clock.nowMs() + findLeaderMs; ; await pause(clock, RETRY_MS)) {
+    const { voters, absent } = await askVoters(server, cluster);
+    const version = Math.max(...voters.map((status) => reportedVersion(status.clusterVersion)));
+    const unsupported = tooOld(version);
+    if (unsupported !== null) throw refusal(id, unsupported.message);
+    if (voters.length > 0 && version < INCARNATIONS_VERSION) {
+      if (absent.length > 0) throw refusal(id, `${absent.join("; ")}; all other members must be running`);
+      return planByTerm(server, cluster, voters);
+    }
+    if (voters.length < majority(cluster.members.length))
+      throw tooFewVoters(
+        id,
+        `${absent.join("; ")}; a majority of the voters must be running without this server`,
+      );
+    const [leader] = voters.filter(({ role }) => role === "leader").toSorted((a, b) => b.term - a.term);
+    const state =
+      leader === undefined ? "the other members have no leader" : await reincarnate(server, leader);
+    if (typeof state !== "string") return state;
+    if (clock.nowMs() <= giveUpAtMs) continue;
+    if (joinsAsLearner(server, cluster.members)) throw refusal(id, state);
+    for (const { members } of voters) checkVoters(id, members, cluster.members);
+    throw refusal(id, state);
+  }
+}
+
+/** Resolves to the other voters that respond, and to what is wrong with each of the rest. */
+async function askVoters(
+  { id, addresses, authenticator }: NewServer,
+  { clusterId, members }: DamagedCluster,
+): Promise<{ readonly voters: readonly Voter[]; readonly absent: readonly string[] }> {
+  const ask = async (member: Member): Promise<Voter | string> => {
+    const address = addresses.reached(member);
+    const found = await probe(authenticator.dialer, address, member.id, clusterId, ANSWER_TIMEOUT_MS);
+    if (found.kind === "answered") return { ...found.status, address };
+    if (found.kind === "silent") return `server ${member.id} does not respond at ${address}`;
+    return `${found.server} runs at ${address}, not server ${member.id} of cluster ${clusterId}`;
+  };
+  const others = members.filter((member) => member.id !== id);
+  const answers = answersOf(await askAll(others, ask));
+  const voters = answers.filter((answer) => typeof answer !== "string");
+  // Holding the port proves that the member has ended only if this is the machine that has its address.
+  const listed = memberOf(voters[0]?.members ?? [], id);
+  const original = listed === null ? "" : await ask(listed);
+  if (typeof original !== "string") throw new DuplicateError(id, original.address);
+  return { voters, absent: answers.filter((answer) => typeof answer === "string") };
+}
+
+/** Resolves to the reason if the leader refuses. */
+async function reincarnate(server: NewServer, leader: Voter): Promise<NewState | string> {
+  const { id, authenticator } = server;
+  const { clusterId, address } = leader;
+  if (!joinsAsLearner(server, leader.members)) checkVoters(id, leader.members, leader.members);
+  await checkDisk(server);
+  await fetchSecret(server, address);
+  await fetchUsers(server, clusterId, address);
+  try {
+    const { index, term, members } = await callOnce(
+      authenticator.asServer,
+      address,
+      "Reincarnate",
+      { clusterId, id },
+      ANSWER_TIMEOUT_MS,
+    );
+    const identity = {
+      clusterId,
+      serverId: id,
+      incarnation: index,
+      members,
+      membersFrom: index,
+      ...sharedIdentity(leader),
+    };
+    return { identity, hardState: hardStateOfIncarnation({ index, term }, id) };
+  } catch (error) {
+    if (error instanceof RaftKvError) return error.message;
+    throw error;
+  }
+}
+
+/** See legacy/rejoin-by-term.ts. */
+async function planByTerm(
+  server: NewServer,
+  { clusterId, members: named }: DamagedCluster,
+  voters: readonly Voter[],
+): Promise<NewState> {
+  const { id, addresses, authenticator } = server;
+  const plan = rejoinByTerm(id, voters);
+  if (typeof plan === "string") throw refusal(id, plan);
+  const latest = voters.reduce((a, b) => (b.lastApplied > a.lastApplied ? b : a));
+  const members = latest.members.map((member) => ({ ...member, address: addresses.written(member) }));
+  checkVoters(id, members, named);
+  for (const { address } of voters) await fetchSecret(server, address);
+  await fetchUsers(server, clusterId, latest.address);
+  // The new term would depose the leader, and stop all writes for an election timeout. A transfer reaches that term at once.
+  const [leader, successor] = [true, false].map((leads) =>
+    voters.find(({ role }) => (role === "leader") === leads),
+  );
+  if (leader !== undefined && successor !== undefined)
+    await callOnce(
+      authenticator.asServer,
+      leader.address,
+      "TransferLeadership",
+      { to: successor.id },
+      ANSWER_TIMEOUT_MS,
+    ).catch(nullIfExpected);
+  const { hardState, membersFrom } = plan;
+  const since = membersFrom === 0 ? {} : { membersFrom };
+  return { identity: { clusterId, serverId: id, members, ...since, ...sharedIdentity(latest) }, hardState };
+}
+
+/** No majority has counted on a learner, so any number of voters can give it new files. With --auto-join, it gets its first ones so. */
+function joinsAsLearner({ id, options }: NewServer, members: Configuration): boolean {
+  return Boolean(options?.autoJoin) && memberOf(members, id)?.voter !== true;
+}
+
+/** Checks that every voter was asked, and that the server is still a member. */
+function checkVoters(id: MemberId, configuration: Configuration, named: Configuration): void {
+  const voters = configuration.filter(({ voter }) => voter);
+  const missing = voters.find((voter) => memberOf(named, voter.id) === null);
+  if (missing !== undefined) throw refusal(id, `server ${missing.id} is a voter, too: add it to --peers`);
+  if (memberOf(configuration, id) === null) {
+    throw refusal(id, `it is not a member: start it with --join, then add it (raftkv member add ${id})`);
+  }
+  checkVoterCount(id, voters.length);
+}
+
+function checkVoterCount(id: MemberId, voters: number): void {
+  if (voters >= MIN_VOTERS) return;
+  throw tooFewVoters(
+    id,
+    `with ${voters} voters, the other servers may lack committed entries; three are needed`,
+  );
+}
+
+/** Another way back may work, which next-step.ts adds to the message. */
+function tooFewVoters(id: MemberId, why: string): RaftKvError {
+  return new NoFilesError(refusal(id, why).message);
+}
+
+function refusal(id: MemberId, why: string): RaftKvError {
+  return new RaftKvError("failedPrecondition", `server ${id} cannot rejoin: ${why}`);
+}

@@ -1,0 +1,84 @@
+/** Reads the backup with which a member bootstraps its cluster. */
+import { timeText } from "../../../backup/archive/coverage-text.ts";
+import {
+  openArchiveSource,
+  openSnapshotSource,
+  type ArchiveSource,
+  type RestoreSource,
+} from "../../../backup/restore-source.ts";
+import { stoppingError } from "../../../base/errors.ts";
+import { createLogger } from "../../../base/observability/logger.ts";
+import { orClose } from "../../../engine/storage/fs/file-system.ts";
+import { UNBUMPED_RISK } from "../../../engine/storage/recovery/restored-state.ts";
+import { systemClock } from "../../system.ts";
+import { loggedProgress } from "./import-progress.ts";
+import type { NewServer } from "./new-server.ts";
+import { removeFile } from "../../../engine/storage/fs/removal.ts";
+
+const LOG_INTERVAL_MS = 2000;
+
+/** `source` is an archive, or the path of a snapshot. Rejects as openSnapshotSource and openArchiveSource. */
+export async function openBackup(
+  { fs, id, stateDirectory }: Pick<NewServer, "fs" | "id" | "stateDirectory">,
+  source: ArchiveSource | string,
+  bump: number,
+  stop: AbortSignal,
+): Promise<RestoreSource> {
+  const log = createLogger("server", String(id));
+  if (typeof source === "string") return openSnapshotSource(fs, source, bump, loggedProgress(log));
+  let logAtMs = systemClock.nowMs() + LOG_INTERVAL_MS;
+  const onProgress = (text: string): void => {
+    if (stop.aborted) throw stoppingError();
+    if (systemClock.nowMs() < logAtMs) return;
+    log.info("restoring from an archive", { step: text });
+    logAtMs = systemClock.nowMs() + LOG_INTERVAL_MS;
+  };
+  // Beside the member's files, so that segments can be moved there. An earlier restore may have been killed.
+  const directory = `${stateDirectory}/restoring_${id}`;
+  const remove = async (): Promise<void> => {
+    for (const name of (await fs.listDirectory(directory)) ?? [])
+      await removeFile(fs, `${directory}/${name}`, "neverUsed");
+    await fs.removeDirectory(directory);
+  };
+  await remove();
+  await fs.makeDirectory(directory);
+  const backup = await orClose({ close: remove }, () =>
+    openArchiveSource(source, bump, { directory, movesSegments: true, onProgress }),
+  );
+  for (const warning of backup.warnings) log.warn(warning);
+  return {
+    ...backup,
+    async [Symbol.asyncDispose]() {
+      await backup[Symbol.asyncDispose]();
+      await remove();
+    },
+  };
+}
+
+export function logRestored(
+  { id, journal }: NewServer,
+  path: string,
+  { state, archived }: RestoreSource,
+  bump: number,
+): void {
+  const log = createLogger("server", String(id));
+  const { size: keys, revision } = state.store;
+  const origin = archived && {
+    fromCluster: archived.clusterId,
+    at: archived.timeMs === 0 ? null : timeText(archived.timeMs),
+  };
+  log.info("restored a backup", { path, keys, revision, ...origin });
+  journal?.keep({
+    kind: "restored",
+    member: id,
+    text: `restored a backup, and began at revision ${revision}`,
+  });
+  if (bump === 0) log.warn(UNBUMPED_RISK);
+}
+
+/** Returns what to add to the refusal of a member that waits with other `peers`; "" unless it has read another state of an archive. */
+export function sameStateAdvice(backup: RestoreSource | null, peers: string): string {
+  if (backup === null || backup.archived === null || peers.includes(backup.name)) return "";
+  const why = "An archive that still grows, or a relative time, gives each member another state";
+  return `. This server has ${backup.name}. ${why}: start all of them with --at ${backup.archived.revision}`;
+}

@@ -1,0 +1,85 @@
+/**
+ * Reads the users that a member knows at its start. A damaged file is replaced with the latest users of the other members, or else with
+ * those of the snapshot and the log. If neither is certain, the member does not start: it might serve clients that have not logged in.
+ */
+import { checkPeer } from "../../../api/peer/peer-check.ts";
+import { answersOf, askAll } from "../../../base/ask-all.ts";
+import { isDamage, nullIfExpected, RaftKvError } from "../../../base/errors.ts";
+import { AuthState } from "../../../engine/kv/auth/auth-state.ts";
+import type { FileSystem } from "../../../engine/storage/fs/file-system.ts";
+import type { Recovered } from "../../../engine/storage/storage.ts";
+import { latestUsers, savedUsers, saveUsers, usersPath } from "../../../engine/storage/users-file.ts";
+import type { ServerProcess } from "../../options.ts";
+import { decodeUsers } from "./first-users.ts";
+import { latestConfiguration } from "../../../engine/storage/recovery/server-recovery.ts";
+import { decodeCommand } from "../../../engine/kv/commands/command-codec.ts";
+import type { Entry } from "../../../engine/raft/entry.ts";
+import type { RecoverableState } from "../../../engine/storage/rebuild/recoverable-state.ts";
+import type { NewServer } from "./new-server.ts";
+
+/** Rejects with RaftKvError. */
+export async function usersAtStart(
+  server: ServerProcess,
+  fs: FileSystem,
+  recovered: Recovered,
+): Promise<AuthState> {
+  const { stateDirectory } = server.options;
+  const { identity } = recovered;
+  // This server may have been down when authentication was enabled. A damaged file of another server must not stop it.
+  const read = (): Promise<AuthState> =>
+    latestUsers(fs, stateDirectory, identity.clusterId).catch(() => savedUsers(fs, stateDirectory, identity));
+  try {
+    return await read();
+  } catch (error) {
+    if (!isDamage(error)) throw error;
+    const auth = (await usersOfOthers(server, recovered)) ?? usersBeforeReplay(recovered);
+    if (auth === null) throw error;
+    await saveUsers(fs, stateDirectory, identity, auth);
+    const why = `${usersPath(stateDirectory, identity.serverId)} is written anew, because a users file was damaged`;
+    server.metrics.repairs.record({ what: "state", why });
+    return read();
+  }
+}
+
+/** Resolves to null if no member returns its users. */
+async function usersOfOthers(
+  { authenticator, addresses }: ServerProcess,
+  recovered: Recovered,
+): Promise<AuthState | null> {
+  const others = latestConfiguration(recovered).filter(({ id }) => id !== recovered.identity.serverId);
+  const checks = await askAll(others, (member) => checkPeer(authenticator, addresses.reached(member)));
+  const states = checks.flatMap(({ member, answer }) => {
+    if (answer instanceof RaftKvError || (answer.authEnabled && answer.users === "")) return [];
+    // Without authentication, the users can wait for the log.
+    return answer.authEnabled ? decodeUsers(answer.users, addresses.reached(member)) : new AuthState();
+  });
+  return states.toSorted((a, b) => b.revision - a.revision)[0] ?? null;
+}
+
+/** Returns the users of the snapshot, if the member applies all its later changes of them before it opens its ports; otherwise null. */
+function usersBeforeReplay({ hardState, snapshot, log, committed }: Recovered): AuthState | null {
+  const replayed = Math.max(committed?.index ?? 0, snapshot?.info.position.index ?? 0);
+  const isUncertain =
+    hardState.abstainsUntil !== null ||
+    log.entries.some((entry) => entry.index > replayed && changesUsers(entry));
+  return isUncertain ? null : (snapshot?.state.auth ?? new AuthState());
+}
+
+/** Resolves to whether a member with damaged files admits only members: authentication is enabled, or may be. */
+export async function mayNeedLogin(
+  { fs, stateDirectory, authenticator }: NewServer,
+  { clusterId, log, snapshotHasUsers }: RecoverableState,
+  contacts: readonly string[],
+): Promise<boolean> {
+  const saved = await latestUsers(fs, stateDirectory, clusterId).catch(nullIfExpected);
+  if (saved === null || saved.isEnabled) return true;
+  // The users file may be missing.
+  if (saved.isInitial && (snapshotHasUsers || log.some(({ entries }) => entries.values().some(changesUsers))))
+    return true;
+  const checks = await askAll(contacts, (address) => checkPeer(authenticator, address));
+  return answersOf(checks).some(({ authEnabled }) => authEnabled);
+}
+
+function changesUsers({ payload }: Entry): boolean {
+  return payload.kind === "command" && decodeCommand(payload.command).kind === "auth";
+}

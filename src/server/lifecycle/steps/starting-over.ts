@@ -1,0 +1,92 @@
+/**
+ * A follower whose disk cannot hold the leader's snapshot beside its own files gives them up, and rejoins (I9, P9).
+ * outgrown-disk.ts decides when, after it has read every value of that snapshot at the leader (P15).
+ */
+import { NO_USERS } from "../../../auth/guard.ts";
+import { describeError, RaftKvError, nullIfExpected } from "../../../base/errors.ts";
+import type { Node } from "../../../engine/node/node.ts";
+import type { Configuration } from "../../../engine/raft/configuration.ts";
+import { retryingFileSystem } from "../../../engine/storage/fs/retrying-file-system.ts";
+import { NeedsRebuildError } from "../../../engine/storage/rebuild/damage.ts";
+import { emptyFiles } from "../../../engine/storage/rebuild/rebuild.ts";
+import { isValueFile, serverFiles } from "../../../engine/storage/server-files.ts";
+import { takeLock } from "../../../engine/storage/server-storage.ts";
+import { probeAll } from "../../../net/probe.ts";
+import { emptyDiskBytes, freeDiskBytes } from "../../disk-sizes.ts";
+import type { MemberFiles } from "../../files.ts";
+import type { ServerProcess } from "../../options.ts";
+import { holdingPort } from "./new-server.ts";
+import { untilOutgrown, type Follower } from "./outgrown-disk.ts";
+import { planRejoin } from "./rejoin.ts";
+import { isLeaderIntact } from "../../set-aside-keeper.ts";
+import { discardSetAside, listSetAside } from "../../../engine/storage/rebuild/set-aside.ts";
+import { removeFile } from "../../../engine/storage/fs/removal.ts";
+
+const STATUS_TIMEOUT_MS = 2000;
+const NO_ROOM = "the leader's snapshot does not fit beside the files of this member";
+
+/** Resolves after `stop`. Rejects with NeedsRebuildError when it has called `halt`, and the process must start again. */
+export async function startOverIfOutgrown(
+  process: ServerProcess,
+  member: MemberFiles,
+  node: Node,
+  stop: AbortSignal,
+  halt: () => Promise<void>,
+): Promise<void> {
+  const { options, log, system } = process;
+  const voters = (): Configuration => node.status().configuration.filter(({ voter }) => voter);
+  const proven = new Set<string>();
+  const follower: Follower = {
+    isLeaderIntact: async () =>
+      (await isLeaderIntact(process, member, node, proven).catch(nullIfExpected)) === true,
+    clock: system.clock,
+    diskSpace: member.diskSpace,
+    hasBegunEmpty: node.status().abstains,
+    appliedIndex: () => node.appliedIndex,
+    voterCount: () => voters().length,
+    freeBytes: async () => (await freeDiskBytes(system, options.stateDirectory)) ?? Infinity,
+    emptyDiskBytes: () => emptyDiskBytes(system, serverFiles(options.stateDirectory, options.id).directory),
+    askOtherVoters: () => {
+      const others = voters().filter(({ id }) => id !== options.id);
+      return probeAll(process, others, member.identity.clusterId, STATUS_TIMEOUT_MS);
+    },
+    onObstacle: (reason) => log.error(`${NO_ROOM}, and it keeps them`, { reason }),
+  };
+  if (!(await untilOutgrown(follower, stop))) return;
+  const members = voters();
+  const outcome = await halt()
+    .then(() => giveUpFiles(process, member, members))
+    .then(
+      () => "it has given them up, and rejoins",
+      (error: unknown) => `it could not give them up: ${describeError(error)}`,
+    );
+  throw new NeedsRebuildError(new RaftKvError("diskFull", outcome), `${NO_ROOM}: starting again`);
+}
+
+async function giveUpFiles(
+  process: ServerProcess,
+  { fs: plainFs, identity: { clusterId, formerClusters } }: MemberFiles,
+  members: Configuration,
+): Promise<void> {
+  const { id, stateDirectory, listening } = process.options;
+  const files = serverFiles(stateDirectory, id);
+  // Nothing is written before the other members have passed the checks. After a crash, a missing segment counts as damage.
+  const fs = retryingFileSystem(plainFs, async (error) => {
+    const name = (await plainFs.listDirectory(files.directory))?.find(isValueFile);
+    if (name === undefined) throw error;
+    await removeFile(plainFs, `${files.directory}/${name}`, "verifiedCopy");
+  });
+  const server = { ...process, ...listening, fs, id, stateDirectory };
+  // Only members are admitted meanwhile.
+  const authority = { ...NO_USERS, isEnabled: true };
+  const lock = await takeLock(plainFs, files, id);
+  try {
+    await holdingPort({ ...server, authority }, async () => {
+      const { identity, hardState } = await planRejoin(server, { clusterId, members });
+      await emptyFiles(fs, files, { ...identity, ...(formerClusters ? { formerClusters } : {}) }, hardState);
+      for (const aside of await listSetAside(fs, files)) await discardSetAside(fs, aside, "verifiedCopy");
+    });
+  } finally {
+    await lock.release();
+  }
+}

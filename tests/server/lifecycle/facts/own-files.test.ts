@@ -1,0 +1,62 @@
+import { expect, test } from "bun:test";
+import { OTHER_HISTORY_MARK } from "../../../../src/engine/storage/server-files.ts";
+import { createServerStorage } from "../../../../src/engine/storage/server-storage.ts";
+import {
+  discardRemoved,
+  finishPuttingAway,
+  listRemoved,
+  markFiles,
+  ownFiles,
+  putAway,
+  type Mark,
+  type Place,
+} from "../../../../src/server/lifecycle/facts/own-files.ts";
+import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
+import { voters } from "../steps/scripted-peers.ts";
+
+const REMOVED: Mark = { clusterId: "a", id: 1, standing: "removed" };
+
+async function withFiles(mark: Mark, disk = new MemoryDisk()): Promise<Place> {
+  const place = { fs: disk.mount(), stateDirectory: "/data" };
+  await markFiles(place, mark);
+  await createServerStorage(place.fs, "/data", { clusterId: "a", serverId: 1, members: voters(0, 1, 2) });
+  return place;
+}
+
+test.each<[Partial<Mark>, Mark["standing"]]>([
+  [{}, "removed"],
+  [{ id: 2 }, "member"],
+  [{ clusterId: "b" }, "member"],
+])("a mark counts only for the files that it names: %j", async (other, standing) => {
+  expect(await ownFiles(await withFiles({ ...REMOVED, ...other }))).toEqual({ ...REMOVED, standing });
+});
+
+test("after a power loss at any step, the files are whole, in their old place or in the new one", async () => {
+  for (let step = 1, isDone = false; !isDone; step++) {
+    const disk = new MemoryDisk();
+    const place = await withFiles(REMOVED, disk);
+    const fs = disk.mount(({ number }) =>
+      number >= step ? { kind: "refuse", message: "EIO: failed" } : null,
+    );
+    isDone = await putAway({ ...place, fs }, REMOVED).then(Boolean, () => false);
+    disk.crash();
+    const next = { ...place, fs: disk.mount() };
+    await finishPuttingAway(next);
+    const aside = { ...next, stateDirectory: "/data/raftkv-removed-a-1" };
+    expect([await ownFiles(next), await ownFiles(aside)].filter(Boolean)).toEqual([REMOVED]);
+  }
+});
+
+test.each<[Mark["standing"], string, string, string[]]>([
+  ["removed", "any", "a", []],
+  ["removed", "any", "b", ["raftkv-removed-a-1"]],
+  ["removed", OTHER_HISTORY_MARK, "a", ["raftkv-replaced-a-1"]],
+  ["replaced", "any", "a", ["raftkv-replaced-a-1"]],
+  ["pending", "any", "a", ["raftkv-replaced-a-1"]],
+])("P15: of %s files with the file %s, cluster %s keeps %j", async (standing, file, clusterId, kept) => {
+  const place = await withFiles({ ...REMOVED, standing });
+  await place.fs.writeFile(`/data/server_1/${file}`, Buffer.of());
+  await putAway(place, await ownFiles(place));
+  for (const files of await listRemoved(place, clusterId)) await discardRemoved(place.fs, files);
+  expect(await place.fs.listDirectory("/data")).toEqual(kept);
+});

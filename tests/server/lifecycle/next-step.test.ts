@@ -1,0 +1,16 @@
+import { expect, test } from "bun:test";
+import { OtherHistoryError } from "../../../src/engine/storage/recovery/corrupt-mark.ts";
+import { rejectWithNextStep } from "../../../src/server/lifecycle/next-step.ts";
+import { defaultConfig } from "../../../src/base/config/config.ts";
+import { ScriptedPeers } from "./steps/scripted-peers.ts";
+
+test.each([
+  [[0], /First run "raftkv snapshot save member.backup --data-dir \/state"/],
+  [[0, 1], /"mv .*--data-dir \/state\/server_0.other-history"/],
+])("D5: another history is saved apart from the other members of the directory %j", async (ids, advice) => {
+  const peers = new ScriptedPeers({ config: defaultConfig() });
+  const { fs, process } = peers.server;
+  await fs.makeDirectory("/state");
+  for (const id of ids) await fs.writeFile(`/state/server_${id}.json`, new Uint8Array());
+  expect(await peers.outcomeOf(rejectWithNextStep(process, new OtherHistoryError(0)), 5000)).toMatch(advice);
+});

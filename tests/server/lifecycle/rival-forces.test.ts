@@ -1,0 +1,75 @@
+import { expect, setDefaultTimeout } from "bun:test";
+import type { Site } from "../../../src/sim/lifecycle/site.ts";
+import { settingsOf } from "../../../src/sim/settings.ts";
+import { atSite } from "../recording/simulated-site.ts";
+import { longTest } from "../../long-test.ts";
+
+/** Only a run that hangs takes this long. */
+setDefaultTimeout(600_000);
+
+const WITH_NAMES = { ...settingsOf(1), lifecycle: ["namesUnknown"] } as const;
+
+/** Stops a cluster with the flags of the released manifest, and gives all members --force-new-cluster. */
+async function shareFlag(site: Site): Promise<void> {
+  const initialCluster = site.machines.map(({ address }) => address);
+  for (const machine of site.machines) {
+    machine.flags = { ...machine.flags, initialCluster, autoRejoin: true };
+    machine.start();
+  }
+  for (const machine of site.machines) await site.adopt(machine);
+  for (const machine of site.machines) {
+    machine.kill();
+    machine.flags.forceNewCluster = true;
+  }
+}
+
+/** Resolves to how many members have served at any time. */
+async function servingWithin(site: Site, ms: number): Promise<number> {
+  const served = new Set<string>();
+  for (let left = ms; left > 0; left -= 20) {
+    for (const { host, isServing } of site.machines) if (isServing) served.add(host);
+    await site.sleep(20);
+  }
+  return served.size;
+}
+
+longTest.each([0, 15, 40, 100, 1000])("B10: of members that are forced %d ms apart, one serves", (gapMs) =>
+  atSite(gapMs, async (site) => {
+    await shareFlag(site);
+    for (const [at, machine] of site.machines.toReversed().entries())
+      site.clock.setTimer(at * gapMs, () => machine.start());
+    expect(await servingWithin(site, 6000)).toBe(1);
+  }),
+);
+
+longTest("B10: forced pods whose names do not exist yet wait for each other", () =>
+  atSite(
+    1,
+    async (site) => {
+      await shareFlag(site);
+      const { addresses } = site.network;
+      for (const machine of site.machines) {
+        addresses.moved.set(machine.host, `ip-${machine.host}`);
+        addresses.faults.set(machine.host, "unknown");
+        machine.start();
+      }
+      site.clock.setTimer(25_000, () => addresses.faults.clear());
+      expect(await servingWithin(site, 50_000)).toBe(1);
+    },
+    WITH_NAMES,
+  ),
+);
+
+longTest("B10: of members that were forced out of each other's reach, one goes on", () =>
+  atSite(1, async (site) => {
+    await shareFlag(site);
+    for (const machine of site.machines) {
+      site.cutOff.add(machine.host);
+      machine.start();
+    }
+    expect(await servingWithin(site, 15_000)).toBe(3);
+    site.cutOff.clear();
+    await site.sleep(5000);
+    expect(await servingWithin(site, 10_000)).toBe(1);
+  }),
+);

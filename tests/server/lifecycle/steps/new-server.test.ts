@@ -1,0 +1,62 @@
+import { expect } from "bun:test";
+import { connect } from "node:http2";
+import { NO_AUTHENTICATOR } from "../../../../src/auth/identity.ts";
+import { NO_SITES } from "../../../../src/api/http/other-sites.ts";
+import { holdingPort, type NewServer } from "../../../../src/server/lifecycle/steps/new-server.ts";
+import { failureLine } from "../../../cli/command-answer.ts";
+import { call, closeAll, newClient } from "../../../net/grpc/serving.ts";
+import { freePorts } from "../../../harness/free-ports.ts";
+import { OS_SYSTEM } from "../../../../src/server/system.ts";
+import { DEFAULT_OPTIONS } from "../../../../src/server/options.ts";
+import { longTest } from "../../../long-test.ts";
+
+longTest(
+  "a server that waits for its cluster is alive on all ports, and its clients go on waiting",
+  async () => {
+    const port = await freePorts(3);
+    const [client, metrics] = [port + 1, port + 2];
+    const hosts = ["127.0.0.1"];
+    const clientPorts = [client, metrics].map((each) => {
+      return {
+        hosts,
+        port: each,
+        tls: null,
+        serves: each === client ? ("all" as const) : ("metrics" as const),
+        trustsServerCertificates: false,
+      };
+    });
+    const server: Partial<NewServer> = {
+      system: OS_SYSTEM,
+      authenticator: NO_AUTHENTICATOR,
+      id: 0,
+      hosts,
+      port,
+      options: { ...DEFAULT_OPTIONS, clientPorts, sites: NO_SITES, version: "" },
+    };
+    await holdingPort(server as NewServer, async () => {
+      for (const each of [port, client, metrics]) {
+        const answers = ["livez", "readyz", "health", "metrics"].map((path) =>
+          fetch(`http://127.0.0.1:${each}/${path}`),
+        );
+        expect((await Promise.all(answers)).map(({ status }) => status)).toEqual([200, 503, 503, 200]);
+      }
+      const session = connect(`http://127.0.0.1:${client}`);
+      const headers = await new Promise((resolve) =>
+        session.request({ ":path": "/livez" }).once("response", resolve),
+      );
+      session.destroy();
+      expect(headers).toMatchObject({ ":status": 200 });
+      const { isUnprocessed } = await call(newClient(client), "/etcdserverpb.KV/Put", "", { timeoutMs: 100 });
+      expect(isUnprocessed).toBe(true);
+      for (const each of [port, client]) {
+        // At the client port, the command asks over HTTP when its timeout has passed.
+        const timeout = each === client ? "0.3" : "60";
+        const line = await failureLine(["status", "--address", `127.0.0.1:${each}`, "--timeout", timeout]);
+        expect(line).toBe("server 0 is being created: its log tells what it waits for");
+      }
+      expect(
+        await failureLine(["get", "k", "--address", `127.0.0.1:${client}`, "--timeout", "0.3"]),
+      ).toEndWith('nothing was done; see "raftkv status"');
+    }).finally(closeAll);
+  },
+);

@@ -1,0 +1,105 @@
+import { expect, test, mock } from "bun:test";
+import { isLogFile } from "../../../../src/engine/storage/server-files.ts";
+import { DATA_DIRECTORY } from "../../../../src/sim/lifecycle/drive.ts";
+import type { Machine } from "../../../../src/sim/lifecycle/machine.ts";
+import type { Site } from "../../../../src/sim/lifecycle/site.ts";
+import { request, keyValueOf } from "../../../../src/sim/world/clients/etcd-messages.ts";
+import { atSite } from "../../recording/simulated-site.ts";
+import { longTest } from "../../../long-test.ts";
+
+/** Damages the log from the value "lost" on, or removes its file. Resolves to a function that puts the file back. */
+async function loseEntry({ drive }: Machine, what: "end" | "file"): Promise<() => Promise<void>> {
+  const fs = drive.disk.mount();
+  const path = `${DATA_DIRECTORY}/${drive.volume.files().findLast(({ name }) => isLogFile(name))?.path}`;
+  const intact = Buffer.from((await fs.readFile(path)) ?? []);
+  if (what === "file") await fs.removeFile(path);
+  else await fs.writeFile(path, Buffer.from(intact).fill(0, intact.indexOf("lost")));
+  return () => fs.writeFile(path, intact);
+}
+
+async function servesSoon(site: Site): Promise<readonly boolean[]> {
+  const [damaged, abstaining = damaged, behind = damaged] = site.machines;
+  await site.create();
+  await site.sleep(5000);
+  behind.kill();
+  await site.require("a write", async () =>
+    site.isGenuine(await site.call(damaged, request("KV/Put", [1, "k"], [2, "lost"]))),
+  );
+  for (const machine of site.machines) machine.kill();
+  await loseEntry(abstaining, "end");
+  const putBack = await loseEntry(damaged, "file");
+  for (const machine of [behind, abstaining, damaged]) {
+    machine.start();
+    await site.sleep(2000);
+  }
+  const servedBefore = damaged.isServing;
+  await putBack();
+  return [servedBefore, await site.until(() => damaged.isServing, 5000)];
+}
+
+longTest("P14: a damaged member tries again soon while the others cannot elect a leader without it", () =>
+  atSite(1, async (site) => expect(await servesSoon(site)).toEqual([false, true])),
+);
+
+/** Bootstraps the first machines as voters. */
+async function bootstrap(site: Site, count: number): Promise<void> {
+  const voters = site.machines.slice(0, count);
+  for (const machine of voters) {
+    machine.flags.initialCluster = voters.map(({ address }) => address);
+    machine.start();
+  }
+  await site.adopt(site.machines[0]);
+}
+
+/** The first voter loses its last entry, which it has acknowledged. */
+async function loseEndBesideLearner(site: Site, voters: number): Promise<void> {
+  const [first] = site.machines;
+  const learner = site.spare;
+  await bootstrap(site, voters);
+  const add = request("Cluster/MemberAdd", [1, `http://${learner.address}`], [2, 1]);
+  await site.require("a learner", async () => site.isGenuine(await site.call(first, add)));
+  learner.flags.initialCluster = [...first.flags.initialCluster, learner.address];
+  learner.flags.state = "existing";
+  learner.start();
+  await site.require("the learner serves", () => learner.isServing);
+  await site.sleep(2000);
+  await site.call(first, request("KV/Put", [1, "k"], [2, "lost"]));
+  await site.sleep(2000);
+  first.losePower();
+  await loseEntry(first, "end");
+  first.start();
+}
+
+longTest("P17: one of two voters gets the lost end of its log back, also beside a learner", () =>
+  atSite(1, async (site) => {
+    const [first] = site.machines;
+    await loseEndBesideLearner(site, 2);
+    await site.require("the member votes", () => site.votes(first));
+    await site.adopt(first);
+    const read = await site.call(first, request("KV/Range", [1, "k"]));
+    expect(site.isGenuine(read) && read.messages(2).map(keyValueOf)).toMatchObject([{ value: "lost" }]);
+  }),
+);
+
+test("P17: the only voter does not take the end of its log from a learner, and names the ways out", () =>
+  atSite(1, async (site) => {
+    const error = mock();
+    site.machines[0].system = { createLogger: () => ({ debug() {}, info() {}, warn() {}, error }) };
+    await loseEndBesideLearner(site, 1);
+    await site.sleep(5000);
+    expect(site.machines[0].isServing).toBe(false);
+    expect(JSON.stringify(error.mock.calls)).toMatch(/is the only voter.*--force-new-cluster/);
+  }));
+
+test("a refused start leaves no empty directory in the place of a missing one", () =>
+  atSite(1, async (site) => {
+    const [only] = site.machines;
+    await bootstrap(site, 1);
+    await only.stop();
+    const fs = only.drive.disk.mount();
+    await fs.rename(`${DATA_DIRECTORY}/server_0`, `${DATA_DIRECTORY}/moved`);
+    only.start();
+    await site.require("a refusal", () => only.lastError !== "");
+    expect(only.lastError).toContain("missing");
+    expect(only.drive.volume.root.names()).not.toContain("server_0");
+  }));

@@ -1,0 +1,102 @@
+import { expect, test } from "bun:test";
+import { RaftKvError } from "../../../../src/base/errors.ts";
+import { AuthState } from "../../../../src/engine/kv/auth/auth-state.ts";
+import { encodeCommand } from "../../../../src/engine/kv/commands/command-codec.ts";
+import type { Entry } from "../../../../src/engine/raft/entry.ts";
+import type { RecoverableState } from "../../../../src/engine/storage/rebuild/recoverable-state.ts";
+import { createServerStorage, openServerStorage } from "../../../../src/engine/storage/server-storage.ts";
+import { savedUsers, saveUsers, usersPath } from "../../../../src/engine/storage/users-file.ts";
+import { encodeUsers, fetchUsers } from "../../../../src/server/lifecycle/steps/first-users.ts";
+import { mayNeedLogin, usersAtStart } from "../../../../src/server/lifecycle/steps/saved-users.ts";
+import { ADD_ROOT, enabledUsers, ScriptedPeers, voters } from "./scripted-peers.ts";
+
+const IDENTITY = { clusterId: "c", serverId: 0, members: voters(0, 1, 2) };
+const OWN_FILE = usersPath("/state", 0);
+const command = encodeCommand({ kind: "auth", change: ADD_ROOT, request: null, routed: null });
+const ENTRIES: readonly Entry[] = [
+  { index: 1, term: 1, payload: { kind: "command", command } },
+  { index: 2, term: 1, payload: { kind: "noop" } },
+];
+const LOG = { log: { base: { index: 0, term: 0 }, entries: ENTRIES } };
+const sending = (...names: readonly string[]) => ({
+  authEnabled: true,
+  users: encodeUsers(enabledUsers(...names)),
+});
+const HIDING = { authEnabled: true };
+
+test.each<[string, object[], object, string]>([
+  ["the latest users of the others", [sending(), sending("ann")], LOG, "ann,root"],
+  ["none, if another member has no authentication", [HIDING, {}], LOG, ""],
+  ["none, if its log has only committed changes", [], { ...LOG, committed: { index: 1, term: 1 } }, ""],
+  ["an error, if its log has later changes", [HIDING], LOG, "is damaged"],
+  ["an error, if it abstains", [], { hardState: { abstainsUntil: { index: 1, term: 1 } } }, "is damaged"],
+])("a member with a damaged users file gets %s", async (_, answers, fields, outcome) => {
+  const peers = new ScriptedPeers();
+  const { fs, process } = peers.server;
+  peers.answers.CheckPeer = (_request, host) =>
+    answers[host - 1] ?? Promise.reject(new RaftKvError("unavailable", "down"));
+  await createServerStorage(fs, "/state", IDENTITY);
+  const { recovered } = await openServerStorage(fs, "/state", 0);
+  await fs.writeFile(OWN_FILE, Buffer.from("damaged"));
+  const names = usersAtStart(process, fs, { ...recovered, ...fields }).then(({ users }) =>
+    [...users.keys()].toSorted().join(),
+  );
+  expect([await peers.outcomeOf(names, 10), peers.repairs.length]).toEqual(
+    outcome === "is damaged" ? [expect.stringContaining(outcome), 0] : [outcome, 1],
+  );
+});
+
+test("an unreadable users file is not replaced", async () => {
+  const peers = new ScriptedPeers();
+  const fs = peers.disk.mount(() => ({ kind: "refuse", message: "EACCES" }));
+  expect(
+    await peers.outcomeOf(usersAtStart(peers.server.process, fs, { identity: IDENTITY } as never), 10),
+  ).toContain("EACCES");
+});
+
+const IN_LOG = { log: [{ entries: new Map(ENTRIES.entries()) }] };
+
+test.each<[string, AuthState | "damaged" | null, object, object, boolean]>([
+  ["no sign of users", null, {}, {}, false],
+  ["a users file", enabledUsers(), {}, {}, true],
+  ["a damaged users file", "damaged", {}, {}, true],
+  ["users in its snapshot", null, { snapshotHasUsers: true }, {}, true],
+  ["users in its log", null, IN_LOG, {}, true],
+  ["a users file without authentication", new AuthState().after(ADD_ROOT) as AuthState, IN_LOG, {}, false],
+  ["a peer with users", null, {}, HIDING, true],
+])("whether a damaged member with %s demands a login", async (_, saved, fields, answer, needsLogin) => {
+  const peers = new ScriptedPeers();
+  const { fs } = peers.server;
+  peers.answers.CheckPeer = () => answer;
+  await fs.makeDirectory("/state");
+  if (saved === "damaged") await fs.writeFile(OWN_FILE, Buffer.from(saved));
+  else if (saved !== null) await saveUsers(fs, "/state", IDENTITY, saved);
+  const recoverable = {
+    clusterId: "c",
+    log: [],
+    snapshotHasUsers: false,
+    ...fields,
+  } as unknown as RecoverableState;
+  expect(await peers.outcomeOf(mayNeedLogin(peers.server, recoverable, ["m1:2380"]), 10)).toBe(needsLogin);
+});
+
+test.each<[string, object, string]>([
+  ["sends its users", sending(), "enabled: true"],
+  ["has no authentication", { refusesCaller: true, users: encodeUsers(new AuthState()) }, "enabled: false"],
+  ["is too old", new RaftKvError("failedPrecondition", "unknown call"), "enabled: false"],
+  ["fails", new RaftKvError("unavailable", "it is down"), "it is down"],
+  ["refuses it", { ...HIDING, refusesCaller: true }, "does not recognise this server"],
+  ["sends nonsense", { users: '[["users",[[1]]]]' }, "has sent invalid users"],
+])("a new server asks a member that %s", async (_, answer, outcome) => {
+  const peers = new ScriptedPeers();
+  peers.answers.CheckPeer = () => (answer instanceof Error ? Promise.reject(answer) : answer);
+  const saved = fetchUsers(peers.server, "c", "m1:2380").then(() =>
+    savedUsers(peers.disk.durableCopy().mount(), "/state", IDENTITY),
+  );
+  expect(
+    await peers.outcomeOf(
+      saved.then(({ isEnabled }) => `enabled: ${isEnabled}`),
+      10,
+    ),
+  ).toContain(outcome);
+});

@@ -1,0 +1,171 @@
+/** Member 0 of cluster "c" on a simulated network, among servers whose answers a test sets. Server N runs at "mN:2380". */
+import { expect } from "bun:test";
+import { RpcServer, type Handlers } from "../../../../src/api/rpc-server.ts";
+import { Authenticator } from "../../../../src/auth/identity.ts";
+import { defaultConfig } from "../../../../src/base/config/config.ts";
+import { Random } from "../../../../src/base/random.ts";
+import { Addresses } from "../../../../src/client/addresses.ts";
+import type { AuthChange } from "../../../../src/engine/kv/auth/auth-change.ts";
+import { AuthState } from "../../../../src/engine/kv/auth/auth-state.ts";
+import { SUPPORTED_VERSION } from "../../../../src/engine/kv/cluster-version.ts";
+import type { Node } from "../../../../src/engine/node/node.ts";
+import type { Member } from "../../../../src/engine/raft/entry.ts";
+import { serverFiles } from "../../../../src/engine/storage/server-files.ts";
+import { services } from "../../../../src/net/wire/definition.ts";
+import type { ServerStatus } from "../../../../src/net/wire/wire.ts";
+import type { ServerOptions, ServerProcess } from "../../../../src/server/options.ts";
+import type { DamagedServer } from "../../../../src/server/lifecycle/steps/rebuilding.ts";
+import { FaultCounter } from "../../../../src/sim/faults/fault-kinds.ts";
+import { settingsOf } from "../../../../src/sim/settings.ts";
+import { MemoryDisk } from "../../../../src/sim/world/memory-file-system.ts";
+import { RpcNetwork } from "../../../../src/sim/world/rpc/rpc-network.ts";
+import { PORT, SECRET, simulatedOptions } from "../../../../src/sim/world/rpc/system.ts";
+import { VirtualTime } from "../../../virtual-time.ts";
+
+type PeerHandlers = Handlers<"KeyValueStore">;
+
+export function voters(...ids: readonly number[]): Member[] {
+  return ids.map((id) => ({ id, address: `m${id}:${PORT}`, voter: true }));
+}
+
+export const ADD_ROOT: AuthChange = { kind: "addUser", user: "root", passwordHash: "h" };
+
+/** Returns a state with authentication, root and these users. */
+export function enabledUsers(...names: readonly string[]): AuthState {
+  const changes: readonly AuthChange[] = [
+    ADD_ROOT,
+    { kind: "grantRole", user: "root", role: "root" },
+    { kind: "enable", tokenKey: "k" },
+    ...names.map((user): AuthChange => ({ kind: "addUser", user, passwordHash: null })),
+  ];
+  return changes.reduce((state, change) => state.after(change) as AuthState, new AuthState());
+}
+
+export class ScriptedPeers extends VirtualTime {
+  readonly disk = new MemoryDisk();
+  readonly stopping = new AbortController();
+  /** By host. Server 1 leads at first. */
+  readonly statuses: Record<number, Partial<ServerStatus>> = {};
+  /** Of all servers. The second argument is the number of the server. Other methods return an empty message. */
+  readonly answers: {
+    -readonly [M in keyof PeerHandlers]?: (request: Parameters<PeerHandlers[M]>[0], host: number) => object;
+  } = {
+    Status: (_, host) => this.statuses[host] ?? {},
+    Reincarnate: () => ({ index: 20, term: 3, members: voters(0, 1, 2) }),
+    ReadIndex: () => ({ code: "OK", index: 0 }),
+  };
+  readonly repairs: object[] = [];
+  /** What the node of member 0 reports. */
+  readonly own = { id: 0, leaderId: null as number | null, abstains: false, configuration: voters(0, 1, 2) };
+  readonly node = { status: () => this.own, appliedIndex: 1 } as unknown as Node;
+  readonly server: DamagedServer;
+  readonly #calls: { readonly host: number; readonly method: string; readonly request: object }[] = [];
+  readonly network = new RpcNetwork(
+    {
+      timeline: this.timeline,
+      random: new Random(1),
+      settings: {
+        ...settingsOf(1),
+        network: { ...settingsOf(1).network, latencyMinUs: 100, latencyMaxUs: 200 },
+      },
+      faults: new FaultCounter(this.timeline),
+      record: () => {},
+      fail: (error) => expect.unreachable(String(error)),
+    },
+    () => false,
+  );
+
+  constructor(given: Partial<ServerOptions> = {}) {
+    super();
+    const simulated = this.#optionsAt(0);
+    const system = { ...simulated.system, createLogger: () => this.log };
+    const options = {
+      ...simulated,
+      id: 0,
+      stateDirectory: "/state",
+      contacts: [],
+      stop: this.stop,
+      ...given,
+    };
+    const process = {
+      system,
+      options,
+      log: this.log,
+      processId: "this",
+      secretPath: "/state/secret",
+      addresses: new Addresses(defaultConfig(), []),
+      authenticator: new Authenticator({ dialer: options.dialer, secretPath: null }, SECRET),
+      metrics: { repairs: { record: (repair: object) => this.repairs.push(repair) } },
+    } as unknown as ServerProcess;
+    const { id, stateDirectory, listening } = options;
+    this.server = {
+      ...process,
+      ...listening,
+      process,
+      id,
+      stateDirectory,
+      fs: this.disk.mount(),
+      files: serverFiles(stateDirectory, id),
+    };
+    this.set(1, { role: "leader" });
+    this.set(2, {});
+  }
+
+  get stop(): AbortSignal {
+    return this.stopping.signal;
+  }
+
+  /** What the background loops of a running member get. */
+  get running() {
+    return { ...this.server.process, clock: this.clock, node: this.node, clusterId: "c" };
+  }
+
+  /** Starts a server, or changes its status. */
+  set(host: number, status: Partial<ServerStatus>): void {
+    const usual = {
+      id: host,
+      clusterId: "c",
+      role: "follower",
+      leaderId: 1,
+      term: 3,
+      members: voters(0, 1, 2),
+      clusterVersion: SUPPORTED_VERSION,
+    };
+    this.statuses[host] = { ...usual, ...this.statuses[host], ...status };
+    if (!this.network.ports.has(`m${host}:${PORT}`)) this.#listen(host);
+  }
+
+  setBoth(status: Partial<ServerStatus>): void {
+    for (const host of [1, 2]) this.set(host, status);
+  }
+
+  down(...hosts: readonly number[]): void {
+    for (const host of hosts) this.network.ports.delete(`m${host}:${PORT}`);
+  }
+
+  /** Returns the requests, each with the number of its `host`. */
+  requestsOf(method: keyof PeerHandlers): readonly object[] {
+    return this.#calls.flatMap((call) =>
+      call.method === method ? { host: call.host, ...call.request } : [],
+    );
+  }
+
+  #optionsAt(host: number): ReturnType<typeof simulatedOptions> {
+    const storage = { fileSystem: () => this.disk.mount(), freeBytes: () => this.disk.freeBytes };
+    return simulatedOptions(this.network, { host: `m${host}`, clock: this.clock }, storage, null);
+  }
+
+  #listen(host: number): void {
+    const handlerOf =
+      (method: string) =>
+      async (request: never): Promise<object> => {
+        this.#calls.push({ host, method, request });
+        return this.answers[method as keyof PeerHandlers]?.(request, host) ?? {};
+      };
+    const { system } = this.#optionsAt(host);
+    const server = new RpcServer({ transport: system.newGrpcServer, queue: system.newTurnQueue() });
+    const handlers = Object.keys(services.KeyValueStore).map((method) => [method, handlerOf(method)]);
+    server.add("KeyValueStore", Object.fromEntries(handlers));
+    void server.listen([`m${host}`], PORT);
+  }
+}

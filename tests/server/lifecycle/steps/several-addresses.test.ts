@@ -1,0 +1,125 @@
+/** One address that is down, or leads to another member or cluster, neither blocks nor ends a start. */
+import { expect, test } from "bun:test";
+import { formatPeers } from "../../../../src/base/config/peers.ts";
+import { askSeeds } from "../../../../src/frontend/seed-search.ts";
+import { callOnce } from "../../../../src/net/probe.ts";
+import { startOrRejoin } from "../../../../src/server/lifecycle/steps/auto-rejoin.ts";
+import { bootstrap } from "../../../../src/server/lifecycle/steps/bootstrap.ts";
+import { join } from "../../../../src/server/lifecycle/steps/joining.ts";
+import { findAddedMember } from "../../../../src/server/lifecycle/steps/locating.ts";
+import { ScriptedPeers, voters } from "./scripted-peers.ts";
+
+const FLAGS = { sharedFlags: "flags" };
+const STRANGER = { clusterId: "other", role: "leader", term: 99, lastApplied: 999, members: voters(7, 8) };
+const contacts = ["m1:2380", "m2:2380"];
+/** The server under test, at m0, has the highest id. */
+const AS_LAST = voters(1, 2, 0).map(({ address }, id) => ({ id, address, voter: true }));
+
+function searchOf({ server: { system, authenticator }, clock, stop }: ScriptedPeers) {
+  return {
+    system,
+    clock,
+    stop,
+    contacts,
+    own: ["m0:2380"],
+    dialer: authenticator.dialer,
+    hasData: async () => false,
+  };
+}
+
+function waitingWithoutFirst() {
+  const peers = new ScriptedPeers({ id: 2, autoRejoins: true });
+  peers.down(1);
+  peers.set(2, { id: 1, members: AS_LAST.slice(0, 2) });
+  const started = startOrRejoin(searchOf(peers), async (known) => {
+    if (known !== null) return known.creation.kind;
+    await bootstrap(peers.server, { ...FLAGS, members: AS_LAST }, peers.stop);
+    return "bootstrap";
+  });
+  return { peers, started };
+}
+
+test("a waiting member joins after its `member add` while the first member is down", async () => {
+  const { peers, started } = waitingWithoutFirst();
+  expect(await peers.outcomeOf(started, 15_000)).toBe("pending");
+  peers.set(2, { members: AS_LAST, unstarted: AS_LAST.slice(2) });
+  expect(await peers.outcomeOf(started, 3000)).toBe("join");
+});
+
+test.each(["bootstrap", "rejoin"])(
+  "P9: a listed first member waits for a late id, and rejoins without: %s",
+  async (way) => {
+    const { peers, started } = waitingWithoutFirst();
+    await peers.pass(100);
+    peers.set(2, { members: AS_LAST });
+    expect(await peers.outcomeOf(started, 9000)).toBe("pending");
+    const id = { clusterId: "c", peers: formatPeers(AS_LAST) };
+    if (way === "bootstrap")
+      void callOnce(peers.server.authenticator.asServer, "m0:2380", "Bootstrap", id, 1000);
+    expect(await peers.outcomeOf(started, 5000)).toBe(way);
+  },
+);
+
+test("P19: a claim reaches a waiting member whose flags name no running one", async () => {
+  const { peers, started } = waitingWithoutFirst();
+  const members = [...AS_LAST, ...voters(3)];
+  peers.down(2);
+  peers.set(3, { members });
+  await peers.pass(100);
+  void callOnce(
+    peers.server.authenticator.asServer,
+    "m0:2380",
+    "Claim",
+    { clusterId: "c", id: 2, members },
+    1000,
+  );
+  expect(await peers.outcomeOf(started, 12_000)).toBe("rejoin");
+});
+
+test.each([
+  ["answers as server 2", { id: 2 }],
+  ["already runs cluster other", STRANGER],
+  ["waits for another cluster", { peers: formatPeers(voters(7, 8)) }],
+])("a bootstrap waits out an address that %s", async (why, stale) => {
+  const peers = new ScriptedPeers();
+  const members = voters(0, 1, 2);
+  const waiting = { clusterId: "", members: [], peers: formatPeers(members) };
+  peers.setBoth(waiting);
+  peers.set(1, stale);
+  const created = bootstrap(peers.server, { ...FLAGS, members }, peers.stop);
+  expect(await peers.outcomeOf(created, 1000)).toBe("pending");
+  expect([peers.linesWith(why).length, peers.requestsOf("Bootstrap")]).toEqual([1, []]);
+  peers.set(1, { ...waiting, id: 1 });
+  expect(await peers.outcomeOf(created, 1000)).toBeUndefined();
+});
+
+test("an added member finds its cluster beside the leader of another one, and joins", async () => {
+  const peers = new ScriptedPeers();
+  peers.set(2, STRANGER);
+  peers.down(1);
+  const found = findAddedMember(searchOf(peers));
+  expect(await peers.outcomeOf(found, 1000)).toBe("pending");
+  peers.set(1, { unstarted: voters(0) });
+  const known = { id: 0, creation: { kind: "join", contacts, clusterId: "c" } };
+  expect(await peers.outcomeOf(found, 100)).toMatchObject(known);
+  expect(
+    await peers.outcomeOf(
+      startOrRejoin(searchOf(peers), async (each) => each),
+      100,
+    ),
+  ).toMatchObject(known);
+  expect(await peers.outcomeOf(join(peers.server, contacts, peers.stop), 1000)).toBeUndefined();
+  expect(peers.requestsOf("ReadIndex")).toMatchObject([{ host: 1, clusterId: "c" }]);
+});
+
+test("P10: a frontend takes the cluster that lists its addresses or has most of them, and never guesses", async () => {
+  const peers = new ScriptedPeers();
+  const seeds = voters(1, 2, 3).map(({ address }) => ({ id: null, address }));
+  const ask = () => peers.outcomeOf(askSeeds(peers.server.authenticator.dialer, seeds, 1000), 100);
+  peers.set(2, STRANGER);
+  expect(await ask()).toMatchObject({ clusterId: "c" });
+  peers.set(2, { members: voters(2) });
+  expect(await ask()).toMatchObject({ code: "failedPrecondition" });
+  peers.set(3, {});
+  expect(await ask()).toMatchObject({ clusterId: "c" });
+});
